@@ -7,7 +7,7 @@ use std::time::Duration;
 use clock::Clock;
 use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::{
-    Answer, Command, Envelope, OpenSession, Query, Reply, SessionInfo, open_sessions, sessions_of,
+    Answer, Command, Envelope, LockInfo, OpenSession, Query, Reply, SessionInfo, open_sessions, sessions_of,
 };
 use types::{Errno, Ino, SessionId, VolumeId};
 
@@ -25,7 +25,7 @@ const RECLAIMS_MAX: u32 = 64;
 
 type Silence = Arc<dyn Fn(u64) -> Duration + Send + Sync>;
 
-/// A metadata service with fencing: a node that is gone keeps neither volumes nor space from others.
+/// A metadata service with fencing: a node that is gone keeps neither volumes, space nor locks from others.
 ///
 /// Closing a session is the fence: nothing that its node still sends is applied, and what it still stores is garbage.
 /// So a node is fenced only when it is in the way: one that comes back before goes on.
@@ -117,6 +117,21 @@ impl Inner {
         }
     }
 
+    /// Answers a `TestLock`, after closing the sessions of silent nodes whose locks conflict.
+    async fn test_lock(&self, volume: VolumeId, query: Query) -> Result<Answer, CallError> {
+        loop {
+            let answer = self.service.read(query.clone()).await?;
+            let Answer::Locks(found) = &answer else { return Ok(answer) };
+            let Some(&LockInfo { session, node, .. }) = found.first() else { return Ok(answer) };
+            let silent = (self.silence)(node);
+            if silent < SILENT {
+                return Ok(answer);
+            }
+            tracing::warn!(%volume, %session, node = format!("{node:016x}"), ?silent, "fenced a silent node: another one asks for its lock");
+            self.close(volume, session).await?;
+        }
+    }
+
     /// Deletes a volume, which silent nodes do not keep.
     async fn delete(&self, volume: VolumeId, envelope: Envelope) -> Result<Reply, CallError> {
         let reply = self.service.call_promised(envelope.clone()).await?;
@@ -176,6 +191,13 @@ impl Inner {
     }
 }
 
+/// The query for the locks that conflict with a non-blocking request. Blocking ones send it themselves while they wait.
+fn conflicts_of(envelope: &Envelope) -> Option<Query> {
+    let Command::Lock { ino, lock, waits: false, .. } = envelope.command else { return None };
+    let (slot, owner, range) = (envelope.slot?, lock.owner, lock.range);
+    Some(Query::TestLock { volume: slot.volume, ino, session: slot.session, owner, range })
+}
+
 /// How a command is sent to the wrapped service.
 type SendBy = fn(&dyn MetaService, Envelope) -> MetaFuture<Reply>;
 
@@ -191,11 +213,16 @@ impl Fencing {
             }
             _ => envelope.slot.map(|slot| slot.volume),
         };
+        let conflicts = conflicts_of(&envelope);
         // Sent before the future is polled, so that commands are logged in the order of the calls.
         let called = send(inner.service.as_ref(), envelope);
         let Some(volume) = volume else { return called };
         Box::pin(async move {
             let reply = called.await?;
+            if let (Reply::Blocked, Some(conflicts)) = (&reply, conflicts) {
+                // The next try gets a lock that a silent node had.
+                inner.test_lock(volume, conflicts).await?;
+            }
             if matches!(reply, Reply::Failed(Errno::ENOSPC | Errno::EDQUOT))
                 && let Err(error) = inner.make_room(volume).await
             {
@@ -220,126 +247,11 @@ impl MetaService for Fencing {
     }
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
-        self.0.service.read(query)
+        let Query::TestLock { volume, .. } = query else { return self.0.service.read(query) };
+        let inner = Arc::clone(&self.0);
+        Box::pin(async move { inner.test_lock(volume, query).await })
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-    use std::sync::atomic::{AtomicU64, Ordering};
-    use std::time::Duration;
-
-    use meta_client::memory::MemoryService;
-    use meta_client::{MetaService, OpenSessionError, Session, SessionError, SharedSession};
-    use namespace::{Answer, Command, Cred, Envelope, NewKind, Query, Reply};
-    use types::{Errno, Ino, VolumeId};
-
-    use super::{FenceError, Fencing, LOST, SILENT};
-
-    async fn call(service: &dyn MetaService, command: Command) -> Reply {
-        service.call(Envelope { slot: None, command }).await.expect("a reply")
-    }
-
-    /// A volume that two nodes may open, and the silence of each.
-    async fn fencing(limit: u64) -> (Arc<Fencing>, Arc<[AtomicU64; 3]>) {
-        let memory: Arc<dyn MetaService> = Arc::new(MemoryService::new());
-        for node in [1, 2] {
-            call(memory.as_ref(), Command::RegisterNode { node, incarnation: 1 }).await;
-        }
-        let (cred, hash_key) = (Cred { uid: 0, gid: 0 }, [7; 16]);
-        let create = Command::CreateVolume { name: b"v".to_vec(), limit, hash_key, mode: 0o755, cred };
-        assert_eq!(call(memory.as_ref(), create).await, Reply::Volume(VolumeId(1)));
-        let silence = Arc::new([const { AtomicU64::new(0) }; 3]);
-        let told = Arc::clone(&silence);
-        let silent = move |node: u64| Duration::from_secs(told[node as usize].load(Ordering::Relaxed));
-        (Fencing::new(memory, silent), silence)
-    }
-
-    #[tokio::test]
-    async fn a_volume_leaves_a_silent_node_and_no_other() {
-        let (fencing, silence) = fencing(1 << 30).await;
-        let open = |node| Session::open(fencing.clone(), VolumeId(1), node, 1);
-        silence[1].store(SILENT.as_secs() - 1, Ordering::Relaxed);
-        let first = open(1).await.expect("the volume is free");
-        assert_eq!(open(2).await.err(), Some(OpenSessionError::Busy { node: 1 }));
-        assert_eq!(first.settle(1).await, Ok(()), "it was only asked for");
-        silence[1].store(SILENT.as_secs(), Ordering::Relaxed);
-        let second = open(2).await.expect("its node is gone");
-        assert_eq!(first.settle(2).await, Err(SessionError::Fenced));
-        assert_eq!((second.settle(1).await, fencing.fenced()), (Ok(()), 1));
-    }
-
-    #[tokio::test]
-    async fn a_node_is_fenced_on_demand_if_it_is_silent() {
-        let (fencing, silence) = fencing(1 << 30).await;
-        let first = Session::open(fencing.clone(), VolumeId(1), 1, 1).await.expect("the volume is free");
-        assert_eq!(fencing.fence(VolumeId(1), 1).await, Err(FenceError::Heard(Duration::ZERO)));
-        assert_eq!(first.settle(1).await, Ok(()));
-        silence[1].store(SILENT.as_secs(), Ordering::Relaxed);
-        silence[2].store(SILENT.as_secs(), Ordering::Relaxed);
-        assert_eq!(fencing.fence(VolumeId(1), 2).await, Ok(()), "it has no session");
-        assert_eq!(first.settle(2).await, Ok(()), "another one was fenced");
-        assert_eq!(fencing.fence(VolumeId(1), 1).await, Ok(()));
-        assert_eq!(first.settle(3).await, Err(SessionError::Fenced));
-        assert_eq!(fencing.fence(VolumeId(1), 1).await, Ok(()), "a second time");
-    }
-
-    /// Writes a file of one block, or says why not.
-    async fn write(session: &SharedSession, name: &str) -> Reply {
-        let (parent, name, cred) = (Ino::ROOT, name.as_bytes().to_vec(), Cred { uid: 0, gid: 0 });
-        let create = Command::Create { parent, name, kind: NewKind::File, mode: 0o644, umask: 0, cred };
-        let Reply::Attr(file) = session.session().call(create).await.expect("a reply") else {
-            panic!("no file")
-        };
-        let (len, head) = (4096, vec![1; 4096]);
-        let write = Command::Write { ino: file.ino, at: Some(0), len, head, extent: None, kill_priv: false };
-        session.session().call(write).await.expect("a reply")
-    }
-
-    #[tokio::test]
-    async fn a_silent_node_keeps_removed_files_until_their_space_is_needed() {
-        // Of one block.
-        let (fencing, silence) = fencing(4096).await;
-        let open = |node| SharedSession::open(fencing.clone(), VolumeId(1), node, 1);
-        let (gone, here) = (open(1).await.expect("a session"), open(2).await.expect("another one"));
-        assert!(matches!(write(&here, "a").await, Reply::Written { .. }));
-        silence[1].store(SILENT.as_secs(), Ordering::Relaxed);
-        let (parent, name, cred) = (Ino::ROOT, b"a".to_vec(), Cred { uid: 0, gid: 0 });
-        let unlink = Command::Unlink { parent, name, pinned: true, cred };
-        let Ok(Reply::Removed(_)) = here.session().call(unlink).await else { panic!("not removed") };
-        let pinned = Query::Pinned {
-            volume: VolumeId(1),
-            session: here.session().info().session,
-            after: Ino(0),
-            max: 9,
-        };
-        let Ok(Answer::Inodes(inos)) = here.session().read(pinned).await else { panic!("no answer") };
-        here.session().call(Command::UnpinAll { inos }).await.expect("given up here");
-        assert_eq!((gone.session().settle(1).await, fencing.fenced()), (Ok(()), 0), "no call has needed it");
-        assert_eq!(write(&here, "b").await, Reply::Failed(Errno::ENOSPC));
-        assert_eq!(gone.session().settle(2).await, Err(SessionError::Fenced));
-        assert!(matches!(write(&here, "c").await, Reply::Written { .. }), "the space is free by then");
-        assert_eq!(here.session().settle(1).await, Ok(()));
-    }
-
-    #[tokio::test]
-    async fn nodes_that_are_lost_keep_neither_files_nor_volumes() {
-        let (fencing, silence) = fencing(1 << 30).await;
-        let open = |node| SharedSession::open(fencing.clone(), VolumeId(1), node, 1);
-        let (gone, here) = (open(1).await.expect("a session"), open(2).await.expect("another one"));
-        silence[1].store(LOST.as_secs(), Ordering::Relaxed);
-        fencing.0.end_lost().await.expect("looked for");
-        assert_eq!(gone.session().settle(1).await, Ok(()), "it keeps nothing");
-        write(&here, "a").await;
-        let (parent, name, cred) = (Ino::ROOT, b"a".to_vec(), Cred { uid: 0, gid: 0 });
-        here.session().call(Command::Unlink { parent, name, pinned: true, cred }).await.expect("a reply");
-        fencing.0.end_lost().await.expect("looked for");
-        assert_eq!(gone.session().settle(2).await, Err(SessionError::Fenced));
-        let delete = Command::DeleteVolume { volume: VolumeId(1) };
-        assert_eq!(call(&*fencing, delete.clone()).await, Reply::Failed(Errno::EBUSY));
-        silence[2].store(SILENT.as_secs(), Ordering::Relaxed);
-        assert_eq!(call(&*fencing, delete).await, Reply::Done);
-        assert_eq!(fencing.fenced(), 2);
-    }
-}
+mod tests;

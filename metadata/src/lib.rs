@@ -10,8 +10,7 @@
 //! | `service`, `running` | commands, linearizable reads; the thread of the partition with its background tasks |
 //! | `replica` | one of several replicas: when it leads, and leadership transfer |
 //! | `served` | the server for other processes: authorization by role, deduplication of commands that come twice |
-//! | `fencing` | fencing: another node opens the volume of a node that is gone |
-//! | `lock_fencing` | locks of silent nodes |
+//! | `fencing` | fencing: other nodes get the volumes, space and locks of a node that is gone |
 //! | `reclaim` | garbage collection: deleted files and volumes, spent sessions |
 //! | `space` | read-only mode while the filesystem below is nearly full |
 //! | `backup`, `restore`, `recover` | backups, restores, and recovery from the loss of a quorum |
@@ -23,7 +22,6 @@ mod backup;
 mod fencing;
 mod figures;
 mod folder;
-mod lock_fencing;
 mod map;
 mod offline;
 mod reclaim;
@@ -39,7 +37,6 @@ pub use backup::{Backup, BackupError, Head, ReadError, Reader, Row, Totals};
 pub use fencing::{FenceError, Fencing, SILENT};
 pub use figures::{Figures, Latency};
 pub use folder::{CreateError, OpenError, Options};
-pub use lock_fencing::LockFencing;
 pub use map::{Used, UsedKind};
 pub use meta_raft::{
     Beat, Deposed, Group, Member, Members, OnFailure, Payload, PeerFuture, Peers, Position, Record, Standing,

@@ -8,7 +8,7 @@ use clock::Clock;
 use cluster::{Door, Nodes, node_number};
 use identity::{Credentials, Name};
 use meta_client::MetaService;
-use metadata::{Fencing, LockFencing, Served, Service};
+use metadata::{Fencing, Served, Service};
 use node_agent::NodeAgent;
 use placement::Driver;
 use rpc::Limits;
@@ -73,8 +73,6 @@ impl Leading {
         let nodes = nodes.context("draw a number")?;
         let backend = Backend::start(dir, service, NodeAgent::default(), driver, clock, *scrub_days);
         let (silent, asked) = (Arc::clone(&nodes), backend.service_for_mounts().await?);
-        let asked: Arc<dyn MetaService> = LockFencing::new(asked, move |node| silent.silent(node));
-        let silent = Arc::clone(&nodes);
         let fencing = Fencing::new(asked, move |node| silent.silent(node));
         let (watched, clock) = (Arc::clone(&fencing), clock.clone());
         let watching = tokio::spawn(async move { watched.watch(clock).await });
