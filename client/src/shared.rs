@@ -13,7 +13,7 @@ use extents::Extents;
 use fuse::HeldMount;
 use meta_client::{SessionError, SharedSession};
 use namespace::{Answer, Query, SessionInfo, VolumeInfo};
-use through::{AskKernel, DoneLater, InodesLater, Parts, Place, PruneKernel, Through};
+use through::{AskKernel, DoneLater, EntryName, InodesLater, Parts, PruneKernel, Through};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
@@ -132,13 +132,13 @@ fn ask_kernel(device: Arc<OwnedFd>) -> AskKernel {
 /// Drops unused dentries by their inodes or, where the kernel cannot do that, by their names: then beside the caller, for which the
 /// kernel may have the directory locked.
 fn prune_kernel(device: Arc<OwnedFd>, by_inode: bool) -> PruneKernel {
-    Arc::new(move |unused: Vec<(Ino, Option<Place>)>| -> DoneLater {
+    Arc::new(move |unused: Vec<(Ino, Option<EntryName>)>| -> DoneLater {
         let device = Arc::clone(&device);
         if by_inode {
             let inos: Vec<Ino> = unused.into_iter().map(|(ino, _)| ino).collect();
             return Box::pin(async move { _ = blocking(move || fuse::prune(device.as_fd(), &inos)).await });
         }
-        let names: Vec<Place> = unused.into_iter().filter_map(|(_, place)| place).collect();
+        let names: Vec<EntryName> = unused.into_iter().filter_map(|(_, place)| place).collect();
         if !names.is_empty() {
             tokio::spawn(blocking(move || fuse::drop_names(device.as_fd(), &names)));
         }

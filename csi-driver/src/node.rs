@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 use crate::access::{Access, is_shared};
 use crate::engine::Engine;
 use crate::handle::Handle;
-use crate::place::{KubeletDir, Place};
+use crate::place::{KubeletDir, KubeletPath};
 use crate::proto::csi::node_server::Node;
 use crate::proto::csi::node_service_capability::rpc::Type as RpcType;
 use crate::proto::csi::node_service_capability::{Rpc, Type};
@@ -50,7 +50,7 @@ struct Parts {
 }
 
 impl Parts {
-    fn stage(&self, handle: Handle, place: &Place<'_>, is_shared: bool) -> Result<Row, Status> {
+    fn stage(&self, handle: Handle, place: &KubeletPath<'_>, is_shared: bool) -> Result<Row, Status> {
         let stage = |tries| staged::stage(&self.engine, handle, place, is_shared, tries);
         self.refused.waiting(handle.volume, stage)
     }

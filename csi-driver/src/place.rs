@@ -22,7 +22,7 @@ pub struct KubeletDir {
 
 /// A directory below it, which may not exist.
 #[derive(Clone, Debug)]
-pub struct Place<'a> {
+pub struct KubeletPath<'a> {
     kubelet: &'a KubeletDir,
     below: PathBuf,
     /// Its path as the mount table shows it.
@@ -48,7 +48,7 @@ impl KubeletDir {
     ///
     /// # Errors
     /// INVALID_ARGUMENT if it is not below this directory.
-    pub fn place(&self, field: &str, path: &str) -> Result<Place<'_>, Status> {
+    pub fn place(&self, field: &str, path: &str) -> Result<KubeletPath<'_>, Status> {
         if path.is_empty() {
             return Err(Status::invalid_argument(format!("the request names no directory ({field})")));
         }
@@ -66,11 +66,11 @@ impl KubeletDir {
         })?;
         // Normalized, as in the mount table: without repeated slashes and the like.
         let below: PathBuf = below.components().collect();
-        Ok(Place { kubelet: self, path: self.real.join(&below), below })
+        Ok(KubeletPath { kubelet: self, path: self.real.join(&below), below })
     }
 }
 
-impl Place<'_> {
+impl KubeletPath<'_> {
     /// Opens it with `O_PATH`, which sends no request to the engine of a mount on it.
     pub fn open(&self) -> io::Result<OwnedFd> {
         self.open_as(&self.below, OFlags::PATH)

@@ -12,7 +12,7 @@ use tonic::Status;
 use crate::access::Access;
 use crate::engine::Engine;
 use crate::handle::Handle;
-use crate::place::Place;
+use crate::place::KubeletPath;
 use crate::{group, table};
 
 /// The error that kubelet shows in an event of a pod whose node was away.
@@ -27,7 +27,7 @@ const LOST: &str = "this pod's mount of the volume is lost: every process that k
 ///
 /// # Errors
 /// FAILED_PRECONDITION if that mount is dead.
-pub fn is_published(target: &Place<'_>) -> Result<bool, Status> {
+pub fn is_published(target: &KubeletPath<'_>) -> Result<bool, Status> {
     match table::ours(&target.path)? {
         None => Ok(false),
         Some(_) if is_dead(&target.path) => Err(Status::failed_precondition(LOST)),
@@ -47,7 +47,12 @@ pub fn check_published(engine: &Engine, handle: Handle) -> Result<(), Status> {
 }
 
 /// Bind-mounts the volume that is staged on `staged`, as `row`, on `target`.
-pub fn publish(staged: &Place<'_>, row: &Row, target: &Place<'_>, access: Access) -> Result<(), Status> {
+pub fn publish(
+    staged: &KubeletPath<'_>,
+    row: &Row,
+    target: &KubeletPath<'_>,
+    access: Access,
+) -> Result<(), Status> {
     if access.is_alone
         && let Some(other) = table::elsewhere(row)?
     {
@@ -64,7 +69,7 @@ pub fn publish(staged: &Place<'_>, row: &Row, target: &Place<'_>, access: Access
     })
 }
 
-fn copy(staged: &Place<'_>, row: &Row, target: &Place<'_>, access: Access) -> io::Result<()> {
+fn copy(staged: &KubeletPath<'_>, row: &Row, target: &KubeletPath<'_>, access: Access) -> io::Result<()> {
     let from = staged.open()?;
     // Without this check the directory below would be published if the mount was lost meanwhile.
     if mount_of(from.as_fd())? != row.id {
@@ -81,7 +86,7 @@ fn copy(staged: &Place<'_>, row: &Row, target: &Place<'_>, access: Access) -> io
 }
 
 /// Unmounts the volume in the pod and removes the mount point. Idempotent.
-pub fn unpublish(target: &Place<'_>) -> Result<(), Status> {
+pub fn unpublish(target: &KubeletPath<'_>) -> Result<(), Status> {
     table::take_away(&target.path)?;
     target.remove().map_err(|error| {
         Status::internal(format!("cannot remove the directory {}: {error}", target.path.display()))

@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 
 use crate::engine::{Engine, status};
 use crate::handle::Handle;
-use crate::place::{KubeletDir, Place};
+use crate::place::{KubeletDir, KubeletPath};
 use crate::table;
 
 /// How long unstaging may take to store the accepted writes; kubelet times out after two minutes.
@@ -21,7 +21,7 @@ const STORED_WITHIN: Duration = Duration::from_secs(90);
 pub fn stage(
     engine: &Engine,
     handle: Handle,
-    place: &Place<'_>,
+    place: &KubeletPath<'_>,
     is_shared: bool,
     tries: usize,
 ) -> Result<Row, Status> {
@@ -67,7 +67,7 @@ pub fn stage(
 }
 
 /// Unmounts the volume. On return everything that was written to it is durable.
-pub fn unstage(engine: &Engine, handle: Handle, place: &Place<'_>) -> Result<(), Status> {
+pub fn unstage(engine: &Engine, handle: Handle, place: &KubeletPath<'_>) -> Result<(), Status> {
     if let Some(row) = table::ours(&place.path)?
         && let Some(other) = table::elsewhere(&row)?
     {

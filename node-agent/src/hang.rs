@@ -83,7 +83,7 @@ impl Health {
         tokio::select! {
             biased;
             done = operation => Some(done),
-            // Cancel safe: nothing is changed. Without a watchdog nobody knows.
+            // Cancel safe: nothing is changed. Without a watchdog no hang is detected.
             Ok(_) = is_hung.wait_for(|is_hung| *is_hung) => None,
         }
     }

@@ -98,7 +98,7 @@ impl Claims {
             }
             Err(error) => return Err(later(error)),
         };
-        let is_settled = |volume: Option<&Volume>| {
+        let is_final = |volume: Option<&Volume>| {
             volume.is_some_and(|volume| {
                 volume
                     .status
@@ -106,7 +106,7 @@ impl Claims {
                     .is_some_and(|status| status.volume_id.is_some() || refused(volume).is_some())
             })
         };
-        let volume = self.wait(name, is_settled).await?;
+        let volume = self.wait(name, is_final).await?;
         let Some(volume) = volume else {
             return Err(Refusal::new(
                 Kind::Later,
@@ -159,8 +159,8 @@ impl Claims {
             Err(kube::Error::Api(status)) if status.code == 404 => return Ok(Answer::Done),
             patched => drop(patched.map_err(later)?),
         }
-        let is_settled = |volume: Option<&Volume>| volume.is_none_or(|volume| refused(volume).is_some());
-        match self.wait(&name, is_settled).await? {
+        let is_final = |volume: Option<&Volume>| volume.is_none_or(|volume| refused(volume).is_some());
+        match self.wait(&name, is_final).await? {
             None => Ok(Answer::Done),
             Some(volume) => Err(refused(&volume).unwrap_or_else(|| missing(number))),
         }
@@ -217,14 +217,14 @@ impl Claims {
         Ok(self.volumes().list(&by_number).await.map_err(later)?.items.into_iter().next())
     }
 
-    /// Watches the resource until `is_settled`; `None` if it does not exist.
+    /// Watches the resource until `is_final`; `None` if it does not exist.
     async fn wait(
         &self,
         name: &str,
-        is_settled: impl Fn(Option<&Volume>) -> bool,
+        is_final: impl Fn(Option<&Volume>) -> bool,
     ) -> Result<Option<Volume>, Refusal> {
-        let settled = await_condition(self.volumes(), name, is_settled);
-        match tokio::time::timeout(PATIENCE, settled).await {
+        let watched = await_condition(self.volumes(), name, is_final);
+        match tokio::time::timeout(PATIENCE, watched).await {
             Ok(volume) => volume.map_err(unavailable),
             Err(_) => {
                 let volume = self.volumes().get_opt(name).await.map_err(later)?;

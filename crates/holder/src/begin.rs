@@ -83,7 +83,7 @@ pub enum HoldError {
     AnotherHolds,
     /// No engine came to a holder that wanted to adopt one.
     #[error("no engine came that serves without its holder")]
-    NobodyCame,
+    NoPeer,
     /// What it is to begin with contradicts itself.
     #[error("what is to be kept contradicts itself: {0}")]
     Start(String),

@@ -29,7 +29,7 @@ const TURN: usize = 64;
 const LAST_THREAD: Duration = Duration::from_millis(20);
 
 /// No peer has this number.
-const NOBODY: u64 = 0;
+const NO_PEER: u64 = 0;
 
 /// How it ended.
 #[derive(Clone, Debug)]
@@ -218,7 +218,7 @@ impl Holder {
                 self.welcome(listener);
             }
             if self.giver.is_none() && self.empty_until.is_some_and(|end| end <= Instant::now()) {
-                return Err(HoldError::NobodyCame);
+                return Err(HoldError::NoPeer);
             }
         }
     }
@@ -374,7 +374,7 @@ impl Holder {
         self.told = count > 0;
         let upgrades = usize::from(count > 0 && self.upgrade.swap(false, Ordering::AcqRel));
         if upgrades > 0
-            && let Err(why) = self.replace(NOBODY, self.program.path.clone())
+            && let Err(why) = self.replace(NO_PEER, self.program.path.clone())
         {
             tracing::error!(why, "no newer engine is started");
         }

@@ -24,7 +24,7 @@ pub use check::RowsOpenError;
 pub use frozen::FrozenRows;
 use generation::Generation;
 pub use generation::LsmView;
-use place::Place;
+use place::Generations;
 pub use place::rows_folder;
 pub use staged::StagedRows;
 
@@ -37,7 +37,7 @@ const END: [u8; 1] = [0xff];
 /// Rows below a folder.
 pub struct LsmRows {
     now: RwLock<Arc<Generation>>,
-    place: Place,
+    place: Generations,
     /// The newest generation that was begun. Each has its own folder: a snapshot may come while another one is being installed.
     newest: AtomicU64,
     log: [u8; 16],
@@ -64,7 +64,7 @@ impl LsmRows {
 
     /// Opens the rows of the log with this id, as they were at the last sync. `path` is that of the first generation.
     pub fn open(path: &Path, log: [u8; 16]) -> Result<LsmRows, RowsOpenError> {
-        let place = Place::new(path);
+        let place = Generations::new(path);
         let number = place.current()?;
         let generation = Generation::open(&place.folder(number), number, log)?;
         // Only now: what is opened counts.

@@ -181,7 +181,7 @@ mod tests {
         let place = crate::check_mount_point(dir.path()).expect("it is dead");
         let there = || crate::rows().expect("the table").into_iter().filter(|row| row.dir == place);
         assert_eq!(there().count(), 1, "a check changes nothing");
-        // Whoever looks all the time never sees the directory below.
+        // A thread that polls the mount point never sees the directory below.
         let mount_of = |dir: &Path| {
             let opened = rustix::fs::open(dir, rustix::fs::OFlags::PATH, rustix::fs::Mode::empty());
             crate::mount_of(opened.expect("opened").as_fd()).expect("its mount")

@@ -18,7 +18,7 @@ use crate::place::{FSTYPE, MountError, open_device, system};
 /// `MOVE_MOUNT_BENEATH` of linux/mount.h.
 const BENEATH: MoveMountFlags = MoveMountFlags::from_bits_retain(0x200);
 
-/// Whoever may mount decides who may use it, by the modes of its files.
+/// The mount is open to all users, and the kernel checks the modes of its files.
 const FLAGS: [&str; 2] = ["allow_other", "default_permissions"];
 
 /// Device nodes and set-id programs work in it: flags `nodev` and `nosuid` are not set.

@@ -77,7 +77,7 @@ pub(crate) struct Message {
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-struct Kept {
+struct CommandSlot {
     seq: u8,
     last: Option<(Command, Reply)>,
 }
@@ -85,7 +85,7 @@ struct Kept {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Service {
     pub(crate) rows: Rows,
-    slots: [Kept; SLOTS],
+    slots: [CommandSlot; SLOTS],
     /// How often the effect of a request reached the rows, and a grant for it.
     pub(crate) applied: [u8; UNIQUES],
     pub(crate) granted: [u8; UNIQUES],
@@ -120,7 +120,8 @@ impl Service {
             }
             command => self.run(message.unique, command),
         };
-        self.slots[message.slot] = Kept { seq: message.seq, last: Some((message.command.clone(), reply)) };
+        self.slots[message.slot] =
+            CommandSlot { seq: message.seq, last: Some((message.command.clone(), reply)) };
         Some(reply)
     }
 

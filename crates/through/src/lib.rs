@@ -35,5 +35,5 @@ mod tests;
 mod through;
 mod write;
 
-pub use references::{AskKernel, DoneLater, InodesLater, Place, PruneKernel};
+pub use references::{AskKernel, DoneLater, EntryName, InodesLater, PruneKernel};
 pub use through::{Parts, Through};

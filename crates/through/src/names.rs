@@ -5,7 +5,7 @@ use types::{Errno, Ino};
 use vfs::{CHECKED, Ctx, Listed, OpenFlags, Outcome, RenameFlags, check_name, errno, rename_mode};
 
 use crate::claims::Seen;
-use crate::references::Place;
+use crate::references::EntryName;
 use crate::through::{NO_TIME, Through};
 use namespace::limits::NAME_MAX;
 
@@ -46,13 +46,13 @@ impl Through {
     }
 
     /// The reply with an entry, which adds one to the kernel's lookup count. The caller has called `Entering::begin`.
-    pub(crate) fn entry(&self, attr: Attr, place: Option<Place>) -> Outcome {
+    pub(crate) fn entry(&self, attr: Attr, place: Option<EntryName>) -> Outcome {
         self.references.add(&attr, place);
         Outcome::Entry { attr, ttl: NO_TIME }
     }
 
     /// As [`Through::entry`], with an open file if there are `open` flags.
-    pub(crate) fn made(&self, attr: Attr, place: Option<Place>, open: Option<OpenFlags>) -> Outcome {
+    pub(crate) fn made(&self, attr: Attr, place: Option<EntryName>, open: Option<OpenFlags>) -> Outcome {
         let Some(flags) = open else { return self.entry(attr, place) };
         self.references.add(&attr, place);
         let handle = self.new_handle(flags);

@@ -25,7 +25,7 @@ pub type InodesLater = Pin<Box<dyn Future<Output = Vec<Ino>> + Send>>;
 pub type AskKernel = Arc<dyn Fn(Vec<Ino>) -> InodesLater + Send + Sync>;
 
 /// A directory, and a name in it.
-pub type Place = (Ino, Vec<u8>);
+pub type EntryName = (Ino, Vec<u8>);
 
 /// A future without a result.
 pub type DoneLater = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -33,7 +33,7 @@ pub type DoneLater = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// Drops the kernel's unused dentries of inodes that were moved or removed by other mounts; it would keep them, and the inodes with
 /// them, until it needs memory. With each inode comes the name by which the kernel has it, if no other inode has that name now.
 /// Must not wait for a request.
-pub type PruneKernel = Arc<dyn Fn(Vec<(Ino, Option<Place>)>) -> DoneLater + Send + Sync>;
+pub type PruneKernel = Arc<dyn Fn(Vec<(Ino, Option<EntryName>)>) -> DoneLater + Send + Sync>;
 
 /// The state of an inode while the kernel refers to it: its lookup count, the size that a write guesses first, and its last name.
 #[derive(Default)]
@@ -41,7 +41,7 @@ struct Reference {
     count: u64,
     size: u64,
     is_nameless: bool,
-    place: Option<Place>,
+    place: Option<EntryName>,
 }
 
 /// The lookup counts from replies of this process.
@@ -58,7 +58,7 @@ impl References {
     }
 
     /// Adds one to the lookup count of an inode that was found by a name. Returns its name before, if that was another one.
-    pub(crate) fn add(&self, attr: &Attr, place: Option<Place>) -> Option<Place> {
+    pub(crate) fn add(&self, attr: &Attr, place: Option<EntryName>) -> Option<EntryName> {
         let mut map = self.map();
         let reference = map.entry(attr.ino).or_default();
         reference.count += 1;
@@ -70,13 +70,13 @@ impl References {
     }
 
     /// The kernel has moved its dentry of an inode.
-    pub(crate) fn set_place(&self, ino: Ino, place: Option<Place>) {
+    pub(crate) fn set_place(&self, ino: Ino, place: Option<EntryName>) {
         if let Some(reference) = self.map().get_mut(&ino) {
             reference.place = place;
         }
     }
 
-    fn place_of(&self, ino: Ino) -> Option<Place> {
+    fn place_of(&self, ino: Ino) -> Option<EntryName> {
         self.map().get(&ino)?.place.clone()
     }
 

@@ -16,7 +16,7 @@ use namespace::{Answer, Attr, Command, Cred, Entry, Envelope, MemoryRows, NewKin
 use types::{Errno, GroupId, Ino, Nanos, VolumeId};
 use vfs::{Ctx, DiskRoom, Handle, Op, OpenFlags, Outcome, ReadFlags, WriteFlags};
 
-use crate::{AskKernel, InodesLater, Parts, Place, PruneKernel, Through};
+use crate::{AskKernel, EntryName, InodesLater, Parts, PruneKernel, Through};
 
 const ROOT: Cred = Cred { uid: 0, gid: 0 };
 
@@ -73,7 +73,7 @@ impl MetaService for Service {
 }
 
 /// Inodes that the kernel was asked to forget, with a name of each.
-type Pruned = Vec<(Ino, Option<Place>)>;
+type Pruned = Vec<(Ino, Option<EntryName>)>;
 
 /// A volume on one disk.
 struct World {

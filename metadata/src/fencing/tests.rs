@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use meta_client::memory::MemoryService;
 use meta_client::{MetaService, OpenSessionError, Session, SessionError, SharedSession};
-use namespace::{Answer, Command, Cred, Envelope, Lock, LockKind, LockOwner, LockRange, NewKind, Query, Reply};
+use namespace::{
+    Answer, Command, Cred, Envelope, Lock, LockKind, LockOwner, LockRange, NewKind, Query, Reply,
+};
 use types::{Errno, Ino, VolumeId};
 
 use super::{FenceError, Fencing, LOST, SILENT};
@@ -63,9 +65,7 @@ async fn a_node_is_fenced_on_demand_if_it_is_silent() {
 async fn write(session: &SharedSession, name: &str) -> Reply {
     let (parent, name, cred) = (Ino::ROOT, name.as_bytes().to_vec(), Cred { uid: 0, gid: 0 });
     let create = Command::Create { parent, name, kind: NewKind::File, mode: 0o644, umask: 0, cred };
-    let Reply::Attr(file) = session.session().call(create).await.expect("a reply") else {
-        panic!("no file")
-    };
+    let Reply::Attr(file) = session.session().call(create).await.expect("a reply") else { panic!("no file") };
     let (len, head) = (4096, vec![1; 4096]);
     let write = Command::Write { ino: file.ino, at: Some(0), len, head, extent: None, kill_priv: false };
     session.session().call(write).await.expect("a reply")
@@ -82,12 +82,8 @@ async fn a_silent_node_keeps_removed_files_until_their_space_is_needed() {
     let (parent, name, cred) = (Ino::ROOT, b"a".to_vec(), Cred { uid: 0, gid: 0 });
     let unlink = Command::Unlink { parent, name, pinned: true, cred };
     let Ok(Reply::Removed(_)) = here.session().call(unlink).await else { panic!("not removed") };
-    let pinned = Query::Pinned {
-        volume: VolumeId(1),
-        session: here.session().info().session,
-        after: Ino(0),
-        max: 9,
-    };
+    let pinned =
+        Query::Pinned { volume: VolumeId(1), session: here.session().info().session, after: Ino(0), max: 9 };
     let Ok(Answer::Inodes(inos)) = here.session().read(pinned).await else { panic!("no answer") };
     here.session().call(Command::UnpinAll { inos }).await.expect("given up here");
     assert_eq!((gone.session().settle(1).await, fencing.fenced()), (Ok(()), 0), "no call has needed it");

@@ -88,7 +88,7 @@ fn with_snapshot() -> (tempfile::TempDir, Options) {
 }
 
 fn open(data: &Path, options: Options) -> Result<Replica, OpenError> {
-    let group = Group { peers: Arc::new(Nobody), address: "a".into(), others: Vec::new(), may_begin: true };
+    let group = Group { peers: Arc::new(NoPeers), address: "a".into(), others: Vec::new(), may_begin: true };
     Replica::open(data, options, group)
 }
 
@@ -113,9 +113,9 @@ async fn a_replica_that_has_just_got_a_snapshot_can_go_on_alone() {
     assert!(alone.figures().partition.applied > Some(SENT));
 }
 
-struct Nobody;
+struct NoPeers;
 
-impl Peers for Nobody {
+impl Peers for NoPeers {
     fn call(&self, _: &str, _: Vec<u8>) -> PeerFuture {
         Box::pin(std::future::ready(Err(Unreachable("no replica is there".into()))))
     }

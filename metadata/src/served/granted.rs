@@ -32,7 +32,7 @@ pub(super) struct Polls {
 }
 
 /// One of them, until it is dropped.
-struct Place<'a> {
+struct PollPermit<'a> {
     of: &'a Polls,
     node: u64,
 }
@@ -42,12 +42,12 @@ impl Polls {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn enter(&self, node: u64) -> Option<Place<'_>> {
+    fn enter(&self, node: u64) -> Option<PollPermit<'_>> {
         let mut waiting = self.waiting();
         let count = waiting.entry(node).or_default();
         (*count < OF_NODE_MAX).then(|| {
             *count += 1;
-            Place { of: self, node }
+            PollPermit { of: self, node }
         })
     }
 
@@ -59,7 +59,7 @@ impl Polls {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for PollPermit<'_> {
     fn drop(&mut self) {
         let mut waiting = self.of.waiting();
         match waiting.get_mut(&self.node) {
@@ -77,8 +77,8 @@ pub(super) fn may_free(command: &Command) -> bool {
 impl Inner {
     /// Answers a query. One for locks that were granted waits for some, up to a timeout.
     pub(super) async fn read(self: Arc<Inner>, caller: Caller, query: Query) -> Result<Vec<u8>, Refused> {
-        let place = if is_granted_to(&query) { self.polls.enter(caller.node) } else { None };
-        if place.is_none() {
+        let permit = if is_granted_to(&query) { self.polls.enter(caller.node) } else { None };
+        if permit.is_none() {
             return Arc::clone(&self).read_now(caller, query).await;
         }
         let (nothing, until) = (Response::Answer(Answer::Rows(Vec::new())).to_bytes(), Instant::now() + WAIT);

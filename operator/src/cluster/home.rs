@@ -129,7 +129,7 @@ impl Homes {
 
     /// Applies the PersistentVolume of each of `pods` replicas. Those that have none yet get one on a node of `candidates`, in this
     /// order; without a free node they stay without.
-    pub async fn settle(
+    pub async fn assign(
         &mut self,
         cluster: &Cluster,
         pods: usize,

@@ -15,7 +15,7 @@ use crate::api::{ApiError, apply, owned_by};
 use crate::cluster::build::{self, Part, Plan};
 use crate::cluster::home::Homes;
 use crate::cluster::observe::Report;
-use crate::cluster::replicas::{Group, Member, PodOf, Replica, State, Step};
+use crate::cluster::replicas::{Group, Member, MemberState, PodOf, Replica, Step};
 use crate::cluster::{Trouble, nodes};
 use crate::office::Open;
 
@@ -107,7 +107,7 @@ impl Site<'_> {
                 pod: pod.map(|pod| pod_of(pod, revision.as_deref(), self.nodes, now)),
                 is_given_up: home.is_some_and(|home| home.is_given_up),
                 has_old_claim: home.is_some_and(|home| home.has_old_claim),
-                state: member.map_or(State::Away, |member| member.state),
+                state: member.map_or(MemberState::Away, |member| member.state),
                 behind: member.and_then(|member| member.behind),
             }
         };
@@ -192,7 +192,7 @@ fn members(report: Option<&Report>, addresses: &[String]) -> Vec<Member> {
         id: one.id.clone(),
         // The only replica of an earlier release has no address yet.
         number: addresses.iter().position(|at| *at == one.address).or(one.address.is_empty().then_some(0)),
-        state: State::parse(&one.state),
+        state: MemberState::parse(&one.state),
         behind: one.behind,
     };
     all.into_iter().flatten().map(member).collect()
@@ -227,7 +227,7 @@ mod tests {
 
     use super::{members, pod_of};
     use crate::cluster::observe::Report;
-    use crate::cluster::replicas::{PodOf, State};
+    use crate::cluster::replicas::{MemberState, PodOf};
 
     #[test]
     fn members_are_known_by_their_addresses() {
@@ -245,9 +245,9 @@ mod tests {
         assert_eq!(
             told,
             [
-                (Some(1), State::Leads, Some(0)),
-                (None, State::Follows, None),
-                (Some(0), State::Learns, Some(9))
+                (Some(1), MemberState::Leads, Some(0)),
+                (None, MemberState::Follows, None),
+                (Some(0), MemberState::Learns, Some(9))
             ]
         );
         assert!(members(None, &addresses).is_empty());

@@ -114,7 +114,7 @@ async fn bring_further(cluster: &Cluster, operator: &Operator) -> Result<Seen, T
     let pods = metadata::pods(cluster, homes.begun, operator).await?.max(homes.pods());
     let wanted = replicas::wanted(metadata::asked(cluster), pods, nodes::room(&candidates, &homes.nodes()));
     let pods = if pods > 0 { pods } else { wanted };
-    homes.settle(cluster, pods, &candidates, operator).await?;
+    homes.assign(cluster, pods, &candidates, operator).await?;
     let mut addresses = Vec::new();
     for service in build::services(cluster, build::reserved(pods.max(wanted))) {
         let applied = apply(client, &settings.namespace, &owned_by(cluster, service)).await?;

@@ -5,7 +5,7 @@ use k8s_api::{Cluster, ClusterPhase, ReplicaStatus};
 use crate::cluster::build;
 use crate::cluster::metadata::asked;
 use crate::cluster::nodes::Host;
-use crate::cluster::replicas::{Group, LAG_MAX, Replica, State};
+use crate::cluster::replicas::{Group, LAG_MAX, MemberState, Replica};
 use crate::cluster::status::{Verdict, verdict};
 
 const MANUAL: &str = "docs/KUBERNETES.md, \"When a majority of the metadata is lost\"";
@@ -27,14 +27,16 @@ pub fn replicas(cluster: &Cluster, group: &Group) -> Vec<ReplicaStatus> {
 
 /// Replicas that serve, of the desired number.
 pub fn brief(group: &Group) -> Option<String> {
-    let serving =
-        group.replicas.iter().filter(|replica| matches!(replica.state, State::Leads | State::Follows));
+    let serving = group
+        .replicas
+        .iter()
+        .filter(|replica| matches!(replica.state, MemberState::Leads | MemberState::Follows));
     (group.wanted > 0).then(|| format!("{}/{}", serving.count(), group.wanted))
 }
 
 /// The node of the leader, or of the only replica.
 pub fn leader(group: &Group) -> Option<String> {
-    let leads = group.replicas.iter().find(|replica| replica.state == State::Leads);
+    let leads = group.replicas.iter().find(|replica| replica.state == MemberState::Leads);
     leads.or(group.replicas.first().filter(|_| group.replicas.len() == 1))?.node.clone()
 }
 
@@ -69,10 +71,10 @@ pub fn lost(group: &Group) -> Option<Verdict> {
 
 /// What a cluster with a leader lacks: a replica is away, or has no node.
 pub fn lacking(group: &Group) -> Option<Verdict> {
-    let is_away = |replica: &&Replica| replica.state == State::Away && replica.host != Host::Ready;
+    let is_away = |replica: &&Replica| replica.state == MemberState::Away && replica.host != Host::Ready;
     let away = on_nodes(group.replicas.iter().filter(is_away));
     if let Some(node) = away.first() {
-        let voters = group.members.iter().filter(|member| member.state != State::Learns).count();
+        let voters = group.members.iter().filter(|member| member.state != MemberState::Learns).count();
         let spare = voters.saturating_sub(away.len() + voters / 2 + 1);
         let message = format!(
             "the replica of the metadata on {} is away: {}",
@@ -96,7 +98,7 @@ pub fn lacking(group: &Group) -> Option<Verdict> {
 /// The progress towards the desired number of replicas.
 pub fn changing(group: &Group) -> Option<Verdict> {
     let (pods, wanted) = (group.replicas.len(), group.wanted);
-    let learns = group.replicas.iter().filter(|replica| replica.state == State::Learns).count();
+    let learns = group.replicas.iter().filter(|replica| replica.state == MemberState::Learns).count();
     (pods != wanted || learns > 0).then(|| {
         let voters = pods - learns;
         let message = format!("replicas of the metadata: {voters} have a vote, and {wanted} will");

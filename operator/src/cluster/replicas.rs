@@ -15,7 +15,7 @@ const AWAY_MAX: i64 = 600;
 
 /// The role of a member in the metadata's group, as the leader sees it: the one with most first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
-pub enum State {
+pub enum MemberState {
     /// It leads.
     Leads,
     /// It has a vote.
@@ -27,24 +27,24 @@ pub enum State {
     Away,
 }
 
-impl State {
+impl MemberState {
     /// As the status document names it.
-    pub fn parse(word: &str) -> State {
+    pub fn parse(word: &str) -> MemberState {
         match word {
-            "leads" => State::Leads,
-            "follows" => State::Follows,
-            "learns" => State::Learns,
-            _ => State::Away,
+            "leads" => MemberState::Leads,
+            "follows" => MemberState::Follows,
+            "learns" => MemberState::Learns,
+            _ => MemberState::Away,
         }
     }
 
-    /// As [`State::parse`] reads it.
+    /// As [`MemberState::parse`] reads it.
     pub fn as_str(self) -> &'static str {
         match self {
-            State::Leads => "leads",
-            State::Follows => "follows",
-            State::Learns => "learns",
-            State::Away => "away",
+            MemberState::Leads => "leads",
+            MemberState::Follows => "follows",
+            MemberState::Learns => "learns",
+            MemberState::Away => "away",
         }
     }
 }
@@ -57,7 +57,7 @@ pub struct Member {
     /// The number of its pod, by its address.
     pub number: Option<usize>,
     /// Its role.
-    pub state: State,
+    pub state: MemberState,
     /// Log entries that it lacks, if the leader knows that.
     pub behind: Option<u64>,
 }
@@ -97,7 +97,7 @@ pub struct Replica {
     /// Its pod still uses the claim of an earlier PersistentVolume.
     pub has_old_claim: bool,
     /// Its role in the group.
-    pub state: State,
+    pub state: MemberState,
     /// Log entries that it lacks, if the leader knows that.
     pub behind: Option<u64>,
 }
@@ -105,12 +105,12 @@ pub struct Replica {
 impl Replica {
     /// Whether it serves, and has caught up.
     fn is_whole(&self) -> bool {
-        matches!(self.state, State::Leads | State::Follows) && self.has_caught_up()
+        matches!(self.state, MemberState::Leads | MemberState::Follows) && self.has_caught_up()
     }
 
     fn has_caught_up(&self) -> bool {
         let is_up = self.pod.as_ref().is_some_and(|pod| pod.is_ready && !pod.is_ending);
-        is_up && self.state != State::Away && self.behind.is_some_and(|behind| behind <= LAG_MAX)
+        is_up && self.state != MemberState::Away && self.behind.is_some_and(|behind| behind <= LAG_MAX)
     }
 
     /// For how long its node or its pod has not been ready, in seconds.
@@ -174,14 +174,14 @@ impl Group {
 
     /// Whether a majority of the voters lives without one replica.
     fn lives_without(&self, replica: &Replica) -> bool {
-        let voters = || self.members.iter().filter(|member| member.state != State::Learns);
+        let voters = || self.members.iter().filter(|member| member.state != MemberState::Learns);
         // A pod that ends or starts serves nothing, though the leader heard it a moment ago.
         let is_up = |number: Option<usize>| {
             let mut own = self.replicas.iter().filter(|one| Some(one.number) == number);
             own.all(|one| one.pod.as_ref().is_some_and(|pod| pod.is_ready && !pod.is_ending))
         };
         let others = voters().filter(|member| {
-            member.state != State::Away && member.number != Some(replica.number) && is_up(member.number)
+            member.state != MemberState::Away && member.number != Some(replica.number) && is_up(member.number)
         });
         others.count() * 2 > voters().count()
     }
@@ -194,7 +194,7 @@ impl Group {
         let is_lost = |replica: &&Replica| match self.has_begun {
             _ if replica.is_given_up => self.lives_without(replica),
             true => {
-                replica.state == State::Away
+                replica.state == MemberState::Away
                     && replica.away_seconds() >= AWAY_MAX
                     && self.has_spare
                     && self.lives_without(replica)
@@ -222,8 +222,8 @@ impl Group {
         if let Some((replica, _)) = outdated().find(|(_, pod)| !pod.is_running) {
             return Some(Step::Renew(replica.number));
         }
-        let (next, _) =
-            outdated().min_by_key(|(replica, _)| (replica.is_whole(), replica.state == State::Leads))?;
+        let (next, _) = outdated()
+            .min_by_key(|(replica, _)| (replica.is_whole(), replica.state == MemberState::Leads))?;
         // One that is no member yet may wait for just this pod.
         let is_member = |one: &Replica| {
             let mut members = self.members.iter();

@@ -1,9 +1,9 @@
-use super::{Group, Member, PodOf, Replica, State, Step, wanted};
+use super::{Group, Member, MemberState, PodOf, Replica, Step, wanted};
 use crate::cluster::nodes::Host;
 
 /// A group whose members are all whole; the first one leads.
 fn whole(pods: usize) -> Group {
-    let state = |number| if number == 0 { State::Leads } else { State::Follows };
+    let state = |number| if number == 0 { MemberState::Leads } else { MemberState::Follows };
     let pod = PodOf { is_ready: true, is_running: true, is_newest: true, ..PodOf::default() };
     let replica = |number| Replica {
         number,
@@ -32,11 +32,11 @@ fn whole(pods: usize) -> Group {
 /// Takes a replica's node away, as the leader and Kubernetes see it.
 fn lose(group: &mut Group, number: usize, host: Host) {
     let replica = &mut group.replicas[number];
-    (replica.host, replica.state) = (host, State::Away);
+    (replica.host, replica.state) = (host, MemberState::Away);
     if let Some(pod) = &mut replica.pod {
         (pod.is_ready, pod.is_cut_off) = (false, true);
     }
-    group.members[number].state = State::Away;
+    group.members[number].state = MemberState::Away;
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn a_lost_replica_is_replaced_only_while_the_others_are_a_majority() {
     // No leader says anything.
     assert_eq!(with(&|group| group.members.clear()), None);
     // Only Kubernetes does not see it: its group does.
-    let is_heard = |group: &mut Group| group.replicas[1].state = State::Follows;
+    let is_heard = |group: &mut Group| group.replicas[1].state = MemberState::Follows;
     assert_eq!(with(&is_heard), None);
     // Alone it has the only data.
     let mut alone = whole(1);
@@ -134,7 +134,7 @@ fn it_grows_by_one_replica_at_a_time_once_all_callers_look_for_the_leader() {
     assert_eq!(Group { is_sought: false, ..group.clone() }.next(), None);
     assert_eq!(group.next(), Some(Step::Grow));
     let mut learner = whole(2).replicas.remove(1);
-    (learner.state, learner.behind) = (State::Learns, Some(50_000));
+    (learner.state, learner.behind) = (MemberState::Learns, Some(50_000));
     group.replicas.push(learner);
     assert_eq!(group.next(), None);
     group.replicas[1].behind = Some(10);
@@ -191,6 +191,6 @@ fn an_update_spares_a_pod_whose_kubelet_is_silent_and_begins_with_one_that_is_no
         .iter_mut()
         .filter_map(|replica| replica.pod.as_mut())
         .for_each(|pod| pod.is_newest = false);
-    group.replicas[2].state = State::Away;
+    group.replicas[2].state = MemberState::Away;
     assert_eq!(group.next(), Some(Step::Renew(2)));
 }

@@ -5,7 +5,7 @@ use uuid::Uuid;
 use super::{Seen, Stuck, of};
 use crate::cluster::nodes::Host;
 use crate::cluster::observe::{Data, DiskOf, Problem, Report, Rollout};
-use crate::cluster::replicas::{Group, Member, Replica, State};
+use crate::cluster::replicas::{Group, Member, MemberState, Replica};
 
 fn cluster() -> Cluster {
     let metadata =
@@ -30,7 +30,7 @@ fn set(name: &str, wanted: i32, ready: i32) -> Rollout {
 
 /// Replicas of the metadata on these nodes; the first one leads.
 fn group(nodes: &[&str]) -> Group {
-    let state = |number| if number == 0 { State::Leads } else { State::Follows };
+    let state = |number| if number == 0 { MemberState::Leads } else { MemberState::Follows };
     let replica = |(number, node): (usize, &&str)| Replica {
         number,
         node: Some((*node).to_owned()),
@@ -252,8 +252,8 @@ fn replicas_are_told_with_who_leads_and_who_is_away() {
 
     let lose = |seen: &mut Seen, number: usize| {
         let replica = &mut seen.group.replicas[number];
-        (replica.state, replica.host) = (State::Away, Host::Away(9));
-        seen.group.members[number].state = State::Away;
+        (replica.state, replica.host) = (MemberState::Away, Host::Away(9));
+        seen.group.members[number].state = MemberState::Away;
     };
     let mut one = three();
     lose(&mut one, 1);

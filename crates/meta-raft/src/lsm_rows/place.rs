@@ -15,14 +15,14 @@ const BYTES: usize = 16;
 
 /// The rows of one name below a folder, of which one generation counts.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct Generations {
     /// The first generation's folder. Others have its name with their number behind it.
     base: PathBuf,
 }
 
-impl Place {
-    pub(super) fn new(base: &Path) -> Place {
-        Place { base: base.to_path_buf() }
+impl Generations {
+    pub(super) fn new(base: &Path) -> Generations {
+        Generations { base: base.to_path_buf() }
     }
 
     fn named(&self, suffix: &str) -> PathBuf {
@@ -104,6 +104,6 @@ impl Place {
 
 /// The folder in which the rows of this name lie now.
 pub fn rows_folder(base: &Path) -> Result<PathBuf, RowsOpenError> {
-    let place = Place::new(base);
+    let place = Generations::new(base);
     place.current().map(|generation| place.folder(generation))
 }

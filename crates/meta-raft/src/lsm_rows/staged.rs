@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use namespace::{Batch, RowsError, Write};
 
 use super::generation::Generation;
-use super::place::Place;
+use super::place::Generations;
 use super::{Room, RowsOpenError};
 use crate::rows::{Applied, INSTALLED_KEY, Row, Stage, SyncError, position_row};
 
@@ -23,7 +23,7 @@ pub struct StagedRows {
 }
 
 impl StagedRows {
-    pub(super) fn new(place: &Place, number: u64, log: [u8; 16]) -> Result<StagedRows, SyncError> {
+    pub(super) fn new(place: &Generations, number: u64, log: [u8; 16]) -> Result<StagedRows, SyncError> {
         let path = place.folder(number);
         let io = |path: &PathBuf| {
             let path = path.clone();

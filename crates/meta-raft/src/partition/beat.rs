@@ -105,7 +105,7 @@ impl<R: RowStore, M: StateMachine> Beater<R, M> {
     }
 
     /// The log fills with entries that the synced rows have, or has some that are not sent any more: Raft had not heard of
-    /// these rows when it was last asked to purge, or sends the entries to a slow replica. Nobody else asks again while
+    /// these rows when it was last asked to purge, or sends the entries to a slow replica. No other task asks again while
     /// writers wait for the space.
     fn is_held(&self) -> bool {
         let (synced, first) = (self.synced(), self.storage.shared.contents().first());

@@ -116,7 +116,7 @@ pub(super) async fn run<R: RowStore, M: StateMachine>(
         let (wanted, silent) = {
             let told = told.borrow_watched();
             let (members, heard, mut has) = (members(&told), heard(&told), known(&told));
-            // A learner that is gone again would be a vote that nobody casts.
+            // A learner that is gone again would raise the quorum and never vote.
             has.retain(|id, _| heard.contains(id));
             let wanted = voters(&members, &has, told.last_log_index.unwrap_or(0));
             (wanted, silent(&members, &heard))

@@ -42,7 +42,7 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     if let Some(need) = super::missing_class(cluster)? {
         return Ok(Outcome::Skipped(need));
     }
-    let before = settled(cluster, |_| true).context("before the test")?;
+    let before = reclaimed(cluster, |_| true).context("before the test")?;
     let namespace = namespace_of("churn");
     let pod = include_str!("../../../../e2e/churn.yaml").replace("IMAGE", image);
     let mut manifest = String::new();
@@ -64,7 +64,7 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
         "churn: deleted after {:.1} s; pods of driver, metadata, operator and controller were ended {ended} times in turn",
         began.elapsed().as_secs_f64()
     );
-    let after = settled(cluster, |now| *now == before);
+    let after = reclaimed(cluster, |now| *now == before);
     after.with_context(|| format!("something is left of what was deleted; before there were {before:?}"))?;
     let claims = "--output=jsonpath={.items[*].spec.claim}";
     let claims = cluster.ask(&["get", "volumes.holdfast.io", "--namespace", NAMESPACE, claims])?;
@@ -115,7 +115,7 @@ struct Left {
 }
 
 /// What there is when all that was deleted is freed, once it is as expected.
-fn settled(cluster: &Cluster, is_expected: impl Fn(&Left) -> bool) -> anyhow::Result<Left> {
+fn reclaimed(cluster: &Cluster, is_expected: impl Fn(&Left) -> bool) -> anyhow::Result<Left> {
     let mut last = None;
     let found = wait::until_some(FREED_MAX, "was all space free", || {
         let (metadata, client) =

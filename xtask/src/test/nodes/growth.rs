@@ -30,7 +30,7 @@ fn changes(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     let ((), syncs) = load.run(&mount, |running| {
         for count in [3, 5] {
             lab.grow_metadata(count)?;
-            is_settled(lab, running, count).with_context(|| format!("growing to {count}"))?;
+            survives_failover(lab, running, count).with_context(|| format!("growing to {count}"))?;
             // Until here the first one was started as it was alone. Blank it would begin another group.
             lab.name_replicas()?;
         }
@@ -43,7 +43,7 @@ fn changes(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
 }
 
 /// So many replicas have all, writers go on, and do so without the one that leads.
-fn is_settled(lab: &mut Lab, running: &Running<'_>, count: u8) -> anyhow::Result<()> {
+fn survives_failover(lab: &mut Lab, running: &Running<'_>, count: u8) -> anyhow::Result<()> {
     until(REPLACED_WITHIN, "all replicas with a vote", || is_whole(lab, count.into()))?;
     goes_on(running)?;
     let leader = target(&lab.leader()?)?;
@@ -58,5 +58,5 @@ fn shrinks(lab: &mut Lab, running: &Running<'_>) -> anyhow::Result<()> {
     let others = (1..=5).map(|number| format!("metadata-{number}")).filter(|name| *name != leader);
     let gone: Vec<String> = others.take(2).collect();
     lab.remove_metadata(&leader, &gone)?;
-    is_settled(lab, running, 3)
+    survives_failover(lab, running, 3)
 }

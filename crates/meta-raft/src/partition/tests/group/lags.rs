@@ -81,7 +81,7 @@ fn a_slow_replica_does_not_fill_the_log_of_the_leader() {
 }
 
 #[test]
-fn a_silent_leader_is_named_to_nobody() {
+fn no_caller_is_redirected_to_a_silent_leader() {
     simulate(3, async {
         let wire = Wire::default();
         let (mut machines, parts) = three(&wire).await;
