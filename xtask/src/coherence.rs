@@ -10,13 +10,17 @@
 //! | `draw` | the random choice of calls |
 //! | `tree` | the model |
 //! | `client` | the real calls on a mount |
+//! | `lock` | file locks, in the model and on a mount |
 //! | `shrink` | the search for the few calls that a failure needs |
 //! | `work` | what applications do together: a log, mail, a build |
+//! | `database` | one SQLite file that all mounts change |
 //! | `storm` | what is hard to keep apart: renames, removals and replaced files under readers |
 
 mod call;
 mod client;
+pub mod database;
 mod draw;
+mod lock;
 mod outcome;
 mod shrink;
 mod storm;
@@ -80,6 +84,7 @@ const TESTS: &[Test] = &[
     ("records", work::records),
     ("mail", work::mail),
     ("build", work::build),
+    ("database", database::run),
     ("replaced", storm::replaced),
     ("renamed", storm::renamed),
     ("removed", storm::removed),
@@ -112,7 +117,7 @@ fn folder(args: &Args, name: &str) -> anyhow::Result<Vec<PathBuf>> {
 }
 
 /// Does something so many times at once.
-fn each(numbers: Range<usize>, what: impl Fn(usize) -> anyhow::Result<()> + Sync) -> anyhow::Result<()> {
+pub fn each(numbers: Range<usize>, what: impl Fn(usize) -> anyhow::Result<()> + Sync) -> anyhow::Result<()> {
     let what = &what;
     std::thread::scope(|scope| {
         let workers: Vec<_> = numbers.map(|number| scope.spawn(move || what(number))).collect();
@@ -209,7 +214,7 @@ fn round(Args { dirs, patient, .. }: &Args, seed: u64, calls: u64) -> anyhow::Re
     while (steps.len() as u64) < calls && wrong.is_none() {
         let client = draw.client(steps.last().map_or(0, |last| last.0), dirs.len());
         let call = match steps.last() {
-            Some((before, last)) if !matches!(last, Call::Look { .. }) => {
+            Some((before, last)) if !matches!(last, Call::Look { .. } | Call::Lock { .. }) => {
                 draw.look(&world.tree, client, (*before, last))
             }
             _ => draw.change(&world.tree, client),

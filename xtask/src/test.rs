@@ -48,6 +48,10 @@ pub struct Args {
     #[arg(long, value_name = "STAGE")]
     pub only: Vec<String>,
 
+    /// Of the stage `nodes` or `shared` only this part; repeat it for more.
+    #[arg(long, requires = "only")]
+    pub part: Vec<String>,
+
     /// The full counts instead of those that fit into a CI run.
     #[arg(long)]
     pub long: bool,
@@ -65,12 +69,35 @@ pub struct Run {
     pub seed: u64,
     /// The names of the tests and stages that ran and passed.
     pub passed: BTreeSet<String>,
+    /// The parts that were asked for; none means all.
+    parts: Vec<String>,
 }
+
+/// Tests of a stage that need nothing of its others, by the name that `--part` takes.
+type Part = (&'static str, fn(&Run, &mut Tally) -> anyhow::Result<()>);
 
 impl Run {
     /// An empty folder of the stage's own.
     pub fn scratch(&self, stage: &str) -> anyhow::Result<PathBuf> {
         empty_scratch(stage)
+    }
+
+    /// Runs those of a stage's parts that were asked for, up to the first that fails: its cluster runs on, for diagnosis.
+    fn each_part(&self, parts: &[Part], tally: &mut Tally) -> anyhow::Result<()> {
+        let names: Vec<&str> = parts.iter().map(|(name, _)| *name).collect();
+        for name in &self.parts {
+            ensure!(
+                names.contains(&name.as_str()),
+                "there is no part {name}; there are {}",
+                names.join(", ")
+            );
+        }
+        for (name, part) in parts {
+            if tally.failed() == 0 && (self.parts.is_empty() || self.parts.iter().any(|one| one == name)) {
+                part(self, tally).with_context(|| format!("part {name}"))?;
+            }
+        }
+        Ok(())
     }
 
     /// `few` in CI, `many` in a long run.
@@ -190,7 +217,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         .filter(|stage| args.only.is_empty() || args.only.iter().any(|name| name == stage.name))
         .collect();
     let began = Instant::now();
-    let mut run = Run { long: args.long, seed: args.seed, passed: BTreeSet::new() };
+    let mut run = Run { long: args.long, seed: args.seed, passed: BTreeSet::new(), parts: args.part.clone() };
     println!("random choices start from seed {}", args.seed);
     enough_space()?;
     let mounts = chosen.iter().any(|stage| stage.needs_release);
@@ -359,7 +386,7 @@ mod tests {
 
     #[test]
     fn a_failed_stage_says_how_to_repeat_it() {
-        let args = |long| Args { only: Vec::new(), long, seed: 7 };
+        let args = |long| Args { only: Vec::new(), part: Vec::new(), long, seed: 7 };
         assert_eq!(again(Some("fsx"), &args(false)), "cargo xtask test --only fsx --seed 7");
         assert_eq!(again(Some("fsx"), &args(true)), "cargo xtask test --only fsx --long --seed 7");
         assert_eq!(again(None, &args(false)), "cargo xtask test --seed 7");

@@ -2,6 +2,8 @@
 
 use std::fmt::{self, Display, Formatter};
 
+use super::lock::{Level, Scope};
+
 /// The names in each directory: so few that calls meet.
 pub const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
@@ -113,6 +115,8 @@ pub enum Call {
     SetXattr { on: On, name: u8, len: u64, salt: u64 },
     /// removexattr(2).
     RemoveXattr { on: On, name: u8 },
+    /// flock(2) or fcntl(2), without waiting.
+    Lock { slot: u8, scope: Scope, level: Level },
     /// Changes nothing.
     Look { on: On, aspect: Aspect },
 }
@@ -133,7 +137,7 @@ impl Call {
                 On::Path(from) => vec![from, to],
                 On::Slot(_) => vec![to],
             },
-            Call::Close { .. } => Vec::new(),
+            Call::Close { .. } | Call::Lock { .. } => Vec::new(),
             Call::Chmod { on, .. }
             | Call::Write { on, .. }
             | Call::Append { on, .. }
@@ -162,6 +166,7 @@ impl Call {
             | Call::Allocate { on: On::Slot(slot), .. }
             | Call::SetXattr { on: On::Slot(slot), .. }
             | Call::RemoveXattr { on: On::Slot(slot), .. }
+            | Call::Lock { slot, .. }
             | Call::Look { on: On::Slot(slot), .. } => Some(*slot),
             _ => None,
         }
@@ -194,6 +199,7 @@ impl Display for Call {
             Call::Copy { from, span, to, to_at } => write!(f, "copy {from} {span} to {to} {to_at}"),
             Call::SetXattr { on, name, len, .. } => write!(f, "setxattr {on} {name} {len}"),
             Call::RemoveXattr { on, name } => write!(f, "removexattr {on} {name}"),
+            Call::Lock { slot, scope, level } => write!(f, "lock slot {slot} {scope:?} {level:?}"),
             Call::Look { on, aspect } => write!(f, "look {on} {aspect:?}"),
         }
     }

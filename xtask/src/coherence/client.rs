@@ -13,6 +13,7 @@ use rustix::fs::{
 use rustix::io::{self, Errno};
 
 use super::call::{ATTRIBUTES, Aspect, Call, Mode, NAMES, On, Route, SLOTS};
+use super::lock;
 use super::outcome::{Kind, Outcome, Stamp};
 use super::tree::NOWHERE;
 use crate::random::content;
@@ -75,6 +76,12 @@ impl Client {
         self.slots[usize::from(slot)].as_ref().map(AsFd::as_fd).ok_or(Errno::BADF)
     }
 
+    /// Closes what a slot has, and puts this there.
+    fn replace(&mut self, slot: u8, file: Option<OwnedFd>) -> io::Result<()> {
+        let closed = std::mem::replace(&mut self.slots[usize::from(slot)], file);
+        closed.map_or(Ok(()), |closed| lock::release(closed.as_fd()))
+    }
+
     fn open(&self, path: &Route, more: OFlags) -> io::Result<OwnedFd> {
         fs::open(self.path(path), OFlags::CLOEXEC | more, Bits::from_raw_mode(0o600))
     }
@@ -94,16 +101,17 @@ impl Client {
                 flags.set(OFlags::CREATE, *create);
                 flags.set(OFlags::EXCL, *create && *exclusive);
                 flags.set(OFlags::TRUNC, *truncate);
-                self.slots[usize::from(*slot)] = Some(self.open(path, flags)?);
+                self.replace(*slot, Some(self.open(path, flags)?))?;
             }
             Call::OpenDir { path, slot } => {
                 let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW;
-                self.slots[usize::from(*slot)] = Some(self.open(path, flags)?);
+                self.replace(*slot, Some(self.open(path, flags)?))?;
             }
             Call::Nameless { dir, slot } => {
-                self.slots[usize::from(*slot)] = Some(self.open(dir, OFlags::TMPFILE | OFlags::RDWR)?);
+                self.replace(*slot, Some(self.open(dir, OFlags::TMPFILE | OFlags::RDWR)?))?;
             }
-            Call::Close { slot } => self.slots[usize::from(*slot)] = None,
+            Call::Close { slot } => self.replace(*slot, None)?,
+            Call::Lock { slot, scope, level } => lock::set(self.slot(*slot)?, *scope, *level)?,
             Call::MakeDir { path } => fs::mkdir(self.path(path), Bits::from_raw_mode(0o700))?,
             Call::Symlink { path } => fs::symlink(NOWHERE, self.path(path))?,
             Call::Link { from: On::Path(from), to } => fs::link(self.path(from), self.path(to))?,

@@ -1,6 +1,7 @@
 //! Which call comes next. What it is about is there as a rule, and now and then it is not.
 
 use super::call::{Aspect, Call, Mode, NAMES, On, Route, SLOTS, Span};
+use super::lock::{BYTES, Level, Scope};
 use super::tree::Tree;
 use crate::random::Random;
 
@@ -91,7 +92,7 @@ impl Draw {
     /// The next call of a client that changes something.
     pub fn change(&mut self, tree: &Tree, client: usize) -> Call {
         let (slot, salt) = (self.below(SLOTS as u64) as u8, self.random.next());
-        let kind = if self.is_one_file { [0, 1, 65][self.below(3) as usize] } else { self.below(100) };
+        let kind = if self.is_one_file { [0, 1, 65, 100][self.below(4) as usize] } else { self.below(104) };
         match kind {
             0..14 => {
                 let path = if self.below(2) == 0 { self.new_path(tree) } else { self.path(tree) };
@@ -135,8 +136,17 @@ impl Draw {
                 let (name, len) = (self.below(2) as u8, self.below(1_500));
                 Call::SetXattr { on: self.on(tree, client), name, len, salt }
             }
-            _ => Call::RemoveXattr { on: self.on(tree, client), name: self.below(2) as u8 },
+            99 => Call::RemoveXattr { on: self.on(tree, client), name: self.below(2) as u8 },
+            _ => self.lock(slot),
         }
+    }
+
+    fn lock(&mut self, slot: u8) -> Call {
+        let (one, other) = (self.below(BYTES.into()) as u8, self.below(BYTES.into()) as u8);
+        let scope =
+            if self.below(3) == 0 { Scope::File } else { Scope::Bytes(one.min(other), one.max(other)) };
+        let level = [Level::Unlocked, Level::Shared, Level::Exclusive][self.below(3) as usize];
+        Call::Lock { slot, scope, level }
     }
 
     fn data(&mut self, tree: &Tree, client: usize, salt: u64) -> Call {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use rustix::io::Errno;
 
 use super::call::{ATTRIBUTES, Aspect, Call, Mode, NAMES, On, Route, SLOTS, Span};
+use super::lock::Held;
 use super::outcome::{Kind, Outcome, Stamp};
 use crate::random::content;
 
@@ -45,6 +46,8 @@ pub struct Tree {
     next: Id,
     /// What each client has open.
     slots: Vec<[Option<Id>; SLOTS]>,
+    /// The locks of open files, by client and slot.
+    locks: BTreeMap<(usize, u8), (Id, Held)>,
 }
 
 type Result<T> = std::result::Result<T, Errno>;
@@ -58,7 +61,7 @@ impl Tree {
     /// An empty directory, for so many clients.
     pub fn new(clients: usize) -> Tree {
         let nodes = BTreeMap::from([(ROOT, node(Kind::Directory, 0o700))]);
-        Tree { nodes, next: ROOT + 1, slots: vec![[None; SLOTS]; clients] }
+        Tree { nodes, next: ROOT + 1, slots: vec![[None; SLOTS]; clients], locks: BTreeMap::new() }
     }
 
     /// What a call of a client comes to, which the tree is changed by. `None` if it makes no sense: the slot is empty, or has a
@@ -73,8 +76,14 @@ impl Tree {
             Call::Open { .. } | Call::OpenDir { .. } | Call::Nameless { .. } => self.open(client, call),
             Call::Close { slot } => {
                 let id = self.slots[client][usize::from(*slot)].take()?;
-                self.closed(id);
+                self.closed((client, *slot), id);
                 Ok(())
+            }
+            Call::Lock { slot, scope, level } => {
+                let (owner, id) = ((client, *slot), self.file(client, &On::Slot(*slot)).ok()?);
+                let others = self.locks.iter().filter(|(other, (file, _))| **other != owner && *file == id);
+                let others: Vec<Held> = others.map(|(_, (_, held))| *held).collect();
+                self.locks.entry(owner).or_insert((id, Held::default())).1.set(*scope, *level, &others)
             }
             Call::MakeDir { path } => self.make(path, Kind::Directory, 0o700).map(|_| ()),
             Call::Symlink { path } => self.make(path, Kind::Symlink, 0o777).map(|link| {
@@ -245,7 +254,8 @@ impl Tree {
         }
     }
 
-    fn closed(&mut self, id: Id) {
+    fn closed(&mut self, owner: (usize, u8), id: Id) {
+        self.locks.remove(&owner);
         self.node(id).open -= 1;
         self.drop_unused(id);
     }
@@ -304,7 +314,7 @@ impl Tree {
         };
         self.node(id).open += 1;
         if let Some(before) = self.slots[client][usize::from(*slot)].replace(id) {
-            self.closed(before);
+            self.closed((client, *slot), before);
         }
         Ok(())
     }

@@ -9,6 +9,7 @@ mod growth;
 mod heal;
 mod lost;
 mod missed;
+mod quorum;
 mod replicas;
 mod verified;
 
@@ -22,7 +23,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 
-use super::{Run, Tally};
+pub use replicas::has_voters;
+
+use super::{Part, Run, Tally};
 use crate::cluster::{Lab, Shape, Target};
 use crate::crash::{Load, Running};
 use crate::tree;
@@ -33,8 +36,25 @@ const GOES_ON_WITHIN: Duration = Duration::from_secs(60);
 
 type Case = fn(&Run, &mut Lab) -> anyhow::Result<()>;
 
-/// Runs every case.
+const PARTS: &[Part] = &[
+    ("faults", on_one_cluster),
+    ("heal", heal::run),
+    ("replicas", replicas::run),
+    ("growth", growth::run),
+    ("quorum", quorum::run),
+    ("cycles", cycles::run),
+];
+
+/// These have no short form.
+const LONG: &[Part] = &[("away", away::run), ("missed", missed::run)];
+
+/// Runs the stage.
 pub fn run(run: &mut Run, tally: &mut Tally) -> anyhow::Result<()> {
+    run.each_part(&[PARTS, run.count(&[], LONG)].concat(), tally)
+}
+
+/// The cases that share a cluster with one replica of the metadata.
+fn on_one_cluster(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let cases: [(&str, Case); 7] = [
         ("whatever part is killed, frozen or cut off, writers wait and see no error", faults),
         ("replies are lost again and again", lost::run),
@@ -52,27 +72,10 @@ pub fn run(run: &mut Run, tally: &mut Tally) -> anyhow::Result<()> {
                 .with_context(|| format!("with seed {}; logs are in {}", run.seed, dir.display()))
         });
         if !right {
-            break;
+            return Ok(());
         }
     }
-    if tally.failed() == 0 {
-        lab.down()?;
-        heal::run(run, tally)?;
-    }
-    if tally.failed() == 0 {
-        replicas::run(run, tally)?;
-    }
-    if tally.failed() == 0 {
-        growth::run(run, tally)?;
-    }
-    if tally.failed() == 0 {
-        cycles::run(run, tally)?;
-    }
-    if run.long && tally.failed() == 0 {
-        away::run(run, tally)?;
-        missed::run(run, tally)?;
-    }
-    Ok(())
+    lab.down()
 }
 
 fn target(name: &str) -> anyhow::Result<Target> {

@@ -106,14 +106,14 @@ fn opens_in_a_cluster(scratch: &Path, state: &str) -> anyhow::Result<()> {
     unpack(scratch, state)?;
     let data = scratch.join(state);
     let moved = Moved::new(scratch, &data, &[data.join("disks/disk-0")])?;
+    let look = |mount: &Path, new: &str| {
+        is_whole(mount, state)?;
+        fs::write(mount.join(new), new).context("write a new file")
+    };
     for start in ["first", "second"] {
-        let look = |mount: &Path| {
-            is_whole(mount, state)?;
-            fs::write(mount.join(start), start).context("write a new file")
-        };
-        moved.serve(look).with_context(|| format!("{start} start"))?;
+        moved.serve(|mount| look(mount, start)).with_context(|| format!("{start} start"))?;
     }
-    Ok(())
+    moved.grow(|mount| look(mount, "grown")).context("grown to three replicas")
 }
 
 fn opens_whole(scratch: &Path, state: &str) -> anyhow::Result<()> {

@@ -3,6 +3,7 @@
 mod fenced;
 mod locks;
 mod nodes;
+mod storms;
 mod suites;
 
 use std::fs::{self, File};
@@ -13,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 
-use super::{Run, Tally};
+use super::{Part, Run, Tally};
 use crate::coherence;
 use crate::served::{self, Kills, Served, Up};
 
@@ -43,8 +44,20 @@ const TESTS: &[Test] = &[
     ("a removed file is read where it is open, by the next engine too", removed),
 ];
 
-/// Mounts one volume twice and runs the tests on it.
+const PARTS: &[Part] = &[
+    ("mounts", on_one_machine),
+    ("coherence", |run, tally| nodes::run(run, tally, nodes::COHERENCE)),
+    ("killed", |run, tally| nodes::run(run, tally, nodes::KILLED)),
+    ("fencing", |run, tally| nodes::run(run, tally, nodes::FENCING)),
+];
+
+/// Runs the stage.
 pub fn run(run: &mut Run, tally: &mut Tally) -> anyhow::Result<()> {
+    run.each_part(PARTS, tally)
+}
+
+/// Mounts one volume twice and runs the tests on it.
+fn on_one_machine(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let scratch = run.scratch("shared")?;
     let mut up = Up::in_folder(&scratch, "2GiB");
     let second = scratch.join("mnt2");
@@ -65,8 +78,7 @@ pub fn run(run: &mut Run, tally: &mut Tally) -> anyhow::Result<()> {
     suites::run_pjdfstest(&scratch, served.mount(), tally)?;
     served.stop()?;
     ensure!(!served::is_mounted(&second), "holdfast up stopped and left its second mount");
-    up.fsck()?;
-    nodes::run(run, tally)
+    up.fsck()
 }
 
 /// Bytes that say where they belong.
@@ -82,7 +94,7 @@ fn shows(place: &Place<'_>) -> anyhow::Result<()> {
 
 fn fsx(place: &Place<'_>) -> anyhow::Result<()> {
     let (seeds, operations) = if place.long { (5, 20_000) } else { (2, 5_000) };
-    suites::run_fsx(&place.scratch, &place.mounts[1], seeds, operations)
+    suites::run_fsx(&place.scratch, &place.mounts[1..], seeds, operations)
 }
 
 /// Each writer counts its records; one that is lost, torn or there twice breaks the order.

@@ -86,11 +86,15 @@ fn leaders_go(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
 /// Whether so many replicas have votes, and none of them is away or lags far behind.
 pub fn is_whole(lab: &Lab, count: usize) -> anyhow::Result<bool> {
     let Ok(leader) = lab.leader() else { return Ok(false) };
-    let Ok(status) = lab.status(&leader) else { return Ok(false) };
-    let all = status["metadata"]["replicas"].as_array().context("it tells of its replicas")?;
+    Ok(lab.status(&leader).is_ok_and(|status| has_voters(&status, count)))
+}
+
+/// As [`is_whole`], by the status document of a replica.
+pub fn has_voters(status: &serde_json::Value, count: usize) -> bool {
+    let Some(all) = status["metadata"]["replicas"].as_array() else { return false };
     let is_there = |one: &serde_json::Value| {
         ["leads", "follows"].iter().any(|state| one["state"] == *state)
             && one["behind"].as_u64().is_some_and(|behind| behind < 1_000)
     };
-    Ok(all.len() == count && all.iter().all(is_there))
+    all.len() == count && all.iter().all(is_there)
 }

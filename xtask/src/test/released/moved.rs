@@ -2,6 +2,7 @@
 //! by processes of their own for metadata, disks and mounts.
 
 use std::fs::File;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -11,6 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::crash::Load;
 use crate::served::{Served, Up};
+use crate::test::nodes::has_voters;
 use crate::{shell, tree, wait};
 
 /// A start, or an end, that takes longer than this has failed.
@@ -19,15 +21,18 @@ const WITHIN: Duration = Duration::from_secs(60);
 /// So much was acknowledged before the kill.
 const SYNCS: u64 = 300;
 
+/// Any free port of this machine.
+const ANY_PORT: &str = "127.0.0.1:0";
+
 /// One process of the cluster. Dropped, it is killed.
 struct Part(Child);
 
 impl Part {
     /// Starts it; answers where it serves, which it says when it does.
-    fn start(log: &Path, args: &[&str]) -> anyhow::Result<(Part, String)> {
+    fn start(log: &Path, listen: &str, args: &[&str]) -> anyhow::Result<(Part, String)> {
         let out = File::create(log).with_context(|| format!("make {}", log.display()))?;
         let mut command = Command::new(tree::holdfast());
-        command.args(args).args(["--listen", "127.0.0.1:0"]).stdin(Stdio::null());
+        command.args(args).args(["--listen", listen]).stdin(Stdio::null());
         let mut part = Part(command.stdout(out.try_clone()?).stderr(out).spawn().context("start holdfast")?);
         let at = wait::until_some(WITHIN, "ready", || {
             let said = std::fs::read_to_string(log)?;
@@ -75,8 +80,8 @@ impl Moved {
         let ca = moved.path("ca");
         shell::read(holdfast().args(["cert", "create-ca", &ca, "--cluster", cluster]))?;
         let agents = (1..=disks.len()).map(|number| (format!("agent-{number}"), "agent", number));
-        let others = [("metadata".to_string(), "metadata", 1), ("client".to_string(), "operator", 9)];
-        for (name, role, number) in agents.chain(others) {
+        let replicas = (1..=3).map(|number| (format!("metadata-{number}"), "metadata", number));
+        for (name, role, number) in agents.chain(replicas).chain([("client".to_string(), "operator", 9)]) {
             let (certs, node) = (moved.path(&format!("{name}-certs")), format!("node-{number}"));
             shell::read(
                 holdfast().args(["cert", "create", &certs, "--ca", &ca, "--role", role, "--node", &node]),
@@ -91,23 +96,53 @@ impl Moved {
 
     /// Serves, runs `look` on the mount, and stops all in order.
     pub fn serve(&self, look: impl FnOnce(&Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        let data = self.data.display().to_string();
-        let certs = self.path("metadata-certs");
-        let args = ["metadata", "serve", "--data", &data, "--certs", &certs];
-        let (metadata, at) =
-            Part::start(&self.scratch.join("metadata.log"), &args).context("the metadata")?;
+        let (metadata, at) = self.replica(1, ANY_PORT, &[])?;
+        self.mount(&at, look)?;
+        metadata.stop().context("stop the metadata")
+    }
+
+    /// Grows the metadata to three replicas, and runs `look` on a mount that only the two new ones serve.
+    pub fn grow(&self, look: impl FnOnce(&Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        // Outgoing connections take their ports from 127.0.0.1, so these stay free.
+        let free = |number| Ok(TcpListener::bind(format!("127.0.1.{number}:0"))?.local_addr()?.to_string());
+        let addresses = (1..=3).map(free).collect::<anyhow::Result<Vec<_>>>()?;
+        let all = addresses.join(",");
+        let start = |(at, number): (&String, u8)| Ok(self.replica(number, at, &["--replicas", &all])?.0);
+        let mut replicas = addresses.iter().zip(1..).map(start).collect::<anyhow::Result<Vec<_>>>()?;
+        wait::until(WITHIN, "three replicas that have everything", || {
+            let text = shell::read(holdfast().args(["status", "--json", "--data"]).arg(&self.data))?;
+            Ok(has_voters(&serde_json::from_str(&text)?, 3))
+        })?;
+        // A commit after the change of membership: the new replicas then need the first one for nothing.
+        self.mount(&all, |_| Ok(()))?;
+        drop(replicas.remove(0));
+        self.mount(&all, look)
+    }
+
+    /// Starts a replica of the metadata; the first one has the directory of `up`.
+    fn replica(&self, number: u8, listen: &str, more: &[&str]) -> anyhow::Result<(Part, String)> {
+        let name = format!("metadata-{number}");
+        let data = if number == 1 { self.data.display().to_string() } else { self.path(&name) };
+        let certs = self.path(&format!("{name}-certs"));
+        let args = [&["metadata", "serve", "--data", &data, "--certs", &certs], more].concat();
+        Part::start(&self.scratch.join(format!("{name}.log")), listen, &args).context(name)
+    }
+
+    /// Starts agents and a client of the metadata `at`, runs `look` on the mount, and stops them in order.
+    fn mount(&self, at: &str, look: impl FnOnce(&Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
         let mut agents = Vec::new();
         for (disk, number) in self.disks.iter().zip(1..) {
             let (name, disk) = (format!("agent-{number}"), disk.display().to_string());
             let (data, certs) = (self.path(&name), self.path(&format!("{name}-certs")));
-            let args = ["agent", "--data", &data, "--disk", &disk, "--metadata", &at, "--certs", &certs];
-            agents.push(Part::start(&self.scratch.join(format!("{name}.log")), &args).context(name)?.0);
+            let args = ["agent", "--data", &data, "--disk", &disk, "--metadata", at, "--certs", &certs];
+            agents.push(
+                Part::start(&self.scratch.join(format!("{name}.log")), ANY_PORT, &args).context(name)?.0,
+            );
         }
-        let client = self.client(&at).start().context("the client")?;
+        let client = self.client(at).start().context("the client")?;
         look(client.mount())?;
         client.stop()?;
-        agents.into_iter().try_for_each(Part::stop).context("stop an agent")?;
-        metadata.stop().context("stop the metadata")
+        agents.into_iter().try_for_each(Part::stop).context("stop an agent")
     }
 
     fn client(&self, metadata: &str) -> Up {

@@ -10,7 +10,7 @@ use anyhow::{Context, bail, ensure};
 use rustix::io::Errno;
 
 use super::nodes::target;
-use crate::cluster::{Lab, SHARED_VOLUME};
+use crate::cluster::{Lab, SHARED_VOLUME, Target};
 use crate::shell;
 use crate::test::Run;
 use crate::wait::{until, until_some};
@@ -26,6 +26,9 @@ const TOLD_WITHIN: Duration = Duration::from_secs(20);
 
 /// More than what lies beside an inode.
 static BEFORE: [u8; 20_000] = [1; 20_000];
+
+/// What a [`Program`] runs to replace those bytes.
+const OVERWRITE: &str = "dd if=/dev/zero bs=20000 count=1 >&3";
 
 /// Both directions. The error names the node that has the volume, and says what to do.
 pub fn refused(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
@@ -108,7 +111,7 @@ pub fn gone(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
 pub fn evicted(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     let (mount, other) = (lab.mount(4), lab.mount(1));
     fs::write(mount.join("written"), BEFORE).context("write")?;
-    let writer = Program::open(&mount.join("written"), "dd if=/dev/zero bs=20000 count=1 >&3")?;
+    let writer = Program::open(&mount.join("written"), OVERWRITE)?;
     lab.cut(&target("client-4")?)?;
     let evicted = std::thread::scope(|scope| {
         let late = scope.spawn(|| writer.go_on());
@@ -131,6 +134,39 @@ pub fn evicted(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     is_unchanged(&mount)
 }
 
+/// A client with a lock is cut off, frozen or killed, while a program on another one waits for that lock.
+pub fn locked(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
+    type Does = fn(&mut Lab, &Target) -> anyhow::Result<()>;
+    let faults: [(&str, Does, Does); 3] = [
+        ("cut off", |lab, client| lab.cut(client), |lab, client| lab.heal(client)),
+        ("frozen", |lab, client| lab.freeze(client), |lab, client| lab.thaw(client)),
+        ("killed", Lab::stop, Lab::resume),
+    ];
+    let (client, mount, other) = (target("client-4")?, lab.mount(4), lab.mount(1));
+    let is_locked_within = |within: Duration| {
+        let mut flock = Command::new("flock");
+        flock.arg(format!("--timeout={}", within.as_secs())).arg(other.join("written")).arg("true");
+        shell::output(&mut flock).map(|output| output.status.success())
+    };
+    for (what, begin, end) in faults.into_iter().take(run.count(1, faults.len())) {
+        fs::write(mount.join("written"), BEFORE).context("write")?;
+        let holder = Program::start(&mount.join("written"), "flock 3", OVERWRITE)?;
+        ensure!(!is_locked_within(Duration::ZERO)?, "void: the client has no lock");
+        begin(lab, &client)?;
+        let began = Instant::now();
+        let is_locked = is_locked_within(GOES_ON_WITHIN);
+        let took = began.elapsed();
+        end(lab, &client)?;
+        ensure!(is_locked?, "a client that is {what} has its lock after {took:.1?}");
+        println!("shared: the lock of a client that is {what} was another one's after {took:.1?}");
+        ensure!(!holder.go_on()?.status.success(), "a client that was {what} may write without its lock");
+        lab.kill(&client)?;
+        is_unchanged(&other)?;
+        is_unchanged(&mount)?;
+    }
+    Ok(())
+}
+
 /// A shell that has a file open as descriptor 3. This process must not: each program that it starts would close the file first, which may
 /// wait for the client.
 struct Program(Child);
@@ -138,7 +174,12 @@ struct Program(Child);
 impl Program {
     /// Opens the file. The command runs later.
     fn open(file: &Path, command: &str) -> anyhow::Result<Program> {
-        let script = format!("exec 3<>\"$0\"; echo open >&2; read -r line; {command}");
+        Program::start(file, "true", command)
+    }
+
+    /// As [`Program::open`]; `first` has run when it returns.
+    fn start(file: &Path, first: &str, command: &str) -> anyhow::Result<Program> {
+        let script = format!("exec 3<>\"$0\"; {first}; echo open >&2; read -r line; {command}");
         let mut shell = Command::new("sh");
         shell.arg("-c").arg(script).arg(file);
         shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

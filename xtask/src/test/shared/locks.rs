@@ -8,6 +8,7 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 
 use super::{KILL_EVERY, Place, Test, WRITERS};
+use crate::coherence::database;
 use crate::served::Kills;
 use crate::shell;
 use crate::test::semantics;
@@ -68,23 +69,9 @@ fn change(
 fn sqlite(place: &Place<'_>) -> anyhow::Result<()> {
     let folder = place.mounts[0].join("sqlite");
     fs::create_dir(&folder)?;
-    let run = |dir: &Path, script: &str| {
-        let mut sqlite = Command::new("sqlite3");
-        sqlite.args(["-bail", "-cmd", ".timeout 60000", "db", script]).current_dir(dir);
-        shell::read(&mut sqlite)
-    };
-    run(
-        &folder,
-        "PRAGMA journal_mode=delete; CREATE TABLE n(n); INSERT INTO n VALUES(0); CREATE TABLE t(n, v);",
-    )?;
-    let one = "BEGIN IMMEDIATE; UPDATE n SET n = n + 1; INSERT INTO t SELECT n, hex(randomblob(300)) FROM n; COMMIT;";
-    let made = change(place, "sqlite", |dir| run(dir, &one.repeat(AT_ONCE)).map(drop))?;
-    for mount in &place.mounts {
-        let script = "PRAGMA integrity_check; SELECT n FROM n; SELECT count(DISTINCT n) FROM t;";
-        let found = run(&mount.join("sqlite"), script)?;
-        ensure!(found == format!("ok\n{made}\n{made}\n"), "SQLite says {found:?} after {made} changes");
-    }
-    Ok(())
+    database::create(&folder)?;
+    let made = change(place, "sqlite", |dir| database::commit(dir, AT_ONCE))?;
+    place.mounts.iter().try_for_each(|mount| database::check(&mount.join("sqlite"), made))
 }
 
 fn scripts(place: &Place<'_>) -> anyhow::Result<()> {

@@ -1,8 +1,10 @@
 //! The test suites for single mounts, on one of several mounts of a volume.
 
-use std::path::Path;
+use std::fs::{self, File};
+use std::io::{Read, Seek};
+use std::path::{Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 
 use crate::test::{fsx, pjdfstest};
 use crate::{shell, test::Tally};
@@ -10,15 +12,24 @@ use crate::{shell, test::Tally};
 /// Operations that need shared mappings, which a shared mount refuses.
 const NEED_MAPPINGS: [&str; 3] = ["invalidate = 2", "mapread = 10", "mapwrite = 10"];
 
-/// fsx without shared mappings: `seeds` runs one after the other.
-pub fn run_fsx(scratch: &Path, mount: &Path, seeds: u64, operations: u64) -> anyhow::Result<()> {
+/// fsx without shared mappings: `seeds` runs on one file, from each of the mounts in turn. All keep it open, and read the same
+/// after each run.
+pub fn run_fsx(scratch: &Path, mounts: &[PathBuf], seeds: u64, operations: u64) -> anyhow::Result<()> {
     let config = NEED_MAPPINGS.iter().fold(fsx::CONFIG.to_string(), |config, weight| {
         config.replace(weight, &format!("{} = 0", weight.split(' ').next().unwrap_or_default()))
     });
-    std::fs::write(scratch.join("fsx.toml"), config).context("write the configuration of fsx")?;
-    for seed in 1..=seeds {
-        let file = mount.join(format!("fsx-{seed}"));
-        shell::read(&mut fsx::command(scratch, &file, seed, operations))?;
+    fs::write(scratch.join("fsx.toml"), config).context("write the configuration of fsx")?;
+    let paths: Vec<PathBuf> = mounts.iter().map(|mount| mount.join("fsx")).collect();
+    File::create(&paths[0]).context("make the file")?;
+    let open = paths.iter().map(File::open).collect::<Result<Vec<_>, _>>().context("open the file")?;
+    for (seed, path) in (1..=seeds).zip(paths.iter().cycle()) {
+        shell::read(&mut fsx::command(scratch, path, seed, operations))?;
+        let left = fs::read(path).context("read what fsx left")?;
+        for (mut file, path) in open.iter().zip(&paths) {
+            let mut found = Vec::new();
+            file.rewind().and_then(|()| file.read_to_end(&mut found)).context("read the open file")?;
+            ensure!(found == left, "{} has other bytes than fsx left with seed {seed}", path.display());
+        }
     }
     Ok(())
 }
