@@ -50,6 +50,18 @@ impl Replica {
         self.0.partition.standing()
     }
 
+    /// Waits until the group has a leader, and returns whether that is another replica. `false` once this one has stopped.
+    pub async fn follows(&self) -> bool {
+        let mut standing = self.standing();
+        // Dropping either wait loses nothing.
+        tokio::select! {
+            led = standing.wait_for(|now| now.leads.is_some() || now.leader.is_some()) => {
+                led.is_ok_and(|now| now.leads.is_none())
+            }
+            _ = self.0.partition.wait_stopped() => false,
+        }
+    }
+
     /// The service, as soon as this replica leads: for as long as it does, see [`Service::deposed`]. `None` once it has stopped.
     pub async fn leads(&self) -> Option<Service> {
         let mut standing = self.standing();

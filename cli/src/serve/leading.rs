@@ -1,7 +1,7 @@
 //! What runs on the leading replica only: the placement of data, the nodes of the cluster, and the way in for them.
 
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use clock::Clock;
@@ -58,15 +58,21 @@ pub struct Common {
 }
 
 impl Leading {
-    /// Begins all of it.
-    pub async fn begin(common: &Common, dir: &mut DataDir, service: Arc<Service>) -> anyhow::Result<Leading> {
+    /// Begins all of it. `is_failover`: this process has followed another leader before.
+    pub async fn begin(
+        common: &Common,
+        dir: &mut DataDir,
+        service: Arc<Service>,
+        is_failover: bool,
+    ) -> anyhow::Result<Leading> {
         let Common { who, clock, tuning, scrub_days, since, refusals, orders, pages } = common;
         end_one_machine(dir, service.as_ref(), who.name()).await?;
         let copies = usize::from(dir.identity().copies);
         let mut patience = tuning.patience();
         // The grace period is for a power cut of all nodes, after which this process has just started too. Where only the former
         // leader is gone, its disks may be gone with it, and writers wait until they are given up.
-        patience.cold = patience.cold.saturating_sub(since.elapsed());
+        patience.cold =
+            if is_failover { Duration::ZERO } else { patience.cold.saturating_sub(since.elapsed()) };
         let driver = Driver::without_disks(service.clone(), clock.clone(), patience, copies).await;
         let driver = driver.context("read the placement groups")?;
         let nodes = Nodes::start(driver.0.clone(), Arc::clone(who), Limits::default());

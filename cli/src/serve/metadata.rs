@@ -127,13 +127,15 @@ struct MetadataPages {
 impl MetadataPages {
     /// Has what the leader has whenever this replica leads. Returns why it cannot go on.
     async fn lead_again_and_again(&self, gate: &Gate, greet: &mut dyn FnMut()) -> anyhow::Error {
+        let mut is_failover = false;
         loop {
+            is_failover |= self.replica.follows().await;
             let Some(service) = self.replica.leads().await else {
                 return anyhow!("the metadata service has stopped: {}", self.replica.stopped().await);
             };
             let service = Arc::new(service);
             tracing::info!("this replica leads");
-            match self.lead(Arc::clone(&service), gate).await {
+            match self.lead(Arc::clone(&service), gate, is_failover).await {
                 Ok(()) => {
                     greet();
                     service.deposed().await;
@@ -151,8 +153,9 @@ impl MetadataPages {
         }
     }
 
-    async fn lead(&self, service: Arc<Service>, gate: &Gate) -> anyhow::Result<()> {
-        let leading = Leading::begin(&self.common, &mut *self.dir.write().await, service).await?;
+    async fn lead(&self, service: Arc<Service>, gate: &Gate, is_failover: bool) -> anyhow::Result<()> {
+        let leading =
+            Leading::begin(&self.common, &mut *self.dir.write().await, service, is_failover).await?;
         let door = Arc::clone(&leading.door);
         *self.leading.write().await = Some(leading);
         gate.set_door(Some(door));

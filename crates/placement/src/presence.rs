@@ -12,7 +12,8 @@ use store::{DiskId, FragmentStore, Space};
 pub struct AbsenceTimeouts {
     /// Until its slots turn Absent, and its groups are written without it.
     pub silent: Duration,
-    /// The grace period after a start of the driver, in which nothing turns Absent: after a power cut disks return one by one.
+    /// The grace period after a start of the driver, in which disks that it has not seen yet do not turn Absent: after a power cut
+    /// they return one by one.
     pub cold: Duration,
     /// Until its slots are assigned to other disks, which re-replicate the data.
     pub away: Duration,
@@ -200,7 +201,7 @@ impl Presence {
         if self.is_gone(disk) {
             return true;
         }
-        if now.saturating_sub(self.started) < cold {
+        if !self.disks.contains_key(&disk) && now.saturating_sub(self.started) < cold {
             return false;
         }
         // A disk that reports a failure, or did not answer a probe, needs no timeout.

@@ -15,22 +15,63 @@ use crate::wait::until;
 /// An emptied or new replica has all rows and a vote within this.
 pub const REPLACED_WITHIN: Duration = Duration::from_secs(60);
 
-/// The case, on a cluster of its own.
+/// A grace period for disks that no test outlasts.
+const TUNING: &str = "cold_ms=3600000";
+
+/// The cases, on a cluster of their own.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let dir = run.scratch("replicas")?.join("lab");
-    let shape = Shape { metadata: 3, clients: 1, ..Shape::for_tests() };
+    let shape = Shape { metadata: 3, clients: 1, tuning: TUNING.to_string(), ..Shape::for_tests() };
     let mut lab = Lab::start(&dir, &tree::holdfast(), &shape)?;
+    let logs = || format!("with seed {}; logs are in {}", run.seed, dir.display());
+    let mut load = Load::new(&lab.mount(1), run.seed)?;
     let right =
-        tally.test("nodes", "whatever becomes of the leader of three replicas, writers go on", || {
-            leaders_go(run, &mut lab)
-                .with_context(|| format!("with seed {}; logs are in {}", run.seed, dir.display()))
+        tally.test(
+            "nodes",
+            "writers go on without an agent, and without the leader's node, right after a start",
+            || nodes_go(&mut lab, &mut load).with_context(logs),
+        ) && tally.test("nodes", "whatever becomes of the leader of three replicas, writers go on", || {
+            leaders_go(run, &mut lab, &mut load).with_context(logs)
         });
     if right { lab.down() } else { Ok(()) }
 }
 
-fn leaders_go(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
+/// The grace period for disks is for the start of a whole cluster: neither for a disk that was there since, nor for a failover.
+fn nodes_go(lab: &mut Lab, load: &mut Load) -> anyhow::Result<()> {
+    load.run(&lab.mount(1), |running| {
+        for with_leader in [false, true] {
+            goes_on(running)?;
+            until(REPLACED_WITHIN, "all copies and replicas", || {
+                Ok(is_whole(lab, 3)? && data(lab)["at_risk"] == false)
+            })?;
+            let leader = lab.leader()?;
+            let mut gone = vec![target(&leader.replace("metadata", "agent"))?];
+            gone.extend(with_leader.then_some(target(&leader)?));
+            gone.iter().try_for_each(|part| lab.stop(part))?;
+            let went_on = until(REPLACED_WITHIN, "a disk that is given up", || {
+                Ok(data(lab)["slots_absent"].as_u64() > Some(0))
+            })
+            .and_then(|()| goes_on(running));
+            gone.iter().try_for_each(|part| lab.resume(part))?;
+            went_on.with_context(|| format!("without {gone:?}"))?;
+        }
+        running.begin();
+        Ok(())
+    })?;
+    until(REPLACED_WITHIN, "three replicas that have everything", || is_whole(lab, 3))?;
+    load.check().map(drop)
+}
+
+/// What the leader tells of the copies of the data; null while there is none.
+fn data(lab: &Lab) -> serde_json::Value {
+    lab.leader()
+        .and_then(|leader| lab.status(&leader))
+        .map(|status| status["data"].clone())
+        .unwrap_or_default()
+}
+
+fn leaders_go(run: &Run, lab: &mut Lab, load: &mut Load) -> anyhow::Result<()> {
     let mount = lab.mount(1);
-    let mut load = Load::new(&mount, run.seed)?;
     let rounds = run.count(2, 25);
     let pauses = Pauses::default();
     let (told, syncs) = std::thread::scope(|scope| {
