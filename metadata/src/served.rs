@@ -8,12 +8,13 @@ mod late;
 mod rights;
 
 use std::collections::HashMap;
+use std::hash::Hash;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use meta_client::protocol::{Refusal, Request, Response, Ticket};
 use meta_client::{CallError, MetaService};
-use namespace::{Answer, Command, Envelope, MESSAGE_MAX, Query, Reply};
+use namespace::{Answer, Command, Envelope, MESSAGE_MAX, Query, Reply, SessionInfo, row_of_session};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use types::{SessionId, VolumeId};
@@ -38,6 +39,8 @@ struct Inner {
     reads: Arc<Semaphore>,
     /// The nodes of sessions. Numbers of sessions are never used again, so what is here stays true.
     owners: Mutex<HashMap<(VolumeId, SessionId), u64>>,
+    /// The session by which a node last had the right to read a volume. It may be closed by now.
+    readers: Mutex<HashMap<(VolumeId, u64), SessionInfo>>,
     late: Mutex<LastCommands>,
     polls: Polls,
     refused: [AtomicU64; Refusal::ALL.len()],
@@ -47,8 +50,8 @@ impl Served {
     /// Answers from this service.
     pub fn new(service: Arc<dyn MetaService>) -> Served {
         let (reads, refused) = (Arc::new(Semaphore::new(READS_MAX)), Default::default());
-        let (owners, late, polls) = (Mutex::default(), Mutex::default(), Polls::default());
-        Served(Arc::new(Inner { service, reads, owners, late, polls, refused }))
+        let (owners, readers, late, polls) = Default::default();
+        Served(Arc::new(Inner { service, reads, owners, readers, late, polls, refused }))
     }
 
     /// The response to a request of `caller`, at most [`MESSAGE_MAX`] bytes and a few. Has to be polled by a tokio
@@ -105,9 +108,9 @@ impl Inner {
 
     async fn read_here(&self, caller: Caller, right: Right, query: Query) -> Result<Vec<u8>, Refused> {
         if let Right::OfVolume(volume) = right {
-            match self.sessions(volume).await {
-                Ok(sessions) if sessions.iter().any(|(_, node)| *node == caller.node) => {}
-                Ok(_) => {
+            match self.has_session(volume, caller.node).await {
+                Ok(true) => {}
+                Ok(false) => {
                     let why = format!("node {:016x} has no session of volume {volume}", caller.node);
                     return Err(Refused(Refusal::NotYours, why));
                 }
@@ -184,23 +187,47 @@ impl Inner {
             runtime.block_on(inner.sessions(volume))
         });
         let found = found.await.map_err(|error| CallError::Lost(error.to_string()))??;
-        let Some((_, node)) = found.into_iter().find(|(id, _)| *id == session) else { return Ok(None) };
-        let mut owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
-        if owners.len() >= OWNERS_MAX {
-            // Those that are in use come back.
-            owners.clear();
-        }
-        owners.insert((volume, session), node);
-        Ok(Some(node))
+        let Some(found) = found.into_iter().find(|info| info.session == session) else { return Ok(None) };
+        remember(&self.owners, (volume, session), found.node);
+        Ok(Some(found.node))
     }
 
-    /// The open sessions of a volume, and their nodes.
-    async fn sessions(&self, volume: VolumeId) -> Result<Vec<(SessionId, u64)>, CallError> {
+    /// Whether a node has a volume open. Each query asks this, so as a rule it reads one row, however many nodes share the volume.
+    async fn has_session(&self, volume: VolumeId, node: u64) -> Result<bool, CallError> {
+        let last = self
+            .readers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&(volume, node))
+            .map(row_of_session);
+        if let Some(last) = last
+            && matches!(self.service.read(last).await?, Answer::Rows(rows) if !rows.is_empty())
+        {
+            return Ok(true);
+        }
+        let Some(found) = self.sessions(volume).await?.into_iter().find(|info| info.node == node) else {
+            return Ok(false);
+        };
+        remember(&self.readers, (volume, node), found);
+        Ok(true)
+    }
+
+    /// The open sessions of a volume.
+    async fn sessions(&self, volume: VolumeId) -> Result<Vec<SessionInfo>, CallError> {
         match self.service.read(Query::Sessions { volume }).await? {
-            Answer::Sessions(open) => Ok(open.iter().map(|info| (info.session, info.node)).collect()),
+            Answer::Sessions(open) => Ok(open),
             other => Err(CallError::Stopped(format!("a query for sessions was answered {other:?}"))),
         }
     }
+}
+
+/// Adds to a cache of sessions. A full one is emptied: those that are in use come back.
+fn remember<K: Hash + Eq, V>(cache: &Mutex<HashMap<K, V>>, key: K, value: V) {
+    let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
+    if cache.len() >= OWNERS_MAX {
+        cache.clear();
+    }
+    cache.insert(key, value);
 }
 
 /// The service gives no answer: the client asks again until there is one, of this process or the next.

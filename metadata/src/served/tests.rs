@@ -116,11 +116,15 @@ async fn a_node_has_its_own_sessions_and_no_others() {
     let next = SessionInfo { session: SessionId(other.session.0 + 1), ..other };
     assert_eq!(ask(&served, client(1), slotted(next, 1, file("f"))).await, reply(Reply::Fenced));
 
+    let query = Request::Read(Query::GetAttr { volume: mine.volume, ino: Ino::ROOT });
+    for time in ["first", "second"] {
+        let answer = ask(&served, client(1), query.clone()).await;
+        assert!(matches!(answer, Response::Answer(Answer::Attr(_))), "the {time} time: {answer:?}");
+    }
     let close = || Command::CloseSession { volume: mine.volume, session: mine.session };
     assert_eq!(free(&served, client(1), close()).await, reply(Reply::Done));
     assert_eq!(free(&served, client(1), close()).await, reply(Reply::Done), "twice is no error");
     assert_eq!(ask(&served, client(1), slotted(mine, 2, file("g"))).await, reply(Reply::Fenced));
-    let query = Request::Read(Query::GetAttr { volume: mine.volume, ino: Ino::ROOT });
     let refused = ask(&served, client(1), query.clone()).await;
     assert_eq!(refusal(&refused), Some(Refusal::NotYours), "its session is over");
     assert!(matches!(ask(&served, OPERATOR, query).await, Response::Answer(Answer::Attr(_))));
