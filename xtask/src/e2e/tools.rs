@@ -68,6 +68,8 @@ impl Module {
         let mut go = Command::new("go");
         go.current_dir(self.folder());
         go.env("CGO_ENABLED", "0").env("GOFLAGS", "-buildvcs=false -mod=readonly");
+        // The compiler collects its garbage less often: memory for time.
+        go.env("GOGC", "400");
         go.args(["build", "-trimpath", "-ldflags", &self.linked()?, "-o"]).arg(&building).arg("tool");
         // With a slash at its end it is a folder, also for a single program.
         fs::create_dir_all(&building).context("make the folder of the build")?;
