@@ -1,7 +1,7 @@
 # Commits numbered rows to an SQLite database, after those that another pod has left, and notes on the node's own disk how many are
 # committed. A damaged database ends it.
 set -eu
-sql() { sqlite3 -batch -bail /data/db "$1"; }
+sql() { sqlite3 -batch -bail -cmd '.timeout 60000' /data/db "$1"; }
 [ "$(sql 'pragma integrity_check')" = ok ]
 sql 'create table if not exists t (n integer primary key, at text)'
 number=$(sql 'select count(*) from t')

@@ -60,7 +60,6 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     apps.sums(&next)?;
     let deleted = ours::deletions(&lab, "api-cut")?;
     ensure!(deleted == 0, "Holdfast has deleted {deleted} pods, whose mounts worked");
-    next.iter().try_for_each(|pod| apps.delete(pod))?;
     if next.iter().all(|pod| pod.node != node) {
         wait_back(cluster, &lab, &node)?;
     }

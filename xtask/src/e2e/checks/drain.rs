@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 
-use super::apps::{Apps, Pod};
+use super::apps::{Apps, Pod, START_MAX};
 use super::failover::{ELSEWHERE_MAX, wait_back};
 use super::{Outcome, nodes, ours};
 use crate::e2e::cluster::Cluster;
@@ -58,7 +58,7 @@ pub fn run(cluster: &Cluster, _image: &str) -> anyhow::Result<Outcome> {
     for pod in apps.pods()? {
         let whole = apps.exec(
             &pod,
-            "sqlite3 -batch /data/db 'pragma integrity_check; select count(*) = max(n) from t'",
+            "sqlite3 -batch -cmd '.timeout 60000' /data/db 'pragma integrity_check; select count(*) = max(n) from t'",
         )?;
         ensure!(whole == "ok\n1\n", "the database of {} is damaged: {whole}", pod.name);
     }
@@ -67,10 +67,11 @@ pub fn run(cluster: &Cluster, _image: &str) -> anyhow::Result<Outcome> {
 
 fn drain(cluster: &Cluster, lab: &Lab, apps: &Apps<'_>, node: &str) -> anyhow::Result<()> {
     let drain = ["drain", node, "--ignore-daemonsets", "--delete-emptydir-data"];
+    let old = gather(apps, node)?;
     // It returns when all pods of the node have ended; the databases need not wait for the others.
     let moved = std::thread::scope(|scope| {
         let drained = scope.spawn(|| shell::read(&mut cluster.kubectl(DRAINED_MAX, &drain)));
-        let moved = moved(lab, apps, (node, "drained"), || Ok(()));
+        let moved = moved(lab, apps, &old, (node, "drained"), || Ok(()));
         let drained = drained.join().unwrap_or_else(|_| bail!("the thread of `kubectl drain` panicked"));
         drained.and(moved)
     });
@@ -80,7 +81,8 @@ fn drain(cluster: &Cluster, lab: &Lab, apps: &Apps<'_>, node: &str) -> anyhow::R
 }
 
 fn power_cut(cluster: &Cluster, lab: &Lab, apps: &Apps<'_>, node: &str) -> anyhow::Result<()> {
-    let lost = moved(lab, apps, (node, "without power"), || {
+    let old = gather(apps, node)?;
+    let lost = moved(lab, apps, &old, (node, "without power"), || {
         // Without power it does not refuse connections either.
         lab.cut_off(node)?;
         lab.power_off(node)
@@ -93,17 +95,31 @@ fn power_cut(cluster: &Cluster, lab: &Lab, apps: &Apps<'_>, node: &str) -> anyho
     ours::wait_replicas(cluster, DATABASES)
 }
 
+/// All databases, once one of them is on this node. If none is, one is started anew: the scheduler spreads them.
+fn gather(apps: &Apps<'_>, node: &str) -> anyhow::Result<Vec<Pod>> {
+    wait::until_some(START_MAX, &format!("was a database on {node}"), || {
+        let pods = apps.pods()?;
+        let on = |node: &str| pods.iter().filter(|pod| pod.node == node).count();
+        if pods.len() < DATABASES {
+            return Ok(None);
+        }
+        match pods.iter().max_by_key(|pod| on(&pod.node)) {
+            Some(crowded) if on(node) == 0 => apps.delete(crowded).map(|()| None),
+            _ => Ok(Some(pods)),
+        }
+    })
+}
+
 /// Ends a node, and waits until all of its databases run elsewhere with what they had.
 fn moved(
     lab: &Lab,
     apps: &Apps<'_>,
+    old: &[Pod],
     (node, how): (&str, &str),
     end: impl FnOnce() -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let old = apps.pods()?;
     let moving: BTreeSet<&str> =
         old.iter().filter(|pod| pod.node == node).map(|pod| pod.name.as_str()).collect();
-    ensure!(old.len() == DATABASES && !moving.is_empty(), "no database is on {node}: {old:?}");
     let began = Instant::now();
     end()?;
     let next =
@@ -116,7 +132,5 @@ fn moved(
         moving.len(),
         began.elapsed().as_secs_f64()
     );
-    next.iter()
-        .filter(|pod| moving.contains(pod.name.as_str()))
-        .try_for_each(|pod| apps.check(pod, &old, lab))
+    next.iter().filter(|pod| moving.contains(pod.name.as_str())).try_for_each(|pod| apps.check(pod, old, lab))
 }
