@@ -20,7 +20,7 @@ use crate::machine::{Machine, Snapshot, StateMachine};
 use crate::message::{Candidate, Head, Identity, Part, Request, Response};
 use crate::network::PeerClient;
 use crate::raft_types::{Types, VoteT, entry_of, stored_membership};
-use crate::record::Ballot;
+use crate::record::{Ballot, Position};
 use crate::rows::RowStore;
 use crate::runtime::{Rt, now};
 use crate::snapshot::{Received, Receiving};
@@ -213,16 +213,21 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
     }
 
     async fn rows(&self, part: Part) -> Result<Response, Stopped> {
-        let ballot = part.ballot;
-        let applied = self.raft.metrics().borrow_watched().last_applied;
-        if part.number == 0 && applied.is_some_and(|applied| applied.index() >= part.position.index) {
-            return self.not_needed(part).await;
+        let (ballot, position) = (part.ballot, part.position);
+        if part.number == 0
+            && let Some(response) = self.not_needed(ballot, position).await?
+        {
+            return Ok(response);
         }
         let (staged, applied) = match self.receiving.add(part).await {
             Ok(Received::More) => return Ok(Response::Taken),
             Ok(Received::All(staged, applied)) => (staged, applied),
             Err(why) => return Ok(Response::Refused(why)),
         };
+        // Entries that were sent before the snapshot may have come meanwhile.
+        if let Some(response) = self.not_needed(ballot, position).await? {
+            return Ok(response);
+        }
         let index = applied.position.map(|position| position.index);
         tracing::info!(index, "received a snapshot of another replica");
         let snapshot = SnapshotOf::<Types, Snapshot<R>> {
@@ -247,21 +252,22 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
         while can_purge() && Rt::timeout(ROOM_LOOK, self.log.has_room()).await.is_err() {}
     }
 
-    /// Responds to a snapshot of which all is here. Its sender takes that for a sign that it still leads, and its lease
-    /// relies on it: so this has to be checked, and promised, as for a heartbeat.
-    async fn not_needed(&self, part: Part) -> Result<Response, Stopped> {
+    /// The response to a snapshot that is not to be installed: its sender does not lead, or its last entry is here, and is committed
+    /// now (Raft paper, section 7). openraft would install that too, and move its progress in the log backwards.
+    ///
+    /// The sender takes `Installed` for a sign that it still leads, and its lease relies on it: so this has to be checked, and
+    /// promised, as for a heartbeat.
+    async fn not_needed(&self, ballot: Ballot, last: Position) -> Result<Option<Response>, Stopped> {
         let heartbeat = AppendEntriesRequest::<Types> {
-            vote: part.ballot.into(),
-            prev_log_id: Some(part.position.into()),
+            vote: ballot.into(),
+            prev_log_id: Some(last.into()),
             entries: Vec::new(),
-            leader_commit: None,
+            leader_commit: Some(last.into()),
         };
         Ok(match self.raft.append_entries(heartbeat).await.map_err(fatal)? {
-            AppendEntriesResponse::Success => Response::Installed(part.ballot),
-            AppendEntriesResponse::HigherVote(vote) => Response::Higher((&vote).into()),
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => {
-                Response::Refused("the snapshot's last entry is another one here".into())
-            }
+            AppendEntriesResponse::Success => Some(Response::Installed(ballot)),
+            AppendEntriesResponse::HigherVote(vote) => Some(Response::Higher((&vote).into())),
+            AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => None,
         })
     }
 

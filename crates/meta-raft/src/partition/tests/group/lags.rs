@@ -10,7 +10,7 @@ use crate::log::MemoryLog;
 use crate::message::{Candidate, Head, Part, Request, Response};
 use crate::partition::Partition;
 use crate::partition::tests::{Beat, count, lazy, simulate};
-use crate::record::Ballot;
+use crate::record::{Ballot, Payload, Position};
 use crate::runtime::{Rt, now};
 use crate::sim_rows::SimRows;
 
@@ -49,6 +49,34 @@ fn a_snapshot_that_is_not_needed_confirms_no_deposed_leader() {
         let stands = Request::Vote(Candidate { ballot, last: Some(position), is_transfer: false });
         let vote = ask(third, all[first].id(), stands).await;
         assert!(matches!(vote, Response::Vote { is_granted: false, .. }), "{vote:?}");
+    });
+}
+
+#[test]
+fn a_snapshot_whose_entries_are_in_the_log_commits_them_and_is_not_installed() {
+    simulate(5, async {
+        let wire = Wire::default();
+        let (mut machines, parts) = three(&wire).await;
+        let all: Vec<_> = parts.iter().collect();
+        write(&all, 7, 1).await;
+        let (first, term) = leader(&all).await;
+        let (follower, from) = (all[(first + 1) % 3], all[first].id());
+        until("the same", || count(&follower.view(), 7) == Ok((1, 1))).await;
+        Rt::sleep(Duration::from_secs(1)).await;
+        let before = follower.figures().applied;
+        [first, (first + 2) % 3].into_iter().for_each(|other| machines[other].crash(&wire));
+        // Two entries arrive, and their leader never hears of it.
+        let ballot = Ballot { term, node: from, committed: true };
+        let next = [1, 2].map(|more| Position { term, index: before.unwrap().index + more });
+        let entries = next.map(|at| (at, Payload::Blank)).into();
+        let appended =
+            ask(follower, from, Request::Append { ballot, before, committed: before, entries }).await;
+        assert!(matches!(appended, Response::Appended), "{appended:?}");
+        let part = Part { ballot, snapshot: 5, number: 0, position: next[0], rows: Vec::new(), end: None };
+        let response = ask(follower, from, Request::Rows(part)).await;
+        assert!(matches!(response, Response::Installed(_)), "{response:?}");
+        until("applied from the log", || follower.figures().applied == Some(next[0])).await;
+        assert_eq!(count(&follower.view(), 7), Ok((1, 1)));
     });
 }
 
