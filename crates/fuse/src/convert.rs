@@ -46,9 +46,10 @@ pub(crate) fn read_flags(flags: i32) -> ReadFlags {
 }
 
 /// How one write is done. `flags`: those of the open file, and what this call adds by itself (pwritev2(2), io_submit(2)).
-pub(crate) fn write_flags(kill_priv: bool, flags: i32) -> WriteFlags {
+pub(crate) fn write_flags(kill_priv: bool, write_back: bool, flags: i32) -> WriteFlags {
     WriteFlags {
         kill_priv,
+        write_back,
         sync: flags & libc::O_DSYNC != 0,
         direct: is_direct(flags),
         append: flags & libc::O_APPEND != 0,

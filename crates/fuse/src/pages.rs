@@ -5,6 +5,9 @@
 //! stale pages there for good. So before such a write is answered the kernel is told to drop them, if the page cache
 //! of the file was used lately.
 //!
+//! A buffered write is copied into the page cache before it is sent. If it fails or is short, Linux 7.3 keeps those
+//! bytes, and reads would return what was never stored. So the kernel is told to drop them before the reply.
+//!
 //! Stores through a shared mapping are not seen until the kernel writes them: at msync(2), munmap(2), or half a
 //! minute later. What is a hole here may have data there, which a copy by holes (cp(1), `tar -S`) would leave out. So
 //! before a hole is found in a file that may be mapped, and before a whole mount is synced, the kernel is told to
@@ -38,6 +41,12 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 /// What the kernel has at least of a file.
 const PAGE: u64 = 4096;
+
+/// The largest page of any architecture.
+const PAGE_MAX: u64 = 64 << 10;
+
+/// A page that is not dropped within this counts as locked by the write that waits for it.
+const LOCKED_AFTER: Duration = Duration::from_millis(50);
 
 /// How many ranges are dropped at once: each may wait for a read.
 const THREADS: usize = 4;
@@ -106,11 +115,24 @@ impl PageCoherence {
         used.is_some_and(|used| since.saturating_duration_since(used) < LATELY)
     }
 
-    /// Has the kernel drop its pages of a range, for a direct write that waits for it.
+    /// Has the kernel drop its pages of a range, for a write that waits for it.
     async fn drop_pages(&self, ino: Ino, offset: u64, len: u64) {
         if tokio::time::timeout(PATIENCE, self.ask(ino, offset..offset + len)).await.is_err() {
-            tracing::warn!(ino = ino.0, "a direct write ends before the kernel has dropped older pages");
+            tracing::warn!(ino = ino.0, "a write ends before the kernel has dropped older pages");
         }
+    }
+
+    /// Has the kernel drop the bytes of a buffered write that were not written.
+    ///
+    /// The last page stays locked until the reply if the write fills it in part and it was not cached (`fuse_fill_write_pages` in
+    /// fs/fuse/file.c). No read is served from such a page, but it cannot be told from others: so that one is waited for briefly.
+    async fn drop_refused(&self, ino: Ino, refused: Range<u64>) {
+        let last = refused.start.max((refused.end - 1) / PAGE_MAX * PAGE_MAX);
+        if refused.start < last {
+            self.drop_pages(ino, refused.start, last - refused.start).await;
+        }
+        // After the timeout the job goes on, and ends with the reply.
+        let _ = tokio::time::timeout(LOCKED_AFTER, self.ask(ino, last..refused.end)).await;
     }
 
     /// Has the kernel write what was stored into its pages of a range. That may take long: direct writes are to find a thread.
@@ -192,7 +214,23 @@ impl Filesystem for PageCoherence {
                     Ok(outcome)
                 });
             }
-            Op::Write { ino, .. } => self.uses_pages(*ino),
+            // Its pages cannot be dropped before the reply, and msync(2) tells of a failure.
+            Op::Write { ino, flags, .. } if flags.write_back => self.uses_pages(*ino),
+            Op::Write { ino, offset, data, .. } => {
+                let (ino, mut refused) = (*ino, *offset..offset.saturating_add(data.len() as u64));
+                self.uses_pages(ino);
+                let write = Arc::clone(&self.inner).handle(op, ctx);
+                return Box::pin(async move {
+                    let result = write.await;
+                    if let Ok(Outcome::Written(len)) = result {
+                        refused.start += u64::from(len);
+                    }
+                    if !refused.is_empty() {
+                        self.drop_refused(ino, refused).await;
+                    }
+                    result
+                });
+            }
             Op::Seek { ino, handle, offset, to } if self.inner.may_be_mapped(*ino) => {
                 let (file, offset, to) = ((*ino, *handle), *offset, *to);
                 return Box::pin(async move { self.seek(file, offset, to, ctx).await });

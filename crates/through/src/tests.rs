@@ -31,7 +31,8 @@ const READ_WRITE: OpenFlags = OpenFlags {
     keeps_atime: false,
 };
 
-const APPEND: WriteFlags = WriteFlags { kill_priv: false, sync: false, direct: false, append: true };
+const APPEND: WriteFlags =
+    WriteFlags { kill_priv: false, sync: false, direct: false, append: true, write_back: false };
 
 /// The metadata service: the real state machine over rows in memory. It yields to other tasks before each reply.
 #[derive(Default)]

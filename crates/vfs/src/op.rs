@@ -67,6 +67,8 @@ pub struct WriteFlags {
     pub direct: bool,
     /// `O_APPEND`: where the file ends, whatever the kernel takes for its end.
     pub append: bool,
+    /// The kernel writes dirty pages of a shared mapping.
+    pub write_back: bool,
 }
 
 /// The flags of renameat2(2).

@@ -8,7 +8,7 @@ use super::header::Header;
 use super::reply::Shape;
 use super::wire::{
     FSYNC_FDATASYNC, Fields, LK_FLOCK, LOCK_EXCLUSIVE, LOCK_NONE, LOCK_SHARED, Malformed,
-    SETXATTR_ACL_KILL_SGID, WRITE_KILL_SUIDGID, fattr, opcode as code,
+    SETXATTR_ACL_KILL_SGID, WRITE_CACHE, WRITE_KILL_SUIDGID, fattr, opcode as code,
 };
 use crate::convert;
 
@@ -89,9 +89,10 @@ pub(super) fn write(header: &Header, body: &[u8], data: impl FnOnce() -> Vec<u8>
     let handle = Handle(fields.u64()?);
     let offset = fields.u64()?;
     let size = fields.u32()?;
-    let kill_priv = fields.u32()? & WRITE_KILL_SUIDGID != 0;
+    let bits = fields.u32()?;
+    let (kill_priv, write_back) = (bits & WRITE_KILL_SUIDGID != 0, bits & WRITE_CACHE != 0);
     fields.skip::<8>()?; // lock owner
-    let flags = convert::write_flags(kill_priv, fields.u32()? as i32);
+    let flags = convert::write_flags(kill_priv, write_back, fields.u32()? as i32);
     fields.skip::<4>()?;
     let data = data();
     if data.len() != size as usize {

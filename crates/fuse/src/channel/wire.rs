@@ -75,6 +75,9 @@ pub(super) mod fopen {
     pub const NOFLUSH: u32 = 1 << 5;
 }
 
+/// Of WRITE: it is the write-back of dirty pages.
+pub(super) const WRITE_CACHE: u32 = 1 << 0;
+
 /// Of WRITE: the writer may not keep set-id bits.
 pub(super) const WRITE_KILL_SUIDGID: u32 = 1 << 2;
 

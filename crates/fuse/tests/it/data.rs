@@ -11,6 +11,7 @@ use rustix::mm::{MapFlags, MsyncFlags, ProtFlags, mmap, msync, munmap};
 use vfs::Op;
 
 use crate::later::Write;
+use crate::memory::NO_ROOM;
 use crate::{fixture, wait_until};
 
 fn pattern(len: usize) -> Vec<u8> {
@@ -327,4 +328,28 @@ fn statx_shows_the_time_of_birth() {
     mount.memory.tree().put(b"f", b"some");
     let born = fs::metadata(mount.path("f")).expect("stat").created().expect("a time of birth");
     assert_eq!(born, SystemTime::UNIX_EPOCH + Duration::from_nanos(1_000_000_007));
+}
+
+#[test]
+fn what_a_write_did_not_store_is_not_read_from_the_page_cache() {
+    let Some(mount) = fixture() else { return };
+    // Where, how many bytes fit, and how many more do not.
+    let writes =
+        [(0, 0, 256 << 10), (100, 0, 200_000), (8_192, 0, 200_001), (5_000, 0, 10), (0, 5_000, 150_000)];
+    for is_cached in [false, true] {
+        for (at, fit, more) in writes {
+            let (name, mut stored) = (format!("{is_cached}-{at}-{fit}"), pattern(300_000));
+            mount.memory.tree().put(name.as_bytes(), &stored);
+            let file = File::options().read(true).write(true).open(mount.path(&name)).expect("open");
+            let read = || {
+                let mut bytes = vec![0; 300_000];
+                file.read_exact_at(&mut bytes, 0).map(|()| bytes).expect("read")
+            };
+            assert!(!is_cached || read() == stored);
+            let written = file.write_at(&[vec![1; fit], vec![NO_ROOM[0]; more]].concat(), at as u64);
+            assert_eq!(written.ok(), (fit > 0).then_some(fit), "{name}");
+            stored[at..at + fit].fill(1);
+            wait_until(&name, || read() == stored);
+        }
+    }
 }

@@ -11,6 +11,9 @@ use tokio::sync::Semaphore;
 use types::{Errno, Ino, Nanos};
 use vfs::{Ctx, Handle, Listed, Op, Outcome, SeekTo, StatFs, TimeToLive};
 
+/// A write that ends with these is done up to the first of them, as on a disk that fills up.
+pub const NO_ROOM: [u8; 8] = [b'!'; 8];
+
 /// Lookups of this name wait for [`Memory::gate`].
 pub const SLOW: &[u8] = b"slow";
 
@@ -220,11 +223,16 @@ impl Tree {
                 Outcome::Bytes(data[from..data.len().min(from + len as usize)].to_vec())
             }
             Op::Write { ino, offset, data, .. } => {
+                let mut data = &data[..];
+                if data.ends_with(&NO_ROOM) {
+                    let last = data.iter().rposition(|byte| *byte != NO_ROOM[0]).ok_or(Errno::ENOSPC)?;
+                    data = &data[..=last];
+                }
                 let end = offset + data.len() as u64;
                 if end > self.node(ino).attr.size {
                     self.resize(ino, end);
                 }
-                self.node(ino).data[offset as usize..end as usize].copy_from_slice(&data);
+                self.node(ino).data[offset as usize..end as usize].copy_from_slice(data);
                 Outcome::Written(data.len() as u32)
             }
             Op::ReadDir { ino, after, max, plus, .. } => {

@@ -34,7 +34,7 @@ pub(crate) const BEGIN: Nanos = Nanos(1_000_000_000_000_000_000);
 
 /// Of a writer without the right to keep set-id bits.
 pub(crate) const KILL_PRIV: WriteFlags =
-    WriteFlags { kill_priv: true, sync: false, direct: false, append: false };
+    WriteFlags { kill_priv: true, sync: false, direct: false, append: false, write_back: false };
 
 /// The rows, what was asked of them, and what is to go wrong.
 #[derive(Default)]
