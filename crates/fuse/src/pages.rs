@@ -62,6 +62,7 @@ struct Job {
 /// A filesystem of which the kernel has nothing old.
 pub(crate) struct PageCoherence {
     inner: Arc<dyn Filesystem>,
+    /// The [notifier](mounts::notifier) of the mount.
     device: Arc<OwnedFd>,
     /// Files that are written directly, and when their pages were used last since.
     files: Mutex<HashMap<Ino, Option<Instant>>>,

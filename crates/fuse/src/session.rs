@@ -1,6 +1,7 @@
 //! A mount from its beginning to its end.
 
 use std::io;
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -83,12 +84,14 @@ impl Session {
         runtime: Runtime,
     ) -> Result<Session, ResumeError> {
         let figures = Arc::new(Figures::new());
-        let device =
-            kept.device.try_clone().map_err(|source| ResumeError::System { call: "fcntl(2)", source })?;
         // Of a shared volume the kernel keeps nothing that could be old.
         let filesystem: Arc<dyn Filesystem> = match kept.agreed.is_shared() {
             true => filesystem,
-            false => Arc::new(PageCoherence::new(filesystem, device)),
+            false => {
+                let notifier = mounts::notifier(kept.device.as_fd());
+                let notifier = notifier.map_err(|source| ResumeError::System { call: "fcntl(2)", source })?;
+                Arc::new(PageCoherence::new(filesystem, notifier))
+            }
         };
         let server = Server::new(filesystem, runtime, Arc::clone(&figures), threads, kept.was_served);
         let ended = channel::take_over(server, kept, threads)?;

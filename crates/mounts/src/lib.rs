@@ -15,12 +15,14 @@
 //! | `resend` | FUSE_NOTIFY_RESEND, for a failover |
 //! | `sync` | the ioctl that makes everything of a mount durable |
 //! | `apart` | system calls that may wait for replies of their own process |
+//! | `notifier` | the descriptor for notifications that may do so |
 //! | `copied` | bind mounts with options of their own |
 
 mod apart;
 mod copied;
 mod fusermount;
 mod init;
+mod notifier;
 mod place;
 mod point;
 mod privileged;
@@ -34,6 +36,7 @@ pub use init::{
     Agreed, BACKGROUND_MAX, CONGESTED_FROM, InitError, NEEDED, TRANSFER_MAX, WANTED, names_of, shake_hands,
     shake_hands_shared,
 };
+pub use notifier::notifier;
 pub use place::{
     Begun, Look, MountError, MountPoint, Mounted, Way, begin, begin_shared, check_mount_point, mount,
 };

@@ -1,7 +1,7 @@
 //! Invalidates what the kernel may have cached wrongly before a failover.
 
 use std::io::{self, IoSlice};
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd, BorrowedFd};
 
 use types::Ino;
 use vfs::{Op, StaleKernelState};
@@ -27,8 +27,7 @@ const EXPIRE_ONLY: u32 = 1;
 /// there an entry may stay stale after its caller was killed, for as long as the kernel was told to cache it.
 pub(super) fn invalidate_all(connection: &Connection, expires: bool) {
     let StaleKernelState { mut inodes, names } = connection.server.stale_kernel_state();
-    let device = connection.device();
-    let told = mounts::apart(Some(device), || {
+    let told = notify_apart(connection.device(), |device| {
         inodes.retain(|ino| !is_known(device, *ino));
         for (parent, name) in &names {
             if expires {
@@ -49,6 +48,12 @@ pub(super) fn invalidate_all(connection: &Connection, expires: bool) {
     }
 }
 
+/// Runs notifications that may wait for replies of this process, and waits for them.
+fn notify_apart<T: Send>(device: BorrowedFd<'_>, notify: impl FnOnce(BorrowedFd<'_>) -> T + Send) -> io::Result<T> {
+    let notifier = mounts::notifier(device)?;
+    mounts::apart(Some(notifier.as_fd()), || notify(notifier.as_fd()))
+}
+
 fn expire(device: BorrowedFd<'_>, parent: Ino, name: &[u8]) {
     invalidate_entry(device, parent, name, EXPIRE_ONLY);
 }
@@ -59,7 +64,7 @@ fn expire(device: BorrowedFd<'_>, parent: Ino, name: &[u8]) {
 /// # Errors
 /// No thread could be started.
 pub fn prune(device: BorrowedFd<'_>, inos: &[Ino]) -> io::Result<()> {
-    mounts::apart(Some(device), || {
+    notify_apart(device, |device| {
         for some in inos.chunks(PRUNED_MAX) {
             let mut body = [(some.len() as u64).to_ne_bytes(), [0; 8]].concat();
             body.extend(some.iter().flat_map(|ino| ino.0.to_ne_bytes()));
@@ -75,7 +80,7 @@ pub fn prune(device: BorrowedFd<'_>, inos: &[Ino]) -> io::Result<()> {
 /// # Errors
 /// No thread could be started.
 pub fn drop_names(device: BorrowedFd<'_>, names: &[(Ino, Vec<u8>)]) -> io::Result<()> {
-    mounts::apart(Some(device), || {
+    notify_apart(device, |device| {
         names.iter().for_each(|(dir, name)| invalidate_entry(device, *dir, name, 0));
     })
 }
@@ -114,7 +119,7 @@ pub(crate) fn forget_attributes(device: BorrowedFd<'_>, ino: Ino) {
 /// # Errors
 /// There is no thread to ask on.
 pub fn still_known(device: BorrowedFd<'_>, inos: Vec<Ino>) -> io::Result<Vec<Ino>> {
-    mounts::apart(Some(device), || inos.into_iter().filter(|ino| is_known(device, *ino)).collect())
+    notify_apart(device, |device| inos.into_iter().filter(|ino| is_known(device, *ino)).collect())
 }
 
 /// Whether the kernel has an inode. It asks for its attributes again then.

@@ -88,7 +88,7 @@ impl Drop for Fixture {
 }
 
 /// Waits until `holds`, or fails after ten seconds.
-fn wait_until(what: &str, holds: impl Fn() -> bool) {
+fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let start = Instant::now();
     while !holds() {
         assert!(start.elapsed() < Duration::from_secs(10), "waited in vain until {what}");

@@ -10,14 +10,15 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use fuse::{Filesystem, HeldMount, OpFuture, ResumeError, Session};
 use mounts::{Agreed, Begun, MountPoint};
-use rustix::process::{Signal, set_parent_process_death_signal};
-use types::Ino;
+use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
+use types::{Errno, Ino};
 use vfs::{Ctx, Op, Outcome};
 
-use crate::memory::Memory;
+use crate::memory::{Memory, NO_ROOM};
 use crate::{ALONE, able, folder, wait_until};
 
 const KILLS: usize = 40;
@@ -79,14 +80,15 @@ impl Filesystem for Durable {
         match op {
             Op::Read { ino, offset, len, .. } => Box::pin(async move {
                 // So that there is a request in flight when a kill comes.
-                tokio::time::sleep(std::time::Duration::from_micros(ctx.unique % 7 * 300)).await;
+                tokio::time::sleep(Duration::from_micros(ctx.unique % 7 * 300)).await;
                 let mut bytes = vec![0; (len as usize).min(SIZE.saturating_sub(offset as usize))];
                 let _ = self.file.read_at(&mut bytes, place(ino, offset)).expect("read");
                 Ok(Outcome::Bytes(bytes))
             }),
+            Op::Write { data, .. } if data == NO_ROOM => Box::pin(async { Err(Errno::ENOSPC) }),
             Op::Write { ino, offset, data, .. } => Box::pin(async move {
                 self.file.write_all_at(&data, place(ino, offset)).expect("written");
-                tokio::time::sleep(std::time::Duration::from_micros(ctx.unique % 5 * 300)).await;
+                tokio::time::sleep(Duration::from_micros(ctx.unique % 5 * 300)).await;
                 Ok(Outcome::Written(data.len() as u32))
             }),
             other => self.names.clone().handle(other, ctx),
@@ -135,6 +137,7 @@ fn part() {
     let folder = PathBuf::from(folder);
     match part.as_str() {
         "server" => serve(&folder),
+        "refused" => be_refused(&folder),
         other => apply(&folder, other.parse().expect("which application")),
     }
 }
@@ -176,6 +179,16 @@ fn apply(folder: &Path, which: usize) {
     }
 }
 
+/// Writes to parts of pages that are not cached, which the kernel keeps locked meanwhile, for as long as that is refused for space.
+fn be_refused(folder: &Path) {
+    let file = OpenOptions::new().write(true).open(folder.join("mount/f0")).expect("opened");
+    for at in (0..SIZE as u64).step_by(64 << 10).cycle() {
+        if file.write_at(&NO_ROOM, at).expect_err("refused").raw_os_error() != Some(libc::ENOSPC) {
+            return;
+        }
+    }
+}
+
 /// Memory as O_DIRECT wants it.
 struct Aligned(Vec<u8>, usize);
 
@@ -209,7 +222,8 @@ struct Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        if let Err(error) = self.place.unmount(true) {
+        // Without the abort a process that waits for a reply could not be killed.
+        if let Err(error) = self.place.abort().and_then(|()| self.place.detach()) {
             eprintln!("{}: {error}", self.place.dir.display());
         }
         for child in self.applications.iter_mut().chain([&mut self.server]) {
@@ -268,6 +282,50 @@ fn kill_servers(keep: bool) {
     let again = durable.word(AGAIN);
     assert!(again > 0, "no kill met a request");
     eprintln!("requests kept {keep}: {KILLS} kills, {again} requests came again, {} rounds", rounds(&folder));
+}
+
+/// The server has the kernel drop the page of a refused write, and waits for its lock, which the write has until its reply.
+#[test]
+fn a_server_that_is_killed_in_a_notification_ends_and_its_callers_get_errors() {
+    if !able() {
+        return;
+    }
+    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let (_folder, folder) = folder();
+    fs::create_dir(folder.join("mount")).expect("a mount point");
+    let Begun { device, place, agreed } = mounts::begin(&folder.join("mount"), "holdfast:kept").expect("a mount");
+    write_kept(&folder, &place, &agreed);
+    // It has the only descriptor of the device.
+    let server = start("server", &folder, Stdio::from(device));
+    let mut running = Running { place, server, applications: vec![start("refused", &folder, Stdio::null())] };
+    let (server, notifying) = (Pid::from_child(&running.server), ("apart".to_string(), 'D'));
+    // Frozen, it does not reply: the kill meets what was seen.
+    wait_until("the server is frozen in a notification", || {
+        wait_until("the server is in a notification", || threads(server).contains(&notifying));
+        kill_process(server, Signal::STOP).expect("stopped");
+        wait_until("the server is frozen", || threads(server).iter().all(|(_, state)| "TD".contains(*state)));
+        let is_notifying = threads(server).contains(&notifying);
+        if !is_notifying {
+            kill_process(server, Signal::CONT).expect("continued");
+        }
+        is_notifying
+    });
+    running.server.kill().expect("killed");
+    for child in running.applications.iter_mut().chain([&mut running.server]) {
+        wait_until("both have ended", || child.try_wait().expect("asked").is_some());
+    }
+    assert!(mounts::is_dead(&running.place.dir));
+}
+
+/// The name and the state of each thread of a process, as proc_pid_stat(5) has them.
+fn threads(process: Pid) -> Vec<(String, char)> {
+    let read = |thread: fs::DirEntry| {
+        let stat = fs::read_to_string(thread.path().join("stat")).ok()?;
+        let (name, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
+        Some((name.to_string(), rest.chars().next()?))
+    };
+    let threads = fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero())).expect("its threads");
+    threads.flatten().filter_map(read).collect()
 }
 
 #[test]
