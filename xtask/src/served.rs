@@ -27,6 +27,9 @@ const READY_MAX: Duration = Duration::from_secs(120);
 /// A stop that takes longer than this has failed.
 const STOP_MAX: Duration = Duration::from_secs(90);
 
+/// An engine that outlives `kill -9` for this long waits for its own mount.
+const HUNG_AFTER: Duration = Duration::from_secs(10);
+
 /// How often conditions are looked at.
 const LOOK: Duration = Duration::from_millis(5);
 
@@ -140,6 +143,11 @@ pub fn detach(mount: &Path) {
             break;
         }
     }
+}
+
+/// umount -f: the kernel ends all calls that wait for the mount. One that is in use stays, dead.
+fn abort(mount: &Path) {
+    let _ = rustix::mount::unmount(mount, rustix::mount::UnmountFlags::FORCE);
 }
 
 /// A started `up`. Dropped, it is killed and its mount detached.
@@ -299,6 +307,11 @@ impl Served {
         if self.ended.is_none() {
             let _ = rustix::process::kill_process_group(self.process(), Signal::KILL);
         }
+        // The one case that docs/design/takeover.md leaves to the administrator.
+        if engines.iter().any(|engine| engine.kill(HUNG_AFTER).is_err()) {
+            println!("a killed engine waits for its own mount: umount -f {}", self.up.mount.display());
+            abort(&self.up.mount);
+        }
         engines.iter().try_for_each(|engine| engine.kill(STOP_MAX))
     }
 }
@@ -311,6 +324,9 @@ pub fn clear(folder: &Path) -> anyhow::Result<()> {
 /// Ends every process, and takes every mount away, that a run left below a folder when it was killed itself. Dead mounts
 /// answer `ENOTCONN`, so that the folder could not be removed.
 pub fn clear_all(folder: &Path) -> anyhow::Result<()> {
+    let table = || fs::read_to_string("/proc/self/mounts").context("read the mount table");
+    // First, since a process that waits for one of them may not be killable.
+    mounts_below(&table()?, folder).iter().for_each(|mount| abort(mount));
     loop {
         let left = processes::below(folder);
         if left.is_empty() {
@@ -319,8 +335,7 @@ pub fn clear_all(folder: &Path) -> anyhow::Result<()> {
         // A holder that is killed after its engine has started the next one: another look finds that.
         left.iter().try_for_each(|process| process.kill(STOP_MAX))?;
     }
-    let mounts = fs::read_to_string("/proc/self/mounts").context("read the mount table")?;
-    mounts_below(&mounts, folder).iter().for_each(|mount| detach(mount));
+    mounts_below(&table()?, folder).iter().for_each(|mount| detach(mount));
     Ok(())
 }
 

@@ -25,21 +25,29 @@ mod space;
 mod tally;
 mod tmpfile;
 mod unit;
+mod watchdog;
 mod ways;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 
 pub use real_work::make_tree;
 pub use tally::Tally;
+use watchdog::Watchdog;
 
 use crate::{crash, random, served, shell, sim, takeover, tests_list, tree, verify};
 
 /// Free space that a run on a warm target folder needs; a cold one takes about 13 GiB.
 const SPACE_MIN: u64 = 8 << 30;
+
+/// Without `--long` a stage that takes longer than this hangs: three times what the slowest one takes on two cores.
+const STAGE_MAX: Duration = Duration::from_secs(20 * 60);
+
+/// These stages may have to build for as long again.
+const BUILDING: [&str; 5] = ["verify", "unit", "cluster", "sim", "sim-bugs"];
 
 /// Arguments of `test`.
 #[derive(clap::Args, Clone, Debug)]
@@ -229,12 +237,14 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     for stage in chosen {
         println!("== {} (minute {})", stage.name, began.elapsed().as_secs() / 60);
         let stage_began = Instant::now();
+        let again = again(Some(stage.name), args);
+        let limit = if BUILDING.contains(&stage.name) { 2 * STAGE_MAX } else { STAGE_MAX };
+        let _watchdog = (!args.long).then(|| Watchdog::start(stage.name, limit, again.clone()));
         let mut tally = Tally::default();
         if let Err(error) = (stage.run)(&mut run, &mut tally) {
             println!("{}: {error:#}", stage.name);
             tally.fail(stage.name, format!("{error:#}"));
         }
-        let again = again(Some(stage.name), args);
         if tally.failed() == 0 {
             run.passed.insert(format!("test {}", stage.name));
         } else {

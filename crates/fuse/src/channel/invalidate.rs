@@ -49,7 +49,10 @@ pub(super) fn invalidate_all(connection: &Connection, expires: bool) {
 }
 
 /// Runs notifications that may wait for replies of this process, and waits for them.
-fn notify_apart<T: Send>(device: BorrowedFd<'_>, notify: impl FnOnce(BorrowedFd<'_>) -> T + Send) -> io::Result<T> {
+fn notify_apart<T: Send>(
+    device: BorrowedFd<'_>,
+    notify: impl FnOnce(BorrowedFd<'_>) -> T + Send,
+) -> io::Result<T> {
     let notifier = mounts::notifier(device)?;
     mounts::apart(Some(notifier.as_fd()), || notify(notifier.as_fd()))
 }

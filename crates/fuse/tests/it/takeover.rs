@@ -293,7 +293,8 @@ fn a_server_that_is_killed_in_a_notification_ends_and_its_callers_get_errors() {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let (_folder, folder) = folder();
     fs::create_dir(folder.join("mount")).expect("a mount point");
-    let Begun { device, place, agreed } = mounts::begin(&folder.join("mount"), "holdfast:kept").expect("a mount");
+    let Begun { device, place, agreed } =
+        mounts::begin(&folder.join("mount"), "holdfast:kept").expect("a mount");
     write_kept(&folder, &place, &agreed);
     // It has the only descriptor of the device.
     let server = start("server", &folder, Stdio::from(device));
