@@ -129,7 +129,7 @@ fn versioned_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
     out
 }
 
-/// The lowest version that has these commands. A mount has no use for the new ones, so journals need not be looked into.
+/// The lowest version that has these commands. Those within a journal do not count: see docs/FORMATS/rows.md.
 fn version_of(commands: &[Envelope]) -> u8 {
     let version = |envelope: &Envelope| match envelope.command {
         Command::Lock { .. } | Command::Unlock { .. } => WITH_LOCKS,

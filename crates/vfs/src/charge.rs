@@ -67,7 +67,7 @@ impl Vfs {
         mut charge: Charge,
     ) -> Result<Charge, Errno> {
         let _one_at_a_time = self.space.close_look.lock().await;
-        self.release_orphans(usize::MAX).await;
+        self.release_orphans().await;
         self.look_for(ino, &mut charge).await?;
         self.space.let_disks_grow(&self.volume, charge).await;
         if self.charge(charge) {

@@ -198,7 +198,7 @@ impl Vfs {
     /// will be until the next write.
     async fn flush_round(&self) -> Option<Duration> {
         if self.orphans.due_in(self.volume.clock.elapsed()).is_some_and(|span| span.is_zero()) {
-            self.release_orphans(usize::MAX).await;
+            self.release_orphans().await;
         }
         self.store_touches().await;
         if let Some(errno) = self.volume.broken() {

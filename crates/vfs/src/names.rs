@@ -11,9 +11,6 @@ use crate::op::{Ctx, Handle, OpenFlags, Outcome, RenameFlags};
 use crate::table::NodeRef;
 use crate::vfs::Vfs;
 
-/// How many removed files an unlink releases.
-const FOR_EACH: usize = 2;
-
 /// A name that can be made or taken away.
 pub fn check_name(name: &[u8]) -> Result<(), Errno> {
     match name {
@@ -209,7 +206,7 @@ impl Vfs {
             b"." | b".." => return Err(Errno::EISDIR),
             _ => check_name(&name)?,
         }
-        self.release_orphans(FOR_EACH).await;
+        self.release_full_batch().await;
         let within = self.node(parent);
         let _name = self.names.lock(parent, &name).await;
         let changing = within.change();
@@ -267,7 +264,7 @@ impl Vfs {
                 _ => check_name(name)?,
             }
         }
-        self.release_orphans(FOR_EACH).await;
+        self.release_full_batch().await;
         let (from, to) = (self.node(parent), self.node(new_parent));
         let _names = self.names.lock_both((parent, &name), (new_parent, &new_name)).await;
         // The whiteout belongs to its maker.

@@ -1,8 +1,8 @@
 //! Orphans: inodes without a name that are not open any more.
 //!
 //! The kernel forgets a removed file as soon as it has heard that it is removed. To release it at that moment would
-//! delay the next unlink in the order of the mount's commands. So an unlink releases what was removed before, a
-//! request for space releases all, and the flusher does what is left.
+//! make two commands of each unlink. So they are released in batches: by the unlink that finds one full, by a request
+//! for space, and by the flusher what is left.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -18,6 +18,9 @@ use crate::vfs::Vfs;
 
 /// How long the flusher leaves them to further unlinks.
 const LINGER: Duration = Duration::from_millis(20);
+
+/// How many one command releases.
+pub(crate) const BATCH: usize = 64;
 
 /// Those that are to end.
 #[derive(Debug, Default)]
@@ -63,16 +66,41 @@ impl Vfs {
         self.wake_flusher();
     }
 
-    /// Ends so many of those that are to end, the first ones first. One that is being flushed has time.
-    pub(crate) async fn release_orphans(&self, max: usize) {
-        let count = self.orphans.waiting().inos.len().min(max);
-        for _ in 0..count {
-            let Some(ino) = self.orphans.waiting().inos.pop_front() else { return };
-            let node = self.node(ino);
-            let is_over = node.state().is_over();
-            if is_over {
-                self.end(&node).await;
+    /// Releases all that are to end. One that is being flushed has time.
+    pub(crate) async fn release_orphans(&self) {
+        let count = self.orphans.waiting().inos.len();
+        for _ in 0..count.div_ceil(BATCH) {
+            self.release_batch().await;
+        }
+    }
+
+    /// Releases one batch, if there is a full one: removals then cannot outrun their release.
+    pub(crate) async fn release_full_batch(&self) {
+        if self.orphans.waiting().inos.len() >= BATCH {
+            Box::pin(self.release_batch()).await;
+        }
+    }
+
+    async fn release_batch(&self) {
+        let batch: Vec<Ino> = {
+            let mut waiting = self.orphans.waiting();
+            let count = waiting.inos.len().min(BATCH);
+            waiting.inos.drain(..count).collect()
+        };
+        let mut inos = Vec::with_capacity(batch.len());
+        for ino in batch {
+            if self.end(&self.node(ino)).await {
+                inos.push(ino);
             }
+        }
+        let command = match inos[..] {
+            [] => return,
+            [ino] => Command::Unpin { ino },
+            _ => Command::UnpinAll { inos },
+        };
+        if let Err(error) = self.volume.call(command).await {
+            // They go with the session at the latest.
+            tracing::debug!(%error, "unlinked files were not released");
         }
     }
 
@@ -85,7 +113,7 @@ impl Vfs {
                 Err(Errno::EDQUOT | Errno::ENOSPC) if removed != self.orphans.waiting().removed_in_vain => {}
                 done => return done,
             }
-            self.release_orphans(usize::MAX).await;
+            self.release_orphans().await;
             self.volume.clock.sleep(RECLAIM_WAIT).await;
         }
         let removed = self.orphans.waiting().removed;
@@ -96,17 +124,18 @@ impl Vfs {
         last
     }
 
-    /// An inode without a name is kept no longer.
-    async fn end(&self, node: &Node) {
-        let Ok(attr) = self.known_attr(node).await else { return };
-        match node.flush.try_lock() {
-            Ok(_no_flush) => self.is_gone(node, attr),
-            Err(_) => return self.queue_orphan(node.ino),
+    /// An inode without a name is kept no longer, if it [is over](crate::node::NodeState::is_over). Whether it is to be unpinned.
+    async fn end(&self, node: &Node) -> bool {
+        if !node.state().is_over() {
+            return false;
         }
-        if let Err(error) = self.volume.call(Command::Unpin { ino: node.ino }).await {
-            // It goes with the session at the latest.
-            tracing::debug!(ino = node.ino.0, %error, "an unlinked file was not released");
-        }
+        let Ok(attr) = self.known_attr(node).await else { return false };
+        let Ok(_no_flush) = node.flush.try_lock() else {
+            self.queue_orphan(node.ino);
+            return false;
+        };
+        self.is_gone(node, attr);
+        true
     }
 
     /// A node has no name and is not open: what was accepted for it is not needed.

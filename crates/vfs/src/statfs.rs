@@ -10,7 +10,7 @@ impl Vfs {
     /// statfs(2) of an inode: the volume, or the innermost quota around it. What is said to be free can be written, in
     /// large pieces; what is said to be there in all is that and what is used.
     pub(crate) async fn statfs(&self, ino: Ino) -> Result<Outcome, Errno> {
-        self.release_orphans(usize::MAX).await;
+        self.release_orphans().await;
         let mut looks = 0;
         let (quotas, volume) = loop {
             let moves = self.space.moves();

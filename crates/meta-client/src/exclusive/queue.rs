@@ -361,6 +361,7 @@ pub(super) fn weight(command: &Command) -> usize {
             | Command::RemoveXattr { name, .. } => name.len(),
             Command::Rename { name, new_name, .. } => name.len() + new_name.len(),
             Command::SetXattr { name, value, .. } => name.len() + value.len(),
+            Command::UnpinAll { inos } => size_of_val(&inos[..]),
             Command::Rewrite { from, extents, to, .. } => (from.len() + extents.len() + to.len()) * SEGMENT,
             Command::Commit(commit) => match &commit.content {
                 Content::Inline(bytes) => bytes.len(),

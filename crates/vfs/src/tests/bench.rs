@@ -130,6 +130,7 @@ fn kind_of(command: &Command) -> &'static str {
         Command::Commit(_) => "Commit",
         Command::SetAttr { .. } => "SetAttr",
         Command::Unpin { .. } => "Unpin",
+        Command::UnpinAll { .. } => "UnpinAll",
         Command::Touch { .. } => "Touch",
         _ => "other",
     }
@@ -284,7 +285,7 @@ impl Bench {
         let outcome = send(self.vfs.handle(op, ctx)).await;
         self.vfs.answered(ctx.unique);
         // As the flusher does.
-        self.vfs.release_orphans(usize::MAX).await;
+        self.vfs.release_orphans().await;
         outcome
     }
 

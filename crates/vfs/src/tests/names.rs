@@ -4,10 +4,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join;
-use namespace::{Answer, Command, NewKind, Reply, SetAttr, XattrMode};
+use namespace::{Answer, Command, NewKind, Query, Reply, SetAttr, XattrMode};
 use types::{Errno, Ino};
 
 use super::bench::{Bench, READ_WRITE};
+use crate::orphans::BATCH;
 use crate::{Handle, Listed, Op, OpenFlags, Outcome, RenameFlags};
 
 fn rename(from: &str, to: &str, flags: RenameFlags) -> Op {
@@ -501,4 +502,35 @@ async fn a_reply_that_did_not_come_out_keeps_no_removed_file() {
     bench.run(Op::UndoLookup { ino }).await.expect("a reference given back");
     bench.vfs.volume.session.sync().await.expect("sync");
     assert_eq!(bench.service.calls("Unpin"), 1);
+}
+
+#[tokio::test]
+async fn many_removed_files_are_released_in_batches_and_an_open_one_stays() {
+    let bench = Bench::new().await;
+    let (open, handle) = bench.create("open").await;
+    bench.unlink(Ino::ROOT, "open").await.expect("unlink");
+    let mut removed = Vec::new();
+    for number in 0..2 * BATCH + 2 {
+        removed.push(bench.make(Ino::ROOT, &number.to_string(), NewKind::File).await);
+    }
+    // Not by `Bench::run`, which releases after each call.
+    for (number, ino) in removed.iter().enumerate() {
+        let unlink = Op::Unlink { parent: Ino::ROOT, name: number.to_string().into() };
+        for op in [unlink, Op::Forget { ino: *ino, count: 1 }] {
+            let ctx = bench.ctx(0);
+            bench.vfs.handle(op, ctx).await.expect("removed and forgotten");
+            bench.vfs.answered(ctx.unique);
+        }
+    }
+    bench.vfs.volume.session.sync().await.expect("sync");
+    assert_eq!((bench.service.calls("UnpinAll"), bench.service.calls("Unpin")), (2, 0));
+    bench.vfs.release_orphans().await;
+    bench.vfs.volume.session.sync().await.expect("sync");
+    assert_eq!(bench.service.calls("UnpinAll"), 3);
+    let volume = bench.vfs.volume.id();
+    bench.service.order(Command::Reclaim { volume, steps: 1_000 });
+    let is_there = |ino| matches!(bench.service.query(&Query::GetAttr { volume, ino }), Answer::Attr(_));
+    assert!(is_there(open) && !removed.into_iter().any(is_there));
+    bench.release(open, handle).await;
+    bench.service.check(volume);
 }
