@@ -70,7 +70,18 @@ impl Module {
         go.env("CGO_ENABLED", "0").env("GOFLAGS", "-buildvcs=false -mod=readonly");
         // The compiler collects its garbage less often: memory for time.
         go.env("GOGC", "400");
-        go.args(["build", "-trimpath", "-ldflags", &self.linked()?, "-o"]).arg(&building).arg("tool");
+        // Sooner: without debug information, which the linker would drop, and with inlining only in the standard library.
+        go.args([
+            "build",
+            "-trimpath",
+            "-gcflags=all=-dwarf=false -l",
+            "-gcflags=std=-dwarf=false",
+            "-ldflags",
+            &self.linked()?,
+            "-o",
+        ])
+        .arg(&building)
+        .arg("tool");
         // With a slash at its end it is a folder, also for a single program.
         fs::create_dir_all(&building).context("make the folder of the build")?;
         shell::run(&mut go)?;
