@@ -23,6 +23,10 @@ const PROOF: &str = "/var/run/holdfast";
 /// How long the token is valid; kubelet rotates it before it expires.
 const TOKEN_SECONDS: u32 = 3600;
 
+/// In a rolling update an agent gets so long to copy what was written without it, before the next one goes: that may have the last
+/// whole copy, which files would wait for.
+const CATCH_UP_SECONDS: u32 = 10;
+
 /// The StatefulSet or DaemonSet of a part.
 pub fn workload(plan: &Plan<'_>, part: Part) -> Value {
     let (cluster, component) = (plan.cluster, part.as_str());
@@ -57,6 +61,9 @@ pub fn workload(plan: &Plan<'_>, part: Part) -> Value {
         }]);
     } else {
         spec["updateStrategy"] = json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 1}});
+    }
+    if part == Part::Agent {
+        spec["minReadySeconds"] = json!(CATCH_UP_SECONDS);
     }
     json!({
         "apiVersion": "apps/v1",

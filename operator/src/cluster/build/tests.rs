@@ -131,6 +131,15 @@ fn only_what_serves_mounts_is_privileged() {
 }
 
 #[test]
+fn a_rolling_update_leaves_each_agent_time_to_catch_up() {
+    with_plan(ClusterSpec::default(), |plan| {
+        let spec = workload(plan, Part::Agent)["spec"].clone();
+        assert_eq!(spec["minReadySeconds"], 10);
+        assert_eq!(spec["updateStrategy"]["type"], "RollingUpdate", "for `kubectl rollout status`");
+    });
+}
+
+#[test]
 fn replicas_are_told_where_the_others_are_and_whether_there_were_metadata() {
     with_plan(ClusterSpec::default(), |plan| {
         let data = trust(plan)["data"].clone();
