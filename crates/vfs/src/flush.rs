@@ -51,7 +51,15 @@ impl<'a> TakenCharge<'a> {
         TakenCharge { vfs, node, charge }
     }
 
-    /// The flush has succeeded: it is given back when its commits are durable.
+    /// Splits off the growth that one commit of the flush has stored, to be given back with that commit: else it would count twice
+    /// until the last one.
+    fn split_off(&mut self, stored: u64) -> Charge {
+        let growth = stored.min(self.charge.growth);
+        self.charge.growth -= growth;
+        Charge { growth, disk: 0, label: self.charge.label }
+    }
+
+    /// The flush has succeeded: the rest is given back when its commits are durable.
     fn release_when_durable(mut self) {
         let charge = std::mem::take(&mut self.charge);
         if !charge.is_nothing() {
@@ -88,14 +96,14 @@ impl Vfs {
     pub(crate) async fn flush_all_of(&self, node: &Node, _alone: &MutexGuard<'_, ()>) -> Result<(), Errno> {
         // Before the look at the records: a write adds both at once, so whatever was charged up to here is theirs. A
         // charge of a later record that this flush gave back would let more be accepted than there is room for.
-        let charge = TakenCharge::take(self, node);
+        let mut charge = TakenCharge::take(self, node);
         let Some(dirty) = self.arena.summary(node.ino) else {
             charge.release_when_durable();
             return Ok(());
         };
         let result = match self.volume.broken() {
             Some(errno) => Err(errno),
-            None => self.flush_through(node, dirty.last).await,
+            None => self.flush_through(node, dirty.last, &mut charge).await,
         };
         match result {
             Ok(()) => {
@@ -118,7 +126,12 @@ impl Vfs {
         }
     }
 
-    async fn flush_through(&self, node: &Node, last: Dseq) -> Result<(), Errno> {
+    async fn flush_through(
+        &self,
+        node: &Node,
+        last: Dseq,
+        charge: &mut TakenCharge<'_>,
+    ) -> Result<(), Errno> {
         loop {
             let records = self.arena.records(node.ino, last);
             if records.is_empty() {
@@ -127,7 +140,7 @@ impl Vfs {
             let places: Vec<Dirty> =
                 records.iter().map(|r| Dirty { range: r.range(), grant: r.grant }).collect();
             let batch = &records[..layout::batch(&places)];
-            match self.flush_batch(node, batch).await {
+            match self.flush_batch(node, batch, charge).await {
                 Ok(()) => {}
                 // It was deleted: what was written to it is not needed.
                 Err(Errno::ESTALE) if self.is_deleted(node).await => {
@@ -147,7 +160,12 @@ impl Vfs {
     }
 
     /// Commits records that follow one another in the inode's order, all of one grant.
-    async fn flush_batch(&self, node: &Node, records: &[Record]) -> Result<(), Errno> {
+    async fn flush_batch(
+        &self,
+        node: &Node,
+        records: &[Record],
+        charge: &mut TakenCharge<'_>,
+    ) -> Result<(), Errno> {
         let (Some(last), Some(end)) = (records.last(), records.iter().map(|r| r.range().end).max()) else {
             return Ok(());
         };
@@ -170,19 +188,21 @@ impl Vfs {
         let commit =
             Commit { ino: node.ino, grant: last.grant, applied: last.dseq, content, size, mtime, kill_priv };
         let asked = self.table.asked();
+        let _submitted = self.pending_commits.submit();
         match self.volume.session.call(Command::Commit(commit)).await {
             Ok(Reply::Attr(attr)) => {
-                let moved = Some((before.attr.allocated, attr));
+                let (ino, moved) = (node.ino, Some((before.attr.allocated, attr)));
+                let stored = attr.allocated.saturating_sub(before.attr.allocated);
                 self.complete_when_durable(PendingCommit {
+                    ino,
                     ids,
                     pieces,
                     moved,
-                    ..PendingCommit::of(node.ino)
+                    charge: charge.split_off(stored),
                 });
                 let mut state = node.state();
                 state.store(asked, attr);
-                state.flushing =
-                    state.flushing.saturating_sub(attr.allocated.saturating_sub(before.attr.allocated));
+                state.flushing = state.flushing.saturating_sub(stored);
                 // Before the records go: a reader that finds none has to know for what to wait.
                 state.committed = Some(self.volume.session.mark());
                 if state.kill_priv.is_some_and(|dseq| kill_priv && dseq <= last.dseq) {

@@ -9,6 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use meta_client::LogPosition;
 use namespace::Attr;
+use tokio::sync::watch;
 use types::{Errno, ExtentId, Ino};
 
 use crate::space::Charge;
@@ -37,9 +38,39 @@ impl PendingCommit {
 
 /// In the order in which they become durable. There are never more than commands that wait to be sent.
 #[derive(Debug, Default)]
-pub(crate) struct PendingCommits(Mutex<BTreeMap<LogPosition, Vec<PendingCommit>>>);
+pub(crate) struct PendingCommits {
+    by_place: Mutex<BTreeMap<LogPosition, Vec<PendingCommit>>>,
+    /// How many commits were submitted and are not among those yet. The rows may have them already.
+    submitted: watch::Sender<usize>,
+}
+
+/// Counts a commit as submitted until it is dropped.
+pub(crate) struct Submitted<'a>(&'a PendingCommits);
+
+impl Drop for Submitted<'_> {
+    fn drop(&mut self) {
+        self.0.submitted.send_modify(|count| *count -= 1);
+    }
+}
 
 impl PendingCommits {
+    /// To be held from before a commit is submitted until it is pending.
+    pub(crate) fn submit(&self) -> Submitted<'_> {
+        self.submitted.send_modify(|count| *count += 1);
+        Submitted(self)
+    }
+
+    /// Whether no commit is submitted or pending.
+    pub(crate) fn is_empty(&self) -> bool {
+        *self.submitted.borrow() == 0 && self.all().is_empty()
+    }
+
+    /// Resolves when no commit is submitted and not pending yet.
+    pub(crate) async fn none_submitted(&self) {
+        // The sender is not dropped while it is borrowed.
+        let _ = self.submitted.subscribe().wait_for(|count| *count == 0).await;
+    }
+
     /// Waits for what was put in order up to `place`. Whether nothing was waiting before.
     fn add(&self, place: LogPosition, pending: PendingCommit) -> bool {
         let mut all = self.all();
@@ -49,7 +80,7 @@ impl PendingCommits {
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<LogPosition, Vec<PendingCommit>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_place.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,10 +1,15 @@
 //! statfs(2): what of a volume, or of a directory with a quota, is used and free.
 
+use std::time::Duration;
+
 use types::{BLOCK, EXTENT_MAX, Errno, Ino};
 
 use crate::op::{Outcome, StatFs};
 use crate::space::{LOOKS, reserve_of};
 use crate::vfs::Vfs;
+
+/// How long statfs(2) waits for flushes to take note of their commits, before it asks again.
+const COMMIT_WAIT: Duration = Duration::from_millis(20);
 
 impl Vfs {
     /// statfs(2) of an inode: the volume, or the innermost quota around it. What is said to be free can be written, in
@@ -25,9 +30,14 @@ impl Vfs {
             self.complete_commits();
             looks += 1;
             // What is on its way would count twice, in the rows and as charged, and what landed since then not at all.
-            let is_of_one_moment = self.first_pending_commit().is_none() && self.space.moves() == moves;
+            let is_of_one_moment = self.pending_commits.is_empty() && self.space.moves() == moves;
             if is_of_one_moment || looks == LOOKS || self.wait_durable().await.is_err() {
                 break (quotas, volume);
+            }
+            tokio::select! {
+                biased;
+                () = self.pending_commits.none_submitted() => {}
+                () = self.volume.clock.sleep(COMMIT_WAIT) => {}
             }
         };
         let charged = self.space.charged();

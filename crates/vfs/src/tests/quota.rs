@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clock::Clock;
-use futures_util::future::join_all;
+use futures_util::FutureExt;
+use futures_util::future::{Either, join_all, select};
 use namespace::{Answer, Command, FallocateMode, NewKind, Query, QuotaInfo, QuotaState, Reply};
 use types::{BLOCK, Errno, Ino};
 
@@ -98,6 +99,41 @@ async fn statfs_shows_the_innermost_limit_and_what_is_left_of_all() {
     bench.vfs.set_quota(outer, Some(100 << 10), None).await.expect("a lower quota");
     let space = statfs(&bench, inner).await;
     assert_eq!((space.blocks, space.free), (100, 0));
+}
+
+/// The file takes two commits. The flush is stopped after each of its steps in turn, as a busy processor does it.
+#[tokio::test]
+async fn statfs_counts_no_byte_twice_while_it_is_flushed() {
+    let bench = Bench::new().await;
+    let dir = dir(&bench, Ino::ROOT, "dir").await;
+    bench.vfs.set_quota(dir, Some(64 * MIB), None).await.expect("a quota");
+    let (ino, handle) = file(&bench, dir, "f").await;
+    for at in (0..300).map(|number| number * 2 * BLOCK) {
+        bench.write(ino, handle, at, &[1; BLOCK as usize]).await.expect("write");
+    }
+    bench.service.slow.store(true, Ordering::Relaxed);
+    let (mut flush, mut steps) = (std::pin::pin!(bench.fsync(ino, handle)), 0);
+    while flush.as_mut().now_or_never().is_none() {
+        let (mut looking, mut found) = (std::pin::pin!(statfs(&bench, dir)), None);
+        // The flush goes on only if statfs waits for it.
+        for _ in 0..100 {
+            found = found.or_else(|| looking.as_mut().now_or_never());
+            tokio::task::yield_now().await;
+        }
+        let (space, is_flushed) = match found {
+            Some(space) => (space, false),
+            None => match select(looking, flush.as_mut()).await {
+                Either::Left((space, _)) => (space, false),
+                Either::Right((_, looking)) => (looking.await, true),
+            },
+        };
+        steps += 1;
+        assert_eq!(space.free, 64 * MIB / BLOCK - 300, "after {steps} steps");
+        if is_flushed {
+            break;
+        }
+    }
+    assert_eq!(bench.service.calls("Commit"), 2, "in {steps} steps");
 }
 
 #[tokio::test]
