@@ -27,7 +27,7 @@ const READY_MAX: Duration = Duration::from_secs(120);
 /// A stop that takes longer than this has failed.
 const STOP_MAX: Duration = Duration::from_secs(90);
 
-/// An engine that outlives `kill -9` for this long waits for its own mount.
+/// A mount that neither answers nor is dead for this long after its processes were killed hangs.
 const HUNG_AFTER: Duration = Duration::from_secs(10);
 
 /// How often conditions are looked at.
@@ -143,6 +143,13 @@ pub fn detach(mount: &Path) {
             break;
         }
     }
+}
+
+/// Whether a call on the mount gets neither a reply nor an error. Its thread waits on then, until the mount is aborted.
+fn hangs(mount: &Path) -> bool {
+    let (mount, (tell, told)) = (mount.to_owned(), mpsc::channel());
+    std::thread::spawn(move || tell.send(rustix::fs::statfs(&mount).is_ok()));
+    told.recv_timeout(HUNG_AFTER).is_err()
 }
 
 /// umount -f: the kernel ends all calls that wait for the mount. One that is in use stays, dead.
@@ -307,9 +314,10 @@ impl Served {
         if self.ended.is_none() {
             let _ = rustix::process::kill_process_group(self.process(), Signal::KILL);
         }
+        engines.iter().for_each(|engine| engine.signal(Signal::KILL));
         // The one case that docs/design/takeover.md leaves to the administrator.
-        if engines.iter().any(|engine| engine.kill(HUNG_AFTER).is_err()) {
-            println!("a killed engine waits for its own mount: umount -f {}", self.up.mount.display());
+        if hangs(&self.up.mount) {
+            println!("a dead engine waits for its own mount: umount -f {}", self.up.mount.display());
             abort(&self.up.mount);
         }
         engines.iter().try_for_each(|engine| engine.kill(STOP_MAX))

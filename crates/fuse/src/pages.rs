@@ -6,7 +6,8 @@
 //! of the file was used lately.
 //!
 //! A buffered write is copied into the page cache before it is sent. If it fails or is short, Linux 7.3 keeps those
-//! bytes, and reads would return what was never stored. So the kernel is told to drop them before the reply.
+//! bytes, and reads would return what was never stored. So the kernel is told to drop them: whole pages before the reply, and
+//! a partial last page right after it, since the write may have that one locked.
 //!
 //! Stores through a shared mapping are not seen until the kernel writes them: at msync(2), munmap(2), or half a
 //! minute later. What is a hole here may have data there, which a copy by holes (cp(1), `tar -S`) would leave out. So
@@ -42,12 +43,6 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// What the kernel has at least of a file.
 const PAGE: u64 = 4096;
 
-/// The largest page of any architecture.
-const PAGE_MAX: u64 = 64 << 10;
-
-/// A page that is not dropped within this counts as locked by the write that waits for it.
-const LOCKED_AFTER: Duration = Duration::from_millis(50);
-
 /// How many ranges are dropped at once: each may wait for a read.
 const THREADS: usize = 4;
 
@@ -66,6 +61,8 @@ pub(crate) struct PageCoherence {
     device: Arc<OwnedFd>,
     /// Files that are written directly, and when their pages were used last since.
     files: Mutex<HashMap<Ino, Option<Instant>>>,
+    /// Pages to be dropped when a request is answered, by its `unique`.
+    after_reply: Mutex<HashMap<u64, (Ino, Range<u64>)>>,
     jobs: OnceLock<Option<Sender<Job>>>,
     /// One flush of the kernel's pages at a time.
     writing: tokio::sync::Mutex<()>,
@@ -79,6 +76,7 @@ impl PageCoherence {
             inner,
             device: Arc::new(device),
             files: Mutex::default(),
+            after_reply: Mutex::default(),
             jobs: OnceLock::new(),
             writing: tokio::sync::Mutex::default(),
             writes: AtomicU64::new(0),
@@ -123,17 +121,23 @@ impl PageCoherence {
         }
     }
 
-    /// Has the kernel drop the bytes of a buffered write that were not written.
+    fn after_reply(&self) -> MutexGuard<'_, HashMap<u64, (Ino, Range<u64>)>> {
+        self.after_reply.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Has the kernel drop the bytes that the buffered write `unique` did not store.
     ///
     /// The last page stays locked until the reply if the write fills it in part and it was not cached (`fuse_fill_write_pages` in
-    /// fs/fuse/file.c). No read is served from such a page, but it cannot be told from others: so that one is waited for briefly.
-    async fn drop_refused(&self, ino: Ino, refused: Range<u64>) {
-        let last = refused.start.max((refused.end - 1) / PAGE_MAX * PAGE_MAX);
-        if refused.start < last {
-            self.drop_pages(ino, refused.start, last - refused.start).await;
+    /// fs/fuse/file.c). A thread that waited for it could not be killed, and would keep the mount from ending.
+    async fn drop_refused(&self, unique: u64, ino: Ino, refused: Range<u64>) {
+        let partial = refused.start.max(refused.end / page_size() * page_size());
+        let partial = if refused.end - refused.start < page_size() { refused.start } else { partial };
+        if refused.start < partial {
+            self.drop_pages(ino, refused.start, partial - refused.start).await;
         }
-        // After the timeout the job goes on, and ends with the reply.
-        let _ = tokio::time::timeout(LOCKED_AFTER, self.ask(ino, last..refused.end)).await;
+        if partial < refused.end {
+            self.after_reply().insert(unique, (ino, partial..refused.end));
+        }
     }
 
     /// Has the kernel write what was stored into its pages of a range. That may take long: direct writes are to find a thread.
@@ -142,14 +146,19 @@ impl PageCoherence {
         self.ask(ino, range).await;
     }
 
-    /// Has the kernel write and drop its pages of a range.
+    /// Has the kernel write and drop its pages of a range, and waits for that.
     async fn ask(&self, ino: Ino, range: Range<u64>) {
-        let Some(jobs) = self.jobs.get_or_init(|| start(&self.device)) else { return };
+        // An error says that the threads have ended, with the mount.
+        let _ = self.submit(ino, range).await;
+    }
+
+    /// Queues that for the threads.
+    fn submit(&self, ino: Ino, range: Range<u64>) -> oneshot::Receiver<()> {
         let (done, ended) = oneshot::channel();
-        if jobs.send(Job { ino, offset: range.start, len: range.end - range.start, done }).is_ok() {
-            // An error says that the threads have ended, with the mount.
-            let _ = ended.await;
+        if let Some(jobs) = self.jobs.get_or_init(|| start(&self.device)) {
+            let _ = jobs.send(Job { ino, offset: range.start, len: range.end - range.start, done });
         }
+        ended
     }
 
     /// Finds data, or a hole of which the kernel has nothing that is still to be written.
@@ -227,7 +236,7 @@ impl Filesystem for PageCoherence {
                         refused.start += u64::from(len);
                     }
                     if !refused.is_empty() {
-                        self.drop_refused(ino, refused).await;
+                        self.drop_refused(ctx.unique, ino, refused).await;
                     }
                     result
                 });
@@ -255,6 +264,10 @@ impl Filesystem for PageCoherence {
     }
 
     fn answered(&self, unique: u64) {
+        let refused = self.after_reply().remove(&unique);
+        if let Some((ino, range)) = refused {
+            drop(self.submit(ino, range));
+        }
         self.inner.answered(unique);
     }
 
@@ -281,6 +294,14 @@ impl Filesystem for PageCoherence {
     fn interrupt(&self, unique: u64, is_killed: bool) -> Option<Result<Outcome, Errno>> {
         self.inner.interrupt(unique, is_killed)
     }
+}
+
+/// The size of the kernel's pages.
+fn page_size() -> u64 {
+    // SAFETY: sysconf(3) takes no pointer and changes nothing.
+    #[allow(unsafe_code)]
+    let size = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
+    u64::try_from(size).unwrap_or(PAGE)
 }
 
 /// Starts the threads that ask the kernel, which end with the sender. `None` if there are none.

@@ -6,7 +6,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::Read;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, PoisonError};
@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use fuse::{Filesystem, HeldMount, OpFuture, ResumeError, Session};
 use mounts::{Agreed, Begun, MountPoint};
-use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
+use rustix::process::{Signal, set_parent_process_death_signal};
+use tokio::sync::Notify;
 use types::{Errno, Ino};
 use vfs::{Ctx, Op, Outcome};
 
@@ -136,18 +137,23 @@ fn part() {
     set_parent_process_death_signal(Some(Signal::KILL)).expect("ends with its parent");
     let folder = PathBuf::from(folder);
     match part.as_str() {
-        "server" => serve(&folder),
+        "server" => serve(&folder, Durable::open(&folder)),
+        "stuck" => {
+            let (durable, is_read) = (Durable::open(&folder), Notify::new());
+            serve(&folder, Arc::new(Stuck { durable, folder: folder.clone(), is_read }));
+        }
+        "beside" => read_beside_a_write(&folder),
         "refused" => be_refused(&folder),
         other => apply(&folder, other.parse().expect("which application")),
     }
 }
 
-fn serve(folder: &Path) {
+fn serve(folder: &Path, filesystem: Arc<dyn Filesystem>) {
     let device = std::io::stdin().as_fd().try_clone_to_owned().expect("the device");
     let kept = read_kept(folder, device);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_time().build();
     let runtime = runtime.expect("a runtime");
-    let session = Session::resume(Durable::open(folder), &kept, 2, runtime.handle().clone());
+    let session = Session::resume(filesystem, &kept, 2, runtime.handle().clone());
     let session = session.expect("taken over");
     runtime.block_on(session.ended());
 }
@@ -158,7 +164,7 @@ fn apply(folder: &Path, which: usize) {
     let mut options = OpenOptions::new();
     options.read(true).write(true);
     if which > 0 {
-        std::os::unix::fs::OpenOptionsExt::custom_flags(&mut options, libc::O_DIRECT);
+        options.custom_flags(libc::O_DIRECT);
     }
     let file = options.open(&path).expect("opened");
     let mut rounds = 0_u64;
@@ -179,14 +185,47 @@ fn apply(folder: &Path, which: usize) {
     }
 }
 
-/// Writes to parts of pages that are not cached, which the kernel keeps locked meanwhile, for as long as that is refused for space.
+/// Writes to parts of pages that are not cached, which the kernel keeps locked meanwhile. Each write is refused.
 fn be_refused(folder: &Path) {
     let file = OpenOptions::new().write(true).open(folder.join("mount/f0")).expect("opened");
-    for at in (0..SIZE as u64).step_by(64 << 10).cycle() {
-        if file.write_at(&NO_ROOM, at).expect_err("refused").raw_os_error() != Some(libc::ENOSPC) {
-            return;
+    for round in 0_u64.. {
+        file.write_at(&NO_ROOM, round << 20).expect_err("refused");
+        fs::write(folder.join("rounds0"), round.to_string()).expect("noted");
+    }
+}
+
+/// Ends a direct write when a read has locked its page, and never answers that read.
+struct Stuck {
+    durable: Arc<Durable>,
+    folder: PathBuf,
+    is_read: Notify,
+}
+
+impl Filesystem for Stuck {
+    fn handle(self: Arc<Self>, op: Op, ctx: Ctx) -> OpFuture {
+        match op {
+            Op::Write { data, .. } => Box::pin(async move {
+                fs::write(self.folder.join("writing"), b"").expect("noted");
+                self.is_read.notified().await;
+                Ok(Outcome::Written(data.len() as u32))
+            }),
+            Op::Read { .. } => {
+                self.is_read.notify_one();
+                Box::pin(std::future::pending())
+            }
+            other => Arc::clone(&self.durable).handle(other, ctx),
         }
     }
+}
+
+/// Reads a page through the cache while it is written directly.
+fn read_beside_a_write(folder: &Path) {
+    let path = folder.join("mount/f0");
+    let direct = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(&path).expect("opened");
+    let cached = File::open(&path).expect("opened");
+    std::thread::spawn(move || direct.write_at(&Aligned::of(4096, 1).bytes()[..4096], 0));
+    wait_until("the write has come", || folder.join("writing").exists());
+    cached.read_at(&mut [0; 1], 0).expect_err("never answered");
 }
 
 /// Memory as O_DIRECT wants it.
@@ -284,7 +323,33 @@ fn kill_servers(keep: bool) {
     eprintln!("requests kept {keep}: {KILLS} kills, {again} requests came again, {} rounds", rounds(&folder));
 }
 
-/// The server has the kernel drop the page of a refused write, and waits for its lock, which the write has until its reply.
+/// A server and an application on a new mount, and a descriptor of its device.
+fn start_both(folder: &Path, server: &str, application: &str) -> (Running, OwnedFd) {
+    fs::create_dir(folder.join("mount")).expect("a mount point");
+    let begun = mounts::begin(&folder.join("mount"), "holdfast:kept").expect("a mount");
+    write_kept(folder, &begun.place, &begun.agreed);
+    let server = start(server, folder, Stdio::from(begun.device.try_clone().expect("a descriptor")));
+    let applications = vec![start(application, folder, Stdio::null())];
+    (Running { place: begun.place, server, applications }, begun.device)
+}
+
+fn wait_for_end(child: &mut Child) {
+    wait_until("a process has ended", || child.try_wait().expect("asked").is_some());
+}
+
+#[test]
+fn a_server_that_refuses_writes_can_be_killed_though_no_other_follows() {
+    if !able() {
+        return;
+    }
+    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let (_folder, folder) = folder();
+    let (mut running, _held) = start_both(&folder, "server", "refused");
+    wait_until("writes are refused", || rounds(&folder) > 3);
+    running.server.kill().expect("killed");
+    wait_for_end(&mut running.server);
+}
+
 #[test]
 fn a_server_that_is_killed_in_a_notification_ends_and_its_callers_get_errors() {
     if !able() {
@@ -292,41 +357,16 @@ fn a_server_that_is_killed_in_a_notification_ends_and_its_callers_get_errors() {
     }
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let (_folder, folder) = folder();
-    fs::create_dir(folder.join("mount")).expect("a mount point");
-    let Begun { device, place, agreed } =
-        mounts::begin(&folder.join("mount"), "holdfast:kept").expect("a mount");
-    write_kept(&folder, &place, &agreed);
-    // It has the only descriptor of the device.
-    let server = start("server", &folder, Stdio::from(device));
-    let mut running = Running { place, server, applications: vec![start("refused", &folder, Stdio::null())] };
-    let (server, notifying) = (Pid::from_child(&running.server), ("apart".to_string(), 'D'));
-    // Frozen, it does not reply: the kill meets what was seen.
-    wait_until("the server is frozen in a notification", || {
-        wait_until("the server is in a notification", || threads(server).contains(&notifying));
-        kill_process(server, Signal::STOP).expect("stopped");
-        wait_until("the server is frozen", || threads(server).iter().all(|(_, state)| "TD".contains(*state)));
-        let is_notifying = threads(server).contains(&notifying);
-        if !is_notifying {
-            kill_process(server, Signal::CONT).expect("continued");
-        }
-        is_notifying
-    });
-    running.server.kill().expect("killed");
-    for child in running.applications.iter_mut().chain([&mut running.server]) {
-        wait_until("both have ended", || child.try_wait().expect("asked").is_some());
-    }
-    assert!(mounts::is_dead(&running.place.dir));
-}
-
-/// The name and the state of each thread of a process, as proc_pid_stat(5) has them.
-fn threads(process: Pid) -> Vec<(String, char)> {
-    let read = |thread: fs::DirEntry| {
-        let stat = fs::read_to_string(thread.path().join("stat")).ok()?;
-        let (name, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
-        Some((name.to_string(), rest.chars().next()?))
+    let (mut running, device) = start_both(&folder, "stuck", "beside");
+    drop(device);
+    let waits = |thread: fs::DirEntry| {
+        fs::read_to_string(thread.path().join("stat")).is_ok_and(|stat| stat.contains("(apart) D"))
     };
-    let threads = fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero())).expect("its threads");
-    threads.flatten().filter_map(read).collect()
+    let threads = || fs::read_dir(format!("/proc/{}/task", running.server.id())).expect("its threads");
+    wait_until("the server waits for the page", || threads().flatten().any(waits));
+    running.server.kill().expect("killed");
+    running.applications.iter_mut().chain([&mut running.server]).for_each(wait_for_end);
+    assert!(mounts::is_dead(&running.place.dir));
 }
 
 #[test]
