@@ -15,7 +15,6 @@ use std::time::Duration;
 use fuse::{Filesystem, HeldMount, OpFuture, ResumeError, Session};
 use mounts::{Agreed, Begun, MountPoint};
 use rustix::process::{Signal, set_parent_process_death_signal};
-use tokio::sync::Notify;
 use types::{Errno, Ino};
 use vfs::{Ctx, Op, Outcome};
 
@@ -138,11 +137,8 @@ fn part() {
     let folder = PathBuf::from(folder);
     match part.as_str() {
         "server" => serve(&folder, Durable::open(&folder)),
-        "stuck" => {
-            let (durable, is_read) = (Durable::open(&folder), Notify::new());
-            serve(&folder, Arc::new(Stuck { durable, folder: folder.clone(), is_read }));
-        }
-        "beside" => read_beside_a_write(&folder),
+        "stuck" => serve(&folder, Arc::new(Stuck(Durable::open(&folder)))),
+        "mkdir" => drop(fs::create_dir(folder.join("mount/new")).expect_err("never answered")),
         "refused" => be_refused(&folder),
         other => apply(&folder, other.parse().expect("which application")),
     }
@@ -194,38 +190,15 @@ fn be_refused(folder: &Path) {
     }
 }
 
-/// Ends a direct write when a read has locked its page, and never answers that read.
-struct Stuck {
-    durable: Arc<Durable>,
-    folder: PathBuf,
-    is_read: Notify,
-}
+/// Never answers a mkdir(2), and has the kernel drop a name of the directory that it has locked.
+struct Stuck(Arc<Durable>);
 
 impl Filesystem for Stuck {
     fn handle(self: Arc<Self>, op: Op, ctx: Ctx) -> OpFuture {
-        match op {
-            Op::Write { data, .. } => Box::pin(async move {
-                fs::write(self.folder.join("writing"), b"").expect("noted");
-                self.is_read.notified().await;
-                Ok(Outcome::Written(data.len() as u32))
-            }),
-            Op::Read { .. } => {
-                self.is_read.notify_one();
-                Box::pin(std::future::pending())
-            }
-            other => Arc::clone(&self.durable).handle(other, ctx),
-        }
+        let Op::Create { parent, name, .. } = op else { return Arc::clone(&self.0).handle(op, ctx) };
+        std::thread::spawn(move || fuse::drop_names(std::io::stdin().as_fd(), &[(parent, name)]));
+        Box::pin(std::future::pending())
     }
-}
-
-/// Reads a page through the cache while it is written directly.
-fn read_beside_a_write(folder: &Path) {
-    let path = folder.join("mount/f0");
-    let direct = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(&path).expect("opened");
-    let cached = File::open(&path).expect("opened");
-    std::thread::spawn(move || direct.write_at(&Aligned::of(4096, 1).bytes()[..4096], 0));
-    wait_until("the write has come", || folder.join("writing").exists());
-    cached.read_at(&mut [0; 1], 0).expect_err("never answered");
 }
 
 /// Memory as O_DIRECT wants it.
@@ -357,13 +330,13 @@ fn a_server_that_is_killed_in_a_notification_ends_and_its_callers_get_errors() {
     }
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let (_folder, folder) = folder();
-    let (mut running, device) = start_both(&folder, "stuck", "beside");
+    let (mut running, device) = start_both(&folder, "stuck", "mkdir");
     drop(device);
     let waits = |thread: fs::DirEntry| {
         fs::read_to_string(thread.path().join("stat")).is_ok_and(|stat| stat.contains("(apart) D"))
     };
     let threads = || fs::read_dir(format!("/proc/{}/task", running.server.id())).expect("its threads");
-    wait_until("the server waits for the page", || threads().flatten().any(waits));
+    wait_until("the server waits for the directory", || threads().flatten().any(waits));
     running.server.kill().expect("killed");
     running.applications.iter_mut().chain([&mut running.server]).for_each(wait_for_end);
     assert!(mounts::is_dead(&running.place.dir));

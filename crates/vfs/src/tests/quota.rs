@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clock::Clock;
 use futures_util::FutureExt;
-use futures_util::future::{Either, join_all, select};
+use futures_util::future::{FusedFuture, join_all};
 use namespace::{Answer, Command, FallocateMode, NewKind, Query, QuotaInfo, QuotaState, Reply};
 use types::{BLOCK, Errno, Ino};
 
@@ -112,26 +112,25 @@ async fn statfs_counts_no_byte_twice_while_it_is_flushed() {
         bench.write(ino, handle, at, &[1; BLOCK as usize]).await.expect("write");
     }
     bench.service.slow.store(true, Ordering::Relaxed);
-    let (mut flush, mut steps) = (std::pin::pin!(bench.fsync(ino, handle)), 0);
-    while flush.as_mut().now_or_never().is_none() {
-        let (mut looking, mut found) = (std::pin::pin!(statfs(&bench, dir)), None);
-        // The flush goes on only if statfs waits for it.
-        for _ in 0..100 {
-            found = found.or_else(|| looking.as_mut().now_or_never());
-            tokio::task::yield_now().await;
-        }
-        let (space, is_flushed) = match found {
-            Some(space) => (space, false),
-            None => match select(looking, flush.as_mut()).await {
-                Either::Left((space, _)) => (space, false),
-                Either::Right((_, looking)) => (looking.await, true),
-            },
-        };
+    let mut flush = std::pin::pin!(bench.fsync(ino, handle).fuse());
+    let mut steps = 0;
+    while !flush.is_terminated() {
+        let _ = flush.as_mut().now_or_never();
         steps += 1;
+        let (mut looking, mut since) = (std::pin::pin!(statfs(&bench, dir)), bench.clock.elapsed());
+        let space = loop {
+            if let Some(space) = looking.as_mut().now_or_never() {
+                break space;
+            }
+            // The flush goes on only while statfs waits for it.
+            if bench.clock.elapsed() > since + Duration::from_millis(1) {
+                let _ = flush.as_mut().now_or_never();
+                since = bench.clock.elapsed();
+            }
+            tokio::task::yield_now().await;
+        };
         assert_eq!(space.free, 64 * MIB / BLOCK - 300, "after {steps} steps");
-        if is_flushed {
-            break;
-        }
+        tokio::task::yield_now().await;
     }
     assert_eq!(bench.service.calls("Commit"), 2, "in {steps} steps");
 }
