@@ -11,7 +11,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, ReadPolicy, TransferLeaderRequest, VoteRequest,
 };
 use openraft_rt::{AsyncRuntime, WatchReceiver};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{RwLock, mpsc, oneshot};
 
 use super::lead::{LEASE, Leadership, members};
 use super::membership;
@@ -64,6 +64,8 @@ pub(super) struct Answers<R: RowStore, M: StateMachine> {
     pub(super) leads: Arc<Leadership>,
     pub(super) log: Arc<LogShared>,
     pub(super) receiving: Receiving<R>,
+    /// Shared by appends of entries; exclusive from the last check of a snapshot until it is installed.
+    pub(super) appending: RwLock<()>,
     /// It grants no vote before this time: it may have acknowledged a leader just before it was started, whose lease
     /// relies on that.
     pub(super) votes_from: Duration,
@@ -142,10 +144,14 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
                 if self.log.contents().vote.is_none_or(|vote| vote.term <= ballot.term) {
                     self.leads.heard();
                 }
-                if !entries.is_empty() {
-                    // Heartbeats go on meanwhile, and this replica's beat makes room.
-                    self.wait_for_room().await;
-                }
+                let _appending = match entries.is_empty() {
+                    true => None,
+                    false => {
+                        // Heartbeats go on meanwhile, and this replica's beat makes room.
+                        self.wait_for_room().await;
+                        Some(self.appending.read().await)
+                    }
+                };
                 if planted::is(planted::Bug::ApplyUncommitted) {
                     committed = committed.max(entries.last().map(|(at, _)| *at));
                 }
@@ -224,7 +230,8 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
             Ok(Received::All(staged, applied)) => (staged, applied),
             Err(why) => return Ok(Response::Refused(why)),
         };
-        // Entries that were sent before the snapshot may have come meanwhile.
+        // Entries that were sent before the snapshot may have come meanwhile, and none may come from here on.
+        let _installing = self.appending.write().await;
         if let Some(response) = self.not_needed(ballot, position).await? {
             return Ok(response);
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clock::Clock;
 use openraft::{Config, Raft, SnapshotPolicy, StepDownPolicy};
 use openraft_rt::{AsyncRuntime, Select2};
-use tokio::sync::{Notify, Semaphore, mpsc, watch};
+use tokio::sync::{Notify, RwLock, Semaphore, mpsc, watch};
 
 use super::answers::{ASKS, Answers, votes_from};
 use super::batcher::{Batcher, IN_FLIGHT};
@@ -255,6 +255,7 @@ pub async fn open<R: RowStore, M: StateMachine, B: LogBackend>(
         leads: leads.clone(),
         log: log_shared.clone(),
         receiving: Receiving::new(rows.clone()),
+        appending: RwLock::default(),
         votes_from,
         was_member: !members.configs.is_empty(),
     };

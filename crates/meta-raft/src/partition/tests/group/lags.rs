@@ -7,7 +7,7 @@ use openraft_rt::AsyncRuntime;
 
 use super::{ADDRESSES, Machine, ONLY, Wire, leader, three, until, write};
 use crate::log::MemoryLog;
-use crate::message::{Candidate, Head, Part, Request, Response};
+use crate::message::{Candidate, End, Head, Part, Request, Response};
 use crate::partition::Partition;
 use crate::partition::tests::{Beat, count, lazy, simulate};
 use crate::record::{Ballot, Payload, Position};
@@ -52,32 +52,95 @@ fn a_snapshot_that_is_not_needed_confirms_no_deposed_leader() {
     });
 }
 
-#[test]
-fn a_snapshot_whose_entries_are_in_the_log_commits_them_and_is_not_installed() {
-    simulate(5, async {
+/// A follower that has applied one command, and whose group has crashed: a test speaks for its leader.
+struct Orphan {
+    follower: Partition<SimRows>,
+    ballot: Ballot,
+    applied: Position,
+    _machines: [Machine; 3],
+}
+
+impl Orphan {
+    async fn new() -> Orphan {
         let wire = Wire::default();
         let (mut machines, parts) = three(&wire).await;
         let all: Vec<_> = parts.iter().collect();
         write(&all, 7, 1).await;
         let (first, term) = leader(&all).await;
-        let (follower, from) = (all[(first + 1) % 3], all[first].id());
+        let follower = parts[(first + 1) % 3].clone();
         until("the same", || count(&follower.view(), 7) == Ok((1, 1))).await;
         Rt::sleep(Duration::from_secs(1)).await;
-        let before = follower.figures().applied;
         [first, (first + 2) % 3].into_iter().for_each(|other| machines[other].crash(&wire));
-        // Two entries arrive, and their leader never hears of it.
-        let ballot = Ballot { term, node: from, committed: true };
-        let next = [1, 2].map(|more| Position { term, index: before.unwrap().index + more });
-        let entries = next.map(|at| (at, Payload::Blank)).into();
-        let appended =
-            ask(follower, from, Request::Append { ballot, before, committed: before, entries }).await;
+        let ballot = Ballot { term, node: all[first].id(), committed: true };
+        Orphan { applied: follower.figures().applied.unwrap(), follower, ballot, _machines: machines }
+    }
+
+    fn after(&self, more: u64) -> Position {
+        Position { term: self.ballot.term, index: self.applied.index + more }
+    }
+
+    /// Two entries that are not committed.
+    async fn append(&self) {
+        let (ballot, before) = (self.ballot, Some(self.applied));
+        let entries = [1, 2].map(|more| (self.after(more), Payload::Blank)).into();
+        let request = Request::Append { ballot, before, committed: before, entries };
+        let appended = ask(&self.follower, ballot.node, request).await;
         assert!(matches!(appended, Response::Appended), "{appended:?}");
-        let part = Part { ballot, snapshot: 5, number: 0, position: next[0], rows: Vec::new(), end: None };
-        let response = ask(follower, from, Request::Rows(part)).await;
+    }
+
+    /// A snapshot without rows, up to the first of these entries.
+    async fn snapshot(&self) {
+        let (ballot, end) = (self.ballot, Some(End { members: self.follower.replicas().0, rows: 0 }));
+        let part = Part { ballot, snapshot: 5, number: 0, position: self.after(1), rows: Vec::new(), end };
+        let response = ask(&self.follower, ballot.node, Request::Rows(part)).await;
         assert!(matches!(response, Response::Installed(_)), "{response:?}");
-        until("applied from the log", || follower.figures().applied == Some(next[0])).await;
-        assert_eq!(count(&follower.view(), 7), Ok((1, 1)));
+    }
+
+    async fn applies(&self, position: Position) {
+        until("applied", || self.follower.figures().applied == Some(position)).await;
+    }
+}
+
+#[test]
+fn a_snapshot_whose_entries_are_in_the_log_commits_them_and_is_not_installed() {
+    simulate(5, async {
+        let orphan = Orphan::new().await;
+        orphan.append().await;
+        orphan.snapshot().await;
+        orphan.applies(orphan.after(1)).await;
+        assert_eq!(count(&orphan.follower.view(), 7), Ok((1, 1)));
     });
+}
+
+#[test]
+fn a_snapshot_is_not_installed_over_entries_that_arrive_while_it_is_checked() {
+    for seed in 0..100 {
+        // From before the first check of the snapshot until after its install.
+        let turns = 2 + seed % 10;
+        simulate(seed, async {
+            let orphan = Orphan::new().await;
+            let is_answered = std::cell::Cell::new(false);
+            let snapshot = async {
+                orphan.snapshot().await;
+                is_answered.set(true);
+            };
+            let late = async {
+                for _ in 0..turns {
+                    tokio::task::yield_now().await;
+                }
+                orphan.append().await;
+                !is_answered.get()
+            };
+            let ((), came_first) = futures_util::future::join(snapshot, late).await;
+            let (ballot, last) = (orphan.ballot, Some(orphan.after(2)));
+            let commit = Request::Append { ballot, before: last, committed: last, entries: Vec::new() };
+            let response = ask(&orphan.follower, ballot.node, commit).await;
+            assert!(matches!(response, Response::Appended), "with seed {seed}: {response:?}");
+            orphan.applies(orphan.after(2)).await;
+            let is_installed = count(&orphan.follower.view(), 7) == Ok((0, 0));
+            assert!(!(came_first && is_installed), "with seed {seed} it is installed over its entries");
+        });
+    }
 }
 
 #[test]
