@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::Raft;
-use openraft_rt::{AsyncRuntime, Select2, Select3};
+use openraft_rt::{AsyncRuntime, Select3};
 use tokio::sync::{Notify, Semaphore, mpsc};
 
 use super::{Counts, Order};
@@ -38,6 +38,9 @@ impl Default for Beat {
 
 /// How often the beat looks whether it is time.
 const LOOK: Duration = Duration::from_millis(100);
+
+/// How long a stop waits for commands in flight while there are other replicas: without a majority they never commit.
+const DRAINED_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) struct Beater<R: RowStore, M: StateMachine> {
     pub(super) raft: Raft<Types, Machine<R, M>>,
@@ -167,12 +170,18 @@ impl<R: RowStore, M: StateMachine> Beater<R, M> {
         self.stop.fail(error.to_string());
     }
 
-    /// Answers what was called, makes the rows durable, stops.
+    /// Answers what was called if it can commit, makes the rows durable, stops.
     async fn close(mut self) {
         // With every slot nothing is in flight. A call that is queued behind this is refused by the end.
         let all = self.slots.clone().acquire_many_owned(super::batcher::IN_FLIGHT as u32);
-        let stop = self.stop.clone();
-        if let Select2::Second(_) = Rt::select2(all, stop.wait()).await {
+        let (stop, has_others) = (self.stop.clone(), self.kept > 0);
+        let given_up = async {
+            match has_others {
+                true => Rt::sleep(DRAINED_WITHIN).await,
+                false => std::future::pending().await,
+            }
+        };
+        if let Select3::Second(_) = Rt::select3(all, stop.wait(), given_up).await {
             return;
         }
         self.beat().await;

@@ -203,6 +203,26 @@ fn a_planned_stop_hands_over_first() {
 }
 
 #[test]
+fn a_leader_without_a_majority_stops_although_a_command_is_in_flight() {
+    simulate(2, async {
+        let wire = Wire::default();
+        let (mut machines, parts) = three(&wire).await;
+        let all: Vec<_> = parts.iter().collect();
+        write(&all, 1, 1).await;
+        let (first, term) = leader(&all).await;
+        [1, 2].into_iter().for_each(|next| machines[(first + next) % 3].crash(&wire));
+        let alone = parts[first].clone();
+        let call = Rt::spawn(async move { alone.call_in(Some(term), put(1, 2), 12).await });
+        Rt::sleep(Duration::from_millis(10)).await;
+        let stopped = Rt::timeout(Duration::from_secs(10), parts[first].close()).await;
+        assert!(stopped.expect("it stops").closed);
+        // Its executor ends with the stop.
+        machines[first].crash(&wire);
+        assert!(call.await.unwrap().is_err(), "the command has no majority");
+    });
+}
+
+#[test]
 fn one_grows_to_three_and_a_replica_that_was_away_for_long_gets_all_rows() {
     // A directory that never had others, as `up` makes it.
     let mut old = Machine::new(ONLY, "a");
