@@ -22,6 +22,7 @@ spec:
           command: [bash, -c, SCRIPT]
           env:
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
           readinessProbe: {exec: {command: [test, -e, /tmp/ready]}, periodSeconds: 1}
           volumeMounts:
             - {name: data, mountPath: /data}

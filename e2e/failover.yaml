@@ -23,6 +23,7 @@ items:
               command: [bash, -c, SCRIPT]
               env:
                 - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+                - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
               readinessProbe: {exec: {command: [test, -e, /tmp/ready]}, periodSeconds: 1}
               volumeMounts:
                 - {name: data, mountPath: /data}

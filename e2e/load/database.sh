@@ -8,7 +8,7 @@ sql 'create table if not exists t (n integer primary key, at text)'
 number=$(sql 'select count(*) from t')
 echo "$NODE $number" >> /data/starts
 sync /data/starts
-exec 4>> "/noted/$HOSTNAME"
+exec 4>> "/noted/$POD_UID"
 touch /tmp/ready
 trap "exit 0" TERM
 while :; do

@@ -5,7 +5,7 @@ touch /data/lines
 number=$(wc -l < /data/lines)
 echo "$NODE $number" >> /data/starts
 sync /data/starts
-exec 3>> /data/lines 4>> "/noted/$HOSTNAME"
+exec 3>> /data/lines 4>> "/noted/$POD_UID"
 touch /tmp/ready
 until [ -e /data/stop ]; do
   number=$((number + 1))

@@ -28,6 +28,8 @@ pub struct Apps<'a> {
 pub struct Pod {
     /// Of a StatefulSet the next one has it too.
     pub name: String,
+    /// No other pod has it: the name of its notes.
+    uid: String,
     /// Where it runs.
     pub node: String,
     /// Another one after each start.
@@ -126,7 +128,7 @@ impl<'a> Apps<'a> {
 
 /// How much a pod has synced, by the disk of its node.
 pub fn synced(lab: &Lab, pod: &Pod) -> anyhow::Result<u64> {
-    let noted = lab.run(&format!("tail -n 2 /srv/{}/var/tmp/noted/{}", pod.node, pod.name))?;
+    let noted = lab.run(&format!("tail -n 2 /srv/{}/var/tmp/noted/{}", pod.node, pod.uid))?;
     // The last number may be cut off.
     let whole = noted.rsplit_once('\n').map_or("", |(whole, _)| whole);
     whole.lines().last().context("nothing was noted")?.parse().context("read what was noted")
@@ -139,6 +141,7 @@ fn ready(pod: &Value) -> Option<Pod> {
     let stays = pod["metadata"]["deletionTimestamp"].is_null();
     (stays && container["ready"] == true).then_some(Pod {
         name,
+        uid: text(&pod["metadata"]["uid"])?,
         node,
         container: text(&container["containerID"])?,
     })
