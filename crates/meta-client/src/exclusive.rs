@@ -41,7 +41,7 @@ use tokio::sync::{Mutex, MutexGuard, oneshot};
 use tokio::task::JoinHandle;
 use types::{ExtentId, Ino, Nanos};
 
-use self::about::{content_of, fresh_extents, inode_of, inode_with_map, inodes_of, is_of_service};
+use self::about::{content_of, fresh_extents, inode_of, inode_with_map, inodes_of, is_of_service, released};
 use self::cache::{Cache, Seq};
 use self::command_log::CommandLog;
 use self::fetch::Fetched;
@@ -194,7 +194,7 @@ impl WriteBackClient {
     ) -> Result<Option<Reply>, SessionError> {
         // What is seldom waited for is on the heap: the future is as large as its largest branch, and one is made for
         // each operation.
-        let (fresh, slot) = (fresh_extents(&command), self.slot());
+        let (fresh, released, slot) = (fresh_extents(&command), released(&command), self.slot());
         let (mut fetched, bytes) = (Fetched::default(), weight(&command));
         let mut has_drained = false;
         loop {
@@ -222,6 +222,7 @@ impl WriteBackClient {
             let is_hopeless =
                 inode_with_map(&command).is_some_and(|ino| !state.knows(&self.queue, slot, ino));
             let found = match fresh.as_deref() {
+                _ if !released.is_empty() => Look::Found((Batch::new(), Reply::Done)),
                 Some(fresh) if !is_hopeless => {
                     state.predict(&self.queue, slot, time, &command, (fresh, &fetched.absent))?
                 }
@@ -254,6 +255,7 @@ impl WriteBackClient {
                     let seq = self.log.append(unique, &journaled, Some(&reply)).await;
                     self.queue.push(seq, unique, journaled, None);
                     state.cache.change(seq, batch);
+                    released.iter().for_each(|ino| state.cache.block(*ino, seq));
                     if let Some(ino) = content_of {
                         state.cache.changed_content(ino, seq);
                     }

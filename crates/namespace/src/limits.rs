@@ -18,5 +18,8 @@ pub const XATTR_VALUE_MAX: usize = 65_536;
 /// Names and values of all extended attributes of one inode, in bytes.
 pub const XATTRS_MAX: u64 = 1 << 20;
 
+/// Inodes that one command may unpin.
+pub const UNPINNED_MAX: usize = 1_000;
+
 const _: () = assert!(INLINE_MAX <= types::BLOCK, "inline bytes are accounted as one block");
 const _: () = assert!((XATTR_NAME_MAX + XATTR_VALUE_MAX) as u64 <= XATTRS_MAX, "one attribute fits an inode");

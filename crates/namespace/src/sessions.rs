@@ -5,6 +5,7 @@ use types::{Dseq, Epoch, Errno, Grant, Ino, SessionId, VolumeId};
 
 use crate::command::Reply;
 use crate::keys;
+use crate::limits::UNPINNED_MAX;
 use crate::locks;
 use crate::overlay::Overlay;
 use crate::query::FileKind;
@@ -13,9 +14,6 @@ use crate::row::cluster::Node;
 use crate::row::reclaim::{DeadSession, SessionPhase};
 use crate::row::session::{Pinned, Session, Writer};
 use crate::tx::{Fail, Outcome, Tx};
-
-/// Inodes that one command may unpin.
-const UNPINNED_MAX: usize = 1_000;
 
 /// Opens an exclusive session, each time anew.
 pub(crate) fn open(tx: &mut Tx<'_, '_>, node: u64, incarnation: u64) -> Outcome<Reply> {

@@ -1,11 +1,12 @@
 //! The inode cache: nodes by inode number.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use namespace::Attr;
+use rustc_hash::FxHashMap;
 use types::{Dseq, Ino};
 
 use crate::node::{AttrEpoch, Node, NodeState};
@@ -32,7 +33,7 @@ pub(crate) struct Table {
 
 #[derive(Default)]
 struct Shard {
-    nodes: HashMap<Ino, Remembered>,
+    nodes: FxHashMap<Ino, Remembered>,
     /// The order in which nodes are looked at for dropping. What has another number than the node has gone meanwhile.
     order: VecDeque<(u64, Ino)>,
     /// The last number.

@@ -1,5 +1,6 @@
 //! The read and write sets of commands and queries: which rows each needs or changes.
 
+use namespace::limits::UNPINNED_MAX;
 use namespace::{Command, Content, Query};
 use types::{ExtentId, Ino};
 
@@ -39,6 +40,15 @@ pub(super) fn inodes_of(command: &Command) -> Option<Vec<Ino>> {
         | Command::Rewrite { ino, .. }
         | Command::Touch { ino, .. } => Some(vec![*ino]),
         _ => None,
+    }
+}
+
+/// The inodes that a command releases, if that is all it does and it cannot be refused. Their rows are of no more use: they
+/// are dropped, which costs less than running the command over them.
+pub(super) fn released(command: &Command) -> Vec<Ino> {
+    match command {
+        Command::UnpinAll { inos } if inos.len() <= UNPINNED_MAX => inos.clone(),
+        _ => Vec::new(),
     }
 }
 

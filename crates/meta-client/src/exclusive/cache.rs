@@ -5,11 +5,12 @@
 //! row by one that was fetched: what is known may be newer.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use budget::Share;
 use namespace::{Batch, Home, Write};
+use rustc_hash::FxHashMap;
 use types::Ino;
 
 use super::beside::InFlightReads;
@@ -53,7 +54,7 @@ pub(super) struct Group {
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Cache {
-    groups: HashMap<Ino, Group>,
+    groups: FxHashMap<Ino, Group>,
     /// Rows of no inode: value, and the last journaled command that changed it. Those that do not exist are not here.
     shared: BTreeMap<Vec<u8>, (Vec<u8>, Seq)>,
     bytes: usize,
@@ -69,7 +70,7 @@ pub(super) struct Cache {
 impl Cache {
     /// An empty one that tries to take no more memory than it may.
     pub(super) fn new(share: Share) -> Cache {
-        let (groups, shared) = (HashMap::new(), BTreeMap::new());
+        let (groups, shared) = (FxHashMap::default(), BTreeMap::new());
         let (clock, readings) = (Cell::new(0), InFlightReads::default());
         Cache { groups, shared, bytes: 0, share, look_above: 0, clock, readings }
     }

@@ -55,7 +55,8 @@ impl Chooser {
                 let mode = self.random.pick(&modes);
                 Command::Rename { parent, name, new_parent, new_name, mode, pinned, cred }
             }
-            12 => Command::Unpin { ino },
+            12 if pinned => Command::Unpin { ino },
+            12 => Command::UnpinAll { inos: vec![ino, self.ino()] },
             13 => {
                 let set = SetAttr { mode: Some(0o600), mtime: Some(SetTime::Now), ..SetAttr::default() };
                 Command::SetAttr { ino, set, kill_priv: pinned, applied: None, cred }
