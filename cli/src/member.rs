@@ -19,6 +19,8 @@ use crate::data_dir::DataDir;
 pub struct Member {
     who: Arc<Credentials>,
     metadata: Arc<Link>,
+    /// The operator has signed its certificate, for the name that Kubernetes has for this node.
+    is_enrolled: bool,
 }
 
 impl Member {
@@ -28,7 +30,7 @@ impl Member {
         let who = credentials(&args.certs)?;
         let replicas = places(args.metadata.split(',').map(str::to_string).collect());
         let metadata = Link::among(replicas, Role::Metadata, Arc::clone(&who), Limits::default());
-        Ok(Member { who, metadata })
+        Ok(Member { who, metadata, is_enrolled: args.enroll.enroll.is_some() })
     }
 
     /// The identity in its certificate.
@@ -49,6 +51,13 @@ impl Member {
     /// The way to the metadata service.
     pub fn metadata(&self) -> &Arc<Link> {
         &self.metadata
+    }
+
+    /// Whether a data directory was made by this node under an earlier name. Only an operator's certificate tells that from a
+    /// directory that was given by mistake.
+    pub fn is_renamed(&self, dir: &DataDir) -> bool {
+        let identity = dir.identity();
+        self.is_enrolled && identity.cluster == self.name().cluster && identity.node != self.node()
     }
 
     /// Refuses a data directory of another cluster or node.

@@ -166,7 +166,9 @@ impl Start<'_> {
     /// With the metadata and disks of a cluster.
     async fn in_cluster(mut self, member: Member) -> anyhow::Result<Parts> {
         self.left = mounts::find_left(self.link);
-        if self.dir.identity().state == SetupState::Creating {
+        // Sessions belong to a name, so mounts cannot take another one.
+        let is_renamed = self.left.is_empty() && member.is_renamed(&self.dir);
+        if self.dir.identity().state == SetupState::Creating || is_renamed {
             let (cluster, node) = (member.name().cluster, member.node());
             self.dir.update(|identity| {
                 (identity.cluster, identity.node, identity.state) = (cluster, node, SetupState::Ready);

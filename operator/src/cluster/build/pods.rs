@@ -143,9 +143,11 @@ fn pod(plan: &Plan<'_>, part: Part) -> Value {
 fn environment(cluster: &Cluster, part: Part) -> Value {
     let field =
         |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
+    let node = field("NODE", "spec.nodeName");
     match part {
-        Part::Agent | Part::Client => json!([field("POD_IP", "status.podIP")]),
+        Part::Agent | Part::Client => json!([node, field("POD_IP", "status.podIP")]),
         Part::Metadata => json!([
+            node,
             field("REPLICA", "metadata.labels['apps.kubernetes.io/pod-index']"),
             {"name": "REPLICAS", "valueFrom": {"configMapKeyRef": {"name": name(cluster, "trust"), "key": "replicas"}}},
         ]),
@@ -178,7 +180,8 @@ fn command(plan: &Plan<'_>, part: Part) -> Vec<String> {
     });
     command.extend([
         format!("--data={ON_NODE}/{component}"),
-        format!("--certs={ON_NODE}/certs/{component}"),
+        // A certificate names its node: a disk that is started under another name must not find it.
+        format!("--certs={ON_NODE}/certs/{component}/$(NODE)"),
         format!("--enroll={}", plan.identity),
         format!("--proof={PROOF}"),
         format!("--metrics=0.0.0.0:{METRICS_PORT}"),

@@ -14,7 +14,7 @@ const BEGINNINGS: [&str; 4] =
 
 /// Prints what a pod of ours has to keep to itself.
 const OWN: &str = "cat /var/run/holdfast/token /var/run/secrets/kubernetes.io/serviceaccount/token \
-                   /var/lib/holdfast/certs/*/tls.key /tmp/certificate/tls.key 2> /dev/null; true";
+                   /var/lib/holdfast/certs/*/*/tls.key /tmp/certificate/tls.key 2> /dev/null; true";
 
 /// Shorter lines and parts are no secret.
 const SECRET_MIN: usize = 24;
