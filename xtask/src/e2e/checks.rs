@@ -13,6 +13,7 @@ mod failover;
 mod kills;
 mod leader;
 mod loads;
+mod machines;
 mod nodes;
 mod other_ways;
 mod ours;
@@ -61,6 +62,7 @@ const LONG: &[(&str, Check)] = &[
     ("kills", kills::run),
     ("leader", leader::run),
     ("outages", outages::run),
+    ("machines", machines::run),
     ("failover", failover::run),
     ("drain", drain::run),
     ("api-away", api_away::run),
