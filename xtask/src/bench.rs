@@ -9,6 +9,7 @@ use serde_json::Value;
 use crate::{test, tree};
 
 mod commits;
+mod network;
 
 /// Where the last recorded table stands.
 const PAGE: &str = "docs/BENCHMARKS.md";
@@ -35,6 +36,10 @@ pub struct Args {
     /// Instead: commits of three replicas of the metadata, beside those of three members of etcd. Needs Go.
     #[arg(long, conflicts_with = "only")]
     pub commits: bool,
+
+    /// Instead: volumes of a cluster with one and with three copies, beside `holdfast up` and a plain directory. Drops the kernel's caches.
+    #[arg(long, conflicts_with_all = ["only", "commits"])]
+    pub network: bool,
 }
 
 /// Builds, measures, prints, records.
@@ -46,6 +51,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     };
     if args.commits {
         return tell(args, commits::TABLE, &commits::run(&dir)?);
+    }
+    if args.network {
+        return tell(args, network::TABLE, &network::run(&dir)?);
     }
     let mut command = command(&dir);
     for row in &args.only {
