@@ -12,6 +12,7 @@ pub type Package = (&'static str, &'static [&'static str]);
 /// What the stages with real mounts need.
 const PACKAGES: &[Package] = &[
     ("acl", &["/usr/bin/setfacl"]),
+    ("btrfs-progs", &["/usr/sbin/mkfs.btrfs", "/sbin/mkfs.btrfs", "/usr/bin/mkfs.btrfs"]),
     ("faketime", &["/usr/bin/faketime"]),
     ("fio", &["/usr/bin/fio"]),
     ("fuse3", &["/usr/bin/fusermount3", "/bin/fusermount3"]),
