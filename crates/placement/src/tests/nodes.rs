@@ -1,6 +1,7 @@
 //! The placement driver over many nodes, which fail and return.
 
 mod rot;
+mod unfenced;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
