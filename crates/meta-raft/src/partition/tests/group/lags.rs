@@ -53,15 +53,15 @@ fn a_snapshot_that_is_not_needed_confirms_no_deposed_leader() {
 }
 
 /// A follower that has applied one command, and whose group has crashed: a test speaks for its leader.
-struct Orphan {
+struct LoneFollower {
     follower: Partition<SimRows>,
     ballot: Ballot,
     applied: Position,
     _machines: [Machine; 3],
 }
 
-impl Orphan {
-    async fn new() -> Orphan {
+impl LoneFollower {
+    async fn new() -> LoneFollower {
         let wire = Wire::default();
         let (mut machines, parts) = three(&wire).await;
         let all: Vec<_> = parts.iter().collect();
@@ -72,7 +72,7 @@ impl Orphan {
         Rt::sleep(Duration::from_secs(1)).await;
         [first, (first + 2) % 3].into_iter().for_each(|other| machines[other].crash(&wire));
         let ballot = Ballot { term, node: all[first].id(), committed: true };
-        Orphan { applied: follower.figures().applied.unwrap(), follower, ballot, _machines: machines }
+        LoneFollower { applied: follower.figures().applied.unwrap(), follower, ballot, _machines: machines }
     }
 
     fn after(&self, more: u64) -> Position {
@@ -88,9 +88,9 @@ impl Orphan {
         assert!(matches!(appended, Response::Appended), "{appended:?}");
     }
 
-    /// A snapshot without rows, up to the first of these entries.
-    async fn snapshot(&self) {
-        let (ballot, end) = (self.ballot, Some(End { members: self.follower.replicas().0, rows: 0 }));
+    /// The first part of a snapshot without rows, up to the first of these entries; with `end` it is the only one.
+    async fn snapshot(&self, end: Option<End>) {
+        let ballot = self.ballot;
         let part = Part { ballot, snapshot: 5, number: 0, position: self.after(1), rows: Vec::new(), end };
         let response = ask(&self.follower, ballot.node, Request::Rows(part)).await;
         assert!(matches!(response, Response::Installed(_)), "{response:?}");
@@ -104,11 +104,11 @@ impl Orphan {
 #[test]
 fn a_snapshot_whose_entries_are_in_the_log_commits_them_and_is_not_installed() {
     simulate(5, async {
-        let orphan = Orphan::new().await;
-        orphan.append().await;
-        orphan.snapshot().await;
-        orphan.applies(orphan.after(1)).await;
-        assert_eq!(count(&orphan.follower.view(), 7), Ok((1, 1)));
+        let lone = LoneFollower::new().await;
+        lone.append().await;
+        lone.snapshot(None).await;
+        lone.applies(lone.after(1)).await;
+        assert_eq!(count(&lone.follower.view(), 7), Ok((1, 1)));
     });
 }
 
@@ -118,26 +118,26 @@ fn a_snapshot_is_not_installed_over_entries_that_arrive_while_it_is_checked() {
         // From before the first check of the snapshot until after its install.
         let turns = 2 + seed % 10;
         simulate(seed, async {
-            let orphan = Orphan::new().await;
+            let lone = LoneFollower::new().await;
             let is_answered = std::cell::Cell::new(false);
             let snapshot = async {
-                orphan.snapshot().await;
+                lone.snapshot(Some(End { members: lone.follower.replicas().0, rows: 0 })).await;
                 is_answered.set(true);
             };
             let late = async {
                 for _ in 0..turns {
                     tokio::task::yield_now().await;
                 }
-                orphan.append().await;
+                lone.append().await;
                 !is_answered.get()
             };
             let ((), came_first) = futures_util::future::join(snapshot, late).await;
-            let (ballot, last) = (orphan.ballot, Some(orphan.after(2)));
+            let (ballot, last) = (lone.ballot, Some(lone.after(2)));
             let commit = Request::Append { ballot, before: last, committed: last, entries: Vec::new() };
-            let response = ask(&orphan.follower, ballot.node, commit).await;
+            let response = ask(&lone.follower, ballot.node, commit).await;
             assert!(matches!(response, Response::Appended), "with seed {seed}: {response:?}");
-            orphan.applies(orphan.after(2)).await;
-            let is_installed = count(&orphan.follower.view(), 7) == Ok((0, 0));
+            lone.applies(lone.after(2)).await;
+            let is_installed = count(&lone.follower.view(), 7) == Ok((0, 0));
             assert!(!(came_first && is_installed), "with seed {seed} it is installed over its entries");
         });
     }
