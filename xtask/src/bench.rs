@@ -87,6 +87,12 @@ pub fn figures(command: &mut Command) -> anyhow::Result<Value> {
     serde_json::from_slice(&output.stdout).context("read the figures")
 }
 
+/// Of an odd number of rounds.
+fn median(mut rounds: Vec<f64>) -> f64 {
+    rounds.sort_by(f64::total_cmp);
+    rounds[rounds.len() / 2]
+}
+
 /// The page with another table between the marks of that name.
 fn replaced(page: &str, name: &str, table: &str) -> anyhow::Result<String> {
     let (begin, end) = (format!("<!-- {name} begin -->"), format!("<!-- {name} end -->"));

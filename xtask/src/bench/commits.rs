@@ -107,11 +107,7 @@ fn figures(command: &mut Command) -> anyhow::Result<Figures> {
 
 /// The median of each figure.
 fn median(rounds: &[Figures]) -> Figures {
-    let of = |figure: fn(&Figures) -> f64| {
-        let mut all: Vec<f64> = rounds.iter().map(figure).collect();
-        all.sort_by(f64::total_cmp);
-        all[all.len() / 2]
-    };
+    let of = |figure: fn(&Figures) -> f64| super::median(rounds.iter().map(figure).collect());
     Figures {
         per_second: of(|one| one.per_second),
         p50_us: of(|one| one.p50_us),

@@ -119,10 +119,7 @@ fn git_status(subjects: &[Subject; 4]) -> anyhow::Result<[f64; 4]> {
             ensure!(changed.is_empty(), "a new clone has changes:\n{changed}");
         }
     }
-    Ok(times.map(|mut times| {
-        times.sort_by(f64::total_cmp);
-        times[ROUNDS / 2]
-    }))
+    Ok(times.map(super::median))
 }
 
 fn cool(subject: &Subject) -> anyhow::Result<()> {
