@@ -14,7 +14,7 @@
 //! | `shrink` | the search for the few calls that a failure needs |
 //! | `work` | what applications do together: a log, mail, a build |
 //! | `database` | one SQLite file that all mounts change |
-//! | `storm` | what is hard to keep apart: renames, removals and replaced files under readers |
+//! | `storm` | what is hard to keep apart: renames, removals, replaced files under readers, and creators of one name |
 
 mod call;
 mod client;
@@ -45,6 +45,9 @@ use crate::random;
 /// Calls of a round, which begins with an empty folder: so many are repeated to find out why one failed.
 const ROUND: u64 = 2_000;
 
+/// Rounds between two lines of progress.
+const TOLD_EVERY: u64 = 50;
+
 /// Calls that are shown of a round that failed and does not fail again.
 const SHOWN: usize = 40;
 
@@ -67,7 +70,7 @@ pub struct Args {
     #[arg(long, default_value_t = 2)]
     pub threads: u64,
 
-    /// Calls may take long: what serves the mounts is killed meanwhile.
+    /// What serves the mounts is killed meanwhile: calls may take long, and a directory that was moved may be ESTALE.
     #[arg(long)]
     pub patient: bool,
 
@@ -87,6 +90,7 @@ const TESTS: &[Test] = &[
     ("database", database::run),
     ("replaced", storm::replaced),
     ("renamed", storm::renamed),
+    ("created", storm::created),
     ("removed", storm::removed),
 ];
 
@@ -142,14 +146,14 @@ struct World {
 }
 
 impl World {
-    fn new(dirs: &[PathBuf], name: &str) -> anyhow::Result<World> {
+    fn new(Args { dirs, patient, .. }: &Args, name: &str) -> anyhow::Result<World> {
         let first = dirs.first().context("there is no mount")?;
         // As the model has it, whatever the umask is.
         fs::DirBuilder::new()
             .mode(0o700)
             .create(first.join(name))
             .with_context(|| format!("make {name} in {}", first.display()))?;
-        let clients: Vec<Client> = dirs.iter().map(|dir| Client::new(dir.join(name))).collect();
+        let clients: Vec<Client> = dirs.iter().map(|dir| Client::new(dir.join(name), *patient)).collect();
         Ok(World { tree: Tree::new(dirs.len()), clients })
     }
 
@@ -199,6 +203,9 @@ fn calls(args: &Args) -> anyhow::Result<()> {
             let done = round(args, args.seed + number, calls);
             failed.fetch_or(done.is_err(), Ordering::Relaxed);
             done?;
+            if (number + 1) % TOLD_EVERY == 0 && number + 1 < rounds {
+                println!("coherence: {} of {} calls", (number + 1) * ROUND, args.calls);
+            }
         }
         Ok(())
     })?;
@@ -206,9 +213,9 @@ fn calls(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn round(Args { dirs, patient, .. }: &Args, seed: u64, calls: u64) -> anyhow::Result<()> {
+fn round(args @ Args { dirs, patient, .. }: &Args, seed: u64, calls: u64) -> anyhow::Result<()> {
     let name = format!("coherence-{seed}");
-    let mut world = World::new(dirs, &name)?;
+    let mut world = World::new(args, &name)?;
     let (mut draw, mut steps): (Draw, Vec<Step>) = (Draw::new(seed, *patient), Vec::new());
     let mut wrong = None;
     while (steps.len() as u64) < calls && wrong.is_none() {
@@ -233,7 +240,7 @@ fn round(Args { dirs, patient, .. }: &Args, seed: u64, calls: u64) -> anyhow::Re
     }
     let Some(Wrong(wrong)) = wrong else { return world.end() };
     println!("coherence: seed {seed}, call {}: {wrong}", steps.len());
-    let (what, shown) = match shrink::shrink(dirs, &name, &steps) {
+    let (what, shown) = match shrink::shrink(args, &name, &steps) {
         Some(few) => ("these calls do it again", few),
         None => ("it does not happen again with the same calls; the last were", {
             steps.split_off(steps.len().saturating_sub(SHOWN))

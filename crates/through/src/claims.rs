@@ -1,29 +1,35 @@
 //! rename(2) of one file to one name, on two mounts at once: one caller has moved it, the other one is told `ENOENT`.
 //!
-//! The kernel looks up the old name, then the new one, and reports success without a request if both are the same inode, as those
-//! of two hard links are. If another mount moves the file in between, both callers would take it for theirs. So the second lookup is
-//! answered `ESTALE` then, upon which the kernel walks both paths once more.
+//! The kernel looks up the old name, then the new one, and reports success without a request if both have one node ID, as those of
+//! two hard links do. If another mount moves the file in between, both callers would take it for theirs. So the second lookup is
+//! answered with an alias then: the kernel sends the rename, and the service decides.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use namespace::{Answer, Query};
-use types::{Errno, Ino};
+use namespace::{Attr, FileKind};
+use types::Errno;
+use vfs::{Ctx, Op};
 
+use crate::nodeid::NodeId;
+use crate::references::Place;
 use crate::through::Through;
 
-/// Callers whose last lookup is remembered. Of two in one place the later one counts.
-const CALLERS: usize = 64;
+/// Threads that are remembered. Of two in one slot the later one counts.
+const CALLERS: usize = 1_024;
 
-/// A name, and the inode that it had.
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Seen {
-    pub(crate) parent: Ino,
-    pub(crate) name: Vec<u8>,
-    pub(crate) ino: Ino,
+/// What a thread has looked up last.
+#[derive(Default)]
+enum Last {
+    /// Not known: its walk of a path may have begun with an earlier process, since each begins with another request than a lookup.
+    #[default]
+    Unknown,
+    /// Nothing that a rename could go on with.
+    Nothing,
+    Found(Place, NodeId),
 }
 
-/// The last name that each thread has looked up.
-pub(crate) struct LastLookups(Vec<Mutex<Option<(u32, Seen)>>>);
+/// The last lookup of each thread, with the thread's number.
+pub(crate) struct LastLookups(Vec<Mutex<(u32, Last)>>);
 
 impl Default for LastLookups {
     fn default() -> LastLookups {
@@ -32,21 +38,55 @@ impl Default for LastLookups {
 }
 
 impl LastLookups {
-    /// Notes a lookup. Returns the one before, if that gave the same inode by another name.
-    fn note(&self, pid: u32, seen: Seen) -> Option<Seen> {
-        let mut last = self.0[pid as usize % CALLERS].lock().unwrap_or_else(PoisonError::into_inner);
-        let (caller, before) = last.replace((pid, seen.clone()))?;
-        (caller == pid && before.ino == seen.ino && before != seen).then_some(before)
+    fn slot(&self, pid: u32) -> MutexGuard<'_, (u32, Last)> {
+        self.0[pid as usize % CALLERS].lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn note(&self, pid: u32, place: Place, id: NodeId) {
+        *self.slot(pid) = (pid, Last::Found(place, id));
+    }
+
+    /// Forgets a thread's lookup when it goes on to anything but the next one, or the check of a directory for it.
+    pub(crate) fn note_request(&self, pid: u32, op: &Op) {
+        let mut slot = self.slot(pid);
+        match (op, &*slot) {
+            (Op::Lookup { .. }, _) => {}
+            (Op::GetAttr { ino }, (_, Last::Found(_, found))) if found.0 != *ino => {}
+            (_, (other, Last::Found(..))) if *other != pid => {}
+            _ => *slot = (pid, Last::Nothing),
+        }
+    }
+
+    fn take(&self, pid: u32) -> Last {
+        match std::mem::replace(&mut *self.slot(pid), (pid, Last::Nothing)) {
+            (caller, last) if caller == pid => last,
+            _ => Last::Unknown,
+        }
     }
 }
 
 impl Through {
-    /// `ESTALE` if the caller has just found this inode by another name, which it has lost since.
-    pub(crate) async fn check_moved(&self, pid: u32, seen: Seen) -> Result<(), Errno> {
-        let Some(Seen { parent, name, ino }) = self.last_lookups.note(pid, seen) else { return Ok(()) };
-        match self.ask(Query::Lookup { volume: self.volume(), parent, name }).await {
-            Ok(Answer::Attr(attr)) if attr.ino == ino => Ok(()),
-            _ => Err(Errno::ESTALE),
+    /// Retires the node ID by which the caller has just found this inode under another name, if it has lost that name since.
+    pub(crate) async fn retire_if_moved(&self, ctx: Ctx, place: &Place, attr: &Attr) -> Result<(), Errno> {
+        match self.last_lookups.take(ctx.pid) {
+            Last::Found(before, id) if id.ino() == attr.ino && before != *place => {
+                match self.find(&before).await {
+                    Ok(there) if there.ino == attr.ino => {}
+                    Err(Errno::EIO) => return Err(Errno::EIO),
+                    _ => self.references.retire(id),
+                }
+            }
+            // A failover may lie between both lookups. A directory may as well be one on the way, whose dentry has to stay.
+            Last::Unknown
+                if self.before.is_some()
+                    && attr.kind != FileKind::Directory
+                    && ctx.is_in_rename() == Some(true) =>
+            {
+                let known = self.known_from_before(&[attr.ino]).await;
+                known.into_iter().for_each(|id| self.references.retire_given_before(id));
+            }
+            _ => {}
         }
+        Ok(())
     }
 }

@@ -8,10 +8,12 @@
 //! |---|---|
 //! | `through` | the parts of a mount, and the dispatch of operations |
 //! | `names`, `attrs` | lookup, directories, links, rename, open; attributes, extended attributes, statfs |
+//! | `create` | new inodes, and files that two mounts create at once |
 //! | `claims` | renames of one file on two mounts at once |
 //! | `read`, `write`, `ranges` | data; seek, fallocate, copy_file_range |
 //! | `locks` | fcntl(2) and flock(2) |
-//! | `references` | the kernel's lookup counts, and the release of orphans |
+//! | `nodeid`, `references` | what the kernel calls inodes; its lookup counts and dentries, and directories that other mounts move |
+//! | `orphans` | the release of removed inodes |
 //! | `resent` | requests that the kernel sends again after a failover |
 //! | `rollback` | the kernel's rollback of failed writes, which is refused |
 //! | `room` | waiting for space that removed files still take |
@@ -21,8 +23,11 @@
 mod attrs;
 mod claims;
 mod compact;
+mod create;
 mod locks;
 mod names;
+mod nodeid;
+mod orphans;
 mod quota;
 mod ranges;
 mod read;
@@ -35,5 +40,5 @@ mod tests;
 mod through;
 mod write;
 
-pub use references::{AskKernel, DoneLater, EntryName, InodesLater, PruneKernel};
+pub use orphans::{AskKernel, DoneLater, EntryName, InodesLater, PruneKernel};
 pub use through::{Parts, Through};

@@ -1,11 +1,11 @@
-//! Names: lookup, readdir, create, link, unlink, rename, and open.
+//! Names: lookup, readdir, link, unlink, rename, and open.
 
 use namespace::{Answer, Attr, Command, DirEntry, FileKind, Query, Reply};
 use types::{Errno, Ino};
 use vfs::{CHECKED, Ctx, Listed, OpenFlags, Outcome, RenameFlags, check_name, errno, rename_mode};
 
-use crate::claims::Seen;
-use crate::references::EntryName;
+use crate::nodeid::NodeId;
+use crate::references::{Lookup, Place};
 use crate::through::{NO_TIME, Through};
 use namespace::limits::NAME_MAX;
 
@@ -17,46 +17,65 @@ const DOT_DOT: u64 = 2;
 const ENTRIES_MAX: u32 = 4096;
 
 impl Through {
-    pub(crate) async fn lookup(&self, ctx: Ctx, parent: Ino, name: Vec<u8>) -> Result<Outcome, Errno> {
+    pub(crate) async fn lookup(&self, ctx: Ctx, place: Place) -> Result<Outcome, Errno> {
         let _entering = self.entering.begin();
-        let volume = self.volume();
-        let query = match name.as_slice() {
-            b"." => Query::GetAttr { volume, ino: parent },
-            b".." => Query::GetAttr { volume, ino: self.parent_of(parent).await? },
-            _ if name.len() > NAME_MAX => return Err(Errno::ENAMETOOLONG),
-            _ => Query::Lookup { volume, parent, name: name.clone() },
-        };
-        match self.ask(query).await {
-            Ok(Answer::Attr(attr)) => {
-                if name == b"." || name == b".." {
-                    return Ok(self.entry(attr, None));
-                }
-                self.check_moved(ctx.pid, Seen { parent, name: name.clone(), ino: attr.ino }).await?;
-                let before = self.references.add(&attr, Some((parent, name)));
-                if before.is_some() && attr.kind == FileKind::Directory {
-                    // The kernel has one dentry of a directory. It moves that here, but not for a rename(2), which gets ESTALE.
-                    (self.prune_kernel)(vec![(attr.ino, before)]).await;
-                }
-                Ok(Outcome::Entry { attr, ttl: NO_TIME })
-            }
-            Ok(other) => Err(errno::of_wrong_answer(&other)),
+        match self.refer_to(ctx, place).await {
+            Ok((id, attr)) => Ok(self.entry(id, attr, None)),
             Err(Errno::ENOENT) => Ok(Outcome::NoEntry { ttl: NO_TIME.entry }),
             Err(error) => Err(error),
         }
     }
 
-    /// The reply with an entry, which adds one to the kernel's lookup count. The caller has called `Entering::begin`.
-    pub(crate) fn entry(&self, attr: Attr, place: Option<EntryName>) -> Outcome {
-        self.references.add(&attr, place);
-        Outcome::Entry { attr, ttl: NO_TIME }
+    /// Looks a name up for the kernel, and counts the reference.
+    async fn refer_to(&self, ctx: Ctx, place: Place) -> Result<(NodeId, Attr), Errno> {
+        match place.name.as_slice() {
+            b"." => {
+                let attr = self.attr(place.parent.ino()).await?;
+                return Ok((self.references.add_as(place.parent, &attr), attr));
+            }
+            b".." => {
+                let attr = self.attr(self.parent_of(place.parent.ino()).await?).await?;
+                return Ok((self.references.add(&attr, None), attr));
+            }
+            name if name.len() > NAME_MAX => return Err(Errno::ENAMETOOLONG),
+            _ => {}
+        }
+        let attr = self.find(&place).await?;
+        self.retire_if_moved(ctx, &place, &attr).await?;
+        let given_before = self.given_before(&attr).await;
+        let lookup = Lookup { pid: ctx.pid, time: self.clock.elapsed(), given_before };
+        let id = self.references.add_found(&attr, place.clone(), lookup);
+        self.last_lookups.note(ctx.pid, place, id);
+        Ok((id, attr))
     }
 
-    /// As [`Through::entry`], with an open file if there are `open` flags.
-    pub(crate) fn made(&self, attr: Attr, place: Option<EntryName>, open: Option<OpenFlags>) -> Outcome {
-        let Some(flags) = open else { return self.entry(attr, place) };
-        self.references.add(&attr, place);
+    /// The node ID that the kernel has of a directory from an earlier process. With another one it would drop the dentry, and working
+    /// directories would lose their paths.
+    async fn given_before(&self, attr: &Attr) -> Option<NodeId> {
+        if attr.kind != FileKind::Directory || self.before.is_none() {
+            return None;
+        }
+        match self.references.ids_of(attr.ino).is_empty() {
+            true => self.known_from_before(&[attr.ino]).await.pop(),
+            false => None,
+        }
+    }
+
+    /// What has this name now.
+    pub(crate) async fn find(&self, place: &Place) -> Result<Attr, Errno> {
+        let (parent, name) = (place.parent.ino(), place.name.clone());
+        match self.ask(Query::Lookup { volume: self.volume(), parent, name }).await? {
+            Answer::Attr(attr) => Ok(attr),
+            other => Err(errno::of_wrong_answer(&other)),
+        }
+    }
+
+    /// The reply with an entry, and with an open file if there are `open` flags. The caller has counted the reference, within
+    /// `Entering::begin`.
+    pub(crate) fn entry(&self, NodeId(nodeid): NodeId, attr: Attr, open: Option<OpenFlags>) -> Outcome {
+        let Some(flags) = open else { return Outcome::Entry { nodeid, attr, ttl: NO_TIME } };
         let handle = self.new_handle(flags);
-        Outcome::Created { attr, ttl: NO_TIME, handle, keep_cache: false, direct: true }
+        Outcome::Created { nodeid, attr, ttl: NO_TIME, handle, keep_cache: false, direct: true }
     }
 
     async fn parent_of(&self, ino: Ino) -> Result<Ino, Errno> {
@@ -98,64 +117,26 @@ impl Through {
                 Answer::Entries(named) => named,
                 other => return Err(errno::of_wrong_answer(&other)),
             };
-            named
-                .iter()
-                .filter_map(|entry| entry.attr.as_ref())
-                .for_each(|attr| _ = self.references.add(attr, None));
+            for attr in named.iter().filter_map(|entry| entry.attr.as_ref()) {
+                self.references.add_as(NodeId(attr.ino), attr);
+            }
             entries.extend(named.into_iter().map(|entry| Listed { entry, ttl: NO_TIME }));
         }
         Ok(Outcome::Entries(entries))
     }
 
-    /// open(2) with `O_CREAT` or `O_TMPFILE`, mkdir(2), mknod(2), symlink(2): `command` creates the inode.
-    pub(crate) async fn create(
-        &self,
-        ctx: Ctx,
-        command: Command,
-        open: Option<OpenFlags>,
-    ) -> Result<Outcome, Errno> {
-        let place = match &command {
-            Command::Create { parent, name, .. } => {
-                check_name(name)?;
-                Some((*parent, name.clone()))
-            }
-            _ => None,
-        };
-        let is_nameless = place.is_none();
-        match self.enter_when_there_is_room(ctx, command).await {
-            Ok((Reply::Attr(attr), _entering)) => {
-                let made = self.made(attr, place, open);
-                if is_nameless {
-                    self.references.set_nameless(attr.ino, true);
-                }
-                Ok(made)
-            }
-            Ok((other, _)) => Err(errno::of_wrong_reply(&other)),
-            // Another mount has created it since the kernel's lookup. After ESTALE the kernel looks it up again, and checks the
-            // caller's permissions.
-            Err(Errno::EEXIST) if open.is_some_and(|flags| !flags.exclusive) => Err(Errno::ESTALE),
-            Err(error) => Err(error),
-        }
-    }
-
-    pub(crate) async fn link(
-        &self,
-        ctx: Ctx,
-        ino: Ino,
-        parent: Ino,
-        name: Vec<u8>,
-    ) -> Result<Outcome, Errno> {
-        check_name(&name)?;
+    pub(crate) async fn link(&self, ctx: Ctx, ino: Ino, place: Place) -> Result<Outcome, Errno> {
+        check_name(&place.name)?;
         let _entering = self.entering.begin();
         // linkat(2) of an unlinked file is ENOENT. The kernel checks that itself, but does not know of an unlink on another mount.
         if self.before.is_none() && !self.references.is_nameless(ino) && self.attr(ino).await?.nlink == 0 {
             return Err(Errno::ENOENT);
         }
-        let place = (parent, name.clone());
+        let (parent, name) = (place.parent.ino(), place.name.clone());
         match self.call(ctx, Command::Link { ino, parent, name }).await? {
             Reply::Attr(attr) => {
                 self.references.set_nameless(ino, false);
-                Ok(self.entry(attr, Some(place)))
+                Ok(self.entry(self.references.add(&attr, Some(place)), attr, None))
             }
             other => Err(errno::of_wrong_reply(&other)),
         }
@@ -190,12 +171,12 @@ impl Through {
     pub(crate) async fn rename(
         &self,
         ctx: Ctx,
-        (parent, name): (Ino, Vec<u8>),
-        (new_parent, new_name): (Ino, Vec<u8>),
+        old: Place,
+        new: Place,
         flags: RenameFlags,
     ) -> Result<Outcome, Errno> {
         let mode = rename_mode(flags)?;
-        for name in [&name, &new_name] {
+        for name in [&old.name, &new.name] {
             match name.as_slice() {
                 b"." | b".." => return Err(Errno::EBUSY),
                 _ => check_name(name)?,
@@ -203,14 +184,12 @@ impl Through {
         }
         // The caller is the owner of the whiteout.
         let cred = if flags.whiteout { ctx.cred } else { CHECKED };
-        let (old, new) = ((parent, name.clone()), (new_parent, new_name.clone()));
+        let (parent, name) = (old.parent.ino(), old.name.clone());
+        let (new_parent, new_name) = (new.parent.ino(), new.name.clone());
         let command = Command::Rename { parent, name, new_parent, new_name, mode, pinned: true, cred };
         match self.call_when_there_is_room(ctx, command).await? {
-            Reply::Renamed { moved, other } => {
-                self.references.set_place(moved.ino, Some(new));
-                if let Some(other) = other.filter(|_| flags.exchange) {
-                    self.references.set_place(other.ino, Some(old));
-                }
+            Reply::Renamed { .. } => {
+                self.references.rename(old, new, flags.exchange);
                 self.removed.note();
             }
             other => return Err(errno::of_wrong_reply(&other)),

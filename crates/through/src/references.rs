@@ -1,222 +1,296 @@
-//! The kernel's lookup counts, and the release of orphans.
+//! What the kernel has of each inode: its node IDs, their lookup counts, and their dentries.
 //!
-//! An inode that loses its last name, on any mount, is kept for each session, because the kernel there may have it open. Each mount
-//! releases the orphans that its kernel has forgotten (FUSE_FORGET).
+//! A directory has one dentry for each node ID. When a lookup finds it below another parent, the kernel moves that dentry, and working
+//! directories with it. But it only tries the locks for that (`__d_unalias` in fs/dcache.c): while a rename(2) has them, the caller's
+//! own too, it walks the path once more, and then answers `ESTALE`. So a mount risks one such move at a time, and none for a while
+//! after one that was not seen to succeed. Otherwise the directory gets an alias for its new parent, which needs no move.
 
-use std::collections::{BTreeSet, HashMap};
-use std::future::Future;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use namespace::{Answer, Attr, Command, Query};
-use tokio::sync::Notify;
-use types::{Errno, Ino};
-use vfs::errno;
+use namespace::{Attr, FileKind};
+use types::Ino;
 
-use crate::through::Through;
+use crate::nodeid::NodeId;
 
-/// Orphans that are checked per query.
-const INODES: u32 = 1_000;
+/// How long no dentry is moved after a move that may have failed: longer than the caller's second walk takes.
+const PAUSE: Duration = Duration::from_secs(10);
 
-/// A future of inodes.
-pub type InodesLater = Pin<Box<dyn Future<Output = Vec<Ino>> + Send>>;
+/// More parents than a path has.
+const DEPTH_MAX: usize = 4_096;
 
-/// Returns those of the given inodes to which the kernel still refers.
-pub type AskKernel = Arc<dyn Fn(Vec<Ino>) -> InodesLater + Send + Sync>;
-
-/// A directory, and a name in it.
-pub type EntryName = (Ino, Vec<u8>);
-
-/// A future without a result.
-pub type DoneLater = Pin<Box<dyn Future<Output = ()> + Send>>;
-
-/// Drops the kernel's unused dentries of inodes that were moved or removed by other mounts; it would keep them, and the inodes with
-/// them, until it needs memory. With each inode comes the name by which the kernel has it, if no other inode has that name now.
-/// Must not wait for a request.
-pub type PruneKernel = Arc<dyn Fn(Vec<(Ino, Option<EntryName>)>) -> DoneLater + Send + Sync>;
-
-/// The state of an inode while the kernel refers to it: its lookup count, the size that a write guesses first, and its last name.
-#[derive(Default)]
-struct Reference {
-    count: u64,
-    size: u64,
-    is_nameless: bool,
-    place: Option<EntryName>,
+/// A dentry: a name in a directory.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct Place {
+    pub(crate) parent: NodeId,
+    pub(crate) name: Vec<u8>,
 }
 
-/// The lookup counts from replies of this process.
+impl Place {
+    /// As an operation has it.
+    pub(crate) fn new(parent: Ino, name: Vec<u8>) -> Place {
+        Place { parent: NodeId(parent), name }
+    }
+}
+
+/// The circumstances of a lookup.
+#[derive(Clone, Copy)]
+pub(crate) struct Lookup {
+    /// The caller's thread.
+    pub(crate) pid: u32,
+    pub(crate) time: Duration,
+    /// The node ID that the kernel has from an earlier process.
+    pub(crate) given_before: Option<NodeId>,
+}
+
+/// An inode that the kernel refers to.
 #[derive(Default)]
-pub(crate) struct References(Mutex<HashMap<Ino, Reference>>);
+struct Reference {
+    /// What a write guesses first.
+    size: u64,
+    is_nameless: bool,
+    /// Not empty.
+    ids: Vec<Known>,
+}
+
+/// One of its node IDs.
+struct Known {
+    id: NodeId,
+    lookups: u64,
+    /// Its last dentry.
+    place: Option<Place>,
+    /// Lookups are answered with another one.
+    is_retired: bool,
+}
+
+/// A move of a dentry that the kernel was given to do. It has succeeded when the caller asks for the directory's attributes.
+struct Move {
+    id: NodeId,
+    pid: u32,
+    since: Duration,
+}
+
+#[derive(Default)]
+struct Table {
+    inodes: HashMap<Ino, Reference>,
+    /// The reverse of [`Known::place`]; of several with one place the last, whose dentry the kernel finds.
+    places: HashMap<Place, NodeId>,
+    moving: Option<Move>,
+}
+
+/// The references from replies of this process.
+#[derive(Default)]
+pub(crate) struct References(Mutex<Table>);
+
+impl Table {
+    fn ids(&self, ino: Ino) -> &[Known] {
+        self.inodes.get(&ino).map_or(&[], |reference| &reference.ids)
+    }
+
+    fn known(&mut self, id: NodeId) -> Option<&mut Known> {
+        self.inodes.get_mut(&id.ino())?.ids.iter_mut().find(|known| known.id == id)
+    }
+
+    fn place_of(&self, id: NodeId) -> Option<&Place> {
+        self.ids(id.ino()).iter().find(|known| known.id == id)?.place.as_ref()
+    }
+
+    fn set_place(&mut self, id: NodeId, place: Option<Place>) {
+        let Some(known) = self.known(id) else { return };
+        if let Some(before) = std::mem::replace(&mut known.place, place.clone())
+            && self.places.get(&before) == Some(&id)
+        {
+            self.places.remove(&before);
+        }
+        self.places.extend(place.map(|place| (place, id)));
+    }
+
+    fn set_retired(&mut self, id: NodeId, is_retired: bool) {
+        if let Some(known) = self.known(id) {
+            known.is_retired = is_retired;
+        }
+    }
+
+    fn enter(&mut self, id: NodeId) -> &mut Known {
+        let ids = &mut self.inodes.entry(id.ino()).or_default().ids;
+        let at = ids.iter().position(|known| known.id == id).unwrap_or_else(|| {
+            ids.reserve_exact(1);
+            ids.push(Known { id, lookups: 0, place: None, is_retired: false });
+            ids.len() - 1
+        });
+        &mut ids[at]
+    }
+
+    fn note_size(&mut self, attr: &Attr) {
+        if let Some(reference) = self.inodes.get_mut(&attr.ino) {
+            reference.size = attr.size;
+        }
+    }
+
+    fn add(&mut self, id: NodeId, attr: &Attr, place: Option<Place>) -> NodeId {
+        self.enter(id).lookups += 1;
+        self.note_size(attr);
+        if place.as_ref().is_some_and(|place| self.places.get(place) != Some(&id)) {
+            self.set_place(id, place);
+        }
+        id
+    }
+
+    fn usable(&self, ino: Ino) -> impl Iterator<Item = &Known> {
+        self.ids(ino).iter().filter(|known| !known.is_retired)
+    }
+
+    /// A node ID that the kernel can put at this place without moving a dentry to another parent.
+    fn fitting(&self, attr: &Attr, place: Option<&Place>) -> Option<NodeId> {
+        let Some(place) = place.filter(|_| attr.kind == FileKind::Directory) else {
+            return self.usable(attr.ino).next().map(|known| known.id);
+        };
+        let is_beside = |known: &&Known| known.place.as_ref().is_some_and(|was| was.parent == place.parent);
+        let there = self.places.get(place);
+        self.usable(attr.ino).filter(is_beside).map(|known| known.id).max_by_key(|id| Some(id) == there)
+    }
+
+    /// A node ID that the kernel does not have or, if it has all, the one that it has had for longest, which becomes the newest.
+    fn unused(&mut self, attr: &Attr) -> NodeId {
+        let is_free = |id: &NodeId| self.ids(attr.ino).iter().all(|known| known.id != *id);
+        let free = match attr.kind {
+            FileKind::Directory => NodeId::all_of(attr.ino).find(is_free),
+            _ => NodeId::first_of(attr.ino).find(is_free),
+        };
+        free.unwrap_or_else(|| {
+            let ids = &mut self.inodes.entry(attr.ino).or_default().ids;
+            ids[0].is_retired = false;
+            ids.rotate_left(1);
+            ids[ids.len() - 1].id
+        })
+    }
+
+    /// Whether the kernel has `id` at or above `below`: it moves no dentry below itself, but answers `ELOOP`.
+    fn is_above(&self, id: NodeId, below: NodeId) -> bool {
+        let parents = std::iter::successors(Some(below), |id| Some(self.place_of(*id)?.parent));
+        parents.take(DEPTH_MAX).any(|parent| parent == id)
+    }
+
+    /// Begins the move of a directory's dentry to `parent`, if one may be risked.
+    fn begin_move(&mut self, ino: Ino, parent: NodeId, Lookup { pid, time, .. }: Lookup) -> Option<NodeId> {
+        if self.moving.as_ref().is_some_and(|last| time < last.since + PAUSE) {
+            return None;
+        }
+        let id = self.usable(ino).map(|known| known.id).find(|id| !self.is_above(*id, parent))?;
+        // Until then it is not known where the kernel has it.
+        self.set_retired(id, true);
+        self.moving = Some(Move { id, pid, since: time });
+        Some(id)
+    }
+}
 
 impl References {
-    fn map(&self) -> MutexGuard<'_, HashMap<Ino, Reference>> {
+    fn table(&self) -> MutexGuard<'_, Table> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.map().len()
+        self.table().inodes.len()
     }
 
-    /// Adds one to the lookup count of an inode that was found by a name. Returns its name before, if that was another one.
-    pub(crate) fn add(&self, attr: &Attr, place: Option<EntryName>) -> Option<EntryName> {
-        let mut map = self.map();
-        let reference = map.entry(attr.ino).or_default();
-        reference.count += 1;
-        reference.size = attr.size;
-        match place.is_some() && reference.place != place {
-            true => std::mem::replace(&mut reference.place, place),
-            false => None,
+    /// Counts a reply with an inode, and returns the node ID for it.
+    pub(crate) fn add(&self, attr: &Attr, place: Option<Place>) -> NodeId {
+        let mut table = self.table();
+        let id = table.fitting(attr, place.as_ref()).unwrap_or_else(|| table.unused(attr));
+        table.add(id, attr, place)
+    }
+
+    /// The same for a lookup, for which the kernel may move a dentry.
+    pub(crate) fn add_found(&self, attr: &Attr, place: Place, lookup: Lookup) -> NodeId {
+        let mut table = self.table();
+        let id = (lookup.given_before.filter(|_| table.ids(attr.ino).is_empty()))
+            .or_else(|| table.fitting(attr, Some(&place)))
+            .or_else(|| table.begin_move(attr.ino, place.parent, lookup))
+            .unwrap_or_else(|| table.unused(attr));
+        table.add(id, attr, Some(place))
+    }
+
+    /// The same with a node ID that the kernel has.
+    pub(crate) fn add_as(&self, id: NodeId, attr: &Attr) -> NodeId {
+        self.table().add(id, attr, None)
+    }
+
+    /// The thread `pid` has reached this node ID.
+    pub(crate) fn note_reached(&self, id: NodeId, pid: u32) {
+        let mut table = self.table();
+        if table.moving.take_if(|moving| (moving.id, moving.pid) == (id, pid)).is_some() {
+            table.set_retired(id, false);
         }
     }
 
-    /// The kernel has moved its dentry of an inode.
-    pub(crate) fn set_place(&self, ino: Ino, place: Option<EntryName>) {
-        if let Some(reference) = self.map().get_mut(&ino) {
-            reference.place = place;
+    /// Lookups get another node ID than this one from now on.
+    pub(crate) fn retire(&self, id: NodeId) {
+        self.table().set_retired(id, true);
+    }
+
+    /// The same for one that the kernel has from an earlier process.
+    pub(crate) fn retire_given_before(&self, id: NodeId) {
+        self.table().enter(id).is_retired = true;
+    }
+
+    /// The kernel moves its dentry after a rename, whichever inode had the name at the service.
+    pub(crate) fn rename(&self, old: Place, new: Place, exchange: bool) {
+        let mut table = self.table();
+        let (moved, other) = (table.places.get(&old).copied(), table.places.get(&new).copied());
+        if let Some(moved) = moved {
+            table.set_place(moved, Some(new));
+        }
+        if let Some(other) = other.filter(|_| exchange) {
+            table.set_place(other, Some(old));
         }
     }
 
-    fn place_of(&self, ino: Ino) -> Option<EntryName> {
-        self.map().get(&ino)?.place.clone()
+    pub(crate) fn place_of(&self, id: NodeId) -> Option<Place> {
+        self.table().place_of(id).cloned()
+    }
+
+    pub(crate) fn drop_place(&self, id: NodeId) {
+        self.table().set_place(id, None);
+    }
+
+    pub(crate) fn ids_of(&self, ino: Ino) -> Vec<NodeId> {
+        self.table().ids(ino).iter().map(|known| known.id).collect()
     }
 
     /// FUSE_FORGET: subtracts from the lookup count. It may be over the known count, which lacks the replies of an earlier process.
-    pub(crate) fn drop_some(&self, ino: Ino, count: u64) {
-        let mut map = self.map();
-        if let Some(reference) = map.get_mut(&ino) {
-            reference.count = reference.count.saturating_sub(count);
-            if reference.count == 0 {
-                map.remove(&ino);
-            }
+    pub(crate) fn drop_some(&self, id: NodeId, count: u64) {
+        let mut table = self.table();
+        let Some(known) = table.known(id) else { return };
+        known.lookups = known.lookups.saturating_sub(count);
+        if known.lookups > 0 {
+            return;
+        }
+        table.set_place(id, None);
+        let ids = &mut table.inodes.entry(id.ino()).or_default().ids;
+        ids.retain(|known| known.id != id);
+        if ids.is_empty() {
+            table.inodes.remove(&id.ino());
         }
     }
 
     /// The last known size of a file: a guess, since other mounts change it.
     pub(crate) fn size_seen(&self, ino: Ino) -> u64 {
-        self.map().get(&ino).map_or(0, |reference| reference.size)
+        self.table().inodes.get(&ino).map_or(0, |reference| reference.size)
     }
 
     pub(crate) fn note_size(&self, attr: &Attr) {
-        if let Some(reference) = self.map().get_mut(&attr.ino) {
-            reference.size = attr.size;
-        }
+        self.table().note_size(attr);
     }
 
     /// Marks an inode that this mount has created without a name (`O_TMPFILE`), or that it has given one.
     pub(crate) fn set_nameless(&self, ino: Ino, is_nameless: bool) {
-        if let Some(reference) = self.map().get_mut(&ino) {
+        if let Some(reference) = self.table().inodes.get_mut(&ino) {
             reference.is_nameless = is_nameless;
         }
     }
 
     pub(crate) fn is_nameless(&self, ino: Ino) -> bool {
-        self.map().get(&ino).is_some_and(|reference| reference.is_nameless)
-    }
-
-    fn has(&self, ino: Ino) -> bool {
-        self.map().contains_key(&ino)
-    }
-}
-
-/// Operations in flight whose reply may give the kernel a reference to an inode.
-#[derive(Default)]
-pub(crate) struct Entering {
-    running: Mutex<(u64, BTreeSet<u64>)>,
-    ended: Notify,
-}
-
-/// Such an operation, until it is dropped.
-pub(crate) struct Entry<'a> {
-    of: &'a Entering,
-    number: u64,
-}
-
-impl Entering {
-    fn running(&self) -> MutexGuard<'_, (u64, BTreeSet<u64>)> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn begin(&self) -> Entry<'_> {
-        let mut running = self.running();
-        running.0 += 1;
-        let number = running.0;
-        running.1.insert(number);
-        Entry { of: self, number }
-    }
-
-    /// Resolves when all operations that are running now have ended.
-    async fn pass(&self) {
-        let last = self.running().0;
-        loop {
-            // Created before the check, or an end in between would be missed.
-            let ended = self.ended.notified();
-            if self.running().1.first().is_none_or(|first| *first > last) {
-                return;
-            }
-            ended.await;
-        }
-    }
-}
-
-impl Drop for Entry<'_> {
-    fn drop(&mut self) {
-        self.of.running().1.remove(&self.number);
-        self.of.ended.notify_waiters();
-    }
-}
-
-impl Through {
-    /// Has the kernel forget those of these orphans that are not open.
-    async fn prune(&self, orphans: Vec<Ino>) -> Result<(), Errno> {
-        let mut pruned = Vec::with_capacity(orphans.len());
-        for ino in orphans {
-            let mut place = self.references.place_of(ino);
-            if let Some((parent, name)) = place.clone() {
-                match self.ask(Query::Lookup { volume: self.volume(), parent, name }).await {
-                    // The dentry goes when the kernel looks the new inode up.
-                    Ok(_) => place = None,
-                    Err(Errno::EIO) => return Err(Errno::EIO),
-                    Err(_) => self.references.set_place(ino, None),
-                }
-            }
-            pruned.push((ino, place));
-        }
-        if !pruned.is_empty() {
-            (self.prune_kernel)(pruned).await;
-        }
-        Ok(())
-    }
-
-    /// Releases orphans that the kernel has forgotten. Returns how many.
-    pub(crate) async fn give_up_forgotten(&self) -> Result<usize, Errno> {
-        let (volume, session) = (self.volume(), self.session.session().info().session);
-        let (mut after, mut given_up) = (Ino(0), 0);
-        loop {
-            let found = match self.ask(Query::Pinned { volume, session, after, max: INODES }).await? {
-                Answer::Inodes(found) => found,
-                other => return Err(errno::of_wrong_answer(&other)),
-            };
-            let Some(last) = found.last().copied() else { return Ok(given_up) };
-            let is_end = found.len() < INODES as usize;
-            // An operation that began earlier may have looked one of them up when it still had its name.
-            self.entering.pass().await;
-            let (mut used, mut inos): (Vec<Ino>, Vec<Ino>) =
-                found.into_iter().partition(|ino| self.references.has(*ino));
-            if let Some(ask_kernel) = self.before.as_ref().filter(|_| !inos.is_empty()) {
-                let known = ask_kernel(inos.clone()).await;
-                inos.retain(|ino| !known.contains(ino));
-                used.extend(known);
-            }
-            self.prune(used).await?;
-            if !inos.is_empty() {
-                given_up += inos.len();
-                let unpinned = self.session.session().call(Command::UnpinAll { inos }).await;
-                unpinned.map_err(|error| self.no_answer(&error))?;
-            }
-            if is_end {
-                return Ok(given_up);
-            }
-            after = last;
-        }
+        self.table().inodes.get(&ino).is_some_and(|reference| reference.is_nameless)
     }
 }

@@ -4,6 +4,7 @@ use namespace::{Attr, Reply};
 use types::Errno;
 use vfs::{Ctx, Op, OpenFlags, Outcome, errno};
 
+use crate::references::Place;
 use crate::through::Through;
 
 impl Through {
@@ -20,9 +21,15 @@ impl Through {
     /// The outcome of a resent request that was run before, from the reply that the service has kept.
     pub(crate) async fn replay_outcome(&self, op: Op, ctx: Ctx, reply: Reply) -> Result<Outcome, Errno> {
         match (op, reply) {
-            (Op::Create { open, .. }, Reply::Attr(attr)) => self.made_before(attr, open).await,
-            (Op::CreateNameless { open, .. }, Reply::Attr(attr)) => self.made_before(attr, Some(open)).await,
-            (Op::Link { .. }, Reply::Attr(attr)) => self.made_before(attr, None).await,
+            (Op::Create { parent, name, open, .. }, Reply::Attr(attr)) => {
+                self.made_before(attr, Some(Place::new(parent, name)), open).await
+            }
+            (Op::CreateNameless { open, .. }, Reply::Attr(attr)) => {
+                self.made_before(attr, None, Some(open)).await
+            }
+            (Op::Link { parent, name, .. }, Reply::Attr(attr)) => {
+                self.made_before(attr, Some(Place::new(parent, name)), None).await
+            }
             (Op::SetAttr { ino, .. }, Reply::Attr(_)) => self.getattr(ino).await,
             (Op::Open { ino, flags }, Reply::Attr(_)) => {
                 self.open(ctx, ino, OpenFlags { truncate: false, ..flags }).await
@@ -46,13 +53,18 @@ impl Through {
     }
 
     /// The created inode with its current attributes, which others may have changed since.
-    async fn made_before(&self, attr: Attr, open: Option<OpenFlags>) -> Result<Outcome, Errno> {
+    async fn made_before(
+        &self,
+        attr: Attr,
+        place: Option<Place>,
+        open: Option<OpenFlags>,
+    ) -> Result<Outcome, Errno> {
         let _entering = self.entering.begin();
         let now = match self.attr(attr.ino).await {
             // It was removed since: the attributes of the first reply are all that is left.
             Err(Errno::ESTALE) => attr,
             now => now?,
         };
-        Ok(self.made(now, None, open))
+        Ok(self.entry(self.references.add(&now, place), now, open))
     }
 }

@@ -9,7 +9,7 @@ use namespace::{Answer, Command, ExtentRow, Query, Reply, VolumeInfo};
 use types::{BLOCK, Errno};
 use vfs::{Ctx, errno};
 
-use crate::references::Entry;
+use crate::orphans::Entry;
 use crate::through::Through;
 
 /// How often a call checks for free space, and the interval.

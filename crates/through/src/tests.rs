@@ -184,7 +184,7 @@ impl Mount {
 
     async fn lookup(&self, parent: Ino, name: &str) -> Result<Attr, Errno> {
         match self.run(Op::Lookup { parent, name: name.into() }).await? {
-            Outcome::Entry { attr, ttl } => {
+            Outcome::Entry { attr, ttl, .. } => {
                 assert!(ttl.entry.is_zero() && ttl.attr.is_zero());
                 Ok(attr)
             }

@@ -14,7 +14,9 @@ use vfs::{Ctx, DiskRoom, Handle, Op, OpenFlags, Outcome, TimeToLive, errno};
 use crate::claims::LastLookups;
 use crate::compact::Pieces;
 use crate::locks::Locks;
-use crate::references::{AskKernel, Entering, PruneKernel, References};
+use crate::nodeid::{self, NodeId};
+use crate::orphans::{AskKernel, Entering, PruneKernel};
+use crate::references::{Place, References};
 use crate::rollback::Rollbacks;
 use crate::room::Removed;
 
@@ -34,7 +36,7 @@ pub struct Parts {
     pub room: DiskRoom,
     /// The clock for waits. Timestamps of files come from the metadata service.
     pub clock: Arc<dyn Clock>,
-    /// After a failover: asks the kernel to which inodes it still refers.
+    /// After a failover: asks the kernel to which node IDs it still refers.
     pub before: Option<AskKernel>,
     /// Drops the kernel's unused dentries.
     pub prune_kernel: PruneKernel,
@@ -96,38 +98,45 @@ impl Through {
     /// be polled to its end, and a request that changes something is [`Through::answered`] at last.
     ///
     /// A request that is resent and was run is not run again.
-    pub async fn handle(&self, op: Op, ctx: Ctx) -> Result<Outcome, Errno> {
+    pub async fn handle(&self, mut op: Op, ctx: Ctx) -> Result<Outcome, Errno> {
         if let Some((ino, count)) = op.drops_references() {
-            self.references.drop_some(ino, count);
+            self.references.drop_some(NodeId(ino), count);
             return Ok(Outcome::Done);
         }
         if self.is_over() && !matches!(op, Op::Flush { .. } | Op::Release { .. } | Op::ReleaseDir { .. }) {
             return Err(Errno::EIO);
         }
+        self.last_lookups.note_request(ctx.pid, &op);
+        nodeid::resolve(&mut op);
         if ctx.resent
             && let Some(reply) = self.session.reply_to(ctx.unique)
         {
             return Box::pin(self.replay_outcome(op, ctx, reply)).await;
         }
         match op {
-            Op::Lookup { parent, name } => self.lookup(ctx, parent, name).await,
-            Op::GetAttr { ino } => self.getattr(ino).await,
+            Op::Lookup { parent, name } => self.lookup(ctx, Place::new(parent, name)).await,
+            Op::GetAttr { ino } => {
+                self.references.note_reached(NodeId(ino), ctx.pid);
+                self.getattr(NodeId(ino).ino()).await
+            }
             Op::SetAttr { ino, set, kill_priv } => self.setattr(ctx, ino, set, kill_priv).await,
             Op::ReadLink { ino } => self.readlink(ino).await,
             Op::Create { parent, name, kind, mode, umask, open } => {
+                let place = Place::new(parent, name.clone());
+                let parent = place.parent.ino();
                 let command = Command::Create { parent, name, kind, mode, umask, cred: ctx.cred };
-                self.create(ctx, command, open).await
+                self.create(ctx, place, command, open).await
             }
             Op::CreateNameless { parent, mode, umask, open } => {
                 let command = Command::CreateNameless { parent, mode, umask, cred: ctx.cred };
-                self.create(ctx, command, Some(open)).await
+                self.create_nameless(ctx, command, open).await
             }
             Op::Unlink { parent, name } => self.unlink(ctx, parent, name, false).await,
             Op::Rmdir { parent, name } => self.unlink(ctx, parent, name, true).await,
             Op::Rename { parent, name, new_parent, new_name, flags } => {
-                self.rename(ctx, (parent, name), (new_parent, new_name), flags).await
+                self.rename(ctx, Place::new(parent, name), Place::new(new_parent, new_name), flags).await
             }
-            Op::Link { ino, parent, name } => self.link(ctx, ino, parent, name).await,
+            Op::Link { ino, parent, name } => self.link(ctx, ino, Place::new(parent, name)).await,
             Op::Open { ino, flags } => self.open(ctx, ino, flags).await,
             Op::OpenDir { ino } => self.opendir(ino).await,
             Op::ReadDir { ino, handle: _, after, max, plus } => self.readdir(ino, after, max, plus).await,

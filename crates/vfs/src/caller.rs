@@ -34,6 +34,14 @@ const CHOWNS: &[libc::c_long] = &[
     libc::SYS_lchown,
 ];
 
+/// System calls that move a name.
+const RENAMES: &[libc::c_long] = &[
+    libc::SYS_renameat2,
+    libc::SYS_renameat,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_rename,
+];
+
 /// System calls of asynchronous I/O.
 const ASYNCHRONOUS: &[libc::c_long] = &[
     libc::SYS_io_submit,
@@ -85,6 +93,11 @@ impl Ctx {
     /// Whether the caller waits for chown(2) or one of its kind; `None` if that cannot be seen.
     pub fn is_in_chown(self) -> Option<bool> {
         self.is_in(CHOWNS)
+    }
+
+    /// The same for rename(2).
+    pub fn is_in_rename(self) -> Option<bool> {
+        self.is_in(RENAMES)
     }
 
     /// Whether the kernel sets the size of a file in place of the caller, whose asynchronous write has failed; `None` if that cannot

@@ -43,7 +43,7 @@ impl Vfs {
     async fn entry(&self, asked: AttrEpoch, attr: Attr) -> Outcome {
         let node = self.refer(asked, attr).await;
         let (attr, ttl) = self.show(&node, attr);
-        Outcome::Entry { attr, ttl }
+        Outcome::Entry { nodeid: attr.ino, attr, ttl }
     }
 
     /// Counts a reference of the kernel to the inode with these attributes.
@@ -153,7 +153,7 @@ impl Vfs {
         node.state().opened(flags);
         let (attr, ttl) = self.show(&node, attr);
         let handle = self.new_handle(attr.ino, flags);
-        Outcome::Created { attr, ttl, handle, keep_cache: true, direct: false }
+        Outcome::Created { nodeid: attr.ino, attr, ttl, handle, keep_cache: true, direct: false }
     }
 
     pub(crate) async fn link(

@@ -241,7 +241,9 @@ impl Op {
 #[allow(missing_docs)]
 pub enum Outcome {
     Done,
+    /// `nodeid`: what the kernel calls the inode from now on: its number, or on a shared mount an alias.
     Entry {
+        nodeid: Ino,
         attr: Attr,
         ttl: TimeToLive,
     },
@@ -254,6 +256,7 @@ pub enum Outcome {
         ttl: Duration,
     },
     Created {
+        nodeid: Ino,
         attr: Attr,
         ttl: TimeToLive,
         handle: Handle,

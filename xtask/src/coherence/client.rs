@@ -24,20 +24,22 @@ const PIECE: usize = 128 << 10;
 /// The most bytes of all names, and of one value, of extended attributes.
 const XATTRS: usize = 64 << 10;
 
-/// A directory that another mount has moved, and that is in use here, is ESTALE by its path while another rename(2) runs on this
-/// mount: the kernel does not wait for that one (`__d_unalias` in fs/dcache.c). None takes this long, whatever is killed.
+/// After a failover a directory that another mount has moved may be ESTALE while a rename(2) runs on this mount: see
+/// docs/SEMANTICS.md. None takes this long, whatever is killed.
 const RENAME_MAX: Duration = Duration::from_secs(10);
 
 /// One of the mounts, with what is open there.
 pub struct Client {
     dir: PathBuf,
     slots: [Option<OwnedFd>; SLOTS],
+    /// Its engine is killed now and then.
+    is_killed: bool,
 }
 
 impl Client {
     /// Works in this folder.
-    pub fn new(dir: PathBuf) -> Client {
-        Client { dir, slots: Default::default() }
+    pub fn new(dir: PathBuf, is_killed: bool) -> Client {
+        Client { dir, slots: Default::default(), is_killed }
     }
 
     /// Its folder.
@@ -50,8 +52,9 @@ impl Client {
         let began = Instant::now();
         loop {
             match self.run_once(call) {
-                (Outcome::Failed(Errno::STALE), _) if began.elapsed() < RENAME_MAX => {
-                    std::thread::yield_now()
+                (Outcome::Failed(Errno::STALE), _) if self.is_killed && began.elapsed() < RENAME_MAX => {
+                    // As mv(1) does before it renames. The call itself says what is wrong.
+                    call.routes().into_iter().for_each(|route| _ = fs::lstat(self.path(route)));
                 }
                 done => return done,
             }
@@ -119,17 +122,7 @@ impl Client {
                 let from = format!("/proc/self/fd/{}", self.slot(*slot)?.as_raw_fd());
                 fs::linkat(CWD, from, CWD, self.path(to), AtFlags::SYMLINK_FOLLOW)?;
             }
-            Call::Rename { from, to, mode } => {
-                let (from, to) = (self.path(from), self.path(to));
-                match rename(&from, &to, *mode) {
-                    // A directory that another mount has moved, and that is in use here, has to be looked at first, as mv(1) does.
-                    Err(Errno::STALE) => {
-                        let _ = (fs::lstat(&from), fs::lstat(&to)); // the rename says what is wrong
-                        rename(&from, &to, *mode)?;
-                    }
-                    done => done?,
-                }
-            }
+            Call::Rename { from, to, mode } => rename(&self.path(from), &self.path(to), *mode)?,
             Call::Unlink { path } => fs::unlink(self.path(path))?,
             Call::RemoveDir { path } => fs::rmdir(self.path(path))?,
             Call::Chmod { on, mode } => match on {

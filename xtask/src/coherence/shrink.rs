@@ -1,20 +1,19 @@
 //! Finds the few calls that a failure needs (delta debugging, Zeller 1999): parts of a sequence are left out as long as it fails.
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use super::{Step, World};
+use super::{Args, Step, World};
 
 /// How long it may take.
 const WITHIN: Duration = Duration::from_secs(30);
 
 /// The steps without most of those that do not matter; `None` if the whole sequence does not fail again.
-pub fn shrink(dirs: &[PathBuf], name: &str, steps: &[Step]) -> Option<Vec<Step>> {
+pub fn shrink(args: &Args, name: &str, steps: &[Step]) -> Option<Vec<Step>> {
     let began = Instant::now();
     let mut tries = 0;
     let mut failing = |steps: &[Step]| {
         tries += 1;
-        fails(dirs, &format!("{name}-{tries}"), steps)
+        fails(args, &format!("{name}-{tries}"), steps)
     };
     let mut few = steps[..failing(steps)?].to_vec();
     let mut part = few.len() / 2;
@@ -36,8 +35,8 @@ pub fn shrink(dirs: &[PathBuf], name: &str, steps: &[Step]) -> Option<Vec<Step>>
 }
 
 /// Up to and with which step a sequence fails, in a folder of its own.
-fn fails(dirs: &[PathBuf], name: &str, steps: &[Step]) -> Option<usize> {
-    let mut world = World::new(dirs, name).ok()?;
+fn fails(args: &Args, name: &str, steps: &[Step]) -> Option<usize> {
+    let mut world = World::new(args, name).ok()?;
     let failed = steps.iter().position(|step| world.step(step).is_err());
     // What is left is removed with the rest.
     let _ = world.end();

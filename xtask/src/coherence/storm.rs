@@ -1,18 +1,17 @@
-//! Many at once in one tree: files that are replaced under readers, names that move, trees that are removed under find(1). No call may
-//! take long, and none may meet ESTALE or what was there before.
+//! Many at once in one tree: files that are replaced under readers, names that move or come and go, trees that are removed under
+//! find(1). No call may take long, and none may meet ESTALE or what was there before.
 
 use std::fs::{self, File};
-use std::io::ErrorKind;
+use std::io::{BufRead, BufReader, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 
 use super::{Args, each, folder, work::done};
 use crate::random::{Random, content};
-use crate::shell;
 
 /// No call takes longer.
 const CALL_MAX: Duration = Duration::from_secs(2);
@@ -27,6 +26,25 @@ impl Longest {
         let done = what();
         self.0.fetch_max(began.elapsed().as_millis() as u64, Ordering::Relaxed);
         done
+    }
+
+    /// Runs a program that prints a line for each file, and times each of these steps. Returns its error messages.
+    fn time_lines(&self, program: &str, path: &Path, args: &[&str]) -> anyhow::Result<Vec<String>> {
+        let (output, input) = std::io::pipe().context("make a pipe")?;
+        let child = (Command::new("stdbuf").args(["-oL", program]).arg(path).args(args))
+            .stdout(input.try_clone().context("copy a pipe")?)
+            .stderr(input)
+            .spawn();
+        let mut child = child.with_context(|| format!("start {program}"))?;
+        let (mut lines, mut errors) = (BufReader::new(output).lines(), Vec::new());
+        let mut any = false;
+        while let Some(line) = self.time(|| lines.next().transpose()).context("read from a pipe")? {
+            any = true;
+            errors.extend(line.starts_with(&format!("{program}: ")).then_some(line));
+        }
+        let status = child.wait().with_context(|| format!("wait for {program}"))?;
+        ensure!(any && (status.success() || !errors.is_empty()), "{program} ended with {status}");
+        Ok(errors)
     }
 
     fn check(&self, args: &Args) -> anyhow::Result<u64> {
@@ -86,67 +104,121 @@ pub fn replaced(args: &Args) -> anyhow::Result<()> {
     done(&dirs, &format!("{versions} versions under {READERS} readers, no call longer than {longest} ms"))
 }
 
-/// Files move between directories from all mounts at once: each is always somewhere, and once.
+/// What moves in [`renamed`]: few, so that callers meet. Each second one is a directory with a file in it.
+const ITEMS: usize = 8;
+
+/// Where each may be: under two names in each of two directories.
+const PLACES: usize = 4;
+
+fn is_dir(item: usize) -> bool {
+    item % 2 == 1
+}
+
+fn place_of(dir: &Path, item: usize, place: usize) -> PathBuf {
+    dir.join(format!("{}/{item}-{}", place / 2, place % 2))
+}
+
+/// The file that has an item's number in it.
+fn file_of(dir: &Path, item: usize, place: usize) -> PathBuf {
+    let path = place_of(dir, item, place);
+    if is_dir(item) { path.join("file") } else { path }
+}
+
+/// Files and directories move from all mounts at once, under readers: each is always in one place, and of two callers that take it
+/// from there one succeeds.
 pub fn renamed(args: &Args) -> anyhow::Result<()> {
-    const FILES: u64 = 40;
-    const PLACES: u64 = 4;
     let dirs = folder(args, "renamed")?;
-    let moves = (args.calls / 50).clamp(200, 50_000);
-    let path = |dir: &Path, place: u64, file: u64| dir.join(format!("{place}/{file}"));
-    for place in 0..PLACES {
-        fs::create_dir(dirs[0].join(place.to_string())).context("make a directory")?;
+    let (movers, moves) = (2 * dirs.len(), (args.calls / 100).clamp(200, 25_000));
+    for item in 0..ITEMS {
+        let file = file_of(&dirs[0], item, 0);
+        fs::create_dir_all(file.parent().context("it lies in a folder")?).context("make a directory")?;
+        fs::write(file, item.to_string()).context("make a file")?;
     }
-    for file in 0..FILES {
-        fs::write(path(&dirs[0], file % PLACES, file), file.to_string()).context("make a file")?;
-    }
+    fs::create_dir(dirs[0].join("1")).context("make a directory")?;
+    // How often callers were told that an item has come to each place, less how often that it has left.
+    let balance: [[AtomicI64; PLACES]; ITEMS] = Default::default();
+    balance.iter().for_each(|places| places[0].store(1, Ordering::Relaxed));
     let (longest, moved) = (Longest::default(), AtomicU64::new(0));
-    each(0..dirs.len(), |client| {
-        let (dir, mut random) = (&dirs[client], Random::new(args.seed + client as u64));
+    // Across a failover less is promised of directories: see docs/SEMANTICS.md.
+    let is_exact = |item: usize| !(args.patient && is_dir(item));
+    let is_away = |item: usize, error: &std::io::Error| match error.kind() {
+        ErrorKind::StaleNetworkFileHandle => !is_exact(item),
+        kind => kind == ErrorKind::NotFound,
+    };
+    each(0..movers, |mover| {
+        let (dir, mut random) = (&dirs[mover % dirs.len()], Random::new(args.seed + mover as u64));
         for _ in 0..moves {
-            let (file, from, to) = (random.below(FILES), random.below(PLACES), random.below(PLACES));
-            let (from, to) = (path(dir, from, file), path(dir, to, file));
-            match longest.time(|| fs::rename(&from, &to)) {
-                Ok(()) => _ = moved.fetch_add(1, Ordering::Relaxed),
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                Err(error) => return Err(error).context("rename"),
+            let mut below = |end: usize| random.below(end as u64) as usize;
+            let (item, from) = (below(ITEMS), below(PLACES));
+            let to = (from + 1 + below(PLACES - 1)) % PLACES;
+            match longest.time(|| fs::rename(place_of(dir, item, from), place_of(dir, item, to))) {
+                Ok(()) => {
+                    balance[item][from].fetch_sub(1, Ordering::Relaxed);
+                    balance[item][to].fetch_add(1, Ordering::Relaxed);
+                    moved.fetch_add(1, Ordering::Relaxed);
+                }
+                Err(error) if is_away(item, &error) => {}
+                Err(error) => return Err(error).with_context(|| format!("rename item {item}")),
+            }
+            match longest.time(|| fs::read_to_string(file_of(dir, item, to))) {
+                Ok(text) => ensure!(text == item.to_string(), "item {item} has {text:?} in it"),
+                Err(error) if is_away(item, &error) => {}
+                Err(error) => return Err(error).with_context(|| format!("read item {item}")),
             }
         }
         Ok(())
     })?;
-    for dir in &dirs {
-        for file in 0..FILES {
-            let places: Vec<PathBuf> = (0..PLACES).map(|place| path(dir, place, file)).collect();
-            let there: Vec<&PathBuf> = places.iter().filter(|path| path.exists()).collect();
-            ensure!(there.len() == 1, "file {file} is in {} places", there.len());
-            ensure!(fs::read_to_string(there[0])? == file.to_string(), "file {file} is another one");
-        }
+    for (dir, item) in dirs.iter().flat_map(|dir| (0..ITEMS).map(move |item| (dir, item))) {
+        let found: [i64; PLACES] = std::array::from_fn(|place| file_of(dir, item, place).exists().into());
+        let told = balance[item].each_ref().map(|count| count.load(Ordering::Relaxed));
+        ensure!(found.iter().sum::<i64>() == 1, "item {item} is in the places {found:?}");
+        ensure!(
+            !is_exact(item) || found == told,
+            "item {item} is in {found:?}, and callers were told {told:?}"
+        );
     }
     let (moved, longest) = (moved.into_inner(), longest.check(args)?);
     ensure!(moved > 0, "void: nothing was moved");
-    done(
-        &dirs,
-        &format!(
-            "{moved} of {} renames moved a file, none took longer than {longest} ms",
-            moves * dirs.len() as u64
-        ),
-    )
+    let all = moves * movers as u64;
+    done(&dirs, &format!("{moved} of {all} renames moved something, no call longer than {longest} ms"))
+}
+
+/// All mounts open one name with `O_CREAT` and remove it, as programs do with a lock file: each open succeeds.
+pub fn created(args: &Args) -> anyhow::Result<()> {
+    let dirs = folder(args, "created")?;
+    let (creators, opens) = (2 * dirs.len(), (args.calls / 500).clamp(100, 5_000));
+    let longest = Longest::default();
+    each(0..creators, |creator| {
+        let path = dirs[creator % dirs.len()].join("file");
+        (0..opens).try_for_each(|_| {
+            longest.time(|| File::create(&path)).context("open with O_CREAT")?;
+            match longest.time(|| fs::remove_file(&path)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+                removed => removed.context("remove the file"),
+            }
+        })
+    })?;
+    let (all, longest) = (opens * creators as u64, longest.check(args)?);
+    done(&dirs, &format!("{all} opens of a name that comes and goes, no call longer than {longest} ms"))
 }
 
 /// Trees are made and removed by one mount while the others walk through them.
 pub fn removed(args: &Args) -> anyhow::Result<()> {
     let dirs = folder(args, "removed")?;
     let trees = (args.calls / 2_000).clamp(5, 500);
-    let ended = AtomicBool::new(false);
+    let (ended, longest) = (AtomicBool::new(false), Longest::default());
     let make_and_remove = |number: u64| {
         let tree = dirs[0].join(format!("tree-{}", number % 3));
         for dir in 0..6 {
             let dir = tree.join(format!("{dir}/deep"));
-            fs::create_dir_all(&dir).context("make directories")?;
+            longest.time(|| fs::create_dir_all(&dir)).context("make directories")?;
             (0..6)
-                .try_for_each(|file| File::create(dir.join(file.to_string())).map(drop))
+                .try_for_each(|file| longest.time(|| File::create(dir.join(file.to_string()))).map(drop))
                 .context("make files")?;
         }
-        shell::read(Command::new("rm").arg("-rf").arg(&tree)).map(drop)
+        let errors = longest.time_lines("rm", &tree, &["-rfv"])?;
+        ensure!(errors.is_empty() && !tree.exists(), "a tree is left: {errors:?}");
+        Ok(())
     };
     let walks = AtomicU64::new(0);
     each(0..dirs.len().max(2), |client| {
@@ -156,16 +228,17 @@ pub fn removed(args: &Args) -> anyhow::Result<()> {
             return done;
         }
         while !ended.load(Ordering::Acquire) {
-            let mut find = Command::new("find");
-            let output =
-                shell::output(find.arg(&dirs[client % dirs.len()]).args(["-type", "f", "-size", "+1"]))?;
-            let told = String::from_utf8_lossy(&output.stderr).into_owned();
-            if let Some(line) = told.lines().find(|line| !line.contains("No such file or directory")) {
-                bail!("find: {line}");
+            let errors = longest.time_lines("find", &dirs[client % dirs.len()], &["-printf", "%s\\n"])?;
+            if let Some(error) = errors.iter().find(|error| !error.contains("No such file or directory")) {
+                bail!("{error}");
             }
             walks.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
     })?;
-    done(&dirs, &format!("{trees} trees removed under {} walks of find", walks.into_inner()))
+    let (walks, longest) = (walks.into_inner(), longest.check(args)?);
+    done(
+        &dirs,
+        &format!("{trees} trees removed under {walks} walks of find, no step longer than {longest} ms"),
+    )
 }

@@ -95,9 +95,9 @@ impl Reply {
     /// What takes back that the kernel has one more reference or open file, if it was not told of an outcome.
     fn undoing(&self, outcome: &Outcome) -> [Option<Op>; 2] {
         match (self.manner, outcome) {
-            (_, Outcome::Entry { attr, .. }) => [Some(Op::UndoLookup { ino: attr.ino }), None],
-            (_, Outcome::Created { attr, handle, .. }) => {
-                let (ino, handle) = (attr.ino, *handle);
+            (_, Outcome::Entry { nodeid, .. }) => [Some(Op::UndoLookup { ino: *nodeid }), None],
+            (_, Outcome::Created { nodeid, handle, .. }) => {
+                let (ino, handle) = (*nodeid, *handle);
                 [Some(Op::Release { ino, handle }), Some(Op::UndoLookup { ino })]
             }
             (Manner::Open(ino), Outcome::Opened { handle, .. }) => {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use namespace::{Attr, FileKind};
-use types::Nanos;
+use types::{Ino, Nanos};
 use vfs::TimeToLive;
 
 use super::wire::Message;
@@ -41,8 +41,8 @@ fn fuse_attr(message: &mut Message, attr: &Attr) {
 }
 
 /// `fuse_entry_out`, 128 bytes. Node id = inode number, which is never reused: generation 0.
-pub(super) fn entry(message: &mut Message, attr: &Attr, ttl: TimeToLive) {
-    message.u64(attr.ino.0).u64(0).u64(ttl.entry.as_secs()).u64(ttl.attr.as_secs());
+pub(super) fn entry(message: &mut Message, nodeid: Ino, attr: &Attr, ttl: TimeToLive) {
+    message.u64(nodeid.0).u64(0).u64(ttl.entry.as_secs()).u64(ttl.attr.as_secs());
     message.u32(ttl.entry.subsec_nanos()).u32(ttl.attr.subsec_nanos());
     fuse_attr(message, attr);
 }

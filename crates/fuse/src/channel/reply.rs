@@ -73,12 +73,12 @@ pub(super) fn encode(shape: Shape, outcome: Outcome) -> Result<Body, Errno> {
     match (shape, outcome) {
         (Shape::Empty, Outcome::Done) => {}
         (Shape::Ioctl, Outcome::Done) => _ = message.zeros(16), // the call returns 0
-        (Shape::Entry, Outcome::Entry { attr, ttl }) => entry(&mut message, &attr, ttl),
+        (Shape::Entry, Outcome::Entry { nodeid, attr, ttl }) => entry(&mut message, nodeid, &attr, ttl),
         (Shape::Entry, Outcome::NoEntry { ttl }) => no_entry(&mut message, ttl),
         (Shape::Attr, Outcome::Attr { attr, ttl }) => attr_out(&mut message, &attr, ttl),
         (Shape::Statx, Outcome::Attr { attr, ttl }) => statx_out(&mut message, &attr, ttl),
-        (Shape::Created, Outcome::Created { attr, ttl, handle, keep_cache, direct }) => {
-            entry(&mut message, &attr, ttl);
+        (Shape::Created, Outcome::Created { nodeid, attr, ttl, handle, keep_cache, direct }) => {
+            entry(&mut message, nodeid, &attr, ttl);
             open_out(&mut message, handle, keep_cache, direct);
         }
         (Shape::Open, Outcome::Opened { handle, keep_cache, direct }) => {
@@ -164,7 +164,7 @@ fn listing(entries: Vec<Listed>, size: u32, plus: bool) -> Result<Body, Errno> {
                 );
                 break;
             };
-            entry(&mut message, &attr, *ttl);
+            entry(&mut message, attr.ino, &attr, *ttl);
         }
         message.u64(listed.ino.0).u64(listed.cookie).u32(name.len() as u32).u32(type_bits(listed.kind) >> 12);
         message.0.extend_from_slice(name);

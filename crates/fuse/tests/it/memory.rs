@@ -128,7 +128,8 @@ impl Tree {
 
     fn entry(&mut self, ino: Ino) -> Outcome {
         let long = Duration::from_secs(60);
-        Outcome::Entry { attr: self.node(ino).attr, ttl: TimeToLive { entry: long, attr: long } }
+        let attr = self.node(ino).attr;
+        Outcome::Entry { nodeid: attr.ino, attr, ttl: TimeToLive { entry: long, attr: long } }
     }
 
     fn answer(&mut self, op: Op, ctx: Ctx) -> Result<Outcome, Errno> {
@@ -182,10 +183,15 @@ impl Tree {
                 self.node(parent).names.push((name, Ino(ino)));
                 let ttl = TimeToLive { entry: long, attr: long };
                 match open {
-                    Some(_) => {
-                        Outcome::Created { attr, ttl, handle: Handle(7), keep_cache: true, direct: false }
-                    }
-                    None => Outcome::Entry { attr, ttl },
+                    Some(_) => Outcome::Created {
+                        nodeid: attr.ino,
+                        attr,
+                        ttl,
+                        handle: Handle(7),
+                        keep_cache: true,
+                        direct: false,
+                    },
+                    None => Outcome::Entry { nodeid: attr.ino, attr, ttl },
                 }
             }
             Op::CreateNameless { mode, umask, .. } => {
@@ -193,7 +199,14 @@ impl Tree {
                 let attr = Attr { nlink: 0, ..attr(ino, FileKind::File, mode & !umask) };
                 self.add(attr);
                 let ttl = TimeToLive { entry: long, attr: long };
-                Outcome::Created { attr, ttl, handle: Handle(7), keep_cache: true, direct: false }
+                Outcome::Created {
+                    nodeid: attr.ino,
+                    attr,
+                    ttl,
+                    handle: Handle(7),
+                    keep_cache: true,
+                    direct: false,
+                }
             }
             Op::Unlink { parent, name } | Op::Rmdir { parent, name } => {
                 self.node(parent).names.retain(|(known, _)| *known != name);

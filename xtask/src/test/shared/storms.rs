@@ -11,7 +11,7 @@ use crate::cluster::Lab;
 use crate::coherence;
 use crate::test::Run;
 
-const STORMS: [&str; 3] = ["replaced", "renamed", "removed"];
+const STORMS: [&str; 4] = ["replaced", "renamed", "created", "removed"];
 
 /// The case.
 pub fn run(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {

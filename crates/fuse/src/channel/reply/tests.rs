@@ -57,11 +57,20 @@ fn attributes_and_entries() {
     let (attr, ttl) = (attr(9), TTL.attr);
     let plain = words(&bytes(Shape::Attr, Outcome::Attr { attr, ttl }), &format!("844{ATTR}"));
     assert_eq!(plain, [vec![5, 6, 0], attr_words(9)].concat());
-    let entry = words(&bytes(Shape::Entry, Outcome::Entry { attr, ttl: TTL }), &format!("888844{ATTR}"));
+    let entry = words(
+        &bytes(Shape::Entry, Outcome::Entry { nodeid: attr.ino, attr, ttl: TTL }),
+        &format!("888844{ATTR}"),
+    );
     let head = vec![9, 0, 3, 5, 4, 6];
     assert_eq!(entry, [head.clone(), attr_words(9)].concat());
-    let opened =
-        Outcome::Created { attr, ttl: TTL, handle: Handle(1 << 63), keep_cache: true, direct: false };
+    let opened = Outcome::Created {
+        nodeid: attr.ino,
+        attr,
+        ttl: TTL,
+        handle: Handle(1 << 63),
+        keep_cache: true,
+        direct: false,
+    };
     let created = words(&bytes(Shape::Created, opened), &format!("888844{ATTR}844"));
     let writes = Handle(1 << 63).writes();
     let noflush = if writes { 0 } else { 32 };
