@@ -40,6 +40,10 @@ impl Through {
             },
             false => kill_priv,
         };
+        self.set(ctx, ino, set, kill_priv).await
+    }
+
+    async fn set(&self, ctx: Ctx, ino: Ino, set: SetAttr, kill_priv: bool) -> Result<Outcome, Errno> {
         let command = Command::SetAttr { ino, set, kill_priv, applied: None, cred: ctx.cred };
         match self.call_when_there_is_room(ctx, command).await? {
             Reply::Attr(attr) => Ok(self.shown(attr)),
@@ -66,7 +70,7 @@ impl Through {
     /// open(2) with `O_TRUNC`.
     pub(crate) async fn empty(&self, ctx: Ctx, ino: Ino) -> Result<(), Errno> {
         let set = SetAttr { size: Some(0), ..SetAttr::default() };
-        self.setattr(ctx, ino, set, !ctx.keeps_set_id()).await.map(|_| ())
+        self.set(ctx, ino, set, !ctx.keeps_set_id()).await.map(|_| ())
     }
 
     pub(crate) async fn setxattr(

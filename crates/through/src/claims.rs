@@ -51,8 +51,7 @@ impl LastLookups {
         let mut slot = self.slot(pid);
         match (op, &*slot) {
             (Op::Lookup { .. }, _) => {}
-            (Op::GetAttr { ino }, (_, Last::Found(_, found))) if found.0 != *ino => {}
-            (_, (other, Last::Found(..))) if *other != pid => {}
+            (Op::GetAttr { ino }, (caller, Last::Found(_, found))) if *caller == pid && found.0 != *ino => {}
             _ => *slot = (pid, Last::Nothing),
         }
     }
@@ -73,13 +72,15 @@ impl Through {
                 match self.find(&before).await {
                     Ok(there) if there.ino == attr.ino => {}
                     Err(Errno::EIO) => return Err(Errno::EIO),
+                    // Their ends meet in the kernel's inode, and an alias is another one. The kernel walks both paths once more.
+                    _ if matches!(attr.kind, FileKind::Fifo | FileKind::Socket) => return Err(Errno::ESTALE),
                     _ => self.references.retire(id),
                 }
             }
             // A failover may lie between both lookups. A directory may as well be one on the way, whose dentry has to stay.
             Last::Unknown
                 if self.before.is_some()
-                    && attr.kind != FileKind::Directory
+                    && attr.kind == FileKind::File
                     && ctx.is_in_rename() == Some(true) =>
             {
                 let known = self.known_from_before(&[attr.ino]).await;

@@ -1,8 +1,8 @@
 //! New inodes, and open(2) with `O_CREAT` of a name that another mount has made since the kernel's lookup.
 
-use namespace::{Answer, Attr, Command, FileKind, Query, Reply};
+use namespace::{Attr, Command, FileKind, Reply};
 use types::Errno;
-use vfs::{ACCESS_LIST, Ctx, OpenFlags, Outcome, check_name, errno};
+use vfs::{Ctx, OpenFlags, Outcome, check_name, errno, without_set_id};
 
 use crate::references::Place;
 use crate::through::Through;
@@ -10,9 +10,9 @@ use crate::through::Through;
 /// How often other mounts may make and remove a name within one open(2).
 const RACES_MAX: u32 = 1_000;
 
-/// Permissions of one class of users.
-const READ: u32 = 0o4;
-const WRITE: u32 = 0o2;
+/// Permissions of the owner.
+const READ: u32 = 0o400;
+const WRITE: u32 = 0o200;
 
 impl Through {
     /// open(2) with `O_CREAT`, mkdir(2), mknod(2), symlink(2): `command` creates the inode at `place`.
@@ -63,7 +63,7 @@ impl Through {
     async fn open_existing(&self, ctx: Ctx, place: &Place, flags: OpenFlags) -> Result<Outcome, Errno> {
         let entering = self.entering.begin();
         let attr = self.find(place).await?;
-        if attr.kind != FileKind::File || !self.surely_may_open(ctx, &attr, flags).await? {
+        if !surely_may_open(ctx, &attr, flags) {
             return Err(Errno::ESTALE);
         }
         let id = self.references.add(&attr, Some(place.clone()));
@@ -79,25 +79,12 @@ impl Through {
             }
         }
     }
+}
 
-    /// Whether the caller may open a file, whatever its capabilities and further groups are, which the request does not tell.
-    async fn surely_may_open(&self, ctx: Ctx, attr: &Attr, flags: OpenFlags) -> Result<bool, Errno> {
-        let needed =
-            if flags.read { READ } else { 0 } | if flags.write || flags.truncate { WRITE } else { 0 };
-        let (owner, group, others) = (attr.mode >> 6, attr.mode >> 3, attr.mode);
-        if ctx.cred.uid == attr.uid {
-            return Ok(owner & needed == needed);
-        }
-        let given = if ctx.cred.gid == attr.gid { group } else { group & others };
-        if given & needed != needed {
-            return Ok(false);
-        }
-        let (volume, name) = (self.volume(), ACCESS_LIST.to_vec());
-        match self.ask(Query::GetXattr { volume, ino: attr.ino, name }).await {
-            Err(Errno::ENODATA) => Ok(true),
-            Ok(Answer::Bytes(_)) => Ok(false),
-            Ok(other) => Err(errno::of_wrong_answer(&other)),
-            Err(error) => Err(error),
-        }
-    }
+/// Whether the kernel would let the caller open a file, and clear no bits for it. Only of its owner does a request tell enough: others
+/// may need groups, capabilities or ACLs, and be refused for an unmapped owner, a sticky directory or `O_NOATIME`.
+fn surely_may_open(ctx: Ctx, attr: &Attr, flags: OpenFlags) -> bool {
+    let needed = if flags.read { READ } else { 0 } | if flags.write || flags.truncate { WRITE } else { 0 };
+    let is_plain = attr.kind == FileKind::File && without_set_id(attr.mode) == attr.mode;
+    is_plain && ctx.cred.uid == attr.uid && attr.mode & needed == needed
 }

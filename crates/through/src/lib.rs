@@ -13,7 +13,7 @@
 //! | `read`, `write`, `ranges` | data; seek, fallocate, copy_file_range |
 //! | `locks` | fcntl(2) and flock(2) |
 //! | `nodeid`, `references` | what the kernel calls inodes; its lookup counts and dentries, and directories that other mounts move |
-//! | `orphans` | the release of removed inodes |
+//! | `orphans`, `in_flight` | the release of removed inodes, after the lookups that may have found them |
 //! | `resent` | requests that the kernel sends again after a failover |
 //! | `rollback` | the kernel's rollback of failed writes, which is refused |
 //! | `room` | waiting for space that removed files still take |
@@ -24,6 +24,7 @@ mod attrs;
 mod claims;
 mod compact;
 mod create;
+mod in_flight;
 mod locks;
 mod names;
 mod nodeid;

@@ -18,7 +18,6 @@ const ENTRIES_MAX: u32 = 4096;
 
 impl Through {
     pub(crate) async fn lookup(&self, ctx: Ctx, place: Place) -> Result<Outcome, Errno> {
-        let _entering = self.entering.begin();
         match self.refer_to(ctx, place).await {
             Ok((id, attr)) => Ok(self.entry(id, attr, None)),
             Err(Errno::ENOENT) => Ok(Outcome::NoEntry { ttl: NO_TIME.entry }),
@@ -28,6 +27,7 @@ impl Through {
 
     /// Looks a name up for the kernel, and counts the reference.
     async fn refer_to(&self, ctx: Ctx, place: Place) -> Result<(NodeId, Attr), Errno> {
+        let mut entering = self.entering.begin();
         match place.name.as_slice() {
             b"." => {
                 let attr = self.attr(place.parent.ino()).await?;
@@ -40,11 +40,19 @@ impl Through {
             name if name.len() > NAME_MAX => return Err(Errno::ENAMETOOLONG),
             _ => {}
         }
-        let attr = self.find(&place).await?;
+        let mut attr = self.find(&place).await?;
+        if self.references.has_elsewhere(&attr, &place) {
+            // It may be a rename of this mount, whose reply and this answer have passed each other. That may wait for `entering`.
+            drop(entering);
+            self.renaming.pass().await;
+            entering = self.entering.begin();
+            attr = self.find(&place).await?;
+        }
         self.retire_if_moved(ctx, &place, &attr).await?;
         let given_before = self.given_before(&attr).await;
         let lookup = Lookup { pid: ctx.pid, time: self.clock.elapsed(), given_before };
         let id = self.references.add_found(&attr, place.clone(), lookup);
+        drop(entering);
         self.last_lookups.note(ctx.pid, place, id);
         Ok((id, attr))
     }
@@ -56,7 +64,7 @@ impl Through {
             return None;
         }
         match self.references.ids_of(attr.ino).is_empty() {
-            true => self.known_from_before(&[attr.ino]).await.pop(),
+            true => self.known_from_before(&[attr.ino]).await.first().copied(),
             false => None,
         }
     }
@@ -70,8 +78,7 @@ impl Through {
         }
     }
 
-    /// The reply with an entry, and with an open file if there are `open` flags. The caller has counted the reference, within
-    /// `Entering::begin`.
+    /// The reply with an entry, and with an open file if there are `open` flags. The caller has counted the reference.
     pub(crate) fn entry(&self, NodeId(nodeid): NodeId, attr: Attr, open: Option<OpenFlags>) -> Outcome {
         let Some(flags) = open else { return Outcome::Entry { nodeid, attr, ttl: NO_TIME } };
         let handle = self.new_handle(flags);
@@ -187,6 +194,7 @@ impl Through {
         let (parent, name) = (old.parent.ino(), old.name.clone());
         let (new_parent, new_name) = (new.parent.ino(), new.name.clone());
         let command = Command::Rename { parent, name, new_parent, new_name, mode, pinned: true, cred };
+        let _renaming = self.renaming.begin();
         match self.call_when_there_is_room(ctx, command).await? {
             Reply::Renamed { .. } => {
                 self.references.rename(old, new, flags.exchange);

@@ -3,13 +3,12 @@
 //! An inode that loses its last name, on any mount, is kept for each session, because the kernel there may have it open. Each mount
 //! releases the orphans that its kernel has forgotten (FUSE_FORGET).
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use namespace::{Answer, Command, Query};
-use tokio::sync::Notify;
 use types::{Errno, Ino};
 use vfs::errno;
 
@@ -36,53 +35,6 @@ pub type DoneLater = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// it needs memory. With each node ID comes the name by which the kernel has it, if no other inode has that name now. Must not wait
 /// for a request.
 pub type PruneKernel = Arc<dyn Fn(Vec<(Ino, Option<EntryName>)>) -> DoneLater + Send + Sync>;
-
-/// Operations in flight whose reply may give the kernel a reference to an inode.
-#[derive(Default)]
-pub(crate) struct Entering {
-    running: Mutex<(u64, BTreeSet<u64>)>,
-    ended: Notify,
-}
-
-/// Such an operation, until it is dropped.
-pub(crate) struct Entry<'a> {
-    of: &'a Entering,
-    number: u64,
-}
-
-impl Entering {
-    fn running(&self) -> MutexGuard<'_, (u64, BTreeSet<u64>)> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn begin(&self) -> Entry<'_> {
-        let mut running = self.running();
-        running.0 += 1;
-        let number = running.0;
-        running.1.insert(number);
-        Entry { of: self, number }
-    }
-
-    /// Resolves when all operations that are running now have ended.
-    async fn pass(&self) {
-        let last = self.running().0;
-        loop {
-            // Created before the check, or an end in between would be missed.
-            let ended = self.ended.notified();
-            if self.running().1.first().is_none_or(|first| *first > last) {
-                return;
-            }
-            ended.await;
-        }
-    }
-}
-
-impl Drop for Entry<'_> {
-    fn drop(&mut self) {
-        self.of.running().1.remove(&self.number);
-        self.of.ended.notify_waiters();
-    }
-}
 
 impl Through {
     /// The node IDs that the kernel has of these inodes, asked only if an earlier process may have given it some.

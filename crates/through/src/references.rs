@@ -211,7 +211,14 @@ impl References {
         table.add(id, attr, Some(place))
     }
 
-    /// The same with a node ID that the kernel has.
+    /// Whether the kernel has a directory, but not below this parent.
+    pub(crate) fn has_elsewhere(&self, attr: &Attr, place: &Place) -> bool {
+        let table = self.table();
+        let is_known = attr.kind == FileKind::Directory && !table.ids(attr.ino).is_empty();
+        is_known && table.fitting(attr, Some(place)).is_none()
+    }
+
+    /// Counts a reply with a node ID that the kernel has.
     pub(crate) fn add_as(&self, id: NodeId, attr: &Attr) -> NodeId {
         self.table().add(id, attr, None)
     }
@@ -254,8 +261,9 @@ impl References {
         self.table().set_place(id, None);
     }
 
+    /// The node IDs of an inode that the kernel has from this process.
     pub(crate) fn ids_of(&self, ino: Ino) -> Vec<NodeId> {
-        self.table().ids(ino).iter().map(|known| known.id).collect()
+        self.table().ids(ino).iter().filter(|known| known.lookups > 0).map(|known| known.id).collect()
     }
 
     /// FUSE_FORGET: subtracts from the lookup count. It may be over the known count, which lacks the replies of an earlier process.

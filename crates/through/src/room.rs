@@ -9,7 +9,7 @@ use namespace::{Answer, Command, ExtentRow, Query, Reply, VolumeInfo};
 use types::{BLOCK, Errno};
 use vfs::{Ctx, errno};
 
-use crate::orphans::Entry;
+use crate::in_flight::Flight;
 use crate::through::Through;
 
 /// How often a call checks for free space, and the interval.
@@ -64,7 +64,7 @@ impl Through {
         &self,
         ctx: Ctx,
         command: Command,
-    ) -> Result<(Reply, Entry<'_>), Errno> {
+    ) -> Result<(Reply, Flight<'_>), Errno> {
         for tries in 0.. {
             let entry = self.entering.begin();
             match self.call(ctx, command.clone()).await {

@@ -3,6 +3,7 @@
 mod coherence;
 mod files;
 mod locks;
+mod races;
 mod takeover;
 
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -13,9 +13,10 @@ use vfs::{Ctx, DiskRoom, Handle, Op, OpenFlags, Outcome, TimeToLive, errno};
 
 use crate::claims::LastLookups;
 use crate::compact::Pieces;
+use crate::in_flight::InFlight;
 use crate::locks::Locks;
 use crate::nodeid::{self, NodeId};
-use crate::orphans::{AskKernel, Entering, PruneKernel};
+use crate::orphans::{AskKernel, PruneKernel};
 use crate::references::{Place, References};
 use crate::rollback::Rollbacks;
 use crate::room::Removed;
@@ -52,7 +53,8 @@ pub struct Through {
     pub(crate) before: Option<AskKernel>,
     pub(crate) prune_kernel: PruneKernel,
     /// Operations in flight that may give the kernel a reference.
-    pub(crate) entering: Entering,
+    pub(crate) entering: InFlight,
+    pub(crate) renaming: InFlight,
     pub(crate) removed: Removed,
     pub(crate) rollbacks: Rollbacks,
     pub(crate) pieces: Pieces,
@@ -79,7 +81,8 @@ impl Through {
             references: References::default(),
             before,
             prune_kernel,
-            entering: Entering::default(),
+            entering: InFlight::default(),
+            renaming: InFlight::default(),
             removed: Removed::default(),
             rollbacks: Rollbacks::default(),
             pieces: Pieces::default(),

@@ -73,4 +73,4 @@ pub use room::{DiskRoom, TakenRoom};
 pub use space::DiskReservations;
 pub use vfs::{Figures, Parts, Vfs};
 pub use write::kills_priv;
-pub use xattr::{ACCESS_LIST, check_name as check_attribute_name};
+pub use xattr::check_name as check_attribute_name;

@@ -9,11 +9,8 @@ use crate::errno;
 use crate::op::{Ctx, Outcome};
 use crate::vfs::Vfs;
 
-/// The attribute that has a file's access control list.
-pub const ACCESS_LIST: &[u8] = b"system.posix_acl_access";
-
 /// Access control lists, which the kernel enforces; see acl(5).
-const LISTS: [&[u8]; 2] = [ACCESS_LIST, b"system.posix_acl_default"];
+const LISTS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
 
 /// Only the privileged see these, says xattr(7).
 const TRUSTED: &[u8] = b"trusted.";

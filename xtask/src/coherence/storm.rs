@@ -183,15 +183,22 @@ pub fn renamed(args: &Args) -> anyhow::Result<()> {
     done(&dirs, &format!("{moved} of {all} renames moved something, no call longer than {longest} ms"))
 }
 
-/// All mounts open one name with `O_CREAT` and remove it, as programs do with a lock file: each open succeeds.
+/// All mounts open one name with `O_CREAT` and remove it, as programs do with a lock file, or move a written file there: each open
+/// succeeds, and `O_TRUNC` leaves nothing.
 pub fn created(args: &Args) -> anyhow::Result<()> {
     let dirs = folder(args, "created")?;
     let (creators, opens) = (2 * dirs.len(), (args.calls / 500).clamp(100, 5_000));
     let longest = Longest::default();
     each(0..creators, |creator| {
         let path = dirs[creator % dirs.len()].join("file");
-        (0..opens).try_for_each(|_| {
-            longest.time(|| File::create(&path)).context("open with O_CREAT")?;
+        let written = path.with_file_name(creator.to_string());
+        (0..opens).try_for_each(|round| {
+            if round % 4 == 0 {
+                longest.time(|| fs::write(&written, "text")).context("write a file")?;
+                longest.time(|| fs::rename(&written, &path)).context("move a file")?;
+            }
+            let file = longest.time(|| File::create(&path)).context("open with O_CREAT")?;
+            ensure!(file.metadata().context("fstat")?.len() == 0, "O_TRUNC has left bytes");
             match longest.time(|| fs::remove_file(&path)) {
                 Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
                 removed => removed.context("remove the file"),

@@ -1,7 +1,7 @@
 //! Single calls, and what others see of them.
 
 use futures_util::future::join_all;
-use namespace::{FallocateMode, NewKind, SetAttr};
+use namespace::{FallocateMode, SetAttr};
 use types::{Errno, FILE_SIZE_MAX, Ino};
 use vfs::{Handle, Op, OpenFlags, Outcome, RenameFlags, SeekTo, WriteFlags};
 
@@ -96,7 +96,7 @@ async fn a_file_without_a_name_may_get_one() {
 }
 
 #[tokio::test]
-async fn the_kernel_is_told_to_drop_what_others_have_removed_or_moved() {
+async fn the_kernel_is_told_to_drop_what_others_have_removed() {
     let world = World::new();
     let [one, other] = [world.mount().await, world.mount().await];
     let pruned = || std::mem::take(&mut *world.pruned.lock().expect("no test panics with it"));
@@ -112,60 +112,6 @@ async fn the_kernel_is_told_to_drop_what_others_have_removed_or_moved() {
     other.through.tidy().await;
     world.check();
     assert_eq!((pruned(), other.attr(ino).await), (vec![], Err(Errno::ESTALE)));
-    // A directory has one dentry, which is in the way of its next one.
-    let (kind, name) = (NewKind::Directory, b"d".to_vec());
-    let make = Op::Create { parent, name: name.clone(), kind, mode: 0o755, umask: 0, open: None };
-    assert!(matches!(other.run(make).await, Ok(Outcome::Entry { .. })));
-    let (new_name, flags) = (b"e".to_vec(), RenameFlags::default());
-    let moved = Op::Rename { parent, name: name.clone(), new_parent: parent, new_name, flags };
-    assert_eq!(one.run(moved).await, Ok(Outcome::Done));
-    let ino = other.lookup(parent, "e").await.expect("moved").ino;
-    assert_eq!(pruned(), [(ino, Some((parent, name)))]);
-}
-
-#[tokio::test]
-async fn a_rename_that_another_mount_was_quicker_with_is_no_success() {
-    let world = World::new();
-    let [one, other] = [world.mount().await, world.mount().await];
-    one.create("job").await;
-    let (parent, name) = (Ino::ROOT, |name: &str| name.as_bytes().to_vec());
-    let look = |name| one.run(Op::Lookup { parent, name });
-    let rename = Op::Rename {
-        parent,
-        name: name("job"),
-        new_parent: parent,
-        new_name: name("mine"),
-        flags: RenameFlags::default(),
-    };
-    // The kernel asks for both names before it sends a rename, and sends none if they have one inode.
-    assert!(matches!(look(name("job")).await, Ok(Outcome::Entry { .. })));
-    assert_eq!(other.run(rename.clone()).await, Ok(Outcome::Done));
-    assert_eq!(look(name("mine")).await, Err(Errno::ESTALE), "the kernel walks both paths again");
-    assert!(matches!(look(name("job")).await, Ok(Outcome::NoEntry { .. })));
-    assert!(matches!(look(name("mine")).await, Ok(Outcome::Entry { .. })));
-    // Two names of one file are both there.
-    let ino = other.lookup(parent, "mine").await.expect("there").ino;
-    assert!(matches!(
-        other.run(Op::Link { ino, parent, name: name("job") }).await,
-        Ok(Outcome::Entry { .. })
-    ));
-    assert!(matches!(look(name("job")).await, Ok(Outcome::Entry { .. })));
-    assert!(matches!(look(name("mine")).await, Ok(Outcome::Entry { .. })));
-}
-
-#[tokio::test]
-async fn a_name_that_another_mount_has_made_is_looked_up_again() {
-    let world = World::new();
-    let [one, other] = [world.mount().await, world.mount().await];
-    one.create("f").await;
-    assert_eq!(other.run(create("f")).await, Err(Errno::EEXIST));
-    let Op::Create { parent, name, kind, mode, umask, .. } = create("f") else { unreachable!() };
-    let open = Some(OpenFlags { exclusive: false, ..READ_WRITE });
-    let opened = other.run(Op::Create { parent, name: name.clone(), kind, mode, umask, open }).await;
-    assert_eq!(opened, Err(Errno::ESTALE), "the kernel walks the path again");
-    let made =
-        other.run(Op::Create { parent, name, kind: NewKind::Directory, mode, umask, open: None }).await;
-    assert_eq!(made, Err(Errno::EEXIST));
 }
 
 #[tokio::test]
