@@ -30,14 +30,13 @@ impl NodeId {
     }
 }
 
-/// Puts inode numbers in the place of an operation's node IDs, but where it matters which of them the kernel has used: for parents,
-/// references and `GetAttr`.
+/// Puts inode numbers in the place of an operation's node IDs, but where it matters which of them the kernel has used: for parents
+/// and references.
 pub(crate) fn resolve(op: &mut Op) {
     match op {
         Op::Lookup { .. }
         | Op::Forget { .. }
         | Op::UndoLookup { .. }
-        | Op::GetAttr { .. }
         | Op::Create { .. }
         | Op::Rename { .. }
         | Op::SyncFs => {}
@@ -45,6 +44,7 @@ pub(crate) fn resolve(op: &mut Op) {
         Op::CreateNameless { parent: ino, .. }
         | Op::Unlink { parent: ino, .. }
         | Op::Rmdir { parent: ino, .. }
+        | Op::GetAttr { ino }
         | Op::SetAttr { ino, .. }
         | Op::ReadLink { ino }
         | Op::Link { ino, .. }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use namespace::{Attr, FileKind};
 use types::Ino;
+use vfs::Op;
 
 use crate::nodeid::NodeId;
 
@@ -64,10 +65,12 @@ struct Known {
     is_retired: bool,
 }
 
-/// A move of a dentry that the kernel was given to do. It has succeeded when the caller asks for the directory's attributes.
+/// A move of a dentry that the kernel was given to do. It has succeeded if the caller's next request is for the directory's attributes;
+/// a later one may come by a descriptor.
 struct Move {
     id: NodeId,
-    pid: u32,
+    /// The caller, until its next request.
+    pid: Option<u32>,
     since: Duration,
 }
 
@@ -180,7 +183,7 @@ impl Table {
         let id = self.usable(ino).map(|known| known.id).find(|id| !self.is_above(*id, parent))?;
         // Until then it is not known where the kernel has it.
         self.set_retired(id, true);
-        self.moving = Some(Move { id, pid, since: time });
+        self.moving = Some(Move { id, pid: Some(pid), since: time });
         Some(id)
     }
 }
@@ -223,10 +226,14 @@ impl References {
         self.table().add(id, attr, None)
     }
 
-    /// The thread `pid` has reached this node ID.
-    pub(crate) fn note_reached(&self, id: NodeId, pid: u32) {
+    /// Notes a request of the thread `pid`, which may tell of a move.
+    pub(crate) fn note_request(&self, pid: u32, op: &Op) {
         let mut table = self.table();
-        if table.moving.take_if(|moving| (moving.id, moving.pid) == (id, pid)).is_some() {
+        let Some(moving) = table.moving.as_mut().filter(|moving| moving.pid == Some(pid)) else { return };
+        moving.pid = None;
+        let id = moving.id;
+        if *op == (Op::GetAttr { ino: id.0 }) {
+            table.moving = None;
             table.set_retired(id, false);
         }
     }

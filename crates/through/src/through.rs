@@ -110,6 +110,7 @@ impl Through {
             return Err(Errno::EIO);
         }
         self.last_lookups.note_request(ctx.pid, &op);
+        self.references.note_request(ctx.pid, &op);
         nodeid::resolve(&mut op);
         if ctx.resent
             && let Some(reply) = self.session.reply_to(ctx.unique)
@@ -118,10 +119,7 @@ impl Through {
         }
         match op {
             Op::Lookup { parent, name } => self.lookup(ctx, Place::new(parent, name)).await,
-            Op::GetAttr { ino } => {
-                self.references.note_reached(NodeId(ino), ctx.pid);
-                self.getattr(NodeId(ino).ino()).await
-            }
+            Op::GetAttr { ino } => self.getattr(ino).await,
             Op::SetAttr { ino, set, kill_priv } => self.setattr(ctx, ino, set, kill_priv).await,
             Op::ReadLink { ino } => self.readlink(ino).await,
             Op::Create { parent, name, kind, mode, umask, open } => {

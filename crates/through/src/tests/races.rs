@@ -178,6 +178,18 @@ async fn a_moved_directory_gets_an_alias_if_the_kernel_could_not_move_its_dentry
 }
 
 #[tokio::test]
+async fn a_later_look_by_a_descriptor_is_no_sign_that_a_dentry_has_moved() {
+    let world = World::new();
+    let ([one, other], [p, q, d]) = with_dirs(&world).await;
+    other.mv((p, "d"), (q, "d")).await;
+    assert_eq!(one.walk(0, q, "d").await, d, "the kernel may try");
+    let alias = one.walk(0, q, "d").await;
+    one.attr(d).await.expect("fstat");
+    one.forget(alias).await;
+    assert_ne!(one.walk(0, q, "d").await, d, "the kernel still has it in the old parent");
+}
+
+#[tokio::test]
 async fn a_directory_keeps_its_node_id_while_the_kernel_follows() {
     let world = World::new();
     let ([one, other], [p, q, d]) = with_dirs(&world).await;
