@@ -42,6 +42,8 @@ fn an_open_directory_that_was_moved_can_be_moved_on_at_once() {
     assert_eq!(fs::metadata(b.join("d")).expect("stat").ino(), open.metadata().expect("fstat").ino());
     fs::write(by_descriptor(&open).join("file"), "more").expect("write");
     assert_eq!(fs::read_to_string(b.join("d/file")).expect("read"), "more");
+    fs::rename(a.join("d"), a.join("q/e")).expect("rename");
+    fs::rename(b.join("q/e"), b.join("e")).expect("rename it where the kernel has failed to put it");
     drop(open);
     two.end();
 }
