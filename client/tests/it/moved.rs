@@ -1,9 +1,11 @@
 //! Directories in use on one mount that the other one moves.
 
 use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use super::shared::Two;
 
@@ -44,6 +46,34 @@ fn an_open_directory_that_was_moved_can_be_moved_on_at_once() {
     assert_eq!(fs::read_to_string(b.join("d/file")).expect("read"), "more");
     fs::rename(a.join("d"), a.join("q/e")).expect("rename");
     fs::rename(b.join("q/e"), b.join("e")).expect("rename it where the kernel has failed to put it");
+    drop(open);
+    two.end();
+}
+
+#[test]
+fn mkdir_finds_a_moved_directory_beside_renames() {
+    let Some(mut two) = Two::new() else { return };
+    let ([a, b], open) = (two.dirs.clone(), open_dir(&two));
+    fs::write(b.join("p/busy"), "").expect("write");
+    fs::rename(a.join("p/d"), a.join("q/d")).expect("rename");
+    let (moves, has_ended) = (AtomicU32::new(0), AtomicBool::new(false));
+    let made = std::thread::scope(|scope| {
+        // These have the lock that the kernel needs to move a dentry, most of the time.
+        let renaming = scope.spawn(|| {
+            while !has_ended.load(Ordering::Relaxed) {
+                fs::rename(b.join("p/busy"), b.join("busy")).expect("rename");
+                fs::rename(b.join("busy"), b.join("p/busy")).expect("rename");
+                moves.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+        while moves.load(Ordering::Relaxed) == 0 && !renaming.is_finished() {
+            std::thread::yield_now();
+        }
+        let made = fs::create_dir(b.join("q/d"));
+        has_ended.store(true, Ordering::Relaxed);
+        made
+    });
+    assert_eq!(made.map_err(|error| error.kind()), Err(ErrorKind::AlreadyExists));
     drop(open);
     two.end();
 }

@@ -41,16 +41,19 @@ impl Through {
             _ => {}
         }
         let mut attr = self.find(&place).await?;
+        let mut may_move = false;
         if self.references.has_elsewhere(&attr, &place) {
             // It may be a rename of this mount, whose reply and this answer have passed each other. That may wait for `entering`.
             drop(entering);
             self.renaming.pass().await;
             entering = self.entering.begin();
             attr = self.find(&place).await?;
+            // The kernel does not look up again the name that mkdir(2) and its kind are to make.
+            may_move = ctx.is_in_creation() != Some(true);
         }
         self.retire_if_moved(ctx, &place, &attr).await?;
         let given_before = self.given_before(&attr).await;
-        let lookup = Lookup { pid: ctx.pid, time: self.clock.elapsed(), given_before };
+        let lookup = Lookup { pid: ctx.pid, time: self.clock.elapsed(), may_move, given_before };
         let id = self.references.add_found(&attr, place.clone(), lookup);
         drop(entering);
         self.last_lookups.note(ctx.pid, place, id);

@@ -41,6 +41,8 @@ pub(crate) struct Lookup {
     /// The caller's thread.
     pub(crate) pid: u32,
     pub(crate) time: Duration,
+    /// The kernel would walk the path once more after a move that fails.
+    pub(crate) may_move: bool,
     /// The node ID that the kernel has from an earlier process.
     pub(crate) given_before: Option<NodeId>,
 }
@@ -176,8 +178,13 @@ impl Table {
     }
 
     /// Begins the move of a directory's dentry to `parent`, if one may be risked.
-    fn begin_move(&mut self, ino: Ino, parent: NodeId, Lookup { pid, time, .. }: Lookup) -> Option<NodeId> {
-        if self.moving.as_ref().is_some_and(|last| time < last.since + PAUSE) {
+    fn begin_move(
+        &mut self,
+        ino: Ino,
+        parent: NodeId,
+        Lookup { pid, time, may_move, .. }: Lookup,
+    ) -> Option<NodeId> {
+        if !may_move || self.moving.as_ref().is_some_and(|last| time < last.since + PAUSE) {
             return None;
         }
         let id = self.usable(ino).map(|known| known.id).find(|id| !self.is_above(*id, parent))?;

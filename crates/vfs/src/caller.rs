@@ -42,6 +42,23 @@ const RENAMES: &[libc::c_long] = &[
     libc::SYS_rename,
 ];
 
+/// System calls that make a name without opening it.
+const CREATIONS: &[libc::c_long] = &[
+    libc::SYS_mkdirat,
+    libc::SYS_mknodat,
+    libc::SYS_symlinkat,
+    libc::SYS_linkat,
+    libc::SYS_bind,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_mkdir,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_mknod,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_symlink,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_link,
+];
+
 /// System calls of asynchronous I/O.
 const ASYNCHRONOUS: &[libc::c_long] = &[
     libc::SYS_io_submit,
@@ -98,6 +115,11 @@ impl Ctx {
     /// The same for rename(2).
     pub fn is_in_rename(self) -> Option<bool> {
         self.is_in(RENAMES)
+    }
+
+    /// The same for mkdir(2) and its kind.
+    pub fn is_in_creation(self) -> Option<bool> {
+        self.is_in(CREATIONS)
     }
 
     /// Whether the kernel sets the size of a file in place of the caller, whose asynchronous write has failed; `None` if that cannot
