@@ -40,7 +40,7 @@ fn fuse_attr(message: &mut Message, attr: &Attr) {
     message.u32(mode(attr)).u32(attr.nlink).u32(attr.uid).u32(attr.gid).u32(attr.rdev).u32(BLOCK).u32(0);
 }
 
-/// `fuse_entry_out`, 128 bytes. Node id = inode number, which is never reused: generation 0.
+/// `fuse_entry_out`, 128 bytes. A node ID never stands for another inode: generation 0.
 pub(super) fn entry(message: &mut Message, nodeid: Ino, attr: &Attr, ttl: TimeToLive) {
     message.u64(nodeid.0).u64(0).u64(ttl.entry.as_secs()).u64(ttl.attr.as_secs());
     message.u32(ttl.entry.subsec_nanos()).u32(ttl.attr.subsec_nanos());
