@@ -227,6 +227,12 @@ fn stream_through(path: &Path, bytes: u64) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+    use std::io::{Read, Write};
+    use std::process::{Command, Stdio};
+
+    use rustix::fs::{MemfdFlags, memfd_create};
+
     use super::{mapped, of_tree};
 
     #[test]
@@ -239,13 +245,19 @@ mod tests {
 
     #[test]
     fn memory_that_is_taken_is_seen_in_maps_and_in_memory_files() {
-        let before = of_tree(std::process::id()).expect("ours");
-        let taken = std::hint::black_box(vec![1_u8; 32 << 20]);
-        let mapped = of_tree(std::process::id()).expect("ours");
-        assert!(mapped >= before + taken.len() as u64 / 2, "{before} became {mapped}");
-        let name = rustix::fs::memfd_create("test", rustix::fs::MemfdFlags::empty()).expect("a memory file");
-        rustix::io::write(&name, &taken).expect("written");
-        let filled = of_tree(std::process::id()).expect("ours");
-        assert!(filled >= mapped + taken.len() as u64 / 2, "{mapped} became {filled}");
+        const TAKEN: u64 = 32 << 20;
+        // Not this process: other tests take and free memory in it.
+        let mut file = File::from(memfd_create("test", MemfdFlags::CLOEXEC).expect("a memory file"));
+        let mut dd = Command::new("dd");
+        dd.args(["if=/dev/zero", "count=1", "iflag=fullblock", &format!("bs={TAKEN}")]);
+        dd.stdout(Stdio::piped()).stderr(file.try_clone().expect("dup"));
+        let mut dd = dd.spawn().expect("dd starts");
+        // It has filled its buffer, and waits for the pipe.
+        dd.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it writes");
+        let mapped = of_tree(dd.id()).expect("it runs");
+        file.write_all(&vec![1; TAKEN as usize]).expect("written");
+        let filled = of_tree(dd.id()).expect("it runs");
+        dd.kill().and_then(|()| dd.wait()).expect("it ends");
+        assert_eq!([mapped / TAKEN, filled / TAKEN], [1, 2], "{mapped} became {filled}");
     }
 }
