@@ -68,7 +68,7 @@ impl Through {
         }
         let id = self.references.add(&attr, Some(place.clone()));
         drop(entering);
-        if !(flags.truncate && flags.write) {
+        if !flags.truncate {
             return Ok(self.entry(id, attr, Some(flags)));
         }
         match self.empty(ctx, attr.ino).await {
