@@ -57,7 +57,7 @@ impl Through {
     async fn loses_set_id(&self, ctx: Ctx, ino: Ino) -> Result<Result<Attr, ()>, Errno> {
         let attr = self.attr(ino).await?;
         let has_none = attr.kind == FileKind::Directory || without_set_id(attr.mode) == attr.mode;
-        if has_none || ctx.is_in_chown() != Some(true) {
+        if has_none || ctx.is_in_chown(&*self.clock).await != Some(true) {
             return Ok(Ok(attr));
         }
         match ctx.owns(attr.uid) {

@@ -81,7 +81,7 @@ impl Through {
             Last::Unknown
                 if self.before.is_some()
                     && attr.kind == FileKind::File
-                    && ctx.is_in_rename() == Some(true) =>
+                    && ctx.is_in_rename(&*self.clock).await == Some(true) =>
             {
                 let known = self.known_from_before(&[attr.ino]).await;
                 known.into_iter().for_each(|id| self.references.retire_given_before(id));

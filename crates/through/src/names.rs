@@ -45,11 +45,11 @@ impl Through {
         if self.references.has_elsewhere(&attr, &place) {
             // It may be a rename of this mount, whose reply and this answer have passed each other. That may wait for `entering`.
             drop(entering);
+            // The kernel does not look up again the name that mkdir(2) and its kind are to make.
+            may_move = ctx.is_in_creation(&*self.clock).await != Some(true);
             self.renaming.pass().await;
             entering = self.entering.begin();
             attr = self.find(&place).await?;
-            // The kernel does not look up again the name that mkdir(2) and its kind are to make.
-            may_move = ctx.is_in_creation() != Some(true);
         }
         self.retire_if_moved(ctx, &place, &attr).await?;
         let given_before = self.given_before(&attr).await;

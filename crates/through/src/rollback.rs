@@ -6,8 +6,6 @@
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
-use std::task::Poll;
-use std::time::Duration;
 
 use namespace::SetAttr;
 use types::Ino;
@@ -17,10 +15,6 @@ use crate::through::Through;
 
 /// Failed writes that are remembered: more than the requests that a kernel has in flight.
 const FAILED_MAX: usize = 1_024;
-
-/// How often it is looked what a caller waits for that still runs, and the interval.
-const LOOKS: u32 = 1_000;
-const LOOK: Duration = Duration::from_millis(1);
 
 /// Failed writes after which the kernel may roll back, by file and caller. They count where callers cannot be seen, as those of another
 /// process namespace.
@@ -53,12 +47,6 @@ impl Through {
             return false;
         }
         let is_expected = self.rollbacks.take(ino, ctx);
-        for _ in 0..LOOKS {
-            match ctx.is_rolled_back() {
-                Poll::Ready(seen) => return seen.unwrap_or(is_expected),
-                Poll::Pending => self.clock.sleep(LOOK).await,
-            }
-        }
-        is_expected
+        ctx.is_rolled_back(&*self.clock).await.unwrap_or(is_expected)
     }
 }

@@ -143,8 +143,8 @@ impl Vfs {
         if attr.kind == FileKind::Directory || has_lost_them || without_set_id(attr.mode) == attr.mode {
             return Ok(attr);
         }
-        let is_in_chown = ctx.is_in_chown().unwrap_or_else(|| !self.may_be_written(&node.state()));
-        if !is_in_chown {
+        let is_in_chown = ctx.is_in_chown(&*self.volume.clock).await;
+        if !is_in_chown.unwrap_or_else(|| !self.may_be_written(&node.state())) {
             return Ok(attr);
         }
         match ctx.owns(attr.uid) {

@@ -5,9 +5,9 @@
 //! id-mapped only requests that make an inode name a user; for others the caller's process is looked up.
 
 use std::fs;
-use std::task::Poll;
 use std::time::Duration;
 
+use clock::Clock;
 use namespace::Cred;
 
 use crate::op::Ctx;
@@ -42,7 +42,7 @@ const RENAMES: &[libc::c_long] = &[
     libc::SYS_rename,
 ];
 
-/// System calls that make a name without opening it.
+/// System calls that make a name without opening it: the callers of `filename_create` in fs/namei.c.
 const CREATIONS: &[libc::c_long] = &[
     libc::SYS_mkdirat,
     libc::SYS_mknodat,
@@ -68,9 +68,10 @@ const ASYNCHRONOUS: &[libc::c_long] = &[
     248,
 ];
 
-/// How often it is looked which call a caller waits for, and how long after one another.
-const LOOKS: u32 = 10;
-const LOOK: Duration = Duration::from_micros(50);
+/// How often it is looked what a caller waits for that is still on its way to sleep, and the interval. On a busy machine it may wait
+/// for a processor meanwhile.
+const LOOKS: u32 = 1_000;
+const LOOK: Duration = Duration::from_millis(1);
 
 /// What /proc tells of a process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -108,52 +109,45 @@ impl Ctx {
     }
 
     /// Whether the caller waits for chown(2) or one of its kind; `None` if that cannot be seen.
-    pub fn is_in_chown(self) -> Option<bool> {
-        self.is_in(CHOWNS)
+    pub async fn is_in_chown(self, clock: &dyn Clock) -> Option<bool> {
+        is_one_of(CHOWNS, &self.syscall(clock).await?)
     }
 
     /// The same for rename(2).
-    pub fn is_in_rename(self) -> Option<bool> {
-        self.is_in(RENAMES)
+    pub async fn is_in_rename(self, clock: &dyn Clock) -> Option<bool> {
+        is_one_of(RENAMES, &self.syscall(clock).await?)
     }
 
-    /// The same for mkdir(2) and its kind.
-    pub fn is_in_creation(self) -> Option<bool> {
-        self.is_in(CREATIONS)
+    /// The same for mkdir(2) and its kind, which a thread of io_uring may be in too.
+    pub async fn is_in_creation(self, clock: &dyn Clock) -> Option<bool> {
+        let syscall = self.syscall(clock).await?;
+        Some(is_of_kernel(&syscall) || is_one_of(CREATIONS, &syscall)?)
     }
 
     /// Whether the kernel sets the size of a file in place of the caller, whose asynchronous write has failed; `None` if that cannot
-    /// be seen. Pending while the caller is still on its way to sleep.
-    pub fn is_rolled_back(self) -> Poll<Option<bool>> {
-        let told = match self.pid {
-            0 => return Poll::Ready(None),
-            pid => fs::read_to_string(format!("/proc/{pid}/syscall")),
-        };
-        match told.as_deref().map(str::trim_end) {
-            Ok("running") => Poll::Pending,
-            // A thread of the kernel or of io_uring, which has no stack but the kernel's.
-            Ok(told) if told.ends_with(" 0x0 0x0") => {
-                let stack = fs::read_to_string(format!("/proc/{}/stack", self.pid)).ok();
-                Poll::Ready(stack.map(|stack| !stack.contains(" do_truncate+")))
-            }
-            Ok(told) => Poll::Ready(call_in(told).map(|call| ASYNCHRONOUS.contains(&call))),
-            Err(_) => Poll::Ready(None),
+    /// be seen.
+    pub async fn is_rolled_back(self, clock: &dyn Clock) -> Option<bool> {
+        let syscall = self.syscall(clock).await?;
+        if is_of_kernel(&syscall) {
+            let stack = fs::read_to_string(format!("/proc/{}/stack", self.pid)).ok()?;
+            return Some(!stack.contains(" do_truncate+"));
         }
+        is_one_of(ASYNCHRONOUS, &syscall)
     }
 
-    fn is_in(self, calls: &[libc::c_long]) -> Option<bool> {
+    /// The caller's proc_pid_syscall(5), once it sleeps.
+    async fn syscall(self, clock: &dyn Clock) -> Option<String> {
         if self.pid == 0 {
             return None;
         }
-        let called = || call_in(&fs::read_to_string(format!("/proc/{}/syscall", self.pid)).ok()?);
-        // The caller may still be on its way to sleep.
-        let seen = (0..LOOKS).find_map(|_| {
-            called().or_else(|| {
-                std::thread::sleep(LOOK);
-                None
-            })
-        });
-        seen.map(|number| calls.contains(&number))
+        for _ in 0..LOOKS {
+            let syscall = fs::read_to_string(format!("/proc/{}/syscall", self.pid)).ok()?;
+            if syscall.trim_end() != "running" {
+                return Some(syscall);
+            }
+            clock.sleep(LOOK).await;
+        }
+        None
     }
 
     fn has(self, capability: u32) -> bool {
@@ -164,9 +158,14 @@ impl Ctx {
     }
 }
 
-/// The number of the system call that a process waits for: see proc_pid_syscall(5).
-fn call_in(told: &str) -> Option<libc::c_long> {
-    told.split(' ').next()?.parse().ok()
+/// Whether a line of proc_pid_syscall(5) names one of these calls.
+fn is_one_of(calls: &[libc::c_long], syscall: &str) -> Option<bool> {
+    Some(calls.contains(&syscall.split(' ').next()?.parse().ok()?))
+}
+
+/// Whether it is of a thread of the kernel or of io_uring, which has no stack but the kernel's.
+fn is_of_kernel(syscall: &str) -> bool {
+    syscall.trim_end().ends_with(" 0x0 0x0")
 }
 
 /// Whether one of these mounts is id-mapped: see proc_pid_mountinfo(5), whose sixth field has the options of each.
@@ -202,9 +201,16 @@ impl Process {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+    use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+    use std::sync::mpsc;
+
+    use clock::SystemClock;
+    use futures_util::FutureExt;
+    use namespace::Cred;
+
     use super::{CAP_FSETID, Process, UNNAMED, has_mapped_ids};
     use crate::Ctx;
-    use namespace::Cred;
 
     fn ctx(uid: u32, pid: u32) -> Ctx {
         Ctx { cred: Cred { uid, gid: uid }, pid, unique: 2, resent: false }
@@ -227,6 +233,33 @@ mod tests {
         assert!(!unseen.keeps_set_id() && !unseen.is_admin() && unseen.owns(0).is_none());
         let uid = Process::look(this.pid).expect("this process").uid;
         assert_eq!(this.owns(uid), Some(true));
+    }
+
+    #[tokio::test]
+    async fn a_caller_that_still_runs_is_waited_for() {
+        static MAY_SLEEP: AtomicBool = AtomicBool::new(false);
+        static TURNS: AtomicU64 = AtomicU64::new(0);
+        let (end, ended) = mpsc::channel::<()>();
+        let (name, named) = mpsc::channel();
+        let caller = std::thread::spawn(move || {
+            let path = std::fs::read_link("/proc/thread-self").expect("its folder");
+            name.send(path.file_name().and_then(|id| id.to_str()?.parse().ok())).expect("the test waits");
+            while !MAY_SLEEP.load(Ordering::Relaxed) {
+                TURNS.fetch_add(1, Ordering::Relaxed);
+            }
+            ended.recv().expect_err("nothing is sent");
+        });
+        let (pid, clock) = (named.recv().ok().flatten().expect("its number"), SystemClock::new());
+        while TURNS.load(Ordering::Relaxed) < 2 {
+            std::thread::yield_now();
+        }
+        let mut seen = pin!(ctx(0, pid).is_in_creation(&clock));
+        let early = seen.as_mut().now_or_never();
+        MAY_SLEEP.store(true, Ordering::Relaxed);
+        assert_eq!(early, None, "nothing is known while it runs");
+        assert_eq!(seen.await, Some(false));
+        drop(end);
+        caller.join().expect("it ends");
     }
 
     #[test]

@@ -16,6 +16,10 @@ use crate::nodeid::NodeId;
 
 const TOP: Ino = Ino::ROOT;
 
+/// Two callers, with numbers that Linux gives to no thread.
+const T1: u32 = (1 << 22) + 1;
+const T2: u32 = T1 + 1;
+
 impl Mount {
     /// The node ID that a thread gets for a name.
     async fn walk(&self, pid: u32, parent: Ino, name: &str) -> Ino {
@@ -79,13 +83,13 @@ async fn a_rename_that_another_mount_was_quicker_with_is_no_success() {
     let dir = one.mkdir(TOP, "dir").await;
     for (ino, old, new) in [(file, "file", "my-file"), (dir, "dir", "my-dir")] {
         // The kernel asks for both names before it sends a rename, and sends none if they have one node ID.
-        assert_eq!(one.walk(5, TOP, old).await, ino);
+        assert_eq!(one.walk(T1, TOP, old).await, ino);
         other.mv((TOP, old), (TOP, new)).await;
-        let alias = one.walk(5, TOP, new).await;
+        let alias = one.walk(T1, TOP, new).await;
         assert_ne!(alias, ino);
         // If it had a dentry of the new name it drops that with the reply, and asks again.
         one.forget(alias).await;
-        assert_eq!(one.walk(5, TOP, new).await, alias);
+        assert_eq!(one.walk(T1, TOP, new).await, alias);
     }
 }
 
@@ -109,10 +113,10 @@ async fn names_of_one_file_and_those_of_two_calls_have_one_node_id() {
     let [one, other] = [world.mount().await, world.mount().await];
     let (ino, _) = one.create("a").await;
     other.run(Op::Link { ino, parent: TOP, name: b"b".to_vec() }).await.expect("link");
-    assert_eq!([one.walk(5, TOP, "a").await, one.walk(5, TOP, "b").await], [ino; 2]);
-    one.stat(5, TOP, "b").await;
+    assert_eq!([one.walk(T1, TOP, "a").await, one.walk(T1, TOP, "b").await], [ino; 2]);
+    one.stat(T1, TOP, "b").await;
     other.mv((TOP, "b"), (TOP, "c")).await;
-    assert_eq!(one.stat(5, TOP, "c").await, ino);
+    assert_eq!(one.stat(T1, TOP, "c").await, ino);
     one.walk(0, TOP, "c").await;
     one.mv((TOP, "c"), (TOP, "d")).await;
     assert_eq!(one.walk(0, TOP, "d").await, ino, "after its own rename");
@@ -126,9 +130,9 @@ async fn a_file_that_is_open_by_an_alias_outlives_its_name_and_the_process() {
     let mut ids = vec![ino];
     for round in 0..9 {
         let (old, new) = (round.to_string(), (round + 1).to_string());
-        let before = one.walk(5, TOP, &old).await;
+        let before = one.walk(T1, TOP, &old).await;
         other.mv((TOP, &old), (TOP, &new)).await;
-        ids.push(one.walk(5, TOP, &new).await);
+        ids.push(one.walk(T1, TOP, &new).await);
         assert_ne!(ids.last(), Some(&before), "also when the kernel has all that a file may have");
     }
     let asked: Vec<Ino> = NodeId::first_of(ino).map(|id| id.0).collect();
@@ -158,19 +162,19 @@ async fn a_moved_directory_gets_an_alias_if_the_kernel_could_not_move_its_dentry
     let e = one.mkdir(p, "e").await;
     other.mv((p, "d"), (q, "d")).await;
     other.mv((p, "e"), (q, "e")).await;
-    assert_eq!(one.walk(5, q, "d").await, d, "the kernel may try");
+    assert_eq!(one.walk(T1, q, "d").await, d, "the kernel may try");
     // It has failed, and walks both paths of a rename again, for the last time.
-    let aliases = [one.walk(5, q, "d").await, one.walk(5, q, "e").await];
+    let aliases = [one.walk(T1, q, "d").await, one.walk(T1, q, "e").await];
     assert!(aliases[0] != d && aliases[1] != e);
-    assert_eq!(one.stat(6, q, "d").await, aliases[0]);
-    assert_eq!(one.walk(6, aliases[0], ".").await, aliases[0]);
+    assert_eq!(one.stat(T2, q, "d").await, aliases[0]);
+    assert_eq!(one.walk(T2, aliases[0], ".").await, aliases[0]);
     let below = one.mkdir(aliases[0], "below").await;
     assert_eq!(other.names(d).await, Ok(vec![("below".to_string(), below)]));
     other.mv((q, "e"), (p, "e")).await;
-    assert_eq!(one.stat(5, p, "e").await, e, "it is back where the kernel has it");
+    assert_eq!(one.stat(T1, p, "e").await, e, "it is back where the kernel has it");
     world.clock.sleep(Duration::from_secs(11)).await;
     other.mv((q, "d"), (TOP, "d")).await;
-    assert_eq!(one.stat(5, TOP, "d").await, aliases[0], "the kernel may try again");
+    assert_eq!(one.stat(T1, TOP, "d").await, aliases[0], "the kernel may try again");
     for id in [p, q, d, e, below].into_iter().chain(aliases) {
         one.forget(id).await;
     }
@@ -195,10 +199,10 @@ async fn a_directory_keeps_its_node_id_while_the_kernel_follows() {
     let ([one, other], [p, q, d]) = with_dirs(&world).await;
     for (from, to) in [(p, q), (q, TOP), (TOP, p)] {
         other.mv((from, "d"), (to, "d")).await;
-        assert_eq!([one.stat(5, to, "d").await, one.stat(6, to, "d").await], [d; 2]);
+        assert_eq!([one.stat(T1, to, "d").await, one.stat(T2, to, "d").await], [d; 2]);
     }
     one.mv((p, "d"), (q, "e")).await;
-    assert_eq!([one.walk(5, q, "e").await, one.walk(6, q, "e").await], [d; 2]);
+    assert_eq!([one.walk(T1, q, "e").await, one.walk(T2, q, "e").await], [d; 2]);
 }
 
 #[tokio::test]
@@ -209,11 +213,11 @@ async fn a_lookup_that_passes_a_rename_of_its_own_mount_moves_no_dentry() {
     assert!(early.as_mut().now_or_never().is_none(), "its answer is under way");
     one.mv((p, "d"), (q, "d")).await;
     assert_eq!(early.await, Err(Errno::ENOENT));
-    let (mut rename, mut late) = (pin!(one.mv((q, "d"), (p, "d"))), pin!(one.walk(5, p, "d")));
+    let (mut rename, mut late) = (pin!(one.mv((q, "d"), (p, "d"))), pin!(one.walk(T1, p, "d")));
     assert!(rename.as_mut().now_or_never().is_none(), "its reply is under way");
     assert!((0..10).all(|_| late.as_mut().now_or_never().is_none()), "the lookup waits for it");
     assert_eq!(join(rename, late).await, ((), d));
-    assert_eq!(one.walk(6, p, "d").await, d);
+    assert_eq!(one.walk(T2, p, "d").await, d);
 }
 
 #[tokio::test]
@@ -222,7 +226,7 @@ async fn no_dentry_is_moved_below_itself() {
     let ([one, other], [p, _, d]) = with_dirs(&world).await;
     other.mv((p, "d"), (TOP, "d")).await;
     other.mv((TOP, "p"), (d, "p")).await;
-    assert_ne!(one.walk(5, d, "p").await, p, "from a working directory that the kernel has below it");
+    assert_ne!(one.walk(T1, d, "p").await, p, "from a working directory that the kernel has below it");
 }
 
 #[tokio::test]
@@ -232,8 +236,8 @@ async fn the_kernel_moves_its_own_dentry_whatever_the_service_has_renamed() {
     other.mv((p, "d"), (p, "old")).await;
     other.mkdir(p, "d").await;
     one.mv((p, "d"), (q, "d")).await;
-    assert_eq!(one.walk(5, p, "old").await, d);
-    assert_ne!(one.walk(5, p, "old").await, d, "that was a move, and it has failed");
+    assert_eq!(one.walk(T1, p, "old").await, d);
+    assert_ne!(one.walk(T1, p, "old").await, d, "that was a move, and it has failed");
 }
 
 #[tokio::test]
@@ -243,7 +247,7 @@ async fn a_directory_keeps_its_alias_after_a_failover() {
     let mut one = world.taken_over(one).await;
     Arc::get_mut(&mut one.through).expect("the only reference").before = Some(kernel(|ids| vec![ids[1]]));
     let alias = NodeId::all_of(d).nth(1).expect("an alias").0;
-    assert_eq!([one.walk(5, p, "d").await, one.walk(6, p, "d").await], [alias; 2]);
+    assert_eq!([one.walk(T1, p, "d").await, one.walk(T2, p, "d").await], [alias; 2]);
 }
 
 #[tokio::test]
@@ -260,6 +264,10 @@ async fn a_file_that_another_mount_has_just_made_is_opened() {
     assert_eq!(one.read(ino, 0, 9).await, Ok(Vec::new()));
     assert_eq!(other.run(Op::Forget { ino, count: 1 }).await, Ok(Outcome::Done));
     assert_eq!(other.through.nodes(), 1, "each reply is a reference");
+    one.write(ino, 0, b"data").await.expect("write");
+    let read_only = OpenFlags { truncate: true, write: false, ..READ_WRITE };
+    assert_eq!(other.open_as(owner, "f", read_only).await, Ok(ino));
+    assert_eq!(one.read(ino, 0, 9).await, Ok(Vec::new()), "Linux truncates for a reader too");
     one.mkdir(TOP, "d").await;
     assert_eq!(
         other.open_as(owner, "d", READ_WRITE).await,
