@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use anyhow::{Context, anyhow, ensure};
 use clock::SystemClock;
-use cluster::{Map, MetadataWire, node_number, places};
 use enroll::Enrollment;
 use extents::Placement;
 use identity::{Credentials, Name, Role};
 use meta_client::{MetaService, Remote};
+use remote::{Map, MetadataWire, node_number, places};
 use rpc::{Limits, Link};
 
 use crate::args::{ClusterArgs, EnrollArgs};

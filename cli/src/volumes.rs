@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::anyhow;
-use control::{Answer, Kind, Order, Refusal, Volume};
 use meta_client::MetaService;
 use namespace::{Command, Envelope, Query, Reply, VolumeInfo, is_volume_name};
 use placement::Driver;
 use types::{ByteSize, Errno, VolumeId};
+use volume_api::{Answer, Kind, Order, Refusal, Volume};
 
 use crate::up::mounted::{close_left, make_volume};
 use crate::up::parts::{disk_rows, done};

@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 
-use control::SHARED;
 use rustix::fs::Gid;
 use rustix::mount::MountAttrFlags;
 use tonic::Status;
+use volume_api::SHARED;
 
 use crate::proto::csi::VolumeCapability;
 use crate::proto::csi::volume_capability::access_mode::Mode;

@@ -2,11 +2,11 @@
 
 use std::collections::HashMap;
 
-use control::{Answer, Order, SHARED};
 use namespace::is_volume_name;
 use tonic::{Code, Request, Response, Status};
 use types::{ByteSize, COPIES_MAX};
 use uuid::Uuid;
+use volume_api::{Answer, Order, SHARED};
 
 use crate::access::{Access, is_of_many_nodes, name_of};
 use crate::engine::{Engine, PATIENCE, unexpected};
@@ -261,7 +261,7 @@ fn volume_name(asked: &str) -> String {
     format!("v-{}", Uuid::new_v5(&Uuid::NAMESPACE_OID, asked.as_bytes()))
 }
 
-fn csi_volume(cluster: Uuid, volume: &control::Volume) -> Volume {
+fn csi_volume(cluster: Uuid, volume: &volume_api::Volume) -> Volume {
     Volume {
         capacity_bytes: signed(volume.bytes),
         volume_id: Handle { cluster, volume: volume.id }.to_string(),
@@ -271,7 +271,7 @@ fn csi_volume(cluster: Uuid, volume: &control::Volume) -> Volume {
 
 fn list(engine: &Engine, mut after: u32, most: usize) -> Result<ListVolumesResponse, Status> {
     let cluster = engine.cluster()?;
-    let mut found: Vec<control::Volume> = Vec::new();
+    let mut found: Vec<volume_api::Volume> = Vec::new();
     // One volume more than asked for: it shows whether there is a next page.
     while found.len() <= most {
         let order = Order::Volumes { after, most: (most + 1 - found.len()) as u32 };

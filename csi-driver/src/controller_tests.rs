@@ -1,7 +1,7 @@
 use std::collections::HashMap;
 
-use control::Order;
 use tonic::{Code, Request, Status};
+use volume_api::Order;
 
 use super::Volumes;
 use crate::access::tests::mounted;

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use control::{Answer, AskError, Client, Kind, Order, Volume};
 use tonic::Status;
 use uuid::Uuid;
+use volume_api::{Answer, AskError, Client, Kind, Order, Volume};
 
 use crate::handle::Handle;
 

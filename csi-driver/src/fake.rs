@@ -5,7 +5,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use control::{Answer, Kind, Obey, Order, Refusal, Volume};
+use volume_api::{Answer, Kind, Obey, Order, Refusal, Volume};
 
 use crate::engine::Engine;
 use crate::handle::Handle;
@@ -33,8 +33,8 @@ impl Fake {
     /// Serves in `run`.
     pub fn start(run: &Path) -> (Fake, Engine) {
         let fake = Fake(Arc::default());
-        let listener = control::bind(&run.join("client.sock")).expect("bound");
-        control::serve(listener, Arc::new(fake.clone())).expect("served");
+        let listener = volume_api::bind(&run.join("client.sock")).expect("bound");
+        volume_api::serve(listener, Arc::new(fake.clone())).expect("served");
         (fake, Engine::new(run))
     }
 
@@ -117,7 +117,7 @@ impl Obey for Fake {
             Order::Attach { volume, dir, .. } | Order::AttachShared { volume, dir, .. } => {
                 let device = device.ok_or_else(|| Refusal::new(Kind::Invalid, "no device"))?;
                 // What they agree on does not matter here: no request is answered.
-                mounts::shake_hands(device.as_fd()).map_err(|error| Refusal::new(Kind::Failed, error))?;
+                fuse_mount::shake_hands(device.as_fd()).map_err(|error| Refusal::new(Kind::Failed, error))?;
                 let served = known(volumes, volume)?;
                 (served.dir, served.is_fenced) = (Some(dir), false);
                 devices.insert(volume, device);

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use control::{Order, Volume};
-use mounts::Row;
+use fuse_mount::Row;
 use rustix::mount::MountAttrFlags;
 use tonic::{Request, Response, Status};
+use volume_api::{Order, Volume};
 
 use crate::access::{Access, is_shared};
 use crate::engine::Engine;
@@ -184,7 +184,9 @@ impl Node for Mounter {
             // A single thread for each volume waits for an engine that does not answer.
             let _turn = parts.asked.take_within(handle.volume, STATS_WITHIN)?;
             match parts.engine.ask(&Order::Volume { volume: handle.volume }, STATS_WITHIN)? {
-                control::Answer::Volume(volume) => Ok(NodeGetVolumeStatsResponse { usage: usage(&volume) }),
+                volume_api::Answer::Volume(volume) => {
+                    Ok(NodeGetVolumeStatsResponse { usage: usage(&volume) })
+                }
                 other => Err(crate::engine::unexpected(&other)),
             }
         });

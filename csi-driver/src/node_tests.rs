@@ -1,8 +1,8 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-use control::Order;
 use tonic::{Code, Request, Status};
+use volume_api::Order;
 
 use super::Mounter;
 use crate::access::tests::mounted;
@@ -25,8 +25,8 @@ struct Kubelet {
 impl Drop for Kubelet {
     fn drop(&mut self) {
         self.fake.lose_mounts();
-        let below = |row: &mounts::Row| row.dir.starts_with(self.dir.path());
-        for row in mounts::rows().expect("the table").into_iter().rev().filter(below) {
+        let below = |row: &fuse_mount::Row| row.dir.starts_with(self.dir.path());
+        for row in fuse_mount::rows().expect("the table").into_iter().rev().filter(below) {
             let _ = rustix::mount::unmount(&row.dir, rustix::mount::UnmountFlags::DETACH);
         }
         let _ = std::process::Command::new("chattr").arg("-R").arg("-i").arg(self.dir.path()).output();
@@ -116,7 +116,7 @@ impl Kubelet {
         let mut found = below(self.dir.path());
         found.extend(below(&self.dir.path().join("pods")));
         found.sort();
-        let rows = mounts::rows().expect("the table");
+        let rows = fuse_mount::rows().expect("the table");
         (found, rows.iter().filter(|row| row.dir.starts_with(self.dir.path())).count())
     }
 
@@ -266,7 +266,7 @@ async fn a_pod_hears_soon_that_another_node_has_its_volume_and_then_waits_for_lo
         (Code::FailedPrecondition, "it is mounted on another node")
     );
     assert_eq!(kubelet.fake.state().elsewhere, 3, "one try");
-    assert!(!mounts::rows().expect("the table").iter().any(|row| row.dir == Path::new(&staged)));
+    assert!(!fuse_mount::rows().expect("the table").iter().any(|row| row.dir == Path::new(&staged)));
     kubelet.stage(&volume, &staged).await.expect("staged, once the volume is free");
 }
 
@@ -286,7 +286,7 @@ async fn a_lost_mount_is_told_with_what_to_do_and_new_pods_get_a_live_one() {
     assert_eq!(refused.code(), Code::FailedPrecondition);
     assert!(refused.message().contains("Delete the pod"), "{refused}");
     kubelet.publish(&volume, [&staged, &new], writer()).await.expect("a new mount");
-    assert!(mounts::is_dead(Path::new(&old)) && !mounts::is_dead(Path::new(&new)));
+    assert!(fuse_mount::is_dead(Path::new(&old)) && !fuse_mount::is_dead(Path::new(&new)));
     kubelet.unpublish(&volume, &old).await.expect("unpublished");
     kubelet.unpublish(&volume, &new).await.expect("unpublished");
     kubelet.unstage(&volume, &staged).await.expect("unstaged");
@@ -308,7 +308,7 @@ async fn a_fenced_mount_is_told_and_ended_when_a_new_pod_comes() {
     assert_eq!(refused.code(), Code::FailedPrecondition);
     assert!(refused.message().contains("did not reach the cluster"), "{refused}");
     kubelet.publish(&volume, [&staged, &new], writer()).await.expect("a new mount");
-    assert!(mounts::is_dead(Path::new(&old)) && !mounts::is_dead(Path::new(&new)));
+    assert!(fuse_mount::is_dead(Path::new(&old)) && !fuse_mount::is_dead(Path::new(&new)));
     for path in [&old, &new] {
         kubelet.unpublish(&volume, path).await.expect("unpublished");
     }
@@ -325,9 +325,9 @@ async fn what_a_driver_left_that_ended_while_it_mounted_is_cleared_away() {
     let [left, staged, target] = ["left", "staged", "pods/a"].map(|name| kubelet.path(name));
     kubelet.stage(&volume, &staged).await.expect("staged");
     std::fs::create_dir(&left).expect("a directory");
-    let served = mounts::mount(Path::new(&left), "holdfast:b").expect("mounted");
+    let served = fuse_mount::mount(Path::new(&left), "holdfast:b").expect("mounted");
     drop(served.device);
-    assert!(mounts::is_dead(Path::new(&left)));
+    assert!(fuse_mount::is_dead(Path::new(&left)));
     let clear = || crate::staged::clear_dead(&KubeletDir::open(kubelet.dir.path()).expect("opened"));
     clear().expect("cleared");
     let is_mounted = |path: &str| crate::table::ours(Path::new(path)).expect("the table").is_some();

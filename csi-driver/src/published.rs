@@ -4,10 +4,10 @@ use std::io;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use control::{Answer, Order};
-use mounts::{Row, is_dead, mount_of};
+use fuse_mount::{Row, is_dead, mount_of};
 use rustix::mount::MountAttrFlags;
 use tonic::Status;
+use volume_api::{Answer, Order};
 
 use crate::access::Access;
 use crate::engine::Engine;
@@ -79,10 +79,10 @@ fn copy(staged: &KubeletPath<'_>, row: &Row, target: &KubeletPath<'_>, access: A
         && !access.attributes.contains(MountAttrFlags::MOUNT_ATTR_RDONLY)
     {
         // This process holds devices of mounts, and must be able to exit while no engine answers.
-        mounts::apart(Some(from.as_fd()), || group::give(from.as_fd(), group))??;
+        fuse_mount::apart(Some(from.as_fd()), || group::give(from.as_fd(), group))??;
     }
     target.make()?;
-    mounts::copy(from.as_fd(), target.open()?.as_fd(), access.attributes)
+    fuse_mount::copy(from.as_fd(), target.open()?.as_fd(), access.attributes)
 }
 
 /// Unmounts the volume in the pod and removes the mount point. Idempotent.

@@ -4,9 +4,9 @@ use std::error::Error;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use control::{AskError, Kind, Order};
-use mounts::{MountError, Row, Way, is_dead};
+use fuse_mount::{MountError, Row, Way, is_dead};
 use tonic::{Code, Status};
+use volume_api::{AskError, Kind, Order};
 
 use crate::engine::{Engine, status};
 use crate::handle::Handle;
@@ -42,7 +42,7 @@ pub fn stage(
     let source = format!("holdfast:{}", volume.name);
     for left in (0..tries.max(1)).rev() {
         // This detaches a dead mount that is there: its pods cannot use it any more.
-        let mounted = mounts::mount(&place.path, &source).map_err(|error| refused(&error))?;
+        let mounted = fuse_mount::mount(&place.path, &source).map_err(|error| refused(&error))?;
         let (volume, dir) = (handle.volume, mounted.place.dir.clone());
         let (dev, mount) = (mounted.place.dev, mounted.place.id);
         let order = match is_shared {
@@ -98,7 +98,7 @@ pub fn clear_dead(kubelet: &KubeletDir) -> Result<(), Status> {
             continue;
         }
         let place =
-            mounts::MountPoint { dir: row.dir.clone(), way: Way::Privileged, dev: row.dev, id: row.id };
+            fuse_mount::MountPoint { dir: row.dir.clone(), way: Way::Privileged, dev: row.dev, id: row.id };
         match place.detach() {
             Ok(()) => tracing::info!(dir = %row.dir.display(), "detached a mount that was never served"),
             Err(error) => {
@@ -126,7 +126,7 @@ fn refused(error: &MountError) -> Status {
 #[cfg(test)]
 mod tests {
     use super::refused;
-    use mounts::MountError;
+    use fuse_mount::MountError;
     use tonic::Code;
 
     #[test]

@@ -89,7 +89,7 @@ impl Running {
             let (read_only, deleted) = (watch.read_only.clone(), deleted.clone());
             move || {
                 // The group has one log: a call that waits for this thread waits for the log.
-                helping::wait_here();
+                inline_poll::wait_here();
                 let mut executor = Executor::new(u64::from_le_bytes(std::array::from_fn(|i| shape.uuid[i])));
                 let quiet = rows.clone();
                 let running = Mutex::new(None);

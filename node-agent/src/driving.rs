@@ -2,7 +2,7 @@
 
 use std::io;
 
-use helping::Helped;
+use inline_poll::Helped;
 use store::{CloseError, Driver};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::oneshot;
@@ -24,7 +24,7 @@ impl Driving {
         let (stop, stopped) = oneshot::channel::<()>();
         let (tell, ended) = oneshot::channel();
         let body = move || {
-            helping::wait_here();
+            inline_poll::wait_here();
             let end = runtime.block_on(async {
                 tokio::select! {
                     biased;

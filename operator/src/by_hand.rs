@@ -25,7 +25,7 @@ fn of(name: &str, volume: &Volume) -> anyhow::Result<String> {
     };
     let mut csi = json!({"driver": crate::DRIVER, "volumeHandle": handle});
     if modes.iter().any(|mode| mode.is_of_many_nodes()) {
-        csi["volumeAttributes"] = json!({control::SHARED: "true"});
+        csi["volumeAttributes"] = json!({volume_api::SHARED: "true"});
     }
     let persistent = json!({
         "apiVersion": "v1",

@@ -1,6 +1,6 @@
 //! Dynamic provisioning: turns the CSI controller's orders into Volume resources, which the operator reconciles.
 //!
-//! The driver sends its orders to a socket, in the protocol of a node's engine (crate `control`). This process needs no connection
+//! The driver sends its orders to a socket, in the protocol of a node's engine (crate `volume-api`). This process needs no connection
 //! to the cluster and no certificate, only the right to change Volumes.
 
 use std::os::fd::OwnedFd;
@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use control::{Answer, Kind, Obey, Order, Refusal};
 use k8s_api::{AccessMode, Cluster, Quantity, Volume, VolumeSpec};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
@@ -17,6 +16,7 @@ use kube::runtime::wait::await_condition;
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 use tokio::runtime::Handle;
+use volume_api::{Answer, Kind, Obey, Order, Refusal};
 
 use crate::api::reason;
 use crate::volume::NUMBER;
@@ -34,8 +34,8 @@ struct Claims {
 /// Takes orders at `socket`, for as long as the process lives.
 pub async fn serve(namespace: String, socket: &Path) -> anyhow::Result<()> {
     let claims = Claims { client: crate::connect().await?, namespace, runtime: Handle::current() };
-    let listener = control::bind(socket).with_context(|| format!("listen on {}", socket.display()))?;
-    control::serve(listener, Arc::new(claims)).context("start a thread")
+    let listener = volume_api::bind(socket).with_context(|| format!("listen on {}", socket.display()))?;
+    volume_api::serve(listener, Arc::new(claims)).context("start a thread")
 }
 
 impl Obey for Claims {
@@ -263,13 +263,13 @@ fn refused(volume: &Volume) -> Option<Refusal> {
 }
 
 /// A Volume resource as the answer to an order.
-fn control_volume(volume: &Volume) -> Result<control::Volume, Refusal> {
+fn control_volume(volume: &Volume) -> Result<volume_api::Volume, Refusal> {
     let name = volume.name_any();
     let status = volume.status.as_ref();
     let id = status.and_then(|status| u32::try_from(status.volume_id?).ok());
     let bytes = status.and_then(|status| u64::try_from(status.capacity_bytes?).ok());
     match id.zip(bytes) {
-        Some((id, bytes)) => Ok(control::Volume {
+        Some((id, bytes)) => Ok(volume_api::Volume {
             id,
             name,
             bytes,
@@ -325,10 +325,10 @@ fn quantity(bytes: u64) -> Quantity {
 #[cfg(test)]
 mod tests {
     use super::{has_volume, is_of_claim, modes, quantity, refused, resource_name};
-    use control::Kind;
     use k8s_api::{AccessMode, Volume, VolumeSpec};
     use k8s_openapi::api::core::v1::PersistentVolume;
     use serde_json::json;
+    use volume_api::Kind;
 
     #[test]
     fn sizes_are_written_as_people_write_them() {

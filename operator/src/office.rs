@@ -8,18 +8,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use ::cluster::OperatorClient;
 use anyhow::Context;
-use control::{Answer, Order, Refusal, Volume};
 use enroll::{Request, Sign, VALID, audience};
 use identity::{Authority, Credentials, Name, Role};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
 use kube::api::PostParams;
 use kube::{Api, Client};
+use remote::OperatorClient;
 use rpc::{Limits, Link};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use volume_api::{Answer, Order, Refusal, Volume};
 
 use crate::api::reason;
 use crate::cluster::Report;

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use control::{Answer, Kind, Order, Refusal};
 use futures_util::StreamExt as _;
 use k8s_api::{Cluster, Volume, VolumePhase, VolumeStatus};
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
@@ -13,6 +12,7 @@ use kube::runtime::{Controller, watcher};
 use kube::{Api, ResourceExt};
 use serde_json::json;
 use types::{ByteSize, copies};
+use volume_api::{Answer, Kind, Order, Refusal};
 
 use crate::Operator;
 use crate::api::{ApiError, set, set_ready, set_status};
@@ -88,7 +88,11 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
 }
 
 /// Creates or expands the volume until it is as the spec says.
-async fn provide(volume: &Volume, office: &Open, operator: &Operator) -> Result<control::Volume, OrderError> {
+async fn provide(
+    volume: &Volume,
+    office: &Open,
+    operator: &Operator,
+) -> Result<volume_api::Volume, OrderError> {
     let invalid = |why: String| OrderError::Refused(Refusal::new(Kind::Invalid, why));
     let wanted = volume.spec.capacity.bytes();
     let bytes = wanted.ok_or_else(|| {
@@ -127,11 +131,11 @@ async fn redundancy(volume: &Volume, operator: &Operator) -> Option<String> {
     all.items.into_iter().find_map(|cluster| cluster.status?.redundancy)
 }
 
-async fn find(office: &Open, name: &str) -> Result<Option<control::Volume>, OrderError> {
+async fn find(office: &Open, name: &str) -> Result<Option<volume_api::Volume>, OrderError> {
     Ok(office.volumes().await?.into_iter().find(|volume| volume.name == name))
 }
 
-fn volume_in(answer: Answer) -> Result<control::Volume, OrderError> {
+fn volume_in(answer: Answer) -> Result<volume_api::Volume, OrderError> {
     match answer {
         Answer::Volume(volume) => Ok(volume),
         _ => Err(OrderError::unexpected()),
@@ -160,7 +164,7 @@ struct Site {
 }
 
 /// A warning if the disks may be full before the volume is: volumes are thinly provisioned, together they may be larger than the disks.
-fn lacks_room(there: &control::Volume, redundancy: Option<&str>, free: u64) -> Option<String> {
+fn lacks_room(there: &volume_api::Volume, redundancy: Option<&str>, free: u64) -> Option<String> {
     let room = free / u64::from(redundancy.and_then(copies).unwrap_or(1));
     let left = there.bytes.saturating_sub(there.used);
     (left > room).then(|| {
@@ -175,7 +179,7 @@ fn lacks_room(there: &control::Volume, redundancy: Option<&str>, free: u64) -> O
 /// The new status. Fields that are not known now keep their last value.
 fn status(
     volume: &Volume,
-    done: &Result<control::Volume, OrderError>,
+    done: &Result<volume_api::Volume, OrderError>,
     redundancy: Option<String>,
     site: Option<&Site>,
 ) -> VolumeStatus {
@@ -236,12 +240,12 @@ fn next_action(kind: Kind) -> Option<&'static str> {
 mod tests {
     use super::{Site, status};
     use crate::office::OrderError;
-    use control::{Kind, Refusal};
     use k8s_api::{Volume, VolumePhase};
+    use volume_api::{Kind, Refusal};
 
-    fn there() -> control::Volume {
+    fn there() -> volume_api::Volume {
         let (name, bytes) = ("a".to_owned(), 10 << 30);
-        control::Volume {
+        volume_api::Volume {
             id: 17,
             name,
             bytes,

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
 use clock::{Clock, SystemClock};
-use cluster::{Stores, announce};
 use identity::Role;
 use node_agent::NodeAgent;
+use remote::{AgentServer, announce};
 use rpc::Limits;
 use tokio::sync::RwLock;
 use uuid::Uuid;
@@ -64,7 +64,7 @@ async fn serve(args: &AgentArgs) -> anyhow::Result<()> {
     let counted = Arc::clone(&refusals);
     let who = Arc::clone(member.credentials());
     let stores =
-        Stores::new(agent.stores(), Arc::clone(&who), Limits::default(), move |why| counted.count(why));
+        AgentServer::new(agent.stores(), Arc::clone(&who), Limits::default(), move |why| counted.count(why));
     let serving = tokio::spawn(rpc::serve(listener, who, Limits::default(), stores.clone()));
     let announcing =
         tokio::spawn(announce(Arc::clone(member.metadata()), args.advertise.unwrap_or(at), stores, refused));

@@ -6,15 +6,15 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use anyhow::Context;
-use cluster::{Metadata, node_number};
-use control::{Answer, Kind, Obey, Order, Refusal};
 use identity::{Name, Role};
 use meta_client::MetaService;
 use metadata::{Caller, FenceError, Fencing, Served};
 use placement::Driver;
+use remote::{Metadata, node_number};
 use rpc::{Later, Rejection};
 use tokio::runtime::Handle;
 use types::VolumeId;
+use volume_api::{Answer, Kind, Obey, Order, Refusal};
 
 use crate::data_dir::reachable;
 use crate::http::Pages;
@@ -25,8 +25,8 @@ use crate::volumes::{Busy, Volumes, failed};
 /// Makes volumes for the driver that finds the socket in `run`, for as long as the process lives.
 pub fn obey(run: &Path, orders: Arc<Orders>) -> anyhow::Result<()> {
     let socket = reachable(run.join(SOCKET));
-    let listener = control::bind(&socket).with_context(|| format!("listen on {}", socket.display()))?;
-    control::serve(listener, orders).context("start a thread")
+    let listener = volume_api::bind(&socket).with_context(|| format!("listen on {}", socket.display()))?;
+    volume_api::serve(listener, orders).context("start a thread")
 }
 
 /// What the leading replica has.

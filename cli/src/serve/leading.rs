@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use clock::Clock;
-use cluster::{Door, Nodes, node_number};
 use identity::{Credentials, Name};
 use meta_client::MetaService;
 use metadata::{Fencing, Served, Service};
 use node_agent::NodeAgent;
 use placement::Driver;
+use remote::{MetadataServer, Nodes, node_number};
 use rpc::Limits;
 use tokio::task::JoinHandle;
 
@@ -31,7 +31,7 @@ pub struct Leading {
     /// What other processes are answered.
     pub answers: Arc<Asked>,
     /// Their way in.
-    pub door: Arc<Door>,
+    pub door: Arc<MetadataServer>,
     /// Ends the sessions of nodes that are gone.
     pub fencing: Arc<Fencing>,
     watching: JoinHandle<()>,
@@ -87,7 +87,7 @@ impl Leading {
         orders.serve(Some(Led { service, driver: backend.driver.clone(), fencing: fencing.clone() }));
         let (orders, pages, refusals) = (Arc::clone(orders), Arc::clone(pages), Arc::clone(refusals));
         let answers = Arc::new(Asked { served, orders, pages, refusals });
-        let door = Door::new(answers.clone(), Arc::clone(&nodes));
+        let door = MetadataServer::new(answers.clone(), Arc::clone(&nodes));
         Ok(Leading { backend, nodes, answers, door, fencing, watching })
     }
 

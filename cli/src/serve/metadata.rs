@@ -8,9 +8,9 @@ use std::time::Instant;
 
 use anyhow::anyhow;
 use clock::{Clock, SystemClock};
-use cluster::{Gate, node_number};
 use identity::Role;
 use metadata::{Replica, Service};
+use remote::{Redirect, node_number};
 use rpc::Limits;
 use store::DiskId;
 use tokio::sync::RwLock;
@@ -56,7 +56,7 @@ async fn serve(args: &ServeMetadataArgs) -> anyhow::Result<()> {
     let replica = Arc::new(replica.await?);
     let refusals = Arc::new(Refusals::default());
     let gate =
-        Gate::new(Arc::new(replica::Asked { replica: replica.clone(), refusals: Arc::clone(&refusals) }));
+        Redirect::new(Arc::new(replica::Asked { replica: replica.clone(), refusals: Arc::clone(&refusals) }));
     let serving = tokio::spawn(rpc::serve(listener, Arc::clone(&who), Limits::default(), gate.clone()));
     let (orders, told) = (Arc::new(Orders::new(&name)), Arc::new(OnceLock::<Weak<dyn Pages>>::new()));
     let common = Common {
@@ -126,7 +126,7 @@ struct MetadataPages {
 
 impl MetadataPages {
     /// Has what the leader has whenever this replica leads. Returns why it cannot go on.
-    async fn lead_again_and_again(&self, gate: &Gate, greet: &mut dyn FnMut()) -> anyhow::Error {
+    async fn lead_again_and_again(&self, gate: &Redirect, greet: &mut dyn FnMut()) -> anyhow::Error {
         let mut is_failover = false;
         loop {
             is_failover |= self.replica.follows().await;
@@ -153,7 +153,7 @@ impl MetadataPages {
         }
     }
 
-    async fn lead(&self, service: Arc<Service>, gate: &Gate, is_failover: bool) -> anyhow::Result<()> {
+    async fn lead(&self, service: Arc<Service>, gate: &Redirect, is_failover: bool) -> anyhow::Result<()> {
         let leading =
             Leading::begin(&self.common, &mut *self.dir.write().await, service, is_failover).await?;
         let door = Arc::clone(&leading.door);

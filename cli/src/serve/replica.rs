@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
 use clock::Clock;
-use cluster::Replicas;
 use identity::Credentials;
 use metadata::{Group, OnFailure, Replica, Service};
+use remote::Replicas;
 use rpc::{Later, Limits, Rejection};
 
 use crate::args::ServeMetadataArgs;
@@ -100,7 +100,7 @@ pub struct Asked {
     pub refusals: Arc<Refusals>,
 }
 
-impl cluster::Replica for Asked {
+impl remote::Replica for Asked {
     fn answer(&self, request: Vec<u8>) -> Later<Option<Vec<u8>>> {
         let replica = Arc::clone(&self.replica);
         Box::pin(async move { replica.answer(request).await.ok() })

@@ -160,7 +160,7 @@ fn first(args: &HolderArgs) -> anyhow::Result<(Start, Vec<(holder::Name, OwnedFd
     };
     let metrics = plan.metrics.map(of_metrics);
     let lock = dir.into_lock();
-    let has_dead = plan.mounts.iter().any(|mount| mounts::is_dead(&mount.dir));
+    let has_dead = plan.mounts.iter().any(|mount| fuse_mount::is_dead(&mount.dir));
     let replaced =
         has_dead.then(|| Ok::<_, io::Error>((Name::of_replaced(), lock.try_clone()?))).transpose()?;
     let items = [(Name::of_lock(), lock)].into_iter().chain(metrics).chain(replaced).collect();

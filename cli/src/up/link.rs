@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use client::HeldMount;
+use fuse_mount::{Agreed, Look, MountPoint};
 use holder::{HolderClient, HolderClientError, Item, Role, StoredMount};
-use mounts::{Agreed, Look, MountPoint};
 use rustix::event::{PollFd, PollFlags, poll};
 
 /// How often an engine without a holder looks for one.

@@ -207,7 +207,7 @@ impl Mounts {
     /// Another node has the volume, and one of the two does not share it.
     async fn busy(&self, volume: &str, node: u64, is_shared: bool) -> MountedElsewhere {
         let name = match &self.common.metadata {
-            Some(metadata) => cluster::node_name(metadata, node).await,
+            Some(metadata) => remote::node_name(metadata, node).await,
             None => None,
         };
         let node = name.unwrap_or_else(|| format!("node {node:016x}"));
@@ -272,7 +272,7 @@ impl Mounts {
         self: &Arc<Self>,
         volume: VolumeId,
         name: &str,
-        begun: mounts::Begun,
+        begun: fuse_mount::Begun,
     ) -> anyhow::Result<()> {
         let link = &self.common.link;
         let number =

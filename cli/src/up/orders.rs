@@ -1,4 +1,4 @@
-//! The server of the CSI driver's orders to this engine: the other side of crate `control`.
+//! The server of the CSI driver's orders to this engine: the other side of crate `volume-api`.
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use control::{Answer, Kind, Obey, Order, Refusal};
-use mounts::{Begun, MountPoint, Way};
+use fuse_mount::{Begun, MountPoint, Way};
 use tokio::runtime::Handle;
 use tokio::sync::RwLockReadGuard;
 use types::VolumeId;
+use volume_api::{Answer, Kind, Obey, Order, Refusal};
 
 use crate::up::mounted::Mounted;
 use crate::up::mounts::MountedElsewhere;
@@ -27,9 +27,9 @@ const END_WITHIN: Duration = Duration::from_secs(10);
 /// Does orders that come by the socket in `run`, for as long as the process lives.
 pub fn serve(run: &Path, pages: &Arc<LivePages>) -> anyhow::Result<()> {
     let socket = crate::data_dir::reachable(run.join(SOCKET));
-    let listener = control::bind(&socket).with_context(|| format!("listen on {}", socket.display()))?;
+    let listener = volume_api::bind(&socket).with_context(|| format!("listen on {}", socket.display()))?;
     let who = Orders { pages: Arc::clone(pages), runtime: Handle::current(), busy: Busy::default() };
-    control::serve(listener, Arc::new(who)).context("start a thread")
+    volume_api::serve(listener, Arc::new(who)).context("start a thread")
 }
 
 struct Orders {
@@ -106,11 +106,11 @@ async fn attach(
         return Err(in_use(&one));
     }
     let begun = tokio::task::spawn_blocking(move || {
-        let shake_hands = if is_shared { mounts::shake_hands_shared } else { mounts::shake_hands };
+        let shake_hands = if is_shared { fuse_mount::shake_hands_shared } else { fuse_mount::shake_hands };
         let agreed = shake_hands(std::os::fd::AsFd::as_fd(&device))?;
         Ok(Begun { device, place, agreed })
     });
-    let begun = begun.await.map_err(failed)?.map_err(|error: mounts::InitError| failed(error))?;
+    let begun = begun.await.map_err(failed)?.map_err(|error: fuse_mount::InitError| failed(error))?;
     let name = String::from_utf8_lossy(&info.name).into_owned();
     match mounts.attach(volume, &name, begun).await {
         Ok(()) => Ok(Answer::Done),

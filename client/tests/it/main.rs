@@ -56,7 +56,7 @@ impl World {
         self.starts += 1;
         self.meta.register(1, self.starts);
         MountOptions {
-            kept: mounts::begin(&self.dir, "holdfast:main").expect("a mount").into(),
+            kept: fuse_mount::begin(&self.dir, "holdfast:main").expect("a mount").into(),
             volume: "main".to_string(),
             arena_bytes: 64 << 20,
             memory: Arc::default(),

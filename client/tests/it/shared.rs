@@ -63,7 +63,7 @@ impl Drop for Two {
 fn mount(world: &World, dir: &Path) -> Mount {
     fs::create_dir(dir).expect("a mount point");
     let options = MountOptions {
-        kept: mounts::begin_shared(dir, "holdfast:main").expect("a mount").into(),
+        kept: fuse_mount::begin_shared(dir, "holdfast:main").expect("a mount").into(),
         volume: "main".to_string(),
         arena_bytes: 64 << 20,
         memory: Arc::default(),

@@ -15,7 +15,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use mounts::MountError;
+use fuse_mount::MountError;
 
 /// As long as a volume's mount lets the kernel keep a name.
 const NAME_TTL: Duration = Duration::from_secs(3600);

@@ -187,7 +187,7 @@ impl FileDisk {
 
     fn submit(&self, request: Request) {
         match &self.ring {
-            _ if request.is_short() && helping::waits_here() => self.serve_here(request),
+            _ if request.is_short() && inline_poll::waits_here() => self.serve_here(request),
             Some(ring) if !request.is_short() => ring.submit(request),
             _ => self.threads.submit(request),
         }
@@ -195,7 +195,7 @@ impl FileDisk {
 
     /// Does an operation before this returns.
     fn serve_here(&self, request: Request) {
-        helping::before_waiting();
+        inline_poll::before_waiting();
         if let Some(next) = self.shared.complete(request) {
             // The flush that others wait for is not for this thread to wait for.
             self.threads.submit(next);
@@ -255,7 +255,7 @@ impl BlockDev for FileDisk {
         }
         let (promise, answer) = promise();
         let request = Request::new(Waiter::Write(sync, promise), at.0, bufs);
-        if request.is_short() && helping::in_scope() {
+        if request.is_short() && inline_poll::in_scope() {
             return Box::pin(Later::new(Arc::clone(&self.shared), request, answer));
         }
         self.submit(request);
@@ -266,7 +266,7 @@ impl BlockDev for FileDisk {
         if let Err(error) = self.shared.refusal() {
             return ready(Err(error));
         }
-        if planted::is(planted::Bug::NoFlush) {
+        if planted_bugs::is(planted_bugs::Bug::NoFlush) {
             return ready(Ok(()));
         }
         let (promise, answer) = promise();

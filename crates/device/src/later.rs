@@ -31,7 +31,7 @@ impl Future for Later {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         if let Some(request) = self.request.take() {
-            helping::before_waiting();
+            inline_poll::before_waiting();
             let flush = self.shared.complete(request);
             assert!(flush.is_none(), "only a flush is followed by another one");
         }

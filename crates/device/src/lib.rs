@@ -41,7 +41,7 @@ use types::ByteOffset;
 pub type IoVec = Vec<IoBuf>;
 
 /// The result of one operation. The operation is submitted by the call that returned the future, not by polling it;
-/// dropping the future does not cancel it, and leaves its buffers to the device. But in a [`helping::Scope`] a short
+/// dropping the future does not cancel it, and leaves its buffers to the device. But in a [`inline_poll::Scope`] a short
 /// write of a real disk is done when the future is first polled, and not at all if it never is: the caller may hold a
 /// lock.
 pub type IoFuture<T> = Pin<Box<dyn Future<Output = Result<T, IoError>> + Send>>;

@@ -307,7 +307,7 @@ fn in_a_scope_a_short_write_is_done_when_it_is_awaited() {
         let (_folder, path) = file(8 * MIB);
         let disk = open_disk(&path, OpenOptions { direct: false, ..options(backend) }).expect("open");
         let byte = |block: usize| std::fs::read(&path).expect("read the file")[block * 4096];
-        let scope = helping::Scope::enter();
+        let scope = inline_poll::Scope::enter();
         let start = |block: u64| {
             disk.write(ByteOffset(block * 4096), vec![filled(1, 7)], Durability::Buffered, IoClass::Write)
         };

@@ -32,7 +32,7 @@ mod users;
 pub use channel::{drop_names, prune, still_known};
 pub use figures::{BUCKETS, Failures, Figures, LATENCY_BOUNDS_US, OpFigures, OpKind};
 pub use filesystem::{Filesystem, OpFuture};
-pub use mounts::{MountError, check_mount_point, sync};
+pub use fuse_mount::{MountError, check_mount_point, sync};
 pub use resume::{HeldMount, ResumeError, request_memory};
 pub use session::{Ended, Session, UnmountError};
 pub use users::User;

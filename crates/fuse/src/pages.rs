@@ -57,7 +57,7 @@ struct Job {
 /// A filesystem of which the kernel has nothing old.
 pub(crate) struct PageCoherence {
     inner: Arc<dyn Filesystem>,
-    /// The [notifier](mounts::notifier) of the mount.
+    /// The [notifier](fuse_mount::notifier) of the mount.
     device: Arc<OwnedFd>,
     /// Files that are written directly, and when their pages were used last since.
     files: Mutex<HashMap<Ino, Option<Instant>>>,
@@ -311,7 +311,7 @@ fn start(device: &Arc<OwnedFd>) -> Option<Sender<Job>> {
     let taken = Arc::new(Mutex::new(taken));
     let threads = (0..THREADS).map(|_| {
         let (taken, ended) = (Arc::clone(&taken), ended.clone());
-        mounts::stay_apart(Arc::clone(device), move |device| work(device, &taken, &ended))
+        fuse_mount::stay_apart(Arc::clone(device), move |device| work(device, &taken, &ended))
     });
     let threads: io::Result<Vec<_>> = threads.collect();
     drop(ended);

@@ -3,7 +3,7 @@
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 
-use mounts::{Agreed, MountPoint};
+use fuse_mount::{Agreed, MountPoint};
 use rustix::event::{PollFd, PollFlags, Timespec};
 
 /// A mount whose device another process keeps open.
@@ -23,10 +23,10 @@ pub struct HeldMount {
     pub requests: Option<OwnedFd>,
 }
 
-impl From<mounts::Begun> for HeldMount {
+impl From<fuse_mount::Begun> for HeldMount {
     /// A new mount, over a kernel that gives requests again.
-    fn from(begun: mounts::Begun) -> HeldMount {
-        let mounts::Begun { device, place, agreed } = begun;
+    fn from(begun: fuse_mount::Begun) -> HeldMount {
+        let fuse_mount::Begun { device, place, agreed } = begun;
         HeldMount { device, place, agreed, was_served: false, requests: None }
     }
 }
@@ -57,7 +57,7 @@ impl HeldMount {
         if !self.was_served {
             return Ok(());
         }
-        match mounts::ask_for_resend(self.device.as_fd()) {
+        match fuse_mount::ask_for_resend(self.device.as_fd()) {
             // Newer kernels refuse it of a mount that is gone. The first read tells that.
             Err(_) if self.is_gone() => Ok(()),
             asked => asked

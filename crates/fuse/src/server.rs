@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
-use helping::Scope;
+use inline_poll::Scope;
 use namespace::Cred;
 use tokio::runtime::Handle as Runtime;
 use types::Errno;

@@ -5,7 +5,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use mounts::{Look, MountPoint};
+use fuse_mount::{Look, MountPoint};
 use rustix::io::Errno;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
@@ -88,7 +88,7 @@ impl Session {
         let filesystem: Arc<dyn Filesystem> = match kept.agreed.is_shared() {
             true => filesystem,
             false => {
-                let notifier = mounts::notifier(kept.device.as_fd());
+                let notifier = fuse_mount::notifier(kept.device.as_fd());
                 let notifier = notifier.map_err(|source| ResumeError::System { call: "fcntl(2)", source })?;
                 Arc::new(PageCoherence::new(filesystem, notifier))
             }

@@ -8,7 +8,7 @@ use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use mounts::{MountPoint, rows};
+use fuse_mount::{MountPoint, rows};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 /// One thing that a mount cannot be unmounted under.

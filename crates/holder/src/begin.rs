@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use mounts::{Begun, MountError};
+use fuse_mount::{Begun, MountError};
 use rustix::event::Timespec;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
@@ -155,7 +155,7 @@ pub(crate) fn mount(plans: &[Plan], kept: &mut FdStore) -> Result<(), HoldError>
 }
 
 fn mount_one(plan: &Plan, number: u32, kept: &mut FdStore) -> Result<(), HoldError> {
-    let begin = if plan.is_shared { mounts::begin_shared } else { mounts::begin };
+    let begin = if plan.is_shared { fuse_mount::begin_shared } else { fuse_mount::begin };
     let Begun { device, place, agreed } = begin(&plan.dir, &format!("holdfast:{}", plan.volume))?;
     let device = Item { mount: number, name: Name::device(), descriptor: Arc::new(device) };
     kept.add_mount(StoredMount { number, volume: plan.volume.clone(), place: place.clone(), agreed })

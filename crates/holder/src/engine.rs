@@ -32,7 +32,7 @@ pub(crate) struct Engine {
     /// If it can be seen from here.
     pub(crate) pid: Option<u32>,
     pub(crate) process: Arc<OwnedFd>,
-    /// Says when it is dead: all its threads are gone but those that [stand apart](mounts::apart), so nothing of it is half
+    /// Says when it is dead: all its threads are gone but those that [stand apart](fuse_mount::apart), so nothing of it is half
     /// done in the kernel that another engine could mind.
     pub(crate) life: Arc<OwnedFd>,
     /// Whether another holder has started it.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
-use mounts::{Agreed, MountPoint};
+use fuse_mount::{Agreed, MountPoint};
 use rustix::net::sockopt::{set_socket_send_buffer_size, set_socket_send_buffer_size_force};
 
 use crate::socket;
@@ -234,7 +234,7 @@ impl FdStore {
 mod tests {
     use super::{FdStore, ITEMS_MAX, Item, KeepError, MOUNTS_MAX, Name, NameError, StoredMount};
     use crate::wire::Message;
-    use mounts::{Agreed, MountPoint, Way};
+    use fuse_mount::{Agreed, MountPoint, Way};
     use std::sync::Arc;
 
     fn mount(number: u32) -> StoredMount {

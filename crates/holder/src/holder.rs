@@ -328,7 +328,7 @@ impl Holder {
         tracing::warn!(pid, %end, served, ?lived, ?pause, "the engine died; another one is started");
         // So that callers of its requests can be killed while no engine serves. The next engine asks once more.
         for (mount, device) in self.kept.devices() {
-            if let Err(error) = mounts::ask_for_resend(device.as_fd()) {
+            if let Err(error) = fuse_mount::ask_for_resend(device.as_fd()) {
                 tracing::debug!(dir = %mount.place.dir.display(), %error, "no requests to take back");
             }
         }

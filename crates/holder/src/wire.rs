@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 
-use mounts::{Agreed, MountPoint, Way};
+use fuse_mount::{Agreed, MountPoint, Way};
 
 use crate::fd_store::{Name, StoredMount};
 

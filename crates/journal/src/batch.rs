@@ -152,7 +152,7 @@ impl Header {
     /// Whether `bytes`, which begin with this header, are the whole batch as it was written.
     pub(crate) fn proves(&self, bytes: &[u8]) -> bool {
         let Some(batch) = bytes.get(..self.len as usize) else { return false };
-        planted::is(planted::Bug::NoCrc) || crc32c(&batch[8..]) == self.crc
+        planted_bugs::is(planted_bugs::Bug::NoCrc) || crc32c(&batch[8..]) == self.crc
     }
 
     /// Where the next batch may begin.

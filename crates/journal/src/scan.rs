@@ -161,7 +161,9 @@ async fn read_into(dev: &dyn BlockDev, at: ByteOffset, buf: IoBuf) -> Result<IoB
     let bytes = buf.len();
     match dev.read(at, buf, IoClass::Log).await {
         Ok(buf) => Ok(buf),
-        Err(IoError::Failed { .. }) if planted::is(planted::Bug::EioIsEndOfLog) => Ok(IoBuf::zeroed(bytes)),
+        Err(IoError::Failed { .. }) if planted_bugs::is(planted_bugs::Bug::EioIsEndOfLog) => {
+            Ok(IoBuf::zeroed(bytes))
+        }
         Err(source) => Err(Unreadable { at, source }),
     }
 }

@@ -33,7 +33,7 @@ use std::sync::Arc;
 use arena::CommandJournal;
 use budget::Budget;
 use clock::Clock;
-use helping::Helped;
+use inline_poll::Helped;
 use namespace::{
     Answer, Attr, Batch, Command, Expected, Journaled, Query, Reply, RowsError, SessionInfo, SlotRef,
 };

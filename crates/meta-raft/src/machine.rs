@@ -169,7 +169,7 @@ impl<R: RowStore, M: StateMachine> RaftStateMachine<Types> for Machine<R, M> {
     }
 
     async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<SyncedReport<R>> {
-        if planted::is(planted::Bug::PurgePastSynced) {
+        if planted_bugs::is(planted_bugs::Bug::PurgePastSynced) {
             return Some(SyncedReport(self.rows.applied(), PhantomData));
         }
         self.progress.synced().map(|applied| SyncedReport(applied, PhantomData))

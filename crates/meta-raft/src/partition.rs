@@ -245,7 +245,7 @@ impl<R: RowStore> Partition<R> {
 
     /// As [`Partition::is_certain`], and asks a quorum if the lease is over.
     pub async fn confirm(&self, term: u64) -> bool {
-        if self.leads.is_certain(term) || planted::is(planted::Bug::ReadUnconfirmed) {
+        if self.leads.is_certain(term) || planted_bugs::is(planted_bugs::Bug::ReadUnconfirmed) {
             return true;
         }
         let (answer, confirmed) = oneshot::channel();

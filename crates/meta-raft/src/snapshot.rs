@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use namespace::RowsError;
 use openraft::alias::SnapshotMetaOf;
 use openraft_rt::AsyncRuntime;
-use planted::Bug;
+use planted_bugs::Bug;
 
 use crate::members::Members;
 use crate::message::{End, Part};
@@ -74,7 +74,7 @@ fn read_part<R: RowStore>(mut rows: R::Frozen) -> Result<Read<R>, RowsError> {
     let (mut part, mut bytes) = (Vec::new(), 0);
     while bytes < PART_BYTES {
         let Some(row) = rows.next().transpose()? else { return Ok((part, None)) };
-        if planted::is(Bug::SnapshotWithoutSlots) && is_slot(&row) {
+        if planted_bugs::is(Bug::SnapshotWithoutSlots) && is_slot(&row) {
             continue;
         }
         bytes += row.0.len() + row.1.len();
@@ -163,7 +163,7 @@ impl<R: RowStore> Receiving<R> {
                 Ok(Received::More)
             }
             Some(End { mut members, rows }) if rows == incoming.count => {
-                if planted::is(Bug::SnapshotWithoutMembers) {
+                if planted_bugs::is(Bug::SnapshotWithoutMembers) {
                     members = Members::default();
                 }
                 Ok(Received::All(incoming.staged, Applied { position: Some(position), members }))

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
-use planted::Bug;
+use planted_bugs::Bug;
 use sim::{COMPONENTS, Component, Report, replicas};
 
 /// After so many worlds a line says how far it is.
@@ -89,7 +89,7 @@ fn main() -> ExitCode {
 
 /// Runs each component as it is; true if no promise was broken and each reached its share of the points.
 fn crash(options: &Options, components: &[Component]) -> anyhow::Result<bool> {
-    planted::plant(None);
+    planted_bugs::plant(None);
     let share = options.points.div_ceil(components.len() as u64);
     let (mut points, mut violations, mut starved) = (0, 0, 0);
     println!("seed {}, {share} points wanted of each component", options.seed);
@@ -183,7 +183,7 @@ fn find_bugs(options: &Options, components: &[Component]) -> anyhow::Result<bool
             continue;
         }
         sought += 1;
-        planted::plant(Some(bug));
+        planted_bugs::plant(Some(bug));
         let looks = [options.points / 20, options.points];
         let mut looks =
             looks.iter().flat_map(|points| components.iter().map(move |component| (*component, *points)));
@@ -192,7 +192,7 @@ fn find_bugs(options: &Options, components: &[Component]) -> anyhow::Result<bool
             let first = report.violations().first()?.clone();
             Some((component.name, report.points(), first))
         });
-        planted::plant(None);
+        planted_bugs::plant(None);
         match caught {
             Some((name, points, violation)) => println!(
                 "{bug:?}: caught by {name} within {points} pairs: {} after step {}: {}",

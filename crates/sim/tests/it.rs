@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use planted::Bug;
+use planted_bugs::Bug;
 use sim::replicas::history::{Found, History, Read, Write};
 use sim::{Report, Violation};
 
@@ -21,18 +21,18 @@ fn promises_are_kept_and_planted_bugs_are_caught() {
     assert_eq!(meta.violations(), []);
     assert!(meta.points() >= 1000 && meta.pairs().len() >= 4, "{:?}", meta.pairs());
     for bug in [Bug::PurgePastSynced, Bug::EioIsEndOfLog, Bug::NoCrc] {
-        planted::plant(Some(bug));
+        planted_bugs::plant(Some(bug));
         let report = sim::meta::run(1, 3000);
-        planted::plant(None);
+        planted_bugs::plant(None);
         assert!(report.violations_seen() > 0, "{bug:?} was not caught in {} points", report.points());
     }
     let report = sim::meta::run(1, 100);
     assert_eq!(report.violations(), &[], "nothing is planted");
     let replicas = sim::replicas::run(1, 4_000);
     assert_eq!(replicas.violations(), []);
-    planted::plant(Some(Bug::ReadUnconfirmed));
+    planted_bugs::plant(Some(Bug::ReadUnconfirmed));
     let replicas = sim::replicas::run(1, 20_000);
-    planted::plant(None);
+    planted_bugs::plant(None);
     assert!(
         replicas.violations().iter().any(|found| found.text.contains("was known before")),
         "{replicas:?}"

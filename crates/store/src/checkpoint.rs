@@ -255,7 +255,7 @@ fn decode_chunk(block: &[u8], disk: DiskId, at: u64) -> Option<(Chunk, u32)> {
         return None;
     }
     let crc = u32_at(block, 4);
-    if crc32c_of([&block[8..len]]) != crc && !planted::is(planted::Bug::NoCrc) {
+    if crc32c_of([&block[8..len]]) != crc && !planted_bugs::is(planted_bugs::Bug::NoCrc) {
         return None;
     }
     if array_at(block, 8) != disk.0 || u64_at(block, 32) != at || block[48..64] != [0; 16] {

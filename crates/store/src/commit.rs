@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use device::{Durability, IoError};
 use journal::{AppendError, Batch, Log, Room};
-use planted::Bug;
+use planted_bugs::Bug;
 use tokio::sync::{mpsc, oneshot};
 use types::FragmentId;
 
@@ -291,7 +291,7 @@ impl Committer<'_> {
                 }
             }
             append.written.await?;
-            if planted::is(Bug::AckBeforeFlush) {
+            if planted_bugs::is(Bug::AckBeforeFlush) {
                 for op in gathered.ops.drain(..) {
                     self.apply(op, &early);
                 }
@@ -399,7 +399,7 @@ impl Committer<'_> {
     /// The planted bug of a reuse before the delete's flush: the blocks are handed out at once. Without the bug, nothing.
     fn reuse_early(&self, ops: &[Op]) -> HashSet<FragmentId> {
         let mut early = HashSet::new();
-        if !planted::is(Bug::ReuseBeforeDeleteFlush) {
+        if !planted_bugs::is(Bug::ReuseBeforeDeleteFlush) {
             return early;
         }
         let deleted =

@@ -94,7 +94,7 @@ impl Header {
         if block.len() != BLOCK as usize || block[..4] != MAGIC[..] {
             return Err(HeaderError::NotHeader);
         }
-        if header_crc(block) != u32_at(block, 4) && !planted::is(planted::Bug::NoCrc) {
+        if header_crc(block) != u32_at(block, 4) && !planted_bugs::is(planted_bugs::Bug::NoCrc) {
             return Err(HeaderError::BadCrc);
         }
         let version = u16_at(block, 8);

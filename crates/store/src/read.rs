@@ -15,7 +15,7 @@ use crate::shared::Shared;
 
 /// Checks a header's block against what the index and the disk say of it.
 pub(crate) fn verify_header(block: &[u8], id: &FragmentId, entry: &Entry, disk: DiskId) -> Option<Header> {
-    if header_crc(block) != entry.header_crc && !planted::is(planted::Bug::NoCrc) {
+    if header_crc(block) != entry.header_crc && !planted_bugs::is(planted_bugs::Bug::NoCrc) {
         return None;
     }
     let header = Header::decode(block).ok()?;
@@ -25,7 +25,7 @@ pub(crate) fn verify_header(block: &[u8], id: &FragmentId, entry: &Entry, disk: 
 
 /// The first of `blocks` whose checksum is not the one in `crcs`.
 pub(crate) fn first_damaged(blocks: &[u8], crcs: &[u32]) -> Option<usize> {
-    if planted::is(planted::Bug::NoCrc) {
+    if planted_bugs::is(planted_bugs::Bug::NoCrc) {
         return None;
     }
     blocks.chunks(BLOCK as usize).zip(crcs).position(|(block, crc)| crc32c(block) != *crc)
@@ -99,7 +99,7 @@ impl Shared {
     /// The header's checksum covers small data already; its own checksum shows a writer that was wrong.
     fn check_inline(&self, block: &[u8], header: &Header) -> Result<(), ReadError> {
         let data = &block[INLINE_AT..INLINE_AT + header.stored_len as usize];
-        if checksum::block_crcs(data) == header.crcs || planted::is(planted::Bug::NoCrc) {
+        if checksum::block_crcs(data) == header.crcs || planted_bugs::is(planted_bugs::Bug::NoCrc) {
             return Ok(());
         }
         Err(ReadError::Damaged { id: header.id, block: 1, at: header.block * BLOCK })

@@ -15,7 +15,7 @@ use crate::cluster::home;
 pub async fn claimed(
     operator: &Operator,
     id: Uuid,
-    unmanaged: Vec<control::Volume>,
+    unmanaged: Vec<volume_api::Volume>,
 ) -> Result<Vec<String>, ApiError> {
     if unmanaged.is_empty() {
         return Ok(Vec::new());

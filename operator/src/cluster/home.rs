@@ -329,7 +329,7 @@ fn no_node() -> Stuck {
 }
 
 /// Volumes of the cluster without a Volume resource. None if the metadata service does not answer: the next reconcile asks again.
-pub async fn unmanaged(office: &Open, resources: &[Volume]) -> Vec<control::Volume> {
+pub async fn unmanaged(office: &Open, resources: &[Volume]) -> Vec<volume_api::Volume> {
     let known: BTreeSet<i64> = resources.iter().filter_map(Volume::number).collect();
     let pending: BTreeSet<String> = resources.iter().map(ResourceExt::name_any).collect();
     let mut all = office.volumes().await.unwrap_or_default();

@@ -3,7 +3,8 @@
 use super::{Findings, layers};
 use crate::shell;
 
-const FEATURE: &str = "planted-bugs";
+const CRATE: &str = "planted-bugs";
+const FEATURE: &str = "enabled";
 
 /// Checks which features a build of the program switches on, and which crates can switch on planted bugs at all.
 pub fn check() -> anyhow::Result<Findings> {
@@ -17,22 +18,23 @@ pub fn check() -> anyhow::Result<Findings> {
         "--prefix",
         "none",
     ]))?;
-    if !tree.contains("planted") {
-        findings
-            .push("the build of holdfast does not reach planted at all: is this check still right?".into());
+    if !tree.contains(CRATE) {
+        findings.push(format!("holdfast does not depend on {CRATE}: is this check still right?"));
     }
-    if tree.contains(FEATURE) {
-        findings.push(format!("the build of holdfast switches {FEATURE} on"));
+    if tree.contains(&format!("{CRATE} feature \"{FEATURE}\"")) {
+        findings.push(format!("the build of holdfast enables {CRATE}"));
     }
     for package in layers::metadata()?.workspace_packages() {
-        if package.features.get("default").is_some_and(|on| on.iter().any(|name| name.contains(FEATURE))) {
-            findings.push(format!("{} has {FEATURE} on by default", package.name));
+        let enables =
+            |name: &String| name.contains(CRATE) || (package.name.as_str() == CRATE && name == FEATURE);
+        if package.features.get("default").is_some_and(|on| on.iter().any(enables)) {
+            findings.push(format!("{} enables {CRATE} by default", package.name));
         }
         for dependency in &package.dependencies {
-            let switched = dependency.features.iter().any(|name| name.contains(FEATURE));
+            let switched = dependency.name == CRATE && dependency.features.iter().any(|name| name == FEATURE);
             let normal = dependency.kind == cargo_metadata::DependencyKind::Normal;
             if switched && normal && layers::layer(package) != Some("tool") {
-                findings.push(format!("{} switches {FEATURE} on in {}", package.name, dependency.name));
+                findings.push(format!("{} enables {CRATE}", package.name));
             }
         }
     }

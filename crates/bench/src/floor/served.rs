@@ -4,15 +4,15 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
+use fuse_mount::{Look, MountError, MountPoint, Mounted};
 use fuser::{Filesystem, InitFlags, KernelConfig};
-use mounts::{Look, MountError, MountPoint, Mounted};
 
 /// As many as read the requests of a volume's mount.
 const THREADS: usize = 2;
 
 /// Mounts it on `dir`, and serves it until it is unmounted or the process ends. Its `init` has to call [`agree`].
 pub(super) fn start(filesystem: impl Filesystem, dir: &Path, source: &str) -> Result<MountPoint, MountError> {
-    let Mounted { device, place } = mounts::mount(dir, source)?;
+    let Mounted { device, place } = fuse_mount::mount(dir, source)?;
     match serve(filesystem, device) {
         Ok(()) => Ok(place),
         Err(error) => {
@@ -43,21 +43,21 @@ pub(super) fn stop(place: &MountPoint) -> io::Result<()> {
 
 /// Fills in the same answer to FUSE_INIT as a volume's mount gives; an error if the kernel is too old.
 pub(super) fn agree(config: &mut KernelConfig) -> io::Result<()> {
-    config.add_capabilities(InitFlags::from_bits_retain(mounts::NEEDED)).map_err(|lacking| {
+    config.add_capabilities(InitFlags::from_bits_retain(fuse_mount::NEEDED)).map_err(|lacking| {
         let text = format!("this kernel's FUSE lacks {lacking:?}; Linux 5.12 and later have it");
         io::Error::new(io::ErrorKind::Unsupported, text)
     })?;
-    let offered = InitFlags::from_bits_retain(mounts::WANTED) & config.capabilities();
+    let offered = InitFlags::from_bits_retain(fuse_mount::WANTED) & config.capabilities();
     if config.add_capabilities(offered).is_err() {
         return Err(io::Error::other("a capability of the kernel was refused by its own list"));
     }
     let out_of_range = |_| io::Error::other("a limit of the FUSE connection is out of range");
-    config.set_max_write(mounts::TRANSFER_MAX).map_err(out_of_range)?;
+    config.set_max_write(fuse_mount::TRANSFER_MAX).map_err(out_of_range)?;
     config
-        .set_max_background(mounts::BACKGROUND_MAX)
+        .set_max_background(fuse_mount::BACKGROUND_MAX)
         .map_err(|_| io::Error::other("the number of background requests is out of range"))?;
     config
-        .set_congestion_threshold(mounts::CONGESTED_FROM)
+        .set_congestion_threshold(fuse_mount::CONGESTED_FROM)
         .map_err(|_| io::Error::other("the congestion threshold is out of range"))?;
     Ok(())
 }

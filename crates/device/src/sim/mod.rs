@@ -258,7 +258,7 @@ impl State {
                     self.cache.persist_write(op);
                 }
             }
-            OpKind::Flush if planted::is(planted::Bug::NoFlush) || self.faults.cache_lies(op) => {}
+            OpKind::Flush if planted_bugs::is(planted_bugs::Bug::NoFlush) || self.faults.cache_lies(op) => {}
             OpKind::Flush => self.cache.persist_flushed(op),
         }
         Ok(())

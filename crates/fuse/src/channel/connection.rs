@@ -4,7 +4,7 @@ use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
-use mounts::Agreed;
+use fuse_mount::Agreed;
 use rustix::io::retry_on_intr;
 use types::Errno;
 

@@ -35,7 +35,7 @@ impl Header {
             len,
             opcode,
             unique,
-            resent: unique & mounts::RESENT != 0,
+            resent: unique & fuse_mount::RESENT != 0,
             node: Ino(fields.u64()?),
             uid: fields.u32()?,
             gid: fields.u32()?,
@@ -60,7 +60,7 @@ impl Header {
 
     /// The number of the request, without the resend bit.
     pub(super) fn request(&self) -> u64 {
-        self.unique & !mounts::RESENT
+        self.unique & !fuse_mount::RESENT
     }
 
     pub(super) fn ctx(&self) -> Ctx {

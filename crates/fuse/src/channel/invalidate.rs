@@ -23,7 +23,7 @@ const EXPIRE_ONLY: u32 = 1;
 
 /// Invalidates all of it. Waits for changes that are under way in a directory, so no request may wait for this.
 ///
-/// `expires`: see [`mounts::Agreed::expires`]. Kernels that do not would take away what is mounted below a name;
+/// `expires`: see [`fuse_mount::Agreed::expires`]. Kernels that do not would take away what is mounted below a name;
 /// there an entry may stay stale after its caller was killed, for as long as the kernel was told to cache it.
 pub(super) fn invalidate_all(connection: &Connection, expires: bool) {
     let StaleKernelState { mut inodes, names } = connection.server.stale_kernel_state();
@@ -53,15 +53,15 @@ fn notify_apart<T: Send>(
     device: BorrowedFd<'_>,
     notify: impl FnOnce(BorrowedFd<'_>) -> T + Send,
 ) -> io::Result<T> {
-    let notifier = mounts::notifier(device)?;
-    mounts::apart(Some(notifier.as_fd()), || notify(notifier.as_fd()))
+    let notifier = fuse_mount::notifier(device)?;
+    fuse_mount::apart(Some(notifier.as_fd()), || notify(notifier.as_fd()))
 }
 
 fn expire(device: BorrowedFd<'_>, parent: Ino, name: &[u8]) {
     invalidate_entry(device, parent, name, EXPIRE_ONLY);
 }
 
-/// Drops the kernel's unused dentries of these inodes, see [`mounts::Agreed::prunes`]. It would keep them, and the inodes with them,
+/// Drops the kernel's unused dentries of these inodes, see [`fuse_mount::Agreed::prunes`]. It would keep them, and the inodes with them,
 /// until it needs memory. Takes no lock that a request may hold. Blocks.
 ///
 /// # Errors

@@ -35,7 +35,7 @@ pub(super) struct Asked {
     /// How many names are asked for, without and with attributes.
     pub(super) names: u32,
     pub(super) plus: u32,
-    /// SETXATTR says more: see [`mounts::Agreed::tells_groups`].
+    /// SETXATTR says more: see [`fuse_mount::Agreed::tells_groups`].
     pub(super) tells_groups: bool,
 }
 
@@ -72,7 +72,7 @@ pub(super) fn request(header: &Header, body: &[u8], asked: Asked) -> Result<Call
         code::FALLOCATE => fallocate(ino, call),
         code::LSEEK => seek(ino, call),
         code::COPY_FILE_RANGE | code::COPY_FILE_RANGE_64 => copy(header, call),
-        code::INTERRUPT => Ok(Call::Interrupt(call.u64()? & !mounts::RESENT)),
+        code::INTERRUPT => Ok(Call::Interrupt(call.u64()? & !fuse_mount::RESENT)),
         code::DESTROY => Ok(Call::Done),
         code::NOTIFY_REPLY => Ok(Call::Ignore),
         code::SYNCFS => run(Op::SyncFs, Shape::Empty),
@@ -284,7 +284,7 @@ fn fallocate(ino: Ino, fields: &mut Fields<'_>) -> Result<Call, Malformed> {
 fn ioctl(fields: &mut Fields<'_>) -> Result<Call, Malformed> {
     fields.skip::<12>()?; // handle, flags
     match fields.u32()? {
-        mounts::SYNC => run(Op::SyncFs, Shape::Ioctl),
+        fuse_mount::SYNC => run(Op::SyncFs, Shape::Ioctl),
         _ => Ok(Call::Refuse(Errno::ENOTTY)),
     }
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use mounts::Agreed;
+use fuse_mount::Agreed;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno as SystemErrno;
 use tokio::sync::watch;
@@ -81,7 +81,7 @@ fn serve(
                 connection.server.resent_requests().wait(|| false);
             }
             let resends_ended = ResendsEnded(&connection);
-            let mut buffer = Buffer::new(agreed.max_write.max(mounts::TRANSFER_MAX));
+            let mut buffer = Buffer::new(agreed.max_write.max(fuse_mount::TRANSFER_MAX));
             if let Some(left) = left {
                 finish(&connection, &mut buffer, left);
                 drop(resends_ended);

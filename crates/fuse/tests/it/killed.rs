@@ -8,7 +8,7 @@ use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use fuse::{HeldMount, Session};
-use mounts::{MountPoint, Way};
+use fuse_mount::{MountPoint, Way};
 use namespace::Attr;
 use rustix::process::{Pid, Signal, kill_process};
 use vfs::{Op, Outcome};
@@ -194,12 +194,15 @@ fn from_elsewhere() -> Option<Fixture> {
         .stdin(Stdio::from(device.try_clone().expect("a descriptor")))
         .status();
     assert!(mounter.expect("unshare").success());
-    let row =
-        mounts::rows().expect("the mount table").into_iter().rfind(|row| row.dir == dir).expect("its row");
+    let row = fuse_mount::rows()
+        .expect("the mount table")
+        .into_iter()
+        .rfind(|row| row.dir == dir)
+        .expect("its row");
     let place = MountPoint { dir: dir.clone(), way: Way::Privileged, dev: row.dev, id: row.id };
     let runtime = crate::runtime();
     let memory = Memory::new();
-    let begun = mounts::shake_hands(device.as_fd()).map(|agreed| {
+    let begun = fuse_mount::shake_hands(device.as_fd()).map(|agreed| {
         let kept = HeldMount { device, place: place.clone(), agreed, was_served: false, requests: None };
         Session::resume(memory.clone(), &kept, 1, runtime.handle().clone())
     });

@@ -30,7 +30,7 @@ fn another(mount: &Fixture) -> Result<Session, MountError> {
 }
 
 fn begin(mount: &Fixture, dir: &Path, source: &str) -> Result<Session, MountError> {
-    let begun = mounts::begin(dir, source)?;
+    let begun = fuse_mount::begin(dir, source)?;
     let runtime = mount.runtime.handle().clone();
     Ok(Session::resume(Memory::new(), &begun.into(), 2, runtime).expect("served"))
 }
@@ -60,7 +60,7 @@ fn a_mount_point_in_use_is_refused_by_name() {
     assert!(fs::metadata(&mount.dir).is_ok(), "the first mount still works");
     let (_folder, dir) = folder();
     rustix::mount::mount("scratch", &dir, "tmpfs", MountFlags::empty(), None).expect("a tmpfs");
-    let refused = mounts::begin(&dir, "holdfast:other");
+    let refused = fuse_mount::begin(&dir, "holdfast:other");
     rustix::mount::unmount(&dir, UnmountFlags::empty()).expect("umount");
     assert!(matches!(refused.err(), Some(MountError::Busy { what, .. }) if what == "scratch (tmpfs)"));
 }
@@ -208,6 +208,6 @@ fn a_mount_point_that_is_none_is_refused() {
         return;
     }
     let (_folder, dir) = folder();
-    let refused = mounts::begin(&dir.join("none"), "holdfast:v");
+    let refused = fuse_mount::begin(&dir.join("none"), "holdfast:v");
     assert!(matches!(refused.err(), Some(MountError::NoMountPoint(_))));
 }

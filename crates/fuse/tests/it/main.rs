@@ -66,7 +66,7 @@ fn fixture() -> Option<Fixture> {
     let (folder, dir) = folder();
     let memory = Memory::new();
     let runtime = runtime();
-    let begun = mounts::begin(&dir, "holdfast:tested").expect("a mount");
+    let begun = fuse_mount::begin(&dir, "holdfast:tested").expect("a mount");
     let session = Session::resume(memory.clone(), &begun.into(), 1, runtime.handle().clone());
     let session = session.expect("served");
     Some(Fixture { memory, session, dir, runtime, _folder: folder, _alone: alone })

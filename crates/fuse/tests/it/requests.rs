@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 
 use fuse::{HeldMount, ResumeError, Session};
-use mounts::{Agreed, Begun, MountPoint, NEEDED, Way};
+use fuse_mount::{Agreed, Begun, MountPoint, NEEDED, Way};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socketpair};
 use tokio::runtime::Runtime;
 use vfs::Op;
@@ -146,7 +146,7 @@ fn what_was_answered_is_not_run() {
     }
     let _alone = crate::ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let (_folder, dir) = crate::folder();
-    let Begun { device, place, agreed } = mounts::begin(&dir, "holdfast:kept").expect("a mount");
+    let Begun { device, place, agreed } = fuse_mount::begin(&dir, "holdfast:kept").expect("a mount");
     let slot_len = (80 + agreed.max_write as usize).next_multiple_of(PAGE);
     let head = padded([&b"HFREQS\x01\x00"[..], &(slot_len as u64).to_ne_bytes()].concat(), PAGE);
     let left = padded(mkdir(1 << 20, "answered"), slot_len);

@@ -13,7 +13,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use fuse::{Filesystem, HeldMount, OpFuture, ResumeError, Session};
-use mounts::{Agreed, Begun, MountPoint};
+use fuse_mount::{Agreed, Begun, MountPoint};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use types::{Errno, Ino};
 use vfs::{Ctx, Op, Outcome};
@@ -115,7 +115,7 @@ fn read_kept(folder: &Path, device: OwnedFd) -> HeldMount {
     };
     let place = MountPoint {
         dir: folder.join("mount"),
-        way: mounts::Way::Privileged,
+        way: fuse_mount::Way::Privileged,
         dev: (0, n[5] as u32),
         id: n[6],
     };
@@ -264,7 +264,7 @@ fn kill_servers(keep: bool) {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let (_folder, folder) = folder();
     fs::create_dir(folder.join("mount")).expect("a mount point");
-    let mounted = mounts::begin(&folder.join("mount"), "holdfast:kept").expect("a mount");
+    let mounted = fuse_mount::begin(&folder.join("mount"), "holdfast:kept").expect("a mount");
     let place = mounted.place.clone();
     write_kept(&folder, &place, &mounted.agreed);
     let requests = fuse::request_memory().expect("memory");
@@ -299,7 +299,7 @@ fn kill_servers(keep: bool) {
 /// A server and an application on a new mount, and a descriptor of its device.
 fn start_both(folder: &Path, server: &str, application: &str) -> (Running, OwnedFd) {
     fs::create_dir(folder.join("mount")).expect("a mount point");
-    let begun = mounts::begin(&folder.join("mount"), "holdfast:kept").expect("a mount");
+    let begun = fuse_mount::begin(&folder.join("mount"), "holdfast:kept").expect("a mount");
     write_kept(folder, &begun.place, &begun.agreed);
     let server = start(server, folder, Stdio::from(begun.device.try_clone().expect("a descriptor")));
     let applications = vec![start(application, folder, Stdio::null())];
@@ -339,7 +339,7 @@ fn a_server_that_is_killed_in_a_notification_ends_and_its_callers_get_errors() {
     wait_until("the server waits for the directory", || threads().flatten().any(waits));
     running.server.kill().expect("killed");
     running.applications.iter_mut().chain([&mut running.server]).for_each(wait_for_end);
-    assert!(mounts::is_dead(&running.place.dir));
+    assert!(fuse_mount::is_dead(&running.place.dir));
 }
 
 #[test]
@@ -349,7 +349,7 @@ fn a_mount_is_not_resumed_as_something_else() {
     }
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let (_folder, dir) = folder();
-    let Begun { device, place, agreed } = mounts::begin(&dir, "holdfast:kept").expect("a mount");
+    let Begun { device, place, agreed } = fuse_mount::begin(&dir, "holdfast:kept").expect("a mount");
     let runtime = crate::runtime();
     let resume = |agreed| {
         let (device, place) = (device.try_clone().expect("a descriptor"), place.clone());

@@ -1,6 +1,6 @@
 use super::{BadMessage, MESSAGE_MAX, Message, Role, TEXT_MAX};
 use crate::fd_store::{Name, StoredMount};
-use mounts::{Agreed, MountPoint, Way};
+use fuse_mount::{Agreed, MountPoint, Way};
 use proptest::prelude::{Strategy, any, proptest};
 
 const HEADER: usize = 16;

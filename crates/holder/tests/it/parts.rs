@@ -134,7 +134,7 @@ fn engine(folder: &Path) {
     let device = device.expect("a descriptor");
     remember(folder, &mut client, &mut taken);
     put_what_is_asked(folder, &mut client, &mut taken);
-    mounts::ask_for_resend(device.as_fd()).expect("Linux 6.9");
+    fuse_mount::ask_for_resend(device.as_fd()).expect("Linux 6.9");
     let (stopped, stop) = UnixStream::pair().expect("sockets");
     signal_hook::low_level::pipe::register(signal_hook::consts::SIGTERM, stop).expect("registered");
     let mut server = serving::Server::new(device);

@@ -62,7 +62,7 @@ impl Server {
         message.extend(STALLED.as_bytes());
         message.push(0);
         std::thread::spawn(move || {
-            mounts::apart(Some(device.as_fd()), || rustix::io::write(&device, &message))
+            fuse_mount::apart(Some(device.as_fd()), || rustix::io::write(&device, &message))
         });
     }
 

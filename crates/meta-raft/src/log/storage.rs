@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::{LogState, OptionalSend};
-use planted::Bug;
+use planted_bugs::Bug;
 use tokio::sync::{mpsc, oneshot};
 
 use super::recover::{Contents, Logged};
@@ -145,7 +145,7 @@ impl RaftLogStorage<Types> for GroupLog {
         let ballot = vote.into();
         // `vote_lsn` stays at the older vote until this one is durable.
         self.shared.contents().vote = Some(ballot);
-        if planted::is(Bug::VoteNotDurable) {
+        if planted_bugs::is(Bug::VoteNotDurable) {
             return self.send(vec![Record::Vote(ballot)], Done::Nothing).await;
         }
         self.write(vec![Record::Vote(ballot)]).await
@@ -172,7 +172,7 @@ impl RaftLogStorage<Types> for GroupLog {
                 records.push(record);
             }
         }
-        if planted::is(Bug::EntryNotDurable) {
+        if planted_bugs::is(Bug::EntryNotDurable) {
             callback.io_completed(Ok(()));
             return self.send(records, Done::Nothing).await;
         }
@@ -187,7 +187,7 @@ impl RaftLogStorage<Types> for GroupLog {
             contents.truncations += 1;
         }
         let mut record = keep;
-        if planted::is(Bug::TruncateTooMuch) {
+        if planted_bugs::is(Bug::TruncateTooMuch) {
             record = keep.map(|keep| Position { index: keep.index.saturating_sub(1), ..keep });
         }
         self.write(vec![Record::Truncate(record)]).await?;

@@ -152,7 +152,7 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
                         Some(self.appending.read().await)
                     }
                 };
-                if planted::is(planted::Bug::ApplyUncommitted) {
+                if planted_bugs::is(planted_bugs::Bug::ApplyUncommitted) {
                     committed = committed.max(entries.last().map(|(at, _)| *at));
                 }
                 let rpc = AppendEntriesRequest::<Types> {

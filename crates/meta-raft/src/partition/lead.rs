@@ -129,7 +129,7 @@ impl Leadership {
         };
         let leads = is_leader && has_caught_up && !is_given_up && is_heard;
         lease.term = told.current_term;
-        let relied_on = if planted::is(planted::Bug::LongLease) { LEASE * 10 } else { RELIED_ON };
+        let relied_on = if planted_bugs::is(planted_bugs::Bug::LongLease) { LEASE * 10 } else { RELIED_ON };
         lease.until = match heard {
             Some(heard) if leads => heard.saturating_add(relied_on),
             _ => Duration::ZERO,

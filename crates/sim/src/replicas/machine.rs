@@ -10,7 +10,7 @@ use journal::{Log, Shape};
 use meta_raft::{
     Beat, Group, Host, JournalLog, LogBackend, LogError, Namespace, Setup, SimRows, draw, open, sleep,
 };
-use planted::Bug;
+use planted_bugs::Bug;
 use types::{ByteOffset, Nanos};
 
 use super::net::{Net, Seen};
@@ -178,7 +178,7 @@ impl Machine {
     /// All that it had is gone. What starts there now is another replica.
     pub async fn wipe(&mut self, clock: &SimClock) {
         let mut blank = Machine::new(self.address.clone(), clock, &self.net, &self.trouble).await;
-        if planted::is(Bug::SameReplicaId) {
+        if planted_bugs::is(Bug::SameReplicaId) {
             blank.id = self.id;
         }
         *self = blank;

@@ -377,7 +377,7 @@ fn requests_without_an_operation() {
     assert_eq!(call(code::DESTROY, b""), Ok(Call::Done));
     assert_eq!(call(code::NOTIFY_REPLY, b"any"), Ok(Call::Ignore));
     assert_eq!(call(code::IOCTL, &[0; 32]), Ok(Call::Refuse(Errno::ENOTTY)));
-    let sync = fields(|m| _ = m.u64(3).u32(0).u32(mounts::SYNC).u64(0).u64(0));
+    let sync = fields(|m| _ = m.u64(3).u32(0).u32(fuse_mount::SYNC).u64(0).u64(0));
     assert_eq!(call(code::IOCTL, &sync), Ok(Call::Run(Op::SyncFs, Shape::Ioctl)));
     assert_eq!(call(code::SYNCFS, &[0; 8]), Ok(Call::Run(Op::SyncFs, Shape::Empty)));
     for (opcode, mode) in [(code::GETLK, libc::F_UNLCK), (code::GETLK, 7), (code::SETLK, 7)] {

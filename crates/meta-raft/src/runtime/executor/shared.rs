@@ -10,7 +10,7 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 use clock::{Clock, SimClock};
-use helping::Help;
+use inline_poll::Help;
 
 /// A future that the executor owns.
 pub(super) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -146,7 +146,7 @@ impl Shared {
         state.ready.insert(id);
         let sleeps = state.asleep.is_some();
         drop(state);
-        if sleeps && !helping::leave(Arc::clone(self) as Arc<dyn Help>) {
+        if sleeps && !inline_poll::leave(Arc::clone(self) as Arc<dyn Help>) {
             self.wake_own();
         }
     }

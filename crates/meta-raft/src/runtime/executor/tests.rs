@@ -133,7 +133,7 @@ fn answering() -> (std::thread::JoinHandle<()>, mpsc::UnboundedSender<(bool, one
 /// Calls, and helps as long as that is of use. Answers on which thread it was answered.
 fn call(send: &mpsc::UnboundedSender<(bool, oneshot::Sender<ThreadId>)>, slow: bool) -> ThreadId {
     let (told, mut heard) = oneshot::channel();
-    let scope = helping::Scope::enter();
+    let scope = inline_poll::Scope::enter();
     send.send((slow, told)).expect("it runs");
     while heard.is_empty() && scope.help() {}
     drop(scope);

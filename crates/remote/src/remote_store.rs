@@ -14,11 +14,11 @@ use store::{
 use types::{Epoch, FragmentId, GroupId};
 
 use crate::failure::Failure;
-use crate::heads::{
+use crate::kind;
+use crate::messages::{
     CheckDone, FenceCall, FetchCall, FetchDone, GrowCall, GrowDone, HaveDone, IdsCall, KnownGroup, ListCall,
     ListDone, PutCall, PutDone, ReadCall, ReadDone, decode, fragment_id,
 };
-use crate::kind;
 
 /// The heartbeat timeout of a node during a call; heartbeats come each second. After it the caller fails over to another copy or
 /// group. A disk that is only slow does not time out.
@@ -272,7 +272,7 @@ impl FragmentStore for RemoteStore {
         let asked = self.ask::<ListDone>(kind::LIST, call.encode_to_vec(), IoVec::new());
         Box::pin(async move {
             let (done, _) = asked.await.map_err(|wrong| ListError::Io(wrong.io()))?;
-            let info = |one: crate::heads::Fragment| {
+            let info = |one: crate::messages::Fragment| {
                 let id = fragment_id(&one.id).map_err(|_| ListError::Io(IoError::Gone))?;
                 Ok(FragmentInfo { id, stored_len: one.stored_len, epoch: Epoch(one.epoch) })
             };

@@ -8,7 +8,7 @@ use identity::Role;
 use rpc::{CallError, Limits, Link, Message, RefusedCode, Rejection, Repeat};
 
 use super::{Cluster, Counts, listener, metadata_with};
-use crate::{Metadata, Stores, kind};
+use crate::{AgentServer, Metadata, kind};
 
 /// How a call with this head ends.
 async fn ask(link: &Link, kind: u16, head: &[u8]) -> Option<RefusedCode> {
@@ -40,7 +40,7 @@ async fn an_agent_counts_what_it_refuses() {
     let (cluster, counts) = (Cluster::new(), Arc::new(Counts::default()));
     let (who, counted) = (cluster.credentials(Role::Agent, "a"), counts.clone());
     let stores =
-        Stores::new(Vec::new(), Arc::clone(&who), Limits::default(), move |why| counted.rejected(why));
+        AgentServer::new(Vec::new(), Arc::clone(&who), Limits::default(), move |why| counted.rejected(why));
     let (listener, at) = listener().await;
     tokio::spawn(rpc::serve(listener, who, Limits::default(), stores));
     let [client, metadata] = [Role::Client, Role::Metadata].map(|role| cluster.link(at, Role::Agent, role));

@@ -12,18 +12,18 @@ use store::{DiskId, FetchError, FragmentInfo, FragmentStore, PutAck};
 use types::{Epoch, GroupId};
 
 use crate::failure::Failure;
-use crate::heads::{
+use crate::kind;
+use crate::messages::{
     CheckDone, FenceCall, FetchCall, FetchDone, Fragment, GrowCall, GrowDone, HaveDone, IdsCall, ListCall,
     ListDone, Malformed, PutCall, PutDone, ReadCall, ReadDone, decode, disk_id, fragment_id, fragment_ids,
 };
-use crate::kind;
 use crate::others::PeerAgents;
 
 /// The most fragments that one answer lists.
 const LIST_MAX: u32 = 16_384;
 
 /// The server of an agent's disks.
-pub struct Stores {
+pub struct AgentServer {
     disks: BTreeMap<DiskId, Arc<dyn FragmentStore>>,
     others: PeerAgents,
     served: AtomicU64,
@@ -33,15 +33,15 @@ pub struct Stores {
 /// The head and bulk of an answer, or the error of the disk.
 type Done = Result<(Vec<u8>, IoVec), Failure>;
 
-impl Stores {
+impl AgentServer {
     /// Serves these disks with the certificate `who`. `rejected` is called for each connection and call that is refused.
     pub fn new(
         disks: Vec<(DiskId, Arc<dyn FragmentStore>)>,
         who: Arc<Credentials>,
         limits: Limits,
         rejected: impl Fn(Rejection) + Send + Sync + 'static,
-    ) -> Arc<Stores> {
-        Arc::new(Stores {
+    ) -> Arc<AgentServer> {
+        Arc::new(AgentServer {
             disks: disks.into_iter().collect(),
             others: PeerAgents::new(who, limits),
             served: AtomicU64::new(0),
@@ -195,7 +195,7 @@ fn may(role: Role, kind: u16) -> bool {
     }
 }
 
-impl Serve for Stores {
+impl Serve for AgentServer {
     fn call(&self, peer: &Arc<Name>, call: Message) -> Later<Result<Message, Refused>> {
         let kind = call.kind;
         if matches!(peer.role, Role::Client | Role::Operator) {

@@ -1,6 +1,6 @@
 //! Bugs that tests plant on purpose, to see that they are caught.
 //!
-//! A suite that has never failed proves little. With the feature `planted-bugs` a run chooses one bug by [`plant`];
+//! A suite that has never failed proves little. With the feature `enabled` a run chooses one bug by [`plant`];
 //! without it [`is`] is a constant `false`, and nothing of this is left in the program.
 
 /// A mistake that one place in the code makes while it is planted.
@@ -65,23 +65,23 @@ impl Bug {
     }
 }
 
-#[cfg(feature = "planted-bugs")]
+#[cfg(feature = "enabled")]
 static PLANTED: core::sync::atomic::AtomicU8 = core::sync::atomic::AtomicU8::new(0);
 
 /// Plants `bug` for the rest of the process, or until another call; `None` removes it.
-#[cfg(feature = "planted-bugs")]
+#[cfg(feature = "enabled")]
 pub fn plant(bug: Option<Bug>) {
     PLANTED.store(bug.map_or(0, |bug| bug as u8), core::sync::atomic::Ordering::Relaxed);
 }
 
 /// Whether `bug` is planted.
-#[cfg(feature = "planted-bugs")]
+#[cfg(feature = "enabled")]
 pub fn is(bug: Bug) -> bool {
     PLANTED.load(core::sync::atomic::Ordering::Relaxed) == bug as u8
 }
 
 /// Whether `bug` is planted: never, in this build.
-#[cfg(not(feature = "planted-bugs"))]
+#[cfg(not(feature = "enabled"))]
 #[inline(always)]
 pub const fn is(_bug: Bug) -> bool {
     false

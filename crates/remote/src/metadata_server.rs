@@ -11,12 +11,12 @@ use prost::Message as _;
 use rpc::{Later, Message, Refused, RefusedCode, Rejection, Serve};
 use types::{ExtentId, GroupId, LayoutId};
 
-use crate::heads::{
+use crate::agent_server::unknown;
+use crate::kind;
+use crate::messages::{
     BadCopyCall, HereCall, LostCall, Malformed, MapCall, NodeNameCall, NodeNameDone, decode, disk_id,
 };
-use crate::kind;
 use crate::nodes::Nodes;
-use crate::stores::unknown;
 
 /// The long-poll timeout of a request for the next map. Each request counts as a heartbeat of its client.
 const POLL: Duration = Duration::from_secs(1);
@@ -40,15 +40,15 @@ pub trait Metadata: Send + Sync + 'static {
 }
 
 /// The server for clients, agents and operators.
-pub struct Door {
+pub struct MetadataServer {
     metadata: Arc<dyn Metadata>,
     nodes: Arc<Nodes>,
 }
 
-impl Door {
+impl MetadataServer {
     /// A server over this service and this membership.
-    pub fn new(metadata: Arc<dyn Metadata>, nodes: Arc<Nodes>) -> Arc<Door> {
-        Arc::new(Door { metadata, nodes })
+    pub fn new(metadata: Arc<dyn Metadata>, nodes: Arc<Nodes>) -> Arc<MetadataServer> {
+        Arc::new(MetadataServer { metadata, nodes })
     }
 
     fn begin(
@@ -74,7 +74,7 @@ impl Door {
                 let call: MapCall = decode(&head)?;
                 let mut maps = nodes.maps();
                 Box::pin(async move {
-                    let is_new = |map: &Arc<crate::heads::MapDone>| {
+                    let is_new = |map: &Arc<crate::messages::MapDone>| {
                         map.number > 0 && (map.life, map.number) != (call.life, call.number)
                     };
                     let _ = tokio::time::timeout(POLL, maps.wait_for(is_new)).await; // after it, the same map is sent
@@ -146,7 +146,7 @@ fn may(role: Role, kind: u16) -> bool {
     }
 }
 
-impl Serve for Door {
+impl Serve for MetadataServer {
     fn call(&self, peer: &Arc<Name>, call: Message) -> Later<Result<Message, Refused>> {
         let Message { kind, head, .. } = call;
         if matches!(peer.role, Role::Client | Role::Operator) {

@@ -1,47 +1,47 @@
 //! Other nodes over RPC, behind the traits of local parts: a remote disk is a [`store::FragmentStore`], the cluster map an
 //! [`extents::Placement`], the metadata service a [`meta_client::MetaService`].
 //!
-//! An agent serves its disks ([`Stores`]) and sends the metadata service a heartbeat each second ([`announce`]).
+//! An agent serves its disks ([`AgentServer`]) and sends the metadata service a heartbeat each second ([`announce`]).
 //! Beside that service [`Nodes`] has the membership: the live nodes, whose disks it gives to the placement driver. A client
 //! follows the cluster map ([`Map`]). docs/FORMATS/rpc.md has the messages.
 //!
 //! | module | has |
 //! |---|---|
 //! | `nodes`, `announce` | membership: which nodes are alive, by their heartbeats; the heartbeat of an agent |
-//! | `gate`, `door` | the RPC server of the metadata service: redirects to the leader; calls of clients, agents and operators, each by its role |
+//! | `redirect`, `metadata_server` | the RPC server of the metadata service: redirects to the leader; calls of clients, agents and operators, each by its role |
 //! | `map` | the cluster map on a client, by long polling: placement groups and disks |
-//! | `stores`, `others` | the RPC server of an agent's disks; its connections to other agents, for re-replication and repair |
+//! | `agent_server`, `others` | the RPC server of an agent's disks; its connections to other agents, for re-replication and repair |
 //! | `remote_store`, `failure` | a disk on another node, with its timeout; store errors on the wire |
 //! | `replicas` | the transport of Raft messages |
 //! | `wire`, `overseer` | clients of the metadata service: of a mount, of an operator |
 //! | `places` | DNS resolution |
-//! | `kind`, `heads` | RPC messages: their numbers; their fields in protobuf |
+//! | `kind`, `messages` | RPC messages: their numbers; their fields in protobuf |
 
+mod agent_server;
 mod announce;
-mod door;
 mod failure;
-mod gate;
-mod heads;
 mod kind;
 mod map;
+mod messages;
+mod metadata_server;
 mod nodes;
 mod others;
 mod overseer;
 mod places;
+mod redirect;
 mod remote_store;
 mod replicas;
-mod stores;
 #[cfg(test)]
 mod tests;
 mod wire;
 
+pub use agent_server::AgentServer;
 pub use announce::announce;
-pub use door::{Door, Metadata};
-pub use gate::{Gate, Replica};
 pub use map::Map;
+pub use metadata_server::{Metadata, MetadataServer};
 pub use nodes::{NodeStatus, Nodes};
 pub use overseer::OperatorClient;
 pub use places::{place, places};
+pub use redirect::{Redirect, Replica};
 pub use replicas::Replicas;
-pub use stores::Stores;
 pub use wire::{MetadataWire, node_name, node_number};

@@ -6,9 +6,9 @@ use device::IoVec;
 use identity::{Name, Role};
 use rpc::{Later, Message, Refused, RefusedCode, Rejection, Serve};
 
-use crate::door::Door;
+use crate::agent_server::unknown;
 use crate::kind;
-use crate::stores::unknown;
+use crate::metadata_server::MetadataServer;
 
 /// The replica behind the entry.
 pub trait Replica: Send + Sync + 'static {
@@ -23,25 +23,25 @@ pub trait Replica: Send + Sync + 'static {
 }
 
 /// The entry: dispatches calls by the role of the peer, and by whether this replica leads.
-pub struct Gate {
-    me: Weak<Gate>,
+pub struct Redirect {
+    me: Weak<Redirect>,
     replica: Arc<dyn Replica>,
     /// The server, while this replica leads.
-    door: Mutex<Option<Arc<Door>>>,
+    door: Mutex<Option<Arc<MetadataServer>>>,
 }
 
-impl Gate {
+impl Redirect {
     /// An entry of a follower.
-    pub fn new(replica: Arc<dyn Replica>) -> Arc<Gate> {
-        Arc::new_cyclic(|me| Gate { me: Weak::clone(me), replica, door: Mutex::default() })
+    pub fn new(replica: Arc<dyn Replica>) -> Arc<Redirect> {
+        Arc::new_cyclic(|me| Redirect { me: Weak::clone(me), replica, door: Mutex::default() })
     }
 
     /// Sets the server after an election; `None` when the replica has lost leadership.
-    pub fn set_door(&self, door: Option<Arc<Door>>) {
+    pub fn set_door(&self, door: Option<Arc<MetadataServer>>) {
         *self.door.lock().unwrap_or_else(PoisonError::into_inner) = door;
     }
 
-    fn door(&self) -> Option<Arc<Door>> {
+    fn door(&self) -> Option<Arc<MetadataServer>> {
         self.door.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -61,7 +61,7 @@ impl Gate {
     }
 }
 
-impl Serve for Gate {
+impl Serve for Redirect {
     fn begins(&self, peer: &Arc<Name>) -> Option<Arc<dyn Serve>> {
         let gate = self.me.upgrade()?;
         let door = if peer.role == Role::Metadata { None } else { self.door() };
@@ -82,8 +82,8 @@ impl Serve for Gate {
 /// A connection, bound to the leadership in which it began. A late request over an old connection may have been run by another
 /// leader since, and must not be run again by this one.
 struct Connection {
-    gate: Arc<Gate>,
-    door: Option<Arc<Door>>,
+    gate: Arc<Redirect>,
+    door: Option<Arc<MetadataServer>>,
 }
 
 impl Serve for Connection {

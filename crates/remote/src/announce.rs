@@ -8,16 +8,16 @@ use device::IoVec;
 use prost::Message as _;
 use rpc::{Link, Message, Repeat};
 
-use crate::heads::{DiskHead, HereCall};
+use crate::agent_server::AgentServer;
 use crate::kind;
-use crate::stores::Stores;
+use crate::messages::{DiskHead, HereCall};
 
 /// The interval of heartbeats.
 const BEAT: Duration = Duration::from_secs(1);
 
 /// Sends heartbeats to the metadata service behind `metadata`, for ever: these disks are served at `at`. `refused` has a sentence for
 /// each disk that the agent does not use.
-pub async fn announce(metadata: Arc<Link>, at: SocketAddr, stores: Arc<Stores>, refused: Vec<String>) {
+pub async fn announce(metadata: Arc<Link>, at: SocketAddr, stores: Arc<AgentServer>, refused: Vec<String>) {
     let (mut was_heard, mut connected) = (true, metadata.connected());
     loop {
         let disks = stores.disks().iter().map(|(disk, store)| {

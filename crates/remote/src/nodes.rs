@@ -13,7 +13,9 @@ use rpc::{Limits, Link};
 use store::DiskId;
 use tokio::sync::watch;
 
-use crate::heads::{DiskHead, GroupHead, HereCall, Malformed, MapDone, NodeHead, SlotHead, address, disk_id};
+use crate::messages::{
+    DiskHead, GroupHead, HereCall, Malformed, MapDone, NodeHead, SlotHead, address, disk_id,
+};
 use crate::remote_store::{RemoteStore, Said};
 use crate::wire::node_number;
 

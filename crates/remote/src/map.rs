@@ -16,8 +16,10 @@ use store::{DiskId, FragmentStore, Space, StoreFuture};
 use tokio::sync::{mpsc, watch};
 use types::{Epoch, GroupId};
 
-use crate::heads::{BadCopyCall, GroupHead, LostCall, Malformed, MapCall, MapDone, address, decode, disk_id};
 use crate::kind;
+use crate::messages::{
+    BadCopyCall, GroupHead, LostCall, Malformed, MapCall, MapDone, address, decode, disk_id,
+};
 use crate::remote_store::{RemoteStore, Said};
 
 /// The queue of bad copies to report. One that does not fit is found again by the next read.

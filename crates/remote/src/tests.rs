@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 use types::{Epoch, ExtentId, FragmentId, FragmentKind, GroupId, LayoutId, SessionId, VolumeId};
 
 use crate::remote_store::RemoteStore;
-use crate::{Door, Map, Metadata, Nodes, Stores, announce};
+use crate::{AgentServer, Map, Metadata, MetadataServer, Nodes, announce};
 
 struct Cluster(Authority);
 
@@ -96,7 +96,7 @@ async fn agent_of(
     let disk = store::DiskId([node.as_bytes()[0]; 16]);
     let memory: Arc<dyn FragmentStore> = Arc::new(extents::memory::MemoryStore::new(64 << 20));
     let who = cluster.credentials(Role::Agent, node);
-    let stores = Stores::new(vec![(disk, memory)], Arc::clone(&who), Limits::default(), |_| ());
+    let stores = AgentServer::new(vec![(disk, memory)], Arc::clone(&who), Limits::default(), |_| ());
     let (listener, at) = listener().await;
     let link = Link::new(metadata, Role::Metadata, Arc::clone(&who), Limits::default());
     let serving = tokio::spawn(rpc::serve(listener, who, Limits::default(), stores.clone()));
@@ -133,7 +133,7 @@ async fn leader(
     let who = cluster.credentials(Role::Metadata, "m");
     let nodes = Nodes::start(driver, Arc::clone(&who), Limits::default()).expect("nodes");
     let (listener, metadata) = listener().await;
-    let door = Door::new(answers, Arc::clone(&nodes));
+    let door = MetadataServer::new(answers, Arc::clone(&nodes));
     tokio::spawn(rpc::serve(listener, who, Limits::default(), door));
     (nodes, metadata)
 }
@@ -202,7 +202,7 @@ async fn clients_write_and_read_and_delete_nothing() {
         (cluster.credentials(Role::Agent, "a"), vec![(disk, memory.clone() as Arc<dyn FragmentStore>)]);
     let (counts, limits) = (Arc::new(Counts::default()), Limits::default());
     let counted = counts.clone();
-    let stores = Stores::new(disks, Arc::clone(&who), limits, move |why| counted.rejected(why));
+    let stores = AgentServer::new(disks, Arc::clone(&who), limits, move |why| counted.rejected(why));
     let (listener, at) = listener().await;
     tokio::spawn(rpc::serve(listener, who, Limits::default(), stores));
     let remote = |role| RemoteStore::new(disk, cluster.link(at, Role::Agent, role), Default::default());

@@ -11,7 +11,7 @@ use store::{DiskId, Fetch, FetchError, FragmentStore, Put, PutError, ReadError};
 use types::{Epoch, ExtentId, FragmentId, FragmentKind, GroupId, LayoutId, SessionId, VolumeId};
 
 use super::{Cluster, listener};
-use crate::Stores;
+use crate::AgentServer;
 use crate::remote_store::{RemoteStore, Said};
 
 const EPOCH: Epoch = Epoch(1);
@@ -20,7 +20,7 @@ const DISK: DiskId = DiskId([7; 16]);
 /// An agent with one disk.
 struct Agent {
     disk: Arc<MemoryStore>,
-    stores: Arc<Stores>,
+    stores: Arc<AgentServer>,
     at: SocketAddr,
 }
 
@@ -29,7 +29,7 @@ impl Agent {
         let disk = Arc::new(MemoryStore::new(capacity));
         let (who, limits) = (cluster.credentials(Role::Agent, "a"), Limits::default());
         let disks = vec![(DISK, Arc::clone(&disk) as Arc<dyn FragmentStore>)];
-        let stores = Stores::new(disks, Arc::clone(&who), limits.clone(), |_| {});
+        let stores = AgentServer::new(disks, Arc::clone(&who), limits.clone(), |_| {});
         let (listener, at) = listener().await;
         tokio::spawn(rpc::serve(listener, who, limits, stores.clone()));
         Agent { disk, stores, at }

@@ -11,8 +11,8 @@ use prost::Message as _;
 use rpc::{CallError, Link, Message, Repeat};
 use siphasher::sip::SipHasher24;
 
-use crate::heads::{NodeNameCall, NodeNameDone, decode};
 use crate::kind;
+use crate::messages::{NodeNameCall, NodeNameDone, decode};
 
 /// The timeout of a question for a node's name, which only makes a message better.
 const NAMED_WITHIN: Duration = Duration::from_secs(2);
