@@ -1,6 +1,6 @@
 //! `/metrics`: the figures of the status document and the histograms of the mount, in the OpenMetrics text format.
 //!
-//! Names are `holdfast_<part>_<what>_<unit>`; docs/METRICS.md lists them, and a test compares it with a scrape.
+//! Names are `holdfast_<part>_<what>_<unit>`; docs/reference/metrics.md lists them, and a test compares it with a scrape.
 
 use std::collections::BTreeMap;
 

@@ -106,14 +106,17 @@ mod tests {
 
     #[test]
     fn the_page_about_metrics_has_what_a_scrape_has() {
-        let page = include_str!("../../docs/METRICS.md");
+        let page = include_str!("../../docs/reference/metrics.md");
         let text = Figures::default().text();
         let samples = text.lines().filter(|line| !line.starts_with('#'));
         let samples: Vec<&str> = samples.filter_map(|line| line.split(' ').next()).collect();
         let told = page.lines().filter(|line| line.starts_with("| `holdfast_operator_"));
         assert_eq!(told.count(), samples.len());
         for sample in samples {
-            assert!(page.contains(&format!("| `{sample}` | counter |")), "docs/METRICS.md lacks {sample}");
+            assert!(
+                page.contains(&format!("| `{sample}` | counter |")),
+                "docs/reference/metrics.md lacks {sample}"
+            );
         }
     }
 }

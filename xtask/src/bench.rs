@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: runs the benchmarks with a release build, and writes the table of docs/BENCHMARKS.md.
+//! `cargo xtask bench`: runs the benchmarks with a release build, and writes the table of docs/reference/benchmarks.md.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -12,7 +12,7 @@ mod commits;
 mod network;
 
 /// Where the last recorded table stands.
-const PAGE: &str = "docs/BENCHMARKS.md";
+const PAGE: &str = "docs/reference/benchmarks.md";
 const FIGURES: &str = "figures";
 
 /// The subjects that can be measured, as columns.
@@ -21,7 +21,7 @@ const SUBJECTS: [&str; 5] = ["mount", "plain", "memory", "file", "raw"];
 /// Arguments of `bench`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
-    /// Write the table into docs/BENCHMARKS.md.
+    /// Write the table into docs/reference/benchmarks.md.
     #[arg(long)]
     pub record: bool,
 

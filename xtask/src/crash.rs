@@ -48,7 +48,7 @@ pub struct Args {
     #[arg(long, value_name = "N|new", default_value = "1", value_parser = random::seed)]
     pub seed: u64,
 
-    /// Write the result to docs/RESULTS.md.
+    /// Write the result to docs/test-results.md.
     #[arg(long)]
     pub record: bool,
 }
@@ -127,10 +127,10 @@ fn record(args: &Args, notes: &[String]) -> anyhow::Result<()> {
         text.push_str(&format!("- {note}\n"));
     }
     // What other runs noted stands below, in sections of its own.
-    let page = tree::root().join("docs/RESULTS.md");
-    let before = std::fs::read_to_string(&page).context("read docs/RESULTS.md")?;
+    let page = tree::root().join("docs/test-results.md");
+    let before = std::fs::read_to_string(&page).context("read docs/test-results.md")?;
     if let Some(at) = before.find("\n## ") {
         text.push_str(&before[at..]);
     }
-    std::fs::write(page, text).context("write docs/RESULTS.md")
+    std::fs::write(page, text).context("write docs/test-results.md")
 }

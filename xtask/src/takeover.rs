@@ -53,7 +53,7 @@ pub struct Args {
     #[arg(long, default_value = "")]
     pub tuning: String,
 
-    /// Write the pauses to docs/BENCHMARKS.md.
+    /// Write the pauses to docs/reference/benchmarks.md.
     #[arg(long)]
     pub record: bool,
 }

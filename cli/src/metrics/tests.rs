@@ -6,7 +6,7 @@ use client::{BUCKETS, OpKind};
 use uuid::Uuid;
 
 /// Its tables have a row for each metric: `| name | type | labels | help |`.
-const PAGE: &str = include_str!("../../../docs/METRICS.md");
+const PAGE: &str = include_str!("../../../docs/reference/metrics.md");
 
 /// Two reads, one of which failed.
 fn reads() -> OpFigures {
@@ -88,7 +88,7 @@ fn the_page_about_metrics_has_what_a_scrape_has() {
     let outdated: Vec<_> = told.difference(&scraped).collect();
     assert!(
         missing.is_empty() && outdated.is_empty(),
-        "docs/METRICS.md lacks {missing:#?}, and has {outdated:#?}"
+        "docs/reference/metrics.md lacks {missing:#?}, and has {outdated:#?}"
     );
 }
 

@@ -25,7 +25,7 @@ const PIECE: usize = 128 << 10;
 const XATTRS: usize = 64 << 10;
 
 /// After a failover a directory that another mount has moved may be ESTALE while a rename(2) runs on this mount: see
-/// docs/SEMANTICS.md. None takes this long, whatever is killed.
+/// docs/reference/semantics.md. None takes this long, whatever is killed.
 const RENAME_MAX: Duration = Duration::from_secs(10);
 
 /// One of the mounts, with what is open there.

@@ -139,7 +139,7 @@ pub fn renamed(args: &Args) -> anyhow::Result<()> {
     let balance: [[AtomicI64; PLACES]; ITEMS] = Default::default();
     balance.iter().for_each(|places| places[0].store(1, Ordering::Relaxed));
     let (longest, moved) = (Longest::default(), AtomicU64::new(0));
-    // Across a failover less is promised of directories: see docs/SEMANTICS.md.
+    // Across a failover less is promised of directories: see docs/reference/semantics.md.
     let is_exact = |item: usize| !(args.patient && is_dir(item));
     let is_away = |item: usize, error: &std::io::Error| match error.kind() {
         ErrorKind::StaleNetworkFileHandle => !is_exact(item),

@@ -138,10 +138,10 @@ pub fn summary(fault: Fault, pauses: &[Pause]) -> String {
 
 const SECTION: &str = "## Pauses when the engine ends";
 
-/// Puts the table into docs/BENCHMARKS.md, in place of the last one.
+/// Puts the table into docs/reference/benchmarks.md, in place of the last one.
 pub fn record(lines: &[String]) -> anyhow::Result<()> {
-    let page = tree::root().join("docs/BENCHMARKS.md");
-    let text = std::fs::read_to_string(&page).context("read docs/BENCHMARKS.md")?;
+    let page = tree::root().join("docs/reference/benchmarks.md");
+    let text = std::fs::read_to_string(&page).context("read docs/reference/benchmarks.md")?;
     let (before, rest) = text.split_once(SECTION).unwrap_or((&text, ""));
     let after = rest.find("\n## ").map_or("", |at| &rest[at + 1..]);
     let table = format!(
@@ -152,5 +152,5 @@ pub fn record(lines: &[String]) -> anyhow::Result<()> {
     );
     let whole =
         format!("{}\n\n{table}{}{after}", before.trim_end(), if after.is_empty() { "" } else { "\n" });
-    std::fs::write(page, whole).context("write docs/BENCHMARKS.md")
+    std::fs::write(page, whole).context("write docs/reference/benchmarks.md")
 }

@@ -1,4 +1,4 @@
-//! What docs/SEMANTICS.md promises to applications, asked of a real mount: one small test for each sentence that no
+//! What docs/reference/semantics.md promises to applications, asked of a real mount: one small test for each sentence that no
 //! other test guards.
 
 mod beside;

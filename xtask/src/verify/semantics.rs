@@ -1,4 +1,4 @@
-//! Each sentence of docs/SEMANTICS.md names tests that guard it, and they exist.
+//! Each sentence of docs/reference/semantics.md names tests that guard it, and they exist.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,7 +10,7 @@ use super::{Findings, markdown};
 use crate::tree;
 
 /// The page: below its first section everything stands in tables, whose last column is headed [`GUARDS`].
-const PAGE: &str = "docs/SEMANTICS.md";
+const PAGE: &str = "docs/reference/semantics.md";
 const GUARDS: &str = "guards";
 
 /// What is wrong with the guards, if `known` are all there are.

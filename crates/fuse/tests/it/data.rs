@@ -234,7 +234,7 @@ fn what_is_stored_through_a_mapping_is_no_hole() {
     assert_eq!(seek(SeekFrom::Hole(5 * PAGE)), Ok(8 * PAGE), "the end");
 }
 
-/// The kernel's own ways, which docs/SEMANTICS.md has to tell.
+/// The kernel's own ways, which docs/reference/semantics.md has to tell.
 #[test]
 #[allow(unsafe_code)]
 fn a_mapping_is_written_up_to_the_end_and_after_a_time_that_was_set() {

@@ -1,5 +1,5 @@
 //! Differential test: random system calls of root and two ordinary users, each made in the mount and in a folder of
-//! another filesystem, have to return and leave the same. Known differences stand in docs/SEMANTICS.md, and in
+//! another filesystem, have to return and leave the same. Known differences stand in docs/reference/semantics.md, and in
 //! [`put_right`].
 
 mod call;
