@@ -1,11 +1,10 @@
 //! The kernel's FUSE protocol over the vfs: requests in, replies out, and the mounts that they belong to.
 //!
-//! Nothing here knows what an operation means. [`Filesystem`] is the border: a request becomes a [`vfs::Op`], and the
+//! Nothing here knows what an operation means. [`vfs::Filesystem`] is the border: a request becomes a [`vfs::Op`], and the
 //! [`vfs::Outcome`] becomes its reply. A [`Session`] is one mount:
 //!
 //! | module | has |
 //! |---|---|
-//! | `filesystem` | the trait that is served |
 //! | `channel` | each request as an operation, read and answered |
 //! | `server` | how an operation is run |
 //! | `answer`, `listing`, `convert` | outcomes as replies |
@@ -19,7 +18,6 @@ mod answer;
 mod channel;
 mod convert;
 mod figures;
-mod filesystem;
 mod listing;
 mod pages;
 mod prefault;
@@ -31,7 +29,6 @@ mod users;
 
 pub use channel::{drop_names, prune, still_known};
 pub use figures::{BUCKETS, Failures, Figures, LATENCY_BOUNDS_US, OpFigures, OpKind};
-pub use filesystem::{Filesystem, OpFuture};
 pub use fuse_mount::{MountError, check_mount_point, sync};
 pub use resume::{HeldMount, ResumeError, request_memory};
 pub use session::{Ended, Session, UnmountError};

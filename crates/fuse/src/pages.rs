@@ -25,10 +25,9 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 use types::{Errno, FILE_SIZE_MAX, Ino};
-use vfs::{Ctx, Handle, Op, Outcome, SeekTo, StaleKernelState};
+use vfs::{Ctx, Filesystem, Handle, Op, OpFuture, Outcome, SeekTo, StaleKernelState};
 
 use crate::channel::{drop_pages, forget_attributes};
-use crate::filesystem::{Filesystem, OpFuture};
 
 /// A write is under way for less than that, as a rule by far. Pages that were filled before it began are dropped by then.
 const LATELY: Duration = Duration::from_secs(60);

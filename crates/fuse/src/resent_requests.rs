@@ -9,9 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use vfs::{Ctx, Op};
-
-use crate::filesystem::Filesystem;
+use vfs::{Ctx, Filesystem, Op};
 
 /// How often a waiting thread checks whether the reader lives.
 const LOOK: Duration = Duration::from_millis(100);

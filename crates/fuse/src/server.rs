@@ -17,11 +17,10 @@ use inline_poll::Scope;
 use namespace::Cred;
 use tokio::runtime::Handle as Runtime;
 use types::Errno;
-use vfs::{Ctx, Op, Outcome, StaleKernelState};
+use vfs::{Ctx, Filesystem, Op, Outcome, StaleKernelState};
 
 use crate::answer::Answer;
 use crate::figures::{Figures, OpKind};
-use crate::filesystem::Filesystem;
 use crate::listing::Estimate;
 use crate::resent_requests::ResentRequests;
 

@@ -9,10 +9,10 @@ use fuse_mount::{Look, MountPoint};
 use rustix::io::Errno;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
+use vfs::Filesystem;
 
 use crate::channel;
 use crate::figures::Figures;
-use crate::filesystem::Filesystem;
 use crate::pages::PageCoherence;
 use crate::resume::{HeldMount, ResumeError};
 use crate::server::Server;

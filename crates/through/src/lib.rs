@@ -7,6 +7,7 @@
 //! | module | has |
 //! |---|---|
 //! | `through` | the parts of a mount, and the dispatch of operations |
+//! | `filesystem` | the implementation of [`vfs::Filesystem`] |
 //! | `names`, `attrs` | lookup, directories, links, rename, open; attributes, extended attributes, statfs |
 //! | `create` | new inodes, and files that two mounts create at once |
 //! | `claims` | renames of one file on two mounts at once |
@@ -24,6 +25,7 @@ mod attrs;
 mod claims;
 mod compact;
 mod create;
+mod filesystem;
 mod in_flight;
 mod locks;
 mod names;

@@ -6,6 +6,7 @@
 //!
 //! | module | has |
 //! |---|---|
+//! | `filesystem` | the trait that protocol adapters call |
 //! | `op`, `vfs`, `volume` | the operations; which function serves each; the way to the volume's metadata and data |
 //! | `names`, `name_locks`, `dir`, `open`, `attr`, `xattr`, `caller` | names and attributes; what a caller may, where the kernel does not decide |
 //! | `write`, `flusher`, `flush`, `pending_commits` | accepted writes; when they are flushed, how, and what follows once that is durable |
@@ -26,6 +27,7 @@ mod compact;
 mod copy;
 mod dir;
 pub mod errno;
+mod filesystem;
 mod flush;
 mod flusher;
 mod handle;
@@ -60,6 +62,7 @@ mod tests;
 
 pub use caller::{CHECKED, UNNAMED};
 pub use compact::CompactionFigures;
+pub use filesystem::{Filesystem, OpFuture};
 pub use flusher::FlushAllError;
 pub use memory::Memory;
 pub use names::{check_name, rename_mode};

@@ -13,7 +13,7 @@
 //!   is answered [`GRACE`] after the interruption, whatever the signal was. A sync is not, because its reply may
 //!   carry a write-back error.
 //!
-//! What changes something is told ([`crate::Filesystem::interrupt`]): it alone knows whether it has begun, and what it comes
+//! What changes something is told ([`vfs::Filesystem::interrupt`]): it alone knows whether it has begun, and what it comes
 //! to. So is what waits for a lock, of every signal: fcntl(2) and flock(2) say that it ends them. Closing is finished.
 
 use std::collections::{HashMap, VecDeque};

@@ -5,11 +5,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use fuse::{Filesystem, OpFuture};
 use namespace::{Attr, DirEntry, FallocateMode, FileKind, NewKind, SetTime, XattrMode};
 use tokio::sync::Semaphore;
 use types::{Errno, Ino, Nanos};
-use vfs::{Ctx, Handle, Listed, Op, Outcome, SeekTo, StatFs, TimeToLive};
+use vfs::{Ctx, Filesystem, Handle, Listed, Op, OpFuture, Outcome, SeekTo, StatFs, TimeToLive};
 
 /// A write that ends with these is done up to the first of them, as on a disk that fills up.
 pub const NO_ROOM: [u8; 8] = [b'!'; 8];

@@ -12,11 +12,11 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use fuse::{Filesystem, HeldMount, OpFuture, ResumeError, Session};
+use fuse::{HeldMount, ResumeError, Session};
 use fuse_mount::{Agreed, Begun, MountPoint};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use types::{Errno, Ino};
-use vfs::{Ctx, Op, Outcome};
+use vfs::{Ctx, Filesystem, Op, OpFuture, Outcome};
 
 use crate::memory::{Memory, NO_ROOM};
 use crate::{ALONE, able, folder, wait_until};
