@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context;
-
-use crate::image::{self, tar};
-use crate::{shell, test, tree};
+use tooling::image::{self, tar};
+use tooling::{build, shell, tree};
 
 /// Files and folders of the tree, and where they are in the archive. The unit names the program in /usr/local/bin.
 const FILES: &[(&str, &str)] = &[
@@ -20,7 +19,7 @@ const FILES: &[(&str, &str)] = &[
 
 /// Writes the archive of a release build, and says how to install it.
 pub fn run() -> anyhow::Result<()> {
-    test::build_release()?;
+    build::release()?;
     let name = format!("holdfast-{}-{}-linux", image::VERSION, std::env::consts::ARCH);
     let archive = write(&tree::target().join("dist"), &name, &tree::holdfast())?;
     let size = fs::metadata(&archive).context("look at the archive")?.len() >> 20;
@@ -57,7 +56,7 @@ mod tests {
     use std::process::Command;
 
     use super::write;
-    use crate::shell;
+    use tooling::shell;
 
     #[test]
     fn an_unpacked_archive_has_the_command_and_its_licence() {

@@ -1,219 +1,33 @@
-//! `cargo xtask e2e`: a real Kubernetes on this machine with Holdfast in it, and tests for this cluster and any other.
+//! Runs the program of the crate `e2e`, which contains the system tests and benchmarks.
 
-mod checks;
-mod cluster;
-mod images;
-mod lab;
-mod outages;
-mod release;
-mod tools;
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
 
-pub use checks::Tally;
-pub use tools::Module;
+use anyhow::Context;
+use tooling::shell;
+use tooling::suite::Suite;
 
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use crate::dev_build;
 
-use anyhow::{Context, bail, ensure};
-
-use crate::{image, test::setup};
-use cluster::Cluster;
-use lab::Lab;
-
-/// Debian packages that the lab needs, each with a file that shows that it is there.
-pub const PACKAGES: &[setup::Package] = &[
-    ("busybox-static", &["/bin/busybox"]),
-    ("containerd", &["/usr/bin/containerd"]),
-    ("containernetworking-plugins", &["/usr/lib/cni/bridge"]),
-    ("iproute2", &["/usr/sbin/ip", "/sbin/ip"]),
-    ("nftables", &["/usr/sbin/nft"]),
-    ("openssl", &["/usr/bin/openssl"]),
-    ("runc", &["/usr/sbin/runc", "/usr/bin/runc"]),
-    ("socat", &["/usr/bin/socat"]),
-];
-
-/// What test pods are made of in the lab.
-const TEST_IMAGE: &str = "holdfast.test/busybox:1";
-
-/// Where Holdfast is installed.
-pub const NAMESPACE: &str = "holdfast-system";
-
-/// A start that takes longer than this has failed; it takes seconds.
-const NODES_MAX: Duration = Duration::from_secs(120);
-
-/// Arguments of `e2e`.
+/// Arguments that the `e2e` program parses, including `--help`.
 #[derive(clap::Args, Clone, Debug)]
-pub struct Args {
-    #[command(subcommand)]
-    command: Command,
+#[command(disable_help_flag = true)]
+pub struct Forwarded {
+    /// Run this command with --help to see its arguments.
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    args: Vec<OsString>,
 }
 
-#[derive(clap::Subcommand, Clone, Debug)]
-enum Command {
-    /// Start a cluster with Holdfast on all of its nodes, and leave `kubeconfig` and `bin/kubectl` in a folder.
-    Up(Up),
-    /// End the cluster of a folder, and remove the folder.
-    Down {
-        /// The folder that `up` was given.
-        #[arg(long)]
-        dir: PathBuf,
-    },
-    /// Put a new build of Holdfast into a running cluster of this machine.
-    Load {
-        /// The folder that `up` was given.
-        #[arg(long)]
-        dir: PathBuf,
-        /// This program instead of a release build of the tree.
-        #[arg(long, value_name = "FILE")]
-        binary: Option<PathBuf>,
-        /// The tag of its image; without it the one that the chart asks for.
-        #[arg(long, default_value = image::VERSION)]
-        tag: String,
-    },
-    /// Test Holdfast on a cluster.
-    Run {
-        /// How to reach the cluster; without it, what KUBECONFIG names.
-        #[arg(long, value_name = "FILE")]
-        kubeconfig: Option<PathBuf>,
-        /// What test pods are made of; it needs a shell.
-        #[arg(long, default_value = TEST_IMAGE)]
-        image: String,
-        /// Only these tests.
-        names: Vec<String>,
-    },
-    /// Build the programs that the lab needs, and say where they are.
-    Tools {
-        /// Only these.
-        #[arg(default_value = "cluster")]
-        modules: Vec<Module>,
-    },
+/// Builds the program and replaces this process with it.
+pub fn forward(subcommand: &str, args: &Forwarded) -> anyhow::Result<()> {
+    let program = dev_build::program("e2e")?;
+    Err(Command::new(&program).arg(subcommand).args(&args.args).exec())
+        .with_context(|| format!("start {}", program.display()))
 }
 
-/// Arguments of `e2e up`.
-#[derive(clap::Args, Clone, Debug)]
-pub struct Up {
-    /// A new folder for all that the cluster keeps, on a disk: not below /run or /tmp if these are in memory.
-    #[arg(long)]
-    pub dir: PathBuf,
-    /// How many nodes it has.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
-    pub nodes: u8,
-    /// This program instead of a release build of the tree.
-    #[arg(long, value_name = "FILE")]
-    pub binary: Option<PathBuf>,
-    /// Do not install Holdfast: its images are there, and the rest is for you to try.
-    #[arg(long)]
-    pub empty: bool,
-}
-
-/// Runs one of the commands.
-pub fn run(args: &Args) -> anyhow::Result<()> {
-    match &args.command {
-        Command::Up(args) => up(args),
-        Command::Down { dir } => down(dir),
-        Command::Load { dir, binary, tag } => {
-            let lab = Lab::in_folder(dir)?;
-            let program = image::program(binary.as_deref())?;
-            let archive = images::write_product(&lab.images(), &program, tag)?;
-            lab.import(&archive)?;
-            std::fs::remove_file(&archive).context("clear the archive of the image")?;
-            println!(
-                "every node has holdfast.test/holdfast:{tag}; helm upgrade --set-string image.tag={tag} takes it"
-            );
-            Ok(())
-        }
-        Command::Run { kubeconfig, image, names } => {
-            let from_environment = || std::env::var_os("KUBECONFIG").map(PathBuf::from);
-            let kubeconfig = kubeconfig
-                .clone()
-                .or_else(from_environment)
-                .context("name a cluster: --kubeconfig FILE, or KUBECONFIG")?;
-            let tally = checks::run(&Cluster::new(&kubeconfig)?, image, names)?;
-            println!("{tally}");
-            ensure!(tally.failed.is_empty(), "{} tests failed", tally.failed.len());
-            Ok(())
-        }
-        Command::Tools { modules } => {
-            for module in modules {
-                println!("{}", module.build()?.display());
-            }
-            Ok(())
-        }
-    }
-}
-
-/// Refuses a machine that cannot run a node, with what to do about it.
-fn check_machine() -> anyhow::Result<()> {
-    ensure!(rustix::process::geteuid().is_root(), "a node of Kubernetes needs root: run this as root");
-    let missing = setup::missing(PACKAGES);
-    if !missing.is_empty() {
-        bail!("Debian packages are missing: apt-get install --no-install-recommends {}", missing.join(" "));
-    }
-    let groups = std::fs::read_to_string("/proc/self/cgroup").context("read this process's cgroups")?;
-    ensure!(
-        groups.lines().any(|line| line.split(':').nth(1) == Some("memory")),
-        "the lab needs cgroup v1 hierarchies (systemd.unified_cgroup_hierarchy=0 on the kernel's command line); \
-         `cargo xtask e2e run --kubeconfig FILE` tests any other cluster"
-    );
-    Ok(())
-}
-
-/// The package manager of Kubernetes, built if it is missing.
-pub fn helm() -> anyhow::Result<PathBuf> {
-    Ok(Module::Helm.build()?.join("helm"))
-}
-
-/// Starts a cluster, and Holdfast in it.
-pub fn up(args: &Up) -> anyhow::Result<()> {
-    check_machine()?;
-    let lab = Lab::prepare(&args.dir, args.nodes)?;
-    let tools = Module::Cluster.build()?;
-    lab.link(&[tools.join("kubectl"), helm()?])?;
-    let program = image::program(args.binary.as_deref())?;
-    let began = Instant::now();
-    let say = |what: &str| println!("e2e: {:5.1} s  {what}", began.elapsed().as_secs_f64());
-    lab.start(args.nodes, &tools)?;
-    // The control plane starts meanwhile; the nodes wait for the images.
-    let made = images::write_product(&lab.images(), &program, image::VERSION)
-        .and_then(|_| images::write_all(&lab.images(), &tools))
-        .inspect(|()| say("images made"));
-    let dir = lab.dir().display();
-    made.and_then(|()| serve(&lab, args, say)).with_context(|| {
-        format!(
-            "the cluster stays for you to look into, with logs in {dir}/log and {dir}/node*/var/log; \
-             end it with `cargo xtask e2e down --dir {dir}`"
-        )
-    })?;
-    println!("export KUBECONFIG={dir}/kubeconfig PATH={dir}/bin:$PATH");
-    Ok(())
-}
-
-fn serve(lab: &Lab, args: &Up, say: impl Fn(&str)) -> anyhow::Result<()> {
-    lab.wait_served()?;
-    say("API server ready");
-    let cluster = Cluster::new(&lab.kubeconfig())?;
-    for node in 1..=args.nodes {
-        let node = format!("node/node{node}");
-        cluster.wait(NODES_MAX, &["wait", "--for=create", &node])?;
-        cluster.wait(NODES_MAX, &["wait", "--for=condition=Ready", &node])?;
-    }
-    say("nodes ready");
-    if !args.empty {
-        let began = Instant::now();
-        release::install(&cluster, &[])?;
-        release::wait_ready(&cluster)?;
-        say(&format!("Holdfast ready, {:.1} s after `helm install`", began.elapsed().as_secs_f64()));
-    }
-    Ok(())
-}
-
-/// Runs tests on the cluster of a folder.
-pub fn test(dir: &Path, names: &[&str]) -> anyhow::Result<Tally> {
-    let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-    checks::run(&Cluster::new(&Lab::in_folder(dir)?.kubeconfig())?, TEST_IMAGE, &names)
-}
-
-/// Ends the cluster of a folder.
-pub fn down(dir: &Path) -> anyhow::Result<()> {
-    Lab::in_folder(dir)?.end()
+/// Builds the program and asks it for the system test suites.
+pub fn suites() -> anyhow::Result<Vec<Suite>> {
+    let list = shell::read(Command::new(dev_build::program("e2e")?).arg("suites"))?;
+    serde_json::from_str(&list).context("parse the list of suites")
 }

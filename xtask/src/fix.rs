@@ -1,6 +1,6 @@
 //! `cargo xtask fix`: applies clippy's suggestions and the format.
 
-use crate::shell;
+use tooling::shell;
 
 /// Applies clippy's suggestions, then formats.
 pub fn run() -> anyhow::Result<()> {

@@ -1,41 +1,28 @@
-//! `cargo xtask`: verify, fix, test, simulate, crash, measure, package. `cargo xtask help` lists the commands.
+//! `cargo xtask`: the project's tasks. `cargo xtask help` lists them.
 //!
 //! | module | has |
 //! |---|---|
-//! | `test`, `tests_list` | all tests in stages, as CI runs them; the tests of the workspace by name |
-//! | `verify`, `fix`, `tree` | static checks: layers, links, code map, invariants; formatting; the files of the tree |
-//! | `crash`, `sim` | crash consistency: power cuts and kills under a real mount; in simulation |
-//! | `coherence` | random calls on several mounts of a volume, compared with a model |
-//! | `takeover` | failovers under applications that must not notice |
-//! | `cluster` | several nodes on this machine, with fault injection: kill, freeze, partition, power cut |
-//! | `e2e` | a real Kubernetes on this machine |
-//! | `bench` | benchmarks of a release build |
-//! | `dist`, `image`, `manifests` | the release archive, the container image, the manifests |
-//! | `served`, `shell`, `wait`, `random` | for tests: a running `holdfast up`, other programs, conditions with a deadline, seeded random numbers |
+//! | `test`, `check` | the test runner with its tiers; format, lints and tests of one crate |
+//! | `verify`, `fix` | static checks of code and documentation; automatic fixes |
+//! | `dev_build` | the one dev build that all tests share |
+//! | `sim`, `e2e` | the simulator and the system tests, which are programs of their own |
+//! | `dist`, `manifests`, `docs` | the release archive; generated manifests; generated reference pages |
 
-mod bench;
-mod cluster;
-mod coherence;
-mod crash;
+mod check;
+mod dev_build;
 mod dist;
+mod docs;
 mod e2e;
 mod fix;
-mod image;
 mod manifests;
-mod random;
-mod served;
-mod shell;
 mod sim;
-mod takeover;
 mod test;
-mod tests_list;
-mod tree;
 mod verify;
-mod wait;
 
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use tooling::image;
 
 /// The tasks of this project.
 #[derive(Parser)]
@@ -45,52 +32,57 @@ struct Args {
     command: Command,
 }
 
-/// What can be done.
 #[derive(Subcommand)]
 enum Command {
-    /// Check the tree without changing it: format, lints, layers, code map, invariants, words.
+    /// Check the format, lints and tests of one crate.
+    Check(check::Args),
+    /// Install what the tests need and run the gate, another tier, or single tests.
+    Test(test::Args),
+    /// Run the static checks: format, lints, layers, code map, links, invariants.
     Verify(verify::Args),
-    /// Format everything and apply the lints' own suggestions.
+    /// Apply clippy's suggestions and format the code.
     Fix,
     /// Crash the store, the Raft log and the state machine in simulation.
     Sim(sim::Args),
-    /// Set the machine up and run every test, as CI does.
-    Test(test::Args),
-    /// Cut the power below a real mount, and kill it, and check every acknowledged byte.
-    Crash(crash::Args),
-    /// Kill, stop and upgrade what serves a mount, under applications that must not notice.
-    Takeover(takeover::Args),
-    /// Start a cluster of several nodes on this machine, and kill, freeze or cut off parts of it.
-    Cluster(cluster::Args),
-    /// Compare what several mounts of one volume show, call by call.
-    Coherence(coherence::Args),
-    /// Start a real Kubernetes on this machine with Holdfast in it, and test it there.
-    E2e(e2e::Args),
-    /// Write the container image into a file, for a registry or for the nodes of a cluster.
+    /// Cut the power under a real mount or kill it, then verify every acknowledged byte.
+    Crash(e2e::Forwarded),
+    /// Kill, stop and upgrade the engine of a mount while applications use it.
+    Takeover(e2e::Forwarded),
+    /// Start a cluster on this machine and inject faults.
+    Cluster(e2e::Forwarded),
+    /// Compare several mounts of one volume with a model, call by call.
+    Coherence(e2e::Forwarded),
+    /// Start a real Kubernetes on this machine and test Holdfast on it.
+    E2e(e2e::Forwarded),
+    /// Benchmark the release binary against a plain directory and trivial FUSE filesystems.
+    Bench(e2e::Forwarded),
+    /// Write the container image to an archive.
     Image(image::Args),
-    /// Write an archive with the release build of the command, to be unpacked into /usr/local.
+    /// Write an archive of the release binary that unpacks into /usr/local.
     Dist,
     /// Generate the manifests from the chart and the CRDs.
     Manifests,
-    /// Measure a release build beside a plain directory and beside what FUSE itself allows.
-    Bench(bench::Args),
+    /// Generate the CRDs and the references for commands, chart values and resources.
+    Docs,
 }
 
 fn main() -> ExitCode {
     let done = match Args::parse().command {
+        Command::Check(args) => check::run(&args),
+        Command::Test(args) => test::run(&args),
         Command::Verify(args) => verify::run(&args),
         Command::Fix => fix::run(),
         Command::Sim(args) => sim::run(&args),
-        Command::Test(args) => test::run(&args),
-        Command::Crash(args) => crash::run(&args),
-        Command::Takeover(args) => takeover::run(&args),
-        Command::Cluster(args) => cluster::run(&args),
-        Command::Coherence(args) => coherence::run(&args),
-        Command::E2e(args) => e2e::run(&args),
+        Command::Crash(args) => e2e::forward("crash", &args),
+        Command::Takeover(args) => e2e::forward("takeover", &args),
+        Command::Cluster(args) => e2e::forward("cluster", &args),
+        Command::Coherence(args) => e2e::forward("coherence", &args),
+        Command::E2e(args) => e2e::forward("e2e", &args),
+        Command::Bench(args) => e2e::forward("bench", &args),
         Command::Image(args) => image::run(&args),
         Command::Dist => dist::run(),
         Command::Manifests => manifests::run(),
-        Command::Bench(args) => bench::run(&args),
+        Command::Docs => docs::run(),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

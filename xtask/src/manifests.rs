@@ -10,12 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-
-use crate::e2e::{self, NAMESPACE};
-use crate::{shell, tree};
-
-/// Where the chart lies.
-pub const CHART: &str = "charts/holdfast";
+use tooling::tree::{CHART, NAMESPACE};
+use tooling::{go_tools, shell, tree};
 
 const CRDS: &str = "crds";
 const CRDS_MANIFEST: &str = "manifests/crds.yaml";
@@ -75,7 +71,7 @@ pub fn outdated() -> anyhow::Result<Vec<String>> {
 
 /// What Helm makes of the chart without values, without what it runs at certain moments only.
 fn rendered() -> anyhow::Result<String> {
-    let helm = e2e::helm()?;
+    let helm = go_tools::helm()?;
     let mut template = Command::new(helm);
     template.args(["template", "holdfast", "--namespace", NAMESPACE, "--no-hooks", "--skip-tests"]);
     let text = shell::read(template.arg(tree::root().join(CHART)))?;

@@ -2,7 +2,9 @@
 
 use std::process::Command;
 
-use crate::{random, shell, tree};
+use tooling::shell;
+
+use crate::dev_build;
 
 /// Arguments of `sim`.
 #[derive(clap::Args, Clone, Debug)]
@@ -12,7 +14,7 @@ pub struct Args {
     pub points: u64,
 
     /// Where the workloads start from, or `new` for somewhere else each time.
-    #[arg(long, value_name = "N|new", default_value = "1", value_parser = random::seed)]
+    #[arg(long, value_name = "N|new", default_value = "1", value_parser = tooling::seed::parse)]
     pub seed: u64,
 
     /// Only this component.
@@ -46,14 +48,14 @@ impl Args {
 
 /// Builds the simulation and runs it.
 pub fn run(args: &Args) -> anyhow::Result<()> {
-    shell::run(shell::cargo().args(["build", "--quiet", "--package", "sim"]))?;
+    dev_build::program("sim")?;
     shell::run(&mut command(args))
 }
 
 /// The simulation as the last build of it or of the tests has left it, in their profile: its assertions stay on, and a
 /// panic that a planted bug causes is caught, where a release would abort.
 pub fn command(args: &Args) -> Command {
-    let mut command = Command::new(tree::target().join("debug/sim"));
+    let mut command = Command::new(dev_build::path("sim"));
     command.args(["--points", &args.points.to_string(), "--seed", &args.seed.to_string()]);
     if let Some(component) = &args.component {
         command.args(["--component", component]);

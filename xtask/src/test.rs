@@ -1,404 +1,270 @@
-//! `cargo xtask test`: all tests in stages, as CI runs them, from a bare machine to a verdict.
+//! `cargo xtask test`: installs what the tests need, builds once, and runs the selected suites.
+//!
+//! | module | has |
+//! |---|---|
+//! | `catalog`, `select` | all suites; those that the command line asks for |
+//! | `schedule` | runs two suites at a time |
+//! | `unit`, `simulation`, `system` | how each kind of suite is run |
+//! | `timings` | the time of each build and suite |
 
-mod backup;
-mod bad_input;
-mod bench;
-mod cluster;
-mod filesystem;
-mod flips;
-pub mod fsx;
-mod full;
-mod lives;
-mod memory;
-mod nodes;
-mod pjdfstest;
-mod points;
-mod postgres;
-mod quota;
-mod real_work;
-mod released;
-mod replicas;
-mod semantics;
-pub mod setup;
-mod shared;
-mod space;
-mod tally;
-mod tmpfile;
-mod unit;
-mod watchdog;
-mod ways;
+pub mod catalog;
+mod schedule;
+mod select;
+mod simulation;
+mod system;
+mod timings;
+pub mod unit;
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::path::PathBuf;
+use std::sync::Mutex;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
+use tooling::suite::Tier;
+use tooling::tally::Tally;
+use tooling::{build, setup, shell, tree};
 
-pub use real_work::make_tree;
-pub use tally::Tally;
-use watchdog::Watchdog;
+use self::catalog::Kind;
+use self::select::Selected;
+pub use self::timings::Timings;
+use crate::dev_build::{self, TestProgram};
+use crate::verify;
 
-use crate::{crash, random, served, shell, sim, takeover, tests_list, tree, verify};
-
-/// Free space that a run on a warm target folder needs; a cold one takes about 13 GiB.
+/// The free space that a run needs in addition to the build.
 const SPACE_MIN: u64 = 8 << 30;
-
-/// Without `--long` a stage that takes longer than this hangs: three times what the slowest one takes on two cores.
-const STAGE_MAX: Duration = Duration::from_secs(20 * 60);
-
-/// These stages may have to build for as long again.
-const BUILDING: [&str; 5] = ["verify", "unit", "cluster", "sim", "sim-bugs"];
 
 /// Arguments of `test`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
-    /// Only this stage, and what it needs; repeat it for more.
+    /// Run only these: a stage (`nodes`), a suite (`nodes::heal`) or a test (`vfs::tests::a_test`).
+    #[arg(value_name = "NAME")]
+    pub names: Vec<String>,
+
+    /// Run only this stage. May be repeated.
     #[arg(long, value_name = "STAGE")]
     pub only: Vec<String>,
 
-    /// Of the stage `nodes` or `shared` only this part; repeat it for more.
+    /// Run only this part of the stage. May be repeated.
     #[arg(long, requires = "only")]
     pub part: Vec<String>,
 
-    /// The full counts instead of those that fit into a CI run.
+    /// Run the full tier, including Kubernetes, on the release binary.
+    #[arg(long)]
+    pub full: bool,
+
+    /// Like --full, with large counts and the slowest suites. Takes hours.
     #[arg(long)]
     pub long: bool,
 
-    /// Where random choices start from, or `new` for somewhere else each time.
-    #[arg(long, value_name = "N|new", default_value = "1", value_parser = random::seed)]
+    /// The seed of all random choices, or `new` for a random seed.
+    #[arg(long, value_name = "N|new", default_value = "1", value_parser = tooling::seed::parse)]
     pub seed: u64,
+
+    /// List the selected suites with their tiers instead of running them.
+    #[arg(long)]
+    pub list: bool,
+
+    /// Run this many suites at a time. With 1, output appears while a suite runs.
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..))]
+    pub jobs: u8,
 }
 
-/// What a stage needs to know, and what it leaves for later ones.
-pub struct Run {
-    /// Full counts.
-    pub long: bool,
-    /// Where random choices start from.
-    pub seed: u64,
-    /// The names of the tests and stages that ran and passed.
-    pub passed: BTreeSet<String>,
-    /// The parts that were asked for; none means all.
-    parts: Vec<String>,
-}
-
-/// Tests of a stage that need nothing of its others, by the name that `--part` takes.
-type Part = (&'static str, fn(&Run, &mut Tally) -> anyhow::Result<()>);
-
-impl Run {
-    /// An empty folder of the stage's own.
-    pub fn scratch(&self, stage: &str) -> anyhow::Result<PathBuf> {
-        empty_scratch(stage)
+impl Args {
+    fn tier(&self) -> Tier {
+        match (self.long, self.full) {
+            (true, _) => Tier::Long,
+            (_, true) => Tier::Full,
+            _ => Tier::Gate,
+        }
     }
 
-    /// Runs those of a stage's parts that were asked for, up to the first that fails: its cluster runs on, for diagnosis.
-    fn each_part(&self, parts: &[Part], tally: &mut Tally) -> anyhow::Result<()> {
-        let names: Vec<&str> = parts.iter().map(|(name, _)| *name).collect();
-        for name in &self.parts {
-            ensure!(
-                names.contains(&name.as_str()),
-                "there is no part {name}; there are {}",
-                names.join(", ")
-            );
-        }
-        for (name, part) in parts {
-            if tally.failed() == 0 && (self.parts.is_empty() || self.parts.iter().any(|one| one == name)) {
-                part(self, tally).with_context(|| format!("part {name}"))?;
+    /// The flags that repeat a test with the same binary, counts and random choices.
+    fn flags(&self) -> String {
+        let tier = match self.tier() {
+            Tier::Long => "--long ",
+            Tier::Full => "--full ",
+            Tier::Gate | Tier::Smoke => "",
+        };
+        format!("{tier}--seed {}", self.seed)
+    }
+}
+
+/// What the suites need to know about this run.
+struct Run<'a> {
+    args: &'a Args,
+    programs: Vec<TestProgram>,
+    /// The `holdfast` binary that system tests use.
+    binary: PathBuf,
+    /// Only one suite runs at a time, so it may print directly.
+    is_serial: bool,
+}
+
+/// Runs the selected suites. A suite that fails does not stop the others.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    let mut timings = Timings::start();
+    let is_whole_tier = args.names.is_empty() && args.only.is_empty();
+    if is_whole_tier && !args.list {
+        setup::check_machine()?;
+    }
+    let catalog = timings.step("build of the system tests", catalog::load)?;
+    let selected = select::select(&catalog, args)?;
+    if args.list {
+        selected.iter().for_each(|one| println!("{:<28} {:?}", one.entry.suite.name, one.entry.suite.tier));
+        return Ok(());
+    }
+    println!("random choices use seed {}", args.seed);
+    let run = prepare(args, &selected, &mut timings)?;
+
+    let shared = Mutex::new((timings, Vec::new()));
+    schedule::run(
+        &selected,
+        usize::from(args.jobs),
+        |one| one.entry.suite.exclusive,
+        |one| {
+            let (name, began) = (&one.entry.suite.name, std::time::Instant::now());
+            let (mut tally, mut output) = (Tally::default(), String::new());
+            if let Err(error) = run_suite(&run, one, &mut tally, &mut output) {
+                output.push_str(&format!("{name}: {error:#}\n"));
+                tally.fail("the suite", format!("{error:#}"));
             }
-        }
-        Ok(())
+            let (timings, results) = &mut *shared.lock().expect("no suite panics");
+            print!("{output}");
+            timings.record(name, began, &format!("{} passed, {} failed", tally.passed, tally.failed()));
+            results.push((one, tally));
+        },
+    );
+    let (timings, results) = shared.into_inner().expect("no suite panics");
+    timings.print();
+    conclude(args, &catalog, &results, is_whole_tier)
+}
+
+/// Installs and builds what the selected suites need.
+fn prepare<'a>(args: &'a Args, selected: &[Selected<'_>], timings: &mut Timings) -> anyhow::Result<Run<'a>> {
+    check_space()?;
+    let system: Vec<_> =
+        selected.iter().filter(|one| one.entry.kind == Kind::System).map(|one| &one.entry.suite).collect();
+    if !system.is_empty() {
+        let stages: Vec<&str> = system.iter().map(|suite| suite.stage()).collect();
+        timings.step("setup", || setup::run(&stages))?;
     }
+    let is_given = std::env::var_os(tree::BINARY_VARIABLE).is_some();
+    let is_release = args.tier() >= Tier::Full || system.iter().any(|suite| suite.needs_release);
+    let needs = |kind: Kind| selected.iter().any(|one| one.entry.kind == kind);
 
-    /// `few` in CI, `many` in a long run.
-    pub fn count<T>(&self, few: T, many: T) -> T {
-        if self.long { many } else { few }
+    let packages: Vec<&str> = selected.iter().filter_map(|one| one.entry.package()).collect();
+    let mut programs = Vec::new();
+    if needs(Kind::DocTests) {
+        programs = timings.step("build of the workspace", || dev_build::tests(&[]))?;
+    } else if !packages.is_empty() {
+        programs = timings.step("build of the unit tests", || dev_build::tests(&packages))?;
     }
+    if needs(Kind::Simulation) {
+        timings.step("build of the simulator", || dev_build::program("sim"))?;
+    }
+    let mut binary = tree::holdfast();
+    if !system.is_empty() && (is_release || is_given) {
+        timings.step("build of the release binary", build::release)?;
+    } else if !system.is_empty() {
+        binary = timings.step("build of the dev binary", || dev_build::program("holdfast"))?;
+    }
+    Ok(Run { args, programs, binary, is_serial: args.jobs == 1 || selected.len() == 1 })
 }
 
-/// An empty folder for `stage`, on a real disk; what an earlier run left in it, mounts included, is gone.
-pub fn empty_scratch(stage: &str) -> anyhow::Result<PathBuf> {
-    let folder = tree::scratch()?.join(stage);
-    remove(&folder)?;
-    std::fs::create_dir_all(&folder).with_context(|| format!("make {}", folder.display()))?;
-    Ok(folder)
-}
-
-/// What lies in the scratch folder.
-fn in_scratch() -> anyhow::Result<BTreeSet<PathBuf>> {
-    let entries = std::fs::read_dir(tree::scratch()?).context("list the scratch folder")?;
-    entries.map(|entry| Ok(entry?.path())).collect()
-}
-
-/// Gives back the space of stages that passed, but not what failed ones left for diagnosis.
-fn clear_scratch(kept: &BTreeSet<PathBuf>) -> anyhow::Result<()> {
-    in_scratch()?.difference(kept).try_for_each(|entry| remove(entry))
-}
-
-fn remove(path: &Path) -> anyhow::Result<()> {
-    served::clear_all(path)?;
-    let removed = match path.is_dir() {
-        true => std::fs::remove_dir_all(path),
-        false if path.exists() => std::fs::remove_file(path),
-        false => Ok(()),
-    };
-    removed.with_context(|| format!("clear {}", path.display()))
-}
-
-/// A disk that fills up midway fails in ways that say something else.
-fn enough_space() -> anyhow::Result<()> {
-    let target = tree::target();
-    std::fs::create_dir_all(&target).with_context(|| format!("make {}", target.display()))?;
-    let scratch = tree::scratch()?;
-    std::fs::create_dir_all(&scratch).with_context(|| format!("make {}", scratch.display()))?;
-    let is_apart = !scratch.starts_with(&target);
-    for folder in std::iter::once(target).chain(is_apart.then_some(scratch)) {
-        let stat = rustix::fs::statvfs(&folder).context("ask how much space is free")?;
+/// A disk that fills up during the run causes misleading failures.
+fn check_space() -> anyhow::Result<()> {
+    for directory in [tree::target(), tree::scratch()?] {
+        std::fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
+        let stat = rustix::fs::statvfs(&directory).context("read the free space")?;
         let free = stat.f_bavail * stat.f_frsize;
-        println!("{} GiB free below {}", free >> 30, folder.display());
         ensure!(
             free >= SPACE_MIN,
-            "the builds and the test disks need {} GiB in {}",
+            "the tests need {} GiB in {}, but only {} GiB are free",
             SPACE_MIN >> 30,
-            folder.display()
+            directory.display(),
+            free >> 30
         );
     }
     Ok(())
 }
 
-/// One stage.
-struct Stage {
-    name: &'static str,
-    /// It runs the program that users get.
-    needs_release: bool,
-    /// An error ends the stage: it counts as one more failed test.
-    run: fn(&mut Run, &mut Tally) -> anyhow::Result<()>,
-}
-
-/// In order: what fails soon comes first.
-const STAGES: &[Stage] = &[
-    Stage { name: "verify", needs_release: false, run: verify_all },
-    Stage { name: "unit", needs_release: false, run: unit::run },
-    Stage { name: "bad-input", needs_release: true, run: bad_input::run },
-    Stage { name: "bench", needs_release: true, run: bench::run },
-    Stage { name: "pjdfstest", needs_release: true, run: pjdfstest::run },
-    Stage { name: "semantics", needs_release: true, run: semantics::run },
-    Stage { name: "shared", needs_release: true, run: shared::run },
-    Stage { name: "fsx", needs_release: true, run: fsx::run },
-    Stage { name: "backup", needs_release: true, run: backup::run },
-    Stage { name: "released", needs_release: true, run: released::run },
-    Stage { name: "quota", needs_release: true, run: quota::run },
-    Stage { name: "real-work", needs_release: true, run: real_work::run },
-    Stage { name: "memory", needs_release: true, run: memory::run },
-    Stage { name: "postgres", needs_release: true, run: postgres::run },
-    Stage { name: "replicas", needs_release: true, run: replicas::run },
-    Stage { name: "full", needs_release: true, run: full::run },
-    Stage { name: "space", needs_release: true, run: space::run },
-    Stage { name: "crash", needs_release: true, run: power_cuts },
-    Stage { name: "kill", needs_release: true, run: kills },
-    Stage { name: "lives", needs_release: true, run: lives::run },
-    Stage { name: "points", needs_release: true, run: points::run },
-    Stage { name: "takeover", needs_release: true, run: takeovers },
-    Stage { name: "nodes", needs_release: true, run: nodes::run },
-    Stage { name: "cluster", needs_release: true, run: cluster::run },
-    Stage { name: "flips", needs_release: true, run: flips::run },
-    Stage { name: "sim", needs_release: false, run: simulation },
-    Stage { name: "sim-bugs", needs_release: false, run: planted_bugs },
-];
-
-/// The names of all stages.
-pub fn stage_names() -> impl Iterator<Item = &'static str> {
-    STAGES.iter().map(|stage| stage.name)
-}
-
-/// What pages can name as a guard: `test STAGE`, and the single tests of stages that list theirs.
-pub fn guards() -> impl Iterator<Item = String> {
-    stage_names().map(|name| format!("test {name}")).chain(semantics::names())
-}
-
-/// Sets the machine up and runs the stages; a failed one does not keep the others from running.
-pub fn run(args: &Args) -> anyhow::Result<()> {
-    for name in &args.only {
-        let names: Vec<&str> = stage_names().collect();
-        ensure!(names.contains(&name.as_str()), "there is no stage {name}; there are {}", names.join(", "));
-    }
-    let chosen: Vec<&Stage> = STAGES
-        .iter()
-        .filter(|stage| args.only.is_empty() || args.only.iter().any(|name| name == stage.name))
-        .collect();
-    let began = Instant::now();
-    let mut run = Run { long: args.long, seed: args.seed, passed: BTreeSet::new(), parts: args.part.clone() };
-    println!("random choices start from seed {}", args.seed);
-    enough_space()?;
-    let mounts = chosen.iter().any(|stage| stage.needs_release);
-    setup::run(&chosen.iter().map(|stage| stage.name).collect::<Vec<_>>(), mounts)?;
-    if mounts {
-        build_release()?;
-    }
-    let (mut results, mut kept) = (Results::default(), BTreeSet::new());
-    for stage in chosen {
-        println!("== {} (minute {})", stage.name, began.elapsed().as_secs() / 60);
-        let stage_began = Instant::now();
-        let again = again(Some(stage.name), args);
-        let limit = if BUILDING.contains(&stage.name) { 2 * STAGE_MAX } else { STAGE_MAX };
-        let _watchdog = (!args.long).then(|| Watchdog::start(stage.name, limit, again.clone()));
-        let mut tally = Tally::default();
-        if let Err(error) = (stage.run)(&mut run, &mut tally) {
-            println!("{}: {error:#}", stage.name);
-            tally.fail(stage.name, format!("{error:#}"));
+/// Runs one suite, and appends what it prints to `output`.
+fn run_suite(
+    run: &Run<'_>,
+    one: &Selected<'_>,
+    tally: &mut Tally,
+    output: &mut String,
+) -> anyhow::Result<()> {
+    match &one.entry.kind {
+        Kind::Verify => {
+            for (check, findings) in verify::run_checks(&one.tests)? {
+                match findings.is_empty() {
+                    true => tally.pass(check),
+                    false => tally.fail_named(check, findings.join("\n")),
+                }
+            }
+            Ok(())
         }
-        if tally.failed() == 0 {
-            run.passed.insert(format!("test {}", stage.name));
-        } else {
-            println!("{}: again: {again}", stage.name);
+        Kind::Unit { .. } => unit::run(run, one, tally, output),
+        Kind::DocTests => unit::run_program(&mut dev_build::doc_tests(), None, tally, output),
+        Kind::Simulation => simulation::run(run, one, tally, output),
+        Kind::System => system::run(run, one, tally, output),
+    }
+}
+
+/// Prints the verdict. Failures come last, because CI shows only the end of a long output.
+fn conclude(
+    args: &Args,
+    catalog: &[catalog::Entry],
+    results: &[(&Selected<'_>, Tally)],
+    is_whole_tier: bool,
+) -> anyhow::Result<()> {
+    let passed: u64 = results.iter().map(|(_, tally)| tally.passed).sum();
+    let failed: usize = results.iter().map(|(_, tally)| tally.failed()).sum();
+    println!("{passed} passed, {failed} failed");
+    for (one, tally) in results {
+        print!("{}", tally.summary(&one.entry.suite.name, &args.flags()));
+    }
+    ensure!(failed == 0, "{failed} tests failed");
+    if is_whole_tier {
+        // The guards that the documentation names must have run, unless they belong to a later tier.
+        let mut ran = BTreeSet::new();
+        for (one, tally) in results {
+            ran.extend(one.entry.guards(&tally.names));
         }
-        let seconds = stage_began.elapsed().as_secs();
-        println!("== {}: {} passed, {} failed in {seconds} s", stage.name, tally.passed, tally.failed());
-        results.add(stage.name, &again, &tally);
-        match tally.failed() {
-            0 => clear_scratch(&kept)?,
-            _ => kept = in_scratch()?,
+        for later in catalog.iter().filter(|entry| entry.suite.tier > args.tier()) {
+            ran.extend(later.guards(&later.suite.guards));
         }
-    }
-    if args.only.is_empty() && results.failed == 0 {
-        results.add("guards", &again(None, args), &guards_ran(&run)?);
-    }
-    println!("{} passed, {} failed", results.passed, results.failed);
-    if results.failed > 0 {
-        print!("{}", results.summary);
-        bail!("{} tests failed", results.failed);
+        let findings = verify::unguarded(&ran)?;
+        ensure!(findings.is_empty(), "guards did not run:\n{}", findings.join("\n"));
     }
     Ok(())
 }
 
-/// The results of all stages so far.
-#[derive(Default)]
-struct Results {
-    passed: u64,
-    failed: usize,
-    /// What failed, printed last: of a long output CI shows only the end.
-    summary: String,
-}
-
-impl Results {
-    /// Adds those of a stage, which the command `again` repeats.
-    fn add(&mut self, stage: &str, again: &str, tally: &Tally) {
-        self.passed += tally.passed;
-        self.failed += tally.failed();
-        self.summary.push_str(&tally.summary(stage, again));
+/// Wraps a command in a mount namespace of its own, if this process may create one.
+///
+/// A test that creates a mount namespace copies all mounts that it sees. Without this wrapper it would keep the mounts of
+/// the suite beside it alive after they are unmounted.
+fn isolated(command: std::process::Command) -> std::process::Command {
+    if !rustix::process::geteuid().is_root() {
+        return command;
     }
-}
-
-/// The command that repeats a stage, or without one the whole run, with the same random choices.
-fn again(stage: Option<&str>, args: &Args) -> String {
-    let only = stage.map(|stage| format!(" --only {stage}")).unwrap_or_default();
-    let long = if args.long { " --long" } else { "" };
-    format!("cargo xtask test{only}{long} --seed {}", args.seed)
-}
-
-/// The program as users get it, without planted bugs.
-pub fn build_release() -> anyhow::Result<()> {
-    println!("== build of target/release/holdfast");
-    shell::run(shell::cargo().args(["build", "--release", "--quiet", "--package", "holdfast"]))?;
-    ensure!(tree::holdfast().is_file(), "the build made no {}", tree::holdfast().display());
-    Ok(())
-}
-
-/// The guards that pages name are among what ran, not only among what exists.
-fn guards_ran(run: &Run) -> anyhow::Result<Tally> {
-    let mut tally = Tally::default();
-    for finding in verify::unguarded(&run.passed)? {
-        println!("not run: {finding}");
-        tally.fail("not run", finding);
+    let mut wrapper = shell::program("unshare");
+    wrapper.args(["--mount", "--"]).arg(command.get_program()).args(command.get_args());
+    wrapper.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    if let Some(directory) = command.get_current_dir() {
+        wrapper.current_dir(directory);
     }
-    tally.passed += u64::from(tally.failed() == 0);
-    Ok(tally)
-}
-
-fn verify_all(run: &mut Run, tally: &mut Tally) -> anyhow::Result<()> {
-    for (check, findings) in verify::run_checks(&verify::Args::default())? {
-        if findings.is_empty() {
-            tally.passed += 1;
-            run.passed.insert(format!("verify {check}"));
-        } else {
-            tally.fail(check, findings.join("\n"));
-        }
-    }
-    Ok(())
-}
-
-fn power_cuts(run: &mut Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let args = crash::Args {
-        cycles: run.count(3, 25),
-        first_start: run.count(2, 5),
-        kill: 0,
-        ..crash::Args::seeded(run.seed)
-    };
-    crash::run_built(&args, tally)
-}
-
-fn kills(run: &mut Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let args = crash::Args {
-        kill: run.count(5, 100),
-        files: run.count(5_000, 100_000),
-        ..crash::Args::seeded(run.seed)
-    };
-    crash::run_built(&args, tally)
-}
-
-fn takeovers(run: &mut Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let args = takeover::Args {
-        kills: run.count(20, 200),
-        double_kills: run.count(3, 20),
-        stops: run.count(0, 3),
-        upgrades: run.count(5, 50),
-        files: run.count(5_000, 100_000),
-        seed: run.seed,
-        only: Vec::new(),
-        tuning: String::new(),
-        record: false,
-    };
-    takeover::run_built(&args, tally)
-}
-
-fn simulation(run: &mut Run, tally: &mut Tally) -> anyhow::Result<()> {
-    simulate(&sim::Args::points(run.count(20_000, 200_000), run.seed), tally)?;
-    for (worlds, minutes) in run.count(vec![(20, 1)], vec![(2_000, 1), (50, 10)]) {
-        simulate(&sim::Args::worlds(worlds, minutes, run.seed), tally)?;
-    }
-    Ok(())
-}
-
-fn planted_bugs(run: &mut Run, tally: &mut Tally) -> anyhow::Result<()> {
-    simulate(&sim::Args { bugs: true, ..sim::Args::points(20_000, run.seed) }, tally)
-}
-
-/// With the program that the tests of `sim` use: built alone its dependencies would have other features, and be built anew.
-fn simulate(args: &sim::Args, tally: &mut Tally) -> anyhow::Result<()> {
-    tests_list::build()?;
-    let output = shell::output(&mut sim::command(args))?;
-    let text = shell::printed(&output);
-    print!("{text}");
-    if output.status.success() {
-        tally.passed += 1;
-        return Ok(());
-    }
-    // One line for each broken promise, or for each planted bug that was missed.
-    let is_finding = |line: &&str| line.contains("VIOLATED") || line.contains("NOT CAUGHT");
-    for finding in text.lines().filter(is_finding) {
-        tally.fail("simulation", finding);
-    }
-    ensure!(tally.failed() > 0, "{}: {text}", output.status);
-    Ok(())
+    wrapper
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Args, again};
+    use super::select::tests::args;
 
     #[test]
-    fn a_failed_stage_says_how_to_repeat_it() {
-        let args = |long| Args { only: Vec::new(), part: Vec::new(), long, seed: 7 };
-        assert_eq!(again(Some("fsx"), &args(false)), "cargo xtask test --only fsx --seed 7");
-        assert_eq!(again(Some("fsx"), &args(true)), "cargo xtask test --only fsx --long --seed 7");
-        assert_eq!(again(None, &args(false)), "cargo xtask test --seed 7");
+    fn a_failed_test_is_repeated_with_the_same_tier_and_seed() {
+        assert_eq!(args("--seed 7").flags(), "--seed 7");
+        assert_eq!(args("--full --seed 7").flags(), "--full --seed 7");
+        assert_eq!(args("--long --full").flags(), "--long --seed 1");
     }
 }

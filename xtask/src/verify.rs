@@ -17,8 +17,11 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use anyhow::{bail, ensure};
+use tooling::shell;
+use tooling::suite::Tier;
 
-use crate::{shell, test, tests_list};
+use crate::dev_build;
+use crate::test::catalog::{self, Kind};
 
 /// Arguments of `verify`.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -52,19 +55,18 @@ const CHECKS: &[Check] = &[
 
 /// Runs the checks and prints everything that is wrong, which makes it an error.
 pub fn run(args: &Args) -> anyhow::Result<()> {
-    let wrong: usize = run_checks(args)?.iter().map(|(_, findings)| findings.len()).sum();
-    ensure!(wrong == 0, "verify found {wrong} things wrong");
+    let wrong: usize = run_checks(args.only.as_slice())?.iter().map(|(_, findings)| findings.len()).sum();
+    ensure!(wrong == 0, "verify found {wrong} problems");
     Ok(())
 }
 
-/// Runs the checks, prints what each finds, and returns that by their names.
-pub fn run_checks(args: &Args) -> anyhow::Result<Vec<(&'static str, Findings)>> {
-    let chosen: Vec<&Check> =
-        CHECKS.iter().filter(|(name, _)| args.only.as_deref().is_none_or(|only| only == *name)).collect();
-    if chosen.is_empty() {
-        let names: Vec<&str> = CHECKS.iter().map(|(name, _)| *name).collect();
-        bail!("no such check; there are {}", names.join(", "));
+/// Runs the checks with these names, or all, and prints and returns the findings of each.
+pub fn run_checks(only: &[String]) -> anyhow::Result<Vec<(&'static str, Findings)>> {
+    let names: Vec<&str> = CHECKS.iter().map(|(name, _)| *name).collect();
+    if let Some(unknown) = only.iter().find(|name| !names.contains(&name.as_str())) {
+        bail!("there is no check {unknown}; the checks are {}", names.join(", "));
     }
+    let chosen = CHECKS.iter().filter(|(name, _)| only.is_empty() || only.iter().any(|one| one == name));
     let mut results = Vec::new();
     for (name, check) in chosen {
         let started = Instant::now();
@@ -73,7 +75,7 @@ pub fn run_checks(args: &Args) -> anyhow::Result<Vec<(&'static str, Findings)>> 
         if findings.is_empty() {
             println!("verify {name:<12} ok    {seconds:6.1} s");
         } else {
-            println!("verify {name:<12} WRONG {seconds:6.1} s");
+            println!("verify {name:<12} FAILED {seconds:6.1} s");
             for finding in &findings {
                 println!("  {finding}");
             }
@@ -81,11 +83,6 @@ pub fn run_checks(args: &Args) -> anyhow::Result<Vec<(&'static str, Findings)>> 
         results.push((*name, findings));
     }
     Ok(results)
-}
-
-/// The names of all checks.
-fn check_names() -> impl Iterator<Item = &'static str> {
-    CHECKS.iter().map(|(name, _)| *name)
 }
 
 /// The lines that a tool printed, if it failed.
@@ -104,15 +101,7 @@ fn format() -> anyhow::Result<Findings> {
 }
 
 fn lints() -> anyhow::Result<Findings> {
-    complaints(shell::cargo().args([
-        "clippy",
-        "--workspace",
-        "--all-targets",
-        "--quiet",
-        "--",
-        "--deny",
-        "warnings",
-    ]))
+    complaints(&mut dev_build::clippy(&[]))
 }
 
 /// What the pages that name guards say wrongly, if `known` are all there are: tests, `verify CHECK`, `test STAGE` and
@@ -124,17 +113,38 @@ pub fn unguarded(known: &BTreeSet<String>) -> anyhow::Result<Findings> {
 }
 
 fn invariants_guarded() -> anyhow::Result<Findings> {
-    invariants::unguarded(&all_guards()?)
+    let guards = all_guards()?;
+    let mut findings = invariants::unguarded(&guards.all)?;
+    findings.extend(invariants::outside_the_gate(&guards.of_gate)?);
+    Ok(findings)
 }
 
 fn semantics_guarded() -> anyhow::Result<Findings> {
-    semantics::unguarded(&all_guards()?)
+    semantics::unguarded(&all_guards()?.all)
 }
 
-/// Everything that could be named as a guard.
-fn all_guards() -> anyhow::Result<BTreeSet<String>> {
-    let mut known = tests_list::names(&tests_list::build()?)?;
-    known.extend(check_names().map(|name| format!("verify {name}")));
-    known.extend(test::guards());
-    Ok(known)
+/// Everything that the documentation may name as a guard.
+#[derive(Default)]
+struct Guards {
+    all: BTreeSet<String>,
+    of_gate: BTreeSet<String>,
+}
+
+fn all_guards() -> anyhow::Result<Guards> {
+    let programs = dev_build::tests(&[])?;
+    let mut guards = Guards::default();
+    for entry in catalog::load()? {
+        let mut tests = entry.suite.guards.clone();
+        if entry.kind == Kind::Verify {
+            tests.extend(CHECKS.iter().map(|(name, _)| (*name).to_owned()));
+        }
+        for program in programs.iter().filter(|program| entry.runs(program)) {
+            tests.extend(program.tests()?.iter().map(|test| format!("{}{test}", program.prefix)));
+        }
+        if entry.suite.tier == Tier::Gate {
+            guards.of_gate.extend(entry.guards(&tests));
+        }
+        guards.all.extend(entry.guards(&tests));
+    }
+    Ok(guards)
 }

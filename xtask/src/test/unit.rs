@@ -1,49 +1,77 @@
-//! The tests of the workspace: unit, property, integration and documentation.
+//! Runs the unit, property, integration and documentation tests of the crates.
 
 use std::process::Command;
-use std::time::Instant;
 
-use super::{Run, Tally};
-use crate::{shell, tests_list};
+use anyhow::ensure;
+use tooling::shell;
+use tooling::tally::Tally;
 
-/// Runs every test program, one after the other, and notes which tests passed.
-pub fn run(run: &mut Run, tally: &mut Tally) -> anyhow::Result<()> {
-    println!("unit: building the tests");
-    let cases = run.count(300, 5_000);
-    println!("unit: property tests start from seed {}, with {cases} cases", run.seed);
-    for program in tests_list::build()? {
-        let mut command = program.command();
-        // With a fixed seed a new failure is due to a change. Other seeds look for older faults.
-        command.env("PROPTEST_RNG_SEED", run.seed.to_string()).env("PROPTEST_CASES", cases.to_string());
-        run_program(run, tally, &program.prefix, &mut command)?;
-    }
-    run_program(run, tally, "documentation", shell::cargo().args(["test", "--workspace", "--doc"]))
+use super::{Run, Selected, isolated};
+use crate::dev_build::TestProgram;
+
+/// A command that runs a test program with seeded property tests.
+///
+/// With a fixed seed, a new failure is due to a change. Other seeds look for older faults.
+pub fn seeded(program: &TestProgram, seed: u64, long: bool) -> Command {
+    let mut command = program.command();
+    command
+        .env("PROPTEST_RNG_SEED", seed.to_string())
+        .env("PROPTEST_CASES", if long { "5000" } else { "300" });
+    isolated(command)
 }
 
-/// Runs one test program; the names of its tests begin with `prefix`.
-fn run_program(run: &mut Run, tally: &mut Tally, prefix: &str, command: &mut Command) -> anyhow::Result<()> {
-    let began = Instant::now();
-    let output = shell::output(command)?;
-    let text = shell::printed(&output);
+/// Runs the test programs of one crate. A selected name is a test or a module of tests.
+pub(super) fn run(
+    run: &Run<'_>,
+    one: &Selected<'_>,
+    tally: &mut Tally,
+    output: &mut String,
+) -> anyhow::Result<()> {
+    let mut unknown: Vec<&String> = one.tests.iter().collect();
+    for program in run.programs.iter().filter(|program| one.entry.runs(program)) {
+        let mut command = seeded(program, run.args.seed, run.args.long);
+        if !one.tests.is_empty() {
+            let selects = |name: &String, test: &String| {
+                format!("{}{test}::", program.prefix).starts_with(&format!("{name}::"))
+            };
+            let mut tests = program.tests()?;
+            tests.retain(|test| one.tests.iter().any(|name| selects(name, test)));
+            unknown.retain(|name| !tests.iter().any(|test| selects(name, test)));
+            if tests.is_empty() {
+                continue;
+            }
+            command.arg("--exact").args(tests);
+        }
+        run_program(&mut command, Some(&program.prefix), tally, output)?;
+    }
+    ensure!(unknown.is_empty(), "there is no test {}", unknown[0]);
+    Ok(())
+}
+
+/// Runs one test program. The names of its tests start with `prefix`, which is `None` if they cannot be run alone.
+pub(super) fn run_program(
+    command: &mut Command,
+    prefix: Option<&str>,
+    tally: &mut Tally,
+    output: &mut String,
+) -> anyhow::Result<()> {
+    let result = shell::output(command)?;
+    let text = shell::printed(&result);
     let (passed, failed) = read(&text);
-    println!(
-        "unit: {prefix:<24} {:>4} passed, {} failed in {:.1} s",
-        passed.len(),
-        failed.len(),
-        began.elapsed().as_secs_f64()
-    );
-    tally.passed += passed.len() as u64;
-    run.passed.extend(passed.iter().map(|name| format!("{prefix}::{name}")));
-    if output.status.success() && failed.is_empty() {
+    passed.iter().for_each(|name| tally.pass(format!("{}{name}", prefix.unwrap_or_default())));
+    if result.status.success() && failed.is_empty() {
         return Ok(());
     }
-    println!("{text}");
+    output.push_str(&text);
     for name in &failed {
-        tally.fail(format!("{prefix}::{name}"), panic_of(&text, name));
+        match prefix {
+            Some(prefix) => tally.fail_named(format!("{prefix}{name}"), panic_of(&text, name)),
+            None => tally.fail(*name, panic_of(&text, name)),
+        }
     }
-    // A program that died reports no failed test.
+    // A program that crashed reports no failed test.
     if failed.is_empty() {
-        tally.fail(prefix, format!("{}: {text}", output.status));
+        tally.fail("a test program", format!("{}: {text}", result.status));
     }
     Ok(())
 }

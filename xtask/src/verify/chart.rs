@@ -3,11 +3,12 @@
 use std::path::Path;
 
 use super::Findings;
-use crate::{image, manifests, tree};
+use crate::manifests;
+use tooling::{image, tree};
 
 /// Checks the chart, and the files that `cargo xtask manifests` writes.
 pub fn check() -> anyhow::Result<Findings> {
-    let page = Path::new(manifests::CHART).join("Chart.yaml");
+    let page = Path::new(tree::CHART).join("Chart.yaml");
     let mut findings = wrong_versions(&tree::text(&page)?.unwrap_or_default(), image::VERSION);
     let outdated = manifests::outdated()?;
     findings

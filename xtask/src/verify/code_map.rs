@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::Context;
+use tooling::tree;
 
 use super::{Findings, layers, markdown};
-use crate::tree;
 
 /// The page, and the section whose table rows are `| folder | layer | what, with files in backticks |`.
 const PAGE: &str = "ARCHITECTURE.md";

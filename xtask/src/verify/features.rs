@@ -1,7 +1,7 @@
 //! Planted bugs are in no release: the feature is on only where the simulation asks for it.
 
 use super::{Findings, layers};
-use crate::shell;
+use tooling::shell;
 
 const CRATE: &str = "planted-bugs";
 const FEATURE: &str = "enabled";

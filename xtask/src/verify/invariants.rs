@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::Context;
+use tooling::tree;
 
 use super::{Findings, markdown};
-use crate::tree;
 
 /// The page, and the section whose table rows are `| number | invariant | guards in backticks |`.
 const PAGE: &str = "ARCHITECTURE.md";
@@ -16,6 +16,21 @@ const SECTION: &str = "Invariants";
 pub fn unguarded(known: &BTreeSet<String>) -> anyhow::Result<Findings> {
     let text = tree::text(Path::new(PAGE))?.with_context(|| format!("{PAGE} is not text"))?;
     Ok(missing(&text, |guard| known.contains(guard)))
+}
+
+/// The invariants that none of the gate's guards protects.
+pub fn outside_the_gate(of_gate: &BTreeSet<String>) -> anyhow::Result<Findings> {
+    let text = tree::text(Path::new(PAGE))?.with_context(|| format!("{PAGE} is not text"))?;
+    Ok(without_any(&text, |guard| of_gate.contains(guard)))
+}
+
+fn without_any(text: &str, is_in_gate: impl Fn(&str) -> bool) -> Findings {
+    let rows =
+        markdown::section(text, SECTION).into_iter().flatten().filter_map(|(_, line)| markdown::cells(line));
+    rows.filter(|cells| cells[0].parse::<u32>().is_ok())
+        .filter(|cells| !markdown::code(cells.get(2).copied().unwrap_or_default()).any(&is_in_gate))
+        .map(|cells| format!("{PAGE}: invariant {} has no guard in the gate", cells[0]))
+        .collect()
 }
 
 fn missing(text: &str, known: impl Fn(&str) -> bool) -> Findings {
@@ -49,7 +64,15 @@ pub(super) fn wrong_guards(what: &str, cell: &str, known: impl Fn(&str) -> bool)
 
 #[cfg(test)]
 mod tests {
-    use super::missing;
+    use super::{missing, without_any};
+
+    #[test]
+    fn each_invariant_has_a_guard_in_the_gate() {
+        let page =
+            "## Invariants\n| # | what | guards |\n|---|---|---|\n| 1 | holds | `test a`, `test b` |\n";
+        assert!(without_any(page, |guard| guard == "test b").is_empty());
+        assert_eq!(without_any(page, |guard| guard == "test c").len(), 1);
+    }
 
     #[test]
     fn each_invariant_names_a_known_test() {

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use anyhow::Context;
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
+use tooling::tree;
 
 use super::Findings;
-use crate::tree;
 
 /// From the bottom up. Crates of one layer may use each other, except deployables.
 const LAYERS: [&str; 8] = ["vocabulary", "pure", "io", "engine", "semantics", "adapter", "deployable", "cli"];
@@ -23,7 +23,7 @@ const NAMED_ONLY_BY: &[(&str, &[&str])] = &[
     ("openraft-rt", &["meta-raft"]),
     ("openraft-rt-tokio", &["meta-raft"]),
     ("lsm-tree", &["meta-raft"]),
-    ("fuser", &["bench", "xtask"]),
+    ("fuser", &["bench", "e2e"]),
     ("io-uring", &["device"]),
     ("rustls", &["enroll", "identity", "rpc"]),
     ("tokio-rustls", &["enroll", "identity", "rpc"]),

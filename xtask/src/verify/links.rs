@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
 use super::Findings;
-use crate::tree;
+use tooling::tree;
 
 /// Folders whose README lists every page beside it.
 const INDEXED: &[&str] = &["docs/FORMATS", "docs/design"];

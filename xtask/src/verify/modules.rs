@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Findings, markdown};
-use crate::tree;
+use tooling::tree;
 
 /// A crate with so many modules has to have a table of them.
 const MANY: usize = 8;

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use anyhow::Context;
+use tooling::tree;
 
 use super::{Findings, code_map, markdown};
-use crate::tree;
 
 /// The page. Before the code map, cells of its tables say `` `path/from/the/root.rs`: `function`, `Type` ``, any number of
 /// times.

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use anyhow::Context;
 use cargo_metadata::{DependencyKind, Metadata, PackageId};
+use tooling::tree;
 
 use super::{Findings, layers};
-use crate::tree;
 
 /// Crates that bring what a pure crate must not have.
 const BANNED_CRATES: &[&str] = &[

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::Context;
+use tooling::tree;
 
 use super::invariants::wrong_guards;
 use super::{Findings, markdown};
-use crate::tree;
 
 /// The page: below its first section everything stands in tables, whose last column is headed [`GUARDS`].
 const PAGE: &str = "docs/reference/semantics.md";

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{Findings, layers};
-use crate::tree;
+use tooling::tree;
 
 /// A file of one idea is shorter.
 const RUST_LINES_MAX: usize = 600;

@@ -1,0 +1,152 @@
+//! Installs what the tests need and a bare machine lacks: packages and the two test programs.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+
+use crate::{shell, tree};
+
+/// A Debian package, and files of which one shows that it is there.
+pub type Package = (&'static str, &'static [&'static str]);
+
+/// What the stages with real mounts need.
+const PACKAGES: &[Package] = &[
+    ("acl", &["/usr/bin/setfacl"]),
+    ("btrfs-progs", &["/usr/sbin/mkfs.btrfs", "/sbin/mkfs.btrfs", "/usr/bin/mkfs.btrfs"]),
+    ("faketime", &["/usr/bin/faketime"]),
+    ("fio", &["/usr/bin/fio"]),
+    ("fuse3", &["/usr/bin/fusermount3", "/bin/fusermount3"]),
+    ("gcc", &["/usr/bin/cc"]),
+    ("git", &["/usr/bin/git"]),
+    ("iproute2", &["/usr/sbin/ip", "/sbin/ip"]),
+    ("make", &["/usr/bin/make"]),
+    ("procps", &["/usr/bin/pgrep", "/bin/pgrep"]),
+    ("rsync", &["/usr/bin/rsync"]),
+    ("sqlite3", &["/usr/bin/sqlite3"]),
+    ("strace", &["/usr/bin/strace"]),
+    ("tar", &["/usr/bin/tar", "/bin/tar"]),
+    ("e2fsprogs", &["/usr/sbin/mkfs.ext4", "/sbin/mkfs.ext4"]),
+    ("mount", &["/usr/sbin/losetup", "/sbin/losetup"]),
+    ("util-linux", &["/usr/bin/unshare"]),
+    ("xz-utils", &["/usr/bin/xz"]),
+    // With pgbench and amcheck; pg_amcheck is there since 14.
+    (
+        "postgresql",
+        &[
+            "/usr/lib/postgresql/15/bin/pg_amcheck",
+            "/usr/lib/postgresql/16/bin/pg_amcheck",
+            "/usr/lib/postgresql/17/bin/pg_amcheck",
+        ],
+    ),
+    ("python3", &["/usr/bin/python3"]),
+    ("libacl1-dev", &["/usr/include/sys/acl.h"]),
+];
+
+/// Debian packages that the Kubernetes lab needs.
+pub const KUBERNETES: &[Package] = &[
+    ("busybox-static", &["/bin/busybox"]),
+    ("containerd", &["/usr/bin/containerd"]),
+    ("containernetworking-plugins", &["/usr/lib/cni/bridge"]),
+    ("nftables", &["/usr/sbin/nft"]),
+    ("openssl", &["/usr/bin/openssl"]),
+    ("runc", &["/usr/sbin/runc", "/usr/bin/runc"]),
+    ("socat", &["/usr/bin/socat"]),
+];
+
+/// Test programs from crates.io: name, exact version, the stage that runs it.
+const PROGRAMS: &[(&str, &str, &str)] = &[
+    ("pjdfstest", "0.2.2", "pjdfstest"),
+    ("fsx", "0.3.0", "fsx"),
+    ("fsx", "0.3.0", "takeover"),
+    ("fsx", "0.3.0", "nodes"),
+    ("fsx", "0.3.0", "shared"),
+    ("pjdfstest", "0.2.2", "shared"),
+];
+
+/// Where the test programs are kept between runs.
+fn tools() -> PathBuf {
+    tree::target().join("tools")
+}
+
+fn build_folder() -> PathBuf {
+    tools().join("build")
+}
+
+/// One of the test programs.
+pub fn program(name: &str) -> PathBuf {
+    tools().join("bin").join(name)
+}
+
+/// Checks that this machine can run tests with real mounts.
+pub fn check_machine() -> anyhow::Result<()> {
+    ensure!(
+        rustix::process::geteuid().is_root(),
+        "tests with real mounts need root: run this as root, or name other tests such as `verify` or `sim`"
+    );
+    ensure!(Path::new("/dev/fuse").exists(), "/dev/fuse does not exist: run `modprobe fuse`");
+    Ok(())
+}
+
+/// Installs what these stages of system tests need.
+pub fn run(stages: &[&str]) -> anyhow::Result<()> {
+    check_machine()?;
+    packages(PACKAGES)?;
+    if stages.contains(&"cluster") {
+        packages(KUBERNETES)?;
+    }
+    for (name, version, stage) in PROGRAMS {
+        if stages.contains(stage) {
+            install(name, version)?;
+        }
+    }
+    // Kept until here: they have dependencies in common.
+    if build_folder().exists() {
+        std::fs::remove_dir_all(build_folder()).context("clear what the builds left")?;
+    }
+    Ok(())
+}
+
+/// The names of those that are not installed.
+pub fn missing(packages: &[Package]) -> Vec<&'static str> {
+    let is_there = |files: &[&str]| files.iter().any(|file| Path::new(file).exists());
+    packages.iter().filter(|(_, files)| !is_there(files)).map(|(package, _)| *package).collect()
+}
+
+fn packages(needed: &[Package]) -> anyhow::Result<()> {
+    let missing = missing(needed);
+    if missing.is_empty() {
+        return Ok(());
+    }
+    println!("== packages: {}", missing.join(" "));
+    if !Path::new("/usr/bin/apt-get").exists() {
+        bail!("install what these Debian packages hold, then run this again: {}", missing.join(" "));
+    }
+    shell::read(shell::program("apt-get").args(["update", "--quiet"]))
+        .context("update the list of packages")?;
+    let mut install = shell::program("apt-get");
+    install.env("DEBIAN_FRONTEND", "noninteractive").args([
+        "install",
+        "--quiet",
+        "--yes",
+        "--no-install-recommends",
+    ]);
+    shell::read(install.args(&missing)).context("install packages")?;
+    Ok(())
+}
+
+/// The version is part of what is looked for, so that a newer pin installs anew.
+fn install(name: &str, version: &str) -> anyhow::Result<()> {
+    let mark = tools().join(format!("{name}-{version}"));
+    if mark.exists() && program(name).exists() {
+        return Ok(());
+    }
+    println!("== build of {name} {version}");
+    let mut command = shell::cargo();
+    command.args(["install", name, "--version", version, "--quiet", "--force", "--root"]).arg(tools());
+    command.arg("--target-dir").arg(build_folder());
+    // They wait for the mount, not for themselves.
+    command.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1");
+    shell::run(&mut command)?;
+    std::fs::write(&mark, "").context("note what was installed")?;
+    Ok(())
+}

@@ -1,0 +1,178 @@
+//! Commits of three replicas of the metadata beside those of three members of etcd: both on this machine and one disk, in turn.
+
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use serde::Deserialize;
+use tooling::go_tools::Module;
+use tooling::{shell, tree};
+
+use crate::harness::wait;
+
+/// The name of the table.
+pub const TABLE: &str = "commits";
+
+/// Commands in flight.
+const CLIENTS: [u16; 3] = [1, 64, 256];
+
+const ROUNDS: usize = 5;
+
+/// How long each is measured in a round, in seconds.
+const SECONDS: u32 = 4;
+
+/// Connections that the clients of etcd share, at most.
+const CONNECTIONS: u16 = 8;
+
+const STARTS_WITHIN: Duration = Duration::from_secs(60);
+
+/// What a run of either client prints.
+#[derive(Clone, Copy, Deserialize)]
+struct Figures {
+    per_second: f64,
+    p50_us: f64,
+    p99_us: f64,
+}
+
+/// A process that ends with this.
+struct Running(Child);
+
+impl Running {
+    fn start(command: &mut Command, log: &Path) -> anyhow::Result<Running> {
+        let log = File::create(log).with_context(|| format!("make {}", log.display()))?;
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        command.spawn().with_context(|| format!("start `{}`", shell::shown(command))).map(Running)
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // It may have ended by itself.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Measures in a folder, and makes the table.
+pub fn run(dir: &Path) -> anyhow::Result<String> {
+    let (put, etcd) = (Module::EtcdPut.build()?.join("etcd-put"), Module::Cluster.build()?.join("etcd"));
+    let (replicas, certs, _replicas) = start_replicas(dir)?;
+    let (members, _members) = start_etcd(dir, &etcd)?;
+    let mut table = String::from(
+        "| clients | holdfast, commits/s | etcd, commits/s | ratio | holdfast p50 and p99, ms | etcd p50 and p99, ms |\n|---|---|---|---|---|---|\n",
+    );
+    for clients in CLIENTS {
+        let ours = || {
+            let mut command = Command::new(tree::holdfast());
+            command.args(["bench-commits", "--metadata", &replicas, "--certs"]).arg(&certs);
+            figures(command.args(["--clients", &clients.to_string(), "--seconds", &SECONDS.to_string()]))
+        };
+        let theirs = || {
+            let mut command = Command::new(&put);
+            command.args(["-endpoints", &members, "-clients", &clients.to_string()]);
+            let connections = clients.min(CONNECTIONS).to_string();
+            figures(command.args(["-connections", &connections, "-seconds", &SECONDS.to_string()]))
+        };
+        let (mut holdfast, mut etcd) = (Vec::new(), Vec::new());
+        for round in 0..ROUNDS {
+            if round.is_multiple_of(2) {
+                holdfast.push(ours()?);
+                etcd.push(theirs()?);
+            } else {
+                etcd.push(theirs()?);
+                holdfast.push(ours()?);
+            }
+        }
+        let (holdfast, etcd) = (median(&holdfast), median(&etcd));
+        let ms = |one: &Figures| format!("{:.1}, {:.1}", one.p50_us / 1e3, one.p99_us / 1e3);
+        let ratio = holdfast.per_second / etcd.per_second;
+        let row = format!(
+            "| {clients} | {:.0} | {:.0} | {ratio:.2} | {} | {} |\n",
+            holdfast.per_second,
+            etcd.per_second,
+            ms(&holdfast),
+            ms(&etcd)
+        );
+        print!("{row}");
+        table.push_str(&row);
+    }
+    Ok(table)
+}
+
+fn figures(command: &mut Command) -> anyhow::Result<Figures> {
+    serde_json::from_str(&shell::read(command)?).context("read the figures")
+}
+
+/// The median of each figure.
+fn median(rounds: &[Figures]) -> Figures {
+    let of = |figure: fn(&Figures) -> f64| super::median(rounds.iter().map(figure).collect());
+    Figures {
+        per_second: of(|one| one.per_second),
+        p50_us: of(|one| one.p50_us),
+        p99_us: of(|one| one.p99_us),
+    }
+}
+
+/// Places on this machine that nothing has.
+fn places<const N: usize>() -> anyhow::Result<[String; N]> {
+    let mut taken = Vec::new();
+    for _ in 0..N {
+        taken.push(TcpListener::bind("127.0.0.1:0").context("find a free port")?);
+    }
+    let mut places = [const { String::new() }; N];
+    for (place, listener) in places.iter_mut().zip(&taken) {
+        *place = listener.local_addr().context("find a free port")?.to_string();
+    }
+    Ok(places)
+}
+
+/// Starts three replicas; answers where they are, and the certificate of an operator.
+fn start_replicas(dir: &Path) -> anyhow::Result<(String, PathBuf, Vec<Running>)> {
+    let holdfast = || Command::new(tree::holdfast());
+    let (ca, places) = (dir.join("ca"), places::<3>()?);
+    shell::read(holdfast().args(["cert", "create-ca"]).arg(&ca))?;
+    let certificate = |name: &str, role: &str| {
+        let certs = dir.join(format!("{name}-certs"));
+        let mut create = holdfast();
+        create.args(["cert", "create"]).arg(&certs).arg("--ca").arg(&ca);
+        shell::read(create.args(["--role", role, "--node", name])).map(|_| certs)
+    };
+    let all = places.join(",");
+    let mut running = Vec::new();
+    for (number, place) in places.iter().enumerate() {
+        let name = format!("metadata-{number}");
+        let mut serve = holdfast();
+        serve.args(["metadata", "serve", "--listen", place, "--replicas", &all]);
+        serve.arg("--data").arg(dir.join(&name)).arg("--certs").arg(certificate(&name, "metadata")?);
+        running.push(Running::start(&mut serve, &dir.join(format!("{name}.log")))?);
+    }
+    Ok((all, certificate("client", "operator")?, running))
+}
+
+/// Starts three members with default settings; answers where clients reach them.
+fn start_etcd(dir: &Path, program: &Path) -> anyhow::Result<(String, Vec<Running>)> {
+    let places = places::<6>()?.map(|place| format!("http://{place}"));
+    let (clients, peers) = places.split_at(3);
+    let cluster: Vec<String> =
+        peers.iter().enumerate().map(|(number, peer)| format!("etcd-{number}={peer}")).collect();
+    let mut running = Vec::new();
+    for (number, (client, peer)) in clients.iter().zip(peers).enumerate() {
+        let name = format!("etcd-{number}");
+        let mut serve = Command::new(program);
+        serve.args(["--name", &name, "--log-level", "error"]).arg("--data-dir").arg(dir.join(&name));
+        serve.args(["--listen-client-urls", client, "--advertise-client-urls", client]);
+        serve.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
+        serve.args(["--initial-cluster", &cluster.join(",")]);
+        running.push(Running::start(&mut serve, &dir.join(format!("{name}.log")))?);
+    }
+    wait::until(STARTS_WITHIN, "etcd", || {
+        let is_there = |name: &str| fs::exists(dir.join(name).join("member/snap/db"));
+        Ok(is_there("etcd-0")? && is_there("etcd-1")? && is_there("etcd-2")?)
+    })?;
+    let ended = running.iter_mut().any(|one| one.0.try_wait().is_ok_and(|status| status.is_some()));
+    ensure!(!ended, "a member of etcd has ended; see {}", dir.display());
+    Ok((clients.join(","), running))
+}

@@ -1,0 +1,150 @@
+//! Volumes of a cluster, with one copy and with three, beside that of a `holdfast up` and a plain directory: all on this machine and
+//! one disk.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Instant;
+
+use anyhow::{Context, ensure};
+use serde_json::Value;
+use tooling::{shell, tree};
+
+use crate::harness::cluster::{Lab, Shape};
+use crate::harness::served::Up;
+
+/// The name of the table.
+pub const TABLE: &str = "network";
+
+/// The rows of `holdfast bench` that are measured.
+const ROWS: [&str; 5] = ["big-file", "overwrite", "create", "stat", "untar"];
+
+/// Of a cold `git status`.
+const ROUNDS: usize = 5;
+
+/// Of each disk, in GiB: the large file fits three times.
+const CAPACITY: u64 = 4;
+
+/// What is measured.
+struct Subject {
+    dir: PathBuf,
+    /// The data directory of the `up` that serves it.
+    data: Option<PathBuf>,
+}
+
+/// Measures in a folder, and makes the table.
+pub fn run(dir: &Path) -> anyhow::Result<String> {
+    let (capacity, redundancy) = (CAPACITY << 30, "replica:1".to_owned());
+    let shape = Shape { clients: 1, capacity, redundancy, plain_disks: true, ..Shape::for_tests() };
+    let mut lab = Lab::start(&dir.join("lab"), &tree::holdfast(), &shape)?;
+    lab.add_client_with(2, "three", "replica:3")?;
+    let served = Up::in_folder(dir, &format!("{CAPACITY}GiB")).start()?;
+    let plain = Subject { dir: dir.join("plain"), data: None };
+    fs::create_dir(&plain.dir).context("make the plain directory")?;
+    let up = Subject { dir: served.mount().to_owned(), data: Some(served.data().to_owned()) };
+    let client = |number| {
+        let data = lab.data(&format!("client-{number}"))?.to_owned();
+        anyhow::Ok(Subject { dir: lab.mount(number), data: Some(data) })
+    };
+    let table = measure(dir, &[up, plain, client(1)?, client(2)?]);
+    served.stop()?;
+    lab.down()?;
+    table
+}
+
+fn measure(dir: &Path, subjects: &[Subject; 4]) -> anyhow::Result<String> {
+    let [up, plain, one, three] = subjects;
+    let pair = |mount: &Subject, against: &Subject| {
+        let mut command = super::command(dir);
+        command.arg("--mount").arg(&mount.dir).arg("--against").arg(&against.dir);
+        super::figures(command.args(ROWS.iter().flat_map(|row| ["--only", row])))
+    };
+    let pairs = [pair(up, plain)?, pair(one, up)?, pair(three, up)?];
+    let mut table =
+        String::from("| row | unit | `up` | plain | one copy | three copies |\n|---|---|---|---|---|---|\n");
+    for name in ROWS {
+        let rows = pairs.each_ref().map(|figures| row_of(figures, name));
+        table.push_str(&line(rows).with_context(|| format!("the figures lack a part of {name}"))?);
+    }
+    let [up, others @ ..] = git_status(subjects)?;
+    let others = others.map(|other| cell(other, up / other));
+    table.push_str(&format!("| cold `git status` | ms | {up:.0} | {} |\n", others.join(" | ")));
+    Ok(table)
+}
+
+fn row_of<'a>(figures: &'a Value, name: &str) -> &'a Value {
+    figures["rows"].as_array().into_iter().flatten().find(|row| row["name"] == name).unwrap_or(&Value::Null)
+}
+
+/// A row of the table, of `up` beside the plain directory, and of each volume of the cluster beside `up`.
+fn line([plain, one, three]: [&Value; 3]) -> Option<String> {
+    let ratio = |row: &Value| row["ratio"]["other"].as_f64();
+    let of_cluster = |row: &Value| Some(cell(row["median"]["mount"].as_f64()?, ratio(row)?));
+    Some(format!(
+        "| `{}` | {} | {:.0} | {} | {} | {} |\n",
+        plain["name"].as_str()?,
+        plain["unit"].as_str()?,
+        plain["median"]["mount"].as_f64()?,
+        cell(plain["median"]["other"].as_f64()?, ratio(plain)?.recip()),
+        of_cluster(one)?,
+        of_cluster(three)?,
+    ))
+}
+
+/// A figure, and its speed as a part of that of `up`.
+fn cell(figure: f64, ratio: f64) -> String {
+    format!("{figure:.0} ({ratio:.2})")
+}
+
+/// The median time of `git status` in a clone of this tree, in ms, with a new engine and nothing in the kernel's caches.
+fn git_status(subjects: &[Subject; 4]) -> anyhow::Result<[f64; 4]> {
+    let git = |subject: &Subject, args: &[&str]| {
+        shell::read(shell::program("git").current_dir(&subject.dir).args(args))
+    };
+    let status = |subject: &Subject| git(subject, &["-C", "clone", "status", "--porcelain"]);
+    for subject in subjects {
+        git(
+            subject,
+            &["clone", "--quiet", "--depth=1", &format!("file://{}", tree::root().display()), "clone"],
+        )?;
+    }
+    let mut times = [const { Vec::new() }; 4];
+    // The first round is not counted: it writes the index anew.
+    for round in 0..=ROUNDS {
+        for at in (0..subjects.len()).map(|at| (at + round) % subjects.len()) {
+            cool(&subjects[at])?;
+            let began = Instant::now();
+            let changed = status(&subjects[at])?;
+            times[at].extend((round > 0).then(|| began.elapsed().as_secs_f64() * 1e3));
+            ensure!(changed.is_empty(), "a new clone has changes:\n{changed}");
+        }
+    }
+    Ok(times.map(super::median))
+}
+
+fn cool(subject: &Subject) -> anyhow::Result<()> {
+    if let Some(data) = &subject.data {
+        shell::read(Command::new(tree::holdfast()).args(["client", "upgrade", "--data"]).arg(data))?;
+    }
+    rustix::fs::sync();
+    fs::write("/proc/sys/vm/drop_caches", "3").context("drop the kernel's caches")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::line;
+
+    #[test]
+    fn every_ratio_is_to_the_speed_of_up() {
+        let row = |mount: f64, other: f64| {
+            let (median, ratio) = (json!({"mount": mount, "other": other}), json!({"other": mount / other}));
+            json!({"name": "create", "unit": "/s", "median": median, "ratio": ratio})
+        };
+        let (plain, one, three) = (row(10.0, 80.0), row(9.0, 10.0), row(6.0, 12.0));
+        let expected = "| `create` | /s | 10 | 80 (8.00) | 9 (0.90) | 6 (0.50) |\n";
+        assert_eq!(line([&plain, &one, &three]).as_deref(), Some(expected));
+        assert_eq!(line([&plain, &Value::Null, &three]), None);
+    }
+}

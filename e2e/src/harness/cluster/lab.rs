@@ -1,0 +1,578 @@
+//! The processes of a test cluster. Their state is in a folder, so that later commands can control them.
+
+mod members;
+
+use std::fs::{self, File};
+use std::io::{Read, Seek, SeekFrom};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::AsFd;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::str::FromStr;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use serde::{Deserialize, Serialize};
+use tooling::shell;
+
+use super::disk;
+use super::net::Net;
+use crate::harness::{served, wait};
+
+/// A start that takes longer than this has failed.
+const READY_WITHIN: Duration = Duration::from_secs(60);
+
+/// An end that takes longer than this has failed.
+const END_WITHIN: Duration = Duration::from_secs(60);
+
+/// Where each serves.
+const PORT: u16 = 7400;
+
+/// What the disks of a process have room for, beside what its disk file takes.
+const BESIDE: u64 = 1 << 30;
+
+/// The volume that all clients mount, if they share one.
+pub const SHARED_VOLUME: &str = "shared";
+
+const STATE: &str = "cluster.json";
+
+/// In the folder of a part whose time of day is not the machine's: how far it is ahead, for faketime(1).
+const CLOCK: &str = "clock";
+
+/// How large a cluster is.
+#[derive(clap::Args, Clone, Debug, Serialize, Deserialize)]
+pub struct Shape {
+    /// Replicas of the metadata: 1, 3 or 5.
+    #[arg(long, default_value = "1", value_parser = odd)]
+    pub metadata: u8,
+    /// Processes with disks.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=99))]
+    pub agents: u8,
+    /// Disks of each.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=8))]
+    pub disks: u8,
+    /// Processes with mounts.
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=99))]
+    pub clients: u8,
+    /// Size of each disk.
+    #[arg(long, default_value = "2GiB", value_parser = size)]
+    pub capacity: u64,
+    /// All clients mount one volume.
+    #[arg(long)]
+    #[serde(default)]
+    pub shared: bool,
+    /// Copies of the volumes' data, replica:N.
+    #[arg(long, default_value = "replica:1")]
+    pub redundancy: String,
+    /// Keep everything on the folder's own disk, which is faster and keeps its power.
+    #[arg(long)]
+    pub plain_disks: bool,
+    /// Where agents and clients look for the metadata: at so many places, if there will be more replicas than now.
+    #[arg(skip)]
+    #[serde(default)]
+    pub places: u8,
+    /// What the processes find in HOLDFAST_TEST_TUNING.
+    #[arg(long, default_value = "")]
+    #[serde(default)]
+    pub tuning: String,
+}
+
+fn odd(text: &str) -> Result<u8, String> {
+    let number = text.parse().ok().filter(|number| [1, 3, 5].contains(number));
+    number.ok_or_else(|| "write 1, 3 or 5".to_string())
+}
+
+fn size(text: &str) -> Result<u64, String> {
+    text.parse().map(|types::ByteSize(bytes)| bytes).map_err(|error| format!("{error}"))
+}
+
+impl Shape {
+    /// What fits beside other tests: three agents, two clients, two copies.
+    pub fn for_tests() -> Shape {
+        Shape {
+            metadata: 1,
+            agents: 3,
+            disks: 1,
+            clients: 2,
+            capacity: 2 << 30,
+            redundancy: "replica:2".to_string(),
+            shared: false,
+            plain_disks: false,
+            places: 0,
+            tuning: String::new(),
+        }
+    }
+}
+
+/// The replica of the metadata that leads, whichever that is.
+const LEADER: &str = "leader";
+
+/// The target of a fault: one process, or all of a node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Target(String);
+
+impl std::fmt::Display for Target {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl FromStr for Target {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Target, String> {
+        let known = ["all", LEADER].contains(&text)
+            || text.split_once('-').is_some_and(|(role, number)| {
+                ["metadata", "agent", "client", "node"].contains(&role) && number.parse::<u8>().is_ok()
+            });
+        known
+            .then(|| Target(text.to_string()))
+            .ok_or_else(|| "write metadata-N, agent-N, client-N, node-N, leader or all".into())
+    }
+}
+
+/// A process of a cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Part {
+    /// As `agent-2`.
+    name: String,
+    /// Its arguments.
+    args: Vec<String>,
+    /// 0 while it does not run.
+    pid: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+struct State {
+    program: PathBuf,
+    shape: Shape,
+    parts: Vec<Part>,
+}
+
+/// A cluster.
+pub struct Lab {
+    dir: PathBuf,
+    net: Net,
+    state: State,
+}
+
+impl Lab {
+    /// Starts one in a new folder. If that fails nothing is left running; the folder with its logs stays.
+    pub fn start(dir: &Path, program: &Path, shape: &Shape) -> anyhow::Result<Lab> {
+        fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
+        let dir = dir.canonicalize().context("find the folder")?;
+        let state = State { program: program.to_path_buf(), shape: shape.clone(), parts: Vec::new() };
+        let mut lab = Lab { net: Net::of(&dir), dir, state };
+        let started = lab.begin();
+        if started.is_err() {
+            lab.end();
+        }
+        started.map(|()| lab)
+    }
+
+    /// The one in a folder.
+    pub fn find(dir: &Path) -> anyhow::Result<Lab> {
+        let dir = dir.canonicalize().with_context(|| format!("find {}", dir.display()))?;
+        let text =
+            fs::read(dir.join(STATE)).with_context(|| format!("there is no cluster in {}", dir.display()))?;
+        let state = serde_json::from_slice(&text).context("read what the folder keeps")?;
+        Ok(Lab { net: Net::of(&dir), dir, state })
+    }
+
+    /// The clients with their mounts.
+    pub fn mounts(&self) -> Vec<(String, PathBuf)> {
+        let clients = self.state.parts.iter().filter(|part| part.name.starts_with("client-"));
+        clients.map(|part| (part.name.clone(), self.home(&part.name).join("mnt"))).collect()
+    }
+
+    /// The folder of a process.
+    pub fn home(&self, name: &str) -> PathBuf {
+        self.dir.join(name)
+    }
+
+    fn begin(&mut self) -> anyhow::Result<()> {
+        let Shape { metadata, agents, clients, shared, .. } = self.state.shape;
+        self.net.create()?;
+        self.holdfast(&["cert", "create-ca", &self.text("ca")])?;
+        for number in 1..=metadata {
+            self.add_metadata(number)?;
+        }
+        for number in 1..=agents {
+            self.add_agent(number)?;
+        }
+        for number in 1..=clients {
+            let volume = if shared { SHARED_VOLUME.to_string() } else { format!("volume-{number}") };
+            self.add_client(number, &volume)?;
+        }
+        Ok(())
+    }
+
+    /// Starts one more client, on a node of its own, with this volume; answers where it is mounted.
+    pub fn add_client(&mut self, number: u8, volume: &str) -> anyhow::Result<PathBuf> {
+        let redundancy = self.state.shape.redundancy.clone();
+        self.add_client_with(number, volume, &redundancy)
+    }
+
+    /// As [`Lab::add_client`]; the volume has other copies than most.
+    pub fn add_client_with(&mut self, number: u8, volume: &str, redundancy: &str) -> anyhow::Result<PathBuf> {
+        // To make a volume takes an operator's certificate, to serve it a client's: so the process is started twice.
+        let has_it = |part: &Part| {
+            part.value("--mount").is_some_and(|at| at.to_string_lossy().starts_with(&format!("{volume}=")))
+        };
+        if !self.state.parts.iter().any(has_it) {
+            self.add_client_as("operator", number, volume, redundancy)?;
+            self.remove_client(number)?;
+        }
+        self.add_client_as("client", number, volume, redundancy)
+    }
+
+    /// As [`Lab::add_client_with`], with a certificate of another role than most.
+    pub fn add_client_as(
+        &mut self,
+        role: &str,
+        number: u8,
+        volume: &str,
+        redundancy: &str,
+    ) -> anyhow::Result<PathBuf> {
+        let name = format!("client-{number}");
+        self.prepare(&name, role, number, 0)?;
+        let home = self.home(&name);
+        let mount = home.join("mnt");
+        fs::create_dir_all(&mount).context("make the mount point")?;
+        let (data, at) = (home.join("data").display().to_string(), format!("{volume}={}", mount.display()));
+        let service = self.service();
+        let args =
+            ["up", "--data", &data, "--mount", &at, "--metadata", &service, "--redundancy", redundancy];
+        let shared = self.state.shape.shared.then(|| "--shared".to_string());
+        self.add(&name, &args, &shared.into_iter().collect::<Vec<_>>())?;
+        Ok(mount)
+    }
+
+    /// Whether clients that are added from now on share their volume.
+    pub fn set_shared(&mut self, shared: bool) {
+        self.state.shape.shared = shared;
+    }
+
+    /// Stops a client in order if it runs, and forgets it.
+    pub fn remove_client(&mut self, number: u8) -> anyhow::Result<()> {
+        let name = format!("client-{number}");
+        let at =
+            self.state.parts.iter().position(|part| part.name == name).context("there is no such client")?;
+        let part = self.state.parts.remove(at);
+        let pid = Pid::from_raw(part.pid as i32).context("it does not run")?;
+        // It may have ended by itself.
+        let _ = kill_process(pid, Signal::INT);
+        gone(&part, pid)?;
+        self.net.remove_one(&name);
+        self.save()
+    }
+
+    /// Where replicas of the metadata are, or will be.
+    fn service(&self) -> String {
+        let Shape { metadata, places, .. } = self.state.shape;
+        replicas(metadata.max(places))
+    }
+
+    /// Where a client's volume is mounted.
+    pub fn mount(&self, client: u8) -> PathBuf {
+        self.home(&format!("client-{client}")).join("mnt")
+    }
+
+    /// The process of a part.
+    pub fn pid(&self, name: &str) -> anyhow::Result<u32> {
+        let part = self.state.parts.iter().find(|part| part.name == name);
+        part.map(|part| part.pid).with_context(|| format!("there is no {name}"))
+    }
+
+    /// Where a part with a port serves.
+    pub fn address(&self, name: &str) -> anyhow::Result<SocketAddr> {
+        let (role, number) = name.split_once('-').context("a part has a number")?;
+        Ok(SocketAddr::from((address(role, number.parse().context("a part has a number")?), PORT)))
+    }
+
+    /// What `holdfast status --json` tells of a part.
+    pub fn status(&self, name: &str) -> anyhow::Result<serde_json::Value> {
+        let part = self
+            .state
+            .parts
+            .iter()
+            .find(|part| part.name == name)
+            .with_context(|| format!("there is no {name}"))?;
+        let data = part.value("--data").context("a part has data")?;
+        let text =
+            shell::read(Command::new(&self.state.program).args(["status", "--json", "--data"]).arg(data))?;
+        serde_json::from_str(&text).context("read the status")
+    }
+
+    /// Does something on a thread that is in the network of a part.
+    pub fn in_network<T: Send>(
+        &self,
+        name: &str,
+        what: impl FnOnce() -> anyhow::Result<T> + Send,
+    ) -> anyhow::Result<T> {
+        let network = File::open(self.net.path(name)).context("open a network")?;
+        std::thread::scope(|scope| {
+            let there = scope.spawn(|| {
+                let kind = Some(rustix::thread::LinkNameSpaceType::Network);
+                rustix::thread::move_into_link_name_space(network.as_fd(), kind)
+                    .context("enter a network")?;
+                what()
+            });
+            there.join().unwrap_or_else(|_| bail!("it panicked"))
+        })
+    }
+
+    fn text(&self, name: &str) -> String {
+        self.home(name).display().to_string()
+    }
+
+    fn holdfast(&self, args: &[&str]) -> anyhow::Result<()> {
+        shell::read(Command::new(&self.state.program).args(args)).map(|_| ())
+    }
+
+    /// Makes a process's folder, network, certificate and disk. Answers where its data lie.
+    fn prepare(&self, name: &str, role: &str, number: u8, disk_bytes: u64) -> anyhow::Result<String> {
+        let home = self.home(name);
+        fs::create_dir_all(&home).with_context(|| format!("make {}", home.display()))?;
+        self.net.add(name, address(role, number))?;
+        let (certs, ca, node) =
+            (self.text(&format!("{name}/certs")), self.text("ca"), format!("node-{number}"));
+        self.holdfast(&["cert", "create", &certs, "--ca", &ca, "--role", role, "--node", &node])?;
+        if disk_bytes == 0 || self.state.shape.plain_disks {
+            return Ok(home.join("data").display().to_string());
+        }
+        let log = File::create(home.join("disk.log")).context("make a log")?;
+        let program = std::env::current_exe().context("find this program")?;
+        let mut server = Command::new(program);
+        server.args(["cluster", "disk"]).arg(&home).arg(disk_bytes.to_string());
+        server.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
+        server.spawn().context("start a disk")?;
+        disk::wait(&home).with_context(|| format!("see {}", home.join("disk.log").display()))?;
+        Ok(disk::folder(&home).join("data").display().to_string())
+    }
+
+    fn add(&mut self, name: &str, args: &[&str], more: &[String]) -> anyhow::Result<()> {
+        let certs = ["--certs".to_string(), self.text(&format!("{name}/certs"))];
+        let args = args.iter().map(ToString::to_string).chain(certs).chain(more.iter().cloned()).collect();
+        self.state.parts.push(Part { name: name.to_string(), args, pid: 0 });
+        let at = self.state.parts.len() - 1;
+        self.run(at)
+    }
+
+    /// Starts a process and waits until it says that it is ready.
+    fn run(&mut self, at: usize) -> anyhow::Result<()> {
+        let Part { name, args, .. } = &self.state.parts[at];
+        let home = self.home(name);
+        let log = |file: &str| File::options().create(true).append(true).open(home.join(file));
+        let (said, errors) = (log("said")?, log("log")?);
+        let begin = said.metadata()?.len();
+        let mut command = self.net.command(name, &self.state.program);
+        if home.join(CLOCK).exists() {
+            command.env("LD_PRELOAD", faketime()?).env("FAKETIME_TIMESTAMP_FILE", home.join(CLOCK));
+            // Time that passes is as everywhere: only the time of day is set.
+            command.envs([("FAKETIME_DONT_FAKE_MONOTONIC", "1"), ("FAKETIME_CACHE_DURATION", "1")]);
+        }
+        command.args(args).stdin(Stdio::null()).stdout(said).stderr(errors).process_group(0);
+        if !self.state.shape.tuning.is_empty() {
+            command.env("HOLDFAST_TEST_TUNING", &self.state.shape.tuning);
+        }
+        let mut child = command.spawn().with_context(|| format!("start {name}"))?;
+        self.state.parts[at].pid = child.id();
+        self.save()?;
+        let name = &self.state.parts[at].name;
+        wait::until(READY_WITHIN, &format!("{name} ready"), || {
+            if let Some(status) = child.try_wait()? {
+                bail!("{name} ended: {status}; see {}", home.join("log").display());
+            }
+            let mut text = String::new();
+            let mut said = File::open(home.join("said"))?;
+            said.seek(SeekFrom::Start(begin))?;
+            said.read_to_string(&mut text)?;
+            Ok(text.contains("ready"))
+        })
+    }
+
+    fn save(&self) -> anyhow::Result<()> {
+        let text = serde_json::to_vec_pretty(&self.state).context("write what the folder keeps")?;
+        fs::write(self.dir.join(STATE), text).context("write what the folder keeps")
+    }
+
+    /// The processes that are meant, by their places.
+    fn find_parts(&self, target: &Target) -> anyhow::Result<Vec<usize>> {
+        let target = &self.name(target)?;
+        let number = target.0.strip_prefix("node-").map(|number| format!("-{number}"));
+        let is_meant = |part: &Part| match &number {
+            Some(number) => part.name.ends_with(number.as_str()),
+            None => target.0 == "all" || part.name == target.0,
+        };
+        let parts: Vec<usize> =
+            (0..self.state.parts.len()).filter(|at| is_meant(&self.state.parts[*at])).collect();
+        ensure!(!parts.is_empty(), "there is no {} in this cluster", target.0);
+        Ok(parts)
+    }
+
+    fn each(&self, target: &Target, mut what: impl FnMut(&Part) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        self.find_parts(target)?.into_iter().try_for_each(|at| what(&self.state.parts[at]))
+    }
+
+    /// Sends a signal to all processes of a part. Clients have more than one.
+    fn signal(&self, part: &Part, signal: Signal) {
+        if let Some(pid) = Pid::from_raw(part.pid as i32) {
+            // It may be gone already.
+            let _ = kill_process(pid, signal);
+        }
+        for engine in served::engines(&self.home(&part.name)) {
+            engine.signal(signal);
+        }
+    }
+
+    /// `kill -9`, and waits until all of it is gone.
+    fn end_part(&self, part: &Part) -> anyhow::Result<()> {
+        let Some(pid) = Pid::from_raw(part.pid as i32) else { return Ok(()) };
+        // First, or it starts another engine.
+        let _ = kill_process(pid, Signal::STOP);
+        served::clear(&self.home(&part.name))?;
+        let _ = kill_process(pid, Signal::KILL);
+        gone(part, pid)
+    }
+
+    /// SIGKILL, and a new start.
+    pub fn kill(&mut self, target: &Target) -> anyhow::Result<()> {
+        let target = self.name(target)?;
+        self.stop(&target)?;
+        self.resume(&target)
+    }
+
+    /// SIGTERM, and a new start once it has ended.
+    pub fn restart(&mut self, target: &Target) -> anyhow::Result<()> {
+        for at in self.find_parts(target)? {
+            let part = &self.state.parts[at];
+            let pid = Pid::from_raw(part.pid as i32).context("it does not run")?;
+            kill_process(pid, Signal::TERM).context("stop a process")?;
+            gone(part, pid)?;
+            self.run(at)?;
+        }
+        Ok(())
+    }
+
+    /// SIGSTOP.
+    pub fn freeze(&self, target: &Target) -> anyhow::Result<()> {
+        self.each(target, |part| {
+            self.signal(part, Signal::STOP);
+            Ok(())
+        })
+    }
+
+    /// SIGCONT.
+    pub fn thaw(&self, target: &Target) -> anyhow::Result<()> {
+        self.each(target, |part| {
+            self.signal(part, Signal::CONT);
+            Ok(())
+        })
+    }
+
+    /// Partitions processes from all others.
+    pub fn cut(&self, target: &Target) -> anyhow::Result<()> {
+        self.each(target, |part| self.net.cut(&part.name))
+    }
+
+    /// Ends the partition.
+    pub fn heal(&self, target: &Target) -> anyhow::Result<()> {
+        self.each(target, |part| self.net.heal(&part.name))
+    }
+
+    /// Ends all connections of a part, with what is on its way in them. Answers how many there were.
+    pub fn break_connections(&self, name: &str) -> anyhow::Result<usize> {
+        self.net.break_connections(name)
+    }
+
+    /// The clock of a part is so many seconds ahead, or behind: from its next start on, and from now on if it has started so.
+    pub fn set_clock(&self, name: &str, seconds: i64) -> anyhow::Result<()> {
+        let (file, new) = (self.home(name).join(CLOCK), self.home(name).join("clock.new"));
+        // It is read all the time.
+        fs::write(&new, format!("{seconds:+}s\n"))
+            .and_then(|()| fs::rename(&new, file))
+            .context("set a clock")
+    }
+
+    /// A power cut, and a new start. Answers how many blocks were lost.
+    pub fn power(&mut self, target: &Target) -> anyhow::Result<u64> {
+        ensure!(
+            !self.state.shape.plain_disks,
+            "this cluster was started with --plain-disks, which keep their power"
+        );
+        let parts = self.find_parts(target)?;
+        let has_disk = |home: &Path| disk::folder(home).exists();
+        let mut lost = 0;
+        // All at once: none may write what another one has lost.
+        for at in &parts {
+            self.signal(&self.state.parts[*at], Signal::STOP);
+        }
+        for at in &parts {
+            let home = self.home(&self.state.parts[*at].name);
+            if has_disk(&home) {
+                lost += disk::cut(&home)?;
+            }
+        }
+        for at in &parts {
+            self.end_part(&self.state.parts[*at])?;
+            let home = self.home(&self.state.parts[*at].name);
+            if has_disk(&home) {
+                disk::back(&home)?;
+            }
+        }
+        parts.into_iter().try_for_each(|at| self.run(at))?;
+        Ok(lost)
+    }
+
+    /// Ends all and removes the folder.
+    pub fn down(mut self) -> anyhow::Result<()> {
+        self.end();
+        fs::remove_dir_all(&self.dir).with_context(|| format!("remove {}", self.dir.display()))
+    }
+
+    fn end(&mut self) {
+        for part in self.state.parts.iter().rev() {
+            if let Err(error) = self.end_part(part) {
+                eprintln!("xtask: {error:#}");
+            }
+            served::detach(&self.home(&part.name).join("mnt"));
+            disk::end(&self.home(&part.name));
+        }
+        let names: Vec<String> = self.state.parts.iter().map(|part| part.name.clone()).collect();
+        self.net.remove(&names);
+    }
+}
+
+/// The library of the package faketime.
+fn faketime() -> anyhow::Result<PathBuf> {
+    let machines = ["x86_64", "aarch64"].into_iter();
+    let mut places =
+        machines.map(|machine| format!("/usr/lib/{machine}-linux-gnu/faketime/libfaketimeMT.so.1").into());
+    places.find(|place: &PathBuf| place.exists()).context("the package faketime is not installed")
+}
+
+fn gone(part: &Part, pid: Pid) -> anyhow::Result<()> {
+    wait::until(END_WITHIN, &format!("{} gone", part.name), || {
+        // One that this process started has to be waited for.
+        let _ = rustix::process::waitpid(Some(pid), rustix::process::WaitOptions::NOHANG);
+        Ok(test_kill_process(pid).is_err())
+    })
+}
+
+/// The places of the first so many replicas of the metadata.
+fn replicas(count: u8) -> String {
+    let all = (1..=count).map(|number| format!("{}:{PORT}", address("metadata", number)));
+    all.collect::<Vec<_>>().join(",")
+}
+
+fn address(role: &str, number: u8) -> Ipv4Addr {
+    let part = match role {
+        "metadata" => 1,
+        "agent" => 2,
+        _ => 3,
+    };
+    Ipv4Addr::new(10, 77, part, number)
+}

@@ -1,0 +1,157 @@
+//! Membership: processes that join a cluster, are stopped for a while, or lose all of their data.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use tooling::shell;
+
+use super::{BESIDE, LEADER, Lab, PORT, Part, Shape, Target, address, disk, replicas};
+
+impl Lab {
+    /// Starts one more replica of the metadata, on a node of its own.
+    pub fn add_metadata(&mut self, number: u8) -> anyhow::Result<()> {
+        let name = format!("metadata-{number}");
+        let data = self.prepare(&name, "metadata", number, 4 * BESIDE)?;
+        let listen = format!("{}:{PORT}", address("metadata", number));
+        let args = ["metadata", "serve", "--data", &data, "--listen", &listen];
+        let count = self.state.shape.metadata;
+        let all = (count > 1).then(|| format!("--replicas={}", replicas(count)));
+        self.add(&name, &args, &all.into_iter().collect::<Vec<_>>())
+    }
+
+    /// Starts more replicas of the metadata, until there are so many. They are blank, and join those that there are.
+    pub fn grow_metadata(&mut self, count: u8) -> anyhow::Result<()> {
+        let before = std::mem::replace(&mut self.state.shape.metadata, count);
+        (before + 1..=count).try_for_each(|number| self.add_metadata(number))
+    }
+
+    /// From their next start on all replicas of the metadata are told of all others.
+    pub fn name_replicas(&mut self) -> anyhow::Result<()> {
+        let all = format!("--replicas={}", replicas(self.state.shape.metadata));
+        for part in self.state.parts.iter_mut().filter(|part| part.name.starts_with("metadata-")) {
+            part.args.retain(|word| !word.starts_with("--replicas="));
+            part.args.push(all.clone());
+        }
+        self.save()
+    }
+
+    /// Takes replicas of the metadata out of their group, and ends them for good. `by`: a replica that stays.
+    pub fn remove_metadata(&mut self, by: &str, names: &[String]) -> anyhow::Result<()> {
+        let places = names.iter().map(|name| self.address(name).map(|at| at.to_string()));
+        let places = places.collect::<anyhow::Result<Vec<_>>>()?;
+        let mut remove = Command::new(&self.state.program);
+        remove.args(["metadata", "remove", "--data"]).arg(self.data(by)?).args(places);
+        shell::read(&mut remove)?;
+        for name in names {
+            let at = self.state.parts.iter().position(|part| part.name == *name);
+            let part = self.state.parts.remove(at.with_context(|| format!("there is no {name}"))?);
+            self.end_part(&part)?;
+            disk::end(&self.home(name));
+            self.net.remove_one(name);
+        }
+        self.save()
+    }
+
+    /// The data directory of a part.
+    pub fn data(&self, name: &str) -> anyhow::Result<&Path> {
+        let part = self.state.parts.iter().find(|part| part.name == name);
+        part.with_context(|| format!("there is no {name}"))?.value("--data").context("a part has data")
+    }
+
+    /// The replica of the metadata that leads, by its own words.
+    pub fn leader(&self) -> anyhow::Result<String> {
+        let replicas =
+            self.state.parts.iter().filter(|part| part.name.starts_with("metadata-") && part.pid != 0);
+        for part in replicas {
+            let data = part.value("--data").context("a part has data")?;
+            // One that is frozen says nothing.
+            let mut ask = Command::new("timeout");
+            ask.arg("2").arg(&self.state.program).args(["status", "--json", "--data"]).arg(data);
+            let Ok(text) = shell::read(&mut ask) else { continue };
+            let status: serde_json::Value = serde_json::from_str(&text).context("read the status")?;
+            let own = self.address(&part.name)?.to_string();
+            let all = status["metadata"]["replicas"].as_array().into_iter().flatten();
+            let leads = |one: &serde_json::Value| one["state"] == "leads" && one["address"] == own.as_str();
+            if self.state.shape.metadata == 1 || all.into_iter().any(leads) {
+                return Ok(part.name.clone());
+            }
+        }
+        anyhow::bail!("no replica of the metadata leads")
+    }
+
+    /// Runs a `holdfast` command on the data directory of the leading replica, and returns what it prints.
+    pub fn ask_leader(&self, args: &[&str]) -> anyhow::Result<String> {
+        let leader = self.leader()?;
+        let part = self.state.parts.iter().find(|part| part.name == leader);
+        let data = part.and_then(|part| part.value("--data")).context("a replica has data")?;
+        shell::read(Command::new(&self.state.program).args(args).arg("--data").arg(data))
+    }
+
+    /// The open sessions, as `holdfast session list --json` has them.
+    pub fn sessions(&self) -> anyhow::Result<Vec<serde_json::Value>> {
+        serde_json::from_str(&self.ask_leader(&["session", "list", "--json"])?).context("read the sessions")
+    }
+
+    /// The same by its own name, if it is the leader that is meant: that one changes.
+    pub fn name(&self, target: &Target) -> anyhow::Result<Target> {
+        match target.0 == LEADER {
+            true => self.leader().map(Target),
+            false => Ok(target.clone()),
+        }
+    }
+    /// Starts one more process with disks, on a node of its own.
+    pub fn add_agent(&mut self, number: u8) -> anyhow::Result<()> {
+        let Shape { disks, capacity, .. } = self.state.shape;
+        let name = format!("agent-{number}");
+        ensure!(self.state.parts.iter().all(|part| part.name != name), "there is an {name} already");
+        let data = self.prepare(&name, "agent", number, BESIDE + capacity * u64::from(disks))?;
+        let listen = format!("{}:{PORT}", address("agent", number));
+        let (service, size) = (self.service(), capacity.to_string());
+        let args =
+            ["agent", "--data", &data, "--listen", &listen, "--metadata", &service, "--capacity", &size];
+        let more: Vec<String> = (1..=disks).map(|disk| format!("--disk={data}-disk-{disk}")).collect();
+        self.add(&name, &args, &more)
+    }
+
+    /// SIGKILL, and no new start.
+    pub fn stop(&mut self, target: &Target) -> anyhow::Result<()> {
+        for at in self.find_parts(target)? {
+            self.end_part(&self.state.parts[at])?;
+            self.state.parts[at].pid = 0;
+        }
+        self.save()
+    }
+
+    /// Starts what was stopped.
+    pub fn resume(&mut self, target: &Target) -> anyhow::Result<()> {
+        let mut parts = self.find_parts(target)?;
+        parts.retain(|at| self.state.parts[*at].pid == 0);
+        parts.into_iter().try_for_each(|at| self.run(at))
+    }
+
+    /// Removes all that agents and replicas have that were stopped: their data directories and their disks.
+    pub fn wipe(&self, target: &Target) -> anyhow::Result<()> {
+        self.each(target, |part| {
+            ensure!(
+                part.pid == 0 && !part.name.starts_with("client-"),
+                "{} is no agent or replica that was stopped",
+                part.name
+            );
+            let data = part.value("--data").context("a part has data")?;
+            fs::remove_dir_all(data).with_context(|| format!("remove {}", data.display()))?;
+            let disks = part.args.iter().filter_map(|word| word.strip_prefix("--disk="));
+            disks.map(PathBuf::from).try_for_each(|disk| {
+                fs::remove_file(&disk).with_context(|| format!("remove {}", disk.display()))
+            })
+        })
+    }
+}
+
+impl Part {
+    /// What follows a flag among its arguments.
+    pub(super) fn value(&self, flag: &str) -> Option<&Path> {
+        self.args.iter().skip_while(|word| *word != flag).nth(1).map(Path::new)
+    }
+}

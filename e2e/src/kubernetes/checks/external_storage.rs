@@ -1,0 +1,110 @@
+//! Kubernetes' own tests of storage drivers, the suite External.Storage: with claims for one node, and with claims for many.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Command;
+use std::time::Instant;
+
+use anyhow::{Context, ensure};
+use tooling::image::Image;
+use tooling::shell;
+
+use super::Outcome;
+use super::sanity::Report;
+use crate::kubernetes::cluster::Cluster;
+use crate::kubernetes::lab::Lab;
+use tooling::go_tools::Module;
+
+/// The access modes that all claims of a run have, and whether many nodes may write.
+const MODES: [(&str, &str); 2] = [("ReadWriteOnce", "false"), ("ReadWriteMany", "true")];
+
+/// Tests at a time.
+const AT_ONCE: &str = "--procs=4";
+
+/// All tests with one access mode.
+const SUITE_MAX: &str = "--timeout=90m";
+
+/// The program has others too, which belong to what these need.
+const SUITE: &str = "--focus=External.Storage";
+
+/// These stop the kubelet of a node by ssh; and one that tests a volume populator, with images that the lab cannot pull.
+const SKIPPED: &str = r"--skip=\[Disruptive\]|any volume data source";
+
+/// The registry in the names of the test images.
+const REGISTRY: &str = "holdfast.test/e2e";
+
+pub fn run(cluster: &Cluster, _image: &str) -> anyhow::Result<Outcome> {
+    if let Some(need) = super::missing_class(cluster)? {
+        return Ok(Outcome::Skipped(need));
+    }
+    let Some(lab) = cluster.lab() else {
+        return Ok(Outcome::Skipped("the cluster is no lab of this machine".to_owned()));
+    };
+    let tools = Module::ExternalStorage.build()?;
+    load_images(&lab, &tools)?;
+    let folder = lab.dir().join("external-storage");
+    if folder.exists() {
+        fs::remove_dir_all(&folder).context("clear what an earlier run left")?;
+    }
+    fs::create_dir(&folder).context("make a folder for the tests")?;
+    fs::write(folder.join("registries.yaml"), format!("promoterE2eRegistry: {REGISTRY}\n"))?;
+    // By its name ginkgo knows that it is compiled.
+    symlink(tools.join("external-storage"), folder.join("e2e.test")).context("link the tests")?;
+    let mut failed = Vec::new();
+    for (mode, is_shared) in MODES {
+        let driver = include_str!("external-storage.yaml");
+        let driver = driver.replace("MODE", mode).replace("SHARED", is_shared);
+        fs::write(folder.join(format!("{mode}.yaml")), driver)?;
+        failed.extend(test(cluster, &folder, &tools, mode)?);
+    }
+    ensure!(failed.is_empty(), "Kubernetes' storage tests found:\n{}", failed.join("\n"));
+    Ok(Outcome::Passed)
+}
+
+/// Runs all tests with one access mode; returns the complaints.
+fn test(cluster: &Cluster, folder: &Path, tools: &Path, mode: &str) -> anyhow::Result<Vec<String>> {
+    let (report, began) = (format!("{mode}.json"), Instant::now());
+    let mut ginkgo = Command::new(tools.join("ginkgo"));
+    ginkgo.current_dir(folder).env("KUBE_TEST_REPO_LIST", folder.join("registries.yaml"));
+    ginkgo.args([AT_ONCE, SUITE_MAX, SUITE, SKIPPED, "--no-color", "--poll-progress-after=0"]);
+    ginkgo.arg(format!("--json-report={report}")).args(["./e2e.test", "--", "-provider=skeleton"]);
+    ginkgo.arg(format!("-kubeconfig={}", cluster.kubeconfig().display()));
+    ginkgo.arg(format!("-kubectl-path={}", folder.with_file_name("bin/kubectl").display()));
+    ginkgo.arg(format!("-storage.testdriver={}", folder.join(format!("{mode}.yaml")).display()));
+    let output = shell::output(&mut ginkgo)?;
+    fs::write(folder.join(format!("{mode}.log")), &output.stdout).context("keep what the tests printed")?;
+    let report = fs::read(folder.join(&report))
+        .with_context(|| format!("the tests wrote no report: {}", shell::printed(&output)))?;
+    let report = Report::read(&serde_json::from_slice(&report).context("read the report of the tests")?);
+    println!(
+        "external-storage: {mode}: {} passed, {} failed, in {:.0} s",
+        report.passed,
+        report.failed.len(),
+        began.elapsed().as_secs_f64()
+    );
+    for (reason, tests) in &report.skipped {
+        println!("external-storage: {mode}: {tests} skipped: {reason}");
+    }
+    ensure!(report.passed > 0, "no test ran: {}", shell::printed(&output));
+    Ok(report.failed.iter().map(|complaint| format!("{mode}: {complaint}")).collect())
+}
+
+/// Gives the nodes what the tests' pods are made of: the lab reaches no registry.
+fn load_images(lab: &Lab, tools: &Path) -> anyhow::Result<()> {
+    let (agnhost, bash) = (tools.join("agnhost"), Path::new("/bin/bash"));
+    let images = [
+        ("agnhost:2.63.0", vec![agnhost.as_path(), bash], Some("/bin/agnhost")),
+        ("busybox:1.37.0-1", vec![bash], None),
+        ("glibc-dns-testing:2.0.0", vec![bash], None),
+        // Any shell will do: its pods only sleep.
+        ("nginx:1.15-4", vec![bash], None),
+    ];
+    for (name, programs, entrypoint) in images {
+        let archive = lab.images().join("test.tar");
+        Image { name: &format!("{REGISTRY}/{name}"), programs, shell: true, entrypoint }.write(&archive)?;
+        lab.import(&archive)?;
+        fs::remove_file(&archive).context("clear the archive of the image")?;
+    }
+    Ok(())
+}

@@ -1,0 +1,126 @@
+//! Validation of the chart's values: a wrong one is refused with its name, and different spellings of one value mean
+//! the same.
+
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use tooling::tree;
+
+use super::Outcome;
+use crate::kubernetes::cluster::Cluster;
+
+const TEMPLATE_MAX: Duration = Duration::from_secs(30);
+
+/// Values as people type them, and what has to stand in Helm's complaint.
+const REFUSED: &[(&str, &[&str])] = &[
+    ("kubeletdir: /x", &["kubeletdir"]),
+    ("operator: {nodeselector: {a: b}}", &["/operator", "nodeselector"]),
+    ("cluster: {storage: {devices: /dev/sdb}}", &["/cluster/storage/devices", "want array"]),
+    ("cluster: {storage: {dir: {size: 1Gi}}}", &["/cluster/storage", "'dir'"]),
+    ("cluster: {storage: {directory: {size: 100 GB}}}", &["/cluster/storage/directory/size", "100 GB"]),
+    ("cluster: {redundancy: 2}", &["/cluster/redundancy", "want string"]),
+    ("cluster: {redundancy: \"replica:0\"}", &["/cluster/redundancy", "replica:0"]),
+    ("cluster: {create: \"false\"}", &["/cluster/create", "want boolean"]),
+    ("cluster: {name: My_Cluster}", &["/cluster/name", "My_Cluster"]),
+    ("cluster: {erase: true}", &["/cluster/erase", "want string"]),
+    ("failover: false", &["/failover", "want object"]),
+    ("failover: {enabled: \"no\"}", &["/failover/enabled", "want boolean"]),
+    ("cluster:", &["the value cluster is empty"]),
+    ("csiNode:", &["the value csiNode is empty"]),
+    ("kubeletDir:", &["the value kubeletDir is empty"]),
+    ("cluster: {name: }", &["the value cluster.name is empty"]),
+    ("image: {tag: 1.10}", &["/image/tag", "want integer or string"]),
+    ("image: holdfast:2", &["/image", "want object"]),
+    ("imagePullPolicy: ifnotpresent", &["/imagePullPolicy", "'IfNotPresent'"]),
+    ("kubeletDir: var/lib/kubelet", &["/kubeletDir", "var/lib/kubelet"]),
+    ("csiNode: {tolerations: [{key: a, value: true}]}", &["/csiNode/tolerations/0/value", "want string"]),
+    ("operator: {nodeSelector: {storage: true}}", &["/operator/nodeSelector/storage", "want string"]),
+    ("operator: {resources: {request: {cpu: 1}}}", &["/operator/resources", "'request'"]),
+    ("operator: {resources: {requests: {memory: 64MB}}}", &["/operator/resources/requests/memory", "64MB"]),
+    ("serviceMonitor: {interval: 30}", &["/serviceMonitor/interval", "want string"]),
+];
+
+/// Values, and others that mean the same.
+const SAME: &[(&str, &str)] = &[
+    ("", "{}"),
+    ("", "cluster: {}"),
+    ("", "operator: {nodeSelector: null}"),
+    ("", "cluster: {redundancy: \"\", storage: {nodeSelector: {}, devices: [], directory: {size: null}}}"),
+    ("kubeletDir: /x/kubelet", "kubeletDir: \"/x/kubelet/\""),
+    ("imagePullSecrets: [a, b]", "imagePullSecrets: [{name: a}, {name: \"b\"}]"),
+    ("imageRegistry: r.example.com/a", "imageRegistry: r.example.com/a/"),
+    ("image: {tag: \"20261222\"}", "image: {tag: 20261222}"),
+    ("operator: {resources: {limits: {cpu: 1}}}", "operator: {resources: {limits: {cpu: \"1\"}}}"),
+    (
+        "cluster: {storage: {directory: {size: 107374182400}}}",
+        "cluster: {storage: {directory: {size: \"107374182400\"}}}",
+    ),
+];
+
+/// Values that are for everything.
+const FOR_ALL: &str = r#"
+imageRegistry: r.example.com/a
+imagePullSecrets: [pull]
+operator: &four {resources: {limits: {cpu: 7}}, nodeSelector: {place: here}, tolerations: [{key: taint}], priorityClassName: first}
+csiController: *four
+csiNode: *four
+cluster: {metadata: *four, storage: *four, client: *four}
+networkPolicy: {create: true}
+serviceMonitor: {create: true, labels: {release: prometheus}}
+"#;
+
+/// What each of the four wishes for pods looks like in a manifest.
+const FOUR: [&str; 4] = ["cpu: \"7\"", "place: here", "key: taint", "priorityClassName: first"];
+
+pub fn run(cluster: &Cluster, _image: &str) -> anyhow::Result<Outcome> {
+    for (values, expected) in REFUSED {
+        let Err(error) = template(cluster, values) else { bail!("the chart takes `{values}`") };
+        let told = format!("{error:#}");
+        for word in *expected {
+            ensure!(told.contains(word), "the chart refuses `{values}` without a word of {word}: {told}");
+        }
+    }
+    for (one, other) in SAME {
+        let is_same = template(cluster, one)? == template(cluster, other)?;
+        ensure!(is_same, "`{one}` and `{other}` are not the same to the chart");
+    }
+    let pods = reach_all(&template(cluster, FOR_ALL)?)?;
+    println!("values: the same ones reach {pods} kinds of pods, and those that the operator makes");
+    println!("values: {} refused by name, {} read as they are meant", REFUSED.len(), SAME.len());
+    Ok(Outcome::Passed)
+}
+
+/// Checks that every pod has what is for all of them, and answers how many there are.
+fn reach_all(manifest: &str) -> anyhow::Result<usize> {
+    let documents = || manifest.split("\n---\n");
+    let pods: Vec<&str> = documents().filter(|document| document.contains(" containers:")).collect();
+    for pod in &pods {
+        // A test is in no hurry.
+        let is_test = pod.contains("\nkind: Pod\n");
+        let wishes = if is_test { &FOUR[1..3] } else { &FOUR[..] };
+        for wish in wishes.iter().chain(&["- name: pull", "key: kubernetes.io/arch"]) {
+            ensure!(pod.contains(wish), "a pod lacks {wish}: {pod}");
+        }
+        for image in pod.lines().filter(|line| line.trim_start().starts_with("image: ")) {
+            ensure!(image.contains(" r.example.com/a/"), "an image comes from elsewhere: {image}");
+        }
+    }
+    let of_kind = |kind: &str| {
+        let kind = format!("\nkind: {kind}\n");
+        documents().find(|document| document.contains(&kind)).unwrap_or_default()
+    };
+    for wish in FOUR {
+        let wish = wish.replace("first", "\"first\"");
+        let count = of_kind("Cluster").matches(&wish).count();
+        ensure!(count == 3, "{wish} reaches {count} of the 3 parts of a Cluster: {}", of_kind("Cluster"));
+    }
+    ensure!(of_kind("ServiceMonitor").contains("release: prometheus"), "Prometheus does not find its label");
+    Ok(pods.len())
+}
+
+/// What Helm makes of the chart with these values.
+fn template(cluster: &Cluster, values: &str) -> anyhow::Result<String> {
+    let chart = tree::root().join(tree::CHART);
+    let template = ["template", "holdfast", &chart.to_string_lossy(), "--values=-"];
+    cluster.helm(TEMPLATE_MAX, &template, values)
+}

@@ -1,0 +1,47 @@
+//! The images of the lab, under the names that charts and tests ask for: the lab reaches no registry.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use tooling::image::{self, Image};
+use tooling::shell;
+
+/// The CSI sidecars: what the chart calls each, and its program among the tools.
+const SIDECARS: [(&str, &str); 2] = [
+    ("registry.k8s.io/sig-storage/csi-provisioner:v6.3.0", "csi-provisioner"),
+    ("registry.k8s.io/sig-storage/csi-resizer:v2.2.0", "csi-resizer"),
+];
+
+/// Writes an image of Holdfast into `folder`.
+pub fn write_product(folder: &Path, program: &Path, tag: &str) -> anyhow::Result<PathBuf> {
+    let archive = folder.join("holdfast.tar");
+    let name = image::default_name();
+    let repository = name.rsplit_once(':').map_or(name.as_str(), |(repository, _)| repository);
+    image::write_product(&archive, program, &format!("{repository}:{tag}"))?;
+    Ok(archive)
+}
+
+/// The images that every lab has, written into `folder` after all others; `tools` has the programs of the cluster.
+pub fn write_all(folder: &Path, tools: &Path) -> anyhow::Result<()> {
+    let pause = folder.join("pause");
+    let mut cc = shell::program("cc");
+    shell::read(cc.args(["-O2", "-static", "-s", "e2e/src/kubernetes/lab/pause.c", "-o"]).arg(&pause))?;
+    single("holdfast.test/pause:1", &pause, "/bin/pause").write(&folder.join("pause.tar"))?;
+    fs::remove_file(&pause).context("clear the program of the image")?;
+    // Busybox may lack `flock`, or have one without timeouts.
+    let programs = vec![Path::new("/usr/bin/flock"), Path::new("/bin/bash")];
+    let busybox = Image { name: "holdfast.test/busybox:1", programs, shell: true, entrypoint: None };
+    busybox.write(&folder.join("busybox.tar"))?;
+    for (name, program) in SIDECARS {
+        let (place, entrypoint) = (tools.join(program), format!("/bin/{program}"));
+        single(name, &place, &entrypoint).write(&folder.join(format!("{program}.tar")))?;
+    }
+    // What `cluster.sh` waits for.
+    fs::write(folder.join("complete"), "").context("say that all images are there")
+}
+
+/// An image with one program, which it runs.
+fn single<'a>(name: &'a str, program: &'a Path, entrypoint: &'a str) -> Image<'a> {
+    Image { name, programs: vec![program], shell: false, entrypoint: Some(entrypoint) }
+}

@@ -1,0 +1,60 @@
+//! Outages in a lab: power cuts and network partitions of a node, an API server that does not answer.
+
+use std::time::Duration;
+
+use super::lab::Lab;
+use crate::harness::wait;
+
+/// The kernel ends many processes, and closes what they had open.
+const OFF_MAX: Duration = Duration::from_secs(30);
+
+/// The addresses of the API server: its own, and that of its Service.
+const API: [&str; 2] = ["10.99.0.1", "10.96.0.1"];
+
+impl Lab {
+    /// Cuts the power of a node: all that runs on it ends at once, and its disk stays.
+    pub fn power_off(&self, node: &str) -> anyhow::Result<()> {
+        self.run(&format!("kill -9 $(cat /srv/{node}/pid)"))?;
+        let is_off = format!("[ ! -d /proc/$(cat /srv/{node}/pid) ] && echo off; true");
+        wait::until(OFF_MAX, &format!("was {node} off"), || Ok(self.run(&is_off)? == "off\n"))
+    }
+
+    /// Turns a node on again. It takes a while until Kubernetes knows it.
+    pub fn power_on(&self, node: &str) -> anyhow::Result<()> {
+        let number = node.trim_start_matches("node");
+        let log = format!("/srv/log/{node}.log");
+        self.run(&format!("setsid /srv/boot.sh {number} >> {log} 2>&1 < /dev/null &")).map(drop)
+    }
+
+    /// Partitions a node from all others and from the API server. Its processes go on.
+    pub fn cut_off(&self, node: &str) -> anyhow::Result<()> {
+        self.run(&format!("ip link set {node} down")).map(drop)
+    }
+
+    /// Heals the partition.
+    pub fn rejoin(&self, node: &str) -> anyhow::Result<()> {
+        self.run(&format!("ip link set {node} up")).map(drop)
+    }
+
+    /// Partitions a node from the API server alone.
+    pub fn cut_from_api(&self, node: &str) -> anyhow::Result<()> {
+        API.iter()
+            .try_for_each(|at| self.run(&format!("ip -netns {node} route add blackhole {at}/32")).map(drop))
+    }
+
+    /// Heals that partition.
+    pub fn back_to_api(&self, node: &str) -> anyhow::Result<()> {
+        API.iter()
+            .try_for_each(|at| self.run(&format!("ip -netns {node} route del blackhole {at}/32")).map(drop))
+    }
+
+    /// Stops the API server from answering, until it is thawed.
+    pub fn freeze_api(&self) -> anyhow::Result<()> {
+        self.run("kill -STOP $(cat /srv/kube-apiserver.pid)").map(drop)
+    }
+
+    /// Lets it go on.
+    pub fn thaw_api(&self) -> anyhow::Result<()> {
+        self.run("kill -CONT $(cat /srv/kube-apiserver.pid)").map(drop)
+    }
+}

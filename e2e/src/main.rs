@@ -1,0 +1,68 @@
+//! System tests and benchmarks. `cargo xtask` builds this program and forwards to it.
+//!
+//! | module | has |
+//! |---|---|
+//! | `suites` | the table of system test suites with their tiers, and the command that runs one suite |
+//! | `system` | tests on real mounts and on clusters in network namespaces |
+//! | `kubernetes` | a real Kubernetes on this machine, and tests for it or any other cluster |
+//! | `bench` | benchmarks of the release binary |
+//! | `harness` | what the tests share: a running `holdfast up`, clusters with fault injection, deadlines, seeded random numbers |
+
+mod bench;
+mod harness;
+mod kubernetes;
+mod suites;
+mod system;
+
+use std::process::ExitCode;
+
+use clap::{Parser, Subcommand};
+
+#[derive(Parser)]
+#[command(name = "cargo xtask", bin_name = "cargo xtask", max_term_width = 100)]
+struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Print the system test suites as JSON, for `cargo xtask test`.
+    #[command(hide = true)]
+    Suites,
+    /// Run one system test suite, for `cargo xtask test`.
+    #[command(hide = true)]
+    Suite(suites::Args),
+    /// Cut the power under a real mount or kill it, then verify every acknowledged byte.
+    Crash(system::crash::Args),
+    /// Kill, stop and upgrade the engine of a mount while applications use it.
+    Takeover(system::takeover::Args),
+    /// Start a cluster on this machine and inject faults.
+    Cluster(harness::cluster::Args),
+    /// Compare several mounts of one volume with a model, call by call.
+    Coherence(system::coherence::Args),
+    /// Start a real Kubernetes on this machine and test Holdfast on it.
+    E2e(kubernetes::Args),
+    /// Benchmark the release binary against a plain directory and trivial FUSE filesystems.
+    Bench(bench::Args),
+}
+
+fn main() -> ExitCode {
+    let done = match Args::parse().command {
+        Command::Suites => suites::list(),
+        Command::Suite(args) => suites::run(args),
+        Command::Crash(args) => system::crash::run(&args),
+        Command::Takeover(args) => system::takeover::run(&args),
+        Command::Cluster(args) => harness::cluster::run(&args),
+        Command::Coherence(args) => system::coherence::run(&args),
+        Command::E2e(args) => kubernetes::run(&args),
+        Command::Bench(args) => bench::run(&args),
+    };
+    match done {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("xtask: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! The table of system test suites, and the command that runs one of them.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context;
+use tooling::suite::Tier::{Full, Gate, Long, Smoke};
+use tooling::suite::{Suite, Tier};
+use tooling::tree;
+
+use crate::harness::scratch;
+use crate::harness::watchdog::Watchdog;
+use crate::kubernetes::stage as kubernetes;
+use crate::system::{self, Run, Tally, crash, fsx, nodes, pjdfstest, shared, takeover, ways};
+
+/// Without `--long`, a suite that takes longer than this hangs.
+const SUITE_MAX: Duration = Duration::from_secs(10 * 60);
+
+/// The same for Kubernetes suites, which may have to build Kubernetes first.
+const KUBERNETES_MAX: Duration = Duration::from_secs(40 * 60);
+
+/// Runs a suite. An error ends the suite and counts as one more failure.
+type Body = fn(&Run, &mut Tally) -> anyhow::Result<()>;
+
+/// All suites. Two run at a time in this order, so the slow ones come first.
+fn suites() -> Vec<(Suite, Body)> {
+    let suite = |name: &str, tier: Tier, body: Body| (Suite::new(name, tier), body);
+    let exclusive =
+        |name: &str, tier: Tier, body: Body| (Suite { exclusive: true, ..Suite::new(name, tier) }, body);
+    let measuring = |name: &str, body: Body| {
+        (Suite { exclusive: true, needs_release: true, ..Suite::new(name, Full) }, body)
+    };
+    let semantics = Suite { guards: system::semantics::names().collect(), ..Suite::new("semantics", Gate) };
+    vec![
+        suite("nodes::faults", Gate, nodes::on_one_cluster),
+        suite("nodes::heal", Gate, nodes::heal::run),
+        suite("nodes::replicas", Gate, nodes::replicas::run),
+        suite("nodes::quorum", Gate, nodes::quorum::run),
+        suite("nodes::growth", Full, nodes::growth::run),
+        exclusive("nodes::cycles", Full, nodes::cycles::run),
+        exclusive("nodes::away", Long, nodes::away::run),
+        exclusive("nodes::missed", Long, nodes::missed::run),
+        suite("shared::fencing", Gate, |run, tally| shared::nodes::run(run, tally, shared::nodes::FENCING)),
+        suite("shared::coherence", Gate, |run, tally| {
+            shared::nodes::run(run, tally, shared::nodes::COHERENCE)
+        }),
+        suite("shared::killed", Gate, |run, tally| shared::nodes::run(run, tally, shared::nodes::KILLED)),
+        suite("shared::mounts", Gate, shared::on_one_machine),
+        suite("takeover", Gate, takeover::suite),
+        suite("crash", Gate, crash::power_suite),
+        suite("kill", Gate, crash::kill_suite),
+        suite("lives", Gate, system::lives::run),
+        suite("points", Gate, system::points::run),
+        suite("flips", Gate, system::flips::run),
+        suite("full", Gate, system::full::run),
+        suite("replicas", Gate, system::replicas::run),
+        suite("released", Gate, system::released::run),
+        suite("backup", Gate, system::backup::run),
+        suite("quota", Gate, system::quota::run),
+        suite("bad-input", Gate, system::bad_input::run),
+        suite("real-work", Gate, system::real_work::run),
+        (semantics, system::semantics::run),
+        suite("fsx::plain", Gate, |run, tally| fsx::run(run, tally, ways::PLAIN)),
+        suite("fsx::failover", Full, |run, tally| fsx::run(run, tally, ways::FAILOVER)),
+        suite("pjdfstest::plain", Gate, |run, tally| pjdfstest::run(run, tally, ways::PLAIN)),
+        suite("pjdfstest::failover", Full, |run, tally| pjdfstest::run(run, tally, ways::FAILOVER)),
+        suite("postgres", Full, system::postgres::run),
+        suite("space", Full, system::space::run),
+        measuring("memory", system::memory::run),
+        measuring("bench", system::bench::run),
+        exclusive("cluster::smoke", Smoke, kubernetes::run),
+    ]
+}
+
+/// Arguments of `suite`.
+#[derive(clap::Args, Clone, Debug)]
+pub struct Args {
+    /// The suite to run.
+    name: String,
+    /// Run only these tests of the suite.
+    tests: Vec<String>,
+    /// Use the large counts.
+    #[arg(long)]
+    long: bool,
+    /// The seed of all random choices.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Write the results to this file as JSON.
+    #[arg(long, value_name = "FILE")]
+    report: Option<PathBuf>,
+}
+
+/// Prints the suites as JSON.
+pub fn list() -> anyhow::Result<()> {
+    let suites: Vec<Suite> = suites().into_iter().map(|(suite, _)| suite).collect();
+    println!("{}", serde_json::to_string(&suites)?);
+    Ok(())
+}
+
+/// Runs one suite. A suite that fails leaves its files for diagnosis.
+pub fn run(args: Args) -> anyhow::Result<()> {
+    let found = suites().into_iter().find(|(suite, _)| suite.name == args.name);
+    let (suite, body) = found.with_context(|| format!("there is no suite {}", args.name))?;
+    let limit = if suite.stage() == "cluster" { KUBERNETES_MAX } else { SUITE_MAX };
+    let _watchdog = (!args.long).then(|| Watchdog::start(suite.name, limit));
+    let scratch = tree::scratch()?;
+    scratch::remove(&scratch)?;
+    std::fs::create_dir_all(&scratch).with_context(|| format!("create {}", scratch.display()))?;
+
+    let mut tally = Tally::selecting(args.tests);
+    if let Err(error) = body(&Run { long: args.long, seed: args.seed }, &mut tally) {
+        println!("{}: {error:#}", args.name);
+        tally.fail("the suite", format!("{error:#}"));
+    }
+    if tally.failed() == 0 {
+        tally.fail_unknown_names();
+        scratch::remove(&scratch)?;
+    } else {
+        // Processes that are left over would disturb the suites that follow.
+        crate::harness::served::clear_all(&scratch)?;
+        println!("{}: files and logs are in {}", args.name, scratch.display());
+    }
+    if let Some(report) = &args.report {
+        std::fs::write(report, serde_json::to_vec(&tally)?).context("write the report")?;
+    }
+    anyhow::ensure!(tally.failed() == 0, "{} tests failed", tally.failed());
+    Ok(())
+}

@@ -1,0 +1,54 @@
+//! Tests on real mounts and on clusters in network namespaces. Each module is a stage; `suites.rs` assigns them to tiers.
+
+pub mod backup;
+pub mod bad_input;
+pub mod bench;
+pub mod coherence;
+pub mod crash;
+mod filesystem;
+pub mod flips;
+pub mod fsx;
+pub mod full;
+pub mod lives;
+pub mod memory;
+pub mod nodes;
+pub mod pjdfstest;
+pub mod points;
+pub mod postgres;
+pub mod quota;
+pub mod real_work;
+pub mod released;
+pub mod replicas;
+pub mod semantics;
+pub mod shared;
+pub mod space;
+pub mod takeover;
+mod tmpfile;
+pub mod ways;
+
+use std::path::PathBuf;
+
+pub use real_work::make_tree;
+pub use tooling::tally::Tally;
+
+use crate::harness::scratch;
+
+/// The settings of a test run.
+pub struct Run {
+    /// Use the large counts of `--long`.
+    pub long: bool,
+    /// The seed of all random choices.
+    pub seed: u64,
+}
+
+impl Run {
+    /// Returns an empty directory with this name.
+    pub fn scratch(&self, name: &str) -> anyhow::Result<PathBuf> {
+        scratch::empty(name)
+    }
+
+    /// `many` in a long run, otherwise `few`.
+    pub fn count<T>(&self, few: T, many: T) -> T {
+        if self.long { many } else { few }
+    }
+}

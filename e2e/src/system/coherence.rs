@@ -1,0 +1,250 @@
+//! `cargo xtask coherence`: several mounts of one volume, at work in one folder. What a call has finished on one mount, the next call
+//! on any other has to show.
+//!
+//! The test `calls` runs random system calls, each on another mount than the one before, and compares them with a tree in memory. In
+//! the others all mounts are busy at once.
+//!
+//! | module | has |
+//! |---|---|
+//! | `call`, `outcome` | the calls, and what they come to |
+//! | `draw` | the random choice of calls |
+//! | `tree` | the model |
+//! | `client` | the real calls on a mount |
+//! | `lock` | file locks, in the model and on a mount |
+//! | `shrink` | the search for the few calls that a failure needs |
+//! | `work` | what applications do together: a log, mail, a build |
+//! | `database` | one SQLite file that all mounts change |
+//! | `storm` | what is hard to keep apart: renames, removals, replaced files under readers, and creators of one name |
+
+mod call;
+mod client;
+pub mod database;
+mod draw;
+mod lock;
+mod outcome;
+mod shrink;
+mod storm;
+mod tree;
+mod work;
+
+use std::fs;
+use std::ops::Range;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use anyhow::{Context, bail, ensure};
+
+use self::call::{Aspect, Call, On};
+use self::client::Client;
+use self::draw::Draw;
+use self::outcome::difference;
+use self::tree::Tree;
+
+/// Calls of a round, which begins with an empty folder: so many are repeated to find out why one failed.
+const ROUND: u64 = 2_000;
+
+/// Rounds between two lines of progress.
+const TOLD_EVERY: u64 = 50;
+
+/// Calls that are shown of a round that failed and does not fail again.
+const SHOWN: usize = 40;
+
+/// Arguments of `coherence`.
+#[derive(clap::Args, Clone, Debug)]
+pub struct Args {
+    /// The mounts of one volume, or folders in them that are the same one. Given twice, a folder of any filesystem checks the test.
+    #[arg(required = true, num_args = 1.., value_name = "DIR")]
+    pub dirs: Vec<PathBuf>,
+
+    /// Only this test; repeat it for more.
+    #[arg(long, value_name = "TEST")]
+    pub only: Vec<String>,
+
+    /// How many calls the first test makes; the others do as much as takes about as long.
+    #[arg(long, default_value_t = 100_000)]
+    pub calls: u64,
+
+    /// Rounds of the first test at once, each in a folder of its own.
+    #[arg(long, default_value_t = 2)]
+    pub threads: u64,
+
+    /// What serves the mounts is killed meanwhile: calls may take long, and a directory that was moved may be ESTALE.
+    #[arg(long)]
+    pub patient: bool,
+
+    /// Where random choices start from, or `new` for somewhere else each time; round N of a run with seed S chooses as round 0 with
+    /// seed S+N.
+    #[arg(long, value_name = "N|new", default_value = "1", value_parser = tooling::seed::parse)]
+    pub seed: u64,
+}
+
+type Test = (&'static str, fn(&Args) -> anyhow::Result<()>);
+
+const TESTS: &[Test] = &[
+    ("calls", calls),
+    ("records", work::records),
+    ("mail", work::mail),
+    ("build", work::build),
+    ("database", database::run),
+    ("replaced", storm::replaced),
+    ("renamed", storm::renamed),
+    ("created", storm::created),
+    ("removed", storm::removed),
+];
+
+/// Runs the tests one after the other. After an error the folder of that one stays.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    let names: Vec<&str> = TESTS.iter().map(|(name, _)| *name).collect();
+    for name in &args.only {
+        ensure!(names.contains(&name.as_str()), "there is no test {name}; there are {}", names.join(", "));
+    }
+    let is_chosen = |name: &str| args.only.is_empty() || args.only.iter().any(|only| only == name);
+    for (name, test) in TESTS.iter().filter(|(name, _)| is_chosen(name)) {
+        test(args).with_context(|| format!("{name}, with seed {}", args.seed))?;
+    }
+    Ok(())
+}
+
+/// A new folder on all mounts.
+fn folder(args: &Args, name: &str) -> anyhow::Result<Vec<PathBuf>> {
+    let dirs: Vec<PathBuf> = args.dirs.iter().map(|dir| dir.join(format!("coherence-{name}"))).collect();
+    let first = dirs.first().context("there is no mount")?;
+    fs::create_dir(first).with_context(|| format!("make {}", first.display()))?;
+    ensure!(
+        dirs.iter().all(|dir| dir.is_dir()),
+        "{} is not on all mounts: are they one volume's?",
+        first.display()
+    );
+    Ok(dirs)
+}
+
+/// Does something so many times at once.
+pub fn each(numbers: Range<usize>, what: impl Fn(usize) -> anyhow::Result<()> + Sync) -> anyhow::Result<()> {
+    let what = &what;
+    std::thread::scope(|scope| {
+        let workers: Vec<_> = numbers.map(|number| scope.spawn(move || what(number))).collect();
+        let done =
+            workers.into_iter().map(|worker| worker.join().unwrap_or_else(|_| bail!("a thread panicked")));
+        // All have ended when one is looked at.
+        done.collect::<Vec<_>>().into_iter().collect()
+    })
+}
+
+/// A call of a client, by its number.
+type Step = (usize, Call);
+
+/// What was wrong, and where.
+#[derive(Debug)]
+struct Wrong(String);
+
+/// A folder that is the same on all mounts, and the tree that it should be.
+struct World {
+    tree: Tree,
+    clients: Vec<Client>,
+}
+
+impl World {
+    fn new(Args { dirs, patient, .. }: &Args, name: &str) -> anyhow::Result<World> {
+        let first = dirs.first().context("there is no mount")?;
+        // As the model has it, whatever the umask is.
+        fs::DirBuilder::new()
+            .mode(0o700)
+            .create(first.join(name))
+            .with_context(|| format!("make {name} in {}", first.display()))?;
+        let clients: Vec<Client> = dirs.iter().map(|dir| Client::new(dir.join(name), *patient)).collect();
+        Ok(World { tree: Tree::new(dirs.len()), clients })
+    }
+
+    fn step(&mut self, (client, call): &Step) -> Result<(), Wrong> {
+        let Some(expected) = self.tree.run(*client, call) else { return Ok(()) };
+        let (found, stamp) = self.clients[*client].run(call);
+        let wrong = difference(&found, &expected).or_else(|| {
+            let Call::Look { on, .. } = call else { return None };
+            self.tree.note(*client, on, stamp?).err()
+        });
+        wrong.map_or(Ok(()), |wrong| Err(Wrong(format!("client {}, {call}: {wrong}", client + 1))))
+    }
+
+    /// A look at everything by every client.
+    fn looks(&self) -> Vec<Step> {
+        let mut looks = Vec::new();
+        for path in self.tree.every_path() {
+            for client in 0..self.clients.len() {
+                for aspect in [Aspect::Attributes, Aspect::Content, Aspect::Xattrs] {
+                    looks.push((client, Call::Look { on: On::Path(path.clone()), aspect }));
+                }
+            }
+        }
+        looks
+    }
+
+    /// Removes the folder, by the last client, and sees that it is gone for the first.
+    fn end(self) -> anyhow::Result<()> {
+        let (Some(last), Some(first)) = (self.clients.last(), self.clients.first()) else { return Ok(()) };
+        fs::remove_dir_all(last.dir()).with_context(|| format!("remove {}", last.dir().display()))?;
+        ensure!(!first.dir().exists(), "{} is there after its removal", first.dir().display());
+        Ok(())
+    }
+}
+
+/// Random calls on all mounts.
+fn calls(args: &Args) -> anyhow::Result<()> {
+    let rounds = args.calls.div_ceil(ROUND);
+    let (next, failed) = (AtomicU64::new(0), AtomicBool::new(false));
+    each(0..args.threads.max(1) as usize, |_| {
+        while !failed.load(Ordering::Relaxed) {
+            let number = next.fetch_add(1, Ordering::Relaxed);
+            if number >= rounds {
+                break;
+            }
+            let calls = ROUND.min(args.calls - number * ROUND);
+            let done = round(args, args.seed + number, calls);
+            failed.fetch_or(done.is_err(), Ordering::Relaxed);
+            done?;
+            if (number + 1) % TOLD_EVERY == 0 && number + 1 < rounds {
+                println!("coherence: {} of {} calls", (number + 1) * ROUND, args.calls);
+            }
+        }
+        Ok(())
+    })?;
+    println!("coherence: {} calls on {} mounts: right", args.calls, args.dirs.len());
+    Ok(())
+}
+
+fn round(args @ Args { dirs, patient, .. }: &Args, seed: u64, calls: u64) -> anyhow::Result<()> {
+    let name = format!("coherence-{seed}");
+    let mut world = World::new(args, &name)?;
+    let (mut draw, mut steps): (Draw, Vec<Step>) = (Draw::new(seed, *patient), Vec::new());
+    let mut wrong = None;
+    while (steps.len() as u64) < calls && wrong.is_none() {
+        let client = draw.client(steps.last().map_or(0, |last| last.0), dirs.len());
+        let call = match steps.last() {
+            Some((before, last)) if !matches!(last, Call::Look { .. } | Call::Lock { .. }) => {
+                draw.look(&world.tree, client, (*before, last))
+            }
+            _ => draw.change(&world.tree, client),
+        };
+        steps.push((client, call));
+        wrong = world.step(&steps[steps.len() - 1]).err();
+    }
+    if wrong.is_none() {
+        for look in world.looks() {
+            steps.push(look);
+            wrong = world.step(&steps[steps.len() - 1]).err();
+            if wrong.is_some() {
+                break;
+            }
+        }
+    }
+    let Some(Wrong(wrong)) = wrong else { return world.end() };
+    println!("coherence: seed {seed}, call {}: {wrong}", steps.len());
+    let (what, shown) = match shrink::shrink(args, &name, &steps) {
+        Some(few) => ("these calls do it again", few),
+        None => ("it does not happen again with the same calls; the last were", {
+            steps.split_off(steps.len().saturating_sub(SHOWN))
+        }),
+    };
+    let shown: Vec<String> = shown.iter().map(|(client, call)| format!("  {}: {call}", client + 1)).collect();
+    bail!("seed {seed}: {wrong}; {what}:\n{}", shown.join("\n"))
+}

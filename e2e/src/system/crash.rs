@@ -1,0 +1,152 @@
+//! `cargo xtask crash`: crash consistency. Power cuts and SIGKILL hit a real `holdfast up` under writers that note each
+//! acknowledged sync outside of the mount; after a restart every byte and name is compared.
+
+mod disk;
+mod durable;
+mod image;
+mod image_file;
+mod kill;
+mod load;
+mod model;
+mod power;
+mod scatter;
+mod seen;
+pub mod writer;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+use tooling::tree;
+
+pub use disk::Disk;
+pub use image::{Cut, Loss};
+pub use load::{Load, Running};
+
+use crate::system::Tally;
+
+/// Arguments of `crash`.
+#[derive(clap::Args, Clone, Debug)]
+pub struct Args {
+    /// Power cuts under writers.
+    #[arg(long, default_value_t = 25)]
+    pub cycles: u64,
+
+    /// Power cuts during a very first start.
+    #[arg(long, default_value_t = 5)]
+    pub first_start: u64,
+
+    /// `kill -9` of the whole process tree under writers.
+    #[arg(long, default_value_t = 0)]
+    pub kill: u64,
+
+    /// Files that lie in the mount while it is killed and restarted.
+    #[arg(long, default_value_t = 5_000)]
+    pub files: u64,
+
+    /// Where random choices start from, or `new` for somewhere else each time; cycle N of a run with seed S chooses as
+    /// cycle 0 with seed S+N.
+    #[arg(long, value_name = "N|new", default_value = "1", value_parser = tooling::seed::parse)]
+    pub seed: u64,
+
+    /// Write the result to docs/test-results.md.
+    #[arg(long)]
+    pub record: bool,
+}
+
+/// The result of one kind of crash.
+#[derive(Clone, Default, Debug)]
+pub struct Outcome {
+    /// Cycles that lost nothing.
+    passed: u64,
+    /// Syncs that were acknowledged in them.
+    syncs: u64,
+    /// Lines for the report.
+    notes: Vec<String>,
+}
+
+impl Args {
+    /// No crashes at all, from `seed`.
+    pub fn seeded(seed: u64) -> Args {
+        Args { cycles: 0, first_start: 0, kill: 0, files: 0, seed, record: false }
+    }
+}
+
+/// Builds the program and crashes it.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    ensure!(rustix::process::geteuid().is_root(), "crashes need loop devices and mounts: run this as root");
+    tooling::build::release()?;
+    let mut tally = Tally::default();
+    run_built(args, &mut tally)?;
+    println!("{} passed, {} failed", tally.passed, tally.failed());
+    if tally.failed() > 0 {
+        bail!("something was lost, or could not be told");
+    }
+    Ok(())
+}
+
+/// The suite `crash`: power cuts.
+pub fn power_suite(run: &super::Run, tally: &mut Tally) -> anyhow::Result<()> {
+    run_built(
+        &Args { cycles: run.count(3, 25), first_start: run.count(2, 5), ..Args::seeded(run.seed) },
+        tally,
+    )
+}
+
+/// The suite `kill`: `kill -9` of all processes.
+pub fn kill_suite(run: &super::Run, tally: &mut Tally) -> anyhow::Result<()> {
+    run_built(
+        &Args { kill: run.count(5, 100), files: run.count(5_000, 100_000), ..Args::seeded(run.seed) },
+        tally,
+    )
+}
+
+type Kind = (&'static str, fn(&Args, &Path) -> anyhow::Result<Outcome>);
+
+const KINDS: &[Kind] =
+    &[("first-start", power::first_starts), ("power", power::cycles), ("kill", kill::cycles)];
+
+/// Crashes the program that is built. The files of a failed kind are kept for diagnosis.
+pub fn run_built(args: &Args, tally: &mut Tally) -> anyhow::Result<()> {
+    let mut notes = Vec::new();
+    for (name, run) in KINDS {
+        let scratch = scratch(name)?;
+        match run(args, &scratch) {
+            Ok(outcome) => {
+                tally.passed += outcome.passed;
+                notes.extend(outcome.notes);
+            }
+            Err(error) => {
+                println!("crash: {name} with seed {} FAILED: {error:#}", args.seed);
+                tally.fail(*name, format!("{error:#}"));
+            }
+        }
+    }
+    for note in &notes {
+        println!("crash: {note}");
+    }
+    if args.record && tally.failed() == 0 {
+        record(args, &notes)?;
+    }
+    Ok(())
+}
+
+fn scratch(name: &str) -> anyhow::Result<PathBuf> {
+    crate::harness::scratch::empty(&format!("crash-{name}"))
+}
+
+fn record(args: &Args, notes: &[String]) -> anyhow::Result<()> {
+    let mut text = String::from(
+        "# Results\n\nThe last recorded run of `cargo xtask crash --record`: nothing that was acknowledged was lost, `fsck` was clean after each crash.\n\n",
+    );
+    text.push_str(&format!("Seed {}.\n\n", args.seed));
+    for note in notes {
+        text.push_str(&format!("- {note}\n"));
+    }
+    // What other runs noted stands below, in sections of its own.
+    let page = tree::root().join("docs/test-results.md");
+    let before = std::fs::read_to_string(&page).context("read docs/test-results.md")?;
+    if let Some(at) = before.find("\n## ") {
+        text.push_str(&before[at..]);
+    }
+    std::fs::write(page, text).context("write docs/test-results.md")
+}

@@ -1,0 +1,85 @@
+//! Out of memory in the cgroup that `up` is in: its engine is killed first, and comes back.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, ensure};
+
+use super::workload::Workload;
+use super::{WITHIN, stop};
+use crate::harness::served::Up;
+use crate::harness::wait::until;
+
+/// What the group may take: more than an engine needs, its arena included.
+const LIMIT: u64 = 400 << 20;
+
+/// Four processes that together take more than that, and each less than makes it the first to go.
+const HOG: &str = "import os, time
+time.sleep(0.3)
+os.fork(), os.fork()
+all = []
+for _ in range(95):
+    all.append(bytearray(b'x') * (1 << 20))
+    time.sleep(0.005)
+time.sleep(1)";
+
+/// How often memory runs out.
+const TIMES: usize = 3;
+
+/// A group of processes with a limit of its own, gone when dropped.
+struct Group(PathBuf);
+
+impl Group {
+    /// In whichever hierarchy this machine has.
+    fn new() -> anyhow::Result<Group> {
+        let name = format!("holdfast-test-{}", std::process::id());
+        let first = PathBuf::from("/sys/fs/cgroup/memory");
+        let (folder, limit) = match first.exists() {
+            true => (first.join(name), "memory.limit_in_bytes"),
+            false => (PathBuf::from("/sys/fs/cgroup").join(name), "memory.max"),
+        };
+        fs::create_dir(&folder).with_context(|| format!("make {}", folder.display()))?;
+        let group = Group(folder);
+        fs::write(group.0.join(limit), LIMIT.to_string()).context("limit the memory of a group")?;
+        Ok(group)
+    }
+
+    fn add(&self, pid: u32) -> anyhow::Result<()> {
+        fs::write(self.0.join("cgroup.procs"), pid.to_string()).context("put a process into the group")
+    }
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        // Busy as long as a process is in it, which a failed test may leave.
+        let _ = fs::remove_dir(&self.0);
+    }
+}
+
+pub fn short(scratch: &Path) -> anyhow::Result<()> {
+    let group = Group::new()?;
+    let up = Up::in_folder(scratch, "1GiB");
+    let served = up.start()?;
+    group.add(served.pid())?;
+    group.add(served.engine()?.pid)?;
+    let workload = Workload::start(&up.mount)?;
+    // From now on every engine is in the group from its beginning.
+    let mut engine = served.engine()?.pid;
+    for _ in 0..TIMES {
+        let mut hog = Command::new("python3");
+        let mut hog = hog.args(["-c", HOG]).stderr(Stdio::null()).spawn().context("start a hog")?;
+        group.add(hog.id())?;
+        let gone = until(WITHIN, "another engine", || Ok(served.engine().is_ok_and(|now| now.pid != engine)));
+        // It may have been ended too.
+        let _ = hog.kill();
+        hog.wait().context("wait for the hog")?;
+        gone?;
+        workload.makes_progress()?;
+        engine = served.engine()?.pid;
+    }
+    workload.end()?;
+    let log = fs::read_to_string(&up.log).context("read what it said")?;
+    ensure!(log.contains("\"end\":\"signal: 9\""), "void: no process was killed: {log}");
+    stop(&up, served)
+}

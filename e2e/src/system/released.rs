@@ -1,0 +1,172 @@
+//! Stage `released`: compatibility with released versions. Their data directories open whole, the one that was stopped
+//! and the one that was killed, on one machine and as a cluster's; in a long run a running `up` of that version is
+//! upgraded too.
+//!
+//! `fixtures/released` has the directories as archives, with what their files held. [`RELEASED`] wrote them, with disk files of 256 MiB.
+
+mod moved;
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use tooling::{shell, tree};
+
+use self::moved::Moved;
+use super::lives::{WITHIN, Workload};
+use super::{Run, Tally};
+use crate::harness::served::Up;
+
+/// The commit of the released version.
+const RELEASED: &str = "24f5002";
+
+/// The last line of `log` that was acknowledged as durable before the kill.
+const ACKNOWLEDGED: usize = 253;
+
+/// Runs the stage.
+pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    for state in ["stopped", "killed"] {
+        let scratch = run.scratch("released")?;
+        tally.test("released", state, || opens_whole(&scratch, state));
+        let scratch = run.scratch("released")?;
+        tally.test("released", &format!("{state}, as a cluster's"), || opens_in_a_cluster(&scratch, state));
+    }
+    for copies in [1, 2] {
+        let scratch = run.scratch("released")?;
+        let test = format!("this release killed as it wrote, with {copies} copies, as a cluster's");
+        tally.test("released", &test, || moved::killed(&scratch, run.seed, copies));
+    }
+    if run.long {
+        let scratch = run.scratch("released")?;
+        tally.test("released", "a running up is upgraded", || upgrades(&scratch));
+    }
+    Ok(())
+}
+
+/// The released program takes minutes to build, so it is kept.
+fn released_program() -> anyhow::Result<PathBuf> {
+    let folder = tree::target().join("released").join(RELEASED);
+    let program = folder.join("target/release/holdfast");
+    if !program.exists() {
+        fs::create_dir_all(&folder).context("make a folder for the released version")?;
+        let mut archive = Command::new("git");
+        archive
+            .current_dir(tree::root())
+            .args(["archive", "--output"])
+            .arg(folder.join("source.tar"))
+            .arg(RELEASED);
+        shell::run(&mut archive)
+            .context("the released version is in the whole history only, not in a shallow clone")?;
+        shell::run(Command::new("tar").current_dir(&folder).args(["-xf", "source.tar"]))?;
+        let mut build = shell::cargo();
+        build.current_dir(&folder).args([
+            "build",
+            "--release",
+            "--quiet",
+            "--package",
+            "cli",
+            "--target-dir",
+            "target",
+        ]);
+        shell::run(&mut build)?;
+    }
+    Ok(program)
+}
+
+/// Its mount goes on with the new program, and with the next engine of that.
+fn upgrades(scratch: &Path) -> anyhow::Result<()> {
+    let up = Up { program: released_program()?, ..Up::in_folder(scratch, "1GiB") };
+    let served = up.start()?;
+    let old = served.engine()?;
+    let workload = Workload::start(&up.mount)?;
+    workload.makes_progress()?;
+    shell::run(&mut served.upgrade(&tree::holdfast()))?;
+    let new = served.engine()?;
+    ensure!(new.pid != old.pid, "void: the released engine serves on");
+    workload.makes_progress()?;
+    new.kill(WITHIN)?;
+    workload.makes_progress()?;
+    workload.end()?;
+    served.stop()?;
+    up.fsck()
+}
+
+fn fixture(name: &str) -> PathBuf {
+    tree::root().join("e2e/fixtures/released").join(name)
+}
+
+fn unpack(scratch: &Path, state: &str) -> anyhow::Result<()> {
+    let archive = fixture(&format!("{state}.tar.xz"));
+    shell::run(Command::new("tar").arg("-xJf").arg(archive).arg("-C").arg(scratch))
+}
+
+fn opens_in_a_cluster(scratch: &Path, state: &str) -> anyhow::Result<()> {
+    unpack(scratch, state)?;
+    let data = scratch.join(state);
+    let moved = Moved::new(scratch, &data, &[data.join("disks/disk-0")])?;
+    let look = |mount: &Path, new: &str| {
+        is_whole(mount, state)?;
+        fs::write(mount.join(new), new).context("write a new file")
+    };
+    for start in ["first", "second"] {
+        moved.serve(|mount| look(mount, start)).with_context(|| format!("{start} start"))?;
+    }
+    moved.grow(|mount| look(mount, "grown")).context("grown to three replicas")
+}
+
+fn opens_whole(scratch: &Path, state: &str) -> anyhow::Result<()> {
+    unpack(scratch, state)?;
+    let up = Up { data: scratch.join(state), ..Up::in_folder(scratch, "256MiB") };
+    if state == "stopped" {
+        up.fsck()?;
+    }
+    // The second start reads what the first one has made of it.
+    for start in ["first", "second"] {
+        let served = up.start().with_context(|| format!("{start} start"))?;
+        is_whole(served.mount(), state).with_context(|| format!("{start} start"))?;
+        fs::write(served.mount().join(start), start).context("write a new file")?;
+        served.stop()?;
+        up.fsck()?;
+    }
+    Ok(())
+}
+
+fn is_whole(mount: &Path, state: &str) -> anyhow::Result<()> {
+    compare(mount)?;
+    if state == "killed" { acknowledged(mount) } else { Ok(()) }
+}
+
+fn compare(mount: &Path) -> anyhow::Result<()> {
+    shell::read(
+        Command::new("sha256sum").args(["--check", "--strict"]).arg(fixture("sums")).current_dir(mount),
+    )?;
+    let (big, hard) = (fs::metadata(mount.join("dir/big"))?, fs::metadata(mount.join("dir/sub/hard"))?);
+    ensure!(big.ino() == hard.ino() && big.nlink() == 2, "a hard link has become a file of its own");
+    ensure!(
+        fs::read_link(mount.join("dir/sub/soft"))? == Path::new("../big"),
+        "a symbolic link leads elsewhere"
+    );
+    let mut note = [0; 16];
+    let len =
+        rustix::fs::getxattr(mount.join("dir/f1"), "user.note", &mut note).context("read an attribute")?;
+    ensure!(&note[..len] == b"kept", "an extended attribute has changed");
+    let limited = rustix::fs::statvfs(mount.join("limited")).context("ask for the space of a directory")?;
+    ensure!(limited.f_blocks * limited.f_frsize == 1 << 20, "the directory's quota is gone");
+    Ok(())
+}
+
+fn acknowledged(mount: &Path) -> anyhow::Result<()> {
+    let log = fs::read_to_string(mount.join("log")).context("read the log")?;
+    let lines: Vec<&str> = log.lines().collect();
+    ensure!(
+        lines.len() > ACKNOWLEDGED,
+        "{} lines are there, {ACKNOWLEDGED} and one were acknowledged",
+        lines.len()
+    );
+    for (number, line) in lines.iter().enumerate() {
+        ensure!(*line == format!("{number:08}"), "line {number} is {line:?}");
+    }
+    Ok(())
+}

@@ -1,0 +1,41 @@
+//! The test suites for single mounts, on one of several mounts of a volume.
+
+use std::fs::{self, File};
+use std::io::{Read, Seek};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use tooling::shell;
+
+use crate::system::Tally;
+use crate::system::{fsx, pjdfstest};
+
+/// Operations that need shared mappings, which a shared mount refuses.
+const NEED_MAPPINGS: [&str; 3] = ["invalidate = 2", "mapread = 10", "mapwrite = 10"];
+
+/// fsx without shared mappings: `seeds` runs on one file, from each of the mounts in turn. All keep it open, and read the same
+/// after each run.
+pub fn run_fsx(scratch: &Path, mounts: &[PathBuf], seeds: u64, operations: u64) -> anyhow::Result<()> {
+    let config = NEED_MAPPINGS.iter().fold(fsx::CONFIG.to_string(), |config, weight| {
+        config.replace(weight, &format!("{} = 0", weight.split(' ').next().unwrap_or_default()))
+    });
+    fs::write(scratch.join("fsx.toml"), config).context("write the configuration of fsx")?;
+    let paths: Vec<PathBuf> = mounts.iter().map(|mount| mount.join("fsx")).collect();
+    File::create(&paths[0]).context("make the file")?;
+    let open = paths.iter().map(File::open).collect::<Result<Vec<_>, _>>().context("open the file")?;
+    for (seed, path) in (1..=seeds).zip(paths.iter().cycle()) {
+        shell::read(&mut fsx::command(scratch, path, seed, operations))?;
+        let left = fs::read(path).context("read what fsx left")?;
+        for (mut file, path) in open.iter().zip(&paths) {
+            let mut found = Vec::new();
+            file.rewind().and_then(|()| file.read_to_end(&mut found)).context("read the open file")?;
+            ensure!(found == left, "{} has other bytes than fsx left with seed {seed}", path.display());
+        }
+    }
+    Ok(())
+}
+
+/// pjdfstest, all of it.
+pub fn run_pjdfstest(scratch: &Path, mount: &Path, tally: &mut Tally) -> anyhow::Result<()> {
+    pjdfstest::suite(scratch, mount, tally)
+}

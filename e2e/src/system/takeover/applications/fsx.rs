@@ -1,0 +1,57 @@
+//! The program fsx, seed after seed: random operations on one file, compared with a copy in memory.
+
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+
+use super::program::run;
+use super::{Application, End, Made, World};
+use crate::system::fsx::{command, configure};
+
+/// Operations of a seed: about a second's work.
+const OPERATIONS: u64 = 1_000;
+
+struct Fsx {
+    seed: u64,
+}
+
+/// Refuses if the program is not installed.
+pub fn make(world: &World) -> anyhow::Result<Made> {
+    configure(&world.outside)?;
+    let program = command(&world.outside, &world.mount, 0, 0);
+    let program = Path::new(program.get_program());
+    ensure!(program.exists(), "{} is not installed", program.display());
+    Ok(vec![("fsx", Box::new(Fsx { seed: world.seed }))])
+}
+
+impl Application for Fsx {
+    fn round(&mut self, world: &World) -> anyhow::Result<()> {
+        let file = world.mount.join(format!("fsx-{}", self.seed));
+        run(world, &command(&world.outside, &file, self.seed, OPERATIONS))?;
+        std::fs::remove_file(file).context("remove its file")?;
+        self.seed += 1;
+        Ok(())
+    }
+
+    fn end(self: Box<Self>, world: &World) -> anyhow::Result<End> {
+        let did = format!("{OPERATIONS} operations each, seeds {} to {}", world.seed, self.seed);
+        // Its files are gone.
+        Ok(End { did, again: Box::new(|| Ok(())) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::command;
+    use crate::system::takeover::applications::tests::passes;
+
+    #[test]
+    fn the_program_passes() {
+        let program = command("".as_ref(), "".as_ref(), 0, 0);
+        if std::path::Path::new(program.get_program()).exists() {
+            passes("fsx", 1);
+        } else {
+            println!("fsx is not installed: the stage fsx installs it");
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! Fault injection for the failover tests: engines are killed, stopped and upgraded; and the table of the pauses.
+
+use std::cell::Cell;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use rustix::process::Signal;
+use tooling::{shell, tree};
+
+use super::applications::Pause;
+use super::found::Log;
+use crate::harness::served::{Process, Served};
+use crate::harness::wait::{until, until_some};
+
+/// The next engine serves within this, whatever happened to the last.
+const SERVED_WITHIN: Duration = Duration::from_secs(30);
+
+/// How long an engine is stopped before it is killed.
+const STOPPED: Duration = Duration::from_secs(20);
+
+/// About what an upgrade takes from the command to the newer holder.
+const UPGRADE: Duration = Duration::from_millis(400);
+
+/// How often the log is looked at.
+const LOOK: Duration = Duration::from_millis(5);
+
+/// A fault of the engine.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Fault {
+    /// `kill -9`.
+    Kill,
+    /// `kill -9`, and again as soon as the next one is there.
+    DoubleKill,
+    /// SIGSTOP, a while, `kill -9`.
+    Stop,
+    /// Another program takes its place, and the holder's.
+    Upgrade,
+    /// It is left alone for as long as an upgrade takes.
+    Nothing,
+}
+
+/// A running `up` with its log, for fault injection.
+pub struct Bench {
+    served: Served,
+    log: Log,
+    programs: [PathBuf; 2],
+    upgrades: Cell<usize>,
+}
+
+impl Bench {
+    /// `programs` take turns at upgrades.
+    pub fn new(served: Served, programs: [PathBuf; 2]) -> anyhow::Result<Bench> {
+        let log = Log::new(served.log());
+        Ok(Bench { served, log, programs, upgrades: Cell::new(0) })
+    }
+
+    /// Injects a fault, reports it, and waits until an engine serves again. Whether there was something to lose: requests that
+    /// the dead engine had read, and writes or commands that only its arena held.
+    pub fn inject(&self, fault: Fault, injected: impl FnOnce()) -> anyhow::Result<bool> {
+        let before = self.log.takeovers()?;
+        let engine = self.served.engine()?;
+        match fault {
+            Fault::Kill => engine.kill(SERVED_WITHIN)?,
+            Fault::DoubleKill => {
+                engine.kill(SERVED_WITHIN)?;
+                self.next_after(&engine)?.kill(SERVED_WITHIN)?;
+            }
+            Fault::Stop => {
+                engine.signal(Signal::STOP);
+                std::thread::sleep(STOPPED);
+                engine.kill(SERVED_WITHIN)?;
+            }
+            Fault::Upgrade => self.upgrade()?,
+            Fault::Nothing => {
+                std::thread::sleep(UPGRADE);
+                return Ok(true);
+            }
+        }
+        injected();
+        let began = Instant::now();
+        loop {
+            let takeovers = self.log.takeovers()?;
+            if takeovers.len() > before.len() {
+                // An upgrade is planned, and counts even if nothing was in flight.
+                let all = &takeovers[before.len()..];
+                return Ok(fault == Fault::Upgrade || all.iter().any(|one| one.was_at_risk()));
+            }
+            ensure!(began.elapsed() < SERVED_WITHIN, "no engine serves after {SERVED_WITHIN:?}");
+            std::thread::sleep(LOOK);
+        }
+    }
+
+    fn next_after(&self, last: &Process) -> anyhow::Result<Process> {
+        until_some(SERVED_WITHIN, "another engine", || {
+            Ok(self.served.engine().ok().filter(|next| next.pid != last.pid))
+        })
+    }
+
+    fn upgrade(&self) -> anyhow::Result<()> {
+        let program = &self.programs[self.upgrades.replace(self.upgrades.get() + 1) % 2];
+        shell::read(&mut self.served.upgrade(program))?;
+        // The holder becomes that program right after.
+        let exe = format!("/proc/{}/exe", self.served.pid());
+        until(SERVED_WITHIN, "a holder of the newer program", || {
+            Ok(std::fs::read_link(&exe).ok().as_ref() == Some(program))
+        })
+    }
+
+    /// The end of what it printed.
+    pub fn last_words(&self) -> String {
+        self.served.last_words()
+    }
+
+    /// Stops it as a user does.
+    pub fn stop(self) -> anyhow::Result<()> {
+        self.served.stop().map(drop)
+    }
+}
+
+/// A row of the table: medians and the worst.
+pub fn summary(fault: Fault, pauses: &[Pause]) -> String {
+    let what = match fault {
+        Fault::Kill => "killed",
+        Fault::DoubleKill => "killed, and the next one before it served",
+        Fault::Stop => "stopped for 20 s, then killed",
+        Fault::Upgrade => "upgraded, and then the holder",
+        Fault::Nothing => "left alone for 0.4 s",
+    };
+    let cells = [|pause: &Pause| pause.asked, |pause: &Pause| pause.any].map(|of| {
+        let mut sorted: Vec<Duration> = pauses.iter().map(of).collect();
+        sorted.sort_unstable();
+        let ms = |at: usize| sorted.get(at).map_or(0, Duration::as_millis);
+        format!("{} | {}", ms(sorted.len() / 2), ms(sorted.len().saturating_sub(1)))
+    });
+    format!("| {what} | {} | {} |", pauses.len(), cells.join(" | "))
+}
+
+const SECTION: &str = "## Pauses when the engine ends";
+
+/// Puts the table into docs/reference/benchmarks.md, in place of the last one.
+pub fn record(lines: &[String]) -> anyhow::Result<()> {
+    let page = tree::root().join("docs/reference/benchmarks.md");
+    let text = std::fs::read_to_string(&page).context("read docs/reference/benchmarks.md")?;
+    let (before, rest) = text.split_once(SECTION).unwrap_or((&text, ""));
+    let after = rest.find("\n## ").map_or("", |at| &rest[at + 1..]);
+    let table = format!(
+        "{SECTION}\n\nThe longest system calls at each, in ms (`cargo xtask takeover --record`): of lookups, which wait for the engine alone, \
+         and of applications of every kind, a sync of much data among them.\n\n\
+         | the engine is | times | a lookup, median | worst | any call, median | worst |\n|---|---|---|---|---|---|\n{}\n",
+        lines.join("\n")
+    );
+    let whole =
+        format!("{}\n\n{table}{}{after}", before.trim_end(), if after.is_empty() { "" } else { "\n" });
+    std::fs::write(page, whole).context("write docs/reference/benchmarks.md")
+}

@@ -1,0 +1,46 @@
+//! `cargo xtask check`: the format, lints and tests of single crates, for use while editing.
+
+use anyhow::Context;
+use tooling::shell;
+
+use crate::dev_build;
+use crate::test::{Timings, unit};
+
+/// Arguments of `check`.
+#[derive(clap::Args, Clone, Debug)]
+pub struct Args {
+    /// The crates to check, by directory name: `vfs`, `operator`, `cli`.
+    #[arg(value_name = "CRATE", required = true)]
+    crates: Vec<String>,
+
+    /// The seed of the property tests, or `new` for a random seed.
+    #[arg(long, value_name = "N|new", default_value = "1", value_parser = tooling::seed::parse)]
+    seed: u64,
+}
+
+/// Runs the checks and stops at the first that fails.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    let known = dev_build::crates()?;
+    let mut packages = Vec::new();
+    for name in &args.crates {
+        let found = known.iter().find(|known| known.is_named(name)).with_context(|| {
+            let names: Vec<&str> = known.iter().map(|known| known.directory.as_str()).collect();
+            format!("there is no crate {name}; the crates are {}", names.join(", "))
+        })?;
+        packages.push(found.package.as_str());
+    }
+    let mut timings = Timings::start();
+    timings.step("format", || {
+        let selection = packages.iter().flat_map(|package| ["--package", package]);
+        shell::run(shell::cargo().args(["fmt", "--check"]).args(selection))
+    })?;
+    timings.step("lints", || shell::run(&mut dev_build::clippy(&packages)))?;
+    let programs = timings.step("build", || dev_build::tests(&packages))?;
+    println!("property tests use seed {}", args.seed);
+    for program in programs {
+        let name = format!("tests of {}", program.name());
+        timings.step(&name, || shell::run(unit::seeded(&program, args.seed, false).arg("--quiet")))?;
+    }
+    timings.print();
+    Ok(())
+}

@@ -1,0 +1,140 @@
+//! Builds in the dev profile. They all enable the same dependency features, so that they share their artifacts.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use cargo_metadata::{Message, MetadataCommand};
+use tooling::{shell, tree};
+
+/// Selecting this package enables the dependency features of the whole workspace.
+pub const FEATURE_SET: &str = "feature-set";
+
+/// Seconds after which a test program hangs: many times what the slowest one takes.
+const TIME_MAX: &str = "400";
+
+/// A crate of the workspace.
+pub struct Crate {
+    /// The name of its package.
+    pub package: String,
+    /// The name of its directory, which differs from `package` only for `cli`.
+    pub directory: String,
+    /// Whether it has a target with tests.
+    pub has_tests: bool,
+}
+
+impl Crate {
+    /// Whether `name` is its package or directory, written with hyphens or underscores.
+    pub fn is_named(&self, name: &str) -> bool {
+        [&self.package, &self.directory].contains(&&name.replace('_', "-"))
+    }
+}
+
+/// The crates of the workspace.
+pub fn crates() -> anyhow::Result<Vec<Crate>> {
+    let metadata =
+        MetadataCommand::new().current_dir(tree::root()).no_deps().exec().context("list the crates")?;
+    let crates = metadata.packages.iter().map(|package| Crate {
+        package: package.name.to_string(),
+        directory: package
+            .manifest_path
+            .parent()
+            .and_then(|path| path.file_name())
+            .unwrap_or_default()
+            .to_owned(),
+        has_tests: package.targets.iter().any(|target| target.test),
+    });
+    Ok(crates.collect())
+}
+
+/// A cargo command for these packages, or for the whole workspace if there are none.
+fn cargo(subcommand: &str, packages: &[&str]) -> Command {
+    let mut command = shell::cargo();
+    command.args([subcommand, "--quiet"]);
+    if packages.is_empty() {
+        command.arg("--workspace");
+    } else {
+        command.args(packages.iter().chain(&[FEATURE_SET]).flat_map(|package| ["--package", package]));
+    }
+    command
+}
+
+/// The command that lints these packages, or the whole workspace, including tests.
+pub fn clippy(packages: &[&str]) -> Command {
+    let mut command = cargo("clippy", packages);
+    command.args(["--all-targets", "--", "--deny", "warnings"]);
+    command
+}
+
+/// The command that runs the documentation tests of the workspace.
+pub fn doc_tests() -> Command {
+    let mut command = cargo("test", &[]);
+    command.arg("--doc");
+    command
+}
+
+/// Where the build puts the binary with this name.
+pub fn path(binary: &str) -> PathBuf {
+    tree::target().join("debug").join(binary)
+}
+
+/// Builds the binary of a package and returns its path.
+pub fn program(package: &str) -> anyhow::Result<PathBuf> {
+    // There are no examples, but asking for them makes cargo resolve the dev-dependencies of the feature set.
+    shell::read(cargo("build", &[package]).args(["--bins", "--examples"]))?;
+    Ok(path(package))
+}
+
+/// A test program that has been built.
+pub struct TestProgram {
+    /// The directory name of its crate, with underscores.
+    pub of_crate: String,
+    /// What the names of its tests start with inside the crate: `it::` for `tests/it.rs`, nothing for unit tests.
+    pub prefix: String,
+    path: PathBuf,
+    directory: PathBuf,
+}
+
+impl TestProgram {
+    /// `vfs` for unit tests, `fuse::it` for an integration test.
+    pub fn name(&self) -> String {
+        format!("{}::{}", self.of_crate, self.prefix).trim_end_matches(':').to_owned()
+    }
+
+    /// A command that starts the program in the directory of its crate, and ends it if it hangs.
+    pub fn command(&self) -> Command {
+        let mut command = Command::new("timeout");
+        command.args(["--foreground", "--kill-after=10", TIME_MAX]).arg(&self.path);
+        command.current_dir(&self.directory).env("CARGO_MANIFEST_DIR", &self.directory);
+        command
+    }
+
+    /// The names of its tests, without [`TestProgram::prefix`].
+    pub fn tests(&self) -> anyhow::Result<Vec<String>> {
+        let list = shell::read(self.command().args(["--list", "--format", "terse"]))?;
+        Ok(list.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
+    }
+}
+
+/// Builds the binaries and test programs of these packages, or of the whole workspace, and returns the test programs.
+pub fn tests(packages: &[&str]) -> anyhow::Result<Vec<TestProgram>> {
+    let mut build = cargo("build", packages);
+    let output =
+        shell::output(build.args(["--bins", "--tests", "--message-format=json-render-diagnostics"]))?;
+    ensure!(output.status.success(), "the build failed:\n{}", String::from_utf8_lossy(&output.stderr));
+    let mut programs = Vec::new();
+    for message in Message::parse_stream(&output.stdout[..]) {
+        let Message::CompilerArtifact(artifact) = message.context("parse cargo's output")? else { continue };
+        let Some(path) = artifact.executable.filter(|_| artifact.profile.test) else { continue };
+        let directory = artifact.manifest_path.parent().context("a manifest has no directory")?;
+        let target = artifact.target.name.replace('-', "_");
+        programs.push(TestProgram {
+            of_crate: directory.file_name().unwrap_or_default().replace('-', "_"),
+            prefix: if artifact.target.is_test() { format!("{target}::") } else { String::new() },
+            path: path.into(),
+            directory: directory.into(),
+        });
+    }
+    programs.sort_by_key(TestProgram::name);
+    Ok(programs)
+}

@@ -1,0 +1,43 @@
+//! The simulation suites.
+
+use anyhow::ensure;
+use tooling::shell;
+use tooling::tally::Tally;
+
+use super::{Run, Selected};
+use crate::sim;
+
+const CRASHES: &str = "sim::crashes";
+const REPLICAS: &str = "sim::replicas";
+const BUGS: &str = "sim-bugs";
+
+/// The names of the suites.
+pub const SUITES: [&str; 3] = [CRASHES, REPLICAS, BUGS];
+
+/// Runs one of [`SUITES`].
+pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut String) -> anyhow::Result<()> {
+    ensure!(one.tests.is_empty(), "this suite runs only as a whole; `cargo xtask sim` has finer controls");
+    let seed = run.args.seed;
+    let simulations = match (one.entry.suite.name.as_str(), run.args.long) {
+        (CRASHES, false) => vec![sim::Args::points(20_000, seed)],
+        (CRASHES, true) => vec![sim::Args::points(200_000, seed)],
+        (REPLICAS, false) => vec![sim::Args::worlds(20, 1, seed)],
+        (REPLICAS, true) => vec![sim::Args::worlds(2_000, 1, seed), sim::Args::worlds(50, 10, seed)],
+        _ => vec![sim::Args { bugs: true, ..sim::Args::points(20_000, seed) }],
+    };
+    for simulation in simulations {
+        let result = shell::output(&mut sim::command(&simulation))?;
+        let text = shell::printed(&result);
+        output.push_str(&text);
+        if result.status.success() {
+            tally.passed += 1;
+            continue;
+        }
+        // The simulator prints one line for each violation, and for each planted bug that it missed.
+        for finding in text.lines().filter(|line| line.contains("VIOLATED") || line.contains("NOT CAUGHT")) {
+            tally.fail("simulation", finding);
+        }
+        ensure!(tally.failed() > 0, "{}: {text}", result.status);
+    }
+    Ok(())
+}
