@@ -35,56 +35,73 @@ pub use up::{Begin, ClientArgs, ClientWhat, HolderArgs, MountArg, UpArgs};
 #[derive(Parser, Debug)]
 #[command(name = "holdfast", version, max_term_width = 100)]
 pub struct Args {
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// The subcommands.
+/// The commands of `holdfast`.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Serve a filesystem from a data directory until SIGINT or SIGTERM.
+    /// Mount and serve volumes, on one machine or as a client of a cluster.
+    ///
+    /// Without --metadata, this process stores all data and metadata itself. It runs until it receives SIGINT
+    /// or SIGTERM.
     Up(UpArgs),
-    /// Keep the mounts of `up` while engines come and go: `up` becomes this.
+    /// Keep the mounts of `up` open while engines restart (internal).
     #[command(hide = true)]
     Holder(HolderArgs),
-    /// Serve what a holder keeps: it starts this.
+    /// Serve the mounts of a holder (internal).
     #[command(hide = true)]
     Engine(UpArgs),
-    /// The mounts of a running `up`: have a newer program take them over.
+    /// Manage a running `holdfast up`.
     Client(ClientArgs),
-    /// Serve the disks of this node to a cluster, until SIGINT or SIGTERM.
+    /// Serve this node's disks to a cluster.
+    ///
+    /// Runs until it receives SIGINT or SIGTERM.
     Agent(AgentArgs),
-    /// The certificates by which the processes of a cluster know each other.
+    /// Create the CA and the TLS certificates of a cluster.
     Cert(CertArgs),
-    /// Make volumes for Kubernetes and mount them in its pods: the driver csi.holdfast.io, until SIGINT or SIGTERM.
+    /// Run the Kubernetes CSI driver, csi.holdfast.io.
+    ///
+    /// The Helm chart starts this command on every node. It runs until it receives SIGINT or SIGTERM.
     CsiDriver(CsiDriverArgs),
-    /// Keep a cluster on Kubernetes as its resources say.
+    /// Run the Kubernetes operator or one of its tools.
     Operator(OperatorArgs),
-    /// Show how a running `up` does.
+    /// Show the status of a running Holdfast process.
     Status(StatusArgs),
-    /// The disks of a running `up`: list them, or give one up.
+    /// List disks, or mark a disk as permanently failed.
     Disk(DiskArgs),
-    /// The nodes that have volumes mounted: list them, or take a volume from one.
+    /// List which nodes have mounted each volume, or evict a mount.
     Session(SessionArgs),
-    /// Check every row and every stored byte of a stopped data directory; changes nothing.
+    /// Check the metadata and all stored data of a data directory.
+    ///
+    /// Stop the process that uses the directory first. The check changes nothing, and exits with code 1 if it
+    /// finds a problem.
     Fsck(FsckArgs),
-    /// Print what a stopped data directory holds, format by format; changes nothing.
+    /// Print the on-disk structures of a data directory.
+    ///
+    /// Stop the process that uses the directory first, and give either a subcommand or --map. The command
+    /// changes nothing.
     Dump(DumpArgs),
-    /// Limit a directory, or the volume, of a running `up` in bytes and inodes.
+    /// Manage byte and inode quotas of directories and volumes.
     Quota(QuotaArgs),
-    /// The locks of programs on files, of volumes that have several mounts.
+    /// Inspect file locks on shared volumes.
     Lock(LockArgs),
-    /// Make everything durable that was written to a mount before: sync(1) and syncfs(2) do not reach it.
+    /// Make all earlier writes to a mount durable.
+    ///
+    /// Use this command instead of sync(1) or syncfs(2), which do not reach a Holdfast mount.
     Sync(SyncArgs),
-    /// Back up and restore the metadata, which files there are and where their data lie; or serve them to a cluster.
+    /// Run, back up, restore and manage the metadata service.
     Metadata(MetadataArgs),
-    /// Measure a mount beside a plain directory and beside what FUSE itself allows.
+    /// Benchmark a mount against a plain directory and FUSE baselines.
+    ///
+    /// The exit code is 0 even if a result misses its goal.
     Bench(BenchArgs),
-    /// Serve one of the filesystems that `bench` measures beside the mount, until standard input ends.
+    /// Serve a FUSE baseline for `bench` until standard input closes (internal).
     #[command(hide = true)]
     BenchFloor(BenchFloorArgs),
-    /// Measure commits of a cluster's metadata, and print them as JSON.
+    /// Benchmark metadata commits in a cluster and print the results as JSON.
     #[command(hide = true)]
     BenchCommits(BenchCommitsArgs),
 }

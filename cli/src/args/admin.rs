@@ -7,11 +7,11 @@ use clap::{Parser, Subcommand};
 /// Arguments of `status`.
 #[derive(Parser, Debug)]
 pub struct StatusArgs {
-    /// The data directory of the running `up`.
+    /// Data directory of a running `holdfast up`, `holdfast agent` or `holdfast metadata serve`.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
 
-    /// Print JSON.
+    /// Print JSON instead of text.
     #[arg(long)]
     pub json: bool,
 }
@@ -19,27 +19,30 @@ pub struct StatusArgs {
 /// Arguments of `disk`.
 #[derive(Parser, Debug)]
 pub struct DiskArgs {
-    /// The data directory of the running `up`.
+    /// Data directory of a standalone `holdfast up` or of the metadata leader.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
 
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub what: DiskWhat,
 }
 
-/// What `disk` can do.
+/// The subcommands of `disk`.
 #[derive(Subcommand, Debug)]
 pub enum DiskWhat {
-    /// Show the disks, those that are away too.
+    /// List all disks, including missing ones.
     List {
-        /// Print JSON.
+        /// Print JSON instead of a table.
         #[arg(long)]
         json: bool,
     },
-    /// Give a disk up for ever: its data is copied from the other copies to the other disks, as far as there are any.
+    /// Mark a disk as permanently failed and rebuild its data on other disks.
+    ///
+    /// This cannot be undone. The data is rebuilt from the remaining copies, if other disks are available.
+    /// The command is rejected if the disk holds the only complete copy of any data.
     Fail {
-        /// Its id or its path, as `list` shows them.
+        /// ID or path of the disk, as shown by `holdfast disk list`.
         disk: String,
     },
 }
@@ -47,7 +50,7 @@ pub enum DiskWhat {
 /// Arguments of `sync`.
 #[derive(Parser, Debug)]
 pub struct SyncArgs {
-    /// The mount, or any directory in it.
+    /// The mount point, or any directory in the mount.
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
 }

@@ -9,27 +9,32 @@ use super::ClusterArgs;
 /// Arguments of `bench`.
 #[derive(Parser, Debug)]
 pub struct BenchArgs {
-    /// A directory of the disk that is measured; everything is made in it and removed at the end.
+    /// Directory on the disk to measure; test files are created here and removed afterward.
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub dir: PathBuf,
 
-    /// Measure this running mount instead of a new volume below --dir, which should be on the same disk.
+    /// Measure this existing mount instead of a temporary volume in --dir.
+    ///
+    /// For a fair comparison, choose a --dir on the disk that stores the mount's data.
     #[arg(long, value_name = "DIR")]
     pub mount: Option<PathBuf>,
 
-    /// Measure a directory of another filesystem beside the mount, instead of the plain directory and the floors of FUSE.
+    /// Compare with this directory on another filesystem instead of the default baselines.
     #[arg(long, value_name = "DIR")]
     pub against: Option<PathBuf>,
 
-    /// Only this row; repeat it for more.
+    /// Run only this benchmark; can be repeated.
+    ///
+    /// The benchmarks are sequential-read, random-read, overwrite, append, big-file, small-files, stat,
+    /// create, rename, unlink, list, untar and sqlite.
     #[arg(long, value_name = "ROW")]
     pub only: Vec<String>,
 
-    /// Little work: shows in seconds that everything works; the figures mean little.
+    /// Run a smoke test that takes seconds; the results are not meaningful.
     #[arg(long)]
     pub quick: bool,
 
-    /// Print JSON.
+    /// Print JSON instead of a table.
     #[arg(long)]
     pub json: bool,
 }
@@ -37,11 +42,11 @@ pub struct BenchArgs {
 /// Arguments of `bench-floor`.
 #[derive(Parser, Debug)]
 pub struct BenchFloorArgs {
-    /// The directory to mount on.
+    /// Mount point.
     #[arg(long, value_name = "DIR")]
     pub mount: PathBuf,
 
-    /// Pass everything on to the files below this directory, instead of keeping it in memory.
+    /// Pass operations through to this directory instead of keeping files in memory.
     #[arg(long, value_name = "DIR")]
     pub below: Option<PathBuf>,
 }
@@ -49,15 +54,15 @@ pub struct BenchFloorArgs {
 /// Arguments of `bench-commits`.
 #[derive(Parser, Debug)]
 pub struct BenchCommitsArgs {
-    /// The cluster; the certificate is an operator's.
+    /// The cluster to measure. The certificate must have the `operator` role.
     #[command(flatten)]
     pub cluster: ClusterArgs,
 
-    /// Commands in flight.
+    /// Number of concurrent commands (1 to 256).
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub clients: u16,
 
-    /// For how long.
+    /// Duration in seconds.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub seconds: u32,
 }

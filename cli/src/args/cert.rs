@@ -8,58 +8,62 @@ use uuid::Uuid;
 /// Arguments of `cert`.
 #[derive(Parser, Debug)]
 pub struct CertArgs {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub what: CertWhat,
 }
 
-/// What `cert` can do.
+/// The subcommands of `cert`.
 #[derive(Subcommand, Debug)]
 pub enum CertWhat {
-    /// Begin a cluster: make the authority that all of its certificates come from. Its private key can issue a
-    /// certificate for any process of the cluster.
+    /// Create the certificate authority (CA) of a cluster.
+    ///
+    /// Keep the CA's private key secret: it can issue a certificate for any process in the cluster.
     CreateCa {
-        /// Where its key and certificate are kept.
+        /// Directory for the CA's key and certificate; created if missing.
         #[arg(value_name = "DIR")]
         dir: PathBuf,
 
-        /// The cluster's id, for one that an `up` began: `holdfast dump --data DIR cluster` shows it. [default: a new one]
+        /// ID of an existing cluster [default: a new random ID].
+        ///
+        /// Use this flag to turn the data directory of a standalone `holdfast up` into a cluster. `holdfast
+        /// dump --data DIR cluster` shows its ID.
         #[arg(long, value_name = "UUID")]
         cluster: Option<Uuid>,
     },
-    /// Make the certificate of one process.
+    /// Issue a certificate for one process.
     Create {
-        /// Where it is put: tls.crt, tls.key and ca.crt.
+        /// Directory for tls.crt, tls.key and ca.crt; created if missing.
         #[arg(value_name = "DIR")]
         dir: PathBuf,
 
-        /// The directory of the authority.
+        /// Directory of the CA, from `holdfast cert create-ca`.
         #[arg(long, value_name = "DIR")]
         ca: PathBuf,
 
-        /// What the process is.
+        /// Role of the process, which determines its permissions.
         #[arg(long)]
         role: RoleArg,
 
-        /// The name of its node.
+        /// Name of the node on which the process runs.
         #[arg(long, value_name = "NAME")]
         node: String,
 
-        /// For how long it is good.
+        /// Validity period in days (1 to 3650).
         #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u16).range(1..=3650))]
         days: u16,
     },
 }
 
-/// What a process may do in a cluster.
+/// The role of a process in a cluster.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RoleArg {
-    /// The metadata service.
+    /// Runs a replica of the metadata service.
     Metadata,
-    /// The disks of a node.
+    /// Serves the disks of a node.
     Agent,
-    /// Mounts on a node.
+    /// Mounts existing volumes.
     Client,
-    /// Mounts on a node, and volumes: it also deletes them.
+    /// Mounts, creates and deletes volumes.
     Operator,
 }

@@ -8,33 +8,39 @@ use types::ByteSize;
 
 use super::parse::{address, host_and_port, hosts_and_ports};
 
-/// How a process finds its cluster.
+/// The flags with which a process finds its cluster and authenticates to it.
 #[derive(clap::Args, Clone, Debug)]
-// By these clap sees that it is given at all: it makes no group of a struct with a flattened one.
+// clap derives no group for a struct with a flattened field, and needs one to detect that these flags are present.
 #[group(args = ["metadata", "certs"])]
 pub struct ClusterArgs {
-    /// The metadata service of the cluster, for example 10.0.0.1:7400 or holdfast-metadata:7400; of several replicas all, with commas
-    /// between, or a name that leads to all.
+    /// Addresses of the cluster's metadata service, for example 10.0.0.1:7400.
+    ///
+    /// List all replicas, separated by commas, or give one DNS name that resolves to all of them. Requires
+    /// --certs.
     #[arg(long, value_name = "HOST:PORT,...", value_parser = hosts_and_ports)]
     pub metadata: String,
 
-    /// The directory with this process's certificate: `holdfast cert create` makes it.
+    /// Directory with this process's certificate, from `holdfast cert create`.
     #[arg(long, value_name = "DIR")]
     pub certs: PathBuf,
 
-    /// Where the certificate comes from, on Kubernetes.
+    /// The source of the certificate on Kubernetes.
     #[command(flatten)]
     pub enroll: EnrollArgs,
 }
 
-/// How a process on Kubernetes gets its certificate.
+/// The flags with which a pod obtains its certificate from the operator.
 #[derive(clap::Args, Clone, Debug)]
 pub struct EnrollArgs {
-    /// On Kubernetes: have the operator there make the certificate, and renew it.
+    /// Kubernetes only: obtain and renew the certificate from the operator at this address.
+    ///
+    /// Requires --proof.
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port, requires = "proof")]
     pub enroll: Option<String>,
 
-    /// On Kubernetes: the directory with the pod's token, and with the authorities to trust.
+    /// Kubernetes only: directory with the pod's token and the trusted CA certificates.
+    ///
+    /// Requires --enroll.
     #[arg(long, value_name = "DIR", requires = "enroll")]
     pub proof: Option<PathBuf>,
 }
@@ -42,37 +48,48 @@ pub struct EnrollArgs {
 /// Arguments of `agent`.
 #[derive(Parser, Debug)]
 pub struct AgentArgs {
-    /// What this node knows of its disks; made if it is not there. The disk lies in it unless --disk names others.
+    /// Data directory of this agent; created if missing.
+    ///
+    /// Each process needs its own data directory. Without --disk or --device, the agent creates a disk file
+    /// here.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
 
-    /// A block device, or a file (made if it is not there), to keep data on; repeat it for more.
+    /// Store data on this block device or file; can be repeated.
+    ///
+    /// A missing file is created, and a blank disk is formatted. A disk that already belongs to this cluster
+    /// keeps its data. Any other disk is rejected.
     #[arg(long = "disk", value_name = "FILE_OR_DEVICE")]
     pub disks: Vec<PathBuf>,
 
-    /// A block device to keep data on if this node has it and nothing is on it; repeat it for more. With any of them no disk file
-    /// is made.
+    /// Use this block device if it exists on this node and is blank; can be repeated.
+    ///
+    /// Unlike --disk, a device that is missing, contains other data or is smaller than 256MiB is skipped, so
+    /// all nodes can share one list. With this flag, the agent creates no disk file in its data directory.
     #[arg(long = "device", value_name = "DEVICE")]
     pub devices: Vec<PathBuf>,
 
-    /// Size of each disk file that is made, taken from its filesystem at once. [default: it starts small and grows by itself, up
-    /// to half of what is free now]
+    /// Size of each disk file, for example 100GiB; allocated immediately.
+    ///
+    /// The minimum is 256MiB. Restart with a larger size to grow the files; they cannot shrink.
+    ///
+    /// [default: grow on demand, up to half of the space that is free at the first start]
     #[arg(long, value_name = "SIZE")]
     pub capacity: Option<ByteSize>,
 
-    /// Which cluster.
+    /// The cluster to join.
     #[command(flatten)]
     pub cluster: ClusterArgs,
 
-    /// Where others reach the disks.
+    /// IP address and port to listen on, for example 10.0.0.2:7401.
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub listen: SocketAddr,
 
-    /// The address that others are told, if it is not that of --listen.
+    /// IP address and port at which other nodes reach this agent [default: the --listen address].
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub advertise: Option<SocketAddr>,
 
-    /// Serve /metrics, /healthz and /readyz there.
+    /// Serve /metrics, /healthz and /readyz on this address, for example 127.0.0.1:7490.
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub metrics: Option<SocketAddr>,
 }

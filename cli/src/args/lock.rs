@@ -7,21 +7,23 @@ use clap::{Parser, Subcommand};
 /// Arguments of `lock`.
 #[derive(Parser, Debug)]
 pub struct LockArgs {
-    /// The data directory of the running `up`, or of a `metadata serve` that leads, which knows all volumes.
+    /// Data directory of a running `holdfast up`, or of the metadata leader to see all volumes.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
 
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub what: LockWhat,
 }
 
-/// What `lock` can do.
+/// The subcommands of `lock`.
 #[derive(Subcommand, Debug)]
 pub enum LockWhat {
-    /// Show the locks that programs have on files, and requests that wait for one.
+    /// List held file locks and waiting lock requests.
+    ///
+    /// Covers volumes with several mounts. The kernel manages the locks of other volumes; see /proc/locks.
     List {
-        /// Print JSON.
+        /// Print JSON instead of a table.
         #[arg(long)]
         json: bool,
     },

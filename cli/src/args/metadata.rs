@@ -11,97 +11,116 @@ use super::parse::{address, host_and_port};
 /// Arguments of `metadata`.
 #[derive(Parser, Debug)]
 pub struct MetadataArgs {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub what: MetadataWhat,
 }
 
-/// What `metadata` can do.
+/// The subcommands of `metadata`.
 #[derive(Subcommand, Debug)]
 pub enum MetadataWhat {
-    /// Write all metadata of one moment into a file, whether `up` runs or not. The files' data are not in it, but for
-    /// those of up to 4 KiB. An older backup at FILE is replaced.
+    /// Write a consistent backup of all metadata to a file.
+    ///
+    /// Works whether or not the data directory is in use. The backup does not contain file data, except for
+    /// small files (up to 4 KiB) that are stored in the metadata.
     Backup(BackupArgs),
-    /// Serve the metadata of a cluster, until SIGINT or SIGTERM.
+    /// Run a replica of a cluster's metadata service.
+    ///
+    /// Runs until it receives SIGINT or SIGTERM.
     Serve(Box<ServeMetadataArgs>),
-    /// Show the replicas of a cluster's metadata: which of them leads, and which lag behind.
+    /// List the metadata replicas, and show which one leads and which ones lag.
     Replicas {
-        /// The data directory of a running `metadata serve`.
+        /// Data directory of any running `holdfast metadata serve`.
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
 
-        /// Print JSON.
+        /// Print JSON instead of a table.
         #[arg(long)]
         json: bool,
     },
-    /// Take replicas out of the group for good, so that 1, 3 or 5 are left. Started empty at the address of one that is gone, another one
-    /// takes its place without this.
+    /// Permanently remove metadata replicas from the cluster.
+    ///
+    /// 1, 3 or 5 replicas must remain. You do not need this command to replace a lost replica: start a new
+    /// one at the same address with an empty data directory.
     Remove {
-        /// The data directory of a running `metadata serve`, of whichever replica.
+        /// Data directory of any running `holdfast metadata serve`.
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
 
-        /// Their addresses or ids, as `replicas` shows them.
+        /// Addresses or IDs of the replicas to remove, as shown by `holdfast metadata replicas`.
         #[arg(required = true, value_name = "REPLICA")]
         replicas: Vec<String>,
     },
-    /// When the majority of the replicas is lost for good: make the stopped one in a data directory the only one, with all that it has.
-    /// What only the others had is lost. Take the one whose log is the longest: `holdfast dump --data DIR log` shows it.
+    /// Recover from a permanent loss of quorum by making one replica the only replica.
+    ///
+    /// Changes that reached only the other replicas are lost. Stop all surviving replicas first, and choose
+    /// the one with the longest log. `holdfast dump --data DIR log` prints the log.
     Recover {
-        /// The data directory of the replica.
+        /// Data directory of the stopped replica to keep.
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
 
-        /// The others never come back: their directories are gone, or will be removed before anything is started there.
+        /// Confirm that the other replicas will never start again with their current data.
+        ///
+        /// Delete their data directories before you restart them.
         #[arg(long, required = true)]
         give_up_others: bool,
     },
-    /// Put a backup in the place of the metadata of a stopped data directory, over its disks as they are. Files are as at
-    /// the backup; those whose data were freed since are named. The metadata that were there are kept aside.
+    /// Replace the metadata of a data directory with a backup.
+    ///
+    /// Files return to their state at the time of the backup. File data is not restored: the command lists
+    /// the files whose data has been freed since. The previous metadata is kept in the data directory as
+    /// meta.replaced-N.
     Restore(RestoreArgs),
 }
 
 /// Arguments of `metadata serve`.
 #[derive(Parser, Debug)]
 pub struct ServeMetadataArgs {
-    /// Where the metadata are kept; made if it is not there. That of an `up` goes on as a cluster's.
+    /// Data directory of this replica; created if missing.
+    ///
+    /// Give the data directory of a stopped standalone `holdfast up` to use its metadata for a cluster.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
 
-    /// Where agents and clients reach it.
+    /// IP address and port to listen on, for example 10.0.0.1:7400.
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub listen: SocketAddr,
 
-    /// All replicas of the metadata, this one among them, 3 or 5 on as many nodes. Those that are new begin a cluster once all of
-    /// them run, or join the one that there is.
+    /// Addresses of all 3 or 5 replicas, including this one, separated by commas.
+    ///
+    /// Run each replica on a different node. New replicas join the existing cluster, or form a new cluster
+    /// once all of them are running. Omit this flag to run a single replica.
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = host_and_port)]
     pub replicas: Vec<String>,
 
-    /// Where the other replicas reach this one, if that is not the address of --listen.
+    /// Address at which the other replicas reach this one [default: the --listen address].
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
     pub advertise: Option<String>,
 
-    /// Which of --replicas this one is, counted from 0, in the place of --advertise: the number of a pod in its StatefulSet.
+    /// Position of this replica in --replicas, counted from 0.
+    ///
+    /// Use instead of --advertise, for example with the ordinal of a StatefulSet pod.
     #[arg(long, value_name = "N", requires = "replicas", conflicts_with = "advertise")]
     pub replica: Option<u8>,
 
-    /// The directory with this process's certificate, of the role metadata.
+    /// Directory with this process's certificate, which must have the `metadata` role.
     #[arg(long, value_name = "DIR")]
     pub certs: PathBuf,
 
-    /// Where the certificate comes from, on Kubernetes.
+    /// The source of the certificate on Kubernetes.
     #[command(flatten)]
     pub enroll: EnrollArgs,
 
-    /// Make volumes for a CSI driver: it finds this process by the sockets in DIR.
+    /// Provision volumes for a local CSI driver, through sockets in DIR.
     #[arg(long, value_name = "DIR")]
     pub run: Option<PathBuf>,
 
-    /// Read every stored byte again within so many days, and tell what is bad.
+    /// Scrub all data every DAYS days (1 to 365) and report corruption.
     #[arg(long, value_name = "DAYS", default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..=365))]
     pub scrub_days: u16,
 
-    /// Serve /metrics, /healthz and /readyz there.
+    /// Serve /metrics, /healthz and /readyz on this address, for example 127.0.0.1:7490.
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub metrics: Option<SocketAddr>,
 }
@@ -109,10 +128,12 @@ pub struct ServeMetadataArgs {
 /// Arguments of `metadata backup`.
 #[derive(Parser, Debug)]
 pub struct BackupArgs {
-    /// The backup to be made; keep it on another disk.
+    /// Backup file to write; an existing backup is replaced.
+    ///
+    /// Store it on a different disk from the data directory.
     pub file: PathBuf,
 
-    /// The data directory.
+    /// Data directory of a standalone `holdfast up` or of `holdfast metadata serve`.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
 }
@@ -120,10 +141,10 @@ pub struct BackupArgs {
 /// Arguments of `metadata restore`.
 #[derive(Parser, Debug)]
 pub struct RestoreArgs {
-    /// The backup.
+    /// Backup file, from `holdfast metadata backup`.
     pub file: PathBuf,
 
-    /// The data directory; no `up` may run on it.
+    /// Data directory to restore into; stop the process that uses it first.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
 }

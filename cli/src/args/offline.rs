@@ -7,11 +7,11 @@ use clap::{Parser, Subcommand};
 /// Arguments of `fsck`.
 #[derive(Parser, Debug)]
 pub struct FsckArgs {
-    /// The data directory.
+    /// Data directory to check.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
 
-    /// Print JSON.
+    /// Print JSON instead of text.
     #[arg(long)]
     pub json: bool,
 }
@@ -19,36 +19,36 @@ pub struct FsckArgs {
 /// Arguments of `dump`.
 #[derive(Parser, Debug)]
 pub struct DumpArgs {
-    /// The data directory.
+    /// Data directory to read.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
 
-    /// Instead of a format, print which bytes of which file are used, and for what.
+    /// Print which byte ranges of each storage file are in use, and for what.
     #[arg(long)]
     pub map: bool,
 
-    /// Print the map as JSON.
+    /// Print the map as JSON; requires --map.
     #[arg(long, requires = "map")]
     pub json: bool,
 
-    /// Which format.
+    /// The structure to print.
     #[command(subcommand)]
     pub what: Option<DumpWhat>,
 }
 
-/// What `dump` can print.
+/// The structures that `dump` can print.
 #[derive(Subcommand, Debug, Clone)]
 pub enum DumpWhat {
-    /// cluster.json: identity, disks, state.
+    /// Print cluster.json: the cluster ID, the disks and the setup state.
     Cluster,
-    /// The superblock copies of each disk.
+    /// Print the superblock copies of each disk.
     Superblocks,
-    /// The journal of each disk: its batches and records.
+    /// Print the batches and records in each disk's journal.
     Journal,
-    /// The last checkpoint of each disk's index: its fragments and where they lie.
+    /// Print the fragments and their locations from each disk's latest index checkpoint.
     Checkpoint,
-    /// The Raft log: entries with their commands, votes.
+    /// Print the entries and votes in the Raft log.
     Log,
-    /// The metadata rows as they will be after the log is replayed.
+    /// Print the metadata rows as they will be after the log is replayed.
     Rows,
 }

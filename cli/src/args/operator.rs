@@ -8,46 +8,58 @@ use uuid::Uuid;
 /// Arguments of `operator`.
 #[derive(Parser, Debug)]
 pub struct OperatorArgs {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub what: OperatorWhat,
 }
 
-/// What `operator` can do.
+/// The subcommands of `operator`.
 #[derive(Subcommand, Debug)]
 pub enum OperatorWhat {
-    /// Reconcile the resources of this pod's namespace, until SIGINT or SIGTERM.
+    /// Run the Kubernetes operator.
+    ///
+    /// Reconciles the Cluster and Volume resources in its own namespace until it receives SIGINT or SIGTERM.
+    /// The Helm chart starts this command and sets its environment variables.
     Run,
-    /// Serve csi-provisioner and csi-resizer: a claim becomes a Volume resource.
+    /// Run the CSI controller, which creates a Volume for each PersistentVolumeClaim.
+    ///
+    /// Serves the csi-provisioner and csi-resizer sidecars. The Helm chart starts this command.
     Claims {
-        /// The driver's socket.
+        /// Path of the CSI socket.
         #[arg(long, value_name = "PATH")]
         endpoint: PathBuf,
     },
-    /// Print the custom resource definitions as YAML.
+    /// Print the custom resource definitions (CRDs) as YAML.
     Crds,
-    /// Have the API server take the custom resource definitions of this program.
+    /// Install or update the CRDs in the Kubernetes cluster.
+    ///
+    /// The Helm chart runs this command before an upgrade.
     ApplyCrds,
-    /// Fail, with their names, while pods have volumes of Holdfast mounted.
+    /// Check that no pod uses a Holdfast volume.
+    ///
+    /// If any pod does, the command lists the pods and exits with code 1. The Helm chart runs it before an
+    /// uninstall.
     MayUninstall,
-    /// Print a PersistentVolume and a claim for a Volume that was made by hand.
+    /// Print a PersistentVolume and a PersistentVolumeClaim for a manually created Volume.
+    ///
+    /// Run this command in the operator's pod with `kubectl exec`, and pipe its output to `kubectl apply`.
     Pv {
-        /// The Volume.
+        /// Name of the Volume resource.
         #[arg(value_name = "NAME")]
         name: String,
     },
-    /// Erase what a cluster has kept on this node.
+    /// Erase a cluster's data on this node (internal).
     #[command(hide = true)]
     Erase {
-        /// The cluster's id: directories of others stay.
+        /// ID of the cluster to erase; directories of other clusters are kept.
         #[arg(long, value_name = "UUID")]
         cluster: Uuid,
 
-        /// Where its directories lie.
+        /// Directory that contains the cluster's data directories.
         #[arg(long, value_name = "DIR")]
         dir: PathBuf,
     },
-    /// Do nothing, until SIGINT or SIGTERM.
+    /// Wait for SIGINT or SIGTERM (internal).
     #[command(hide = true)]
     Idle,
 }

@@ -8,74 +8,79 @@ use types::ByteSize;
 /// Arguments of `quota`.
 #[derive(Parser, Debug)]
 pub struct QuotaArgs {
-    /// The data directory of the running `up`; without it the one is asked whose mount holds DIR, or the only one.
+    /// Data directory of the running `holdfast up`.
+    ///
+    /// [default: the process whose mount contains DIR, or the only one that is running]
     #[arg(long, value_name = "DATA", global = true)]
     pub data: Option<PathBuf>,
 
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub what: QuotaWhat,
 }
 
-/// What `quota` can do.
+/// The subcommands of `quota`.
 #[derive(Subcommand, Debug)]
 pub enum QuotaWhat {
-    /// Set limits of a directory with all below it, or of the volume. What is there counts, and stays even if it is more.
+    /// Set the quota of a directory tree or of the volume.
+    ///
+    /// Give --bytes, --inodes or both; a limit that you omit stays unchanged. Existing files count toward the
+    /// quota, and are kept even if they exceed it. The command returns when they have been counted.
     Set {
-        /// Of what.
+        /// The directory or volume.
         #[command(flatten)]
         of: QuotaOf,
 
-        /// Most bytes, for example 10GiB, or `none`.
+        /// Maximum size, for example 10GiB, or `none` for no limit.
         #[arg(long, value_name = "SIZE", value_parser = bytes, required_unless_present = "inodes")]
         bytes: Option<Limit>,
 
-        /// Most files, directories and the like, or `none`.
+        /// Maximum number of inodes (files, directories and so on), or `none` for no limit.
         #[arg(long, value_name = "N", value_parser = inodes)]
         inodes: Option<Limit>,
     },
-    /// Show the limits of one directory, or of the volume, and what is used.
+    /// Show the quota and usage of a directory or of the volume.
     Get {
-        /// Of what.
+        /// The directory or volume.
         #[command(flatten)]
         of: QuotaOf,
 
-        /// Print JSON.
+        /// Print JSON instead of a table.
         #[arg(long)]
         json: bool,
     },
-    /// Show all limits and what is used.
+    /// List all quotas of a volume and their usage.
     List {
-        /// Any directory of the mount.
+        /// Any directory in the mount; optional if only one volume is mounted.
         #[arg(value_name = "DIR")]
         dir: Option<PathBuf>,
 
-        /// Print JSON.
+        /// Print JSON instead of a table.
         #[arg(long)]
         json: bool,
     },
-    /// Take the limits of a directory, or of the volume, away.
+    /// Remove the quota of a directory or of the volume.
     Remove {
-        /// Of what.
+        /// The directory or volume.
         #[command(flatten)]
         of: QuotaOf,
     },
 }
 
-/// What a quota is for.
+/// The directory or volume that a quota applies to.
 #[derive(clap::Args, Debug)]
 #[group(required = true, multiple = false)]
 pub struct QuotaOf {
-    /// A directory in the mount; its root is the volume.
+    /// A directory in the mount; the mount point selects the whole volume.
     #[arg(value_name = "DIR")]
     pub dir: Option<PathBuf>,
 
-    /// The volume.
+    /// Select the whole volume instead of DIR, if only one volume is mounted.
     #[arg(long)]
     pub volume: bool,
 }
 
-/// A limit, or that there is none.
+/// A quota limit; `None` means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limit(pub Option<u64>);
 
@@ -89,6 +94,9 @@ fn bytes(text: &str) -> Result<Limit, String> {
 fn inodes(text: &str) -> Result<Limit, String> {
     match text {
         "none" => Ok(Limit(None)),
-        _ => text.parse().map(|inodes| Limit(Some(inodes))).map_err(|_| "it is not a number".to_string()),
+        _ => text
+            .parse()
+            .map(|inodes| Limit(Some(inodes)))
+            .map_err(|_| "expected a whole number or `none`".to_string()),
     }
 }

@@ -7,36 +7,38 @@ use clap::{Parser, Subcommand};
 /// Arguments of `session`.
 #[derive(Parser, Debug)]
 pub struct SessionArgs {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub what: SessionWhat,
 }
 
-/// What `session` can do.
+/// The subcommands of `session`.
 #[derive(Subcommand, Debug)]
 pub enum SessionWhat {
-    /// Show which node has which volume mounted, and when it was heard last.
+    /// List the mounts of all volumes, with each node's last heartbeat.
     List {
-        /// The data directory of the running `metadata serve`, or of an `up` that has metadata of its own.
+        /// Data directory of a standalone `holdfast up` or of the metadata leader.
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
 
-        /// Print JSON.
+        /// Print JSON instead of a table.
         #[arg(long)]
         json: bool,
     },
-    /// Take a volume from a node that will not give it back. Its applications get errors there until it is mounted anew, and what they
-    /// have written and not synced is lost.
+    /// Force a node to release a volume.
+    ///
+    /// Applications on that node get errors until the volume is mounted again. Writes that they have not
+    /// synced are lost.
     Evict {
-        /// Its id, as `list` shows it.
+        /// Session ID, as shown by `holdfast session list`.
         #[arg(value_name = "SESSION")]
         id: String,
 
-        /// The data directory of the running `metadata serve`, or of an `up` that has metadata of its own.
+        /// Data directory of a standalone `holdfast up` or of the metadata leader.
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
 
-        /// Do not ask.
+        /// Do not ask for confirmation; required if standard input is not a terminal.
         #[arg(long)]
         yes: bool,
     },

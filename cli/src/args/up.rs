@@ -16,79 +16,104 @@ use crate::data_dir::{holder_socket, reachable};
 
 /// Arguments of `up`.
 #[derive(Parser, Debug)]
-// Without a cluster it needs neither, with one it needs both.
+// A standalone process needs neither flag; a cluster client needs both.
 #[command(mut_arg("metadata", |arg| arg.required(false).requires("certs")))]
 #[command(mut_arg("certs", |arg| arg.required(false).requires("metadata")))]
 pub struct UpArgs {
-    /// Where everything is kept; made if it is not there (its parent must be).
+    /// Data directory; created if missing, but its parent must exist.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
 
-    /// The directory to mount on; with a name before it, the volume of that name, which is made if it is not there. Repeat
-    /// it for more volumes, which share the disks, or for more mounts of one, which always show the same.
+    /// Mount a volume on DIR; can be repeated.
+    ///
+    /// Without VOLUME=, the volume is named `default`. A volume that does not exist is created. Names consist
+    /// of 1 to 63 lowercase letters, digits and hyphens.
+    ///
+    /// All volumes share the same disks. Several mounts of one volume always show the same contents. Required
+    /// unless you give --run.
     #[arg(long = "mount", value_name = "[VOLUME=]DIR", required_unless_present = "run",
         value_parser = OsStringValueParser::new().try_map(mount))]
     pub mounts: Vec<MountArg>,
 
-    /// Mount nothing, and serve what a CSI driver on this machine mounts: it finds this process by the sockets in DIR. Such mounts
-    /// outlive this process; the next one with the same directories goes on with them.
+    /// Serve the mounts of a local CSI driver, through sockets in DIR.
+    ///
+    /// Use instead of --mount. These mounts outlive this process: the next `holdfast up` with the same
+    /// directories resumes them.
     #[arg(long, value_name = "DIR", conflicts_with = "mounts")]
     pub run: Option<PathBuf>,
 
-    /// Serve volumes of a cluster: metadata and disks are those of other processes.
+    /// The cluster to join, if metadata and disks are served by other processes.
     #[command(flatten)]
     pub cluster: Option<ClusterArgs>,
 
-    /// Mount volumes of the cluster on several nodes at once; each of them is started so. What a call has finished on one node, the
-    /// next call on any other sees.
+    /// Allow several nodes to mount the same volumes at once.
+    ///
+    /// Requires --metadata. Give this flag on every node that mounts the volume. Once an operation completes
+    /// on one node, all other nodes see its result. Shared mounts are slower than exclusive mounts.
     #[arg(long, requires = "metadata", conflicts_with = "run")]
     pub shared: bool,
 
-    /// Size of each disk file that is made, for example 10GiB, taken from its filesystem at once. A larger value later grows it.
-    /// [default: it starts small and grows by itself, up to half of what is free now]
+    /// Size of each disk file, for example 10GiB; allocated immediately.
+    ///
+    /// The minimum is 256MiB. Restart with a larger size to grow the files; they cannot shrink. Not allowed
+    /// with --metadata.
+    ///
+    /// [default: grow on demand, up to half of the space that is free at the first start]
     #[arg(long, value_name = "SIZE")]
     pub capacity: Option<ByteSize>,
 
-    /// A block device, or a file (made if it is not there), to keep the files' data on instead of a file in the data
-    /// directory; repeat it for more. With several copies a disk that is left out is away, and its data is on the
-    /// others; a new one takes over from it.
+    /// Store file data on this block device or file; can be repeated.
+    ///
+    /// A missing file is created. Not allowed with --metadata.
+    ///
+    /// With replica:2 or higher, a known disk that you omit from the list counts as missing: its data is read
+    /// from the other copies, and a new disk in the list replaces it.
+    ///
+    /// [default: the disks of the previous start, or a new file in the data directory]
     #[arg(long = "disk", value_name = "FILE_OR_DEVICE")]
     pub disks: Vec<PathBuf>,
 
-    /// How many copies of the files' data there are, each on another disk: replica:1 to replica:8. Chosen at the first
-    /// start and the same from then on. [default: replica:1]
+    /// Number of copies of file data, from replica:1 to replica:8.
+    ///
+    /// On one machine, each copy is on a different disk, and the first start fixes the number. In a cluster,
+    /// each copy is on a different node, and the flag applies only to volumes that this command creates.
+    ///
+    /// [default: replica:1]
     #[arg(long, value_name = "replica:N", value_parser = copies)]
     pub redundancy: Option<u8>,
 
-    /// Read every stored byte again within so many days, and tell what is bad.
+    /// Scrub all data every DAYS days (1 to 365) and report corruption.
+    ///
+    /// In a cluster, set this on `holdfast metadata serve` instead.
     #[arg(long, value_name = "DAYS", default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..=365))]
     pub scrub_days: u16,
 
-    /// Serve /metrics, /healthz and /readyz there, for example 127.0.0.1:7490.
+    /// Serve /metrics, /healthz and /readyz on this address, for example 127.0.0.1:7490.
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub metrics: Option<SocketAddr>,
 }
 
 impl UpArgs {
-    /// Where the holder listens: where a driver finds it, or in the data directory.
+    /// The path of the holder's socket: in the `--run` directory if there is one, otherwise in the data
+    /// directory.
     pub fn holder_socket(&self) -> PathBuf {
         reachable(holder_socket(self.run.as_ref().unwrap_or(&self.data)))
     }
 }
 
-/// A volume, and where it is mounted.
+/// A volume and its mount point.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MountArg {
-    /// Its name.
+    /// The volume's name.
     pub volume: String,
     /// The mount point.
     pub dir: PathBuf,
 }
 
-/// The volume that is meant where none is named.
+/// The volume that `--mount DIR` uses.
 const VOLUME: &str = "default";
 
-/// A name ends with the first `=`, unless it would have a `/` in it.
+/// Parses `[VOLUME=]DIR`. The text before the first `=` is a volume name unless it contains a `/`.
 fn mount(text: OsString) -> Result<MountArg, String> {
     let bytes = text.as_bytes();
     let named = bytes.iter().position(|byte| b"=/".contains(byte)).filter(|at| bytes[*at] == b'=');
@@ -98,31 +123,31 @@ fn mount(text: OsString) -> Result<MountArg, String> {
             Ok(MountArg { volume: volume.to_string(), dir: OsStr::from_bytes(&bytes[at + 1..]).into() })
         }
         _ => Err(format!(
-            "a volume's name has 1 to {VOLUME_NAME_MAX} of a to z, 0 to 9 and -; write ./ before a directory with a = in its name"
+            "a volume name must consist of 1 to {VOLUME_NAME_MAX} characters from a to z, 0 to 9 and -; if the = is part of a directory name, start the path with ./"
         )),
     }
 }
 
-/// Arguments of `holder`: where it begins, and those of `up`, which its engines get.
+/// Arguments of `holder`: how it starts, and the arguments of `up`, which it passes to its engines.
 #[derive(Parser, Debug)]
 pub struct HolderArgs {
-    /// With what it begins.
+    /// How the holder obtains its mounts.
     #[arg(long, value_enum, default_value_t = Begin::Mount)]
     pub begin: Begin,
 
-    /// What `up` was given.
+    /// The arguments of `up`.
     #[command(flatten)]
     pub up: UpArgs,
 }
 
-/// With what a holder begins.
+/// How a holder obtains its mounts.
 #[derive(clap::ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Begin {
-    /// It mounts.
+    /// Create new mounts.
     Mount,
-    /// With what an engine has whose holder is gone.
+    /// Adopt the mounts of an engine whose holder has died.
     Adopt,
-    /// With what the program left that this process was before.
+    /// Resume the mounts that this process held before it executed a new binary.
     Left,
     /// Take over the mounts that another process holds, or start without mounts.
     Join,
@@ -131,22 +156,26 @@ pub enum Begin {
 /// Arguments of `client`.
 #[derive(Parser, Debug)]
 pub struct ClientArgs {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub what: ClientWhat,
 }
 
-/// What `client` can do.
+/// The subcommands of `client`.
 #[derive(Subcommand, Debug)]
 pub enum ClientWhat {
-    /// Have another program go on with the mounts, without a moment in which applications see an error. If it does not
-    /// work the old one serves on. SIGHUP to `up` does the same with the program that lies in the old one's place.
+    /// Switch a running `holdfast up` to a new binary without unmounting.
+    ///
+    /// Applications pause briefly and see no errors. If the new binary fails, the old binary continues to
+    /// serve.
+    ///
+    /// Alternatively, replace the binary at its original path and send SIGHUP to `holdfast up`.
     Upgrade {
-        /// The data directory of the running `up`.
+        /// Data directory of the running `holdfast up`.
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
 
-        /// The `holdfast` that takes over. [default: the one that runs this command]
+        /// The new holdfast binary [default: the binary that runs this command].
         #[arg(long, value_name = "PATH")]
         binary: Option<PathBuf>,
     },
