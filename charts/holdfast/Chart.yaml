@@ -1,9 +1,9 @@
 apiVersion: v2
 name: holdfast
-description: A shared POSIX filesystem on your own disks
+description: A distributed POSIX filesystem that stores volumes on the disks of your Kubernetes nodes
 type: application
-# Both are the workspace's: one version for program, image and chart.
+# Both match the Cargo workspace version: the binary, the image and the chart share one version.
 version: 0.1.0
 appVersion: 0.1.0
-# For sidecar containers (init containers with restartPolicy: Always).
+# Required for sidecar containers (init containers with restartPolicy: Always).
 kubeVersion: ">=1.33.0-0"

@@ -1,128 +1,166 @@
-# Nothing here has to be set. A name that is not here is refused; docs/KUBERNETES.md has more about some.
+# Values of the Holdfast chart. All values are optional, and unknown values are rejected.
+# See docs/install/kubernetes.md for the installation steps.
 
-# In the place of the host in every image name: with registry.example.com/team the nodes ask for
-# registry.example.com/team/holdfast:TAG and registry.example.com/team/sig-storage/csi-provisioner:TAG.
+# Registry that replaces the host in every image name. With `registry.example.com/team`, nodes pull
+# `registry.example.com/team/holdfast` and `registry.example.com/team/sig-storage/csi-provisioner`.
 imageRegistry: ""
-# Secrets of the release's namespace to pull images with: [my-registry]. The pods that the operator makes have them too.
+# Names of image pull secrets in the release namespace, for example `[my-registry]`. Pods that the operator creates also use them.
 imagePullSecrets: []
-# Always, IfNotPresent or Never, for every image.
+# Pull policy for all images.
 imagePullPolicy: IfNotPresent
-
-# The image of all of Holdfast's own programs.
-image:
-  repository: holdfast.test/holdfast
-  # Empty: the appVersion of the chart. A digest may follow: "0.1.0@sha256:...".
-  tag: ""
-  # The architectures that it has programs for, as nodes have them in the label kubernetes.io/arch: pods run on these nodes alone.
-  # One that `cargo xtask image` made has the architecture of that machine. []: pods run on every node.
-  architectures: [amd64]
-# The sidecar csi-provisioner, which turns claims into calls of the CSI driver.
-provisionerImage:
-  repository: registry.k8s.io/sig-storage/csi-provisioner
-  tag: v6.3.0
-# The sidecar csi-resizer, which expands volumes whose claim was enlarged.
-resizerImage:
-  repository: registry.k8s.io/sig-storage/csi-resizer
-  tag: v2.2.0
-
-# Where kubelet keeps its pods (its --root-dir): /var/lib/k0s/kubelet for k0s, /var/snap/microk8s/common/var/lib/kubelet
-# for MicroK8s.
+# Kubelet's root directory (its `--root-dir`). Use `/var/lib/k0s/kubelet` for k0s and
+# `/var/snap/microk8s/common/var/lib/kubelet` for MicroK8s.
 kubeletDir: /var/lib/kubelet
 
-# Reconciles Clusters and Volumes. Jobs of the chart are scheduled as its pod is.
+# The Holdfast image, which all Holdfast components use.
+image:
+  # Image name, without the tag.
+  repository: holdfast.test/holdfast
+  # Image tag, optionally with a digest: `0.1.0@sha256:...`. If empty, the chart's `appVersion` is used.
+  tag: ""
+  # CPU architectures that the image supports. Pods run only on nodes with a matching `kubernetes.io/arch` label;
+  # `[]` allows all nodes. `cargo xtask image` builds for the architecture of the build machine.
+  architectures: [amd64]
+
+# The csi-provisioner sidecar, which calls the CSI driver when a claim is created or deleted.
+provisionerImage:
+  # Image name, without the tag.
+  repository: registry.k8s.io/sig-storage/csi-provisioner
+  # Image tag.
+  tag: v6.3.0
+
+# The csi-resizer sidecar, which calls the CSI driver when a claim is expanded.
+resizerImage:
+  # Image name, without the tag.
+  repository: registry.k8s.io/sig-storage/csi-resizer
+  # Image tag.
+  tag: v2.2.0
+
+# The operator, which reconciles Cluster and Volume resources. The chart's hook Jobs also use these settings.
 operator:
+  # Resource requests and limits of the operator container.
   resources:
     requests: {cpu: 20m, memory: 64Mi}
+  # Node selector of the operator pods.
   nodeSelector: {}
+  # Tolerations of the operator pods.
   tolerations: []
+  # Priority class of the operator pods.
   priorityClassName: system-cluster-critical
 
-# When a node is lost, its pods with volumes of Holdfast are deleted, so that their controllers start new ones on other nodes.
+# Failover of application pods when their node is lost.
 failover:
-  # With false Kubernetes does so after 6 minutes, and never for a StatefulSet.
+  # Delete pods that use Holdfast volumes on a lost node, so that their controllers recreate them elsewhere.
+  # If false, Kubernetes replaces them after about 6 minutes, and never replaces StatefulSet pods.
   enabled: true
 
-# The CSI controller: provisions a volume for each claim.
+# The CSI controller, which provisions a volume for each claim.
 csiController:
-  # Of each of its three containers.
+  # Resource requests and limits of each of the pod's three containers.
   resources:
     requests: {cpu: 10m, memory: 32Mi}
+  # Node selector of the controller pod.
   nodeSelector: {}
-  # When its node is lost the next one starts soon, and not after 6 minutes: until then no claim is provisioned.
+  # Tolerations of the controller pod. The defaults move it off a lost node quickly, because no claim is provisioned
+  # while it is down.
   tolerations:
     - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 10}
     - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 10}
+  # Priority class of the controller pod.
   priorityClassName: system-cluster-critical
 
-# The CSI node plugin: mounts volumes for pods, on every node whose pods have claims.
+# The CSI node plugin, which mounts volumes for pods. It must run on every node whose pods use Holdfast volumes.
 csiNode:
+  # Resource requests and limits of the plugin container.
   resources:
     requests: {cpu: 10m, memory: 32Mi}
+  # Nodes that can mount volumes. Must match `cluster.client.nodeSelector`. If empty, all nodes can.
   nodeSelector: {}
-  # All taints.
+  # Tolerations of the plugin pods. The default tolerates all taints.
   tolerations:
     - operator: Exists
+  # Priority class of the plugin pods.
   priorityClassName: system-node-critical
 
+# The StorageClass named `holdfast`.
 storageClass:
-  # Makes the class "holdfast". It never changes; for other parameters make a class of another name.
+  # Create the StorageClass. Its parameters are fixed; to use other parameters, create a class with another name.
   create: true
-  # Whether claims that name no class get this one. A cluster should have one such class.
+  # Make it the default StorageClass, for claims that name no class. A Kubernetes cluster should have only one default.
   isDefault: false
 
-# The Cluster resource: metadata, storage and mounts. What is empty here is left to the operator.
+# The Cluster resource, which describes the metadata service, the storage nodes and the clients.
 cluster:
-  # Without it nothing stores data until you make a Cluster yourself.
+  # Create the Cluster resource. If false, Holdfast stores no data until you create a Cluster yourself.
   create: true
+  # Name of the Cluster resource; at most 40 characters.
   name: holdfast
-  # replica:N, for volumes whose class does not say. Empty: a copy on each storage node, at most 3.
+  # Number of data copies for volumes whose StorageClass sets none, from `replica:1` to `replica:8`.
+  # If empty, one copy per storage node, up to 3.
   redundancy: ""
-  # The id of an earlier cluster, to take over what it left on the nodes.
+  # ID of a previous cluster whose data to adopt. Needed only if several clusters have left data on the nodes.
+  # Cannot be changed later.
   clusterID: ""
   # The metadata service.
   metadata:
-    # How many nodes have all of it: 1, 3 or 5. Of 3 any one may be away, of 5 any two. Empty: 3 where three nodes can have it, else 1.
+    # Number of replicas, each on a different node. Three replicas tolerate one node failure, and five tolerate two.
+    # If empty, 3 when three nodes are eligible, otherwise 1.
     replicas: ""
+    # Resource requests and limits of each replica. If empty, it requests 100m CPU and 256Mi of memory.
     resources: {}
-    # Which nodes may get a replica.
+    # Nodes on which new replicas can be placed. If empty, all nodes are eligible.
     nodeSelector: {}
+    # Tolerations of the metadata pods. The default tolerates all taints.
     tolerations:
       - operator: Exists
+    # Priority class of the metadata pods.
     priorityClassName: system-cluster-critical
-  # The agents, which store the data.
+  # The agents, which store file data on the disks of their nodes.
   storage:
-    # Which nodes keep data. Empty: all.
+    # Nodes that store data. If empty, all nodes do.
     nodeSelector: {}
+    # The disk file under `/var/lib/holdfast` on each storage node. It is used when `cluster.storage.devices` is empty.
     directory:
-      # The most that the file below /var/lib/holdfast may take on each node. Empty: half of what is free there.
+      # Size of the file, for example `100Gi`; allocated immediately. If empty, the file grows on demand, up to half of
+      # the space that was free when it was created.
       size: ""
-    # Disks in the place of that file: [/dev/disk/by-id/...]. Each node takes those that it has and that are empty.
+    # Block devices to use instead of a disk file, for example `[/dev/disk/by-id/...]`. Each node uses the listed devices
+    # that it has and that are blank.
     devices: []
+    # Resource requests and limits of each agent. If empty, it requests 100m CPU and 128Mi of memory.
     resources: {}
+    # Tolerations of the agent pods. The default tolerates all taints.
     tolerations:
       - operator: Exists
+    # Priority class of the agent pods.
     priorityClassName: system-node-critical
-  # The clients, which serve the mounts.
+  # The clients. One client serves all mounts on its node.
   client:
+    # Resource requests and limits of each client. If empty, it requests 100m CPU and 256Mi of memory.
+    # A limit applies to all mounts on the node together.
     resources: {}
-    # Which nodes have mounts: those of csiNode. Empty: all.
+    # Nodes that can mount volumes. Must match `csiNode.nodeSelector`. If empty, all nodes can.
     nodeSelector: {}
+    # Tolerations of the client pods. The default tolerates all taints.
     tolerations:
       - operator: Exists
+    # Priority class of the client pods.
     priorityClassName: system-node-critical
-  # Erases all data of the cluster whose id this is. There is no way back.
+  # Set to the Cluster's `status.clusterID` to erase the data of all volumes on all nodes. This cannot be undone.
   erase: ""
 
-# Lets each port be reached by those alone that need it, and through a policy of the namespace that denies everything.
+# NetworkPolicies for the Holdfast pods.
 networkPolicy:
+  # Create policies that allow only the traffic that Holdfast needs. Required if the namespace denies traffic by default.
   create: false
 
-# For the Prometheus operator.
+# The ServiceMonitor for the Prometheus Operator.
 serviceMonitor:
-  # auto: where the cluster knows the kind ServiceMonitor; or true, or false.
+  # Create the ServiceMonitor. With `auto`, it is created if the Kubernetes cluster has the ServiceMonitor CRD.
   create: auto
-  # Where it is made. Empty: the release's namespace.
+  # Namespace of the ServiceMonitor. If empty, the release namespace is used.
   namespace: ""
-  # Labels that Prometheus selects it by: {release: kube-prometheus-stack}.
+  # Labels by which Prometheus selects the ServiceMonitor, for example `{release: kube-prometheus-stack}`.
   labels: {}
+  # Scrape interval.
   interval: 30s

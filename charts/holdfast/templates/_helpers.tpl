@@ -1,20 +1,20 @@
-{{/* Labels of a component: the dict has `component`. They select pods too, so they never change. */}}
+{{/* The labels of a component. Takes a dict with `component`. Selectors use these labels, so they must never change. */}}
 {{- define "holdfast.labels" -}}
 app.kubernetes.io/name: holdfast
 app.kubernetes.io/component: {{ .component }}
 {{- end }}
 
-{{/* The name of an image: the dict has `root` and `image`. */}}
+{{/* A full image reference. Takes a dict with `root` and `image`. */}}
 {{- define "holdfast.image" -}}
 {{- $repository := .image.repository }}
 {{- with .root.Values.imageRegistry }}
-{{- /* A first part without dot and colon is not a registry, but a path on Docker Hub. */}}
+{{- /* A first segment without a dot or colon is a Docker Hub path, not a registry host. */}}
 {{- $repository = printf "%s/%s" (trimSuffix "/" .) (regexReplaceAll "^(localhost|[^/]*[.:][^/]*)/" $repository "") }}
 {{- end }}
 {{- printf "%s:%s" $repository (include "holdfast.text" (.image.tag | default .root.Chart.AppVersion)) }}
 {{- end }}
 
-{{/* Names of the secrets to pull images with, by commas. */}}
+{{/* The names of the image pull secrets, separated by commas. */}}
 {{- define "holdfast.pullSecrets" -}}
 {{- $names := list }}
 {{- range .Values.imagePullSecrets }}
@@ -28,8 +28,8 @@ app.kubernetes.io/component: {{ .component }}
 {{- end }}
 
 {{/*
-Scheduling, priority class and pull secrets of pods: the dict has `root` and `of`, a component's values. With `apart`, the name of a component,
-its pods prefer different nodes.
+The scheduling settings, priority class and pull secrets of a pod. Takes a dict with `root` and `of` (the component's values).
+Set `apart` to a component name to spread that component's pods across nodes.
 */}}
 {{- define "holdfast.pod" -}}
 {{- with include "holdfast.pullSecrets" .root }}
@@ -71,7 +71,7 @@ affinity:
 {{- end }}
 {{- end }}
 
-{{/* Requests and limits of a container, as text: 1 and "1" are the same to Kubernetes, and not to what compares files. */}}
+{{/* A container's requests and limits, as strings. Kubernetes treats 1 and "1" as equal, but diff tools do not. */}}
 {{- define "holdfast.resources" -}}
 {{- $resources := dict }}
 {{- range $kind, $amounts := . }}
@@ -89,22 +89,22 @@ resources:
 {{- end }}
 {{- end }}
 
-{{/* A text or a number as text; a large number without an exponent. */}}
+{{/* A string or number as a string. Large numbers are written without an exponent. */}}
 {{- define "holdfast.text" -}}
 {{- kindIs "string" . | ternary . (toJson .) }}
 {{- end }}
 
-{{/* What is set of a map, as YAML, its numbers as text; nothing if nothing is set. */}}
+{{/* The non-empty entries of a map as YAML, with numbers as strings. Renders nothing if all entries are empty. */}}
 {{- define "holdfast.given" -}}
 {{- range $key, $value := . }}
 {{- if eq $key "nodeSelector" }}
-{{- /* An empty text is a label's value like any other. */}}
+{{- /* An empty string is a valid label value. */}}
 {{- with $value }}
 nodeSelector:
   {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- else if and (eq $key "tolerations") (kindIs "slice" $value) }}
-{{- /* None is another wish than no word of it. */}}
+{{- /* An empty list means no tolerations, while an omitted field selects the operator's default. */}}
 tolerations:
   {{- toYaml $value | nindent 2 }}
 {{- else if eq $key "replicas" }}
@@ -129,7 +129,7 @@ priorityClassName: {{ $value | quote }}
 {{- end }}
 {{- end }}
 
-{{/* Pod Security "restricted", for a pod. */}}
+{{/* The pod security context for the "restricted" Pod Security level. */}}
 {{- define "holdfast.restrictedPod" -}}
 securityContext:
   runAsNonRoot: true
@@ -139,7 +139,7 @@ securityContext:
   seccompProfile: {type: RuntimeDefault}
 {{- end }}
 
-{{/* Pod Security "restricted", for a container. */}}
+{{/* The container security context for the "restricted" Pod Security level. */}}
 {{- define "holdfast.restricted" -}}
 securityContext:
   allowPrivilegeEscalation: false

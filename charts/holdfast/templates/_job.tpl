@@ -1,6 +1,6 @@
 {{/*
-A Job that Helm runs at some moment, with an account and rights that go with it. The dict has `root`, `hook`, `name` (which is
-the subcommand of `holdfast operator` too) and `rules`.
+A Helm hook Job with its own ServiceAccount and RBAC rules. Takes a dict with `root`, `hook`, `name` and `rules`.
+The Job runs `holdfast operator <name>`.
 */}}
 {{- define "holdfast.job" -}}
 {{- $name := printf "holdfast-%s" .name }}
@@ -45,7 +45,7 @@ metadata:
   namespace: {{ $namespace }}
   annotations:
     {{- include "holdfast.hook" (dict "hook" .hook "weight" "0") | nindent 4 }}
-    # Helm prints why it goes no further.
+    # Helm prints the Job's log if it fails.
     helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 0
@@ -71,10 +71,10 @@ spec:
           {{- include "holdfast.restricted" . | nindent 10 }}
 {{- end }}
 
-{{/* When Helm makes and removes an object of a Job: the dict has `hook` and `weight`. */}}
+{{/* The annotations that tell Helm when to create and delete a hook object. Takes a dict with `hook` and `weight`. */}}
 {{- define "holdfast.hook" -}}
 helm.sh/hook: {{ .hook }}
 helm.sh/hook-weight: {{ .weight | quote }}
-{{- /* A test that fails stays for a look. */}}
+{{- /* Failed tests are kept for inspection. */}}
 helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded{{ if ne .hook "test" }},hook-failed{{ end }}
 {{- end }}

@@ -1,4 +1,4 @@
-{{- /* Helm installs what is in crds/ once, and never changes it: so a new version brings its own, before anything names their new fields. */}}
+{{- /* Helm installs crds/ once and never upgrades it. This hook updates the CRDs before any object uses their new fields. */}}
 {{- define "holdfast.applyCrdsRules" -}}
 - apiGroups: [apiextensions.k8s.io]
   resources: [customresourcedefinitions]

@@ -7,7 +7,7 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
   annotations:
-    # Uninstalling the release ends nothing that stores data for good.
+    # Keep the Cluster, and the pods that serve its data, when the release is uninstalled.
     helm.sh/resource-policy: keep
 {{- with include "holdfast.given" (omit .Values.cluster "create" "name") | trim }}
 spec:

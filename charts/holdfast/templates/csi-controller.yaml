@@ -7,7 +7,7 @@ metadata:
     {{- include "holdfast.labels" (dict "component" "csi-controller") | nindent 4 }}
 automountServiceAccountToken: false
 ---
-# What csi-provisioner 6.3 and csi-resizer 2.2 need for a driver without snapshots, topology and attachments.
+# The permissions that csi-provisioner 6.3 and csi-resizer 2.2 need for a driver without snapshots, topology or attachments.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -46,7 +46,7 @@ subjects:
     name: holdfast-csi-controller
     namespace: {{ .Release.Namespace }}
 ---
-# Dynamic provisioning: a Volume for each claim.
+# Dynamic provisioning creates a Volume for each claim.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -87,7 +87,7 @@ metadata:
     {{- include "holdfast.labels" (dict "component" "csi-controller") | nindent 4 }}
 spec:
   replicas: 1
-  # There is no leader election: never two at once.
+  # The controller has no leader election, so two pods must never run at once.
   strategy: {type: Recreate}
   selector:
     matchLabels:
@@ -118,7 +118,7 @@ spec:
           imagePullPolicy: {{ .Values.imagePullPolicy }}
           args:
             - --csi-address=/csi/csi.sock
-            # The Volume then names its claim.
+            # Passes the claim's name to the driver, which records it in the Volume.
             - --extra-create-metadata
             - --kube-api-qps=50
             - --kube-api-burst=100

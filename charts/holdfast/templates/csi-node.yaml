@@ -9,12 +9,12 @@ spec:
   attachRequired: false
   podInfoOnMount: true
   fsGroupPolicy: File
-  # Kubelet repeats NodePublishVolume, so that a pod whose mount is lost gets an event that says so.
+  # Kubelet repeats NodePublishVolume, which lets the driver report a lost mount as a pod event.
   requiresRepublish: true
   storageCapacity: false
   volumeLifecycleModes: [Persistent]
 ---
-# Without rights and without a token.
+# The node plugin needs no API permissions and no token.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -24,7 +24,7 @@ metadata:
     {{- include "holdfast.labels" (dict "component" "csi") | nindent 4 }}
 automountServiceAccountToken: false
 ---
-# Mounts volumes for the pods of its node.
+# The node plugin mounts volumes for the pods on its node.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -46,7 +46,7 @@ spec:
       serviceAccountName: holdfast-csi
       automountServiceAccountToken: false
       {{- include "holdfast.pod" (dict "root" . "of" .Values.csiNode) | trim | nindent 6 }}
-      # FUSE requests carry the PIDs of their callers, as the host's PID namespace numbers them.
+      # FUSE requests identify their callers by PID in the host's PID namespace.
       hostPID: true
       terminationGracePeriodSeconds: 90
       containers:
@@ -62,7 +62,7 @@ spec:
             - --node=$(NODE_NAME)
           env:
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-          # Only a privileged container may mount for other pods.
+          # Only a privileged container can create mounts for other pods.
           securityContext: {privileged: true}
           {{- include "holdfast.resources" .Values.csiNode.resources | trim | nindent 10 }}
           volumeMounts:

@@ -1,4 +1,4 @@
-{{- /* Without the driver kubelet cannot end pods that have a volume mounted: so the release stays as long as there are any. */}}
+{{- /* Blocks an uninstall while pods use Holdfast volumes, because kubelet cannot terminate those pods without the driver. */}}
 {{- define "holdfast.mayUninstallRules" -}}
 - apiGroups: [""]
   resources: [pods, persistentvolumeclaims, persistentvolumes]

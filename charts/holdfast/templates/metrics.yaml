@@ -1,4 +1,4 @@
-# A headless Service of all pods with /metrics, and the ServiceMonitor for it.
+# A headless Service for all pods that serve /metrics, and its ServiceMonitor.
 apiVersion: v1
 kind: Service
 metadata:

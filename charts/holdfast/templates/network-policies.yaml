@@ -1,6 +1,6 @@
 {{- /* With `helm upgrade --reuse-values`, the values of an older release may lack networkPolicy. */}}
 {{- if (.Values.networkPolicy).create }}
-{{- /* Which component may connect to which port: docs/KUBERNETES.md has the same as a table. Kubelet reaches the pods of its node in any case. */}}
+{{- /* The allowed connections; keep them in sync with docs/operate/security.md. Kubelet can always reach the pods on its node. */}}
 {{- $parts := list
   (dict "component" "operator" "port" 7400 "from" (list "metadata" "agent" "client"))
   (dict "component" "metadata" "port" 7400 "from" (list "operator" "metadata" "agent" "client"))
@@ -26,7 +26,7 @@ spec:
   ingress: []
   {{- else }}
   ingress:
-    # Prometheus may be anywhere.
+    # Prometheus can run in any namespace, or outside the cluster.
     - ports: [{port: 7490, protocol: TCP}]
     {{- with $part.from }}
     - ports: [{port: {{ $part.port }}, protocol: TCP}]
@@ -39,7 +39,7 @@ spec:
   {{- end }}
   {{- if has $part.component (list "operator" "csi-controller") }}
   egress:
-    # The API server, which no pod selector matches.
+    # Allow all egress, because no pod selector can match the API server.
     - {}
   {{- else if eq $part.component "csi" }}
   egress: []
@@ -52,7 +52,7 @@ spec:
   {{- end }}
 {{- end }}
 ---
-# The Jobs of Helm's hooks, before an upgrade and before an uninstallation.
+# The policy for the pre-upgrade and pre-delete hook Jobs.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -1,4 +1,4 @@
-# The operator watches its own namespace alone. Without this policy, a resource in another one would never get a status.
+# The operator watches only its own namespace. Without this policy, a resource in another namespace would never get a status.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -14,7 +14,7 @@ spec:
         resources: [clusters, volumes]
   validations:
     - expression: object.metadata.namespace == {{ .Release.Namespace | squote }}
-      message: Holdfast serves the namespace {{ .Release.Namespace }} alone, add --namespace {{ .Release.Namespace }}
+      message: Holdfast manages resources only in namespace {{ .Release.Namespace }}; add --namespace {{ .Release.Namespace }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -9,7 +9,7 @@ metadata:
     {{- include "holdfast.labels" (dict "component" "operator") | nindent 4 }}
 automountServiceAccountToken: false
 ---
-# Rights on the objects of a Cluster, in the namespace of the release.
+# Permissions for the objects that make up a Cluster, in the release namespace.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -27,7 +27,7 @@ rules:
   - apiGroups: [holdfast.io]
     resources: [clusters/status, volumes/status]
     verbs: [patch]
-  # For owner references to the Cluster, where the admission plugin OwnerReferencesPermissionEnforcement is on.
+  # Needed to set owner references to the Cluster if the OwnerReferencesPermissionEnforcement admission plugin is enabled.
   - apiGroups: [holdfast.io]
     resources: [clusters/finalizers]
     verbs: [update]
@@ -40,21 +40,21 @@ rules:
   - apiGroups: [""]
     resources: [serviceaccounts, configmaps]
     verbs: [create, patch]
-  # The Secret of the cluster's certificate authority.
+  # The Secret that contains the cluster's CA.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get, create, delete]
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
     verbs: [create, patch]
-  # The claims of its metadata, which the StatefulSet creates.
+  # The claims of the metadata replicas, which the StatefulSet creates.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, delete]
   - apiGroups: [""]
     resources: [events]
     verbs: [list]
-  # It deletes pods of the metadata, one at a time, to update them.
+  # The operator updates metadata pods by deleting them one at a time.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, delete]
@@ -117,7 +117,7 @@ subjects:
     namespace: {{ .Release.Namespace }}
 ---
 {{- if $failover }}
-# Failover: the Leases of nodes tell which ones are lost.
+# Failover: the operator reads node Leases to detect lost nodes.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -146,7 +146,7 @@ subjects:
     name: holdfast-operator
     namespace: {{ .Release.Namespace }}
 ---
-# Failover: pods of lost nodes are deleted, and the nodes are tainted.
+# Failover: the operator taints lost nodes and deletes their pods.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -188,9 +188,9 @@ metadata:
   labels:
     {{- include "holdfast.labels" (dict "component" "operator") | nindent 4 }}
 spec:
-  # One leads, and the other one takes over when the leader or its node is gone.
+  # One replica is the leader. The other takes over if the leader or its node fails.
   replicas: 2
-  # Both at once: operators of releases without leader election would undo what the new ones do.
+  # Replace both replicas at once: an old operator without leader election would undo the changes of a new one.
   strategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 0, maxUnavailable: 100%}}
   selector:
     matchLabels:
@@ -213,12 +213,12 @@ spec:
             - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: HOLDFAST_FAILOVER, value: {{ $failover | quote }}}
-            # For the pods that it makes.
+            # Settings for the pods that the operator creates.
             - {name: HOLDFAST_IMAGE, value: {{ include "holdfast.image" (dict "root" . "image" .Values.image) | quote }}}
             - {name: HOLDFAST_IMAGE_PULL_POLICY, value: {{ .Values.imagePullPolicy }}}
             - {name: HOLDFAST_PULL_SECRETS, value: {{ include "holdfast.pullSecrets" . | quote }}}
             - {name: HOLDFAST_ARCHITECTURES, value: {{ join "," .Values.image.architectures | quote }}}
-            # Clients are updated only while this DaemonSet is not: a mount needs a pod of one of the two.
+            # Clients are never updated at the same time as this DaemonSet, because a mount needs one of the two pods to stay open.
             - {name: HOLDFAST_CSI_DAEMONSET, value: holdfast-csi}
           ports:
             - {name: enroll, containerPort: 7400}

@@ -1,5 +1,5 @@
 {{- if .Values.storageClass.create }}
-# A class cannot be changed once it is there, so nothing of it but the default is a value.
+# A StorageClass is immutable, so only the default-class annotation is configurable.
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
@@ -7,7 +7,7 @@ metadata:
   labels:
     {{- include "holdfast.labels" (dict "component" "csi") | nindent 4 }}
   annotations:
-    # Claims outlive the release, and grow by their class.
+    # Claims outlive the release, and need their class to be expanded.
     helm.sh/resource-policy: keep
     {{- if .Values.storageClass.isDefault }}
     storageclass.kubernetes.io/is-default-class: "true"

@@ -1,6 +1,7 @@
 {{- /*
-Helm takes a name without a value for "no such value", and drops its default: a heading whose lines are all commented out would
-switch things off. Helm renders files of a folder from the last name to the first, so this comes before other templates fail.
+Rejects required values that are empty. Helm treats a key without a value as null and drops its default, so a section whose lines
+are all commented out would silently disable features. Helm renders a directory in reverse alphabetical order, so this check runs
+before other templates can fail with a less helpful error.
 */}}
 {{- range $path := list
   "imagePullPolicy" "image" "image.repository" "provisionerImage" "provisionerImage.repository" "provisionerImage.tag"
@@ -12,6 +13,6 @@ switch things off. Helm renders files of a folder from the last name to the firs
 {{- $value = get $value . }}
 {{- end }}
 {{- if eq (toString $value) "" }}
-{{- fail (printf "the value %s is empty: remove its line, to have the default" $path) }}
+{{- fail (printf "the value %s is empty; set it, or remove the key to use the default" $path) }}
 {{- end }}
 {{- end }}

@@ -1,4 +1,4 @@
-# helm test: one pod writes to a claim, another one reads it.
+# helm test: one pod writes a file to a claim, and a second pod reads it.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
