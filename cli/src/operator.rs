@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use ::operator::{Settings, by_hand, claims, definitions, users};
+use ::operator::{Settings, definitions, provisioner, static_pv, uninstall_check};
 use anyhow::Context;
 use uuid::Uuid;
 
@@ -26,9 +26,9 @@ pub fn run(what: &OperatorWhat) -> anyhow::Result<ExitCode> {
         OperatorWhat::Claims { endpoint } => serve_claims(endpoint)?,
         OperatorWhat::Crds => print(definitions::yaml())?,
         OperatorWhat::ApplyCrds => on_workers()?.block_on(definitions::apply())?,
-        OperatorWhat::MayUninstall => on_workers()?.block_on(users::may_uninstall())?,
+        OperatorWhat::MayUninstall => on_workers()?.block_on(uninstall_check::may_uninstall())?,
         OperatorWhat::Pv { name } => {
-            print(on_workers()?.block_on(by_hand::manifests(&namespace()?, name))?)?;
+            print(on_workers()?.block_on(static_pv::manifests(&namespace()?, name))?)?;
         }
         OperatorWhat::Erase { cluster, dir } => erase(*cluster, dir)?,
         OperatorWhat::Idle => {
@@ -46,7 +46,7 @@ fn namespace() -> anyhow::Result<String> {
 /// A driver whose engine is the API server.
 fn serve_claims(endpoint: &Path) -> anyhow::Result<()> {
     let (run, runtime) = (std::env::temp_dir(), on_workers()?);
-    runtime.block_on(claims::serve(namespace()?, &run.join("client.sock")))?;
+    runtime.block_on(provisioner::serve(namespace()?, &run.join("client.sock")))?;
     csi_driver::run(csi_driver::Options { run, node: None, endpoint: Some(endpoint.to_owned()) })
 }
 

@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 /// The field manager of server-side apply: it owns the fields that the operator sets.
 pub const MANAGER: &str = "holdfast-operator";
 
-/// The timeout of [`quickly`].
-const QUICK: Duration = Duration::from_secs(4);
+/// The timeout of [`with_timeout`].
+const SHORT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The kinds that the operator applies: their plural names, and whether they are namespaced.
 const KINDS: &[(&str, &str, bool)] = &[
@@ -74,9 +74,9 @@ pub fn reason(error: &kube::Error) -> String {
 }
 
 /// A request with a short timeout: a connection to an API server whose node is gone answers after minutes, or never.
-pub async fn quickly<T>(request: impl Future<Output = kube::Result<T>>) -> kube::Result<T> {
-    let timed_out = || kube::Error::Service(format!("timed out after {} s", QUICK.as_secs()).into());
-    tokio::time::timeout(QUICK, request).await.unwrap_or_else(|_| Err(timed_out()))
+pub async fn with_timeout<T>(request: impl Future<Output = kube::Result<T>>) -> kube::Result<T> {
+    let timed_out = || kube::Error::Service(format!("timed out after {} s", SHORT_TIMEOUT.as_secs()).into());
+    tokio::time::timeout(SHORT_TIMEOUT, request).await.unwrap_or_else(|_| Err(timed_out()))
 }
 
 /// Server-side apply: creates an object, or changes the fields that it names, also those of other field managers. Unknown fields

@@ -12,7 +12,7 @@ use kube::api::PostParams;
 use kube::{Api, Client};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::api::quickly;
+use crate::api::with_timeout;
 
 /// The name of the Lease.
 const NAME: &str = "holdfast-operator";
@@ -42,9 +42,9 @@ struct Held {
 
 /// The last renewal that a candidate has observed, and since when.
 #[derive(Default)]
-struct Seen(Option<(LeaseSpec, Instant)>);
+struct Observed(Option<(LeaseSpec, Instant)>);
 
-impl Seen {
+impl Observed {
     /// Whether the candidate `name` may take a Lease that it read at `now`.
     fn is_free(&mut self, spec: LeaseSpec, name: &str, now: Instant) -> bool {
         let holder = spec.holder_identity.as_deref().unwrap_or_default();
@@ -85,25 +85,25 @@ impl Candidate {
 
     /// Gives the Lease up, so that another operator takes it at once.
     pub async fn release(&self) {
-        let Ok(Some(mut lease)) = quickly(self.api.get_opt(NAME)).await else { return };
+        let Ok(Some(mut lease)) = with_timeout(self.api.get_opt(NAME)).await else { return };
         if let Some(spec) =
             lease.spec.as_mut().filter(|spec| spec.holder_identity.as_ref() == Some(&self.name))
         {
             spec.holder_identity = Some(String::new());
             // If that fails, it expires.
-            let _ = quickly(self.api.replace(NAME, &PostParams::default(), &lease)).await;
+            let _ = with_timeout(self.api.replace(NAME, &PostParams::default(), &lease)).await;
         }
     }
 
     async fn acquire(&self) -> Held {
-        let (mut seen, mut is_told) = (Seen::default(), false);
+        let (mut observed, mut is_logged) = (Observed::default(), false);
         loop {
-            match self.try_acquire(&mut seen).await {
+            match self.try_acquire(&mut observed).await {
                 Ok(Some(held)) => return held,
-                Ok(None) => is_told = false,
-                Err(error) if !is_told => {
+                Ok(None) => is_logged = false,
+                Err(error) if !is_logged => {
                     tracing::warn!(%error, "the Lease of the leader cannot be read or taken");
-                    is_told = true;
+                    is_logged = true;
                 }
                 Err(_) => {}
             }
@@ -111,8 +111,8 @@ impl Candidate {
         }
     }
 
-    async fn try_acquire(&self, seen: &mut Seen) -> kube::Result<Option<Held>> {
-        let found = quickly(self.api.get_opt(NAME)).await?;
+    async fn try_acquire(&self, observed: &mut Observed) -> kube::Result<Option<Held>> {
+        let found = with_timeout(self.api.get_opt(NAME)).await?;
         let (is_new, mut lease) = match found {
             Some(lease) => (false, lease),
             None => (
@@ -124,7 +124,7 @@ impl Candidate {
             ),
         };
         let spec = lease.spec.take().unwrap_or_default();
-        if !seen.is_free(spec.clone(), &self.name, Instant::now()) {
+        if !observed.is_free(spec.clone(), &self.name, Instant::now()) {
             return Ok(None);
         }
         let is_other = spec.holder_identity.as_ref() != Some(&self.name);
@@ -139,9 +139,9 @@ impl Candidate {
         });
         let (renewed, params) = (Instant::now(), PostParams::default());
         let taken = match is_new {
-            true => quickly(self.api.create(&params, &lease)).await,
+            true => with_timeout(self.api.create(&params, &lease)).await,
             // Optimistic locking, by the resourceVersion that was read.
-            false => quickly(self.api.replace(NAME, &params, &lease)).await,
+            false => with_timeout(self.api.replace(NAME, &params, &lease)).await,
         };
         match taken {
             Ok(lease) => Ok(Some(Held { lease, renewed })),
@@ -164,11 +164,11 @@ impl Candidate {
             sleep(PERIOD).await;
             let renewed = Instant::now();
             lease.spec.get_or_insert_default().renew_time = Some(MicroTime(Timestamp::now()));
-            match quickly(self.api.replace(NAME, &PostParams::default(), &lease)).await {
+            match with_timeout(self.api.replace(NAME, &PostParams::default(), &lease)).await {
                 Ok(lease) => return Some(Held { lease, renewed }),
                 // Changed by another candidate; or by this one, if the reply to its last renewal was lost.
                 Err(kube::Error::Api(status)) if status.code == 409 => {
-                    if let Ok(there) = quickly(self.api.get(NAME)).await {
+                    if let Ok(there) = with_timeout(self.api.get(NAME)).await {
                         let holder = there.spec.as_ref().and_then(|spec| spec.holder_identity.as_ref());
                         if holder != Some(&self.name) {
                             return None;
@@ -186,7 +186,7 @@ impl Candidate {
 
 #[cfg(test)]
 mod tests {
-    use super::{DURATION, PERIOD, RENEWED_WITHIN, Seen};
+    use super::{DURATION, Observed, PERIOD, RENEWED_WITHIN};
     use k8s_openapi::api::coordination::v1::LeaseSpec;
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
     use k8s_openapi::jiff::Timestamp;
@@ -203,21 +203,21 @@ mod tests {
 
     #[test]
     fn a_lease_is_taken_by_the_age_of_its_renewal_and_not_by_its_time() {
-        let (mut seen, began) = (Seen::default(), Instant::now());
+        let (mut observed, began) = (Observed::default(), Instant::now());
         // Renewed long ago, by the holder's clock.
-        assert!(!seen.is_free(held_by("a", 0), "b", began));
-        assert!(!seen.is_free(held_by("a", 0), "b", began + DURATION - PERIOD));
-        assert!(!seen.is_free(held_by("a", 2), "b", began + DURATION), "it was renewed");
-        assert!(!seen.is_free(held_by("a", 2), "b", began + DURATION * 2 - PERIOD));
-        assert!(seen.is_free(held_by("a", 2), "b", began + DURATION * 2));
+        assert!(!observed.is_free(held_by("a", 0), "b", began));
+        assert!(!observed.is_free(held_by("a", 0), "b", began + DURATION - PERIOD));
+        assert!(!observed.is_free(held_by("a", 2), "b", began + DURATION), "it was renewed");
+        assert!(!observed.is_free(held_by("a", 2), "b", began + DURATION * 2 - PERIOD));
+        assert!(observed.is_free(held_by("a", 2), "b", began + DURATION * 2));
     }
 
     #[test]
     fn a_free_lease_and_its_own_are_taken_at_once() {
         let now = Instant::now();
-        assert!(Seen::default().is_free(LeaseSpec::default(), "b", now));
-        assert!(Seen::default().is_free(held_by("", 1), "b", now));
-        assert!(Seen::default().is_free(held_by("b", 1), "b", now), "the container was restarted");
+        assert!(Observed::default().is_free(LeaseSpec::default(), "b", now));
+        assert!(Observed::default().is_free(held_by("", 1), "b", now));
+        assert!(Observed::default().is_free(held_by("b", 1), "b", now), "the container was restarted");
     }
 
     #[test]

@@ -1,33 +1,33 @@
 //! The Kubernetes operator: controllers that reconcile the custom resources `Cluster` and `Volume`.
 //!
 //! [`run`] starts both controllers, and the certificate authority of the pods that they make. Helm hooks and users run the
-//! commands of [`definitions`], [`users`] and [`by_hand`] once.
+//! commands of [`definitions`], [`uninstall_check`] and [`static_pv`] once.
 //!
 //! | module | has |
 //! |---|---|
 //! | `cluster` | the controller of `Cluster`: validation, pods, rollouts, status, erasure |
 //! | `volume` | the controller of `Volume`: creation, expansion, deletion |
-//! | `claims`, `by_hand` | dynamic provisioning for the CSI driver, as Volume resources; static provisioning |
+//! | `provisioner`, `static_pv` | dynamic provisioning for the CSI driver, as Volume resources; static provisioning |
 //! | `office` | the certificate authority of the pods, and the client of the metadata service |
 //! | `definitions` | CRDs: printed, applied before an upgrade, compared with those of the API server |
 //! | `failover` | pods with volumes are moved away from lost nodes |
-//! | `leader`, `passive` | of several operators one is elected, and does all this; the others only sign certificates |
-//! | `users` | the check before an uninstallation |
+//! | `leader`, `standby` | of several operators one is elected, and does all this; the others only sign certificates |
+//! | `uninstall_check` | the check before an uninstallation |
 //! | `api` | server-side apply, owner references, status conditions |
-//! | `pages`, `settings` | /metrics, /healthz and /readyz; environment variables |
+//! | `http`, `settings` | /metrics, /healthz and /readyz; environment variables |
 
 mod api;
-pub mod by_hand;
-pub mod claims;
 mod cluster;
 pub mod definitions;
 mod failover;
+mod http;
 mod leader;
 mod office;
-mod pages;
-mod passive;
+pub mod provisioner;
 mod settings;
-pub mod users;
+mod standby;
+pub mod static_pv;
+pub mod uninstall_check;
 mod volume;
 
 use std::sync::Arc;
@@ -36,9 +36,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::Context as _;
 use kube::Client;
 
+use crate::http::Metrics;
 use crate::leader::Candidate;
 use crate::office::Office;
-use crate::pages::Figures;
 
 pub use crate::settings::Settings;
 
@@ -51,11 +51,11 @@ struct Operator {
     settings: Settings,
     /// The certificate authority, and the client of the metadata service.
     office: Office,
-    figures: Figures,
+    metrics: Metrics,
     /// Whether the API server is known to have the CRDs of this release.
     has_definitions: AtomicBool,
     /// The Leases of all nodes.
-    nodes: failover::Watch,
+    nodes: failover::NodeLeases,
 }
 
 impl Operator {
@@ -81,17 +81,17 @@ pub async fn run(settings: Settings, end: impl Future) -> anyhow::Result<()> {
         client,
         settings,
         office,
-        figures: Figures::default(),
+        metrics: Metrics::default(),
         has_definitions: AtomicBool::default(),
-        nodes: failover::Watch::default(),
+        nodes: failover::NodeLeases::default(),
     });
-    pages::serve(Arc::clone(&operator)).await?;
+    http::serve(Arc::clone(&operator)).await?;
     let Settings { namespace, pod, .. } = &operator.settings;
     tracing::info!(namespace, "the operator has started");
     let candidate = Candidate::new(operator.client.clone(), namespace, pod.clone());
     // Reconciling is idempotent: the next operator repeats what is cut off here.
     tokio::select! {
-        () = candidate.run(async || lead(&operator).await, async || passive::run(&operator).await) => {}
+        () = candidate.run(async || lead(&operator).await, async || standby::run(&operator).await) => {}
         () = failover::observe(&operator) => {}
         _ = end => {}
     }

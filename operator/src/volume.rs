@@ -19,11 +19,11 @@ use crate::api::{ApiError, set, set_ready, set_status};
 use crate::office::{Open, OrderError};
 
 /// Requeue after this: a volume that is not Ready, and one that is. The status shows its used space that often.
-const SOON: Duration = Duration::from_secs(2);
-const LATER: Duration = Duration::from_secs(300);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Volumes that are reconciled concurrently.
-const AT_ONCE: u16 = 16;
+const CONCURRENCY: u16 = 16;
 
 /// The label with a volume's number, by which the CSI driver finds its resource.
 pub const NUMBER: &str = "holdfast.io/volume";
@@ -32,20 +32,20 @@ pub const NUMBER: &str = "holdfast.io/volume";
 pub async fn reconcile_all(operator: Arc<Operator>) {
     let api: Api<Volume> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
     Controller::new(api, watcher::Config::default())
-        .with_config(Config::default().concurrency(AT_ONCE))
+        .with_config(Config::default().concurrency(CONCURRENCY))
         .run(reconcile, |_, error, operator| on_error(error, &operator), operator)
         .for_each(|_| std::future::ready(()))
         .await;
 }
 
 fn on_error(error: &ApiError, operator: &Operator) -> Action {
-    operator.figures.failed();
+    operator.metrics.failed();
     tracing::warn!(%error, "reconciling a Volume failed and is retried");
-    Action::requeue(SOON)
+    Action::requeue(RETRY_INTERVAL)
 }
 
 async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Action, ApiError> {
-    operator.figures.reconciled();
+    operator.metrics.reconciled();
     let api: Api<Volume> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
     if volume.metadata.deletion_timestamp.is_some() {
         return Ok(Action::await_change());
@@ -63,13 +63,13 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
             }
             Err(error) => Err(error),
         },
-        Some(office) => provide(&volume, &office, &operator).await,
+        Some(office) => provision(&volume, &office, &operator).await,
     };
-    if let Ok(there) = &done
-        && volume.labels().get(NUMBER) != Some(&there.id.to_string())
+    if let Ok(actual) = &done
+        && volume.labels().get(NUMBER) != Some(&actual.id.to_string())
     {
         // Before the status: the provisioner waits for the status, and then finds the volume by this label.
-        let patch = json!({"metadata": {"labels": {NUMBER: there.id.to_string()}}});
+        let patch = json!({"metadata": {"labels": {NUMBER: actual.id.to_string()}}});
         let labelled = api.patch_metadata(&name, &PatchParams::default(), &Patch::Merge(patch)).await;
         labelled.map_err(|why| ApiError::new::<Volume>("label", &name, why))?;
     }
@@ -79,16 +79,16 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
         known => known,
     };
     let office = operator.office.now();
-    let site = office
+    let cluster = office
         .as_ref()
-        .map(|office| Site { cluster: office.cluster().to_string(), free: office.free_bytes() });
-    let status = status(&volume, &done, redundancy, site.as_ref());
+        .map(|office| ClusterInfo { cluster: office.cluster().to_string(), free: office.free_bytes() });
+    let status = status(&volume, &done, redundancy, cluster.as_ref());
     set_status(&api, volume.as_ref(), &status).await?;
-    Ok(Action::requeue(if done.is_ok() { LATER } else { SOON }))
+    Ok(Action::requeue(if done.is_ok() { RESYNC_INTERVAL } else { RETRY_INTERVAL }))
 }
 
 /// Creates or expands the volume until it is as the spec says.
-async fn provide(
+async fn provision(
     volume: &Volume,
     office: &Open,
     operator: &Operator,
@@ -98,7 +98,7 @@ async fn provide(
     let bytes = wanted.ok_or_else(|| {
         invalid(format!("capacity is {:?}, which is not a size", volume.spec.capacity.to_string()))
     })?;
-    let there = match volume.number().and_then(|id| u32::try_from(id).ok()) {
+    let actual = match volume.number().and_then(|id| u32::try_from(id).ok()) {
         Some(id) => volume_in(office.order(&Order::Volume { volume: id }).await?)?,
         None => {
             let (name, redundancy) = (volume.name_any(), redundancy(volume, operator).await);
@@ -115,10 +115,10 @@ async fn provide(
             }
         }
     };
-    if there.bytes >= bytes.next_multiple_of(types::BLOCK) {
-        return Ok(there);
+    if actual.bytes >= bytes.next_multiple_of(types::BLOCK) {
+        return Ok(actual);
     }
-    volume_in(office.order(&Order::Grow { volume: there.id, bytes }).await?)
+    volume_in(office.order(&Order::Grow { volume: actual.id, bytes }).await?)
 }
 
 /// The redundancy of the volume: its own, or the default of its cluster.
@@ -147,7 +147,7 @@ async fn erase(volume: &Volume, office: &Open) -> Result<(), OrderError> {
     let id = match volume.number().and_then(|id| u32::try_from(id).ok()) {
         Some(id) => Some(id),
         // The operator may have died after it had created the volume, and before it set the status.
-        None => find(office, &volume.name_any()).await?.map(|there| there.id),
+        None => find(office, &volume.name_any()).await?.map(|actual| actual.id),
     };
     let Some(volume) = id else { return Ok(()) };
     match office.order(&Order::Delete { volume }).await {
@@ -157,16 +157,16 @@ async fn erase(volume: &Volume, office: &Open) -> Result<(), OrderError> {
 }
 
 /// The cluster that has a volume.
-struct Site {
+struct ClusterInfo {
     cluster: String,
     /// Free bytes of its disks, with all copies counted.
     free: u64,
 }
 
 /// A warning if the disks may be full before the volume is: volumes are thinly provisioned, together they may be larger than the disks.
-fn lacks_room(there: &volume_api::Volume, redundancy: Option<&str>, free: u64) -> Option<String> {
+fn capacity_warning(actual: &volume_api::Volume, redundancy: Option<&str>, free: u64) -> Option<String> {
     let room = free / u64::from(redundancy.and_then(copies).unwrap_or(1));
-    let left = there.bytes.saturating_sub(there.used);
+    let left = actual.bytes.saturating_sub(actual.used);
     (left > room).then(|| {
         format!(
             "it may take {} more, and the disks have room for {}: writes fail when that is taken",
@@ -181,27 +181,28 @@ fn status(
     volume: &Volume,
     done: &Result<volume_api::Volume, OrderError>,
     redundancy: Option<String>,
-    site: Option<&Site>,
+    cluster: Option<&ClusterInfo>,
 ) -> VolumeStatus {
     let mut status = volume.status.clone().unwrap_or_default();
     status.observed_generation = volume.metadata.generation;
     status.redundancy = redundancy;
     let (reason, message) = match done {
-        Ok(there) => {
+        Ok(actual) => {
             status.phase = VolumePhase::Ready;
-            status.volume_id = Some(there.id.into());
-            status.volume_handle = site.map(|site| format!("v1.{}.{}", site.cluster, there.id));
-            status.capacity_bytes = i64::try_from(there.bytes).ok();
-            status.used = Some(ByteSize(there.used).to_string());
-            let lacks = site.and_then(|site| lacks_room(there, status.redundancy.as_deref(), site.free));
-            let (reason, told) = match &lacks {
+            status.volume_id = Some(actual.id.into());
+            status.volume_handle = cluster.map(|cluster| format!("v1.{}.{}", cluster.cluster, actual.id));
+            status.capacity_bytes = i64::try_from(actual.bytes).ok();
+            status.used = Some(ByteSize(actual.used).to_string());
+            let warning = cluster
+                .and_then(|cluster| capacity_warning(actual, status.redundancy.as_deref(), cluster.free));
+            let (reason, text) = match &warning {
                 None => ("Room", "the disks have room for all of it".to_owned()),
                 Some(why) => ("LargerThanDisks", why.clone()),
             };
-            set(&mut status.conditions, "CapacityOK", lacks.is_none(), reason.to_owned(), told);
+            set(&mut status.conditions, "CapacityOK", warning.is_none(), reason.to_owned(), text);
             status.next_action =
-                lacks.as_ref().map(|_| "add nodes or disks, or make a smaller volume".to_owned());
-            status.message = lacks;
+                warning.as_ref().map(|_| "add nodes or disks, or make a smaller volume".to_owned());
+            status.message = warning;
             ("Serving".to_owned(), "it can be mounted".to_owned())
         }
         Err(error) => {
@@ -238,12 +239,12 @@ fn next_action(kind: Kind) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Site, status};
+    use super::{ClusterInfo, status};
     use crate::office::OrderError;
     use k8s_api::{Volume, VolumePhase};
     use volume_api::{Kind, Refusal};
 
-    fn there() -> volume_api::Volume {
+    fn actual() -> volume_api::Volume {
         let (name, bytes) = ("a".to_owned(), 10 << 30);
         volume_api::Volume {
             id: 17,
@@ -258,20 +259,20 @@ mod tests {
         }
     }
 
-    fn site(free: u64) -> Site {
-        Site { cluster: "C".into(), free }
+    fn cluster(free: u64) -> ClusterInfo {
+        ClusterInfo { cluster: "C".into(), free }
     }
 
     #[test]
     fn a_volume_says_what_it_is_and_keeps_that_through_a_bad_time() {
         let (mut volume, redundancy) = (Volume::default(), Some("replica:3".to_owned()));
-        let good = status(&volume, &Ok(there()), redundancy.clone(), Some(&site(u64::MAX)));
+        let good = status(&volume, &Ok(actual()), redundancy.clone(), Some(&cluster(u64::MAX)));
         assert_eq!((good.phase, good.volume_handle.as_deref()), (VolumePhase::Ready, Some("v1.C.17")));
         assert_eq!((good.capacity_bytes, good.used.as_deref()), (Some(10 << 30), Some("1.0 MiB")));
         assert_eq!((&good.message, &good.redundancy), (&None, &redundancy));
         volume.status = Some(good);
         let away = Err(OrderError::Away("no answer".into()));
-        let away = status(&volume, &away, redundancy, Some(&site(0)));
+        let away = status(&volume, &away, redundancy, Some(&cluster(0)));
         assert_eq!((away.phase, away.volume_id), (VolumePhase::Ready, Some(17)));
         let ready = away.conditions.iter().find(|one| one.r#type == "Ready").expect("a condition");
         assert_eq!((ready.status.as_str(), ready.reason.as_str()), ("False", "Waiting"));
@@ -281,15 +282,15 @@ mod tests {
     #[test]
     fn one_that_is_larger_than_the_disks_can_be_mounted_and_says_so() {
         let (volume, redundancy) = (Volume::default(), Some("replica:2".to_owned()));
-        let with = |free| status(&volume, &Ok(there()), redundancy.clone(), Some(&site(free)));
-        let (fits, lacks) = (with(20 << 30), with(6 << 30));
+        let with = |free| status(&volume, &Ok(actual()), redundancy.clone(), Some(&cluster(free)));
+        let (fits, warning) = (with(20 << 30), with(6 << 30));
         assert_eq!((fits.message, fits.next_action), (None, None));
-        let told = lacks.message.expect("a message");
-        assert!(told.contains("10.0 GiB more") && told.contains("room for 3.0 GiB"), "{told}");
+        let text = warning.message.expect("a message");
+        assert!(text.contains("10.0 GiB more") && text.contains("room for 3.0 GiB"), "{text}");
         let states = |conditions: &[k8s_api::Condition]| {
             conditions.iter().map(|one| format!("{} {}", one.r#type, one.status)).collect::<Vec<_>>()
         };
-        assert_eq!(states(&lacks.conditions), ["CapacityOK False", "Ready True"]);
+        assert_eq!(states(&warning.conditions), ["CapacityOK False", "Ready True"]);
         assert_eq!(states(&fits.conditions), ["CapacityOK True", "Ready True"]);
     }
 

@@ -11,7 +11,7 @@ const FREE_PERCENT_LOW: u128 = 20;
 const FREE_PERCENT_LEAST: u128 = 5;
 
 /// A warning if the disks are nearly full, and whether writes are about to fail.
-pub fn fullness(report: &Report) -> Option<(String, bool)> {
+pub fn capacity_warning(report: &Report) -> Option<(String, bool)> {
     let sum = |of: fn(&DiskOf) -> u64| report.disks.iter().map(of).sum::<u64>();
     let (all, free) = (sum(|disk| disk.data_bytes), sum(|disk| disk.free_bytes));
     let free_percent = u128::from(free) * 100 / u128::from(all.max(1));

@@ -14,11 +14,11 @@ use uuid::Uuid;
 
 use crate::Operator;
 use crate::api::ApiError;
-use crate::cluster::status::Stuck;
-use crate::cluster::{Trouble, build, home};
+use crate::cluster::status::Blocked;
+use crate::cluster::{ReconcileError, build, metadata_volumes};
 
 /// The cluster's certificate authority, if its Secret exists.
-pub async fn find(cluster: &Cluster, operator: &Operator) -> Result<Option<Authority>, Trouble> {
+pub async fn find(cluster: &Cluster, operator: &Operator) -> Result<Option<Authority>, ReconcileError> {
     let name = build::name(cluster, "ca");
     let found = secrets(operator).get_opt(&name).await;
     let found = found.map_err(|why| ApiError::new::<Secret>("get", &name, why))?;
@@ -32,13 +32,13 @@ pub async fn find(cluster: &Cluster, operator: &Operator) -> Result<Option<Autho
 }
 
 /// As [`find`]; created if there is none.
-pub async fn find_or_create(cluster: &Cluster, operator: &Operator) -> Result<Authority, Trouble> {
+pub async fn find_or_create(cluster: &Cluster, operator: &Operator) -> Result<Authority, ReconcileError> {
     let (name, api) = (build::name(cluster, "ca"), secrets(operator));
     if let Some(authority) = find(cluster, operator).await? {
         let there = authority.cluster().to_string();
         return match cluster.spec.cluster_id.as_ref().filter(|asked| **asked != there) {
             None => Ok(authority),
-            Some(asked) => Err(Trouble::Stuck(Stuck {
+            Some(asked) => Err(ReconcileError::Blocked(Blocked {
                 reason: "OtherCluster",
                 message: format!("spec.clusterID is {asked}, and the Secret {name} belongs to {there}"),
                 next: format!(
@@ -48,9 +48,12 @@ pub async fn find_or_create(cluster: &Cluster, operator: &Operator) -> Result<Au
             })),
         };
     }
-    let id = match choose_id(cluster.spec.cluster_id.as_deref(), &home::left_behind(operator).await?) {
+    let id = match choose_id(
+        cluster.spec.cluster_id.as_deref(),
+        &metadata_volumes::existing_cluster_ids(operator).await?,
+    ) {
         Ok(id) => id,
-        Err(stuck) => return Err(Trouble::Stuck(stuck)),
+        Err(blocked) => return Err(ReconcileError::Blocked(blocked)),
     };
     let authority = Authority::new(id).context("make the cluster's authority")?;
     let data = [("ca.crt", authority.certificate().to_owned()), ("ca.key", authority.key())];
@@ -76,7 +79,7 @@ fn secrets(operator: &Operator) -> Api<Secret> {
 }
 
 /// The id of a Cluster that is reconciled first: as `spec.clusterID` says, of the cluster that left its data, or a new one.
-fn choose_id(asked: Option<&str>, left: &BTreeSet<Uuid>) -> Result<Uuid, Stuck> {
+fn choose_id(asked: Option<&str>, left: &BTreeSet<Uuid>) -> Result<Uuid, Blocked> {
     if let Some(asked) = asked.and_then(|asked| asked.parse().ok()) {
         return Ok(asked);
     }
@@ -86,7 +89,7 @@ fn choose_id(asked: Option<&str>, left: &BTreeSet<Uuid>) -> Result<Uuid, Stuck> 
         (Some(one), None) => Ok(*one),
         _ => {
             let all: Vec<String> = left.iter().map(ToString::to_string).collect();
-            Err(Stuck {
+            Err(Blocked {
                 reason: "SeveralClusters",
                 message: format!("several clusters have left data on these nodes: {}", all.join(", ")),
                 next: "set spec.clusterID to the cluster whose data are to be adopted".to_owned(),
@@ -109,7 +112,10 @@ mod tests {
         assert_eq!(id(None, &[one]).expect("the only one"), one);
         assert_eq!(id(Some(two), &[one]).expect("as asked"), two);
         assert!(![one, two].contains(&id(None, &[]).expect("a new one")));
-        let stuck = id(None, &[one, two]).expect_err("it is ambiguous");
-        assert!(stuck.message.contains(&one.to_string()) && stuck.next.contains("clusterID"), "{stuck:?}");
+        let blocked = id(None, &[one, two]).expect_err("it is ambiguous");
+        assert!(
+            blocked.message.contains(&one.to_string()) && blocked.next.contains("clusterID"),
+            "{blocked:?}"
+        );
     }
 }

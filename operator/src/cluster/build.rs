@@ -11,14 +11,14 @@ use uuid::Uuid;
 use crate::settings::Settings;
 
 pub use self::pods::{erasing, workload};
-pub use self::scheduling::{ARCHITECTURE, wishes};
+pub use self::scheduling::{ARCHITECTURE, pod_options};
 
 /// The port of the metadata service.
 pub const METADATA_PORT: u16 = 7400;
 
 /// A component of a cluster, each with its own workload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Part {
+pub enum Component {
     /// The metadata service.
     Metadata,
     /// The disks of each storage node.
@@ -27,13 +27,13 @@ pub enum Part {
     Client,
 }
 
-impl Part {
+impl Component {
     /// The component's name in object names and labels.
     pub fn as_str(self) -> &'static str {
         match self {
-            Part::Metadata => "metadata",
-            Part::Agent => "agent",
-            Part::Client => "client",
+            Component::Metadata => "metadata",
+            Component::Agent => "agent",
+            Component::Client => "client",
         }
     }
 }
@@ -56,7 +56,7 @@ pub struct Plan<'a> {
     /// The CA certificate.
     pub authority: &'a str,
     /// Whether the cluster has metadata.
-    pub begun: bool,
+    pub initialized: bool,
     /// Host and port of each replica of the metadata, by number.
     pub replicas: &'a [String],
     /// How many of them have a pod.
@@ -88,7 +88,7 @@ pub fn name(cluster: &Cluster, what: &str) -> String {
 pub fn trust(plan: &Plan<'_>) -> Value {
     let cluster = plan.cluster;
     let mut data = json!({"ca.crt": plan.authority, "replicas": plan.replicas[..plan.pods].join(",")});
-    if plan.begun {
+    if plan.initialized {
         data["begun"] = json!("The metadata are there: a service that finds none must not begin anew.\n");
     }
     json!({
@@ -149,7 +149,7 @@ fn selector(cluster: &Cluster, part: &str) -> Value {
 }
 
 /// The ServiceAccount of a component: the identity in the tokens of its pods. It has no RBAC rights.
-pub fn account(cluster: &Cluster, part: Part) -> Value {
+pub fn account(cluster: &Cluster, part: Component) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "ServiceAccount",

@@ -9,28 +9,32 @@ use uuid::Uuid;
 
 use crate::Operator;
 use crate::api::{ApiError, apply, delete, owned_by};
-use crate::cluster::status::Seen;
-use crate::cluster::{Trouble, build, home};
+use crate::cluster::status::Observed;
+use crate::cluster::{ReconcileError, build, metadata_volumes};
 
 /// The most replicas of the metadata that there ever are.
 const REPLICAS_MAX: usize = 5;
 
 /// The id in `spec.erase`, if it is the one in the status: no other value erases anything.
-pub fn asked(cluster: &Cluster) -> Option<Uuid> {
+pub fn confirmed_id(cluster: &Cluster) -> Option<Uuid> {
     let id = cluster.status.as_ref()?.cluster_id.as_ref()?;
     cluster.spec.erase.as_ref().filter(|asked| *asked == id)?.parse().ok()
 }
 
 /// One step of the erasure: deletes the workloads, erases on every node, deletes the volumes and at last the authority.
-pub async fn go_on(cluster: &Cluster, id: Uuid, operator: &Operator) -> Result<Seen, Trouble> {
+pub async fn reconcile_step(
+    cluster: &Cluster,
+    id: Uuid,
+    operator: &Operator,
+) -> Result<Observed, ReconcileError> {
     let (client, namespace) = (operator.client.clone(), &operator.settings.namespace);
-    let seen = |done, all| Seen { id: Some(id), erasing: Some((done, all)), ..Seen::default() };
+    let observed = |done, all| Observed { id: Some(id), erasing: Some((done, all)), ..Observed::default() };
     // The authority's Secret is deleted last: without it the erasure is complete.
     let (secrets, authority): (Api<Secret>, _) =
         (Api::namespaced(client.clone(), namespace), build::name(cluster, "ca"));
     let found = secrets.get_opt(&authority).await;
     if found.map_err(|why| ApiError::new::<Secret>("get", &authority, why))?.is_none() {
-        return Ok(seen(1, 1));
+        return Ok(observed(1, 1));
     }
     let sets: Api<StatefulSet> = Api::namespaced(client.clone(), namespace);
     let daemons: Api<DaemonSet> = Api::namespaced(client.clone(), namespace);
@@ -43,7 +47,7 @@ pub async fn go_on(cluster: &Cluster, id: Uuid, operator: &Operator) -> Result<S
     let left = pods.list(&ListParams::default().labels(parts)).await;
     let left = left.map_err(|why| ApiError::new::<Pod>("list", "of this namespace", why))?;
     if !left.items.is_empty() {
-        return Ok(seen(0, 0));
+        return Ok(observed(0, 0));
     }
     apply(&client, namespace, &owned_by(cluster, build::erasing(cluster, id, &operator.settings))).await?;
     let name = build::name(cluster, "erase");
@@ -51,14 +55,14 @@ pub async fn go_on(cluster: &Cluster, id: Uuid, operator: &Operator) -> Result<S
     let (generation, status) = (set.metadata.generation, set.status.unwrap_or_default());
     let (done, all) = (status.number_ready, status.desired_number_scheduled);
     if status.observed_generation != generation || done < all || all == 0 {
-        return Ok(seen(done.min(all - 1).max(0), all));
+        return Ok(observed(done.min(all - 1).max(0), all));
     }
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), namespace);
     for number in 0..REPLICAS_MAX {
-        delete(&claims, &home::claim_name(cluster, number)).await?;
+        delete(&claims, &metadata_volumes::claim_name(cluster, number)).await?;
     }
     let volumes: Api<PersistentVolume> = Api::all(client.clone());
-    for volume in home::of_cluster(operator, id).await? {
+    for volume in metadata_volumes::of_cluster(operator, id).await? {
         delete(&volumes, &volume.name_any()).await?;
     }
     let resources: Api<k8s_api::Volume> = Api::namespaced(client.clone(), namespace);
@@ -71,12 +75,12 @@ pub async fn go_on(cluster: &Cluster, id: Uuid, operator: &Operator) -> Result<S
     delete(&daemons, &name).await?;
     delete(&secrets, &authority).await?;
     tracing::warn!(cluster = %id, "all data of the cluster are erased, as spec.erase asks");
-    Ok(seen(all, all))
+    Ok(observed(all, all))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::asked;
+    use super::confirmed_id;
     use k8s_api::{Cluster, ClusterStatus};
     use uuid::Uuid;
 
@@ -93,7 +97,7 @@ mod tests {
         ] {
             cluster.spec.erase = erase.map(str::to_owned);
             cluster.status = Some(ClusterStatus { cluster_id: of.cloned(), ..ClusterStatus::default() });
-            assert_eq!(asked(&cluster).is_some(), is_asked, "{erase:?}");
+            assert_eq!(confirmed_id(&cluster).is_some(), is_asked, "{erase:?}");
         }
     }
 }

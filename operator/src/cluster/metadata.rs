@@ -12,18 +12,18 @@ use kube::{Api, ResourceExt};
 
 use crate::Operator;
 use crate::api::{ApiError, apply, owned_by};
-use crate::cluster::build::{self, Part, Plan};
-use crate::cluster::home::Homes;
+use crate::cluster::build::{self, Component, Plan};
+use crate::cluster::metadata_volumes::ReplicaVolumes;
 use crate::cluster::observe::Report;
-use crate::cluster::replicas::{Group, Member, MemberState, PodOf, Replica, Step};
-use crate::cluster::{Trouble, nodes};
+use crate::cluster::replicas::{Group, Member, MemberState, PodState, Replica, Step};
+use crate::cluster::{ReconcileError, nodes};
 use crate::office::Open;
 
 /// The label of a StatefulSet's pods with their pod template.
 const REVISION: &str = "controller-revision-hash";
 
 /// The number of replicas in the spec.
-pub fn asked(cluster: &Cluster) -> Option<i64> {
+pub fn requested_replicas(cluster: &Cluster) -> Option<i64> {
     cluster.spec.metadata.as_ref()?.replicas
 }
 
@@ -31,7 +31,11 @@ pub fn asked(cluster: &Cluster) -> Option<i64> {
 ///
 /// Some of its fields are immutable. One of a release with a single replica is deleted without its pods, and the next one adopts
 /// them. One whose replicas never began a group is deleted with them if fewer are asked for, since they wait for each other.
-pub async fn pods(cluster: &Cluster, has_begun: bool, operator: &Operator) -> Result<usize, Trouble> {
+pub async fn pods(
+    cluster: &Cluster,
+    is_initialized: bool,
+    operator: &Operator,
+) -> Result<usize, ReconcileError> {
     let (sets, name) = (sets(operator), build::name(cluster, "metadata"));
     let found = sets.get_opt(&name).await.map_err(|why| ApiError::new::<StatefulSet>("get", &name, why))?;
     let Some(set) = found else { return Ok(0) };
@@ -39,7 +43,9 @@ pub async fn pods(cluster: &Cluster, has_begun: bool, operator: &Operator) -> Re
     let pods = spec.replicas.unwrap_or(1);
     let how = match spec.pod_management_policy.as_deref() {
         _ if set.metadata.deletion_timestamp.is_some() => None,
-        Some("Parallel") if has_begun || asked(cluster).is_none_or(|asked| asked >= pods.into()) => {
+        Some("Parallel")
+            if is_initialized || requested_replicas(cluster).is_none_or(|asked| asked >= pods.into()) =>
+        {
             return Ok(usize::try_from(pods).unwrap_or(0));
         }
         Some("Parallel") => Some(DeleteParams::background()),
@@ -49,7 +55,7 @@ pub async fn pods(cluster: &Cluster, has_begun: bool, operator: &Operator) -> Re
         let deleted = sets.delete(&name, &how).await;
         deleted.map_err(|why| ApiError::new::<StatefulSet>("delete", &name, why))?;
     }
-    Err(Trouble::Here(anyhow!("the StatefulSet {name} is being deleted, to be created anew")))
+    Err(ReconcileError::Internal(anyhow!("the StatefulSet {name} is being deleted, to be created anew")))
 }
 
 fn sets(operator: &Operator) -> Api<StatefulSet> {
@@ -61,16 +67,16 @@ fn pods_of(operator: &Operator) -> Api<Pod> {
 }
 
 /// The nodes of a cluster and the homes of its replicas.
-pub struct Site<'a> {
+pub struct Topology<'a> {
     /// All nodes.
     pub nodes: &'a [Node],
     /// Those that can have a replica.
     pub candidates: &'a [&'a Node],
     /// Where the replicas are.
-    pub homes: &'a mut Homes,
+    pub pvs: &'a mut ReplicaVolumes,
 }
 
-impl Site<'_> {
+impl Topology<'_> {
     /// The observed state of the replicas. `wanted`: how many there should be.
     pub async fn observe(
         &self,
@@ -96,17 +102,17 @@ impl Site<'_> {
         let now = Timestamp::now();
         let members = members(report, plan.replicas);
         let replica = |number: usize| {
-            let home = self.homes.all.get(&number);
+            let pv = self.pvs.all.get(&number);
             let pod = pods.iter().find(|pod| pod.name_any() == format!("{name}-{number}"));
             let member =
                 members.iter().filter(|member| member.number == Some(number)).min_by_key(|one| one.state);
             Replica {
                 number,
-                node: home.map(|home| home.node.clone()),
-                host: home.map(|home| nodes::host(self.nodes, &home.node, now)).unwrap_or_default(),
-                pod: pod.map(|pod| pod_of(pod, revision.as_deref(), self.nodes, now)),
-                is_given_up: home.is_some_and(|home| home.is_given_up),
-                has_old_claim: home.is_some_and(|home| home.has_old_claim),
+                node: pv.map(|pv| pv.node.clone()),
+                host: pv.map(|pv| nodes::host(self.nodes, &pv.node, now)).unwrap_or_default(),
+                pod: pod.map(|pod| pod_state(pod, revision.as_deref(), self.nodes, now)),
+                is_volume_deleted: pv.is_some_and(|pv| pv.is_volume_deleted),
+                has_old_claim: pv.is_some_and(|pv| pv.has_old_claim),
                 state: member.map_or(MemberState::Away, |member| member.state),
                 behind: member.and_then(|member| member.behind),
             }
@@ -115,9 +121,9 @@ impl Site<'_> {
             replicas: (0..plan.pods).map(replica).collect(),
             members,
             wanted,
-            has_begun: self.homes.begun,
-            has_spare: nodes::choose(self.candidates, &self.homes.nodes()).is_some(),
-            is_sought: false,
+            is_initialized: self.pvs.initialized,
+            has_spare: nodes::choose(self.candidates, &self.pvs.nodes()).is_some(),
+            clients_find_leader: false,
         })
     }
 
@@ -129,29 +135,29 @@ impl Site<'_> {
         plan: &Plan<'_>,
         office: &Open,
         operator: &Operator,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), ReconcileError> {
         tracing::info!(?step, "changing the replicas of the metadata");
         match step {
             Step::Replace(number) => {
-                let homes = self.homes.all.iter();
+                let pvs = self.pvs.all.iter();
                 // A deleted volume is no reason to leave its node.
-                let others = homes.filter(|(other, home)| *other != number || !home.is_given_up);
-                let taken: BTreeSet<&str> = others.map(|(_, home)| home.node.as_str()).collect();
+                let others = pvs.filter(|(other, pv)| *other != number || !pv.is_volume_deleted);
+                let taken: BTreeSet<&str> = others.map(|(_, pv)| pv.node.as_str()).collect();
                 if let Some(node) = nodes::choose(self.candidates, &taken) {
-                    self.homes.replace(plan.cluster, *number, node, operator).await?;
+                    self.pvs.replace(plan.cluster, *number, node, operator).await?;
                 }
             }
-            Step::Renew(number) => {
+            Step::Recreate(number) => {
                 let name = format!("{}-{number}", build::name(plan.cluster, "metadata"));
                 let pod = pods_of(operator).get_opt(&name).await;
                 let pod = pod.map_err(|why| ApiError::new::<Pod>("get", &name, why))?;
                 let node = pod.and_then(|pod| pod.spec?.node_name);
                 // The kubelet of a node that is away confirms no deletion.
-                let is_cut_off = node.is_some_and(|node| !nodes::is_ready(self.nodes, &node));
+                let is_node_unready = node.is_some_and(|node| !nodes::is_ready(self.nodes, &node));
                 // Only the pod that was observed: after a pause of this operator another one may have renewed it.
                 let uid = group.replicas.get(*number).and_then(|replica| replica.pod.as_ref()?.uid.clone());
                 let how = DeleteParams {
-                    grace_period_seconds: is_cut_off.then_some(0),
+                    grace_period_seconds: is_node_unready.then_some(0),
                     preconditions: Some(Preconditions { uid, resource_version: None }),
                     ..DeleteParams::default()
                 };
@@ -160,14 +166,18 @@ impl Site<'_> {
             }
             Step::Grow => {
                 let plan = Plan { pods: plan.pods + 1, ..plan.clone() };
-                apply_all(&plan, [build::trust(&plan), build::workload(&plan, Part::Metadata)], operator)
-                    .await?;
+                apply_all(
+                    &plan,
+                    [build::trust(&plan), build::workload(&plan, Component::Metadata)],
+                    operator,
+                )
+                .await?;
             }
             Step::Leave(ids) => office.leave(ids).await.map_err(|why| anyhow!(why))?,
             Step::Shrink(pods) => {
                 let plan = Plan { pods: *pods, ..plan.clone() };
-                apply_all(&plan, [build::workload(&plan, Part::Metadata)], operator).await?;
-                self.homes.clear(plan.cluster, *pods, operator).await?;
+                apply_all(&plan, [build::workload(&plan, Component::Metadata)], operator).await?;
+                self.pvs.clear(plan.cluster, *pods, operator).await?;
             }
         }
         Ok(())
@@ -198,7 +208,7 @@ fn members(report: Option<&Report>, addresses: &[String]) -> Vec<Member> {
     all.into_iter().flatten().map(member).collect()
 }
 
-fn pod_of(pod: &Pod, revision: Option<&str>, nodes: &[Node], now: Timestamp) -> PodOf {
+fn pod_state(pod: &Pod, revision: Option<&str>, nodes: &[Node], now: Timestamp) -> PodState {
     let status = pod.status.as_ref();
     let ready =
         status.iter().flat_map(|status| status.conditions.iter().flatten()).find(|one| one.type_ == "Ready");
@@ -207,15 +217,15 @@ fn pod_of(pod: &Pod, revision: Option<&str>, nodes: &[Node], now: Timestamp) -> 
         .or(pod.metadata.creation_timestamp.as_ref());
     let mut containers = status.iter().flat_map(|status| status.container_statuses.iter().flatten());
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref());
-    PodOf {
+    PodState {
         uid: pod.metadata.uid.clone(),
         is_ready: ready.is_some_and(|ready| ready.status == "True"),
         is_running: containers.any(|one| one.state.as_ref().is_some_and(|state| state.running.is_some())),
-        is_newest: revision
+        is_updated: revision
             .is_none_or(|revision| pod.labels().get(REVISION).is_some_and(|it| it == revision)),
-        is_ending: pod.metadata.deletion_timestamp.is_some(),
+        is_terminating: pod.metadata.deletion_timestamp.is_some(),
         unready_seconds: since.map_or(0, |since| now.as_second() - since.0.as_second()),
-        is_cut_off: node.is_some_and(|node| !nodes::is_ready(nodes, node)),
+        is_node_unready: node.is_some_and(|node| !nodes::is_ready(nodes, node)),
     }
 }
 
@@ -225,9 +235,9 @@ mod tests {
     use k8s_openapi::jiff::Timestamp;
     use serde_json::json;
 
-    use super::{members, pod_of};
+    use super::{members, pod_state};
     use crate::cluster::observe::Report;
-    use crate::cluster::replicas::{MemberState, PodOf};
+    use crate::cluster::replicas::{MemberState, PodState};
 
     #[test]
     fn members_are_known_by_their_addresses() {
@@ -241,9 +251,9 @@ mod tests {
         .expect("a report");
         let addresses = ["10.0.0.1:1".to_owned(), "10.0.0.2:1".to_owned()];
         let all = members(Some(&report), &addresses);
-        let told: Vec<_> = all.iter().map(|one| (one.number, one.state, one.behind)).collect();
+        let text: Vec<_> = all.iter().map(|one| (one.number, one.state, one.behind)).collect();
         assert_eq!(
-            told,
+            text,
             [
                 (Some(1), MemberState::Leads, Some(0)),
                 (None, MemberState::Follows, None),
@@ -261,9 +271,9 @@ mod tests {
         }))
         .expect("a pod");
         let now: Timestamp = "2026-01-01T00:01:00Z".parse().expect("a time");
-        for (revision, is_newest) in [(None, true), (Some("1"), true), (Some("2"), false)] {
-            let expected = PodOf { is_newest, unready_seconds: 60, ..PodOf::default() };
-            assert_eq!(pod_of(&pod, revision, &[], now), expected);
+        for (revision, is_updated) in [(None, true), (Some("1"), true), (Some("2"), false)] {
+            let expected = PodState { is_updated, unready_seconds: 60, ..PodState::default() };
+            assert_eq!(pod_state(&pod, revision, &[], now), expected);
         }
     }
 }

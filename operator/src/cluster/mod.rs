@@ -1,19 +1,19 @@
-//! The controller of the resource `Cluster`: reconcile validates the spec ([`check`]), finds where the cluster lives ([`home`]), applies
+//! The controller of the resource `Cluster`: reconcile validates the spec ([`validate`]), finds where the cluster lives ([`metadata_volumes`]), applies
 //! the desired objects ([`build`]), observes the actual state ([`observe`]) and sets the status ([`status`]).
 
 mod adopt;
 mod advice;
 pub mod authority;
 mod build;
-mod check;
 mod erase;
-mod home;
 mod metadata;
+mod metadata_volumes;
 mod nodes;
 mod observe;
 mod quorum;
 mod replicas;
 mod status;
+mod validate;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,29 +31,29 @@ use serde_json::json;
 
 use crate::Operator;
 use crate::api::{ApiError, apply, owned_by, set_status};
-use crate::cluster::build::{Part, Plan};
-use crate::cluster::home::Homes;
-use crate::cluster::metadata::Site;
+use crate::cluster::build::{Component, Plan};
+use crate::cluster::metadata::Topology;
+use crate::cluster::metadata_volumes::ReplicaVolumes;
 use crate::cluster::observe::Rollout;
 pub use crate::cluster::observe::{DiskOf, Report};
-use crate::cluster::status::{Seen, Stuck};
+use crate::cluster::status::{Blocked, Observed};
 
 /// Requeue after this: a cluster that is not Ready, and one that is.
-const SOON: Duration = Duration::from_secs(3);
-const LATER: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Why reconciling a Cluster stopped.
 #[derive(Debug, thiserror::Error)]
-pub enum Trouble {
+pub enum ReconcileError {
     /// It needs an action of the user, which the status names.
     #[error("{}", .0.message)]
-    Stuck(Stuck),
+    Blocked(Blocked),
     /// The API server refused a request, or did not answer.
     #[error(transparent)]
     Api(#[from] ApiError),
     /// An error within the operator's pod.
     #[error("{0:#}")]
-    Here(#[from] anyhow::Error),
+    Internal(#[from] anyhow::Error),
 }
 
 /// Runs the controller: watches Clusters, and the workloads that they own.
@@ -68,24 +68,24 @@ pub async fn reconcile_all(operator: Arc<Operator>) {
         .await;
 }
 
-fn on_error(error: &Trouble, operator: &Operator) -> Action {
-    operator.figures.failed();
+fn on_error(error: &ReconcileError, operator: &Operator) -> Action {
+    operator.metrics.failed();
     tracing::warn!(%error, "reconciling a Cluster failed and is retried");
-    Action::requeue(SOON)
+    Action::requeue(RETRY_INTERVAL)
 }
 
-async fn reconcile(cluster: Arc<Cluster>, operator: Arc<Operator>) -> Result<Action, Trouble> {
-    operator.figures.reconciled();
+async fn reconcile(cluster: Arc<Cluster>, operator: Arc<Operator>) -> Result<Action, ReconcileError> {
+    operator.metrics.reconciled();
     let api: Api<Cluster> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
-    let seen = match bring_further(&cluster, &operator).await {
-        Ok(seen) => seen,
-        Err(Trouble::Stuck(stuck)) => Seen { stuck: Some(stuck), ..Seen::default() },
-        Err(Trouble::Api(error)) if error.is_refusal() => {
-            Seen { stuck: Some(check::refused(&error, &cluster)), ..Seen::default() }
+    let observed = match reconcile_step(&cluster, &operator).await {
+        Ok(observed) => observed,
+        Err(ReconcileError::Blocked(blocked)) => Observed { blocked: Some(blocked), ..Observed::default() },
+        Err(ReconcileError::Api(error)) if error.is_refusal() => {
+            Observed { blocked: Some(validate::refused(&error, &cluster)), ..Observed::default() }
         }
         Err(error) => return Err(error),
     };
-    let status = status::of(&cluster, &seen);
+    let status = status::of(&cluster, &observed);
     let mut document = json!(status);
     // Server-side apply refuses all of a status with a field that the CRD lacks.
     for field in operator.unknown_fields().await {
@@ -94,27 +94,28 @@ async fn reconcile(cluster: Arc<Cluster>, operator: Arc<Operator>) -> Result<Act
     }
     set_status(&api, cluster.as_ref(), &document).await?;
     let is_done = status.phase == k8s_api::ClusterPhase::Ready;
-    Ok(Action::requeue(if is_done { LATER } else { SOON }))
+    Ok(Action::requeue(if is_done { RESYNC_INTERVAL } else { RETRY_INTERVAL }))
 }
 
 /// One reconcile: applies what can be applied now, and returns the observed state.
-async fn bring_further(cluster: &Cluster, operator: &Operator) -> Result<Seen, Trouble> {
-    check::must_be_alone(cluster, operator).await?;
-    if let Some(id) = erase::asked(cluster) {
-        return erase::go_on(cluster, id, operator).await;
+async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observed, ReconcileError> {
+    validate::ensure_single_cluster(cluster, operator).await?;
+    if let Some(id) = erase::confirmed_id(cluster) {
+        return erase::reconcile_step(cluster, id, operator).await;
     }
-    let found = find_own(cluster, operator).await?;
+    let found = owned_rollouts(cluster, operator).await?;
     let (client, settings) = (&operator.client, &operator.settings);
     let authority = authority::find_or_create(cluster, operator).await?;
     let (id, certificate) = (authority.cluster(), authority.certificate().to_owned());
-    let nodes = check::nodes(operator).await?;
+    let nodes = validate::nodes(operator).await?;
     let candidates = nodes::candidates(cluster, &nodes, settings);
-    let mut homes = Homes::find(cluster, id, operator).await?;
+    let mut pvs = ReplicaVolumes::find(cluster, id, operator).await?;
     // The homes count too: a member that lacks its pod, because the StatefulSet was scaled by hand or deleted, is still a voter.
-    let pods = metadata::pods(cluster, homes.begun, operator).await?.max(homes.pods());
-    let wanted = replicas::wanted(metadata::asked(cluster), pods, nodes::room(&candidates, &homes.nodes()));
+    let pods = metadata::pods(cluster, pvs.initialized, operator).await?.max(pvs.pods());
+    let wanted =
+        replicas::wanted(metadata::requested_replicas(cluster), pods, nodes::room(&candidates, &pvs.nodes()));
     let pods = if pods > 0 { pods } else { wanted };
-    homes.assign(cluster, pods, &candidates, operator).await?;
+    pvs.assign(cluster, pods, &candidates, operator).await?;
     let mut addresses = Vec::new();
     for service in build::services(cluster, build::reserved(pods.max(wanted))) {
         let applied = apply(client, &settings.namespace, &owned_by(cluster, service)).await?;
@@ -129,7 +130,7 @@ async fn bring_further(cluster: &Cluster, operator: &Operator) -> Result<Seen, T
         id,
         identity: build::host_and_port(&addresses[0], crate::office::PORT),
         authority: &certificate,
-        begun: homes.begun,
+        initialized: pvs.initialized,
         replicas: &replicas,
         pods,
     };
@@ -138,11 +139,13 @@ async fn bring_further(cluster: &Cluster, operator: &Operator) -> Result<Seen, T
     let office = operator.office.open(authority, &cluster.name_any()).await?;
     let places = replicas.iter().map(|at| at.parse().with_context(|| format!("{at} is no address")));
     office.metadata_is_at(places.collect::<anyhow::Result<_>>()?);
-    let mut stuck = check::selectors(cluster, &nodes, settings);
+    let mut blocked = validate::selectors(cluster, &nodes, settings);
     let mut rollouts: Vec<Rollout> = found.iter().map(|(_, set)| set.clone()).collect();
-    if stuck.is_none() {
+    if blocked.is_none() {
         match roll_out(&plan, found, operator).await {
-            Err(Trouble::Api(error)) if error.is_refusal() => stuck = Some(check::refused(&error, cluster)),
+            Err(ReconcileError::Api(error)) if error.is_refusal() => {
+                blocked = Some(validate::refused(&error, cluster))
+            }
             done => rollouts = done?,
         }
     }
@@ -150,14 +153,15 @@ async fn bring_further(cluster: &Cluster, operator: &Operator) -> Result<Seen, T
     if let Ok(report) = &report {
         office.has_free(report.disks.iter().map(|disk| disk.free_bytes).sum());
     }
-    if report.is_ok() && !homes.begun {
-        homes.note_begun(operator).await?;
+    if report.is_ok() && !pvs.initialized {
+        pvs.mark_initialized(operator).await?;
     }
-    let mut site = Site { nodes: &nodes, candidates: &candidates, homes: &mut homes };
-    let mut group = site.observe(&plan, wanted, report.as_ref().ok(), operator).await?;
-    group.is_sought = rollouts.iter().filter(|set| !set.name.ends_with("-metadata")).all(Rollout::is_updated);
-    if let Some(step) = group.next().filter(|_| stuck.is_none())
-        && let Err(error) = site.take(&step, &group, &plan, &office, operator).await
+    let mut topology = Topology { nodes: &nodes, candidates: &candidates, pvs: &mut pvs };
+    let mut group = topology.observe(&plan, wanted, report.as_ref().ok(), operator).await?;
+    group.clients_find_leader =
+        rollouts.iter().filter(|set| !set.name.ends_with("-metadata")).all(Rollout::is_updated);
+    if let Some(step) = group.next().filter(|_| blocked.is_none())
+        && let Err(error) = topology.take(&step, &group, &plan, &office, operator).await
     {
         tracing::warn!(%error, "the replicas of the metadata are not changed yet");
     }
@@ -166,16 +170,16 @@ async fn bring_further(cluster: &Cluster, operator: &Operator) -> Result<Seen, T
     let volumes = volumes.map_err(|why| ApiError::new::<Volume>("list", "of this namespace", why))?;
     let unmanaged = match &report {
         Ok(_) => {
-            let unmanaged = home::unmanaged(&office, &volumes.items).await;
+            let unmanaged = metadata_volumes::unmanaged(&office, &volumes.items).await;
             adopt::claimed(operator, id, unmanaged).await?
         }
         Err(_) => Vec::new(),
     };
     let problems = observe::problems(operator, &rollouts).await?;
-    Ok(Seen {
-        stuck,
+    Ok(Observed {
+        blocked,
         id: Some(id),
-        has_begun: group.has_begun,
+        is_initialized: group.is_initialized,
         group,
         report: report.map_err(|why| why.to_string()).ok(),
         rollouts,
@@ -183,19 +187,22 @@ async fn bring_further(cluster: &Cluster, operator: &Operator) -> Result<Seen, T
         has_volumes: !volumes.items.is_empty(),
         unmanaged,
         unknown_fields: operator.unknown_fields().await,
-        ..Seen::default()
+        ..Observed::default()
     })
 }
 
 /// The rollouts of the existing workloads. If one of the same name has no owner reference to a Cluster, it serves volumes of an
 /// earlier installation: then nothing is changed.
-async fn find_own(cluster: &Cluster, operator: &Operator) -> Result<Vec<(Part, Rollout)>, Trouble> {
+async fn owned_rollouts(
+    cluster: &Cluster,
+    operator: &Operator,
+) -> Result<Vec<(Component, Rollout)>, ReconcileError> {
     let mut own = Vec::new();
-    for part in [Part::Metadata, Part::Agent, Part::Client] {
+    for part in [Component::Metadata, Component::Agent, Component::Client] {
         let found = observe::rollout(operator, cluster, part).await?;
         if found.exists && found.is_foreign {
-            let kind = if part == Part::Metadata { "statefulset" } else { "daemonset" };
-            return Err(Trouble::Stuck(Stuck {
+            let kind = if part == Component::Metadata { "statefulset" } else { "daemonset" };
+            return Err(ReconcileError::Blocked(Blocked {
                 reason: "NotOurs",
                 message: format!(
                     "the {kind} {} is there, and no Cluster has made it: it serves volumes by a manifest of before the chart",
@@ -219,15 +226,15 @@ fn address_of(service: &DynamicObject) -> anyhow::Result<String> {
 /// mount needs a running pod of one of the two. A workload that does not exist yet is created at once.
 async fn roll_out(
     plan: &Plan<'_>,
-    found: Vec<(Part, Rollout)>,
+    found: Vec<(Component, Rollout)>,
     operator: &Operator,
-) -> Result<Vec<Rollout>, Trouble> {
+) -> Result<Vec<Rollout>, ReconcileError> {
     let namespace = &operator.settings.namespace;
     let mut rollouts = Vec::new();
     let driver = observe::driver(operator).await?;
     let mut is_turn = true;
     for (part, before) in found {
-        if part == Part::Client {
+        if part == Component::Client {
             is_turn &= driver.as_ref().is_none_or(Rollout::is_done);
         }
         if before.exists && !is_turn {
@@ -239,7 +246,7 @@ async fn roll_out(
         apply(&operator.client, namespace, &owned_by(plan.cluster, build::workload(plan, part))).await?;
         let after = observe::rollout(operator, plan.cluster, part).await?;
         // A workload that was just created delays no other, unless its pods are those of an earlier one.
-        let has_pods = before.exists || part == Part::Metadata && plan.begun;
+        let has_pods = before.exists || part == Component::Metadata && plan.initialized;
         is_turn &= !has_pods || after.is_done();
         rollouts.push(after);
     }

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Node, Taint};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
-use crate::cluster::check;
+use crate::cluster::validate;
 use crate::settings::Settings;
 
 /// The label by which PersistentVolumes name a node.
@@ -21,34 +21,34 @@ const PREFERRED: &str = "holdfast.io/metadata";
 
 /// The state of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub enum Host {
+pub enum NodeState {
     /// It is ready.
     #[default]
     Ready,
     /// It has not been ready for so many seconds.
-    Away(i64),
+    NotReady(i64),
     /// Kubernetes does not know it any more.
-    Gone,
+    Deleted,
 }
 
 /// The state of the node with this hostname label.
-pub fn host(nodes: &[Node], hostname: &str, now: Timestamp) -> Host {
+pub fn host(nodes: &[Node], hostname: &str, now: Timestamp) -> NodeState {
     state(nodes.iter().find(|node| node.labels().get(HOSTNAME).is_some_and(|it| it == hostname)), now)
 }
 
 /// Whether the node of this name is ready.
 pub fn is_ready(nodes: &[Node], name: &str) -> bool {
-    state(nodes.iter().find(|node| node.name_any() == name), Timestamp::UNIX_EPOCH) == Host::Ready
+    state(nodes.iter().find(|node| node.name_any() == name), Timestamp::UNIX_EPOCH) == NodeState::Ready
 }
 
-fn state(node: Option<&Node>, now: Timestamp) -> Host {
-    let Some(node) = node else { return Host::Gone };
+fn state(node: Option<&Node>, now: Timestamp) -> NodeState {
+    let Some(node) = node else { return NodeState::Deleted };
     let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     match conditions.into_iter().find(|one| one.type_ == "Ready") {
-        Some(ready) if ready.status == "True" => Host::Ready,
+        Some(ready) if ready.status == "True" => NodeState::Ready,
         ready => {
             let since = ready.and_then(|ready| ready.last_transition_time.as_ref());
-            Host::Away(since.map_or(0, |since| now.as_second() - since.0.as_second()))
+            NodeState::NotReady(since.map_or(0, |since| now.as_second() - since.0.as_second()))
         }
     }
 }
@@ -62,7 +62,7 @@ pub fn candidates<'a>(cluster: &Cluster, nodes: &'a [Node], settings: &Settings)
         let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
         is_usable(node)
             && node.labels().contains_key(HOSTNAME)
-            && check::fits(node, selector, settings)
+            && validate::fits(node, selector, settings)
             && taints.into_iter().all(|taint| tolerations.is_none_or(|all| is_tolerated(taint, all)))
     };
     let mut all: Vec<&Node> = nodes.iter().filter(can).collect();
@@ -96,7 +96,7 @@ pub fn choose(candidates: &[&Node], taken: &BTreeSet<&str>) -> Option<String> {
 }
 
 fn is_usable(node: &Node) -> bool {
-    let is_ready = state(Some(node), Timestamp::UNIX_EPOCH) == Host::Ready;
+    let is_ready = state(Some(node), Timestamp::UNIX_EPOCH) == NodeState::Ready;
     is_ready && node.spec.as_ref().is_none_or(|spec| spec.unschedulable != Some(true))
 }
 
@@ -125,7 +125,7 @@ mod tests {
     use k8s_openapi::jiff::Timestamp;
     use serde_json::json;
 
-    use super::{Host, candidates, choose, host};
+    use super::{NodeState, candidates, choose, host};
     use crate::settings::Settings;
 
     fn node(name: &str, ready: &str, zone: &str, taint: Option<&str>) -> Node {
@@ -179,6 +179,6 @@ mod tests {
         let nodes = [node("a", "True", "1", None), node("b", "Unknown", "1", None)];
         let now: Timestamp = "2026-01-01T00:10:00Z".parse().expect("a time");
         let states = ["a", "b", "c"].map(|name| host(&nodes, name, now));
-        assert_eq!(states, [Host::Ready, Host::Away(600), Host::Gone]);
+        assert_eq!(states, [NodeState::Ready, NodeState::NotReady(600), NodeState::Deleted]);
     }
 }

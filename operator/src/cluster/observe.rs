@@ -14,13 +14,13 @@ use serde_json::json;
 
 use crate::Operator;
 use crate::api::ApiError;
-use crate::cluster::build::{self, Part};
+use crate::cluster::build::{self, Component};
 
 /// The annotation by which a workload whose pods are refused is changed, to reset the backoff of its controller.
-const ASKED_AGAIN: &str = "holdfast.io/asked-again";
+const BACKOFF_RESET: &str = "holdfast.io/asked-again";
 
 /// How often the annotation changes.
-const ASK_AGAIN_SECONDS: i64 = 20;
+const BACKOFF_RESET_SECONDS: i64 = 20;
 
 /// The fields of `holdfast status --json` that the operator needs.
 #[derive(Clone, PartialEq, Default, Debug, Deserialize)]
@@ -105,11 +105,11 @@ pub struct Rollout {
     /// The number of existing pods.
     pub there: i32,
     /// Pods of the current pod template.
-    pub newest: i32,
+    pub updated: i32,
     /// Pods that are ready.
     pub ready: i32,
     /// Whether `observedGeneration` is the current generation.
-    pub is_seen: bool,
+    pub is_observed: bool,
     /// Whether it still has to be updated, after another workload.
     pub is_due: bool,
 }
@@ -122,7 +122,7 @@ impl Rollout {
 
     /// Whether every pod has the current template, ready or not.
     pub fn is_updated(&self) -> bool {
-        self.exists && self.is_seen && !self.is_due && self.newest == self.wanted
+        self.exists && self.is_observed && !self.is_due && self.updated == self.wanted
     }
 }
 
@@ -140,9 +140,9 @@ pub struct Problem {
 }
 
 /// The rollout of a component.
-pub async fn rollout(operator: &Operator, cluster: &Cluster, part: Part) -> Result<Rollout, ApiError> {
+pub async fn rollout(operator: &Operator, cluster: &Cluster, part: Component) -> Result<Rollout, ApiError> {
     let name = build::name(cluster, part.as_str());
-    if part != Part::Metadata {
+    if part != Component::Metadata {
         return daemons(operator, name).await;
     }
     let api: Api<StatefulSet> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
@@ -150,7 +150,7 @@ pub async fn rollout(operator: &Operator, cluster: &Cluster, part: Part) -> Resu
     let Some(set) = found else { return Ok(Rollout { name, ..Rollout::default() }) };
     let is_foreign = !is_of_cluster(&set.metadata);
     let (generation, status) = (set.metadata.generation, set.status.unwrap_or_default());
-    let newest = match &status.update_revision {
+    let updated = match &status.update_revision {
         Some(revision) => updated(operator, cluster, revision).await?,
         None => 0,
     };
@@ -160,9 +160,9 @@ pub async fn rollout(operator: &Operator, cluster: &Cluster, part: Part) -> Resu
         is_foreign,
         wanted: set.spec.and_then(|spec| spec.replicas).unwrap_or(1),
         there: status.replicas,
-        newest,
+        updated,
         ready: status.ready_replicas.unwrap_or(0),
-        is_seen: status.observed_generation == generation,
+        is_observed: status.observed_generation == generation,
         is_due: false,
     })
 }
@@ -205,9 +205,9 @@ async fn daemons(operator: &Operator, name: String) -> Result<Rollout, ApiError>
         is_foreign,
         wanted: status.desired_number_scheduled,
         there: status.current_number_scheduled,
-        newest: status.updated_number_scheduled.unwrap_or(0),
+        updated: status.updated_number_scheduled.unwrap_or(0),
         ready: status.number_ready,
-        is_seen: status.observed_generation == generation,
+        is_observed: status.observed_generation == generation,
         is_due: false,
     })
 }
@@ -219,7 +219,7 @@ pub async fn problems(operator: &Operator, rollouts: &[Rollout]) -> Result<Vec<P
     for set in rollouts.iter().filter(|set| set.exists && set.there < set.wanted.max(1)) {
         let refused = refused(operator, &set.name).await?;
         if refused.is_some() {
-            ask_again(operator, &set.name).await?;
+            reset_backoff(operator, &set.name).await?;
         }
         problems.extend(refused);
     }
@@ -247,10 +247,10 @@ async fn refused(operator: &Operator, name: &str) -> Result<Option<Problem>, Api
 
 /// Resets the backoff of a workload's controller, which grows with each refused pod up to a quarter of an hour: a change of the
 /// workload makes it retry at once, so that a corrected namespace or quota takes effect.
-async fn ask_again(operator: &Operator, name: &str) -> Result<(), ApiError> {
+async fn reset_backoff(operator: &Operator, name: &str) -> Result<(), ApiError> {
     let (client, namespace) = (operator.client.clone(), &operator.settings.namespace);
-    let beat = Timestamp::now().as_second() / ASK_AGAIN_SECONDS;
-    let patch = Patch::Merge(json!({"metadata": {"annotations": {ASKED_AGAIN: beat.to_string()}}}));
+    let beat = Timestamp::now().as_second() / BACKOFF_RESET_SECONDS;
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {BACKOFF_RESET: beat.to_string()}}}));
     let params = PatchParams::default();
     if name.ends_with("-metadata") {
         let sets: Api<StatefulSet> = Api::namespaced(client, namespace);
@@ -279,12 +279,12 @@ fn problem(pod: &Pod) -> Option<Problem> {
     }
     let all =
         status.init_container_statuses.iter().flatten().chain(status.container_statuses.iter().flatten());
-    let (reason, message) = all.into_iter().find_map(trouble)?;
+    let (reason, message) = all.into_iter().find_map(waiting_reason)?;
     found(reason, message)
 }
 
 /// Why a container waits, unless it is just being created; or the error that ended it before.
-fn trouble(container: &ContainerStatus) -> Option<(String, String)> {
+fn waiting_reason(container: &ContainerStatus) -> Option<(String, String)> {
     let waiting = container.state.as_ref()?.waiting.as_ref()?;
     let reason = waiting.reason.clone().unwrap_or_default();
     if matches!(reason.as_str(), "" | "ContainerCreating" | "PodInitializing") {
@@ -292,8 +292,8 @@ fn trouble(container: &ContainerStatus) -> Option<(String, String)> {
     }
     let ended = container.last_state.as_ref().and_then(|state| state.terminated.as_ref());
     // The last line of the log is the error with which `holdfast` exits.
-    let told = ended.and_then(|ended| ended.message.as_ref()).and_then(|text| text.trim().lines().last());
-    let message = told.map(str::to_owned).or_else(|| waiting.message.clone()).unwrap_or_default();
+    let text = ended.and_then(|ended| ended.message.as_ref()).and_then(|text| text.trim().lines().last());
+    let message = text.map(str::to_owned).or_else(|| waiting.message.clone()).unwrap_or_default();
     Some((reason, message))
 }
 
@@ -316,17 +316,17 @@ mod tests {
             json!({"containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": false, "restartCount": 1,
                 "state": state, "lastState": last}]})
         };
-        let told = |reason: &str, message: &str| Some((reason.to_owned(), message.to_owned()));
+        let text = |reason: &str, message: &str| Some((reason.to_owned(), message.to_owned()));
         assert_eq!(of(container(json!({"running": {}}), json!({}))), None);
         assert_eq!(of(container(json!({"waiting": {"reason": "ContainerCreating"}}), json!({}))), None);
         let pulling = json!({"waiting": {"reason": "ErrImagePull", "message": "not found"}});
-        assert_eq!(of(container(pulling, json!({}))), told("ErrImagePull", "not found"));
+        assert_eq!(of(container(pulling, json!({}))), text("ErrImagePull", "not found"));
         let crashed = json!({"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 10s"}});
         let last = json!({"terminated": {"exitCode": 1, "message": "INFO begins\nholdfast: no room\n"}});
-        assert_eq!(of(container(crashed, last)), told("CrashLoopBackOff", "holdfast: no room"));
+        assert_eq!(of(container(crashed, last)), text("CrashLoopBackOff", "holdfast: no room"));
         let unscheduled =
             json!({"conditions": [{"type": "PodScheduled", "status": "False", "message": "0/3 nodes"}]});
-        assert_eq!(of(unscheduled), told("Unschedulable", "0/3 nodes"));
+        assert_eq!(of(unscheduled), text("Unschedulable", "0/3 nodes"));
     }
 
     #[test]
@@ -335,16 +335,16 @@ mod tests {
             exists: true,
             wanted: 3,
             there: 3,
-            newest: 3,
+            updated: 3,
             ready: 3,
-            is_seen: true,
+            is_observed: true,
             ..Rollout::default()
         };
         assert!(done.is_done());
         for undone in [
-            Rollout { newest: 2, ..done.clone() },
+            Rollout { updated: 2, ..done.clone() },
             Rollout { ready: 2, ..done.clone() },
-            Rollout { is_seen: false, ..done.clone() },
+            Rollout { is_observed: false, ..done.clone() },
             Rollout { is_due: true, ..done.clone() },
             Rollout { exists: false, ..done },
         ] {

@@ -3,10 +3,10 @@
 use k8s_api::{Cluster, ClusterPhase, ReplicaStatus};
 
 use crate::cluster::build;
-use crate::cluster::metadata::asked;
-use crate::cluster::nodes::Host;
+use crate::cluster::metadata::requested_replicas;
+use crate::cluster::nodes::NodeState;
 use crate::cluster::replicas::{Group, LAG_MAX, MemberState, Replica};
-use crate::cluster::status::{Verdict, verdict};
+use crate::cluster::status::{Assessment, assessment};
 
 const MANUAL: &str = "docs/KUBERNETES.md, \"When a majority of the metadata is lost\"";
 
@@ -26,7 +26,7 @@ pub fn replicas(cluster: &Cluster, group: &Group) -> Vec<ReplicaStatus> {
 }
 
 /// Replicas that serve, of the desired number.
-pub fn brief(group: &Group) -> Option<String> {
+pub fn summary(group: &Group) -> Option<String> {
     let serving = group
         .replicas
         .iter()
@@ -54,9 +54,9 @@ fn on_nodes<'a>(replicas: impl Iterator<Item = &'a Replica>) -> Vec<String> {
 }
 
 /// Why no replica leads, if so many nodes are away that none can.
-pub fn lost(group: &Group) -> Option<Verdict> {
-    let away = on_nodes(group.replicas.iter().filter(|replica| replica.host != Host::Ready));
-    let is_lost = group.has_begun && group.replicas.len() > 1 && away.len() * 2 > group.replicas.len();
+pub fn lost(group: &Group) -> Option<Assessment> {
+    let away = on_nodes(group.replicas.iter().filter(|replica| replica.host != NodeState::Ready));
+    let is_lost = group.is_initialized && group.replicas.len() > 1 && away.len() * 2 > group.replicas.len();
     is_lost.then(|| {
         let message = format!(
             "{} of {} replicas of the metadata are on nodes that are away ({}): files wait until a majority is back",
@@ -65,13 +65,13 @@ pub fn lost(group: &Group) -> Option<Verdict> {
             named(&away)
         );
         let next = format!("start these nodes again; if their data are lost for good: {MANUAL}");
-        verdict(ClusterPhase::Degraded, "NoMajority", message, Some(next))
+        assessment(ClusterPhase::Degraded, "NoMajority", message, Some(next))
     })
 }
 
 /// What a cluster with a leader lacks: a replica is away, or has no node.
-pub fn lacking(group: &Group) -> Option<Verdict> {
-    let is_away = |replica: &&Replica| replica.state == MemberState::Away && replica.host != Host::Ready;
+pub fn degraded(group: &Group) -> Option<Assessment> {
+    let is_away = |replica: &&Replica| replica.state == MemberState::Away && replica.host != NodeState::Ready;
     let away = on_nodes(group.replicas.iter().filter(is_away));
     if let Some(node) = away.first() {
         let voters = group.members.iter().filter(|member| member.state != MemberState::Learns).count();
@@ -87,36 +87,37 @@ pub fn lacking(group: &Group) -> Option<Verdict> {
             ),
             false => format!("start {node} again; or add a node, and `kubectl delete node {node}`"),
         };
-        return Some(verdict(ClusterPhase::Degraded, "ReplicaAway", message, Some(next)));
+        return Some(assessment(ClusterPhase::Degraded, "ReplicaAway", message, Some(next)));
     }
-    let homeless = group.replicas.iter().find(|replica| replica.node.is_none())?;
-    let message = format!("no node is free for replica {} of the metadata", homeless.number);
+    let unplaced = group.replicas.iter().find(|replica| replica.node.is_none())?;
+    let message = format!("no node is free for replica {} of the metadata", unplaced.number);
     let next = "add a node, or set spec.metadata.replicas to a smaller number".to_owned();
-    Some(verdict(ClusterPhase::Degraded, "TooFewNodes", message, Some(next)))
+    Some(assessment(ClusterPhase::Degraded, "TooFewNodes", message, Some(next)))
 }
 
 /// The progress towards the desired number of replicas.
-pub fn changing(group: &Group) -> Option<Verdict> {
+pub fn resizing(group: &Group) -> Option<Assessment> {
     let (pods, wanted) = (group.replicas.len(), group.wanted);
     let learns = group.replicas.iter().filter(|replica| replica.state == MemberState::Learns).count();
     (pods != wanted || learns > 0).then(|| {
         let voters = pods - learns;
         let message = format!("replicas of the metadata: {voters} have a vote, and {wanted} will");
-        verdict(ClusterPhase::Updating, "Resizing", message, None)
+        assessment(ClusterPhase::Updating, "Resizing", message, None)
     })
 }
 
 /// More replicas are asked for than there are nodes.
-pub fn unmet(cluster: &Cluster, group: &Group) -> Option<Verdict> {
+pub fn too_few_nodes(cluster: &Cluster, group: &Group) -> Option<Assessment> {
     let wanted = group.wanted;
-    let asked = asked(cluster).filter(|asked| usize::try_from(*asked).is_ok_and(|asked| asked > wanted))?;
+    let asked = requested_replicas(cluster)
+        .filter(|asked| usize::try_from(*asked).is_ok_and(|asked| asked > wanted))?;
     let message = format!(
         "spec.metadata.replicas asks for {asked}, each on a node of its own, and there are too few nodes that can have one: the \
          metadata are on {}",
         named(&on_nodes(group.replicas.iter()))
     );
     let next = format!("add nodes, or set spec.metadata.replicas to {wanted}");
-    Some(verdict(ClusterPhase::Degraded, "TooFewNodes", message, Some(next)))
+    Some(assessment(ClusterPhase::Degraded, "TooFewNodes", message, Some(next)))
 }
 
 /// The state of a cluster that lacks nothing.

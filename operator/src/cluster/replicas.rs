@@ -2,7 +2,7 @@
 //!
 //! One step is taken at a time, and only while the other replicas have everything, so that a majority lives throughout.
 
-use crate::cluster::nodes::Host;
+use crate::cluster::nodes::NodeState;
 
 /// The default number of replicas, where there are so many nodes.
 const DEFAULT: usize = 3;
@@ -64,7 +64,7 @@ pub struct Member {
 
 /// The pod of a replica.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct PodOf {
+pub struct PodState {
     /// Its UID: another one may have its name since.
     pub uid: Option<String>,
     /// Its readiness probe succeeds.
@@ -72,13 +72,13 @@ pub struct PodOf {
     /// Its container runs.
     pub is_running: bool,
     /// It has the current pod template.
-    pub is_newest: bool,
+    pub is_updated: bool,
     /// It was deleted, and ends.
-    pub is_ending: bool,
+    pub is_terminating: bool,
     /// Since when it is not ready, in seconds.
     pub unready_seconds: i64,
     /// The node that it runs on is not ready, so that it ends only by force.
-    pub is_cut_off: bool,
+    pub is_node_unready: bool,
 }
 
 /// A replica that there should be.
@@ -89,11 +89,11 @@ pub struct Replica {
     /// The node of its data; `None` if no node is free for it.
     pub node: Option<String>,
     /// That node.
-    pub host: Host,
+    pub host: NodeState,
     /// Its pod.
-    pub pod: Option<PodOf>,
+    pub pod: Option<PodState>,
     /// Its PersistentVolume was deleted.
-    pub is_given_up: bool,
+    pub is_volume_deleted: bool,
     /// Its pod still uses the claim of an earlier PersistentVolume.
     pub has_old_claim: bool,
     /// Its role in the group.
@@ -104,12 +104,12 @@ pub struct Replica {
 
 impl Replica {
     /// Whether it serves, and has caught up.
-    fn is_whole(&self) -> bool {
+    fn is_healthy(&self) -> bool {
         matches!(self.state, MemberState::Leads | MemberState::Follows) && self.has_caught_up()
     }
 
     fn has_caught_up(&self) -> bool {
-        let is_up = self.pod.as_ref().is_some_and(|pod| pod.is_ready && !pod.is_ending);
+        let is_up = self.pod.as_ref().is_some_and(|pod| pod.is_ready && !pod.is_terminating);
         is_up && self.state != MemberState::Away && self.behind.is_some_and(|behind| behind <= LAG_MAX)
     }
 
@@ -117,9 +117,9 @@ impl Replica {
     fn away_seconds(&self) -> i64 {
         let pod = self.pod.as_ref().filter(|pod| !pod.is_ready).map_or(0, |pod| pod.unready_seconds);
         match self.host {
-            Host::Ready => pod,
-            Host::Away(seconds) => pod.max(seconds),
-            Host::Gone => i64::MAX,
+            NodeState::Ready => pod,
+            NodeState::NotReady(seconds) => pod.max(seconds),
+            NodeState::Deleted => i64::MAX,
         }
     }
 }
@@ -134,11 +134,11 @@ pub struct Group {
     /// How many replicas there should be.
     pub wanted: usize,
     /// Whether there are metadata.
-    pub has_begun: bool,
+    pub is_initialized: bool,
     /// Whether a node is free that can have a replica.
     pub has_spare: bool,
     /// Whether agents and clients look for the leader: those of a release with one replica do not.
-    pub is_sought: bool,
+    pub clients_find_leader: bool,
 }
 
 /// A change of the replicas.
@@ -147,7 +147,7 @@ pub enum Step {
     /// Move a replica to another node, where it joins as a new member.
     Replace(usize),
     /// Delete a pod: the next one has the current template and claim.
-    Renew(usize),
+    Recreate(usize),
     /// Add one pod.
     Grow,
     /// Remove members from the group, by their numbers there.
@@ -173,12 +173,12 @@ impl Group {
     }
 
     /// Whether a majority of the voters lives without one replica.
-    fn lives_without(&self, replica: &Replica) -> bool {
+    fn has_quorum_without(&self, replica: &Replica) -> bool {
         let voters = || self.members.iter().filter(|member| member.state != MemberState::Learns);
         // A pod that ends or starts serves nothing, though the leader heard it a moment ago.
         let is_up = |number: Option<usize>| {
             let mut own = self.replicas.iter().filter(|one| Some(one.number) == number);
-            own.all(|one| one.pod.as_ref().is_some_and(|pod| pod.is_ready && !pod.is_ending))
+            own.all(|one| one.pod.as_ref().is_some_and(|pod| pod.is_ready && !pod.is_terminating))
         };
         let others = voters().filter(|member| {
             member.state != MemberState::Away && member.number != Some(replica.number) && is_up(member.number)
@@ -191,16 +191,16 @@ impl Group {
         if self.replicas.iter().any(|replica| replica.has_old_claim) {
             return None;
         }
-        let is_lost = |replica: &&Replica| match self.has_begun {
-            _ if replica.is_given_up => self.lives_without(replica),
+        let is_lost = |replica: &&Replica| match self.is_initialized {
+            _ if replica.is_volume_deleted => self.has_quorum_without(replica),
             true => {
                 replica.state == MemberState::Away
                     && replica.away_seconds() >= AWAY_MAX
                     && self.has_spare
-                    && self.lives_without(replica)
+                    && self.has_quorum_without(replica)
             }
             // Nothing is lost yet.
-            false => replica.host != Host::Ready && self.has_spare,
+            false => replica.host != NodeState::Ready && self.has_spare,
         };
         let lost = self.replicas.iter().filter(|replica| replica.node.is_some()).find(is_lost);
         lost.map(|replica| Step::Replace(replica.number))
@@ -208,22 +208,23 @@ impl Group {
 
     fn renewed(&self) -> Option<Step> {
         let pods = || self.replicas.iter().filter_map(|replica| Some((replica, replica.pod.as_ref()?)));
-        let is_stale = |replica: &Replica, pod: &PodOf| {
+        let is_stale = |replica: &Replica, pod: &PodState| {
             replica.has_old_claim
-                && (!pod.is_ending || pod.is_cut_off)
-                && (!self.has_begun || self.lives_without(replica))
+                && (!pod.is_terminating || pod.is_node_unready)
+                && (!self.is_initialized || self.has_quorum_without(replica))
         };
         if let Some((replica, _)) = pods().find(|(replica, pod)| is_stale(replica, pod)) {
-            return Some(Step::Renew(replica.number));
+            return Some(Step::Recreate(replica.number));
         }
         // One whose kubelet is silent may serve, and the next one could not start.
-        let outdated = || pods().filter(|(_, pod)| !pod.is_newest && !pod.is_ending && !pod.is_cut_off);
+        let outdated =
+            || pods().filter(|(_, pod)| !pod.is_updated && !pod.is_terminating && !pod.is_node_unready);
         // One that does not run serves nothing, and the new template may let it start.
         if let Some((replica, _)) = outdated().find(|(_, pod)| !pod.is_running) {
-            return Some(Step::Renew(replica.number));
+            return Some(Step::Recreate(replica.number));
         }
         let (next, _) = outdated()
-            .min_by_key(|(replica, _)| (replica.is_whole(), replica.state == MemberState::Leads))?;
+            .min_by_key(|(replica, _)| (replica.is_healthy(), replica.state == MemberState::Leads))?;
         // One that is no member yet may wait for just this pod.
         let is_member = |one: &Replica| {
             let mut members = self.members.iter();
@@ -231,16 +232,16 @@ impl Group {
                 || members.any(|member| member.number.is_none_or(|number| number == one.number))
         };
         let mut others = self.replicas.iter().filter(|one| one.number != next.number && is_member(one));
-        others.all(Replica::is_whole).then_some(Step::Renew(next.number))
+        others.all(Replica::is_healthy).then_some(Step::Recreate(next.number))
     }
 
     fn resized(&self) -> Option<Step> {
         let pods = self.replicas.len();
-        if !self.has_begun || self.members.is_empty() {
+        if !self.is_initialized || self.members.is_empty() {
             return None;
         }
         if pods < self.wanted {
-            let is_ready = self.is_sought && self.replicas.iter().all(Replica::has_caught_up);
+            let is_ready = self.clients_find_leader && self.replicas.iter().all(Replica::has_caught_up);
             return is_ready.then_some(Step::Grow);
         }
         let is_surplus = |member: &&Member| member.number.is_none_or(|number| number >= self.wanted);
@@ -250,7 +251,7 @@ impl Group {
             true if surplus.is_empty() => Some(Step::Shrink(self.wanted)),
             // Those that stay have to have everything first.
             true => {
-                self.replicas[..self.wanted].iter().all(Replica::is_whole).then_some(Step::Leave(surplus))
+                self.replicas[..self.wanted].iter().all(Replica::is_healthy).then_some(Step::Leave(surplus))
             }
             false => None,
         }

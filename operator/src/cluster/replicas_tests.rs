@@ -1,10 +1,10 @@
-use super::{Group, Member, MemberState, PodOf, Replica, Step, wanted};
-use crate::cluster::nodes::Host;
+use super::{Group, Member, MemberState, PodState, Replica, Step, wanted};
+use crate::cluster::nodes::NodeState;
 
 /// A group whose members are all whole; the first one leads.
-fn whole(pods: usize) -> Group {
+fn healthy(pods: usize) -> Group {
     let state = |number| if number == 0 { MemberState::Leads } else { MemberState::Follows };
-    let pod = PodOf { is_ready: true, is_running: true, is_newest: true, ..PodOf::default() };
+    let pod = PodState { is_ready: true, is_running: true, is_updated: true, ..PodState::default() };
     let replica = |number| Replica {
         number,
         node: Some(format!("node-{number}")),
@@ -23,18 +23,18 @@ fn whole(pods: usize) -> Group {
         replicas: (0..pods).map(replica).collect(),
         members: (0..pods).map(member).collect(),
         wanted: pods,
-        has_begun: true,
+        is_initialized: true,
         has_spare: true,
-        is_sought: true,
+        clients_find_leader: true,
     }
 }
 
 /// Takes a replica's node away, as the leader and Kubernetes see it.
-fn lose(group: &mut Group, number: usize, host: Host) {
+fn lose(group: &mut Group, number: usize, host: NodeState) {
     let replica = &mut group.replicas[number];
     (replica.host, replica.state) = (host, MemberState::Away);
     if let Some(pod) = &mut replica.pod {
-        (pod.is_ready, pod.is_cut_off) = (false, true);
+        (pod.is_ready, pod.is_node_unready) = (false, true);
     }
     group.members[number].state = MemberState::Away;
 }
@@ -65,75 +65,75 @@ fn there_are_three_where_three_nodes_can_have_them_and_never_an_even_number() {
 #[test]
 fn a_group_that_is_whole_is_left_alone() {
     for pods in [1, 3, 5] {
-        assert_eq!(whole(pods).next(), None);
+        assert_eq!(healthy(pods).next(), None);
     }
 }
 
 #[test]
 fn a_lost_replica_is_replaced_only_while_the_others_are_a_majority() {
     let with = |change: &dyn Fn(&mut Group)| {
-        let mut group = whole(3);
-        lose(&mut group, 1, Host::Away(600));
+        let mut group = healthy(3);
+        lose(&mut group, 1, NodeState::NotReady(600));
         change(&mut group);
         group.next()
     };
     assert_eq!(with(&|_| ()), Some(Step::Replace(1)));
-    assert_eq!(with(&|group| group.replicas[1].host = Host::Away(599)), None);
-    assert_eq!(with(&|group| group.replicas[1].host = Host::Gone), Some(Step::Replace(1)));
+    assert_eq!(with(&|group| group.replicas[1].host = NodeState::NotReady(599)), None);
+    assert_eq!(with(&|group| group.replicas[1].host = NodeState::Deleted), Some(Step::Replace(1)));
     assert_eq!(with(&|group| group.has_spare = false), None);
-    assert_eq!(with(&|group| lose(group, 2, Host::Away(9))), None);
+    assert_eq!(with(&|group| lose(group, 2, NodeState::NotReady(9))), None);
     // No leader says anything.
     assert_eq!(with(&|group| group.members.clear()), None);
     // Only Kubernetes does not see it: its group does.
     let is_heard = |group: &mut Group| group.replicas[1].state = MemberState::Follows;
     assert_eq!(with(&is_heard), None);
     // Alone it has the only data.
-    let mut alone = whole(1);
-    lose(&mut alone, 0, Host::Gone);
+    let mut alone = healthy(1);
+    lose(&mut alone, 0, NodeState::Deleted);
     assert_eq!(alone.next(), None);
 }
 
 #[test]
 fn a_deleted_volume_replaces_its_replica_and_then_ends_the_pod_that_uses_it() {
-    let mut group = whole(3);
-    group.replicas[0].is_given_up = true;
+    let mut group = healthy(3);
+    group.replicas[0].is_volume_deleted = true;
     assert_eq!(group.next(), Some(Step::Replace(0)));
-    (group.replicas[0].is_given_up, group.replicas[0].has_old_claim) = (false, true);
-    assert_eq!(group.next(), Some(Step::Renew(0)));
+    (group.replicas[0].is_volume_deleted, group.replicas[0].has_old_claim) = (false, true);
+    assert_eq!(group.next(), Some(Step::Recreate(0)));
     let pod = group.replicas[0].pod.as_mut().expect("a pod");
-    pod.is_ending = true;
+    pod.is_terminating = true;
     assert_eq!(group.next(), None);
-    group.replicas[0].pod.as_mut().expect("a pod").is_cut_off = true;
-    assert_eq!(group.next(), Some(Step::Renew(0)));
+    group.replicas[0].pod.as_mut().expect("a pod").is_node_unready = true;
+    assert_eq!(group.next(), Some(Step::Recreate(0)));
 }
 
 #[test]
 fn followers_are_updated_before_the_leader_and_each_only_while_the_others_are_whole() {
-    let mut group = whole(3);
-    let set = |group: &mut Group, number: usize, change: fn(&mut PodOf)| {
+    let mut group = healthy(3);
+    let set = |group: &mut Group, number: usize, change: fn(&mut PodState)| {
         change(group.replicas[number].pod.as_mut().expect("a pod"));
     };
-    (0..3).for_each(|number| set(&mut group, number, |pod| pod.is_newest = false));
-    assert_eq!(group.next(), Some(Step::Renew(1)));
-    set(&mut group, 1, |pod| pod.is_newest = true);
+    (0..3).for_each(|number| set(&mut group, number, |pod| pod.is_updated = false));
+    assert_eq!(group.next(), Some(Step::Recreate(1)));
+    set(&mut group, 1, |pod| pod.is_updated = true);
     group.replicas[1].behind = Some(2_000);
     assert_eq!(group.next(), None);
     group.replicas[1].behind = Some(3);
-    assert_eq!(group.next(), Some(Step::Renew(2)));
-    set(&mut group, 2, |pod| pod.is_newest = true);
-    assert_eq!(group.next(), Some(Step::Renew(0)));
+    assert_eq!(group.next(), Some(Step::Recreate(2)));
+    set(&mut group, 2, |pod| pod.is_updated = true);
+    assert_eq!(group.next(), Some(Step::Recreate(0)));
     // A container that cannot start holds nothing up.
-    set(&mut group, 2, |pod| *pod = PodOf::default());
-    assert_eq!(group.next(), Some(Step::Renew(2)));
+    set(&mut group, 2, |pod| *pod = PodState::default());
+    assert_eq!(group.next(), Some(Step::Recreate(2)));
 }
 
 #[test]
 fn it_grows_by_one_replica_at_a_time_once_all_callers_look_for_the_leader() {
-    let mut group = whole(1);
+    let mut group = healthy(1);
     group.wanted = 3;
-    assert_eq!(Group { is_sought: false, ..group.clone() }.next(), None);
+    assert_eq!(Group { clients_find_leader: false, ..group.clone() }.next(), None);
     assert_eq!(group.next(), Some(Step::Grow));
-    let mut learner = whole(2).replicas.remove(1);
+    let mut learner = healthy(2).replicas.remove(1);
     (learner.state, learner.behind) = (MemberState::Learns, Some(50_000));
     group.replicas.push(learner);
     assert_eq!(group.next(), None);
@@ -143,34 +143,34 @@ fn it_grows_by_one_replica_at_a_time_once_all_callers_look_for_the_leader() {
 
 #[test]
 fn members_leave_before_their_pods() {
-    let mut group = whole(5);
+    let mut group = healthy(5);
     group.wanted = 3;
     assert_eq!(group.next(), Some(Step::Leave(vec!["id-3".into(), "id-4".into()])));
-    lose(&mut group, 2, Host::Away(9));
+    lose(&mut group, 2, NodeState::NotReady(9));
     assert_eq!(group.next(), None);
-    let mut group = whole(5);
-    (group.wanted, group.members) = (3, whole(3).members);
+    let mut group = healthy(5);
+    (group.wanted, group.members) = (3, healthy(3).members);
     assert_eq!(group.next(), Some(Step::Shrink(3)));
 }
 
 #[test]
 fn before_there_are_metadata_a_replica_just_moves() {
-    let mut group = Group { has_begun: false, members: Vec::new(), ..whole(3) };
+    let mut group = Group { is_initialized: false, members: Vec::new(), ..healthy(3) };
     assert_eq!(group.next(), None);
-    group.replicas[2].host = Host::Away(5);
+    group.replicas[2].host = NodeState::NotReady(5);
     assert_eq!(group.next(), Some(Step::Replace(2)));
 }
 
 #[test]
 fn volumes_that_are_deleted_at_once_are_replaced_one_after_the_other() {
-    let mut group = whole(3);
-    group.replicas[1].is_given_up = true;
-    group.replicas[2].is_given_up = true;
+    let mut group = healthy(3);
+    group.replicas[1].is_volume_deleted = true;
+    group.replicas[2].is_volume_deleted = true;
     assert_eq!(group.next(), Some(Step::Replace(1)));
-    (group.replicas[1].is_given_up, group.replicas[1].has_old_claim) = (false, true);
-    assert_eq!(group.next(), Some(Step::Renew(1)));
+    (group.replicas[1].is_volume_deleted, group.replicas[1].has_old_claim) = (false, true);
+    assert_eq!(group.next(), Some(Step::Recreate(1)));
     if let Some(pod) = &mut group.replicas[1].pod {
-        (pod.is_ready, pod.is_ending) = (false, true);
+        (pod.is_ready, pod.is_terminating) = (false, true);
     }
     assert_eq!(group.next(), None, "its pod ends");
     // The next pod has the new claim, and no data yet.
@@ -180,17 +180,17 @@ fn volumes_that_are_deleted_at_once_are_replaced_one_after_the_other() {
 
 #[test]
 fn an_update_spares_a_pod_whose_kubelet_is_silent_and_begins_with_one_that_is_not_whole() {
-    let mut group = whole(1);
+    let mut group = healthy(1);
     if let Some(pod) = &mut group.replicas[0].pod {
-        (pod.is_newest, pod.is_cut_off) = (false, true);
+        (pod.is_updated, pod.is_node_unready) = (false, true);
     }
     assert_eq!(group.next(), None);
-    let mut group = whole(3);
+    let mut group = healthy(3);
     group
         .replicas
         .iter_mut()
         .filter_map(|replica| replica.pod.as_mut())
-        .for_each(|pod| pod.is_newest = false);
+        .for_each(|pod| pod.is_updated = false);
     group.replicas[2].state = MemberState::Away;
-    assert_eq!(group.next(), Some(Step::Renew(2)));
+    assert_eq!(group.next(), Some(Step::Recreate(2)));
 }

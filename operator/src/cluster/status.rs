@@ -7,7 +7,7 @@ use types::ByteSize;
 use uuid::Uuid;
 
 use crate::api::set_ready;
-use crate::cluster::advice::{about_disks, fullness, next_action};
+use crate::cluster::advice::{about_disks, capacity_warning, next_action};
 use crate::cluster::observe::{Problem, Report, Rollout};
 use crate::cluster::quorum;
 use crate::cluster::replicas::Group;
@@ -20,7 +20,7 @@ const UNMANAGED_MAX: usize = 20;
 
 /// A problem that the user has to solve.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Stuck {
+pub struct Blocked {
     /// The reason of the condition `Ready`.
     pub reason: &'static str,
     /// What is wrong.
@@ -31,15 +31,15 @@ pub struct Stuck {
 
 /// The observed state of a cluster.
 #[derive(Default, Debug)]
-pub struct Seen {
+pub struct Observed {
     /// A problem that stopped the reconcile.
-    pub stuck: Option<Stuck>,
+    pub blocked: Option<Blocked>,
     /// The cluster's id.
     pub id: Option<Uuid>,
     /// The replicas of the metadata.
     pub group: Group,
     /// Whether the metadata service has served before.
-    pub has_begun: bool,
+    pub is_initialized: bool,
     /// The report of the metadata service, if it answers.
     pub report: Option<Report>,
     /// The rollouts of the components, and of the CSI driver.
@@ -57,7 +57,7 @@ pub struct Seen {
 }
 
 /// Phase, reason, message and next action.
-pub struct Verdict {
+pub struct Assessment {
     phase: ClusterPhase,
     reason: String,
     message: String,
@@ -65,184 +65,189 @@ pub struct Verdict {
 }
 
 /// The new status. Fields that were not observed now keep their last value.
-pub fn of(cluster: &Cluster, seen: &Seen) -> ClusterStatus {
+pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
     let before = cluster.status.clone().unwrap_or_default();
-    let verdict = judge(cluster, seen);
-    let disks = seen.report.as_ref().map(|report| &report.disks);
+    let assessment = assess(cluster, observed);
+    let disks = observed.report.as_ref().map(|report| &report.disks);
     let sum = |of: fn(&super::DiskOf) -> u64| {
         disks.filter(|disks| !disks.is_empty()).map(|disks| ByteSize(disks.iter().map(of).sum()).to_string())
     };
-    let (here, all) = nodes(seen);
+    let (here, all) = nodes(observed);
     let mut conditions = before.conditions;
     let is_ready =
-        matches!(verdict.phase, ClusterPhase::Ready | ClusterPhase::Degraded | ClusterPhase::Updating)
-            && seen.report.is_some();
-    set_ready(&mut conditions, is_ready, verdict.reason, verdict.message.clone());
+        matches!(assessment.phase, ClusterPhase::Ready | ClusterPhase::Degraded | ClusterPhase::Updating)
+            && observed.report.is_some();
+    set_ready(&mut conditions, is_ready, assessment.reason, assessment.message.clone());
     ClusterStatus {
         observed_generation: cluster.metadata.generation,
-        phase: verdict.phase,
-        message: Some(verdict.message),
-        next_action: verdict.next,
-        cluster_id: seen.id.map(|id| id.to_string()).or(before.cluster_id),
-        version: seen.report.as_ref().map(|report| report.version.clone()).or(before.version),
-        redundancy: redundancy(cluster, seen, all).or(before.redundancy),
-        metadata: quorum::brief(&seen.group).or(before.metadata),
-        metadata_replicas: match quorum::replicas(cluster, &seen.group) {
+        phase: assessment.phase,
+        message: Some(assessment.message),
+        next_action: assessment.next,
+        cluster_id: observed.id.map(|id| id.to_string()).or(before.cluster_id),
+        version: observed.report.as_ref().map(|report| report.version.clone()).or(before.version),
+        redundancy: redundancy(cluster, observed, all).or(before.redundancy),
+        metadata: quorum::summary(&observed.group).or(before.metadata),
+        metadata_replicas: match quorum::replicas(cluster, &observed.group) {
             none if none.is_empty() => before.metadata_replicas,
             replicas => replicas,
         },
-        metadata_node: quorum::leader(&seen.group).or(before.metadata_node),
+        metadata_node: quorum::leader(&observed.group).or(before.metadata_node),
         nodes: (all > 0).then(|| format!("{here}/{all}")),
         capacity: sum(|disk| disk.data_bytes),
         used: sum(|disk| disk.data_bytes.saturating_sub(disk.free_bytes)),
-        unmanaged_volumes: seen.unmanaged.iter().take(UNMANAGED_MAX).cloned().collect(),
+        unmanaged_volumes: observed.unmanaged.iter().take(UNMANAGED_MAX).cloned().collect(),
         conditions,
     }
 }
 
 /// Storage nodes with a working disk, and the desired number of storage nodes.
-fn nodes(seen: &Seen) -> (usize, usize) {
-    let wanted = agents(seen).map_or(0, |set| usize::try_from(set.wanted).unwrap_or(0));
+fn nodes(observed: &Observed) -> (usize, usize) {
+    let wanted = agents(observed).map_or(0, |set| usize::try_from(set.wanted).unwrap_or(0));
     let mut here = BTreeMap::new();
-    for disk in seen.report.iter().flat_map(|report| &report.disks) {
+    for disk in observed.report.iter().flat_map(|report| &report.disks) {
         let node: &mut bool = here.entry(&disk.node).or_default();
         *node |= matches!(disk.state.as_str(), "ok" | "filling");
     }
     (here.into_values().filter(|is_here| *is_here).count(), wanted)
 }
 
-fn agents(seen: &Seen) -> Option<&Rollout> {
-    seen.rollouts.iter().find(|set| set.name.ends_with("-agent"))
+fn agents(observed: &Observed) -> Option<&Rollout> {
+    observed.rollouts.iter().find(|set| set.name.ends_with("-agent"))
 }
 
 /// The default redundancy: that of the spec, or a copy for each node, which is fixed once there is a volume.
-fn redundancy(cluster: &Cluster, seen: &Seen, nodes: usize) -> Option<String> {
+fn redundancy(cluster: &Cluster, observed: &Observed, nodes: usize) -> Option<String> {
     if let Some(asked) = &cluster.spec.redundancy {
         return Some(asked.clone());
     }
     let decided = cluster.status.as_ref().and_then(|status| status.redundancy.clone());
     let computed = (nodes > 0).then(|| format!("replica:{}", nodes.min(COPIES_DEFAULT_MAX)));
-    if seen.has_volumes { decided.or(computed) } else { computed.or(decided) }
+    if observed.has_volumes { decided.or(computed) } else { computed.or(decided) }
 }
 
 /// Puts a verdict together.
-pub fn verdict(phase: ClusterPhase, reason: &str, message: String, next: Option<String>) -> Verdict {
-    Verdict { phase, reason: reason.to_owned(), message, next }
+pub fn assessment(phase: ClusterPhase, reason: &str, message: String, next: Option<String>) -> Assessment {
+    Assessment { phase, reason: reason.to_owned(), message, next }
 }
 
 /// The first problem, in the order of severity.
-fn judge(cluster: &Cluster, seen: &Seen) -> Verdict {
-    if let Some(stuck) = &seen.stuck {
+fn assess(cluster: &Cluster, observed: &Observed) -> Assessment {
+    if let Some(blocked) = &observed.blocked {
         // A cluster that served before goes on unchanged.
-        let phase = if seen.report.is_some() { ClusterPhase::Degraded } else { ClusterPhase::Pending };
-        return verdict(phase, stuck.reason, stuck.message.clone(), Some(stuck.next.clone()));
+        let phase = if observed.report.is_some() { ClusterPhase::Degraded } else { ClusterPhase::Pending };
+        return assessment(phase, blocked.reason, blocked.message.clone(), Some(blocked.next.clone()));
     }
-    if let Some((done, all)) = seen.erasing {
+    if let Some((done, all)) = observed.erasing {
         return match done == all && all > 0 {
-            true => verdict(
+            true => assessment(
                 ClusterPhase::Erased,
                 "Erased",
                 "all data are gone".to_owned(),
                 Some("uninstall, or take spec.erase away to begin anew".to_owned()),
             ),
             false => {
-                verdict(ClusterPhase::Erasing, "Erasing", format!("erased on {done} of {all} nodes"), None)
+                assessment(ClusterPhase::Erasing, "Erasing", format!("erased on {done} of {all} nodes"), None)
             }
         };
     }
-    let problem = seen.problems.first();
-    let told = |problem: &Problem| {
+    let problem = observed.problems.first();
+    let text = |problem: &Problem| {
         let node = problem.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
         format!("{}{node}: {}: {}", problem.of, problem.reason, problem.message)
     };
     let next = problem.map(|problem| next_action(problem, cluster));
-    let Some(report) = &seen.report else {
-        if let Some(lost) = quorum::lost(&seen.group) {
+    let Some(report) = &observed.report else {
+        if let Some(lost) = quorum::lost(&observed.group) {
             return lost;
         }
-        let phase = if seen.has_begun { ClusterPhase::Degraded } else { ClusterPhase::Creating };
+        let phase = if observed.is_initialized { ClusterPhase::Degraded } else { ClusterPhase::Creating };
         let message = problem.map_or_else(
-            || match seen.has_begun {
+            || match observed.is_initialized {
                 true => "the metadata service is away: files wait until it is back".to_owned(),
                 false => "the metadata service is starting".to_owned(),
             },
-            told,
+            text,
         );
-        return verdict(phase, "MetadataAway", message, next);
+        return assessment(phase, "MetadataAway", message, next);
     };
-    if let Some(lacking) = quorum::lacking(&seen.group) {
-        return lacking;
+    if let Some(degraded) = quorum::degraded(&observed.group) {
+        return degraded;
     }
-    let (here, all) = nodes(seen);
+    let (here, all) = nodes(observed);
     if let Some(problem) = problem {
         let phase = if here > 0 { ClusterPhase::Degraded } else { ClusterPhase::Creating };
-        return verdict(phase, &problem.reason, told(problem), next);
+        return assessment(phase, &problem.reason, text(problem), next);
     }
     if here == 0 {
         let starting = || "the storage nodes are starting".to_owned();
         let message = report.why.clone().unwrap_or_else(starting);
-        return verdict(ClusterPhase::Creating, "NoDisk", message, about_disks(report, cluster));
+        return assessment(ClusterPhase::Creating, "NoDisk", message, about_disks(report, cluster));
     }
-    judge_serving(cluster, seen, report, (here, all))
+    assess_serving(cluster, observed, report, (here, all))
 }
 
 /// The verdict on a cluster whose metadata service and disks work.
-fn judge_serving(cluster: &Cluster, seen: &Seen, report: &Report, (here, all): (usize, usize)) -> Verdict {
+fn assess_serving(
+    cluster: &Cluster,
+    observed: &Observed,
+    report: &Report,
+    (here, all): (usize, usize),
+) -> Assessment {
     if report.state != "ready" {
         let why = report.why.clone().unwrap_or_else(|| format!("the cluster is {}", report.state));
-        return verdict(ClusterPhase::Degraded, "NotReady", why, None);
+        return assessment(ClusterPhase::Degraded, "NotReady", why, None);
     }
-    if let Some(waiting) = seen.rollouts.iter().find(|set| !set.is_done()) {
-        let phase = if seen.has_begun { ClusterPhase::Updating } else { ClusterPhase::Creating };
+    if let Some(waiting) = observed.rollouts.iter().find(|set| !set.is_done()) {
+        let phase = if observed.is_initialized { ClusterPhase::Updating } else { ClusterPhase::Creating };
         let message = format!(
             "{}: {} of {} pods are new and ready",
             waiting.name,
-            waiting.newest.min(waiting.ready),
+            waiting.updated.min(waiting.ready),
             waiting.wanted
         );
-        return verdict(phase, "Updating", message, None);
+        return assessment(phase, "Updating", message, None);
     }
-    if let Some(changing) = quorum::changing(&seen.group) {
+    if let Some(changing) = quorum::resizing(&observed.group) {
         return changing;
     }
     if let Some(why) = &report.why {
-        return verdict(ClusterPhase::Degraded, "Attention", why.clone(), about_disks(report, cluster));
+        return assessment(ClusterPhase::Degraded, "Attention", why.clone(), about_disks(report, cluster));
     }
     if report.data.at_risk || report.data.slots_filling > 0 {
         let message = "some files lack a copy; they are being copied".to_owned();
-        return verdict(ClusterPhase::Degraded, "Copying", message, None);
+        return assessment(ClusterPhase::Degraded, "Copying", message, None);
     }
     if here < all {
         let message = format!("{here} of {all} storage nodes are there");
-        return verdict(ClusterPhase::Degraded, "NodeAway", message, None);
+        return assessment(ClusterPhase::Degraded, "NodeAway", message, None);
     }
     if let Some(copies) = cluster.spec.redundancy.as_deref().and_then(types::copies)
         && usize::from(copies) > all
     {
-        let phase = if seen.has_volumes { ClusterPhase::Degraded } else { ClusterPhase::Pending };
+        let phase = if observed.has_volumes { ClusterPhase::Degraded } else { ClusterPhase::Pending };
         let message = format!(
             "spec.redundancy asks for {copies} copies, each on another node, and there are {all} nodes for data: no volume can \
              be made that does not ask for fewer"
         );
         let next = format!("add nodes, or set spec.redundancy to replica:{all} or less");
-        return verdict(phase, "TooFewNodes", message, Some(next));
+        return assessment(phase, "TooFewNodes", message, Some(next));
     }
-    if let Some(unmet) = quorum::unmet(cluster, &seen.group) {
-        return unmet;
+    if let Some(too_few_nodes) = quorum::too_few_nodes(cluster, &observed.group) {
+        return too_few_nodes;
     }
-    if let Some((message, is_full)) = fullness(report) {
+    if let Some((message, is_full)) = capacity_warning(report) {
         let (phase, reason) =
             if is_full { (ClusterPhase::Degraded, "Full") } else { (ClusterPhase::Ready, "NearFull") };
         let next = "add nodes or disks, or delete what is not needed".to_owned();
-        return verdict(phase, reason, message, Some(next));
+        return assessment(phase, reason, message, Some(next));
     }
-    if !seen.unknown_fields.is_empty() {
+    if !observed.unknown_fields.is_empty() {
         let message = format!(
             "the definitions of Cluster and Volume are of an earlier release, without {}",
-            seen.unknown_fields.join(", ")
+            observed.unknown_fields.join(", ")
         );
         let next = "kubectl apply --server-side --force-conflicts --filename manifests/crds.yaml".to_owned();
-        return verdict(ClusterPhase::Degraded, "OldDefinitions", message, Some(next));
+        return assessment(ClusterPhase::Degraded, "OldDefinitions", message, Some(next));
     }
     if let Some(asked) = cluster.spec.erase.as_ref().filter(|asked| !asked.is_empty()) {
         let message = format!(
@@ -250,9 +255,9 @@ fn judge_serving(cluster: &Cluster, seen: &Seen, report: &Report, (here, all): (
         );
         let next =
             "take spec.erase away; or set it to the clusterID, if all data are to go for good".to_owned();
-        return verdict(ClusterPhase::Ready, "NotConfirmed", message, Some(next));
+        return assessment(ClusterPhase::Ready, "NotConfirmed", message, Some(next));
     }
-    verdict(ClusterPhase::Ready, "Serving", quorum::serving(&seen.group), None)
+    assessment(ClusterPhase::Ready, "Serving", quorum::serving(&observed.group), None)
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@ use k8s_api::{Cluster, ClusterPhase, ClusterStatus, Metadata};
 use kube::api::ObjectMeta;
 use uuid::Uuid;
 
-use super::{Seen, Stuck, of};
-use crate::cluster::nodes::Host;
+use super::{Blocked, Observed, of};
+use crate::cluster::nodes::NodeState;
 use crate::cluster::observe::{Data, DiskOf, Problem, Report, Rollout};
 use crate::cluster::replicas::{Group, Member, MemberState, Replica};
 
@@ -14,16 +14,16 @@ fn cluster() -> Cluster {
 }
 
 fn set(name: &str, wanted: i32, ready: i32) -> Rollout {
-    let (there, newest) = (wanted, wanted);
+    let (there, updated) = (wanted, wanted);
     Rollout {
         name: name.into(),
         exists: true,
         is_foreign: false,
         wanted,
         there,
-        newest,
+        updated,
         ready,
-        is_seen: true,
+        is_observed: true,
         is_due: false,
     }
 }
@@ -43,13 +43,13 @@ fn group(nodes: &[&str]) -> Group {
         replicas: nodes.iter().enumerate().map(replica).collect(),
         members: (0..nodes.len()).map(member).collect(),
         wanted: nodes.len(),
-        has_begun: true,
+        is_initialized: true,
         ..Group::default()
     }
 }
 
 /// Three nodes that serve.
-fn serving() -> Seen {
+fn serving() -> Observed {
     let disk = |node: &str| DiskOf {
         node: Some(node.into()),
         state: "ok".into(),
@@ -62,18 +62,18 @@ fn serving() -> Seen {
         disks: ["a", "b", "c"].map(disk).into(),
         ..Report::default()
     };
-    Seen {
+    Observed {
         id: Some(Uuid::from_u128(7)),
         group: group(&["a"]),
-        has_begun: true,
+        is_initialized: true,
         report: Some(report),
         rollouts: vec![set("hf-metadata", 1, 1), set("hf-agent", 3, 3), set("hf-client", 3, 3)],
-        ..Seen::default()
+        ..Observed::default()
     }
 }
 
-fn says(seen: &Seen) -> (ClusterPhase, String, Option<String>) {
-    let status = of(&cluster(), seen);
+fn says(observed: &Observed) -> (ClusterPhase, String, Option<String>) {
+    let status = of(&cluster(), observed);
     assert_eq!(status.conditions.len(), 1);
     assert_eq!(Some(&status.conditions[0].message), status.message.as_ref());
     (status.phase, status.message.expect("it always says something"), status.next_action)
@@ -97,9 +97,13 @@ fn what_is_wrong_comes_with_what_helps() {
         reason: reason.into(),
         message: message.into(),
     };
-    let with =
-        |problem: Problem| Seen { report: None, has_begun: false, problems: vec![problem], ..serving() };
-    for (seen, phase, message, next) in [
+    let with = |problem: Problem| Observed {
+        report: None,
+        is_initialized: false,
+        problems: vec![problem],
+        ..serving()
+    };
+    for (observed, phase, message, next) in [
         (
             with(problem("ErrImagePull", "no such image")),
             ClusterPhase::Creating,
@@ -122,16 +126,16 @@ fn what_is_wrong_comes_with_what_helps() {
             "logs hf-agent-x",
         ),
         (
-            Seen {
-                stuck: Some(Stuck { reason: "NoNode", message: "no place".into(), next: "label".into() }),
-                ..Seen::default()
+            Observed {
+                blocked: Some(Blocked { reason: "NoNode", message: "no place".into(), next: "label".into() }),
+                ..Observed::default()
             },
             ClusterPhase::Pending,
             "no place",
             "label",
         ),
     ] {
-        let (is, says, helps) = says(&seen);
+        let (is, says, helps) = says(&observed);
         assert_eq!(is, phase, "{says}");
         assert!(says.contains(message), "{says}");
         assert!(helps.expect("something to do").contains(next));
@@ -141,32 +145,32 @@ fn what_is_wrong_comes_with_what_helps() {
 #[test]
 fn less_than_everything_is_told_and_still_serves() {
     let with = |change: fn(&mut Report)| {
-        let mut seen = serving();
-        change(seen.report.as_mut().expect("a report"));
-        seen
+        let mut observed = serving();
+        change(observed.report.as_mut().expect("a report"));
+        observed
     };
     let away = with(|report| report.disks[2].state = "away".into());
     assert_eq!(says(&away).1, "2 of 3 storage nodes are there");
     let copying = with(|report| report.data = Data { at_risk: true, ..Data::default() });
     assert!(says(&copying).1.contains("being copied"));
-    let updating = Seen { rollouts: vec![set("hf-agent", 3, 2)], ..serving() };
+    let updating = Observed { rollouts: vec![set("hf-agent", 3, 2)], ..serving() };
     assert_eq!(says(&updating).0, ClusterPhase::Updating);
-    for seen in [away, copying, updating] {
-        assert_eq!(of(&cluster(), &seen).conditions[0].status, "True");
+    for observed in [away, copying, updating] {
+        assert_eq!(of(&cluster(), &observed).conditions[0].status, "True");
     }
-    let lost = Seen { report: None, ..serving() };
+    let lost = Observed { report: None, ..serving() };
     let status = of(&cluster(), &lost);
     assert_eq!((status.phase, status.conditions[0].status.as_str()), (ClusterPhase::Degraded, "False"));
 }
 
 #[test]
 fn a_spec_that_cannot_be_had_is_told_and_what_serves_goes_on() {
-    let stuck = || Some(Stuck { reason: "NoNode", message: "no place".into(), next: "label".into() });
-    for (seen, phase, is_ready) in [
-        (Seen { stuck: stuck(), ..Seen::default() }, ClusterPhase::Pending, "False"),
-        (Seen { stuck: stuck(), ..serving() }, ClusterPhase::Degraded, "True"),
+    let blocked = || Some(Blocked { reason: "NoNode", message: "no place".into(), next: "label".into() });
+    for (observed, phase, is_ready) in [
+        (Observed { blocked: blocked(), ..Observed::default() }, ClusterPhase::Pending, "False"),
+        (Observed { blocked: blocked(), ..serving() }, ClusterPhase::Degraded, "True"),
     ] {
-        let status = of(&cluster(), &seen);
+        let status = of(&cluster(), &observed);
         assert_eq!((status.phase, status.conditions[0].status.as_str()), (phase, is_ready));
         assert_eq!(
             (status.message.as_deref(), status.next_action.as_deref()),
@@ -180,10 +184,10 @@ fn more_copies_than_nodes_are_told_with_both_numbers() {
     let mut cluster = cluster();
     cluster.spec.redundancy = Some("replica:4".into());
     for (has_volumes, phase) in [(false, ClusterPhase::Pending), (true, ClusterPhase::Degraded)] {
-        let status = of(&cluster, &Seen { has_volumes, ..serving() });
+        let status = of(&cluster, &Observed { has_volumes, ..serving() });
         assert_eq!(status.phase, phase);
-        let told = status.message.expect("a message");
-        assert!(told.contains("4 copies") && told.contains("there are 3 nodes"), "{told}");
+        let text = status.message.expect("a message");
+        assert!(text.contains("4 copies") && text.contains("there are 3 nodes"), "{text}");
         assert!(status.next_action.expect("something to do").contains("replica:3 or less"));
     }
     cluster.spec.redundancy = Some("replica:3".into());
@@ -194,11 +198,11 @@ fn more_copies_than_nodes_are_told_with_both_numbers() {
 fn a_device_that_holds_something_is_named_whether_or_not_others_serve() {
     let why = "a disk of b is not taken: /dev/sdx: it holds something else";
     for (disks, phase) in [(3, ClusterPhase::Degraded), (0, ClusterPhase::Creating)] {
-        let mut seen = serving();
-        let report = seen.report.as_mut().expect("a report");
+        let mut observed = serving();
+        let report = observed.report.as_mut().expect("a report");
         report.why = Some(why.into());
         report.disks.truncate(disks);
-        let (is, message, next) = says(&seen);
+        let (is, message, next) = says(&observed);
         assert_eq!((is, message.as_str()), (phase, why));
         assert!(next.expect("something to do").contains("rollout restart daemonset hf-agent"));
     }
@@ -207,9 +211,13 @@ fn a_device_that_holds_something_is_named_whether_or_not_others_serve() {
 #[test]
 fn disks_that_fill_up_are_told_before_writes_fail() {
     let with = |free: u64| {
-        let mut seen = serving();
-        seen.report.iter_mut().flat_map(|report| &mut report.disks).for_each(|disk| disk.free_bytes = free);
-        says(&seen)
+        let mut observed = serving();
+        observed
+            .report
+            .iter_mut()
+            .flat_map(|report| &mut report.disks)
+            .for_each(|disk| disk.free_bytes = free);
+        says(&observed)
     };
     assert_eq!(with(2 << 30).0, ClusterPhase::Ready);
     let (phase, message, next) = with(1 << 30);
@@ -219,8 +227,8 @@ fn disks_that_fill_up_are_told_before_writes_fail() {
 
 #[test]
 fn old_definitions_are_told_with_what_they_lack() {
-    let seen = Seen { unknown_fields: vec!["Cluster.spec.new".into()], ..serving() };
-    let (phase, message, next) = says(&seen);
+    let observed = Observed { unknown_fields: vec!["Cluster.spec.new".into()], ..serving() };
+    let (phase, message, next) = says(&observed);
     assert_eq!(phase, ClusterPhase::Degraded);
     assert!(message.contains("Cluster.spec.new") && next.expect("a command").contains("crds.yaml"));
 }
@@ -230,7 +238,7 @@ fn copies_follow_the_nodes_until_there_is_a_volume() {
     let mut cluster = cluster();
     cluster.status = Some(ClusterStatus { redundancy: Some("replica:1".into()), ..ClusterStatus::default() });
     let redundancy =
-        |cluster: &Cluster, has_volumes| of(cluster, &Seen { has_volumes, ..serving() }).redundancy;
+        |cluster: &Cluster, has_volumes| of(cluster, &Observed { has_volumes, ..serving() }).redundancy;
     assert_eq!(redundancy(&cluster, false).as_deref(), Some("replica:3"));
     assert_eq!(redundancy(&cluster, true).as_deref(), Some("replica:1"));
     cluster.spec.redundancy = Some("replica:2".into());
@@ -239,21 +247,21 @@ fn copies_follow_the_nodes_until_there_is_a_volume() {
 
 #[test]
 fn replicas_are_told_with_who_leads_and_who_is_away() {
-    let three = || Seen { group: group(&["a", "b", "c"]), ..serving() };
+    let three = || Observed { group: group(&["a", "b", "c"]), ..serving() };
     let status = of(&cluster(), &three());
     assert_eq!((status.phase, status.metadata.as_deref()), (ClusterPhase::Ready, Some("3/3")));
     assert_eq!(
         status.message.as_deref(),
         Some("serving; the metadata are on a, b and c: any one of them may be away")
     );
-    let told: Vec<_> =
+    let text: Vec<_> =
         status.metadata_replicas.iter().map(|one| format!("{} {}", one.pod, one.state)).collect();
-    assert_eq!(told, ["hf-metadata-0 leads", "hf-metadata-1 follows", "hf-metadata-2 follows"]);
+    assert_eq!(text, ["hf-metadata-0 leads", "hf-metadata-1 follows", "hf-metadata-2 follows"]);
 
-    let lose = |seen: &mut Seen, number: usize| {
-        let replica = &mut seen.group.replicas[number];
-        (replica.state, replica.host) = (MemberState::Away, Host::Away(9));
-        seen.group.members[number].state = MemberState::Away;
+    let lose = |observed: &mut Observed, number: usize| {
+        let replica = &mut observed.group.replicas[number];
+        (replica.state, replica.host) = (MemberState::Away, NodeState::NotReady(9));
+        observed.group.members[number].state = MemberState::Away;
     };
     let mut one = three();
     lose(&mut one, 1);
@@ -263,7 +271,7 @@ fn replicas_are_told_with_who_leads_and_who_is_away() {
     assert!(status.message.expect("a message").contains("on b is away: if another one goes, files wait"));
     assert!(status.next_action.expect("something to do").contains("kubectl delete node b"));
 
-    let mut two = Seen { report: None, ..three() };
+    let mut two = Observed { report: None, ..three() };
     lose(&mut two, 1);
     lose(&mut two, 2);
     two.group.members.clear();
@@ -275,9 +283,9 @@ fn replicas_are_told_with_who_leads_and_who_is_away() {
 
 #[test]
 fn replicas_that_come_or_cannot_be_had_are_told() {
-    let mut seen = serving();
-    seen.group.wanted = 3;
-    let (phase, message, _) = says(&seen);
+    let mut observed = serving();
+    observed.group.wanted = 3;
+    let (phase, message, _) = says(&observed);
     assert_eq!(phase, ClusterPhase::Updating);
     assert!(message.contains("1 have a vote, and 3 will"), "{message}");
     let mut cluster = cluster();

@@ -6,7 +6,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::PostParams;
 use kube::{Api, Client, Resource, ResourceExt};
 
-use crate::api::{MANAGER, quickly};
+use crate::api::{MANAGER, with_timeout};
 
 /// A reference to a pod.
 pub fn of_pod(pod: &Pod) -> ObjectReference {
@@ -55,7 +55,7 @@ pub async fn warn(client: &Client, object: ObjectReference, reason: &str, messag
         ..Event::default()
     };
     let api: Api<Event> = Api::namespaced(client.clone(), &namespace);
-    if let Err(error) = quickly(api.create(&PostParams::default(), &event)).await {
+    if let Err(error) = with_timeout(api.create(&PostParams::default(), &event)).await {
         tracing::debug!(%error, reason, "an event cannot be created");
     }
 }

@@ -33,7 +33,7 @@ struct Renewal {
 
 /// The last renewal of a node.
 #[derive(Clone, Copy, Debug)]
-struct Beat {
+struct Heartbeat {
     renewal: Renewal,
     /// The first answer with it, and the last question whose answer had it.
     since: Instant,
@@ -42,7 +42,7 @@ struct Beat {
     has_moved: bool,
 }
 
-impl Beat {
+impl Heartbeat {
     fn age(&self) -> Duration {
         self.until.saturating_duration_since(self.since)
     }
@@ -62,7 +62,7 @@ impl Beat {
 pub struct Leases {
     /// The last answer of the API server.
     answered: Option<Instant>,
-    nodes: BTreeMap<String, Beat>,
+    nodes: BTreeMap<String, Heartbeat>,
 }
 
 /// The state of all nodes, by their Leases.
@@ -88,8 +88,8 @@ impl Leases {
         for lease in leases {
             let (Some(node), renewal) = (&lease.metadata.name, renewal(lease)) else { continue };
             let beat = match before.remove(node) {
-                Some(beat) if beat.renewal == renewal => Beat { until: asked, ..beat },
-                other => Beat { renewal, since: answered, until: answered, has_moved: other.is_some() },
+                Some(beat) if beat.renewal == renewal => Heartbeat { until: asked, ..beat },
+                other => Heartbeat { renewal, since: answered, until: answered, has_moved: other.is_some() },
             };
             self.nodes.insert(node.clone(), beat);
         }
@@ -105,11 +105,11 @@ impl Leases {
         if self.answered.is_none_or(|answered| now.saturating_duration_since(answered) > GAP_MAX) {
             return Nodes::default();
         }
-        let named = |which: &dyn Fn(&Beat) -> bool| -> BTreeSet<String> {
+        let named = |which: &dyn Fn(&Heartbeat) -> bool| -> BTreeSet<String> {
             self.nodes.iter().filter(|(_, beat)| which(beat)).map(|(node, _)| node.clone()).collect()
         };
         let alive = named(&|beat| beat.has_moved && beat.age() <= beat.period_max());
-        let (all, silent) = (self.nodes.len(), named(&Beat::is_silent).len());
+        let (all, silent) = (self.nodes.len(), named(&Heartbeat::is_silent).len());
         let most = (all * LOST_PERCENT_MAX / 100).max(1);
         let too_many = (silent > most).then_some((silent, all));
         // The last renewals of nodes that fail together are up to a period apart. So a silent node counts as lost only once the others have

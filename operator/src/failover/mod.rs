@@ -20,7 +20,7 @@ use kube::Api;
 use kube::api::ListParams;
 
 use crate::Operator;
-use crate::api::{quickly, reason};
+use crate::api::{reason, with_timeout};
 use crate::failover::leases::{Leases, Nodes};
 
 /// The namespace of the Leases that kubelets renew.
@@ -31,9 +31,9 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 /// The Leases of all nodes, as this operator has observed them.
 #[derive(Default)]
-pub struct Watch(Mutex<Leases>);
+pub struct NodeLeases(Mutex<Leases>);
 
-impl Watch {
+impl NodeLeases {
     fn leases(&self) -> MutexGuard<'_, Leases> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -52,7 +52,7 @@ pub async fn observe(operator: &Operator) {
     loop {
         let asked = Instant::now();
         // Without a resourceVersion the list is not read from a cache: it has every renewal that was finished before.
-        let listed = quickly(api.list(&ListParams::default())).await;
+        let listed = with_timeout(api.list(&ListParams::default())).await;
         let answered = Instant::now();
         match listed {
             Ok(all) => operator.nodes.leases().note(asked, answered, &all.items),

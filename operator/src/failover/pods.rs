@@ -8,7 +8,7 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use crate::users::claim_of;
+use crate::uninstall_check::claim_of;
 
 /// The annotation of pods by which they opt out: with any value but `enabled`.
 const ANNOTATION: &str = "holdfast.io/failover";
@@ -25,7 +25,7 @@ pub type Claims<'a> = BTreeMap<(&'a str, &'a str), &'a PersistentVolume>;
 
 /// Why a pod is not deleted.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Stays {
+pub enum SkipReason {
     /// Its volumes are of other drivers, or it has none.
     #[error("it uses no volume of Holdfast")]
     UsesNone,
@@ -63,7 +63,7 @@ pub fn controller(pod: &Pod) -> Option<&OwnerReference> {
 }
 
 /// The volumes that have to be fenced before the pod is deleted; `id` is the cluster's.
-pub fn to_fence(pod: &Pod, claims: &Claims<'_>, id: Uuid) -> Result<Vec<u32>, Stays> {
+pub fn to_fence(pod: &Pod, claims: &Claims<'_>, id: Uuid) -> Result<Vec<u32>, SkipReason> {
     let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
     let (mut ours, mut foreign) = (Vec::new(), None);
     for volume in volumes(pod) {
@@ -78,12 +78,12 @@ pub fn to_fence(pod: &Pod, claims: &Claims<'_>, id: Uuid) -> Result<Vec<u32>, St
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     let wish = pod.annotations().get(ANNOTATION);
     match (controller(pod), foreign) {
-        _ if ours.is_empty() => Err(Stays::UsesNone),
-        _ if matches!(phase, Some("Succeeded" | "Failed")) => Err(Stays::HasEnded),
-        _ if wish.is_some_and(|wish| wish != "enabled") => Err(Stays::OptedOut),
-        (None, _) => Err(Stays::NoController),
-        (Some(owner), _) if OF_NODE.contains(&owner.kind.as_str()) => Err(Stays::NoController),
-        (_, Some(foreign)) => Err(Stays::Foreign(foreign)),
+        _ if ours.is_empty() => Err(SkipReason::UsesNone),
+        _ if matches!(phase, Some("Succeeded" | "Failed")) => Err(SkipReason::HasEnded),
+        _ if wish.is_some_and(|wish| wish != "enabled") => Err(SkipReason::OptedOut),
+        (None, _) => Err(SkipReason::NoController),
+        (Some(owner), _) if OF_NODE.contains(&owner.kind.as_str()) => Err(SkipReason::NoController),
+        (_, Some(foreign)) => Err(SkipReason::Foreign(foreign)),
         (Some(_), None) => Ok(ours),
     }
 }

@@ -2,7 +2,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use super::{Stays, by_claims, to_fence};
+use super::{SkipReason, by_claims, to_fence};
 
 const ID: Uuid = Uuid::from_u128(7);
 
@@ -22,7 +22,7 @@ fn claim(name: &str) -> Value {
 }
 
 /// The decision about a pod of a StatefulSet with these volumes; `more` replaces fields by their paths.
-fn decide(volumes: &[Value], more: &Value) -> Result<Vec<u32>, Stays> {
+fn decide(volumes: &[Value], more: &Value) -> Result<Vec<u32>, SkipReason> {
     let ours = |number: u32| csi("csi.holdfast.io", &format!("v1.{ID}.{number}"));
     let other_cluster = csi("csi.holdfast.io", &format!("v1.{}.3", Uuid::from_u128(8)));
     let mut shared = csi("csi.example.com", "x");
@@ -78,24 +78,24 @@ fn a_pod_stays_if_a_writable_volume_cannot_be_fenced() {
         json!({"name": "nfs", "nfs": {"server": "s", "path": "/"}}),
     ] {
         let name = other["name"].as_str().expect("a name").to_owned();
-        assert_eq!(decide(&[claim("data"), other], &json!({})), Err(Stays::Foreign(name)));
+        assert_eq!(decide(&[claim("data"), other], &json!({})), Err(SkipReason::Foreign(name)));
     }
 }
 
 #[test]
 fn a_pod_stays_without_a_controller_or_if_it_opted_out() {
     let with = |path: &str, value: Value| decide(&[claim("data")], &json!({path: value}));
-    assert_eq!(with("/metadata/ownerReferences", json!([])), Err(Stays::NoController));
-    assert_eq!(with("/metadata/ownerReferences/0/controller", json!(false)), Err(Stays::NoController));
-    assert_eq!(with("/metadata/ownerReferences/0/kind", json!("DaemonSet")), Err(Stays::NoController));
-    assert_eq!(with("/status/phase", json!("Succeeded")), Err(Stays::HasEnded));
+    assert_eq!(with("/metadata/ownerReferences", json!([])), Err(SkipReason::NoController));
+    assert_eq!(with("/metadata/ownerReferences/0/controller", json!(false)), Err(SkipReason::NoController));
+    assert_eq!(with("/metadata/ownerReferences/0/kind", json!("DaemonSet")), Err(SkipReason::NoController));
+    assert_eq!(with("/status/phase", json!("Succeeded")), Err(SkipReason::HasEnded));
     let annotated = |wish: &str| {
         let metadata = json!({"namespace": "apps", "name": "db-0", "annotations": {"holdfast.io/failover": wish},
             "ownerReferences": [{"apiVersion": "v1", "kind": "ReplicaSet", "name": "r", "uid": "u", "controller": true}]});
         with("/metadata", metadata)
     };
-    assert_eq!(annotated("disabled"), Err(Stays::OptedOut));
-    assert_eq!(annotated("Off"), Err(Stays::OptedOut));
+    assert_eq!(annotated("disabled"), Err(SkipReason::OptedOut));
+    assert_eq!(annotated("Off"), Err(SkipReason::OptedOut));
     assert_eq!(annotated("enabled"), Ok(vec![3]));
 }
 
@@ -104,6 +104,6 @@ fn pods_without_volumes_of_the_cluster_are_ignored() {
     for volumes in
         [vec![], vec![claim("foreign")], vec![claim("old")], vec![json!({"name": "a", "emptyDir": {}})]]
     {
-        assert_eq!(decide(&volumes, &json!({})), Err(Stays::UsesNone));
+        assert_eq!(decide(&volumes, &json!({})), Err(SkipReason::UsesNone));
     }
 }

@@ -8,10 +8,10 @@ use kube::api::{DeleteParams, ListParams, Preconditions};
 use kube::{Api, ResourceExt};
 use volume_api::{Kind, Order};
 
-use super::pods::{self, Stays};
+use super::pods::{self, SkipReason};
 use super::{INTERVAL, events, taint};
 use crate::Operator;
-use crate::api::{ApiError, quickly};
+use crate::api::{ApiError, with_timeout};
 use crate::office::{Open, OrderError};
 
 /// A lost node is looked at again after this: a pod that tolerates every taint may be scheduled there again.
@@ -50,7 +50,7 @@ pub async fn run(operator: &Operator) {
 /// Whether a step succeeded. An error is logged and counted, and holds up no other node or pod: the next round repeats the step.
 fn is_done(step: Result<(), RoundError>, operator: &Operator) -> bool {
     if let Err(error) = &step {
-        operator.figures.failed();
+        operator.metrics.failed();
         tracing::warn!(%error, "failover of pods failed and is retried");
     }
     step.is_ok()
@@ -97,7 +97,7 @@ impl Rounds {
     async fn fail_over(&mut self, node: &str, operator: &Operator) -> Result<(), RoundError> {
         let api: Api<Pod> = Api::all(operator.client.clone());
         let of_node = ListParams::default().fields(&format!("spec.nodeName={node}"));
-        let all = quickly(api.list(&of_node)).await;
+        let all = with_timeout(api.list(&of_node)).await;
         let all = all.map_err(|cause| ApiError::new::<Pod>("list", "of a node", cause))?.items;
         if !all.iter().any(pods::has_claims) {
             return Ok(());
@@ -105,7 +105,7 @@ impl Rounds {
         let office = operator.office.now();
         let office = office.ok_or_else(|| OrderError::Away("the cluster is not created yet".to_owned()))?;
         let api: Api<PersistentVolume> = Api::all(operator.client.clone());
-        let volumes = quickly(api.list(&ListParams::default())).await;
+        let volumes = with_timeout(api.list(&ListParams::default())).await;
         let volumes =
             volumes.map_err(|cause| ApiError::new::<PersistentVolume>("list", "of all", cause))?.items;
         let claims = pods::by_claims(&volumes);
@@ -152,8 +152,8 @@ impl Rounds {
     }
 
     /// Reports once why a pod with our volumes stays, unless its annotation asks for that.
-    async fn report(&mut self, pod: &Pod, node: &str, why: &Stays, operator: &Operator) {
-        let is_unwanted = matches!(why, Stays::NoController | Stays::Foreign(_));
+    async fn report(&mut self, pod: &Pod, node: &str, why: &SkipReason, operator: &Operator) {
+        let is_unwanted = matches!(why, SkipReason::NoController | SkipReason::Foreign(_));
         if is_unwanted && self.reported.insert(pod.uid().unwrap_or_default()) {
             let message = format!("node {node} is silent, and this pod is not moved to another one: {why}");
             events::warn(&operator.client, events::of_pod(pod), "NoFailover", message).await;
@@ -171,12 +171,12 @@ async fn delete(pod: &Pod, node: &str, operator: &Operator) -> Result<(), ApiErr
         preconditions: Some(unchanged),
         ..DeleteParams::default()
     };
-    match quickly(api.delete(&name, &params)).await {
+    match with_timeout(api.delete(&name, &params)).await {
         // Deleted or changed meanwhile: the next round sees what is left.
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => return Ok(()),
         deleted => drop(deleted.map_err(|cause| ApiError::new::<Pod>("delete", &name, cause))?),
     }
-    operator.figures.failed_over();
+    operator.metrics.failed_over();
     let message = format!(
         "deleted pod {namespace}/{name}, so that a new one starts on another node: node {node} is lost, and its access to the pod's volumes is fenced"
     );

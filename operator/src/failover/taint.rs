@@ -7,7 +7,7 @@ use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 
-use crate::api::{ApiError, quickly};
+use crate::api::{ApiError, with_timeout};
 
 /// The key. The effect is `NoSchedule`, which does not evict running pods.
 const KEY: &str = "holdfast.io/lost";
@@ -26,7 +26,7 @@ pub async fn set(client: &Client, name: &str, is_lost: bool) -> Result<(), ApiEr
     // Optimistic locking: Kubernetes changes the same list.
     let patch = json!({"metadata": {"resourceVersion": node.resource_version()}, "spec": {"taints": taints}});
     let api: Api<Node> = Api::all(client.clone());
-    let patched = quickly(api.patch(name, &PatchParams::default(), &Patch::Merge(patch))).await;
+    let patched = with_timeout(api.patch(name, &PatchParams::default(), &Patch::Merge(patch))).await;
     patched.map_err(|cause| ApiError::new::<Node>("taint", name, cause))?;
     tracing::info!(node = name, is_lost, "the taint of a node is changed");
     Ok(())
@@ -34,7 +34,7 @@ pub async fn set(client: &Client, name: &str, is_lost: bool) -> Result<(), ApiEr
 
 async fn list(client: &Client, which: &ListParams) -> Result<Vec<Node>, ApiError> {
     let api: Api<Node> = Api::all(client.clone());
-    let nodes = quickly(api.list(which)).await;
+    let nodes = with_timeout(api.list(which)).await;
     Ok(nodes.map_err(|cause| ApiError::new::<Node>("list", "of all", cause))?.items)
 }
 

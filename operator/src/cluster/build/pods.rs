@@ -3,9 +3,9 @@
 use k8s_api::{Cluster, Resources};
 use serde_json::{Value, json};
 
-use super::scheduling::{only_where_it_runs, schedule, wishes};
-use super::{KNOWN, METADATA_PORT, Part, Plan, labels, name, selector};
-use crate::cluster::home::HOME_SIZE;
+use super::scheduling::{pod_options, require_architecture, schedule};
+use super::{Component, KNOWN, METADATA_PORT, Plan, labels, name, selector};
+use crate::cluster::metadata_volumes::VOLUME_SIZE;
 use crate::settings::Settings;
 
 /// The host path that holds all data of Holdfast on a node.
@@ -28,9 +28,9 @@ const TOKEN_SECONDS: u32 = 3600;
 const CATCH_UP_SECONDS: u32 = 10;
 
 /// The StatefulSet or DaemonSet of a part.
-pub fn workload(plan: &Plan<'_>, part: Part) -> Value {
+pub fn workload(plan: &Plan<'_>, part: Component) -> Value {
     let (cluster, component) = (plan.cluster, part.as_str());
-    let is_one = part == Part::Metadata;
+    let is_one = part == Component::Metadata;
     let mut spec = json!({
         "selector": {"matchLabels": selector(cluster, component)},
         "template": {
@@ -56,13 +56,13 @@ pub fn workload(plan: &Plan<'_>, part: Part) -> Value {
             "spec": {
                 "accessModes": ["ReadWriteOnce"],
                 "storageClassName": "",
-                "resources": {"requests": {"storage": HOME_SIZE}},
+                "resources": {"requests": {"storage": VOLUME_SIZE}},
             },
         }]);
     } else {
         spec["updateStrategy"] = json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 1}});
     }
-    if part == Part::Agent {
+    if part == Component::Agent {
         spec["minReadySeconds"] = json!(CATCH_UP_SECONDS);
     }
     json!({
@@ -73,7 +73,7 @@ pub fn workload(plan: &Plan<'_>, part: Part) -> Value {
     })
 }
 
-fn pod(plan: &Plan<'_>, part: Part) -> Value {
+fn pod(plan: &Plan<'_>, part: Component) -> Value {
     let (spec, component) = (&plan.cluster.spec, part.as_str());
     let mut volumes = vec![
         json!({"name": "certs", "hostPath": on_node(&format!("certs/{component}"))}),
@@ -93,16 +93,16 @@ fn pod(plan: &Plan<'_>, part: Part) -> Value {
         json!({"name": "tmp", "mountPath": "/tmp"}),
     ];
     volumes.push(json!({"name": "tmp", "emptyDir": {}}));
-    if part != Part::Metadata {
+    if part != Component::Metadata {
         volumes.push(json!({"name": "data", "hostPath": on_node(component)}));
     }
     let has_devices =
-        part == Part::Agent && spec.storage.as_ref().is_some_and(|storage| !storage.devices.is_empty());
+        part == Component::Agent && spec.storage.as_ref().is_some_and(|storage| !storage.devices.is_empty());
     if has_devices {
         volumes.push(json!({"name": "dev", "hostPath": {"path": "/dev"}}));
         mounts.push(json!({"name": "dev", "mountPath": "/dev"}));
     }
-    if part == Part::Client {
+    if part == Component::Client {
         volumes
             .push(json!({"name": "run", "hostPath": {"path": "/run/holdfast", "type": "DirectoryOrCreate"}}));
         mounts.push(json!({"name": "run", "mountPath": "/run/holdfast"}));
@@ -111,7 +111,7 @@ fn pod(plan: &Plan<'_>, part: Part) -> Value {
         "serviceAccountName": name(plan.cluster, component),
         "automountServiceAccountToken": false,
         "enableServiceLinks": false,
-        "terminationGracePeriodSeconds": if part == Part::Client { 90 } else { 60 },
+        "terminationGracePeriodSeconds": if part == Component::Client { 90 } else { 60 },
         "containers": [{
             "name": component,
             "image": image(plan.cluster, plan.settings),
@@ -119,7 +119,7 @@ fn pod(plan: &Plan<'_>, part: Part) -> Value {
             "command": command(plan, part),
             "env": environment(plan.cluster, part),
             "ports": [{"name": "metrics", "containerPort": METRICS_PORT, "protocol": "TCP"}],
-            "resources": needs(wishes(spec, part).resources, part),
+            "resources": needs(pod_options(spec, part).resources, part),
             "securityContext": if has_devices { json!({"privileged": true}) } else { rights(part) },
             // The last error of a container is then in the status of its pod, and from there in the Cluster's.
             "terminationMessagePolicy": "FallbackToLogsOnError",
@@ -133,20 +133,20 @@ fn pod(plan: &Plan<'_>, part: Part) -> Value {
         "volumes": volumes,
     });
     schedule(&mut pod, plan.cluster, part, plan.settings);
-    if part == Part::Client {
+    if part == Component::Client {
         // FUSE requests carry the PIDs of their callers as this PID namespace numbers them.
         pod["hostPID"] = json!(true);
     }
     with_secrets(pod, plan.settings)
 }
 
-fn environment(cluster: &Cluster, part: Part) -> Value {
+fn environment(cluster: &Cluster, part: Component) -> Value {
     let field =
         |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
     let node = field("NODE", "spec.nodeName");
     match part {
-        Part::Agent | Part::Client => json!([node, field("POD_IP", "status.podIP")]),
-        Part::Metadata => json!([
+        Component::Agent | Component::Client => json!([node, field("POD_IP", "status.podIP")]),
+        Component::Metadata => json!([
             node,
             field("REPLICA", "metadata.labels['apps.kubernetes.io/pod-index']"),
             {"name": "REPLICAS", "valueFrom": {"configMapKeyRef": {"name": name(cluster, "trust"), "key": "replicas"}}},
@@ -170,13 +170,13 @@ fn with_secrets(mut pod: Value, settings: &Settings) -> Value {
     pod
 }
 
-fn command(plan: &Plan<'_>, part: Part) -> Vec<String> {
+fn command(plan: &Plan<'_>, part: Component) -> Vec<String> {
     let words = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
     let (component, known) = (part.as_str(), plan.replicas[..KNOWN].join(","));
     let mut command = words(match part {
-        Part::Metadata => "holdfast metadata serve",
-        Part::Agent => "holdfast agent",
-        Part::Client => "holdfast up --run=/run/holdfast",
+        Component::Metadata => "holdfast metadata serve",
+        Component::Agent => "holdfast agent",
+        Component::Client => "holdfast up --run=/run/holdfast",
     });
     command.extend([
         format!("--data={ON_NODE}/{component}"),
@@ -187,11 +187,11 @@ fn command(plan: &Plan<'_>, part: Part) -> Vec<String> {
         format!("--metrics=0.0.0.0:{METRICS_PORT}"),
     ]);
     match part {
-        Part::Metadata => {
+        Component::Metadata => {
             command.push(format!("--listen=0.0.0.0:{METADATA_PORT}"));
             command.extend(["--replicas=$(REPLICAS)", "--replica=$(REPLICA)"].map(str::to_owned));
         }
-        Part::Agent => {
+        Component::Agent => {
             command.push(format!("--metadata={known}"));
             command.push(format!("--listen=0.0.0.0:{AGENT_PORT}"));
             command.push(format!("--advertise=$(POD_IP):{AGENT_PORT}"));
@@ -201,17 +201,17 @@ fn command(plan: &Plan<'_>, part: Part) -> Vec<String> {
             command.extend(devices.map(|device| format!("--device={device}")));
             command.extend(size.and_then(|size| size.bytes()).map(|bytes| format!("--capacity={bytes}")));
         }
-        Part::Client => command.push(format!("--metadata={known}")),
+        Component::Client => command.push(format!("--metadata={known}")),
     }
     command
 }
 
 /// Resource requests and limits. The default requests what an idle component takes, with room for work.
-fn needs(asked: Option<&Resources>, part: Part) -> Value {
+fn needs(asked: Option<&Resources>, part: Component) -> Value {
     match asked.filter(|asked| !asked.is_default()) {
         Some(asked) => json!(asked),
         None => {
-            let memory = if part == Part::Agent { "128Mi" } else { "256Mi" };
+            let memory = if part == Component::Agent { "128Mi" } else { "256Mi" };
             json!({"requests": {"cpu": "100m", "memory": memory}})
         }
     }
@@ -219,15 +219,15 @@ fn needs(asked: Option<&Resources>, part: Part) -> Value {
 
 /// The security context: root, which owns the host paths. Agents run unconfined, since the default seccomp profiles of container
 /// runtimes forbid io_uring.
-fn rights(part: Part) -> Value {
+fn rights(part: Component) -> Value {
     match part {
-        Part::Client => json!({"privileged": true}),
-        Part::Metadata | Part::Agent => json!({
+        Component::Client => json!({"privileged": true}),
+        Component::Metadata | Component::Agent => json!({
             "runAsUser": 0,
             "allowPrivilegeEscalation": false,
             "readOnlyRootFilesystem": true,
             "capabilities": {"drop": ["ALL"]},
-            "seccompProfile": {"type": if part == Part::Agent { "Unconfined" } else { "RuntimeDefault" }},
+            "seccompProfile": {"type": if part == Component::Agent { "Unconfined" } else { "RuntimeDefault" }},
         }),
     }
 }
@@ -245,7 +245,7 @@ pub fn erasing(cluster: &Cluster, id: uuid::Uuid, settings: &Settings) -> Value 
             "image": image(cluster, settings),
             "imagePullPolicy": settings.pull_policy,
             "command": ["holdfast", "operator", "erase", format!("--cluster={id}"), format!("--dir={ON_NODE}")],
-            "securityContext": rights(Part::Metadata),
+            "securityContext": rights(Component::Metadata),
             "terminationMessagePolicy": "FallbackToLogsOnError",
             "volumeMounts": [{"name": "data", "mountPath": ON_NODE}],
         }],
@@ -255,13 +255,13 @@ pub fn erasing(cluster: &Cluster, id: uuid::Uuid, settings: &Settings) -> Value 
             "imagePullPolicy": settings.pull_policy,
             "command": ["holdfast", "operator", "idle"],
             "resources": {"requests": {"cpu": "1m", "memory": "8Mi"}},
-            "securityContext": rights(Part::Metadata),
+            "securityContext": rights(Component::Metadata),
         }],
         "volumes": [
             {"name": "data", "hostPath": {"path": ON_NODE, "type": "DirectoryOrCreate"}},
         ],
     });
-    only_where_it_runs(&mut pod, settings);
+    require_architecture(&mut pod, settings);
     json!({
         "apiVersion": "apps/v1",
         "kind": "DaemonSet",

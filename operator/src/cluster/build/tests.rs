@@ -6,7 +6,7 @@ use kube::api::ObjectMeta;
 use serde_json::Value;
 use uuid::Uuid;
 
-use super::{Part, Plan, disruption_budget, erasing, host_and_port, services, trust, workload};
+use super::{Component, Plan, disruption_budget, erasing, host_and_port, services, trust, workload};
 use crate::settings::Settings;
 
 fn with_plan(spec: ClusterSpec, see: impl Fn(&Plan<'_>)) {
@@ -26,7 +26,7 @@ fn with_plan(spec: ClusterSpec, see: impl Fn(&Plan<'_>)) {
         id: Uuid::from_u128(7),
         identity: "10.0.0.1:7400".into(),
         authority: "PEM",
-        begun: false,
+        initialized: false,
         replicas: &["10.0.0.2:7400", "10.0.0.3:7400", "10.0.0.4:7400"].map(str::to_owned),
         pods: 1,
     });
@@ -39,9 +39,10 @@ fn container(workload: &Value) -> &Value {
 #[test]
 fn every_part_is_a_kind_that_kubernetes_knows() {
     with_plan(ClusterSpec::default(), |plan| {
-        let set: StatefulSet = serde_json::from_value(workload(plan, Part::Metadata)).expect("a StatefulSet");
+        let set: StatefulSet =
+            serde_json::from_value(workload(plan, Component::Metadata)).expect("a StatefulSet");
         assert_eq!(set.spec.and_then(|spec| spec.replicas), Some(1));
-        for part in [Part::Agent, Part::Client] {
+        for part in [Component::Agent, Component::Client] {
             let set: DaemonSet = serde_json::from_value(workload(plan, part)).expect("a DaemonSet");
             let pod = set.spec.and_then(|spec| spec.template.spec).expect("a pod");
             assert_eq!(pod.image_pull_secrets.expect("secrets")[0].name, "pull");
@@ -60,13 +61,13 @@ fn what_the_resource_says_reaches_the_pods() {
     };
     let spec = ClusterSpec { image: Some("mine:2".into()), storage: Some(storage), ..ClusterSpec::default() };
     with_plan(spec, |plan| {
-        let agent = workload(plan, Part::Agent);
+        let agent = workload(plan, Component::Agent);
         assert_eq!(agent["spec"]["template"]["spec"]["nodeSelector"]["disks"], "many");
         let command = container(&agent)["command"].to_string();
         assert!(command.contains("--capacity=1610612736"), "{command}");
         assert_eq!(container(&agent)["image"], "mine:2");
         // Only storage nodes are chosen by it: every node has mounts.
-        assert!(workload(plan, Part::Client)["spec"]["template"]["spec"].get("nodeSelector").is_none());
+        assert!(workload(plan, Component::Client)["spec"]["template"]["spec"].get("nodeSelector").is_none());
     });
 }
 
@@ -88,7 +89,7 @@ fn every_part_takes_the_same_wishes_and_has_the_same_defaults() {
         client: Some(Client { tolerations, priority_class_name, ..Client::default() }),
         ..ClusterSpec::default()
     };
-    let parts = [Part::Metadata, Part::Agent, Part::Client];
+    let parts = [Component::Metadata, Component::Agent, Component::Client];
     with_plan(spec, |plan| {
         for pod in parts.map(|part| workload(plan, part)["spec"]["template"]["spec"].clone()) {
             assert_eq!(pod["tolerations"][0]["key"], "gpu");
@@ -109,7 +110,8 @@ fn every_part_takes_the_same_wishes_and_has_the_same_defaults() {
 #[test]
 fn pods_are_asked_only_where_the_image_runs() {
     with_plan(ClusterSpec::default(), |plan| {
-        let sets = [Part::Metadata, Part::Agent, Part::Client].map(|part| workload(plan, part));
+        let sets =
+            [Component::Metadata, Component::Agent, Component::Client].map(|part| workload(plan, part));
         for set in sets.into_iter().chain([erasing(plan.cluster, plan.id, plan.settings)]) {
             let affinity = set["spec"]["template"]["spec"]["affinity"].to_string();
             assert!(
@@ -123,7 +125,9 @@ fn pods_are_asked_only_where_the_image_runs() {
 #[test]
 fn only_what_serves_mounts_is_privileged() {
     with_plan(ClusterSpec::default(), |plan| {
-        for (part, privileged) in [(Part::Metadata, false), (Part::Agent, false), (Part::Client, true)] {
+        for (part, privileged) in
+            [(Component::Metadata, false), (Component::Agent, false), (Component::Client, true)]
+        {
             let workload = workload(plan, part);
             assert_eq!(container(&workload)["securityContext"]["privileged"] == true, privileged, "{part:?}");
         }
@@ -133,7 +137,7 @@ fn only_what_serves_mounts_is_privileged() {
 #[test]
 fn a_rolling_update_leaves_each_agent_time_to_catch_up() {
     with_plan(ClusterSpec::default(), |plan| {
-        let spec = workload(plan, Part::Agent)["spec"].clone();
+        let spec = workload(plan, Component::Agent)["spec"].clone();
         assert_eq!(spec["minReadySeconds"], 10);
         assert_eq!(spec["updateStrategy"]["type"], "RollingUpdate", "for `kubectl rollout status`");
     });
@@ -144,7 +148,7 @@ fn replicas_are_told_where_the_others_are_and_whether_there_were_metadata() {
     with_plan(ClusterSpec::default(), |plan| {
         let data = trust(plan)["data"].clone();
         assert!(data.get("begun").is_none() && data["replicas"] == "10.0.0.2:7400");
-        let data = trust(&Plan { begun: true, pods: 3, ..plan.clone() })["data"].clone();
+        let data = trust(&Plan { initialized: true, pods: 3, ..plan.clone() })["data"].clone();
         assert!(data.get("begun").is_some());
         assert_eq!(data["replicas"], "10.0.0.2:7400,10.0.0.3:7400,10.0.0.4:7400");
     });
@@ -154,11 +158,11 @@ fn replicas_are_told_where_the_others_are_and_whether_there_were_metadata() {
 fn more_replicas_change_no_pod_template() {
     with_plan(ClusterSpec::default(), |one| {
         let addresses = (2..7).map(|host| format!("10.0.0.{host}:7400")).collect::<Vec<_>>();
-        let five = Plan { pods: 5, begun: true, replicas: &addresses, ..one.clone() };
-        for part in [Part::Metadata, Part::Agent, Part::Client] {
+        let five = Plan { pods: 5, initialized: true, replicas: &addresses, ..one.clone() };
+        for part in [Component::Metadata, Component::Agent, Component::Client] {
             assert_eq!(workload(one, part)["spec"]["template"], workload(&five, part)["spec"]["template"]);
         }
-        assert_eq!(workload(&five, Part::Metadata)["spec"]["replicas"], 5);
+        assert_eq!(workload(&five, Component::Metadata)["spec"]["replicas"], 5);
     });
 }
 

@@ -22,10 +22,10 @@ use crate::api::reason;
 use crate::volume::NUMBER;
 
 /// How long an order waits for the operator. The CSI sidecars time out after 30 s, and retry.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The provisioner: answers the orders of the CSI driver in the place of an engine.
-struct Claims {
+struct Provisioner {
     client: Client,
     namespace: String,
     runtime: Handle,
@@ -33,12 +33,12 @@ struct Claims {
 
 /// Takes orders at `socket`, for as long as the process lives.
 pub async fn serve(namespace: String, socket: &Path) -> anyhow::Result<()> {
-    let claims = Claims { client: crate::connect().await?, namespace, runtime: Handle::current() };
+    let provisioner = Provisioner { client: crate::connect().await?, namespace, runtime: Handle::current() };
     let listener = volume_api::bind(socket).with_context(|| format!("listen on {}", socket.display()))?;
-    volume_api::serve(listener, Arc::new(claims)).context("start a thread")
+    volume_api::serve(listener, Arc::new(provisioner)).context("start a thread")
 }
 
-impl Obey for Claims {
+impl Obey for Provisioner {
     fn obey(&self, order: Order, _: Option<OwnedFd>) -> Result<Answer, Refusal> {
         self.runtime.block_on(async {
             match order {
@@ -55,7 +55,7 @@ impl Obey for Claims {
                 Order::Grow { volume, bytes } => self.grow(volume, bytes).await,
                 Order::Volume { volume } => {
                     let resource = self.find(volume).await?.ok_or_else(|| missing(volume))?;
-                    Ok(Answer::Volume(control_volume(&resource)?))
+                    Ok(Answer::Volume(api_volume(&resource)?))
                 }
                 Order::Volumes { after, most } => self.list(after, most).await,
                 Order::Attach { .. }
@@ -70,14 +70,14 @@ impl Obey for Claims {
     }
 }
 
-impl Claims {
+impl Provisioner {
     fn volumes(&self) -> Api<Volume> {
         Api::namespaced(self.client.clone(), &self.namespace)
     }
 
     async fn cluster(&self) -> Result<String, Refusal> {
         let api: Api<Cluster> = Api::namespaced(self.client.clone(), &self.namespace);
-        let all = api.list(&ListParams::default()).await.map_err(later)?.items;
+        let all = api.list(&ListParams::default()).await.map_err(api_failure)?.items;
         let id = all.iter().find_map(|cluster| cluster.status.as_ref()?.cluster_id.clone());
         id.ok_or_else(|| {
             let why = all.iter().find_map(|cluster| cluster.status.as_ref()?.message.clone());
@@ -96,7 +96,7 @@ impl Claims {
             Err(kube::Error::Api(status)) if status.code == 422 => {
                 return Err(Refusal::new(Kind::Invalid, status.message));
             }
-            Err(error) => return Err(later(error)),
+            Err(error) => return Err(api_failure(error)),
         };
         let is_final = |volume: Option<&Volume>| {
             volume.is_some_and(|volume| {
@@ -130,11 +130,11 @@ impl Claims {
             );
             return Err(Refusal::new(Kind::Exists, why));
         }
-        Ok(Answer::Volume(control_volume(&volume)?))
+        Ok(Answer::Volume(api_volume(&volume)?))
     }
 
     async fn delete(&self, number: u32) -> Result<Answer, Refusal> {
-        self.must_be_free(number).await?;
+        self.ensure_unreferenced(number).await?;
         let api = self.volumes();
         let name = match self.find(number).await? {
             Some(volume) => volume.name_any(),
@@ -149,7 +149,7 @@ impl Claims {
                 };
                 match api.create(&PostParams::default(), &Volume::new(&name, spec)).await {
                     Err(kube::Error::Api(status)) if status.code == 409 => {}
-                    made => drop(made.map_err(later)?),
+                    made => drop(made.map_err(api_failure)?),
                 }
                 name
             }
@@ -157,7 +157,7 @@ impl Claims {
         let patch = json!({"spec": {"erase": true}});
         match api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await {
             Err(kube::Error::Api(status)) if status.code == 404 => return Ok(Answer::Done),
-            patched => drop(patched.map_err(later)?),
+            patched => drop(patched.map_err(api_failure)?),
         }
         let is_final = |volume: Option<&Volume>| volume.is_none_or(|volume| refused(volume).is_some());
         match self.wait(&name, is_final).await? {
@@ -167,10 +167,10 @@ impl Claims {
     }
 
     /// Refuses to delete a volume that another PersistentVolume has too.
-    async fn must_be_free(&self, number: u32) -> Result<(), Refusal> {
+    async fn ensure_unreferenced(&self, number: u32) -> Result<(), Refusal> {
         let handle = format!("v1.{}.{number}", self.cluster().await?);
         let api: Api<PersistentVolume> = Api::all(self.client.clone());
-        let all = api.list(&ListParams::default()).await.map_err(later)?;
+        let all = api.list(&ListParams::default()).await.map_err(api_failure)?;
         match all.items.iter().find(|volume| has_volume(volume, &handle)) {
             None => Ok(()),
             Some(other) => Err(Refusal::new(
@@ -191,19 +191,19 @@ impl Claims {
             self.volumes()
                 .patch(&name, &PatchParams::default(), &Patch::Merge(patch))
                 .await
-                .map_err(later)?;
+                .map_err(api_failure)?;
         }
         let has_grown = |volume: Option<&Volume>| {
             let has = volume.and_then(|volume| volume.status.as_ref()?.capacity_bytes);
             volume.is_none() || has.is_some_and(|has| has as u64 >= bytes)
         };
         let volume = self.wait(&name, has_grown).await?.ok_or_else(|| missing(number))?;
-        Ok(Answer::Volume(control_volume(&volume)?))
+        Ok(Answer::Volume(api_volume(&volume)?))
     }
 
     async fn list(&self, after: u32, most: u32) -> Result<Answer, Refusal> {
-        let all = self.volumes().list(&ListParams::default().labels(NUMBER)).await.map_err(later)?;
-        let mut volumes: Vec<_> = all.items.iter().filter_map(|one| control_volume(one).ok()).collect();
+        let all = self.volumes().list(&ListParams::default().labels(NUMBER)).await.map_err(api_failure)?;
+        let mut volumes: Vec<_> = all.items.iter().filter_map(|one| api_volume(one).ok()).collect();
         volumes.retain(|volume| volume.id > after);
         volumes.sort_by_key(|volume| volume.id);
         // A packet has room for this many.
@@ -214,7 +214,7 @@ impl Claims {
     /// The Volume resource with this number, by its label.
     async fn find(&self, number: u32) -> Result<Option<Volume>, Refusal> {
         let by_number = ListParams::default().labels(&format!("{NUMBER}={number}"));
-        Ok(self.volumes().list(&by_number).await.map_err(later)?.items.into_iter().next())
+        Ok(self.volumes().list(&by_number).await.map_err(api_failure)?.items.into_iter().next())
     }
 
     /// Watches the resource until `is_final`; `None` if it does not exist.
@@ -224,10 +224,10 @@ impl Claims {
         is_final: impl Fn(Option<&Volume>) -> bool,
     ) -> Result<Option<Volume>, Refusal> {
         let watched = await_condition(self.volumes(), name, is_final);
-        match tokio::time::timeout(PATIENCE, watched).await {
+        match tokio::time::timeout(TIMEOUT, watched).await {
             Ok(volume) => volume.map_err(unavailable),
             Err(_) => {
-                let volume = self.volumes().get_opt(name).await.map_err(later)?;
+                let volume = self.volumes().get_opt(name).await.map_err(api_failure)?;
                 let why = volume.and_then(|volume| volume.status?.message);
                 let why = why.unwrap_or_else(|| {
                     "the operator has not reconciled it; look at the pod holdfast-operator".to_owned()
@@ -263,7 +263,7 @@ fn refused(volume: &Volume) -> Option<Refusal> {
 }
 
 /// A Volume resource as the answer to an order.
-fn control_volume(volume: &Volume) -> Result<volume_api::Volume, Refusal> {
+fn api_volume(volume: &Volume) -> Result<volume_api::Volume, Refusal> {
     let name = volume.name_any();
     let status = volume.status.as_ref();
     let id = status.and_then(|status| u32::try_from(status.volume_id?).ok());
@@ -295,7 +295,7 @@ fn modes(names: &[String]) -> Result<Vec<AccessMode>, Refusal> {
 }
 
 /// The API server cannot be reached, or refused the request.
-fn later(error: kube::Error) -> Refusal {
+fn api_failure(error: kube::Error) -> Refusal {
     unavailable(reason(&error))
 }
 

@@ -9,19 +9,19 @@ use kube::{Api, ResourceExt};
 
 use crate::Operator;
 use crate::api::ApiError;
-use crate::cluster::Trouble;
-use crate::cluster::build::{ARCHITECTURE, Part, wishes};
-use crate::cluster::status::Stuck;
+use crate::cluster::ReconcileError;
+use crate::cluster::build::{ARCHITECTURE, Component, pod_options};
+use crate::cluster::status::Blocked;
 use crate::settings::Settings;
 
 /// Refuses a second Cluster: nodes have one host path and one CSI driver, so only the oldest Cluster is reconciled.
-pub async fn must_be_alone(cluster: &Cluster, operator: &Operator) -> Result<(), Trouble> {
+pub async fn ensure_single_cluster(cluster: &Cluster, operator: &Operator) -> Result<(), ReconcileError> {
     let api: Api<Cluster> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
     let all = api.list(&ListParams::default()).await;
     let all = all.map_err(|why| ApiError::new::<Cluster>("list", "of this namespace", why))?;
     let age = |one: &Cluster| (one.creation_timestamp().map(|time| time.0), one.name_any());
     match all.items.iter().min_by_key(|one| age(one)) {
-        Some(first) if first.name_any() != cluster.name_any() => Err(Trouble::Stuck(Stuck {
+        Some(first) if first.name_any() != cluster.name_any() => Err(ReconcileError::Blocked(Blocked {
             reason: "AnotherCluster",
             message: format!(
                 "the nodes are served by the Cluster {} already, and can be served by one only",
@@ -53,16 +53,18 @@ pub fn fits(node: &Node, selector: &BTreeMap<String, String>, settings: &Setting
 }
 
 /// Refuses a node selector that matches no node: the DaemonSet would end its pods on all of them.
-pub fn selectors(cluster: &Cluster, nodes: &[Node], settings: &Settings) -> Option<Stuck> {
-    let parts =
-        [(Part::Agent, "storage", "keep data"), (Part::Client, "client", "have volumes in their pods")];
+pub fn selectors(cluster: &Cluster, nodes: &[Node], settings: &Settings) -> Option<Blocked> {
+    let parts = [
+        (Component::Agent, "storage", "keep data"),
+        (Component::Client, "client", "have volumes in their pods"),
+    ];
     parts.into_iter().find_map(|(part, field, purpose)| {
-        let selector = wishes(&cluster.spec, part).selector?;
+        let selector = pod_options(&cluster.spec, part).selector?;
         if selector.is_empty() || nodes.iter().any(|node| fits(node, selector, settings)) {
             return None;
         }
         let labels: Vec<String> = selector.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        Some(Stuck {
+        Some(Blocked {
             reason: "NoNode",
             message: format!("no node has the labels of spec.{field}.nodeSelector ({})", labels.join(", ")),
             next: format!(
@@ -74,14 +76,14 @@ pub fn selectors(cluster: &Cluster, nodes: &[Node], settings: &Settings) -> Opti
 }
 
 /// The API server rejected an object that was built from the spec. Its message about a quantity names no field, so that is added.
-pub fn refused(error: &ApiError, cluster: &Cluster) -> Stuck {
+pub fn refused(error: &ApiError, cluster: &Cluster) -> Blocked {
     let error = error.to_string();
     let quantity = if error.contains("quantit") { invalid_quantity(&cluster.spec) } else { None };
     let message = match quantity {
         Some((field, value)) => format!("{field} is {value:?}, which is not a quantity: {error}"),
         None => error,
     };
-    Stuck {
+    Blocked {
         reason: "Refused",
         message,
         next: format!(
@@ -94,9 +96,10 @@ pub fn refused(error: &ApiError, cluster: &Cluster) -> Stuck {
 
 /// The first request or limit that an API server refuses, with its path in the resource.
 fn invalid_quantity(spec: &ClusterSpec) -> Option<(String, String)> {
-    let parts = [(Part::Metadata, "metadata"), (Part::Agent, "storage"), (Part::Client, "client")];
+    let parts =
+        [(Component::Metadata, "metadata"), (Component::Agent, "storage"), (Component::Client, "client")];
     parts.into_iter().find_map(|(part, field)| {
-        let resources = wishes(spec, part).resources?;
+        let resources = pod_options(spec, part).resources?;
         let all = [("requests", &resources.requests), ("limits", &resources.limits)];
         all.into_iter().find_map(|(kind, quantities)| {
             let (name, value) = quantities.iter().find(|(_, value)| !value.is_valid())?;
@@ -130,9 +133,9 @@ mod tests {
         let node_selector = [("disks".to_owned(), "many".to_owned())].into();
         cluster.spec.storage = Some(Storage { node_selector, ..Storage::default() });
         for nodes in [vec![], vec![node("amd64", "few")], vec![node("arm64", "many")]] {
-            let stuck = selectors(&cluster, &nodes, &settings).expect("no place");
-            assert!(stuck.message.contains("spec.storage.nodeSelector (disks=many)"), "{stuck:?}");
-            assert!(stuck.next.contains("kubectl label node NODE disks=many"), "{stuck:?}");
+            let blocked = selectors(&cluster, &nodes, &settings).expect("no place");
+            assert!(blocked.message.contains("spec.storage.nodeSelector (disks=many)"), "{blocked:?}");
+            assert!(blocked.next.contains("kubectl label node NODE disks=many"), "{blocked:?}");
         }
         assert_eq!(selectors(&cluster, &[node("arm64", "few"), node("amd64", "many")], &settings), None);
     }

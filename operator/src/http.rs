@@ -19,13 +19,13 @@ const PORT: u16 = 7490;
 
 /// The counters behind /metrics.
 #[derive(Default)]
-pub struct Figures {
+pub struct Metrics {
     reconciled: AtomicU64,
     failed: AtomicU64,
     failovers: AtomicU64,
 }
 
-impl Figures {
+impl Metrics {
     /// Counts a reconcile.
     pub fn reconciled(&self) {
         self.reconciled.fetch_add(1, Ordering::Relaxed);
@@ -86,7 +86,7 @@ fn page(operator: &Operator, request: &Request<Incoming>) -> Response<Full<Bytes
         "/metrics" => (
             StatusCode::OK,
             "application/openmetrics-text; version=1.0.0; charset=utf-8",
-            operator.figures.text(),
+            operator.metrics.text(),
         ),
         "/healthz" | "/readyz" => (StatusCode::OK, "text/plain; charset=utf-8", "ok\n".to_owned()),
         _ => (
@@ -102,16 +102,16 @@ fn page(operator: &Operator, request: &Request<Incoming>) -> Response<Full<Bytes
 
 #[cfg(test)]
 mod tests {
-    use super::Figures;
+    use super::Metrics;
 
     #[test]
     fn the_page_about_metrics_has_what_a_scrape_has() {
         let page = include_str!("../../docs/reference/metrics.md");
-        let text = Figures::default().text();
+        let text = Metrics::default().text();
         let samples = text.lines().filter(|line| !line.starts_with('#'));
         let samples: Vec<&str> = samples.filter_map(|line| line.split(' ').next()).collect();
-        let told = page.lines().filter(|line| line.starts_with("| `holdfast_operator_"));
-        assert_eq!(told.count(), samples.len());
+        let text = page.lines().filter(|line| line.starts_with("| `holdfast_operator_"));
+        assert_eq!(text.count(), samples.len());
         for sample in samples {
             assert!(
                 page.contains(&format!("| `{sample}` | counter |")),

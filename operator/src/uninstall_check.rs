@@ -14,12 +14,12 @@ pub async fn may_uninstall() -> anyhow::Result<()> {
     let client = crate::connect().await?;
     let volumes = Api::<PersistentVolume>::all(client.clone()).list(&ListParams::default()).await?;
     let pods = Api::<Pod>::all(client).list(&ListParams::default()).await?;
-    let users = users(&volumes.items, &pods.items);
-    if users.is_empty() {
+    let consumers = consumers(&volumes.items, &pods.items);
+    if consumers.is_empty() {
         return Ok(());
     }
-    let named = users.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>().join(", ");
-    let more = users.len().saturating_sub(NAMED_MAX);
+    let named = consumers.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>().join(", ");
+    let more = consumers.len().saturating_sub(NAMED_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     anyhow::bail!(
         "volumes of Holdfast are mounted in {named}{more}; delete these pods, or scale their owners to 0, and uninstall then"
@@ -36,7 +36,7 @@ pub(crate) fn claim_of(pod: &str, volume: &Volume) -> Option<String> {
 }
 
 /// The pods, as namespace/name, that may have one of our volumes mounted.
-fn users(volumes: &[PersistentVolume], pods: &[Pod]) -> Vec<String> {
+fn consumers(volumes: &[PersistentVolume], pods: &[Pod]) -> Vec<String> {
     let claims: BTreeSet<(String, String)> = volumes
         .iter()
         .filter_map(|volume| {
@@ -48,12 +48,12 @@ fn users(volumes: &[PersistentVolume], pods: &[Pod]) -> Vec<String> {
         .collect();
     let uses = |pod: &&Pod| {
         let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
-        let is_over = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
         let is_on_node = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
         let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
         let mut claimed = volumes.filter_map(|volume| claim_of(&name, volume));
         is_on_node
-            && !matches!(is_over, Some("Succeeded" | "Failed"))
+            && !matches!(phase, Some("Succeeded" | "Failed"))
             && claimed.any(|claim| claims.contains(&(namespace.clone(), claim)))
     };
     pods.iter()
@@ -64,7 +64,7 @@ fn users(volumes: &[PersistentVolume], pods: &[Pod]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::users;
+    use super::consumers;
     use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
     use serde_json::{Value, json};
 
@@ -98,6 +98,6 @@ mod tests {
             pod("short", "Running", json!({"name": "v", "ephemeral": {}})),
             pod("plain", "Running", json!({"name": "v", "emptyDir": {}})),
         ];
-        assert_eq!(users(&volumes, &pods), ["apps/db", "apps/short"]);
+        assert_eq!(consumers(&volumes, &pods), ["apps/db", "apps/short"]);
     }
 }

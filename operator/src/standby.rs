@@ -7,22 +7,22 @@ use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 
 use crate::Operator;
-use crate::api::{ApiError, quickly};
-use crate::cluster::{Trouble, authority};
+use crate::api::{ApiError, with_timeout};
+use crate::cluster::{ReconcileError, authority};
 
 /// The polling interval of the authority's Secret: until it exists, and after that.
-const SOON: Duration = Duration::from_secs(1);
-const LATER: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Signs certificates with the authority that the leader has created; does not return.
 pub async fn run(operator: &Operator) {
     loop {
         let pause = match open(operator).await {
-            Ok(true) => LATER,
-            Ok(false) => SOON,
+            Ok(true) => RESYNC_INTERVAL,
+            Ok(false) => RETRY_INTERVAL,
             Err(error) => {
                 tracing::debug!(%error, "the certificate authority cannot be opened yet");
-                SOON
+                RETRY_INTERVAL
             }
         };
         tokio::time::sleep(pause).await;
@@ -30,9 +30,9 @@ pub async fn run(operator: &Operator) {
 }
 
 /// Opens the authority; false if there is none yet.
-async fn open(operator: &Operator) -> Result<bool, Trouble> {
+async fn open(operator: &Operator) -> Result<bool, ReconcileError> {
     let api: Api<Cluster> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
-    let all = quickly(api.list(&ListParams::default())).await;
+    let all = with_timeout(api.list(&ListParams::default())).await;
     let all = all.map_err(|cause| ApiError::new::<Cluster>("list", "of this namespace", cause))?;
     for cluster in all.items {
         if let Some(authority) = authority::find(&cluster, operator).await? {

@@ -13,12 +13,12 @@ use uuid::Uuid;
 use crate::Operator;
 use crate::api::{ApiError, apply, delete};
 use crate::cluster::nodes::{self, HOSTNAME};
-use crate::cluster::status::Stuck;
-use crate::cluster::{Trouble, build};
+use crate::cluster::status::Blocked;
+use crate::cluster::{ReconcileError, build};
 use crate::office::Open;
 
 /// The size of the metadata's claims. It is not enforced: the volumes are host paths.
-pub const HOME_SIZE: &str = "20Gi";
+pub const VOLUME_SIZE: &str = "20Gi";
 
 /// The label of the metadata's PersistentVolumes with the cluster's id.
 const CLUSTER: &str = "holdfast.io/cluster";
@@ -27,14 +27,14 @@ const CLUSTER: &str = "holdfast.io/cluster";
 const REPLICA: &str = "holdfast.io/replica";
 
 /// Their annotation once the cluster has metadata.
-const BEGUN: &str = "holdfast.io/begun";
+const INITIALIZED: &str = "holdfast.io/begun";
 
 /// The directory of a replica of a new cluster, on its node.
 const PATH: &str = "/var/lib/holdfast/metadata";
 
 /// The node and the PersistentVolume of a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Home {
+pub struct ReplicaVolume {
     /// The PersistentVolume.
     pub volume: String,
     /// The node, by its label `kubernetes.io/hostname`.
@@ -42,7 +42,7 @@ pub struct Home {
     /// Its directory on the node.
     path: String,
     /// The PersistentVolume was deleted: the replica is to be replaced.
-    pub is_given_up: bool,
+    pub is_volume_deleted: bool,
     /// The replica's claim is bound to an earlier PersistentVolume, so its pod has to go.
     pub has_old_claim: bool,
     /// Namespace, name and UID of the claim in the PersistentVolume.
@@ -51,16 +51,16 @@ pub struct Home {
 
 /// The homes of all replicas, by the numbers of their pods.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Homes {
+pub struct ReplicaVolumes {
     id: Uuid,
     /// Each with its number.
-    pub all: BTreeMap<usize, Home>,
+    pub all: BTreeMap<usize, ReplicaVolume>,
     /// Whether the cluster has metadata: then no replica may begin a new group.
-    pub begun: bool,
+    pub initialized: bool,
 }
 
 /// The ids of clusters that left PersistentVolumes behind: those of their metadata, or those of claims.
-pub async fn left_behind(operator: &Operator) -> Result<BTreeSet<Uuid>, ApiError> {
+pub async fn existing_cluster_ids(operator: &Operator) -> Result<BTreeSet<Uuid>, ApiError> {
     let all = all_volumes(operator).await?;
     Ok(all.iter().filter(|volume| !is_deleted(volume)).filter_map(cluster_of).collect())
 }
@@ -91,40 +91,41 @@ fn cluster_of(volume: &PersistentVolume) -> Option<Uuid> {
     by_label.or_else(by_handle)?.parse().ok()
 }
 
-impl Homes {
+impl ReplicaVolumes {
     /// Finds the homes of a cluster by its PersistentVolumes.
-    pub async fn find(cluster: &Cluster, id: Uuid, operator: &Operator) -> Result<Homes, ApiError> {
-        Ok(Homes::among(&all_volumes(operator).await?, id, cluster.spec.cluster_id.is_some()))
+    pub async fn find(cluster: &Cluster, id: Uuid, operator: &Operator) -> Result<ReplicaVolumes, ApiError> {
+        Ok(ReplicaVolumes::among(&all_volumes(operator).await?, id, cluster.spec.cluster_id.is_some()))
     }
 
     /// `is_adopted`: the cluster is named by `spec.clusterID`, so it has metadata somewhere.
-    fn among(volumes: &[PersistentVolume], id: Uuid, is_adopted: bool) -> Homes {
-        let (mut all, mut begun, mut has_claims) = (BTreeMap::<usize, Home>::new(), false, false);
+    fn among(volumes: &[PersistentVolume], id: Uuid, is_adopted: bool) -> ReplicaVolumes {
+        let (mut all, mut initialized, mut has_claims) =
+            (BTreeMap::<usize, ReplicaVolume>::new(), false, false);
         for volume in volumes.iter().filter(|volume| cluster_of(volume) == Some(id)) {
-            let Some(home) = Home::of(volume) else {
+            let Some(pv) = ReplicaVolume::of(volume) else {
                 has_claims |= !is_deleted(volume);
                 continue;
             };
-            begun |= volume.annotations().contains_key(BEGUN);
+            initialized |= volume.annotations().contains_key(INITIALIZED);
             let number = volume.labels().get(REPLICA).and_then(|number| number.parse().ok()).unwrap_or(0);
             // While a replica is replaced its old volume is still there.
-            if all.get(&number).is_none_or(|other| other.is_given_up) {
-                all.insert(number, home);
+            if all.get(&number).is_none_or(|other| other.is_volume_deleted) {
+                all.insert(number, pv);
             }
         }
-        begun |= all.is_empty() && (is_adopted || has_claims);
-        Homes { id, all, begun }
+        initialized |= all.is_empty() && (is_adopted || has_claims);
+        ReplicaVolumes { id, all, initialized }
     }
 
     /// The number of pods that these replicas need; 0 if the cluster has no metadata.
     pub fn pods(&self) -> usize {
-        let last = self.all.iter().rfind(|(_, home)| !home.is_given_up);
-        if self.begun { last.map_or(1, |(last, _)| last + 1) } else { 0 }
+        let last = self.all.iter().rfind(|(_, pv)| !pv.is_volume_deleted);
+        if self.initialized { last.map_or(1, |(last, _)| last + 1) } else { 0 }
     }
 
     /// The nodes that have a replica.
     pub fn nodes(&self) -> BTreeSet<&str> {
-        self.all.values().map(|home| home.node.as_str()).collect()
+        self.all.values().map(|pv| pv.node.as_str()).collect()
     }
 
     /// Applies the PersistentVolume of each of `pods` replicas. Those that have none yet get one on a node of `candidates`, in this
@@ -135,16 +136,16 @@ impl Homes {
         pods: usize,
         candidates: &[&Node],
         operator: &Operator,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), ReconcileError> {
         for number in 0..pods {
             if !self.all.contains_key(&number) {
                 let free = nodes::choose(candidates, &self.nodes());
                 match free {
                     Some(node) => {
-                        let is_first = !self.begun || self.all.is_empty();
-                        self.all.insert(number, self.new_home(number, node, is_first));
+                        let is_first = !self.initialized || self.all.is_empty();
+                        self.all.insert(number, self.new_volume(number, node, is_first));
                     }
-                    None if self.all.is_empty() => return Err(Trouble::Stuck(no_node())),
+                    None if self.all.is_empty() => return Err(ReconcileError::Blocked(no_node())),
                     None => continue,
                 }
             }
@@ -161,9 +162,9 @@ impl Homes {
         number: usize,
         node: String,
         operator: &Operator,
-    ) -> Result<(), Trouble> {
-        let home = self.new_home(number, node, false);
-        if let Some(old) = self.all.insert(number, home) {
+    ) -> Result<(), ReconcileError> {
+        let pv = self.new_volume(number, node, false);
+        if let Some(old) = self.all.insert(number, pv) {
             tracing::warn!(
                 replica = number,
                 from = old.node,
@@ -182,30 +183,30 @@ impl Homes {
         pods: usize,
         operator: &Operator,
     ) -> Result<(), ApiError> {
-        for (number, home) in self.all.split_off(&pods) {
-            if !home.is_given_up {
+        for (number, pv) in self.all.split_off(&pods) {
+            if !pv.is_volume_deleted {
                 delete(&claims(operator), &claim_name(cluster, number)).await?;
-                delete(&volumes(operator), &home.volume).await?;
+                delete(&volumes(operator), &pv.volume).await?;
             }
         }
         Ok(())
     }
 
     /// Notes in an annotation that the cluster has metadata: from now on a service that finds none does not start a new cluster.
-    pub async fn note_begun(&mut self, operator: &Operator) -> Result<(), ApiError> {
-        let patch = json!({"metadata": {"annotations": {BEGUN: "true"}}});
-        for home in self.all.values() {
+    pub async fn mark_initialized(&mut self, operator: &Operator) -> Result<(), ApiError> {
+        let patch = json!({"metadata": {"annotations": {INITIALIZED: "true"}}});
+        for pv in self.all.values() {
             let noted =
-                volumes(operator).patch(&home.volume, &PatchParams::default(), &Patch::Merge(&patch)).await;
-            noted.map_err(|why| ApiError::new::<PersistentVolume>("annotate", &home.volume, why))?;
+                volumes(operator).patch(&pv.volume, &PatchParams::default(), &Patch::Merge(&patch)).await;
+            noted.map_err(|why| ApiError::new::<PersistentVolume>("annotate", &pv.volume, why))?;
         }
-        self.begun = true;
+        self.initialized = true;
         Ok(())
     }
 
     /// The home of a replica. `is_first`: that of a new cluster, or of one whose volume is lost. All others have a new directory: the
     /// node may still have that of a former replica.
-    fn new_home(&self, number: usize, node: String, is_first: bool) -> Home {
+    fn new_volume(&self, number: usize, node: String, is_first: bool) -> ReplicaVolume {
         let first = format!("holdfast-metadata-{}", self.id);
         let (volume, path) = match (is_first, number) {
             (true, 0) => (first, PATH.to_owned()),
@@ -215,60 +216,65 @@ impl Homes {
                 (format!("{first}-{number}-{token}"), format!("{PATH}-{token}"))
             }
         };
-        Home { volume, node, path, is_given_up: false, has_old_claim: false, claimed: None }
+        ReplicaVolume { volume, node, path, is_volume_deleted: false, has_old_claim: false, claimed: None }
     }
 
     /// Applies the PersistentVolume of a replica, and lets the replica's claim be bound to it.
-    async fn bind(&mut self, cluster: &Cluster, number: usize, operator: &Operator) -> Result<(), Trouble> {
-        let (id, begun, namespace) = (self.id, self.begun, &operator.settings.namespace);
-        let Some(home) = self.all.get_mut(&number).filter(|home| !home.is_given_up) else { return Ok(()) };
+    async fn bind(
+        &mut self,
+        cluster: &Cluster,
+        number: usize,
+        operator: &Operator,
+    ) -> Result<(), ReconcileError> {
+        let (id, initialized, namespace) = (self.id, self.initialized, &operator.settings.namespace);
+        let Some(pv) = self.all.get_mut(&number).filter(|pv| !pv.is_volume_deleted) else { return Ok(()) };
         let name = claim_name(cluster, number);
         let claim = claims(operator).get_opt(&name).await;
         let claim = claim.map_err(|why| ApiError::new::<PersistentVolumeClaim>("get", &name, why))?;
         let bound_to = claim.as_ref().and_then(|claim| claim.spec.as_ref()?.volume_name.clone());
-        if bound_to.is_some_and(|volume| !volume.is_empty() && volume != home.volume) {
+        if bound_to.is_some_and(|volume| !volume.is_empty() && volume != pv.volume) {
             // The StatefulSet creates another claim once the pod is gone.
             delete(&claims(operator), &name).await?;
-            home.has_old_claim = true;
+            pv.has_old_claim = true;
         }
         // A claimRef to a deleted claim would keep the volume in phase Released for ever.
         let uid = claim.and_then(|claim| claim.uid());
-        let is_lost = home.claimed.as_ref().is_some_and(|(of, claim, claimed)| {
+        let is_lost = pv.claimed.as_ref().is_some_and(|(of, claim, claimed)| {
             (of, claim) != (namespace, &name) || claimed.is_some() && *claimed != uid
         });
         if is_lost {
             let patch = json!({"spec": {"claimRef": null}});
             let freed =
-                volumes(operator).patch(&home.volume, &PatchParams::default(), &Patch::Merge(patch)).await;
-            freed.map_err(|why| ApiError::new::<PersistentVolume>("free", &home.volume, why))?;
+                volumes(operator).patch(&pv.volume, &PatchParams::default(), &Patch::Merge(patch)).await;
+            freed.map_err(|why| ApiError::new::<PersistentVolume>("free", &pv.volume, why))?;
         }
-        apply(&operator.client, "", &home.document(id, begun, number, namespace, &name)).await?;
+        apply(&operator.client, "", &pv.document(id, initialized, number, namespace, &name)).await?;
         Ok(())
     }
 }
 
-impl Home {
+impl ReplicaVolume {
     /// The home that a PersistentVolume describes; `None` for the volume of a claim.
-    fn of(volume: &PersistentVolume) -> Option<Home> {
+    fn of(volume: &PersistentVolume) -> Option<ReplicaVolume> {
         let spec = volume.spec.as_ref()?;
         let claimed = spec.claim_ref.as_ref().map(|claim| {
             let text = |text: &Option<String>| text.clone().unwrap_or_default();
             (text(&claim.namespace), text(&claim.name), claim.uid.clone())
         });
-        Some(Home {
+        Some(ReplicaVolume {
             volume: volume.name_any(),
             node: node_of(volume)?,
             path: spec.host_path.as_ref()?.path.clone(),
-            is_given_up: is_deleted(volume),
+            is_volume_deleted: is_deleted(volume),
             has_old_claim: false,
             claimed,
         })
     }
 
-    fn document(&self, id: Uuid, begun: bool, number: usize, namespace: &str, claim: &str) -> Value {
+    fn document(&self, id: Uuid, initialized: bool, number: usize, namespace: &str, claim: &str) -> Value {
         let mut annotations = json!({});
-        if begun {
-            annotations[BEGUN] = json!("true");
+        if initialized {
+            annotations[INITIALIZED] = json!("true");
         }
         json!({
             "apiVersion": "v1",
@@ -284,7 +290,7 @@ impl Home {
                 "annotations": annotations,
             },
             "spec": {
-                "capacity": {"storage": HOME_SIZE},
+                "capacity": {"storage": VOLUME_SIZE},
                 "accessModes": ["ReadWriteOnce"],
                 "persistentVolumeReclaimPolicy": "Retain",
                 "storageClassName": "",
@@ -318,8 +324,8 @@ fn node_of(volume: &PersistentVolume) -> Option<String> {
     expressions.find(|one| one.key == HOSTNAME)?.values.as_ref()?.first().cloned()
 }
 
-fn no_node() -> Stuck {
-    Stuck {
+fn no_node() -> Blocked {
+    Blocked {
         reason: "NoNode",
         message: "no node that is ready has the labels of spec.metadata.nodeSelector and only taints that \
                   spec.metadata.tolerations names, so there is no place for the metadata"
@@ -338,5 +344,5 @@ pub async fn unmanaged(office: &Open, resources: &[Volume]) -> Vec<volume_api::V
 }
 
 #[cfg(test)]
-#[path = "home_tests.rs"]
+#[path = "metadata_volumes_tests.rs"]
 mod tests;

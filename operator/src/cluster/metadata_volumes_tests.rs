@@ -1,0 +1,84 @@
+use k8s_openapi::api::core::v1::PersistentVolume;
+use serde_json::json;
+use uuid::Uuid;
+
+use super::{ReplicaVolume, ReplicaVolumes, cluster_of};
+
+const ID: Uuid = Uuid::from_u128(7);
+
+fn claims_volume(driver: &str, handle: &str) -> PersistentVolume {
+    serde_json::from_value(
+        json!({"metadata": {"name": "a"}, "spec": {"csi": {"driver": driver, "volumeHandle": handle}}}),
+    )
+    .expect("a volume")
+}
+
+fn as_volume(pv: &ReplicaVolume, initialized: bool, number: usize) -> PersistentVolume {
+    serde_json::from_value(pv.document(ID, initialized, number, "storage", "data-hf-metadata-0"))
+        .expect("a volume")
+}
+
+fn new(initialized: bool) -> ReplicaVolumes {
+    ReplicaVolumes { id: ID, all: [].into(), initialized }
+}
+
+#[test]
+fn a_claims_volume_says_whose_it_is() {
+    assert_eq!(cluster_of(&claims_volume("csi.holdfast.io", &format!("v1.{ID}.3"))), Some(ID));
+    assert_eq!(cluster_of(&claims_volume("csi.example.com", &format!("v1.{ID}.3"))), None);
+    assert_eq!(cluster_of(&claims_volume("csi.holdfast.io", "v2.x")), None);
+}
+
+#[test]
+fn the_volume_of_an_earlier_release_is_the_home_of_replica_0() {
+    let mut volume = as_volume(&new(false).new_volume(0, "a".into(), true), true, 0);
+    volume.metadata.labels.as_mut().expect("labels").remove("holdfast.io/replica");
+    let pvs = ReplicaVolumes::among(&[volume], ID, false);
+    let pv = &pvs.all[&0];
+    assert_eq!((pv.volume.as_str(), pv.node.as_str()), (&*format!("holdfast-metadata-{ID}"), "a"));
+    assert_eq!(pv.path, "/var/lib/holdfast/metadata");
+    assert!(pvs.initialized && pvs.all.len() == 1);
+}
+
+#[test]
+fn a_cluster_has_begun_once_that_is_noted_or_only_its_claims_are_left() {
+    let pvs = new(false);
+    let volumes =
+        [0, 1].map(|number| as_volume(&pvs.new_volume(number, number.to_string(), true), false, number));
+    // Its first volumes alone do not say that there are metadata: the replicas are to begin a group.
+    assert!(!ReplicaVolumes::among(&volumes, ID, false).initialized);
+    assert!(!ReplicaVolumes::among(&[], ID, false).initialized);
+    assert!(ReplicaVolumes::among(&[], ID, true).initialized);
+    assert!(
+        ReplicaVolumes::among(&[claims_volume("csi.holdfast.io", &format!("v1.{ID}.3"))], ID, false)
+            .initialized
+    );
+    let noted = as_volume(&pvs.new_volume(2, "c".into(), true), true, 2);
+    assert!(ReplicaVolumes::among(&[volumes[0].clone(), noted], ID, false).initialized);
+}
+
+#[test]
+fn a_new_member_gets_a_directory_that_no_replica_had() {
+    let mut pvs = new(true);
+    let first = pvs.new_volume(0, "a".into(), true);
+    pvs.all.insert(0, first.clone());
+    let [one, other] = [1, 1].map(|number| pvs.new_volume(number, "b".into(), false));
+    assert!(one.path != other.path && one.path.starts_with("/var/lib/holdfast/metadata-"), "{one:?}");
+    assert!(one.volume != other.volume && one.path != first.path);
+}
+
+#[test]
+fn a_deleted_volume_counts_until_there_is_another_one() {
+    let mut pvs = new(true);
+    pvs.all.insert(0, pvs.new_volume(0, "a".into(), true));
+    let [mut old, next] = ["b", "c"].map(|node| as_volume(&pvs.new_volume(1, node.into(), false), true, 1));
+    old.metadata.deletion_timestamp = serde_json::from_value(json!("2026-01-01T00:00:00Z")).expect("a time");
+    let pv = |volumes: &[PersistentVolume]| ReplicaVolumes::among(volumes, ID, false).all[&1].clone();
+    let first = as_volume(&pvs.all[&0], true, 0);
+    let pods =
+        |volumes: [&PersistentVolume; 2]| ReplicaVolumes::among(&volumes.map(Clone::clone), ID, false).pods();
+    assert_eq!((pods([&first, &old]), pods([&first, &next])), (1, 2));
+    assert!(pv(std::slice::from_ref(&old)).is_volume_deleted);
+    assert_eq!(pv(&[old.clone(), next.clone()]).node, "c");
+    assert_eq!(pv(&[next, old]).node, "c");
+}
