@@ -8,7 +8,8 @@
 //! | `cluster` | the controller of `Cluster`: validation, pods, rollouts, status, erasure |
 //! | `volume` | the controller of `Volume`: creation, expansion, deletion |
 //! | `provisioner`, `static_pv` | dynamic provisioning for the CSI driver, as Volume resources; static provisioning |
-//! | `office` | the certificate authority of the pods, and the client of the metadata service |
+//! | `certificates` | the CA that signs the certificates of pods |
+//! | `metadata_client` | the RPC client for the metadata service |
 //! | `definitions` | CRDs: printed, applied before an upgrade, compared with those of the API server |
 //! | `failover` | pods with volumes are moved away from lost nodes |
 //! | `leader`, `standby` | of several operators one is elected, and does all this; the others only sign certificates |
@@ -17,12 +18,13 @@
 //! | `http`, `settings` | /metrics, /healthz and /readyz; environment variables |
 
 mod api;
+mod certificates;
 mod cluster;
 pub mod definitions;
 mod failover;
 mod http;
 mod leader;
-mod office;
+mod metadata_client;
 pub mod provisioner;
 mod settings;
 mod standby;
@@ -36,9 +38,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::Context as _;
 use kube::Client;
 
+use crate::certificates::Issuer;
 use crate::http::Metrics;
 use crate::leader::Candidate;
-use crate::office::Office;
 
 pub use crate::settings::Settings;
 
@@ -50,7 +52,7 @@ struct Operator {
     client: Client,
     settings: Settings,
     /// The certificate authority, and the client of the metadata service.
-    office: Office,
+    issuer: Issuer,
     metrics: Metrics,
     /// Whether the API server is known to have the CRDs of this release.
     has_definitions: AtomicBool,
@@ -76,11 +78,11 @@ impl Operator {
 /// Runs until `end`.
 pub async fn run(settings: Settings, end: impl Future) -> anyhow::Result<()> {
     let client = connect().await?;
-    let office = Office::new(client.clone(), settings.namespace.clone());
+    let issuer = Issuer::new(client.clone(), settings.namespace.clone());
     let operator = Arc::new(Operator {
         client,
         settings,
-        office,
+        issuer,
         metrics: Metrics::default(),
         has_definitions: AtomicBool::default(),
         nodes: failover::NodeLeases::default(),

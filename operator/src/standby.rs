@@ -36,7 +36,7 @@ async fn open(operator: &Operator) -> Result<bool, ReconcileError> {
     let all = all.map_err(|cause| ApiError::new::<Cluster>("list", "of this namespace", cause))?;
     for cluster in all.items {
         if let Some(authority) = authority::find(&cluster, operator).await? {
-            operator.office.open(authority, &cluster.name_any()).await?;
+            operator.issuer.start(authority, &cluster.name_any()).await?;
             return Ok(true);
         }
     }

@@ -16,7 +16,7 @@ use volume_api::{Answer, Kind, Order, Refusal};
 
 use crate::Operator;
 use crate::api::{ApiError, set, set_ready, set_status};
-use crate::office::{Open, OrderError};
+use crate::metadata_client::{MetadataClient, MetadataError};
 
 /// Requeue after this: a volume that is not Ready, and one that is. The status shows its used space that often.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -51,9 +51,9 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
         return Ok(Action::await_change());
     }
     let name = volume.name_any();
-    let done = match operator.office.now() {
-        None => Err(OrderError::Away("the cluster is not there yet".to_owned())),
-        Some(office) if volume.spec.erase => match erase(&volume, &office).await {
+    let done = match operator.issuer.metadata_client() {
+        None => Err(MetadataError::Unavailable("the cluster is not there yet".to_owned())),
+        Some(service) if volume.spec.erase => match erase(&volume, &service).await {
             Ok(()) => {
                 let deleted = api.delete(&name, &DeleteParams::default()).await;
                 match deleted.map_err(|why| ApiError::new::<Volume>("delete", &name, why)) {
@@ -63,7 +63,7 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
             }
             Err(error) => Err(error),
         },
-        Some(office) => provision(&volume, &office, &operator).await,
+        Some(service) => provision(&volume, &service, &operator).await,
     };
     if let Ok(actual) = &done
         && volume.labels().get(NUMBER) != Some(&actual.id.to_string())
@@ -78,10 +78,10 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
         None if done.is_ok() => redundancy(&volume, &operator).await,
         known => known,
     };
-    let office = operator.office.now();
-    let cluster = office
+    let service = operator.issuer.metadata_client();
+    let cluster = service
         .as_ref()
-        .map(|office| ClusterInfo { cluster: office.cluster().to_string(), free: office.free_bytes() });
+        .map(|service| ClusterInfo { cluster: service.cluster().to_string(), free: service.free_bytes() });
     let status = status(&volume, &done, redundancy, cluster.as_ref());
     set_status(&api, volume.as_ref(), &status).await?;
     Ok(Action::requeue(if done.is_ok() { RESYNC_INTERVAL } else { RETRY_INTERVAL }))
@@ -90,26 +90,26 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
 /// Creates or expands the volume until it is as the spec says.
 async fn provision(
     volume: &Volume,
-    office: &Open,
+    service: &MetadataClient,
     operator: &Operator,
-) -> Result<volume_api::Volume, OrderError> {
-    let invalid = |why: String| OrderError::Refused(Refusal::new(Kind::Invalid, why));
+) -> Result<volume_api::Volume, MetadataError> {
+    let invalid = |why: String| MetadataError::Refused(Refusal::new(Kind::Invalid, why));
     let wanted = volume.spec.capacity.bytes();
     let bytes = wanted.ok_or_else(|| {
         invalid(format!("capacity is {:?}, which is not a size", volume.spec.capacity.to_string()))
     })?;
     let actual = match volume.number().and_then(|id| u32::try_from(id).ok()) {
-        Some(id) => volume_in(office.order(&Order::Volume { volume: id }).await?)?,
+        Some(id) => volume_in(service.send(&Order::Volume { volume: id }).await?)?,
         None => {
             let (name, redundancy) = (volume.name_any(), redundancy(volume, operator).await);
             let copies = redundancy.as_deref().and_then(copies);
             // The rest of a claim is the resource's.
             let (claim, access_modes) = (None, Vec::new());
             let order = Order::Create { name: name.clone(), bytes, copies, claim, access_modes };
-            match office.order(&order).await {
+            match service.send(&order).await {
                 // A volume of that name has outlived its resource: it is adopted.
-                Err(OrderError::Refused(refusal)) if refusal.kind == Kind::Exists => {
-                    find(office, &name).await?.ok_or(refusal)?
+                Err(MetadataError::Refused(refusal)) if refusal.kind == Kind::Exists => {
+                    find(service, &name).await?.ok_or(refusal)?
                 }
                 made => volume_in(made?)?,
             }
@@ -118,7 +118,7 @@ async fn provision(
     if actual.bytes >= bytes.next_multiple_of(types::BLOCK) {
         return Ok(actual);
     }
-    volume_in(office.order(&Order::Grow { volume: actual.id, bytes }).await?)
+    volume_in(service.send(&Order::Grow { volume: actual.id, bytes }).await?)
 }
 
 /// The redundancy of the volume: its own, or the default of its cluster.
@@ -131,27 +131,27 @@ async fn redundancy(volume: &Volume, operator: &Operator) -> Option<String> {
     all.items.into_iter().find_map(|cluster| cluster.status?.redundancy)
 }
 
-async fn find(office: &Open, name: &str) -> Result<Option<volume_api::Volume>, OrderError> {
-    Ok(office.volumes().await?.into_iter().find(|volume| volume.name == name))
+async fn find(service: &MetadataClient, name: &str) -> Result<Option<volume_api::Volume>, MetadataError> {
+    Ok(service.volumes().await?.into_iter().find(|volume| volume.name == name))
 }
 
-fn volume_in(answer: Answer) -> Result<volume_api::Volume, OrderError> {
+fn volume_in(answer: Answer) -> Result<volume_api::Volume, MetadataError> {
     match answer {
         Answer::Volume(volume) => Ok(volume),
-        _ => Err(OrderError::unexpected()),
+        _ => Err(MetadataError::unexpected()),
     }
 }
 
 /// Deletes the volume with all that is in it.
-async fn erase(volume: &Volume, office: &Open) -> Result<(), OrderError> {
+async fn erase(volume: &Volume, service: &MetadataClient) -> Result<(), MetadataError> {
     let id = match volume.number().and_then(|id| u32::try_from(id).ok()) {
         Some(id) => Some(id),
         // The operator may have died after it had created the volume, and before it set the status.
-        None => find(office, &volume.name_any()).await?.map(|actual| actual.id),
+        None => find(service, &volume.name_any()).await?.map(|actual| actual.id),
     };
     let Some(volume) = id else { return Ok(()) };
-    match office.order(&Order::Delete { volume }).await {
-        Err(OrderError::Refused(refusal)) if refusal.kind == Kind::NotFound => Ok(()),
+    match service.send(&Order::Delete { volume }).await {
+        Err(MetadataError::Refused(refusal)) if refusal.kind == Kind::NotFound => Ok(()),
         done => done.map(drop),
     }
 }
@@ -179,7 +179,7 @@ fn capacity_warning(actual: &volume_api::Volume, redundancy: Option<&str>, free:
 /// The new status. Fields that are not known now keep their last value.
 fn status(
     volume: &Volume,
-    done: &Result<volume_api::Volume, OrderError>,
+    done: &Result<volume_api::Volume, MetadataError>,
     redundancy: Option<String>,
     cluster: Option<&ClusterInfo>,
 ) -> VolumeStatus {
@@ -207,8 +207,8 @@ fn status(
         }
         Err(error) => {
             let (reason, next) = match error {
-                OrderError::Refused(refusal) => (format!("{:?}", refusal.kind), next_action(refusal.kind)),
-                OrderError::Away(_) => (
+                MetadataError::Refused(refusal) => (format!("{:?}", refusal.kind), next_action(refusal.kind)),
+                MetadataError::Unavailable(_) => (
                     "Waiting".to_owned(),
                     Some("kubectl get clusters -A: it says what the cluster waits for"),
                 ),
@@ -240,7 +240,7 @@ fn next_action(kind: Kind) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::{ClusterInfo, status};
-    use crate::office::OrderError;
+    use crate::metadata_client::MetadataError;
     use k8s_api::{Volume, VolumePhase};
     use volume_api::{Kind, Refusal};
 
@@ -271,7 +271,7 @@ mod tests {
         assert_eq!((good.capacity_bytes, good.used.as_deref()), (Some(10 << 30), Some("1.0 MiB")));
         assert_eq!((&good.message, &good.redundancy), (&None, &redundancy));
         volume.status = Some(good);
-        let away = Err(OrderError::Away("no answer".into()));
+        let away = Err(MetadataError::Unavailable("no answer".into()));
         let away = status(&volume, &away, redundancy, Some(&cluster(0)));
         assert_eq!((away.phase, away.volume_id), (VolumePhase::Ready, Some(17)));
         let ready = away.conditions.iter().find(|one| one.r#type == "Ready").expect("a condition");
@@ -296,7 +296,7 @@ mod tests {
 
     #[test]
     fn a_refusal_names_its_kind() {
-        let refused = Err(OrderError::Refused(Refusal::new(Kind::Invalid, "3 copies need 3 nodes")));
+        let refused = Err(MetadataError::Refused(Refusal::new(Kind::Invalid, "3 copies need 3 nodes")));
         let status = status(&Volume::default(), &refused, None, None);
         assert_eq!((status.phase, status.conditions[0].reason.as_str()), (VolumePhase::Pending, "Invalid"));
         assert_eq!(status.message.as_deref(), Some("3 copies need 3 nodes"));

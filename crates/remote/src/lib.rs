@@ -13,20 +13,18 @@
 //! | `agent_server`, `others` | the RPC server of an agent's disks; its connections to other agents, for re-replication and repair |
 //! | `remote_store`, `failure` | a disk on another node, with its timeout; store errors on the wire |
 //! | `replicas` | the transport of Raft messages |
-//! | `wire`, `overseer` | clients of the metadata service: of a mount, of an operator |
+//! | `wire` | a mount's client for the metadata service |
 //! | `places` | DNS resolution |
-//! | `kind`, `messages` | RPC messages: their numbers; their fields in protobuf |
+//! | `messages` | the protobuf fields of RPC messages; their numbers are in the crate `message-kinds` |
 
 mod agent_server;
 mod announce;
 mod failure;
-mod kind;
 mod map;
 mod messages;
 mod metadata_server;
 mod nodes;
 mod others;
-mod overseer;
 mod places;
 mod redirect;
 mod remote_store;
@@ -35,12 +33,13 @@ mod replicas;
 mod tests;
 mod wire;
 
+use message_kinds as kind;
+
 pub use agent_server::AgentServer;
 pub use announce::announce;
 pub use map::Map;
 pub use metadata_server::{Metadata, MetadataServer};
 pub use nodes::{NodeStatus, Nodes};
-pub use overseer::OperatorClient;
 pub use places::{place, places};
 pub use redirect::{Redirect, Replica};
 pub use replicas::Replicas;

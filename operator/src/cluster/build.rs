@@ -117,7 +117,7 @@ pub fn services(cluster: &Cluster, replicas: usize) -> Vec<Value> {
     let operator = json!({"app.kubernetes.io/name": "holdfast", "app.kubernetes.io/component": "operator"});
     let (identity, metadata) = (name(cluster, "identity"), name(cluster, "metadata"));
     let together = [
-        service(&identity, "identity", operator, crate::office::PORT),
+        service(&identity, "identity", operator, crate::certificates::PORT),
         service(&metadata, "metadata", selector(cluster, "metadata"), METADATA_PORT),
     ];
     let one = |number: usize| {

@@ -17,7 +17,7 @@ use crate::cluster::metadata_volumes::ReplicaVolumes;
 use crate::cluster::observe::Report;
 use crate::cluster::replicas::{Group, Member, MemberState, PodState, Replica, Step};
 use crate::cluster::{ReconcileError, nodes};
-use crate::office::Open;
+use crate::metadata_client::MetadataClient;
 
 /// The label of a StatefulSet's pods with their pod template.
 const REVISION: &str = "controller-revision-hash";
@@ -133,7 +133,7 @@ impl Topology<'_> {
         step: &Step,
         group: &Group,
         plan: &Plan<'_>,
-        office: &Open,
+        service: &MetadataClient,
         operator: &Operator,
     ) -> Result<(), ReconcileError> {
         tracing::info!(?step, "changing the replicas of the metadata");
@@ -173,7 +173,7 @@ impl Topology<'_> {
                 )
                 .await?;
             }
-            Step::Leave(ids) => office.leave(ids).await.map_err(|why| anyhow!(why))?,
+            Step::Leave(ids) => service.remove_members(ids).await.map_err(|why| anyhow!(why))?,
             Step::Shrink(pods) => {
                 let plan = Plan { pods: *pods, ..plan.clone() };
                 apply_all(&plan, [build::workload(&plan, Component::Metadata)], operator).await?;

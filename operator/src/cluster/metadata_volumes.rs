@@ -15,7 +15,7 @@ use crate::api::{ApiError, apply, delete};
 use crate::cluster::nodes::{self, HOSTNAME};
 use crate::cluster::status::Blocked;
 use crate::cluster::{ReconcileError, build};
-use crate::office::Open;
+use crate::metadata_client::MetadataClient;
 
 /// The size of the metadata's claims. It is not enforced: the volumes are host paths.
 pub const VOLUME_SIZE: &str = "20Gi";
@@ -335,10 +335,10 @@ fn no_node() -> Blocked {
 }
 
 /// Volumes of the cluster without a Volume resource. None if the metadata service does not answer: the next reconcile asks again.
-pub async fn unmanaged(office: &Open, resources: &[Volume]) -> Vec<volume_api::Volume> {
+pub async fn unmanaged(service: &MetadataClient, resources: &[Volume]) -> Vec<volume_api::Volume> {
     let known: BTreeSet<i64> = resources.iter().filter_map(Volume::number).collect();
     let pending: BTreeSet<String> = resources.iter().map(ResourceExt::name_any).collect();
-    let mut all = office.volumes().await.unwrap_or_default();
+    let mut all = service.volumes().await.unwrap_or_default();
     all.retain(|one| !known.contains(&i64::from(one.id)) && !pending.contains(&one.name));
     all
 }

@@ -128,7 +128,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         cluster,
         settings,
         id,
-        identity: build::host_and_port(&addresses[0], crate::office::PORT),
+        identity: build::host_and_port(&addresses[0], crate::certificates::PORT),
         authority: &certificate,
         initialized: pvs.initialized,
         replicas: &replicas,
@@ -136,9 +136,9 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     };
     apply(client, &settings.namespace, &owned_by(cluster, build::trust(&plan))).await?;
     apply(client, &settings.namespace, &owned_by(cluster, build::disruption_budget(cluster))).await?;
-    let office = operator.office.open(authority, &cluster.name_any()).await?;
+    let service = operator.issuer.start(authority, &cluster.name_any()).await?;
     let places = replicas.iter().map(|at| at.parse().with_context(|| format!("{at} is no address")));
-    office.metadata_is_at(places.collect::<anyhow::Result<_>>()?);
+    service.set_addresses(places.collect::<anyhow::Result<_>>()?);
     let mut blocked = validate::selectors(cluster, &nodes, settings);
     let mut rollouts: Vec<Rollout> = found.iter().map(|(_, set)| set.clone()).collect();
     if blocked.is_none() {
@@ -149,9 +149,9 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
             done => rollouts = done?,
         }
     }
-    let report = office.report().await;
+    let report = service.report().await;
     if let Ok(report) = &report {
-        office.has_free(report.disks.iter().map(|disk| disk.free_bytes).sum());
+        service.set_free_bytes(report.disks.iter().map(|disk| disk.free_bytes).sum());
     }
     if report.is_ok() && !pvs.initialized {
         pvs.mark_initialized(operator).await?;
@@ -161,7 +161,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     group.clients_find_leader =
         rollouts.iter().filter(|set| !set.name.ends_with("-metadata")).all(Rollout::is_updated);
     if let Some(step) = group.next().filter(|_| blocked.is_none())
-        && let Err(error) = topology.take(&step, &group, &plan, &office, operator).await
+        && let Err(error) = topology.take(&step, &group, &plan, &service, operator).await
     {
         tracing::warn!(%error, "the replicas of the metadata are not changed yet");
     }
@@ -170,7 +170,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     let volumes = volumes.map_err(|why| ApiError::new::<Volume>("list", "of this namespace", why))?;
     let unmanaged = match &report {
         Ok(_) => {
-            let unmanaged = metadata_volumes::unmanaged(&office, &volumes.items).await;
+            let unmanaged = metadata_volumes::unmanaged(&service, &volumes.items).await;
             adopt::claimed(operator, id, unmanaged).await?
         }
         Err(_) => Vec::new(),

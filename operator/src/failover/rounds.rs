@@ -12,7 +12,7 @@ use super::pods::{self, SkipReason};
 use super::{INTERVAL, events, taint};
 use crate::Operator;
 use crate::api::{ApiError, with_timeout};
-use crate::office::{Open, OrderError};
+use crate::metadata_client::{MetadataClient, MetadataError};
 
 /// A lost node is looked at again after this: a pod that tolerates every taint may be scheduled there again.
 const AGAIN: Duration = Duration::from_secs(5);
@@ -23,7 +23,7 @@ enum RoundError {
     #[error(transparent)]
     Api(#[from] ApiError),
     #[error(transparent)]
-    Metadata(#[from] OrderError),
+    Metadata(#[from] MetadataError),
 }
 
 /// The state that is kept between rounds. A new leader starts without it.
@@ -102,8 +102,9 @@ impl Rounds {
         if !all.iter().any(pods::has_claims) {
             return Ok(());
         }
-        let office = operator.office.now();
-        let office = office.ok_or_else(|| OrderError::Away("the cluster is not created yet".to_owned()))?;
+        let service = operator.issuer.metadata_client();
+        let service =
+            service.ok_or_else(|| MetadataError::Unavailable("the cluster is not created yet".to_owned()))?;
         let api: Api<PersistentVolume> = Api::all(operator.client.clone());
         let volumes = with_timeout(api.list(&ListParams::default())).await;
         let volumes =
@@ -111,7 +112,7 @@ impl Rounds {
         let claims = pods::by_claims(&volumes);
         let (mut moved, mut numbers) = (Vec::new(), BTreeSet::new());
         for pod in &all {
-            match pods::to_fence(pod, &claims, office.cluster()) {
+            match pods::to_fence(pod, &claims, service.cluster()) {
                 Ok(volumes) => {
                     moved.push(pod);
                     numbers.extend(volumes);
@@ -119,7 +120,7 @@ impl Rounds {
                 Err(why) => self.report(pod, node, &why, operator).await,
             }
         }
-        if moved.is_empty() || !self.fence(numbers, node, &office).await? {
+        if moved.is_empty() || !self.fence(numbers, node, &service).await? {
             return Ok(());
         }
         self.tainted.get_or_insert_default().insert(node.to_owned());
@@ -136,10 +137,15 @@ impl Rounds {
 
     /// Has the metadata service close the node's sessions of these volumes. False if it hears the node, whose pods work then: only its
     /// connection to the API server is lost.
-    async fn fence(&mut self, volumes: BTreeSet<u32>, node: &str, office: &Open) -> Result<bool, OrderError> {
+    async fn fence(
+        &mut self,
+        volumes: BTreeSet<u32>,
+        node: &str,
+        service: &MetadataClient,
+    ) -> Result<bool, MetadataError> {
         for volume in volumes {
-            match office.order(&Order::Fence { volume, node: node.to_owned() }).await {
-                Err(OrderError::Refused(refusal)) if refusal.kind == Kind::InUse => {
+            match service.send(&Order::Fence { volume, node: node.to_owned() }).await {
+                Err(MetadataError::Refused(refusal)) if refusal.kind == Kind::InUse => {
                     if self.reported.insert(node.to_owned()) {
                         tracing::warn!(node, %refusal, "a node does not renew its Lease, but its mounts work: its pods stay");
                     }

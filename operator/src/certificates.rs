@@ -1,0 +1,198 @@
+//! The cluster's certificate authority (CA). It signs a certificate for each pod that passes a TokenReview, and one for the operator.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::Context;
+use enroll::{Request, Sign, VALID, audience};
+use identity::{Authority, Credentials, Name, Role};
+use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
+use kube::api::PostParams;
+use kube::{Api, Client};
+use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+
+use crate::api::reason;
+use crate::metadata_client::MetadataClient;
+
+/// The port on which pods enroll for certificates.
+pub const PORT: u16 = 7400;
+
+/// How often the operator renews its own certificate.
+const RENEW: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The node name in the operator's certificate. The operator is not tied to a node.
+const NODE: &str = "operator";
+
+/// The certificate issuer. It is idle until the CA has been loaded from its Secret.
+pub struct Issuer {
+    client: Client,
+    namespace: String,
+    running: Mutex<Option<Running>>,
+}
+
+/// The state of an issuer that has loaded a CA. Dropping it stops signing and renewal.
+struct Running {
+    authority: Arc<Authority>,
+    /// Authenticates with the certificate that this CA issued to the operator.
+    metadata: Arc<MetadataClient>,
+    tasks: [JoinHandle<()>; 2],
+}
+
+impl Issuer {
+    /// Creates an idle issuer.
+    pub fn new(client: Client, namespace: String) -> Issuer {
+        Issuer { client, namespace, running: Mutex::default() }
+    }
+
+    /// The client for the metadata service, or `None` while the operator has no certificate.
+    pub fn metadata_client(&self) -> Option<Arc<MetadataClient>> {
+        self.running().as_ref().map(|running| Arc::clone(&running.metadata))
+    }
+
+    /// Starts signing with `authority` for the pods of the Cluster named `resource`. Does nothing if that CA is already in use.
+    pub async fn start(&self, authority: Authority, resource: &str) -> anyhow::Result<Arc<MetadataClient>> {
+        match &mut *self.running() {
+            Some(running) if running.authority.certificate() == authority.certificate() => {
+                return Ok(Arc::clone(&running.metadata));
+            }
+            // Stop the old listener, because the new one needs the same port.
+            running => *running = None,
+        }
+        let authority = Arc::new(authority);
+        let name = Name { cluster: authority.cluster(), role: Role::Operator, node: NODE.to_owned() };
+        let dir = std::env::temp_dir().join("certificate");
+        std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        let issuer = Arc::clone(&authority);
+        let renew = move || -> anyhow::Result<()> { Ok(issuer.issue(&name, VALID)?.save(&dir)?) };
+        renew().context("cannot issue the operator's certificate")?;
+        let credentials = Credentials::load(&std::env::temp_dir().join("certificate"))?;
+        let listener = TcpListener::bind(("0.0.0.0", PORT))
+            .await
+            .with_context(|| format!("cannot listen on port {PORT}"))?;
+        let signer = Signer {
+            client: self.client.clone(),
+            accounts: format!("system:serviceaccount:{}:{resource}-", self.namespace),
+            authority: Arc::clone(&authority),
+        };
+        let signing = tokio::spawn(enroll::serve(listener, Arc::clone(&credentials), Arc::new(signer)));
+        let renewing = tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(RENEW).await;
+                if let Err(error) = renew() {
+                    tracing::error!(%error, "cannot renew the operator's certificate; will retry");
+                }
+            }
+        });
+        let metadata = Arc::new(MetadataClient::new(authority.cluster(), credentials));
+        *self.running() =
+            Some(Running { authority, metadata: Arc::clone(&metadata), tasks: [signing, renewing] });
+        Ok(metadata)
+    }
+
+    fn running(&self) -> MutexGuard<'_, Option<Running>> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.tasks.iter().for_each(JoinHandle::abort);
+    }
+}
+
+/// Signs a certificate for the pod that a TokenReview of the API server authenticates.
+struct Signer {
+    client: Client,
+    /// What the names of the cluster's service accounts begin with; the rest is the role.
+    accounts: String,
+    authority: Arc<Authority>,
+}
+
+impl Sign for Signer {
+    fn sign(&self, request: Request) -> Pin<Box<dyn Future<Output = Result<String, String>> + Send + '_>> {
+        Box::pin(async move {
+            let audience = audience(self.authority.cluster());
+            let spec =
+                TokenReviewSpec { token: Some(request.token), audiences: Some(vec![audience.clone()]) };
+            let review = TokenReview { spec, ..TokenReview::default() };
+            let reviewed = Api::all(self.client.clone()).create(&PostParams::default(), &review).await;
+            let status = match reviewed {
+                Ok(TokenReview { status: Some(status), .. }) => status,
+                Ok(_) => return Err("the TokenReview has no status".to_owned()),
+                Err(error) => return Err(format!("the TokenReview failed: {}", reason(&error))),
+            };
+            let name = name_of(&status, &audience, &self.accounts, self.authority.cluster())?;
+            let signed = self.authority.certify(&name, &request.public_key, VALID);
+            let certificate = signed.map_err(|why| why.to_string())?;
+            tracing::info!(%name, "signed a certificate");
+            Ok(certificate)
+        })
+    }
+}
+
+/// The name in a pod's certificate: role from its ServiceAccount, node from the claims of its token.
+fn name_of(
+    status: &TokenReviewStatus,
+    audience: &String,
+    accounts: &str,
+    cluster: uuid::Uuid,
+) -> Result<Name, String> {
+    if status.authenticated != Some(true) || !status.audiences.iter().flatten().any(|one| one == audience) {
+        let why = status.error.as_deref().unwrap_or("it has expired, or is for another cluster");
+        return Err(format!("the token is not valid here: {why}"));
+    }
+    let user = status.user.as_ref();
+    let account = user.and_then(|user| user.username.as_deref()).unwrap_or_default();
+    let role = match account.strip_prefix(accounts) {
+        Some("metadata") => Role::Metadata,
+        Some("agent") => Role::Agent,
+        Some("client") => Role::Client,
+        _ => return Err(format!("{account} is no part of this cluster")),
+    };
+    let node = user
+        .and_then(|user| user.extra.as_ref())
+        .and_then(|extra| extra.get("authentication.kubernetes.io/node-name"))
+        .and_then(|nodes| nodes.first())
+        .ok_or("the token does not say on which node its pod is: Kubernetes 1.33 or newer is needed")?;
+    Ok(Name { cluster, role, node: node.clone() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::name_of;
+    use k8s_openapi::api::authentication::v1::TokenReviewStatus;
+    use serde_json::json;
+    use uuid::Uuid;
+
+    #[test]
+    fn the_name_in_a_certificate_comes_from_the_pods_token() {
+        let cluster = Uuid::new_v4();
+        let of = |account: &str, extra: serde_json::Value, audiences: serde_json::Value| {
+            let status = json!({
+                "authenticated": true,
+                "audiences": audiences,
+                "user": {"username": format!("system:serviceaccount:{account}"), "extra": extra},
+            });
+            let status: TokenReviewStatus = serde_json::from_value(status).expect("a status");
+            name_of(&status, &"us".to_owned(), "system:serviceaccount:storage:hf-", cluster)
+        };
+        let node = json!({"authentication.kubernetes.io/node-name": ["node1"]});
+        let name = of("storage:hf-agent", node.clone(), json!(["us"])).expect("a name");
+        assert_eq!(name.to_string(), format!("holdfast://{cluster}/agent/node1"));
+        for (account, extra, audiences, why) in [
+            ("other:hf-agent", node.clone(), json!(["us"]), "no part of this cluster"),
+            ("storage:hf-operator", node.clone(), json!(["us"]), "no part of this cluster"),
+            ("storage:default", node.clone(), json!(["us"]), "no part of this cluster"),
+            ("storage:hf-agent", node, json!(["others"]), "not valid here"),
+            ("storage:hf-agent", json!({}), json!(["us"]), "on which node"),
+        ] {
+            let refused = of(account, extra, audiences).expect_err(account);
+            assert!(refused.contains(why), "{refused}");
+        }
+        let unknown = TokenReviewStatus::default();
+        assert!(name_of(&unknown, &"us".to_owned(), "", cluster).is_err());
+    }
+}

@@ -1,0 +1,130 @@
+//! The operator's RPC client for the metadata service.
+//!
+//! Requests and replies are JSON, so the operator and the service can run different releases during an upgrade.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use identity::{Credentials, Role};
+use rpc::{CallError, Limits, Link, Message, Repeat};
+use tokio::sync::watch;
+use uuid::Uuid;
+use volume_api::{Answer, Order, Refusal, Volume};
+
+use crate::cluster::Report;
+
+/// The timeout of a call, including the time to connect.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A client that finds the leader among the metadata replicas and calls it.
+pub struct MetadataClient {
+    cluster: Uuid,
+    link: Arc<Link>,
+    addresses: watch::Sender<Vec<SocketAddr>>,
+    /// Raw free bytes of all disks; `u64::MAX` until the first status report.
+    free_bytes: AtomicU64,
+}
+
+/// A failed request to the metadata service.
+#[derive(Debug, thiserror::Error)]
+pub enum MetadataError {
+    /// The service rejected the request. Repeating it unchanged does not help.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// The request may or may not have taken effect. The caller retries.
+    #[error("the metadata service is unavailable: {0}")]
+    Unavailable(String),
+}
+
+impl MetadataError {
+    /// The type of the reply does not match the request.
+    pub fn unexpected() -> MetadataError {
+        MetadataError::unavailable("it sent a reply of an unexpected type")
+    }
+
+    /// The service cannot be reached, or its reply cannot be used.
+    pub fn unavailable(why: impl std::fmt::Display) -> MetadataError {
+        MetadataError::Unavailable(why.to_string())
+    }
+}
+
+impl MetadataClient {
+    /// Creates a client from credentials with the operator role. Calls fail until [`Self::set_addresses`] is called.
+    pub fn new(cluster: Uuid, credentials: Arc<Credentials>) -> MetadataClient {
+        let (addresses, receiver) = watch::channel(Vec::new());
+        let link = Link::among(receiver, Role::Metadata, credentials, Limits::default());
+        MetadataClient { cluster, link, addresses, free_bytes: AtomicU64::new(u64::MAX) }
+    }
+
+    /// The cluster ID.
+    pub fn cluster(&self) -> Uuid {
+        self.cluster
+    }
+
+    /// Sets the addresses of the metadata replicas.
+    pub fn set_addresses(&self, addresses: Vec<SocketAddr>) {
+        self.addresses.send_if_modified(|current| {
+            *current != addresses && {
+                *current = addresses;
+                true
+            }
+        });
+    }
+
+    /// Caches the free space from the latest status report, for the Volume controller.
+    pub fn set_free_bytes(&self, bytes: u64) {
+        self.free_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Raw free bytes of all disks, before replication.
+    pub fn free_bytes(&self) -> u64 {
+        self.free_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Sends a volume request. The service may execute it twice.
+    pub async fn send(&self, request: &Order) -> Result<Answer, MetadataError> {
+        let document = serde_json::to_vec(request).expect("requests serialize to JSON");
+        let reply = self.call(message_kinds::ORDER, document).await.map_err(MetadataError::unavailable)?;
+        match serde_json::from_slice(&reply).map_err(MetadataError::unavailable)? {
+            Answer::Refused(refusal) => Err(refusal.into()),
+            answer => Ok(answer),
+        }
+    }
+
+    /// Lists all volumes, sorted by ID.
+    pub async fn volumes(&self) -> Result<Vec<Volume>, MetadataError> {
+        let mut all: Vec<Volume> = Vec::new();
+        loop {
+            let after = all.last().map_or(0, |last| last.id);
+            match self.send(&Order::Volumes { after, most: u32::MAX }).await? {
+                Answer::Volumes { volumes } if volumes.is_empty() => return Ok(all),
+                Answer::Volumes { volumes } => all.extend(volumes),
+                _ => return Err(MetadataError::unexpected()),
+            }
+        }
+    }
+
+    /// Removes replicas from the Raft group by member ID. The call is idempotent.
+    pub async fn remove_members(&self, ids: &[String]) -> Result<(), String> {
+        // The reply is empty on success, and otherwise contains the reason.
+        match self.call(message_kinds::LEAVE, ids.join(",").into_bytes()).await {
+            Ok(why) if why.is_empty() => Ok(()),
+            Ok(why) => Err(String::from_utf8_lossy(&why).into_owned()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Fetches the status report: the document that `holdfast status --json` prints.
+    pub async fn report(&self) -> Result<Report, MetadataError> {
+        let reply = self.call(message_kinds::REPORT, Vec::new()).await.map_err(MetadataError::unavailable)?;
+        let report: Option<Report> = serde_json::from_slice(&reply).map_err(MetadataError::unavailable)?;
+        report.ok_or_else(|| MetadataError::unavailable("it is starting or stopping"))
+    }
+
+    async fn call(&self, kind: u16, head: Vec<u8>) -> Result<Vec<u8>, CallError> {
+        let call = Message { kind, head, ..Message::default() };
+        Ok(self.link.call(call, Repeat::Within(TIMEOUT)).await?.head)
+    }
+}
