@@ -1,7 +1,7 @@
-//! Dynamic provisioning: turns the CSI controller's orders into Volume resources, which the operator reconciles.
+//! Dynamic provisioning: turns requests from the CSI controller into Volume resources, which the operator reconciles.
 //!
-//! The driver sends its orders to a socket, in the protocol of a node's engine (crate `volume-api`). This process needs no connection
-//! to the cluster and no certificate, only the right to change Volumes.
+//! The driver sends requests to a Unix socket with the same protocol that it uses on a node (crate `volume-api`). This
+//! process needs no certificate and no connection to the storage cluster, only access to the API server.
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -21,21 +21,22 @@ use volume_api::{Answer, Kind, Obey, Order, Refusal};
 use crate::api::reason;
 use crate::volume::NUMBER;
 
-/// How long an order waits for the operator. The CSI sidecars time out after 30 s, and retry.
+/// How long a request waits for the operator. The CSI sidecars time out after 30 s and retry.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The provisioner: answers the orders of the CSI driver in the place of an engine.
+/// Handles the CSI controller's requests through the API server.
 struct Provisioner {
     client: Client,
     namespace: String,
     runtime: Handle,
 }
 
-/// Takes orders at `socket`, for as long as the process lives.
+/// Serves requests on `socket` until the process exits.
 pub async fn serve(namespace: String, socket: &Path) -> anyhow::Result<()> {
     let provisioner = Provisioner { client: crate::connect().await?, namespace, runtime: Handle::current() };
-    let listener = volume_api::bind(socket).with_context(|| format!("listen on {}", socket.display()))?;
-    volume_api::serve(listener, Arc::new(provisioner)).context("start a thread")
+    let listener =
+        volume_api::bind(socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
+    volume_api::serve(listener, Arc::new(provisioner)).context("cannot start the provisioner thread")
 }
 
 impl Obey for Provisioner {
@@ -63,7 +64,8 @@ impl Obey for Provisioner {
                 | Order::Detach { .. }
                 | Order::Fence { .. } => Err(Refusal::new(
                     Kind::Invalid,
-                    "volumes are mounted by the driver of their node, not here",
+                    "the provisioner cannot attach, detach or fence volumes; send this request to the client \
+                     on the node",
                 )),
             }
         })
@@ -81,9 +83,8 @@ impl Provisioner {
         let id = all.iter().find_map(|cluster| cluster.status.as_ref()?.cluster_id.clone());
         id.ok_or_else(|| {
             let why = all.iter().find_map(|cluster| cluster.status.as_ref()?.message.clone());
-            let why =
-                why.unwrap_or_else(|| format!("there is no Cluster in the namespace {}", self.namespace));
-            Refusal::new(Kind::Later, format!("the cluster cannot make volumes yet: {why}"))
+            let why = why.unwrap_or_else(|| format!("no Cluster exists in namespace {}", self.namespace));
+            Refusal::new(Kind::Later, format!("the cluster cannot create volumes yet: {why}"))
         })
     }
 
@@ -108,16 +109,13 @@ impl Provisioner {
         };
         let volume = self.wait(name, is_final).await?;
         let Some(volume) = volume else {
-            return Err(Refusal::new(
-                Kind::Later,
-                format!("the Volume {name} was deleted while it was being made"),
-            ));
+            return Err(Refusal::new(Kind::Later, format!("Volume {name} was deleted during provisioning")));
         };
         if let Some(refusal) = refused(&volume)
             .filter(|_| volume.status.as_ref().is_some_and(|status| status.volume_id.is_none()))
         {
-            // A refused order leaves no resource behind. One that existed before was made by an earlier try, or belongs to another claim or
-            // user.
+            // Clean up after a rejected request. Keep a resource that already existed, unless an earlier attempt for
+            // the same claim created it.
             if is_new || is_of_claim(&volume, spec.claim.as_deref()) {
                 let _ = self.volumes().delete(name, &Default::default()).await;
             }
@@ -125,7 +123,8 @@ impl Provisioner {
         }
         if volume.spec.capacity.bytes() != Some(bytes) || volume.spec.redundancy != spec.redundancy {
             let why = format!(
-                "there is a Volume {name} already, of {} and not of {}",
+                "Volume {name} already exists with a different capacity or redundancy (capacity {}, \
+                 requested {})",
                 volume.spec.capacity, spec.capacity
             );
             return Err(Refusal::new(Kind::Exists, why));
@@ -138,7 +137,7 @@ impl Provisioner {
         let api = self.volumes();
         let name = match self.find(number).await? {
             Some(volume) => volume.name_any(),
-            // Its resource was deleted, which keeps the data: a new one erases them.
+            // Deleting the resource kept the data. Create a new resource to erase it.
             None => {
                 let name = format!("volume-{number}");
                 let spec = VolumeSpec {
@@ -166,7 +165,7 @@ impl Provisioner {
         }
     }
 
-    /// Refuses to delete a volume that another PersistentVolume has too.
+    /// Refuses to delete a volume that another PersistentVolume references.
     async fn ensure_unreferenced(&self, number: u32) -> Result<(), Refusal> {
         let handle = format!("v1.{}.{number}", self.cluster().await?);
         let api: Api<PersistentVolume> = Api::all(self.client.clone());
@@ -176,7 +175,7 @@ impl Provisioner {
             Some(other) => Err(Refusal::new(
                 Kind::InUse,
                 format!(
-                    "the PersistentVolume {} has the same volume; delete that one first",
+                    "PersistentVolume {} uses the same volume; delete that PersistentVolume first",
                     other.name_any()
                 ),
             )),
@@ -206,18 +205,18 @@ impl Provisioner {
         let mut volumes: Vec<_> = all.items.iter().filter_map(|one| api_volume(one).ok()).collect();
         volumes.retain(|volume| volume.id > after);
         volumes.sort_by_key(|volume| volume.id);
-        // A packet has room for this many.
+        // The reply must fit in one packet.
         volumes.truncate(most.clamp(1, 128) as usize);
         Ok(Answer::Volumes { volumes })
     }
 
-    /// The Volume resource with this number, by its label.
+    /// Finds the Volume resource by its volume ID label.
     async fn find(&self, number: u32) -> Result<Option<Volume>, Refusal> {
         let by_number = ListParams::default().labels(&format!("{NUMBER}={number}"));
         Ok(self.volumes().list(&by_number).await.map_err(api_failure)?.items.into_iter().next())
     }
 
-    /// Watches the resource until `is_final`; `None` if it does not exist.
+    /// Watches the resource until `is_final` returns true. Returns `None` if the resource does not exist.
     async fn wait(
         &self,
         name: &str,
@@ -230,20 +229,21 @@ impl Provisioner {
                 let volume = self.volumes().get_opt(name).await.map_err(api_failure)?;
                 let why = volume.and_then(|volume| volume.status?.message);
                 let why = why.unwrap_or_else(|| {
-                    "the operator has not reconciled it; look at the pod holdfast-operator".to_owned()
+                    "the operator has not reconciled it; check the logs of the holdfast-operator pods"
+                        .to_owned()
                 });
-                Err(Refusal::new(Kind::Later, format!("the Volume {name} is not done yet: {why}")))
+                Err(Refusal::new(Kind::Later, format!("timed out waiting for Volume {name}: {why}")))
             }
         }
     }
 }
 
-/// Whether the resource was made for this claim.
+/// Whether the resource was created for this claim.
 fn is_of_claim(volume: &Volume, claim: Option<&str>) -> bool {
     claim.is_some() && volume.spec.claim.as_deref() == claim
 }
 
-/// Whether a PersistentVolume has the volume with this handle, and is not being deleted itself.
+/// Whether a PersistentVolume references this volume handle and is not itself being deleted.
 fn has_volume(volume: &PersistentVolume, handle: &str) -> bool {
     let csi = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
@@ -252,7 +252,7 @@ fn has_volume(volume: &PersistentVolume, handle: &str) -> bool {
         && !matches!(phase, Some("Released" | "Failed"))
 }
 
-/// The final refusal in the condition `Ready`, if it is about the current generation of the spec.
+/// The permanent error in the `Ready` condition, if it refers to the current generation of the spec.
 fn refused(volume: &Volume) -> Option<Refusal> {
     let status =
         volume.status.as_ref().filter(|status| status.observed_generation == volume.metadata.generation)?;
@@ -262,7 +262,7 @@ fn refused(volume: &Volume) -> Option<Refusal> {
     Some(Refusal::new(kind, &ready.message))
 }
 
-/// A Volume resource as the answer to an order.
+/// Converts a Volume resource to the reply type of `volume-api`.
 fn api_volume(volume: &Volume) -> Result<volume_api::Volume, Refusal> {
     let name = volume.name_any();
     let status = volume.status.as_ref();
@@ -280,30 +280,31 @@ fn api_volume(volume: &Volume) -> Result<volume_api::Volume, Refusal> {
             dir: None,
             is_fenced: false,
         }),
-        None => Err(Refusal::new(Kind::Later, format!("the Volume {name} is not there yet"))),
+        None => Err(Refusal::new(Kind::Later, format!("Volume {name} has not been provisioned yet"))),
     }
 }
 
 fn missing(number: u32) -> Refusal {
-    Refusal::new(Kind::NotFound, format!("there is no volume with the id {number}"))
+    Refusal::new(Kind::NotFound, format!("volume {number} does not exist"))
 }
 
-/// Access modes by their names in Kubernetes.
+/// Parses Kubernetes access mode names.
 fn modes(names: &[String]) -> Result<Vec<AccessMode>, Refusal> {
     serde_json::from_value(json!(names))
-        .map_err(|error| Refusal::new(Kind::Invalid, format!("an access mode is not known: {error}")))
+        .map_err(|error| Refusal::new(Kind::Invalid, format!("unsupported access mode: {error}")))
 }
 
-/// The API server cannot be reached, or refused the request.
+/// A retryable error: the API server is unreachable or rejected the request.
 fn api_failure(error: kube::Error) -> Refusal {
     unavailable(reason(&error))
 }
 
 fn unavailable(why: impl std::fmt::Display) -> Refusal {
-    Refusal::new(Kind::Later, format!("the request to the API server failed: {why}"))
+    Refusal::new(Kind::Later, format!("Kubernetes API request failed: {why}"))
 }
 
-/// A valid resource name: volumes may have names with `_`, upper case and a dot at an end, resources may not.
+/// Maps a volume name to a valid resource name. Volume names allow `_`, uppercase letters and a leading or trailing
+/// dot; resource names do not.
 fn resource_name(name: &str) -> String {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     match name.chars().all(|c| is_plain(c) || c == '-')
@@ -315,7 +316,7 @@ fn resource_name(name: &str) -> String {
     }
 }
 
-/// A size as a quantity, in the largest unit that divides it: `10Gi`.
+/// Formats a size with the largest unit that divides it, such as `10Gi`.
 fn quantity(bytes: u64) -> Quantity {
     let units = [("Ti", 40), ("Gi", 30), ("Mi", 20), ("Ki", 10)];
     let unit = units.into_iter().find(|(_, bits)| bytes > 0 && bytes.is_multiple_of(1 << bits));

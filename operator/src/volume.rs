@@ -1,5 +1,4 @@
-//! The controller of the resource `Volume`: reconcile creates and expands the volume, and deletes it with its data if `spec.erase`
-//! is set.
+//! The `Volume` controller. It creates and expands volumes, and deletes a volume and its data when `spec.erase` is set.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,17 +17,19 @@ use crate::Operator;
 use crate::api::{ApiError, set, set_ready, set_status};
 use crate::metadata_client::{MetadataClient, MetadataError};
 
-/// Requeue after this: a volume that is not Ready, and one that is. The status shows its used space that often.
+/// The requeue delay for a volume that is not Ready.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The requeue delay for a Ready volume, and so the refresh interval of `status.used`.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Volumes that are reconciled concurrently.
+/// The number of volumes that are reconciled concurrently.
 const CONCURRENCY: u16 = 16;
 
-/// The label with a volume's number, by which the CSI driver finds its resource.
+/// The label that contains the volume ID. The provisioner uses it to find the Volume resource.
 pub const NUMBER: &str = "holdfast.io/volume";
 
-/// Runs the controller: watches Volumes.
+/// Runs the controller.
 pub async fn reconcile_all(operator: Arc<Operator>) {
     let api: Api<Volume> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
     Controller::new(api, watcher::Config::default())
@@ -40,7 +41,7 @@ pub async fn reconcile_all(operator: Arc<Operator>) {
 
 fn on_error(error: &ApiError, operator: &Operator) -> Action {
     operator.metrics.failed();
-    tracing::warn!(%error, "reconciling a Volume failed and is retried");
+    tracing::warn!(%error, "cannot reconcile a Volume; will retry");
     Action::requeue(RETRY_INTERVAL)
 }
 
@@ -52,7 +53,7 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
     }
     let name = volume.name_any();
     let done = match operator.issuer.metadata_client() {
-        None => Err(MetadataError::Unavailable("the cluster is not there yet".to_owned())),
+        None => Err(MetadataError::Unavailable("the cluster has not been created yet".to_owned())),
         Some(service) if volume.spec.erase => match erase(&volume, &service).await {
             Ok(()) => {
                 let deleted = api.delete(&name, &DeleteParams::default()).await;
@@ -68,7 +69,7 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
     if let Ok(actual) = &done
         && volume.labels().get(NUMBER) != Some(&actual.id.to_string())
     {
-        // Before the status: the provisioner waits for the status, and then finds the volume by this label.
+        // Set the label first: the provisioner waits for the status and then looks the volume up by label.
         let patch = json!({"metadata": {"labels": {NUMBER: actual.id.to_string()}}});
         let labelled = api.patch_metadata(&name, &PatchParams::default(), &Patch::Merge(patch)).await;
         labelled.map_err(|why| ApiError::new::<Volume>("label", &name, why))?;
@@ -87,7 +88,7 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
     Ok(Action::requeue(if done.is_ok() { RESYNC_INTERVAL } else { RETRY_INTERVAL }))
 }
 
-/// Creates or expands the volume until it is as the spec says.
+/// Creates or expands the volume to match the spec.
 async fn provision(
     volume: &Volume,
     service: &MetadataClient,
@@ -96,18 +97,21 @@ async fn provision(
     let invalid = |why: String| MetadataError::Refused(Refusal::new(Kind::Invalid, why));
     let wanted = volume.spec.capacity.bytes();
     let bytes = wanted.ok_or_else(|| {
-        invalid(format!("capacity is {:?}, which is not a size", volume.spec.capacity.to_string()))
+        invalid(format!(
+            "spec.capacity {:?} is not a valid size; use a value such as 10Gi",
+            volume.spec.capacity.to_string()
+        ))
     })?;
     let actual = match volume.number().and_then(|id| u32::try_from(id).ok()) {
         Some(id) => volume_in(service.send(&Order::Volume { volume: id }).await?)?,
         None => {
             let (name, redundancy) = (volume.name_any(), redundancy(volume, operator).await);
             let copies = redundancy.as_deref().and_then(copies);
-            // The rest of a claim is the resource's.
+            // Only the resource stores the claim and the access modes.
             let (claim, access_modes) = (None, Vec::new());
             let order = Order::Create { name: name.clone(), bytes, copies, claim, access_modes };
             match service.send(&order).await {
-                // A volume of that name has outlived its resource: it is adopted.
+                // A volume with this name outlived its resource, so adopt it.
                 Err(MetadataError::Refused(refusal)) if refusal.kind == Kind::Exists => {
                     find(service, &name).await?.ok_or(refusal)?
                 }
@@ -121,7 +125,7 @@ async fn provision(
     volume_in(service.send(&Order::Grow { volume: actual.id, bytes }).await?)
 }
 
-/// The redundancy of the volume: its own, or the default of its cluster.
+/// The redundancy from the Volume's spec, or else the cluster's default.
 async fn redundancy(volume: &Volume, operator: &Operator) -> Option<String> {
     if let Some(redundancy) = &volume.spec.redundancy {
         return Some(redundancy.clone());
@@ -142,11 +146,11 @@ fn volume_in(answer: Answer) -> Result<volume_api::Volume, MetadataError> {
     }
 }
 
-/// Deletes the volume with all that is in it.
+/// Deletes the volume and its data.
 async fn erase(volume: &Volume, service: &MetadataClient) -> Result<(), MetadataError> {
     let id = match volume.number().and_then(|id| u32::try_from(id).ok()) {
         Some(id) => Some(id),
-        // The operator may have died after it had created the volume, and before it set the status.
+        // The operator may have crashed between creating the volume and updating the status.
         None => find(service, &volume.name_any()).await?.map(|actual| actual.id),
     };
     let Some(volume) = id else { return Ok(()) };
@@ -156,27 +160,29 @@ async fn erase(volume: &Volume, service: &MetadataClient) -> Result<(), Metadata
     }
 }
 
-/// The cluster that has a volume.
+/// The facts about the cluster that a Volume's status needs.
 struct ClusterInfo {
     cluster: String,
-    /// Free bytes of its disks, with all copies counted.
+    /// Raw free bytes of all disks, before replication.
     free: u64,
 }
 
-/// A warning if the disks may be full before the volume is: volumes are thinly provisioned, together they may be larger than the disks.
+/// Warns if the disks can fill up before the volume does. Volumes are thin-provisioned, so they can overcommit the
+/// disks.
 fn capacity_warning(actual: &volume_api::Volume, redundancy: Option<&str>, free: u64) -> Option<String> {
     let room = free / u64::from(redundancy.and_then(copies).unwrap_or(1));
     let left = actual.bytes.saturating_sub(actual.used);
     (left > room).then(|| {
         format!(
-            "it may take {} more, and the disks have room for {}: writes fail when that is taken",
+            "the volume can store {} more, but the disks have room for {}; writes will fail when the \
+             disks are full",
             ByteSize(left),
             ByteSize(room)
         )
     })
 }
 
-/// The new status. Fields that are not known now keep their last value.
+/// Computes the new status. Fields that are currently unknown keep their previous value.
 fn status(
     volume: &Volume,
     done: &Result<volume_api::Volume, MetadataError>,
@@ -196,21 +202,21 @@ fn status(
             let warning = cluster
                 .and_then(|cluster| capacity_warning(actual, status.redundancy.as_deref(), cluster.free));
             let (reason, text) = match &warning {
-                None => ("Room", "the disks have room for all of it".to_owned()),
+                None => ("Room", "the disks have room for the volume's full capacity".to_owned()),
                 Some(why) => ("LargerThanDisks", why.clone()),
             };
             set(&mut status.conditions, "CapacityOK", warning.is_none(), reason.to_owned(), text);
             status.next_action =
-                warning.as_ref().map(|_| "add nodes or disks, or make a smaller volume".to_owned());
+                warning.as_ref().map(|_| "add nodes or disks, or create a smaller volume".to_owned());
             status.message = warning;
-            ("Serving".to_owned(), "it can be mounted".to_owned())
+            ("Serving".to_owned(), "the volume is ready to mount".to_owned())
         }
         Err(error) => {
             let (reason, next) = match error {
                 MetadataError::Refused(refusal) => (format!("{:?}", refusal.kind), next_action(refusal.kind)),
                 MetadataError::Unavailable(_) => (
                     "Waiting".to_owned(),
-                    Some("kubectl get clusters -A: it says what the cluster waits for"),
+                    Some("check the cluster's status: kubectl get clusters.holdfast.io -A"),
                 ),
             };
             if volume.spec.erase {
@@ -227,12 +233,10 @@ fn status(
 
 fn next_action(kind: Kind) -> Option<&'static str> {
     match kind {
-        Kind::InUse => Some("delete the pods that have it mounted"),
-        Kind::Invalid => Some("make another Volume, with what the message says"),
-        Kind::NotFound => Some("take volumeID away to make a new volume, or delete this resource"),
-        Kind::Full => Some(
-            "add nodes or disks; or make another Volume, with fewer copies (redundancy) or a smaller one",
-        ),
+        Kind::InUse => Some("delete the pods that mount this volume"),
+        Kind::Invalid => Some("correct the problem in the message and create a new Volume"),
+        Kind::NotFound => Some("remove spec.volumeID to create a new volume, or delete this resource"),
+        Kind::Full => Some("add nodes or disks, or create a new Volume with a lower redundancy or capacity"),
         Kind::Exists | Kind::Later | Kind::Failed => None,
     }
 }
@@ -264,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_says_what_it_is_and_keeps_that_through_a_bad_time() {
+    fn status_describes_the_volume_and_survives_an_outage() {
         let (mut volume, redundancy) = (Volume::default(), Some("replica:3".to_owned()));
         let good = status(&volume, &Ok(actual()), redundancy.clone(), Some(&cluster(u64::MAX)));
         assert_eq!((good.phase, good.volume_handle.as_deref()), (VolumePhase::Ready, Some("v1.C.17")));
@@ -280,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_larger_than_the_disks_can_be_mounted_and_says_so() {
+    fn an_overcommitted_volume_is_ready_with_a_warning() {
         let (volume, redundancy) = (Volume::default(), Some("replica:2".to_owned()));
         let with = |free| status(&volume, &Ok(actual()), redundancy.clone(), Some(&cluster(free)));
         let (fits, warning) = (with(20 << 30), with(6 << 30));
