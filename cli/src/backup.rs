@@ -12,33 +12,17 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use clock::{Clock, SystemClock};
-use metadata::{Backup, Head, Offline, ReadError, Reader, Totals};
-use serde::{Deserialize, Serialize};
-use types::{ByteSize, Nanos};
+use daemon::admin_client::{self, is_served};
+use daemon::data_dir::{DataDir, admin_socket, sync_dir};
+use daemon::routes;
+use daemon::runtime::on_this_thread;
+use metadata::{Backup, Head, Offline, ReadError, Reader, Totals, last_backup};
+use status::Report;
+use types::ByteSize;
 
-use crate::admin::{self, is_served};
 use crate::args::BackupArgs;
-use crate::data_dir::{DataDir, admin_socket, sync_dir};
 use crate::output::print_line;
 use crate::progress::Progress;
-use crate::report::Report;
-use crate::routes;
-use crate::runtime::on_this_thread;
-use crate::status;
-
-/// What is left in the data directory about the last backup, for `status`.
-const NOTE: &str = "last-backup.json";
-
-/// The last backup that was made.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Note {
-    /// When, in seconds since 1970.
-    pub made: i64,
-    /// The last entry of the log that is in it.
-    pub entry: u64,
-    /// Where it was put.
-    pub file: PathBuf,
-}
 
 /// Makes a backup of a data directory, whether it is served or not.
 pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
@@ -47,10 +31,10 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
     let socket = admin_socket(&args.data);
     let mut progress = Progress::new("bytes");
     if runtime.block_on(is_served(&socket)) {
-        target.not_within(&runtime.block_on(status::ask(&args.data))?)?;
+        target.not_within(&runtime.block_on(crate::status::ask(&args.data))?)?;
         target.write(|out| {
             let mut got = 0;
-            runtime.block_on(admin::read(&socket, routes::BACKUP, &mut |part| {
+            runtime.block_on(admin_client::read(&socket, routes::BACKUP, &mut |part| {
                 got += part.len() as u64;
                 progress.at(got, got);
                 out.write_all(part)
@@ -71,7 +55,7 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
     }?;
     drop(progress);
     let (head, totals) = target.finish()?;
-    note(&args.data, &head, &target.file)?;
+    last_backup::write(&args.data, &head, &target.file)?;
     print_line(format_args!(
         "{}: {} rows up to entry {} of the log, {}",
         args.file.display(),
@@ -100,26 +84,6 @@ pub fn verify(path: &Path) -> anyhow::Result<(Head, Totals)> {
         Ok((*reader.head(), reader.totals()))
     };
     read(path).with_context(|| path.display().to_string())
-}
-
-/// The last backup that was made of a data directory, as far as it is known.
-pub fn last(data: &Path) -> Option<Note> {
-    serde_json::from_slice(&fs::read(data.join(NOTE)).ok()?).ok()
-}
-
-/// Leaves a note of the backup. It is for people, so it need not be durable; it is old or new.
-fn note(data: &Path, head: &Head, file: &Path) -> anyhow::Result<()> {
-    let note =
-        Note { made: head.made.0 / 1_000_000_000, entry: head.position.index, file: file.to_path_buf() };
-    let (path, new) = (data.join(NOTE), data.join(format!("{NOTE}.new")));
-    let text = serde_json::to_vec(&note).context("encode the note of the backup")?;
-    let noted = fs::write(&new, text).and_then(|()| fs::rename(&new, &path));
-    noted.with_context(|| format!("note the backup in {}", path.display()))
-}
-
-/// Seconds from the backup to `now`.
-pub fn age(note: &Note, now: Nanos) -> u64 {
-    u64::try_from(now.0 / 1_000_000_000 - note.made).unwrap_or(0)
 }
 
 /// Where a backup goes.

@@ -5,16 +5,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
+use daemon::member::Member;
+use daemon::runtime::on_workers;
 use meta_client::Session;
 use namespace::{Command, Cred, Envelope, Reply, XattrMode};
 use serde::Serialize;
 use types::Ino;
+use volumes::make_volume;
 
 use crate::args::BenchCommitsArgs;
-use crate::member::Member;
 use crate::output::print_line;
-use crate::runtime::on_workers;
-use crate::up::mounted::make_volume;
+use crate::serve::cluster_options;
 
 /// Bytes of each value.
 const VALUE: usize = 256;
@@ -45,7 +46,7 @@ pub fn run(args: &BenchCommitsArgs) -> anyhow::Result<ExitCode> {
 
 /// How long each command took, in order.
 async fn measure(args: &BenchCommitsArgs) -> anyhow::Result<Vec<Duration>> {
-    let member = Member::load(&args.cluster).await?;
+    let member = Member::load(&cluster_options(&args.cluster)).await?;
     member.meet().await?;
     let service = member.service();
     let volume = make_volume(service.as_ref(), "bench-commits", 1 << 30, None).await?;

@@ -4,13 +4,13 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
+use daemon::admin_client::fail_disk;
+use daemon::data_dir::admin_socket;
+use daemon::runtime::on_this_thread;
+use status::DiskReport;
 
-use crate::admin::fail_disk;
 use crate::args::{DiskArgs, DiskWhat};
-use crate::data_dir::admin_socket;
 use crate::output::{print, print_line};
-use crate::report::DiskReport;
-use crate::runtime::on_this_thread;
 use crate::status::{ask, disk_table};
 
 /// Lists the disks, or gives one up.
@@ -51,7 +51,7 @@ fn same_path(known: &Path, meant: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::find;
-    use crate::report::{DiskReport, DiskState};
+    use status::{DiskReport, DiskState};
     use uuid::Uuid;
 
     #[test]

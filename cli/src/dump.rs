@@ -7,6 +7,9 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
+use daemon::data_dir::DataDir;
+use daemon::runtime::on_this_thread;
+use daemon::tuning::Tuning;
 use device::{FileDisk, open_disk};
 use meta_raft::Ballot;
 use metadata::{LogRecord, Offline, Payload, Position, Record};
@@ -15,10 +18,7 @@ use store::{CheckpointRecord, CheckpointRef, Entry, Region, Superblock};
 use types::ByteSize;
 
 use crate::args::{DumpArgs, DumpWhat};
-use crate::data_dir::DataDir;
 use crate::output::{print_line, write};
-use crate::runtime::on_this_thread;
-use crate::tuning::Tuning;
 
 /// Prints one format of a stopped data directory.
 pub fn run(args: &DumpArgs) -> anyhow::Result<ExitCode> {

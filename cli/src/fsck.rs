@@ -7,10 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use anyhow::Context;
+use daemon::data_dir::{DataDir, DiskRecord, SetupState};
+use daemon::tuning::Tuning;
 use extents::Group;
 use metadata::Offline;
 use namespace::{Answer, ExtentRow, Query, Rows, query};
-use node_agent::NodeAgent;
+use node_agent::{NodeAgent, offline};
 use placement::verify::Problem;
 use serde::Serialize;
 use store::DiskId;
@@ -18,11 +20,8 @@ use types::{ByteSize, ExtentId, VolumeId};
 
 use crate::args::FsckArgs;
 use crate::damage;
-use crate::data_dir::{DataDir, DiskRecord, SetupState};
 use crate::output::{print, print_line};
 use crate::progress::Progress;
-use crate::stopped;
-use crate::tuning::Tuning;
 
 /// What a check found.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
@@ -121,7 +120,7 @@ async fn open_disks(
     };
     let retired = |uuid: &[u8; 16]| disks.iter().any(|row| row.retired && row.disk == *uuid);
     let in_use = |record: &DiskRecord| !retired(record.uuid.as_bytes());
-    stopped::open_disks(
+    offline::open_disks(
         dir,
         tuning,
         in_use,

@@ -1,64 +1,46 @@
-//! The `holdfast` command: one process tree on one directory, and the tools around it.
+//! The `holdfast` command: arguments, the output of commands, and the wiring of `up`.
 //!
-//! [`run`] parses the command line and hands over to the module of the subcommand.
+//! [`run`] parses the command line and calls the module of the subcommand. The servers are in the crates `metadata`,
+//! `node-agent` and `client`; what they share is in `daemon`.
 //!
 //! | module | has |
 //! |---|---|
 //! | `args` | commands and flags |
-//! | `up` | `holdfast up`: the holder and the engine, their disks and mounts, start and shutdown |
-//! | `serve` | the processes of a cluster: a replica of the metadata, an agent with its disks |
-//! | `backend`, `volumes` | metadata service, placement and disks together; volumes created, expanded, deleted |
-//! | `member`, `cert` | a process as a member of a cluster: its certificate, its way to the metadata service; `holdfast cert` |
-//! | `operator` | `holdfast operator` |
-//! | `status`, `report`, `metrics` | `holdfast status`; the status document, and `/metrics` made of it |
-//! | `http`, `routes`, `admin`, `stream` | the HTTP server of pages and admin socket; its paths; its client; long answers |
-//! | `disk`, `locks`, `quota`, `session`, `sync`, `bench`, `commits`, `upgrade` | the commands of these names; `commits` is `bench-commits`, `upgrade` is `holdfast client upgrade` |
-//! | `backup`, `restore`, `replicas` | `holdfast metadata`: backup, restore; replicas listed and removed, recovery from the loss of a quorum |
-//! | `fsck`, `dump`, `damage`, `stopped` | offline checks, formats as text, lost files by name; the disks of a stopped data directory |
-//! | `data_dir` | the layout of a data directory, and its lock |
+//! | `up` | `holdfast up`: the holder process, and the engine process that combines metadata, disks and mounts |
+//! | `serve` | `holdfast metadata serve` and `holdfast agent` |
+//! | `cert`, `operator`, `status`, `disk`, `locks`, `quota`, `session`, `sync`, `bench` | the commands of these names |
+//! | `commits`, `upgrade` | `holdfast bench-commits`; `holdfast client upgrade` |
+//! | `backup`, `restore`, `replicas` | `holdfast metadata`: backup, restore; listing, removal and recovery of replicas |
+//! | `fsck`, `dump`, `damage` | offline checks, stored formats as text, lost files by name |
 //! | `output`, `table`, `progress`, `logging` | standard output, tables, progress bars, logs |
-//! | `runtime`, `tuning` | tokio runtimes; sizes that crash tests shrink |
 
 // Both panic when their reader has gone away: see `output`.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-pub mod admin;
 pub mod args;
-pub mod backend;
 pub mod backup;
 pub mod bench;
 pub mod cert;
 mod commits;
 pub mod damage;
-pub mod data_dir;
 pub mod disk;
 pub mod dump;
 pub mod fsck;
-pub mod http;
 pub mod locks;
 pub mod logging;
-pub mod member;
-pub mod metrics;
 pub mod operator;
 pub mod output;
 pub mod progress;
 pub mod quota;
 pub mod replicas;
-pub mod report;
 pub mod restore;
-pub mod routes;
-mod runtime;
 pub mod serve;
 pub mod session;
 pub mod status;
-pub mod stopped;
-pub mod stream;
 pub mod sync;
 pub mod table;
-pub mod tuning;
 pub mod up;
 pub mod upgrade;
-pub mod volumes;
 
 use std::process::ExitCode;
 
@@ -75,7 +57,7 @@ pub fn run() -> ExitCode {
         Command::Holder(args) => up::hold(&args),
         Command::Engine(args) => up::serve(&args),
         Command::Client(args) => upgrade::run(&args.what),
-        Command::Agent(args) => serve::agent::run(&args),
+        Command::Agent(args) => serve::agent(args),
         Command::Cert(args) => cert::run(&args.what),
         Command::CsiDriver(CsiDriverArgs { run, kubelet_dir, node, endpoint }) => {
             let node = node.zip(kubelet_dir).map(|(name, kubelet)| csi_driver::Node { name, kubelet });
@@ -93,7 +75,7 @@ pub fn run() -> ExitCode {
         Command::Metadata(args) => match args.what {
             MetadataWhat::Backup(args) => backup::run(&args),
             MetadataWhat::Restore(args) => restore::run(&args),
-            MetadataWhat::Serve(args) => serve::metadata::run(&args),
+            MetadataWhat::Serve(args) => serve::metadata(*args),
             MetadataWhat::Replicas { data, json } => replicas::list(&data, json),
             MetadataWhat::Remove { data, replicas } => replicas::remove(&data, &replicas),
             MetadataWhat::Recover { data, .. } => replicas::recover(&data),

@@ -3,52 +3,20 @@
 
 use std::process::ExitCode;
 
-use anyhow::{Context, bail};
-use meta_client::MetaService;
-use namespace::{Answer, LockInfo, LockKind, LockRange, Query};
-use serde::{Deserialize, Serialize};
-use types::{Ino, VolumeId};
+use anyhow::Context;
+use daemon::data_dir::{admin_socket, must_be_ours};
+use daemon::runtime::on_this_thread;
+use daemon::{admin_client, routes};
+use status::LockReport;
 
-use crate::admin;
 use crate::args::{LockArgs, LockWhat};
-use crate::data_dir::{admin_socket, must_be_ours};
 use crate::output::{print, print_line};
-use crate::routes;
-use crate::runtime::on_this_thread;
 use crate::table::Table;
-
-/// Locks that are asked for at once.
-const AT_ONCE: u32 = 1_000;
-
-/// A lock that a program has, or waits for.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct LockReport {
-    /// The volume's name.
-    pub volume: String,
-    /// The file's path in the volume; `None` if it was removed.
-    pub file: Option<String>,
-    /// Its inode number.
-    pub ino: u64,
-    /// `fcntl` or `flock`.
-    pub kind: String,
-    /// No other program can have a lock on the range, not even a shared one.
-    pub exclusive: bool,
-    /// It is waited for.
-    pub waits: bool,
-    /// The first byte of the range.
-    pub start: u64,
-    /// The last one; `None`: to the end of the file, however far it grows.
-    pub last: Option<u64>,
-    /// The node of the program, in hexadecimal digits.
-    pub node: String,
-    /// The program's process there, 0 if it is not known.
-    pub pid: u32,
-}
 
 /// Shows locks.
 pub fn run(args: &LockArgs) -> anyhow::Result<ExitCode> {
     must_be_ours(&args.data)?;
-    let text = on_this_thread()?.block_on(admin::ask(&admin_socket(&args.data), routes::LOCKS))?;
+    let text = on_this_thread()?.block_on(admin_client::ask(&admin_socket(&args.data), routes::LOCKS))?;
     let locks: Vec<LockReport> = serde_json::from_str(&text).context("read the answer")?;
     match args.what {
         LockWhat::List { json: true } => {
@@ -76,70 +44,15 @@ fn for_people(locks: &[LockReport]) -> String {
     table.to_string()
 }
 
-/// The locks of some volumes, by their names.
-pub async fn of_volumes(
-    service: &dyn MetaService,
-    volumes: impl IntoIterator<Item = (String, VolumeId)>,
-) -> anyhow::Result<Vec<LockReport>> {
-    let mut reports = Vec::new();
-    for (name, volume) in volumes {
-        let mut after = Ino(0);
-        loop {
-            let query = Query::Locks { volume, after, max: AT_ONCE };
-            let locks = match service.read(query).await.context("ask for locks")? {
-                Answer::Locks(locks) => locks,
-                other => bail!("the metadata service does not list locks: {other:?}"),
-            };
-            let Some(last) = locks.last().map(|lock| lock.ino) else { break };
-            let (mut path, mut of) = (None, after);
-            for lock in locks {
-                if lock.ino != of {
-                    of = lock.ino;
-                    path = path_of(service, volume, of).await?;
-                }
-                reports.push(report(&name, path.clone(), &lock));
-            }
-            after = last;
-        }
-    }
-    Ok(reports)
-}
-
-async fn path_of(service: &dyn MetaService, volume: VolumeId, ino: Ino) -> anyhow::Result<Option<String>> {
-    match service.read(Query::Path { volume, ino }).await.context("ask for a path")? {
-        Answer::Bytes(path) => Ok(Some(String::from_utf8_lossy(&path).into_owned())),
-        Answer::Failed(_) => Ok(None),
-        other => bail!("the metadata service does not tell a path: {other:?}"),
-    }
-}
-
-fn report(volume: &str, file: Option<String>, lock: &LockInfo) -> LockReport {
-    LockReport {
-        volume: volume.to_string(),
-        file,
-        ino: lock.ino.0,
-        kind: match lock.kind {
-            LockKind::Record => "fcntl",
-            LockKind::Flock => "flock",
-        }
-        .to_string(),
-        exclusive: lock.range.exclusive,
-        waits: lock.waits,
-        start: lock.range.start,
-        last: (lock.range.last < LockRange::LAST).then_some(lock.range.last),
-        node: format!("{:016x}", lock.node),
-        pid: lock.pid,
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{for_people, of_volumes};
+    use super::for_people;
     use meta_client::MetaService;
     use meta_client::memory::MemoryService;
     use namespace::{Command, Cred, Lock, LockKind, LockOwner, LockRange, NewKind, Reply};
     use std::sync::Arc;
     use types::Ino;
+    use volumes::locks::of_volumes;
 
     #[tokio::test]
     async fn locks_are_a_table_for_people() {

@@ -5,13 +5,13 @@ use std::process::ExitCode;
 
 use ::operator::{Settings, definitions, provisioner, static_pv, uninstall_check};
 use anyhow::Context;
+use daemon::data_dir::{Found, inspect};
+use daemon::runtime::on_workers;
+use daemon::signals::Signals;
 use uuid::Uuid;
 
 use crate::args::OperatorWhat;
-use crate::data_dir::{Found, inspect};
 use crate::output::{print, print_line};
-use crate::runtime::on_workers;
-use crate::up::stop::Signals;
 
 /// The directories of a cluster's processes on a node.
 const OF_CLUSTER: [&str; 3] = ["metadata", "agent", "client"];

@@ -27,11 +27,6 @@ pub fn write(write: impl FnOnce(&mut BufWriter<StdoutLock<'_>>) -> anyhow::Resul
     }
 }
 
-/// Prints a line of a process that goes on serving whether it can be printed or not.
-pub fn tell(line: &str) {
-    print_line(line).unwrap_or_else(|error| tracing::warn!("{error:#}"));
-}
-
 /// Tells something by the way, on standard error; if it cannot be told, the work goes on.
 pub fn note(text: impl Display) {
     let _ = writeln!(io::stderr(), "holdfast: {text}");

@@ -6,18 +6,17 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use serde::{Deserialize, Serialize};
+use daemon::data_dir::{admin_socket, must_be_ours};
+use daemon::runtime::on_this_thread;
+use daemon::{admin_client, routes};
+use status::quota::{Order, Page, What};
+use status::{QuotaReport, QuotaState};
 use tokio::runtime::Runtime;
 use types::ByteSize;
 
-use crate::admin;
 use crate::args::{Limit, QuotaArgs, QuotaWhat};
-use crate::data_dir::{admin_socket, must_be_ours};
 use crate::output::{print, print_line};
 use crate::progress::Progress;
-use crate::report::{QuotaReport, QuotaState};
-use crate::routes;
-use crate::runtime::on_this_thread;
 use crate::table::Table;
 
 /// How often a quota that is being counted is looked at.
@@ -25,59 +24,6 @@ const LOOK: Duration = Duration::from_millis(100);
 
 /// The inode number of the volume's root directory.
 const ROOT: u64 = 1;
-
-/// What is asked of the running `up`.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Order {
-    /// Of which mounted volume.
-    pub volume: String,
-    /// What to do.
-    #[serde(flatten)]
-    pub what: What,
-}
-
-/// What can be asked.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(tag = "order", rename_all = "lowercase")]
-pub enum What {
-    /// Sets limits of a directory by its inode number; of 1: the volume's. `None` leaves one, `u64::MAX` is none.
-    Set {
-        /// Which directory.
-        dir: u64,
-        /// Most bytes.
-        bytes: Option<u64>,
-        /// Most inodes.
-        inodes: Option<u64>,
-    },
-    /// Takes the limits away.
-    Remove {
-        /// Which directory.
-        dir: u64,
-    },
-    /// Only asks for what there is.
-    List,
-}
-
-impl What {
-    /// Sets what was given; a limit of `none` is one that nothing reaches.
-    fn set(dir: u64, bytes: Option<Limit>, inodes: Option<Limit>) -> What {
-        let value = |limit: Limit| limit.0.unwrap_or(u64::MAX);
-        What::Set { dir, bytes: bytes.map(value), inodes: inodes.map(value) }
-    }
-}
-
-/// What the running `up` answers.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Page {
-    /// Why the order was refused: the name of an errno.
-    pub refused: Option<String>,
-    /// A quota is being counted.
-    pub counting: bool,
-    /// Inodes of the volume: no quota has more to count.
-    pub inodes: u64,
-    /// All quotas, the volume's first.
-    pub quotas: Vec<QuotaReport>,
-}
 
 /// A running `up` and a directory in its mount.
 struct Target {
@@ -95,7 +41,7 @@ pub fn run(args: &QuotaArgs) -> anyhow::Result<ExitCode> {
     match &args.what {
         QuotaWhat::Set { of, bytes, inodes } => {
             let place = find(&runtime, data, of.dir.as_deref())?;
-            let page = runtime.block_on(change(&place, What::set(place.dir, *bytes, *inodes)))?;
+            let page = runtime.block_on(change(&place, set_limits(place.dir, *bytes, *inodes)))?;
             print(for_people(of_dir(&page, &place)))?;
         }
         QuotaWhat::Remove { of } => {
@@ -126,6 +72,12 @@ pub fn run(args: &QuotaArgs) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The action that sets the given limits. A limit of `none` is sent as `u64::MAX`.
+fn set_limits(dir: u64, bytes: Option<Limit>, inodes: Option<Limit>) -> What {
+    let value = |limit: Limit| limit.0.unwrap_or(u64::MAX);
+    What::Set { dir, bytes: bytes.map(value), inodes: inodes.map(value) }
 }
 
 /// The quota of the place's directory, if it has one.
@@ -162,7 +114,7 @@ fn for_people(quotas: &[QuotaReport]) -> String {
 async fn order(place: &Target, what: What) -> anyhow::Result<Page> {
     let order = Order { volume: place.volume.clone(), what };
     let body = serde_json::to_string(&order).context("write the order")?;
-    let answer = admin::order(&place.socket, routes::QUOTA, body).await?;
+    let answer = admin_client::order(&place.socket, routes::QUOTA, body).await?;
     serde_json::from_str(&answer).context("read the answer")
 }
 
@@ -224,7 +176,7 @@ fn find(runtime: &Runtime, data: Option<&Path>, dir: Option<&Path>) -> anyhow::R
     let mut answered = Vec::new();
     let mut failed = None;
     for socket in sockets {
-        match runtime.block_on(admin::status(&socket)) {
+        match runtime.block_on(admin_client::status(&socket)) {
             Ok(report) => answered.push((socket, report)),
             // It may be another user's, of another release, or none of ours.
             Err(error) => failed = Some((socket, error)),
@@ -275,7 +227,7 @@ fn running() -> std::io::Result<Vec<PathBuf>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Order, QuotaReport, QuotaState, What, for_people};
+    use super::{QuotaReport, QuotaState, What, for_people, set_limits};
 
     #[test]
     fn limits_are_a_table_for_people() {
@@ -307,19 +259,10 @@ mod tests {
         let QuotaWhat::Set { bytes, inodes, .. } = QuotaArgs::parse_from(args).what else {
             panic!("not set")
         };
-        assert_eq!(What::set(7, bytes, inodes), What::Set { dir: 7, bytes: Some(u64::MAX), inodes: Some(0) });
-        assert_eq!(What::set(7, None, None), What::Set { dir: 7, bytes: None, inodes: None });
-    }
-
-    #[test]
-    fn an_order_is_what_it_was() {
-        let what = What::Set { dir: 7, bytes: Some(u64::MAX), inodes: None };
-        let order = Order { volume: "v".into(), what };
-        let text = serde_json::to_string(&order).expect("text");
         assert_eq!(
-            text,
-            r#"{"volume":"v","order":"set","dir":7,"bytes":18446744073709551615,"inodes":null}"#
+            set_limits(7, bytes, inodes),
+            What::Set { dir: 7, bytes: Some(u64::MAX), inodes: Some(0) }
         );
-        assert_eq!(serde_json::from_str::<Order>(&text).expect("an order"), order);
+        assert_eq!(set_limits(7, None, None), What::Set { dir: 7, bytes: None, inodes: None });
     }
 }

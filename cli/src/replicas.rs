@@ -4,11 +4,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
+use daemon::admin_client::leave;
+use daemon::data_dir::{DataDir, admin_socket};
+use daemon::runtime::on_this_thread;
 
-use crate::admin::leave;
-use crate::data_dir::{DataDir, admin_socket};
 use crate::output::{print, print_line};
-use crate::runtime::on_this_thread;
 use crate::status::{ask, replica_table};
 
 /// Shows the replicas, as the one in `data` knows them.

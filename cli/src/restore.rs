@@ -13,22 +13,21 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clock::{Clock, SystemClock};
+use daemon::data_dir::DataDir;
+use daemon::tuning::Tuning;
 use extents::Group;
 use meta_client::MetaService;
 use metadata::{Head, Offline, Reader, Restored, Service};
 use namespace::{Answer, Command, Envelope, ExtentRow, Query, Reply, Rows, SlotState, query};
-use node_agent::{NodeAgent, OpenError};
+use node_agent::{NodeAgent, OpenError, offline};
 use types::{Epoch, ExtentId, Nanos, SessionId, VolumeId};
 use uuid::Uuid;
 
 use crate::args::RestoreArgs;
 use crate::backup::verify;
 use crate::damage::{self, Damaged};
-use crate::data_dir::DataDir;
 use crate::output::{print_line, write};
 use crate::progress::Progress;
-use crate::stopped;
-use crate::tuning::Tuning;
 
 /// How long what was written since the backup stays on the disks: long enough to notice that another backup would have
 /// been the right one.
@@ -73,7 +72,7 @@ fn summary(damaged: usize) -> String {
 
 async fn restore(dir: &DataDir, file: &Path, head: Head, tuning: &Tuning) -> anyhow::Result<Vec<Damaged>> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-    let agent = stopped::open_disks(
+    let agent = offline::open_disks(
         dir,
         tuning,
         |_| true,
@@ -85,7 +84,7 @@ async fn restore(dir: &DataDir, file: &Path, head: Head, tuning: &Tuning) -> any
     .await?;
     ensure!(!agent.disks().is_empty(), "none of the disks of {} can be opened", dir.path().display());
     let seen = survey(&agent);
-    let mut options = tuning.metadata(clock.clone())?;
+    let mut options = metadata::Options::tuned(tuning, clock.clone())?;
     options.reclaim = false;
     let (data, backup) = (dir.path().to_path_buf(), file.to_path_buf());
     let made = tokio::task::spawn_blocking(move || -> anyhow::Result<(Restored, Service)> {

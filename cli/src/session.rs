@@ -2,45 +2,17 @@
 
 use std::io::{IsTerminal, stdin};
 use std::process::ExitCode;
-use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
-use meta_client::MetaService;
-use namespace::{Answer, Command, Envelope, Query, Reply, VolumeInfo, open_sessions, sessions_of};
-use serde::{Deserialize, Serialize};
-use types::{SessionId, VolumeId};
+use anyhow::{Context, bail};
+use daemon::admin_client;
+use daemon::data_dir::{admin_socket, must_be_ours};
+use daemon::routes::{EVICT, SESSIONS};
+use daemon::runtime::on_this_thread;
+use status::SessionReport;
 
-use crate::admin;
 use crate::args::SessionWhat;
-use crate::data_dir::{admin_socket, must_be_ours};
 use crate::output::{print, print_line};
-use crate::routes::{EVICT, SESSIONS};
-use crate::runtime::on_this_thread;
 use crate::table::Table;
-
-/// A mount that has a volume open.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct SessionReport {
-    /// The volume's name, a slash, and the session's number.
-    pub id: String,
-    /// The volume.
-    pub volume: String,
-    /// The node; if its name is not known, its number in hexadecimal digits.
-    pub node: String,
-    /// Other nodes may have the volume too.
-    pub shared: bool,
-    /// Since its node was last heard; `None` of a mount of the process with the metadata.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub silent_seconds: Option<u64>,
-}
-
-/// What is known of a session's node.
-pub struct NodeState {
-    /// Its name.
-    pub name: Option<String>,
-    /// Since it was last heard, if it is another one.
-    pub silent: Option<Duration>,
-}
 
 /// Lists the sessions, or ends one.
 pub fn run(what: &SessionWhat) -> anyhow::Result<ExitCode> {
@@ -50,7 +22,7 @@ pub fn run(what: &SessionWhat) -> anyhow::Result<ExitCode> {
     };
     must_be_ours(data)?;
     let socket = admin_socket(data);
-    let text = runtime.block_on(admin::ask(&socket, SESSIONS)).context("ask for the sessions")?;
+    let text = runtime.block_on(admin_client::ask(&socket, SESSIONS)).context("ask for the sessions")?;
     let sessions: Vec<SessionReport> = serde_json::from_str(&text).context("read the sessions")?;
     match what {
         // As it came: a newer process may tell more than is known here.
@@ -64,7 +36,7 @@ pub fn run(what: &SessionWhat) -> anyhow::Result<ExitCode> {
                 bail!("nothing was done");
             }
             let page = format!("{EVICT}{id}");
-            runtime.block_on(admin::order(&socket, &page, String::new()))?;
+            runtime.block_on(admin_client::order(&socket, &page, String::new()))?;
             print_line(format_args!(
                 "{id}: ended; restart the `up` of {} to mount the volume there again",
                 session.node
@@ -101,59 +73,4 @@ fn is_confirmed(session: &SessionReport) -> anyhow::Result<bool> {
     let mut line = String::new();
     stdin().read_line(&mut line).context("read the answer")?;
     Ok(["y", "yes"].contains(&line.trim().to_lowercase().as_str()))
-}
-
-/// The open sessions of all volumes, by volume.
-pub async fn list(
-    service: &dyn MetaService,
-    state_of: &(dyn Fn(u64) -> NodeState + Send + Sync),
-) -> anyhow::Result<Vec<SessionReport>> {
-    let mut reports = Vec::new();
-    for VolumeInfo { id, name, .. } in volumes(service).await? {
-        let Answer::Rows(rows) = service.read(sessions_of(id)).await.context("ask for sessions")? else {
-            bail!("the metadata service does not list sessions");
-        };
-        let volume = String::from_utf8_lossy(&name).into_owned();
-        for open in open_sessions(id, &rows).context("read the sessions")? {
-            let NodeState { name, silent } = state_of(open.info.node);
-            reports.push(SessionReport {
-                id: format!("{volume}/{}", open.info.session.0),
-                volume: volume.clone(),
-                node: name.unwrap_or_else(|| format!("{:016x}", open.info.node)),
-                shared: open.is_shared,
-                silent_seconds: silent.map(|silent| silent.as_secs()),
-            });
-        }
-    }
-    Ok(reports)
-}
-
-async fn volumes(service: &dyn MetaService) -> anyhow::Result<Vec<VolumeInfo>> {
-    match service.read(Query::Volumes).await.context("ask for the volumes")? {
-        Answer::Volumes(all) => Ok(all.into_iter().filter(|volume| !volume.is_deleted()).collect()),
-        other => bail!("the metadata service does not list volumes: {other:?}"),
-    }
-}
-
-/// The session with this id.
-pub async fn find(service: &dyn MetaService, id: &str) -> anyhow::Result<(VolumeId, SessionId)> {
-    let unknown = || anyhow!("there is no session {id}");
-    let (name, number) = id.split_once('/').with_context(unknown)?;
-    let volume = volumes(service).await?.into_iter().find(|volume| volume.name == name.as_bytes());
-    let (volume, session) =
-        (volume.with_context(unknown)?.id, SessionId(number.parse().with_context(unknown)?));
-    match service.read(Query::Sessions { volume }).await.context("ask for sessions")? {
-        Answer::Sessions(open) if open.iter().any(|info| info.session == session) => Ok((volume, session)),
-        _ => Err(unknown()),
-    }
-}
-
-/// Closes the session with this id: nothing that its mount still sends is applied.
-pub async fn evict(service: &dyn MetaService, id: &str) -> anyhow::Result<()> {
-    let (volume, session) = find(service, id).await?;
-    let command = Command::CloseSession { volume, session };
-    match service.call(Envelope { slot: None, command }).await.context("close the session")? {
-        Reply::Done => Ok(()),
-        other => bail!("the metadata service does not close a session: {other:?}"),
-    }
 }

@@ -4,15 +4,14 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
+use daemon::data_dir::{admin_socket, must_be_ours};
+use daemon::runtime::on_this_thread;
+use daemon::{admin_client, routes};
+use status::{DataReport, DiskReport, MountReport, ReplicaReport, Report};
 use types::ByteSize;
 
-use crate::admin;
 use crate::args::StatusArgs;
-use crate::data_dir::{admin_socket, must_be_ours};
 use crate::output::{print, print_line};
-use crate::report::{DataReport, DiskReport, MountReport, ReplicaReport, Report};
-use crate::routes;
-use crate::runtime::on_this_thread;
 use crate::table::Table;
 
 /// Prints how the `up` on the data directory does; an error if none runs.
@@ -23,19 +22,19 @@ pub fn run(args: &StatusArgs) -> anyhow::Result<ExitCode> {
         // As it came: a newer `up` may tell more than is known here.
         print_line(text)?;
     } else {
-        print(for_people(&admin::read_report(&text)?))?;
+        print(for_people(&admin_client::read_report(&text)?))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// How the `up` does that runs on a data directory.
 pub async fn ask(data: &Path) -> anyhow::Result<Report> {
-    admin::read_report(&ask_text(data).await?)
+    admin_client::read_report(&ask_text(data).await?)
 }
 
 async fn ask_text(data: &Path) -> anyhow::Result<String> {
     must_be_ours(data)?;
-    admin::ask(&admin_socket(data), routes::STATUS).await.with_context(|| {
+    admin_client::ask(&admin_socket(data), routes::STATUS).await.with_context(|| {
         format!("no `holdfast up` answers on {}; start it with `holdfast up --data {0}`", data.display())
     })
 }

@@ -5,10 +5,10 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::{Context, bail};
+use daemon::data_dir::{holder_socket, must_be_ours, reachable};
 use holder::{HolderClient, HolderClientError, Role};
 
 use crate::args::ClientWhat;
-use crate::data_dir::{holder_socket, must_be_ours, reachable};
 use crate::output::print_line;
 
 /// Returns when the other program serves; an error if the old one does, or does again.

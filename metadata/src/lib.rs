@@ -7,6 +7,8 @@
 //!
 //! | module | has |
 //! |---|---|
+//! | `server` | the metadata process: startup, its RPC and HTTP handlers, and what runs only on the leader |
+//! | `backend` | the service together with the placement driver, repair and scrub; their part of the status document |
 //! | `service`, `running` | commands, linearizable reads; the thread of the partition with its background tasks |
 //! | `replica` | one of several replicas: when it leads, and leadership transfer |
 //! | `served` | the server for other processes: authorization by role, deduplication of commands that come twice |
@@ -14,14 +16,18 @@
 //! | `reclaim` | garbage collection: deleted files and volumes, spent sessions |
 //! | `space` | read-only mode while the filesystem below is nearly full |
 //! | `backup`, `restore`, `recover` | backups, restores, and recovery from the loss of a quorum |
+//! | `last_backup` | the record of the last backup |
+//! | `tuning` | options that tests override |
 //! | `folder` | the folder `meta/`: creation, the header of the log |
 //! | `offline`, `map` | a stopped service, read for fsck and dump; which bytes of its files are used |
 //! | `figures` | metrics: latency of commands, log, rows |
 
+pub mod backend;
 mod backup;
 mod fencing;
 mod figures;
 mod folder;
+pub mod last_backup;
 mod map;
 mod offline;
 mod reclaim;
@@ -30,8 +36,10 @@ mod replica;
 mod restore;
 mod running;
 mod served;
+pub mod server;
 mod service;
 mod space;
+mod tuning;
 
 pub use backup::{Backup, BackupError, Head, ReadError, Reader, Row, Totals};
 pub use fencing::{FenceError, Fencing, SILENT};

@@ -1,10 +1,26 @@
 //! The node agent: formats, opens, serves and closes the disks of this node.
 //!
+//! [`server::run`] is the agent process of a cluster. `holdfast up` uses a [`NodeAgent`] in its own process.
 //! The crate `placement` decides which placement groups a disk has, and which fragments are copied or freed.
+//!
+//! | module | has |
+//! |---|---|
+//! | `server` | the agent process: startup, the RPC and HTTP servers, shutdown |
+//! | `plan`, `devices` | which disks to use, from `--disk` and `--capacity`; which of `--device` |
+//! | `disks` | creates, formats, grows and opens the planned disks |
+//! | `agent`, `driving`, `hang` | the open disks, their I/O threads, and detection of hung I/O |
+//! | `report` | the disks in the status document |
+//! | `offline` | read-only access to the disks of a stopped data directory |
 
 mod agent;
+mod devices;
+pub mod disks;
 mod driving;
 mod hang;
+pub mod offline;
+pub mod plan;
+mod report;
+pub mod server;
 #[cfg(test)]
 mod tests;
 

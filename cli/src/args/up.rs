@@ -7,12 +7,12 @@ use std::path::PathBuf;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Parser, Subcommand};
+use daemon::data_dir::{holder_socket, reachable};
 use namespace::{VOLUME_NAME_MAX, is_volume_name};
 use types::ByteSize;
 
 use super::ClusterArgs;
 use super::parse::{address, copies};
-use crate::data_dir::{holder_socket, reachable};
 
 /// Arguments of `up`.
 #[derive(Parser, Debug)]

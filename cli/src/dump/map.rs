@@ -5,12 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
+use daemon::data_dir::DataDir;
+use daemon::tuning::Tuning;
 use metadata::Offline;
 use serde::Serialize;
 use types::FragmentId;
-
-use crate::data_dir::DataDir;
-use crate::tuning::Tuning;
 
 /// A range of used bytes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]

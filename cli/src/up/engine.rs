@@ -8,23 +8,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
+use client::holder_link::{Link, NO_MOUNT, Name};
+use client::mounts::{is_closed, is_over};
+use client::{unmount, volume_server};
+use daemon::data_dir::{admin_socket, reachable};
+use daemon::routes::CHECKPOINT;
+use daemon::runtime::on_workers;
+use daemon::signals::Signals;
+use daemon::stdout::notify;
+use daemon::tuning::Tuning;
+use daemon::{admin_client, http};
 use tokio::sync::RwLockReadGuard;
 use tokio::task::JoinHandle;
 
-use crate::admin;
 use crate::args::UpArgs;
-use crate::data_dir::{admin_socket, reachable};
-use crate::http;
-use crate::output::tell;
-use crate::routes::CHECKPOINT;
-use crate::runtime::on_workers;
-use crate::tuning::Tuning;
-use crate::up::link::{Link, NO_MOUNT, Name};
-use crate::up::mounts::{is_closed, is_over};
-use crate::up::orders;
 use crate::up::pages::LivePages;
 use crate::up::parts::Parts;
-use crate::up::stop::{self, Signals};
 
 /// How long an engine that serves may take to leave little behind.
 const SETTLED_WITHIN: Duration = Duration::from_secs(1);
@@ -65,10 +64,10 @@ pub fn serve(args: &UpArgs) -> anyhow::Result<ExitCode> {
 /// Has an engine that still serves make durable what this one would replay: it is killed as soon as this one has greeted
 /// the holder, and applications wait from then on.
 async fn checkpoint(socket: &Path) {
-    if !admin::is_served(socket).await {
+    if !admin_client::is_served(socket).await {
         return;
     }
-    let order = admin::order(socket, CHECKPOINT, String::new());
+    let order = admin_client::order(socket, CHECKPOINT, String::new());
     match tokio::time::timeout(SETTLED_WITHIN, order).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => tracing::warn!(error = format!("{error:#}"), "the pause may be longer"),
@@ -91,7 +90,7 @@ async fn serve_until_the_end(args: &UpArgs, tuning: Tuning, link: &Arc<Link>) ->
     };
     let metrics = link.item(NO_MOUNT, Name::of_metrics()).map(TcpListener::from);
     let pages = Arc::new(LivePages::new(parts, Arc::clone(link)));
-    let ordered = args.run.as_deref().map_or(Ok(()), |run| orders::serve(run, &pages));
+    let ordered = args.run.as_deref().map_or(Ok(()), |run| volume_server::serve(run, Arc::clone(&pages)));
     let served = match ordered.and_then(|()| http::serve_all(&socket, metrics, pages.clone())) {
         Ok(servers) => {
             let served = until_the_end(&pages, link, &mut signals, started).await;
@@ -120,7 +119,7 @@ async fn until_the_end(
 ) -> anyhow::Result<()> {
     link.ready()?;
     if link.is_awaited() {
-        tell(&running(pages).await?.greeting(started.elapsed()).await?);
+        notify(&running(pages).await?.greeting(started.elapsed()).await?);
         link.greeted()?;
     }
     loop {
@@ -166,9 +165,9 @@ async fn hand_over(pages: &LivePages) -> anyhow::Result<()> {
 
 async fn until_unmounted(pages: &LivePages, signals: &mut Signals) -> anyhow::Result<()> {
     let parts = running(pages).await?;
-    let (mut all, deadline) = (Ok(()), tokio::time::Instant::now() + stop::PATIENCE);
+    let (mut all, deadline) = (Ok(()), tokio::time::Instant::now() + unmount::PATIENCE);
     for one in parts.mounts.all() {
-        all = all.and(stop::unmount(&one.mount, signals, deadline).await);
+        all = all.and(unmount::unmount(&one.mount, signals, deadline).await);
     }
     all
 }

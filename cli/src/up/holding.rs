@@ -12,15 +12,16 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use client::holder_link::Name;
+use daemon::data_dir::{DataDir, admin_socket, holder_socket, is_in_use, is_ours, reachable};
+use daemon::startup::bind_metrics;
+use daemon::stdout::notify;
 use holder::{Ended, FdStore, HolderClient, HolderClientError, Options, Role, Start};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::args::{Begin, HolderArgs};
-use crate::data_dir::{DataDir, admin_socket, holder_socket, is_in_use, is_ours, reachable};
-use crate::output::tell;
-use crate::up::link::Name;
-use crate::up::{plan, words};
+use crate::up::{validate, words};
 
 /// How long an engine may take to come that serves without its holder.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -53,7 +54,7 @@ pub fn hold(args: &HolderArgs) -> anyhow::Result<ExitCode> {
             hands_over: args.up.run.is_some(),
             renews: true,
             upgrade: Arc::clone(&upgrade),
-            adopted: || tell("ready: the engine that serves has a holder again"),
+            adopted: || notify("ready: the engine that serves has a holder again"),
         };
         match holder::hold(options, stopped.as_fd()).context("keep the mount")? {
             Ended::Done | Ended::Succeeded | Ended::HandedOver => return Ok(ExitCode::SUCCESS),
@@ -101,7 +102,7 @@ fn join(args: &HolderArgs) -> anyhow::Result<(Start, Vec<(holder::Name, OwnedFd)
     loop {
         match succeed(&socket) {
             Ok(kept) => {
-                let metrics = match args.up.metrics.map(plan::bind).transpose() {
+                let metrics = match args.up.metrics.map(bind_metrics).transpose() {
                     // This is the network of the last holder. Its socket is kept with the mounts, and goes on.
                     Err(error) if has_port_taken(&error) => None,
                     metrics => metrics?,
@@ -153,7 +154,7 @@ fn of_metrics(listener: TcpListener) -> (holder::Name, OwnedFd) {
 
 /// The first start of a holder: there is nothing to take over.
 fn first(args: &HolderArgs) -> anyhow::Result<(Start, Vec<(holder::Name, OwnedFd)>)> {
-    let plan = plan::make(&args.up)?;
+    let plan = validate::plan(&args.up)?;
     let dir = match plan.dir {
         Some(dir) => dir,
         None => DataDir::create(&plan.data, new_node()?)?,

@@ -4,19 +4,12 @@
 //! the engine ([`serve`]) as often as that dies: metadata service, node agent and client on one directory.
 //! docs/design/takeover.md says why so.
 
-pub mod disks;
 mod engine;
 mod first;
 mod holding;
-mod link;
-pub mod mounted;
-mod mounts;
-pub mod orders;
 mod pages;
-pub mod parts;
-pub mod plan;
-mod quotas;
-pub mod stop;
+mod parts;
+mod validate;
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -24,16 +17,16 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, bail};
+use daemon::data_dir::{admin_socket, holder_socket, is_in_use, reachable};
+use daemon::runtime::on_this_thread;
+use daemon::tuning::Tuning;
+use node_agent::disks;
 
 use crate::args::{MountArg, UpArgs};
-use crate::data_dir::{admin_socket, holder_socket, is_in_use, reachable};
-use crate::runtime::on_this_thread;
 use crate::status;
-use crate::tuning::Tuning;
 
 pub use self::engine::serve;
 pub use self::holding::hold;
-pub use self::plan::bind;
 
 /// Serves until a signal, or until the last mount is unmounted; then everything accepted is on disk.
 pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
@@ -64,7 +57,7 @@ fn words() -> impl Iterator<Item = OsString> {
 
 /// Refuses what can be refused before anything is made or mounted.
 fn check(args: &UpArgs) -> anyhow::Result<()> {
-    let (tuning, plan) = (Tuning::from_env()?, plan::make(args)?);
+    let (tuning, plan) = (Tuning::from_env()?, validate::plan(args)?);
     on_this_thread()?.block_on(async {
         match &plan.dir {
             None => disks::look(&plan.disks.plans, &tuning).await,

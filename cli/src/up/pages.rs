@@ -6,23 +6,21 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Instant;
 
-use client::OpFigures;
-use namespace::VolumeInfo;
+use client::holder_link::Link;
+use client::volume_server::{Engine, MountsGuard};
+use client::{OpFigures, mount_report, quotas};
+use daemon::http::{Live, Pages};
+use daemon::stream::Streamed;
+use metadata::backend::report as about;
+use status::quota::{Order, Page};
+use status::{LockReport, Report, SessionReport, UpState};
 use tokio::sync::{RwLock, RwLockReadGuard};
 use types::VolumeId;
 use uuid::Uuid;
+use volumes::locks;
+use volumes::sessions::{self, NodeState};
 
-use crate::backend::report as about;
-use crate::http::{Live, Pages};
-use crate::locks::{self, LockReport};
-use crate::quota::{Order, Page};
-use crate::report::{MountReport, Report, UpState};
-use crate::session::{self, NodeState, SessionReport};
-use crate::stream::Streamed;
-use crate::up::link::Link;
-use crate::up::mounted::Mounted;
 use crate::up::parts::Parts;
-use crate::up::quotas;
 
 /// The pages of running parts, until those are taken away to be stopped.
 pub struct LivePages {
@@ -45,6 +43,12 @@ impl LivePages {
     /// Takes the parts away: from now on the pages say that everything stops. Waits for requests in progress.
     pub async fn take(&self) -> Option<Parts> {
         self.parts.write().await.take()
+    }
+}
+
+impl Engine for LivePages {
+    async fn mounts(&self) -> Option<MountsGuard<'_>> {
+        Some(RwLockReadGuard::map(self.parts().await?, |parts| &parts.mounts))
     }
 }
 
@@ -71,7 +75,7 @@ impl Pages for LivePages {
     fn obey(&self, order: Order) -> Pin<Box<dyn Future<Output = Option<anyhow::Result<Page>>> + Send + '_>> {
         Box::pin(async move {
             let parts = self.parts().await?;
-            Some(quotas::obey(&parts, &order).await)
+            Some(quotas::obey(&parts.mounts, &order).await)
         })
     }
 
@@ -108,7 +112,7 @@ impl Pages for LivePages {
             let parts = self.parts().await.ok_or("stopping")?;
             parts.backend.as_ref().ok_or(ELSEWHERE)?;
             let here = |_| NodeState { name: Some("this one".to_string()), silent: None };
-            let listed = session::list(parts.service.as_ref(), &here).await;
+            let listed = sessions::list(parts.service.as_ref(), &here).await;
             listed.map_err(|error| format!("{error:#}"))
         })
     }
@@ -117,7 +121,7 @@ impl Pages for LivePages {
         Box::pin(async move {
             let parts = self.parts().await.ok_or("stopping")?;
             parts.backend.as_ref().ok_or(ELSEWHERE)?;
-            session::evict(parts.service.as_ref(), &id).await.map_err(|error| format!("{error:#}"))
+            sessions::evict(parts.service.as_ref(), &id).await.map_err(|error| format!("{error:#}"))
         })
     }
 
@@ -147,15 +151,16 @@ async fn report(parts: &Parts, since: Instant) -> Report {
     for one in parts.mounts.all() {
         let volume = one.volume(parts.service.as_ref()).await;
         let volume = volume.map_err(|error| failure = Some(error)).ok();
-        mounts.push(mount(parts, &one, volume.as_ref()).await);
+        mounts.push(mount_report(&parts.mounts, &one, volume.as_ref()).await);
     }
     let (backend, identity) = (parts.backend.as_ref(), parts.dir.identity());
     let (groups, copies) = (parts.placement.groups(), u64::from(identity.copies));
     let counts = backend.map(|backend| backend.background.figures().counts()).unwrap_or_default();
     let data = about::data(&groups, copies, &counts);
+    let local = parts.agent.disk_reports();
     let (state, why) = match (failure, backend) {
         (Some(failure), _) => (UpState::Failed, Some(format!("{failure:#}"))),
-        (None, Some(backend)) => about::state(backend, &data),
+        (None, Some(backend)) => about::state(backend, &local, &data),
         (None, None) => (UpState::Ready, None),
     };
     Report {
@@ -164,7 +169,7 @@ async fn report(parts: &Parts, since: Instant) -> Report {
         mounts,
         data,
         disks: match backend {
-            Some(backend) => about::disks(&parts.dir, backend, |_| about::Elsewhere::default()).await,
+            Some(backend) => about::disks(&parts.dir, backend, &local, |_| about::Elsewhere::default()).await,
             None => Vec::new(),
         },
         scrub: backend.map(about::scrub),
@@ -173,31 +178,5 @@ async fn report(parts: &Parts, since: Instant) -> Report {
             about::with_volumes(about::metadata(&parts.dir, &backend.service.figures(), None), backend)
         }),
         ..Report::of_process(identity.cluster, identity.starts, since)
-    }
-}
-
-async fn mount(parts: &Parts, one: &Mounted, volume: Option<&VolumeInfo>) -> MountReport {
-    let figures = one.mount.figures();
-    MountReport {
-        volume: one.name.clone(),
-        dir: one.mount.dir().to_path_buf(),
-        limit_bytes: volume.map_or(0, |volume| volume.limit),
-        used_bytes: volume.map_or(0, |volume| volume.used),
-        inodes: volume.map_or(0, |volume| volume.inodes),
-        // A service that does not tell them tells no volume either, which says why.
-        quotas: quotas::of_directories(parts, one.volume).await.unwrap_or_default(),
-        dirty_bytes: figures.files.dirty_bytes,
-        pending_commands: figures.pending,
-        locks: figures.locks,
-        lock_waits: figures.lock_waits,
-        nodes: figures.files.nodes,
-        flush_failures: figures.files.flush_failures,
-        lost: figures.files.lost,
-        compaction_walks: figures.files.compaction.walks,
-        compacted_windows: figures.files.compaction.windows,
-        compacted_bytes: figures.files.compaction.bytes,
-        compaction_lost: figures.files.compaction.lost,
-        compaction_failed: figures.files.compaction.failed,
-        to_reclaim_bytes: one.dead_bytes(parts.service.as_ref()).await.unwrap_or(0),
     }
 }

@@ -3,26 +3,29 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use client::Memory;
+use client::holder_link::{Link, NO_MOUNT, Name};
+use client::mounts::{self, Common, Found, Mounts};
 use clock::{Clock, SystemClock};
+use daemon::data_dir::{DataDir, SetupState};
+use daemon::member::Member;
+use daemon::registration::register;
+use daemon::tuning::Tuning;
 use extents::Placement;
 use meta_client::MetaService;
 use metadata::OnFailure;
-use namespace::{Answer, Command, DiskRow, Envelope, Query, Reply};
+use metadata::backend::{Backend, make_service, open_service};
+use node_agent::plan::DiskPlan;
+use node_agent::{NodeAgent, disks};
 use placement::Driver;
 use store::DiskId;
-use types::{ByteSize, Errno};
+use types::ByteSize;
+use volumes::disk_rows;
 
 use crate::args::UpArgs;
-use crate::backend::{Backend, make_service, open_service};
-use crate::data_dir::{DataDir, SetupState};
-use crate::member::Member;
-use crate::tuning::Tuning;
-use crate::up::disks;
-use crate::up::link::{Link, NO_MOUNT, Name};
-use crate::up::mounts::{self, Common, Found, Mounts};
-use crate::up::plan::{self, DiskPlan, Disks};
+use crate::serve::cluster_options;
+use crate::up::validate::{self, Disks};
 
 /// Everything that runs.
 pub struct Parts {
@@ -34,6 +37,8 @@ pub struct Parts {
     pub placement: Arc<dyn Placement>,
     /// What holds the files, unless other nodes do.
     pub backend: Option<Backend>,
+    /// The disks of this process. A client of a cluster has none.
+    pub agent: NodeAgent,
     /// The mounts.
     pub mounts: Arc<Mounts>,
 }
@@ -64,13 +69,8 @@ impl Parts {
         let start = Start { args, tuning, link, clock, dir, left: Found::new(), metadata: None, began };
         match &args.cluster {
             None => start.alone().await,
-            Some(cluster) => start.in_cluster(Member::load(cluster).await?).await,
+            Some(cluster) => start.in_cluster(Member::load(&cluster_options(cluster)).await?).await,
         }
-    }
-
-    /// Asks the metadata service.
-    pub async fn ask(&self, query: Query) -> anyhow::Result<Answer> {
-        self.service.read(query).await.context("ask the metadata service")
     }
 
     /// The line that tells that the mounts can be used.
@@ -110,7 +110,12 @@ impl Parts {
             has_stored();
         }
         match self.backend {
-            Some(backend) => flushed.and(backend.stop().await),
+            Some(backend) => {
+                let driver = Arc::clone(&backend.driver);
+                let stopped = backend.stop().await;
+                let closed = close_disks(&driver, self.agent).await;
+                flushed.and(stopped).and(closed)
+            }
             None => flushed,
         }
     }
@@ -121,7 +126,7 @@ impl Start<'_> {
     async fn alone(mut self) -> anyhow::Result<Parts> {
         let Start { args, tuning, link, began, .. } = self;
         let (clock, dir) = (Arc::clone(&self.clock), &mut self.dir);
-        let Disks { copies, plans, named } = plan::disks(args, Some(dir))?;
+        let Disks { copies, plans, named } = validate::disks(args, Some(dir))?;
         let is_new = dir.identity().state == SetupState::Creating;
         if is_new {
             dir.clear_unfinished()?;
@@ -157,10 +162,10 @@ impl Start<'_> {
         let started = Driver::start(service.clone(), agent.stores(), usize::from(copies)).await;
         let driver = started.context("use the disks")?;
         let placement = driver.0.clone();
-        let backend = Backend::start(dir, service.clone(), agent, driver, &clock, args.scrub_days);
+        let backend = Backend::start(dir, service.clone(), driver, &clock, args.scrub_days);
         let service = backend.service_for_mounts().await?;
         tracing::info!(?disks_open, ?metadata_open, all_open = ?began.elapsed(), "opened");
-        self.serve(service, placement, Some(backend), copies).await
+        self.serve(service, placement, Some(backend), agent, copies).await
     }
 
     /// With the metadata and disks of a cluster.
@@ -183,7 +188,7 @@ impl Start<'_> {
         let placement = member.placement().await?;
         let copies = self.args.redundancy.unwrap_or(0);
         self.metadata = Some(Arc::clone(member.metadata()));
-        self.serve(service, placement, None, copies).await
+        self.serve(service, placement, None, NodeAgent::default(), copies).await
     }
 
     async fn serve(
@@ -191,6 +196,7 @@ impl Start<'_> {
         service: Arc<dyn MetaService>,
         placement: Arc<dyn Placement>,
         backend: Option<Backend>,
+        agent: NodeAgent,
         copies: u8,
     ) -> anyhow::Result<Parts> {
         let identity = self.dir.identity();
@@ -199,11 +205,13 @@ impl Start<'_> {
             tuning: self.tuning,
             service: Arc::clone(&service),
             placement: Arc::clone(&placement),
+            driver: backend.as_ref().map(|backend| Arc::clone(&backend.driver)),
             reservations: Arc::default(),
             memory: Arc::<Memory>::default(),
             copies,
             is_alone: backend.is_some(),
             metadata: self.metadata,
+            cluster: identity.cluster,
             node: identity.node,
             incarnation: identity.starts,
             clock: self.clock,
@@ -211,34 +219,7 @@ impl Start<'_> {
         let mounts = Mounts::start(common, self.left).await?;
         // Applications wait for this long when an engine has died.
         tracing::info!(served = ?self.began.elapsed(), "started");
-        Ok(Parts { dir: self.dir, service, placement, backend, mounts })
-    }
-}
-
-/// Ends what earlier lives of this node have left open.
-pub async fn register(dir: &mut DataDir, service: &dyn MetaService) -> anyhow::Result<()> {
-    const WHAT: &str = "register this node";
-    loop {
-        // Below this the incarnation is used, so it must never be used again.
-        dir.update(|identity| identity.starts += 1)?;
-        let (node, incarnation) = (dir.identity().node, dir.identity().starts);
-        let command = Command::RegisterNode { node, incarnation };
-        match service.call(Envelope { slot: None, command }).await.context(WHAT)? {
-            Reply::Done => return Ok(()),
-            // A cluster knows the node from a data directory that is gone, and has counted further.
-            Reply::Failed(Errno::ESTALE) if incarnation < u64::MAX / 4 => {
-                dir.update(|identity| identity.starts *= 2)?;
-            }
-            other => bail!("{WHAT}: the metadata service answered {other:?}"),
-        }
-    }
-}
-
-/// Every disk that the rows know.
-pub async fn disk_rows(service: &dyn MetaService) -> anyhow::Result<Vec<DiskRow>> {
-    match service.read(Query::Disks).await.context("ask for the disks")? {
-        Answer::Disks(rows) => Ok(rows),
-        other => bail!("ask for the disks: the metadata service answered {other:?}"),
+        Ok(Parts { dir: self.dir, service, placement, backend, agent, mounts })
     }
 }
 
@@ -247,15 +228,16 @@ async fn retired_disks(service: &dyn MetaService) -> anyhow::Result<Vec<DiskId>>
     Ok(rows.filter(|row| row.retired).map(|row| DiskId(row.disk)).collect())
 }
 
-/// Has a command run; a refusal is an error.
-pub async fn call(service: &dyn MetaService, command: Command, what: &'static str) -> anyhow::Result<Reply> {
-    match service.call(Envelope { slot: None, command }).await.context(what)? {
-        Reply::Failed(errno) => bail!("{what}: {errno}"),
-        reply => Ok(reply),
+/// Closes the disks in order. That one has failed was told when it did, and does not make this a bad stop as long as
+/// others hold all that is on it.
+async fn close_disks(driver: &Driver, mut agent: NodeAgent) -> anyhow::Result<()> {
+    if driver.snapshot().iter().all(|group| group.held() > 0) {
+        let failed = agent.disks().iter().filter(|disk| disk.has_failed());
+        let failed: Vec<DiskId> = failed.map(|disk| disk.store().disk()).collect();
+        if let Err(error) = agent.close_some(&failed).await {
+            let error = format!("{:#}", anyhow::Error::new(error));
+            tracing::warn!(%error, "a disk that failed; others hold what is on it");
+        }
     }
-}
-
-/// As [`call`], of one whose reply says no more than that.
-pub async fn done(service: &dyn MetaService, command: Command, what: &'static str) -> anyhow::Result<()> {
-    call(service, command, what).await.map(|_| ())
+    agent.close().await.context("close the disks")
 }

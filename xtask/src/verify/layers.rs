@@ -9,7 +9,8 @@ use tooling::tree;
 use super::Findings;
 
 /// From the bottom up. Crates of one layer may use each other, except deployables.
-const LAYERS: [&str; 8] = ["vocabulary", "pure", "io", "engine", "semantics", "adapter", "deployable", "cli"];
+const LAYERS: [&str; 9] =
+    ["vocabulary", "pure", "io", "engine", "semantics", "adapter", "daemon", "deployable", "cli"];
 
 /// May use anything, and nothing uses it.
 const TOOL: &str = "tool";

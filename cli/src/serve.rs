@@ -1,0 +1,106 @@
+//! `holdfast metadata serve` and `holdfast agent`: turns their arguments into the options of the servers.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::ensure;
+use daemon::member::{ClusterOptions, EnrollOptions};
+
+use crate::args::{AgentArgs, ClusterArgs, EnrollArgs, ServeMetadataArgs};
+
+/// Runs a metadata replica until SIGINT or SIGTERM.
+pub fn metadata(args: ServeMetadataArgs) -> anyhow::Result<ExitCode> {
+    metadata::server::run(&metadata_options(args)).map(|()| ExitCode::SUCCESS)
+}
+
+/// Runs a node agent until SIGINT or SIGTERM.
+pub fn agent(args: AgentArgs) -> anyhow::Result<ExitCode> {
+    let AgentArgs { data, disks, devices, capacity, cluster, listen, advertise, metrics } = args;
+    must_have_no_metadata(&data)?;
+    let cluster = cluster_options(&cluster);
+    let options = node_agent::server::ServerOptions {
+        data,
+        disks,
+        devices,
+        capacity,
+        cluster,
+        listen,
+        advertise,
+        metrics,
+    };
+    node_agent::server::run(&options).map(|()| ExitCode::SUCCESS)
+}
+
+/// The options with which a process joins a cluster.
+pub fn cluster_options(args: &ClusterArgs) -> ClusterOptions {
+    ClusterOptions {
+        metadata: args.metadata.split(',').map(str::to_string).collect(),
+        certs: args.certs.clone(),
+        enroll: enroll_options(args.enroll.clone()),
+    }
+}
+
+fn metadata_options(args: ServeMetadataArgs) -> metadata::server::ServerOptions {
+    let ServeMetadataArgs {
+        data,
+        listen,
+        replicas,
+        advertise,
+        replica,
+        certs,
+        enroll,
+        run,
+        scrub_days,
+        metrics,
+    } = args;
+    let enroll = enroll_options(enroll);
+    metadata::server::ServerOptions {
+        data,
+        listen,
+        replicas,
+        advertise,
+        replica,
+        certs,
+        enroll,
+        run,
+        scrub_days,
+        metrics,
+    }
+}
+
+/// The parser accepts `--enroll` and `--proof` only together.
+fn enroll_options(args: EnrollArgs) -> Option<EnrollOptions> {
+    Some(EnrollOptions { operator: args.enroll?, proof: args.proof? })
+}
+
+/// The directory of an `up`, or of `metadata serve`: its disks can be served, but not from there.
+fn must_have_no_metadata(data: &Path) -> anyhow::Result<()> {
+    ensure!(
+        !metadata::Service::exists(data),
+        "{} holds metadata, which `holdfast metadata serve` takes; give --data another directory, and each disk with --disk (`up` keeps its own in {})",
+        data.display(),
+        data.join("disks/disk-0").display()
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::metadata_options;
+    use crate::args::ServeMetadataArgs;
+
+    #[test]
+    fn replica_flags_reach_the_server_options() {
+        let options = |more: [&str; 2]| {
+            let words = ["serve", "--data=/d", "--listen=0.0.0.0:1", "--certs=/c"];
+            metadata_options(ServeMetadataArgs::try_parse_from(words.iter().chain(&more)).expect("arguments"))
+        };
+        let by_index = options(["--replicas=a:7,b:7,c:7", "--replica=1"]);
+        assert_eq!(by_index.replicas, ["a:7", "b:7", "c:7"]);
+        assert_eq!((by_index.replica, by_index.advertise), (Some(1), None));
+        let by_address = options(["--replicas=a:7,b:7,c:7", "--advertise=c:7"]);
+        assert_eq!((by_address.replica, by_address.advertise.as_deref()), (None, Some("c:7")));
+    }
+}

@@ -1,0 +1,183 @@
+//! Validates the arguments of `up` before anything is changed.
+
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use daemon::data_dir::{DataDir, Found, SetupState, inspect};
+use daemon::startup::bind_metrics;
+use node_agent::plan::{DiskOptions, DiskPlan, capacity_is_of_files, full_paths, known_disks, new_disks};
+
+use crate::args::{MountArg, UpArgs};
+
+/// Everything that `up` needs to know.
+#[derive(Debug)]
+pub struct Plan {
+    /// The data directory.
+    pub data: PathBuf,
+    /// Locked already if it is whole.
+    pub dir: Option<DataDir>,
+    /// The mounts.
+    pub mounts: Vec<holder::Plan>,
+    /// What data goes to.
+    pub disks: Disks,
+    /// The socket for metrics, bound already.
+    pub metrics: Option<TcpListener>,
+}
+
+/// The disks of a start.
+#[derive(Debug)]
+pub struct Disks {
+    /// How many copies of each file's data there are.
+    pub copies: u8,
+    /// In the order of the command line. For a whole data directory: those of its identity, and new ones.
+    pub plans: Vec<DiskPlan>,
+    /// Which of them the command line names.
+    pub named: Vec<PathBuf>,
+}
+
+/// Checks the arguments against what is there. Changes nothing but detaching a dead mount of ours.
+pub fn plan(args: &UpArgs) -> anyhow::Result<Plan> {
+    let found = inspect(&args.data)?;
+    let dir = match &found {
+        Found::Ours(_) => Some(DataDir::open(&args.data)?),
+        Found::Blank => None,
+    };
+    let mounts = mounts(&args.mounts, &args.data, args.shared)?;
+    let disks = disks(args, dir.as_ref())?;
+    let metrics = args.metrics.map(bind_metrics).transpose()?;
+    Ok(Plan { data: args.data.clone(), dir, mounts, disks, metrics })
+}
+
+/// Each on a directory of its own, where nothing is mounted. A volume that is named more than once is shared by its mounts, and each
+/// volume if `are_shared`.
+fn mounts(asked: &[MountArg], data: &Path, are_shared: bool) -> anyhow::Result<Vec<holder::Plan>> {
+    let mut plans: Vec<holder::Plan> = Vec::new();
+    for MountArg { volume, dir } in asked {
+        let dir = client::check_mount_point(dir)?;
+        not_within(&dir, data)?;
+        if let Some(other) =
+            plans.iter().find(|other| dir.starts_with(&other.dir) || other.dir.starts_with(&dir))
+        {
+            bail!(
+                "--mount {} and --mount {} lie in one another; choose separate directories",
+                other.dir.display(),
+                dir.display()
+            );
+        }
+        let is_shared = are_shared || asked.iter().filter(|mount| mount.volume == *volume).count() > 1;
+        plans.push(holder::Plan { dir, volume: volume.clone(), is_shared });
+    }
+    Ok(plans)
+}
+
+/// The disks that a start takes on a data directory that is there, or is not yet.
+pub fn disks(args: &UpArgs, dir: Option<&DataDir>) -> anyhow::Result<Disks> {
+    if args.cluster.is_some() {
+        return none(args, dir);
+    }
+    let options = DiskOptions {
+        data: args.data.clone(),
+        disks: args.disks.clone(),
+        capacity: args.capacity,
+        redundancy: args.redundancy,
+    };
+    let whole = dir.filter(|dir| dir.identity().state == SetupState::Ready);
+    let plans = match whole {
+        Some(dir) => {
+            if metadata::Service::was_cut_off(dir.path()) {
+                bail!(
+                    "a restore of the metadata of {} was cut off; do it again with `holdfast metadata restore` (the metadata that were there are kept in {})",
+                    args.data.display(),
+                    dir.path().join("meta.replaced-N, the highest N").display()
+                );
+            }
+            if dir.identity().disks.is_empty() && !metadata::Service::exists(dir.path()) {
+                bail!(
+                    "{} is the directory of a client of a cluster; give --metadata and --certs too, or another directory",
+                    args.data.display()
+                );
+            }
+            if let Some(part) = metadata::Service::missing(dir.path()) {
+                bail!(
+                    "{} is missing: it tells which files there are and where their data lie; restore {} from a backup",
+                    part.display(),
+                    dir.meta().display()
+                );
+            }
+            known_disks(dir, &options)?
+        }
+        None => new_disks(&options)?,
+    };
+    capacity_is_of_files(&plans, args.capacity)?;
+    let copies = whole.map_or(args.redundancy.unwrap_or(1), |dir| dir.identity().copies);
+    Ok(Disks { copies, plans, named: full_paths(&options)? })
+}
+
+/// Of a start whose disks are those of a cluster.
+fn none(args: &UpArgs, dir: Option<&DataDir>) -> anyhow::Result<Disks> {
+    if dir.is_some_and(|dir| metadata::Service::exists(dir.path())) {
+        bail!(
+            "{} holds files of its own; give --data another directory to serve volumes of a cluster, or leave --metadata out",
+            args.data.display()
+        );
+    }
+    if !args.disks.is_empty() || args.capacity.is_some() {
+        bail!(
+            "--disk and --capacity are for disks of this process, and the cluster has its own; leave them out"
+        );
+    }
+    Ok(Disks { copies: 0, plans: Vec::new(), named: Vec::new() })
+}
+
+/// Files of ours below our own mount would wait for themselves.
+fn not_within(mount: &Path, data: &Path) -> anyhow::Result<()> {
+    let data = std::path::absolute(data).context("find the data directory")?;
+    if mount.starts_with(&data) || data.starts_with(mount) {
+        bail!(
+            "--mount {} and --data {} lie in one another; choose separate directories",
+            mount.display(),
+            data.display()
+        );
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::{mounts, not_within};
+    use crate::args::MountArg;
+
+    fn refusal<T: std::fmt::Debug>(done: anyhow::Result<T>, says: &str) {
+        let text = format!("{:#}", done.expect_err("must be refused"));
+        assert!(text.contains(says), "{text}");
+    }
+
+    #[test]
+    fn a_mount_below_its_own_data_is_refused() {
+        let refused = |mount: &str, data: &str| not_within(Path::new(mount), Path::new(data)).is_err();
+        assert!(refused("/a", "/a") && refused("/a/b", "/a") && refused("/a", "/a/b"));
+        assert!(!refused("/a", "/ab") && !refused("/a/b", "/a/c"));
+    }
+
+    #[test]
+    fn a_volume_that_is_named_twice_is_shared() {
+        if !Path::new("/dev/fuse").exists() {
+            return; // nothing can be mounted here
+        }
+        let tmp = tempfile::tempdir().expect("a folder");
+        let asked = [("a", "one"), ("b", "two"), ("a", "three")].map(|(volume, dir)| {
+            let dir = tmp.path().join(dir);
+            std::fs::create_dir(&dir).expect("a mount point");
+            MountArg { volume: volume.to_string(), dir }
+        });
+        for (are_shared, expected) in [(false, [true, false, true]), (true, [true; 3])] {
+            let plans = mounts(&asked, Path::new("/nowhere"), are_shared).expect("separate directories");
+            assert_eq!(plans.iter().map(|plan| plan.is_shared).collect::<Vec<_>>(), expected);
+        }
+        let twice = [asked[0].clone(), asked[0].clone()];
+        refusal(mounts(&twice, Path::new("/nowhere"), false), "lie in one another");
+    }
+}

@@ -1,0 +1,318 @@
+//! The engine's connection to its holder, and to the next one if that dies.
+
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use fuse_mount::{Agreed, Look, MountPoint};
+use holder::{HolderClient, HolderClientError, Item, Role, StoredMount};
+use rustix::event::{PollFd, PollFlags, poll};
+
+use crate::HeldMount;
+
+/// How often an engine without a holder looks for one.
+const LOOK: Duration = Duration::from_millis(20);
+
+/// How long an engine that has failed waits for a holder.
+const HOLDER_WITHIN: Duration = Duration::from_secs(1);
+
+/// Stands for what belongs to no mount.
+pub const NO_MOUNT: u32 = 0;
+
+/// What is kept beside the device, by name.
+pub struct Name;
+
+impl Name {
+    /// The data directory's lock.
+    pub fn of_lock() -> holder::Name {
+        name("lock")
+    }
+
+    /// The socket for metrics.
+    pub fn of_metrics() -> holder::Name {
+        name("metrics")
+    }
+
+    /// What the mount has accepted and run.
+    pub fn of_arena() -> holder::Name {
+        name("arena")
+    }
+
+    /// A mount has taken the place of a dead one.
+    pub fn of_replaced() -> holder::Name {
+        name("replaced")
+    }
+
+    /// The parent of `up` was told that the mounts can be used.
+    fn of_greeting() -> holder::Name {
+        name("greeted")
+    }
+}
+
+fn name(text: &str) -> holder::Name {
+    holder::Name::new(text).expect("letters only")
+}
+
+/// A connection to the holder that lives now.
+pub struct Link {
+    state: Mutex<State>,
+    socket: PathBuf,
+    /// A driver makes the mounts, and takes them away.
+    is_driven: bool,
+}
+
+struct State {
+    /// `None` while there is no holder.
+    client: Option<HolderClient>,
+    kept: holder::FdStore,
+    /// Its end is that of `up`: it has not resumed the work of an earlier engine, and has not served itself.
+    is_final: bool,
+    /// The mount was used.
+    was_used: bool,
+    /// All that was accepted is stored: another engine would have nothing to do.
+    has_stored: bool,
+}
+
+impl Link {
+    /// To the holder that started this process. In the place of an engine that serves it waits until that is dead.
+    pub fn to_holder(socket: &Path, is_driven: bool) -> anyhow::Result<Arc<Link>> {
+        let mut client = HolderClient::inherited().context("greet the holder (`holdfast up` starts this)")?;
+        let kept = client.take().context("fetch what is kept")?;
+        let was_used = kept.mounts().any(|mount| kept.find(mount.number, Name::of_arena()).is_some());
+        let state = State { client: Some(client), kept, is_final: !was_used, was_used, has_stored: false };
+        let state = Mutex::new(state);
+        Ok(Arc::new(Link { state, socket: socket.to_path_buf(), is_driven }))
+    }
+
+    /// Whether a driver makes the mounts, and takes them away.
+    pub fn is_driven(&self) -> bool {
+        self.is_driven
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A copy of what is kept under a name for a mount, or for [`NO_MOUNT`].
+    pub fn item(&self, mount: u32, name: holder::Name) -> Option<OwnedFd> {
+        self.state().kept.find(mount, name)?.try_clone().ok()
+    }
+
+    /// The mounts by number, with their volumes.
+    pub fn mounts(&self) -> Vec<(u32, String)> {
+        self.state().kept.mounts().map(|mount| (mount.number, mount.volume.clone())).collect()
+    }
+
+    /// A mount. Its requests are kept where the kernel does not give them again, or if they `must_be`.
+    pub fn mount(&self, number: u32, was_served: bool, must_be: bool) -> anyhow::Result<HeldMount> {
+        let device = self.item(number, holder::Name::device());
+        let mount = self.state().kept.mounts().find(|mount| mount.number == number).cloned();
+        let (Some(device), Some(StoredMount { place, agreed, .. })) = (device, mount) else {
+            bail!("the holder keeps no mount {number}")
+        };
+        let requests = match self.item(number, holder::Name::requests()) {
+            // Of one that was served without that, what its engine had read comes again only by the kernel.
+            None if must_be || !agreed.resends() || !was_served && !agreed.resends_soundly() => {
+                Some(self.keep_requests(number).context("keep requests")?)
+            }
+            kept => kept,
+        };
+        Ok(HeldMount { device, place, agreed, was_served, requests })
+    }
+
+    /// Has a mount kept that a driver has made. Answers its number.
+    pub fn add(
+        &self,
+        volume: &str,
+        place: MountPoint,
+        agreed: Agreed,
+        device: BorrowedFd<'_>,
+    ) -> io::Result<u32> {
+        let mut state = self.state();
+        let number = state.kept.mounts().map(|mount| mount.number).max().unwrap_or(0) + 1;
+        let mount = StoredMount { number, volume: volume.to_string(), place, agreed };
+        if let Some(client) = &mut state.client {
+            let kept =
+                client.add_mount(&mount).and_then(|()| client.put(number, &holder::Name::device(), device));
+            match kept {
+                // The next holder gets all.
+                Ok(()) | Err(HolderClientError::Gone | HolderClientError::Succeeded) => {}
+                Err(error) => return Err(io::Error::other(error)),
+            }
+        }
+        state.kept.add_mount(mount).map_err(io::Error::other)?;
+        let descriptor = Arc::new(device.try_clone_to_owned()?);
+        let device = Item { mount: number, name: holder::Name::device(), descriptor };
+        state.kept.put(device).map_err(io::Error::other)?;
+        // Whatever happens now, the next engine has something to go on with.
+        (state.was_used, state.has_stored) = (true, false);
+        Ok(number)
+    }
+
+    fn keep_requests(&self, mount: u32) -> io::Result<OwnedFd> {
+        let memory = crate::request_memory()?;
+        self.keep(mount, holder::Name::requests(), memory.as_fd())?;
+        Ok(memory)
+    }
+
+    /// Has something kept for a mount, so that it outlives this process.
+    pub fn keep(&self, mount: u32, name: holder::Name, descriptor: BorrowedFd<'_>) -> io::Result<()> {
+        let mut state = self.state();
+        let copy = Arc::new(descriptor.try_clone_to_owned()?);
+        if let Some(client) = &mut state.client {
+            match client.put(mount, &name, descriptor) {
+                // The next holder gets all.
+                Ok(()) | Err(HolderClientError::Gone | HolderClientError::Succeeded) => {}
+                Err(error) => return Err(io::Error::other(error)),
+            }
+        }
+        state.kept.put(Item { mount, name, descriptor: copy }).map_err(io::Error::other)
+    }
+
+    /// Whether a mount that is kept is still in the mount table.
+    pub fn is_mounted(&self, number: u32) -> bool {
+        self.state().kept.mounts().any(|mount| mount.number == number && is_there(mount))
+    }
+
+    /// Whether any of them is.
+    pub fn has_mounts(&self) -> bool {
+        self.state().kept.mounts().any(is_there)
+    }
+
+    /// No holder keeps a mount any more. If it was not unmounted it stays and answers errors: taken away, it would show the directory
+    /// below.
+    pub fn let_go(&self, number: u32) {
+        let mut state = self.state();
+        if let Some(client) = &mut state.client
+            && let Err(error) = client.drop_mount(number)
+        {
+            tracing::debug!(%error, number, "the holder does not let a mount go");
+        }
+        let _ = state.kept.drop_mount(number); // it is known: the holder was asked for it
+    }
+
+    /// Tells that the mount is served.
+    pub fn ready(self: &Arc<Link>) -> anyhow::Result<()> {
+        let mut state = self.state();
+        (state.is_final, state.was_used) = (true, true);
+        if let Some(client) = &mut state.client
+            && let Err(error) = client.ready()
+        {
+            tracing::debug!(%error, "the holder does not hear that the mount is served");
+        }
+        drop(state);
+        let link = Arc::clone(self);
+        let thread = std::thread::Builder::new().name("holder".into());
+        thread.spawn(move || link.follow()).context("start a thread")?;
+        Ok(())
+    }
+
+    /// Whether the parent of `up` still waits to hear that the mount can be used.
+    pub fn is_awaited(&self) -> bool {
+        self.item(NO_MOUNT, Name::of_greeting()).is_none()
+    }
+
+    /// It was told.
+    pub fn greeted(&self) -> anyhow::Result<()> {
+        let mark = self.item(NO_MOUNT, Name::of_lock()).context("the holder keeps no lock")?;
+        self.keep(NO_MOUNT, Name::of_greeting(), mark.as_fd()).context("tell the holder")
+    }
+
+    /// The metadata's log cannot be written: what was accepted cannot be stored here any more. With a holder this
+    /// process ends before a caller sees an error, and the next engine goes on, as after any death.
+    pub fn cannot_write(&self, why: &dyn std::fmt::Display) {
+        let began = Instant::now();
+        // Another holder may be about to come.
+        while self.has_work() && began.elapsed() < HOLDER_WITHIN {
+            if self.is_held() {
+                tracing::error!(%why, "the metadata's log cannot be written; applications wait for the next engine");
+                std::process::exit(1);
+            }
+            std::thread::sleep(LOOK);
+        }
+    }
+
+    /// Whether an engine has served before this one.
+    pub fn has_served(&self) -> bool {
+        self.state().was_used
+    }
+
+    /// Whether another engine would have something to go on with.
+    fn has_work(&self) -> bool {
+        let state = self.state();
+        state.was_used && !state.has_stored
+    }
+
+    /// All that was accepted is stored.
+    pub fn has_stored(&self) {
+        self.state().has_stored = true;
+    }
+
+    /// From now on another engine has nothing to go on with, whatever becomes of this one.
+    pub fn closes(&self) {
+        self.state().is_final = true;
+    }
+
+    /// Whether a holder keeps the mount should this process die.
+    pub fn is_held(&self) -> bool {
+        self.state().client.is_some()
+    }
+
+    /// Waits for the holder's death, and gives all to the next one, for ever.
+    fn follow(&self) {
+        loop {
+            let life = self.state().client.as_ref().and_then(|client| client.life().ok());
+            if let Some(life) = life {
+                while poll(&mut [PollFd::new(&life, PollFlags::empty())], None).is_err() {}
+                tracing::warn!("the holder is gone: serving on without it");
+                self.state().client = None;
+            }
+            while !self.is_held() {
+                std::thread::sleep(LOOK);
+                let Ok(mut next) = HolderClient::connect(&self.socket, Role::Engine) else { continue };
+                let mut state = self.state();
+                match next.give(&state.kept) {
+                    Ok(()) => state.client = Some(next),
+                    Err(error) => tracing::warn!(%error, "the next holder does not take what is kept"),
+                }
+            }
+            tracing::info!("another holder keeps the mount");
+        }
+    }
+
+    /// Whether there are mounts that outlive this process, and the holder too.
+    pub fn has_driven(&self) -> bool {
+        self.is_driven && self.state().kept.mounts().next().is_some()
+    }
+
+    /// The last word, `failed` if something went wrong. Not said if the next engine is to try again, because what was
+    /// accepted before this one is whole.
+    pub fn end(&self, failed: Option<String>) {
+        let mut state = self.state();
+        let is_driven = self.is_driven && state.kept.mounts().next().is_some();
+        if is_driven || failed.is_some() && !state.is_final {
+            return;
+        }
+        // Applications may have gone on since an earlier `up`, and would write to the directory below.
+        let has_replaced = state.kept.find(NO_MOUNT, Name::of_replaced()).is_some();
+        if !state.was_used && !self.is_driven && !has_replaced {
+            for mount in state.kept.mounts() {
+                // Left behind, it would answer errors. An error means that it is gone already.
+                let _ = mount.place.detach();
+            }
+        }
+        if let Some(client) = state.client.take()
+            && let Err(error) = client.bye(failed)
+        {
+            tracing::debug!(%error, "the holder does not hear the end");
+        }
+    }
+}
+
+/// If the mount table cannot be read, it may be.
+fn is_there(mount: &StoredMount) -> bool {
+    !matches!(mount.place.look(), Ok(Look::Gone))
+}

@@ -1,0 +1,39 @@
+//! A volume with the mount that serves it.
+
+use anyhow::{Context, bail};
+use meta_client::MetaService;
+use namespace::{Answer, Query, VolumeInfo};
+use types::VolumeId;
+
+use crate::Mount;
+
+/// A volume on its mount.
+pub struct Mounted {
+    /// The holder's number of the mount.
+    pub number: u32,
+    /// The volume's name.
+    pub name: String,
+    /// The volume.
+    pub volume: VolumeId,
+    /// The mount.
+    pub mount: Mount,
+}
+
+impl Mounted {
+    /// The volume's figures now.
+    pub async fn volume(&self, service: &dyn MetaService) -> anyhow::Result<VolumeInfo> {
+        match service.read(Query::Volume { volume: self.volume }).await.context("ask for the volume")? {
+            Answer::Volume(volume) => Ok(volume),
+            other => bail!("the metadata service does not know the mounted volume: {other:?}"),
+        }
+    }
+
+    /// Stored bytes of extents that nothing names any more and that are not freed yet, of the first 10,000.
+    pub async fn dead_bytes(&self, service: &dyn MetaService) -> anyhow::Result<u64> {
+        let query = Query::DeadExtents { volume: self.volume, max: 10_000 };
+        match service.read(query).await.context("ask for dead extents")? {
+            Answer::Extents(dead) => Ok(dead.iter().map(|row| u64::from(row.stored_len)).sum()),
+            other => bail!("the metadata service does not list dead extents: {other:?}"),
+        }
+    }
+}

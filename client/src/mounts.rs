@@ -1,0 +1,443 @@
+//! The mounts of an engine: each of its own volume, over the same disks and the same metadata service. They come and go, go on or
+//! fail, each without the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
+use std::fmt;
+use std::os::fd::AsFd;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::Context;
+use budget::MemoryPlan;
+use clock::Clock;
+use daemon::tuning::Tuning;
+use extents::Placement;
+use meta_client::{MetaService, OpenSessionError, ResumeError, SessionError};
+use namespace::SessionInfo;
+use placement::Driver;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
+use types::{SessionId, VolumeId};
+use uuid::Uuid;
+use volumes::sessions::close_left;
+use volumes::{Volumes, find_volume, open_volume};
+
+use crate::holder_link::{Link, Name};
+use crate::mounted::Mounted;
+use crate::{DiskReservations, Memory, MountOptions, Opened, StartError};
+
+/// The most memory of accepted writes of one mount, unless a test wants less. All of them share one budget.
+const ARENA_BYTES: u64 = 64 << 20;
+
+/// Threads that read requests from the kernel unless a test wants others.
+const READERS: usize = 2;
+
+/// How long a volume is waited for that another node has: one that is gone loses it after 10 s.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// How long what cannot be stored waits for the next try.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Another node has a volume, and did not give it up in time.
+#[derive(Debug)]
+pub struct MountedElsewhere(String);
+
+impl fmt::Display for MountedElsewhere {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl Error for MountedElsewhere {}
+
+/// What all mounts have in common.
+pub struct Common {
+    /// The connection to the holder.
+    pub link: Arc<Link>,
+    /// Sizes that tests override.
+    pub tuning: Tuning,
+    /// The metadata service.
+    pub service: Arc<dyn MetaService>,
+    /// The placement groups.
+    pub placement: Arc<dyn Placement>,
+    /// The placement driver, if it runs in this process.
+    pub driver: Option<Arc<Driver>>,
+    /// Disk space that is reserved for accepted writes.
+    pub reservations: Arc<DiskReservations>,
+    /// The memory budget.
+    pub memory: Arc<Memory>,
+    /// Of volumes that are made.
+    pub copies: u8,
+    /// Metadata and disks are this process's own.
+    pub is_alone: bool,
+    /// The connection to a cluster's metadata service, which knows the names of nodes.
+    pub metadata: Option<Arc<rpc::Link>>,
+    /// The cluster's ID.
+    pub cluster: Uuid,
+    /// The number of this node.
+    pub node: u64,
+    /// The incarnation of this node.
+    pub incarnation: u64,
+    /// The clock.
+    pub clock: Arc<dyn Clock>,
+}
+
+/// All that are served.
+pub struct Mounts {
+    common: Common,
+    served: Mutex<BTreeMap<u32, Arc<Mounted>>>,
+    /// The sessions of those, and of others that are about to be served.
+    sessions: Mutex<BTreeMap<u32, (VolumeId, SessionId)>>,
+    /// They cannot be used any more.
+    ended: Mutex<BTreeSet<u32>>,
+    tell_ended: mpsc::UnboundedSender<u32>,
+    hear_ended: tokio::sync::Mutex<mpsc::UnboundedReceiver<u32>>,
+    /// Says that one has gone.
+    gone: watch::Sender<()>,
+}
+
+/// What an earlier engine has accepted and run, once it is found, by the number of its mount.
+pub type Found = BTreeMap<u32, JoinHandle<Result<crate::Left, StartError>>>;
+
+/// Begins to look into the arenas of a dead engine. Empty if none has served.
+pub fn find_left(link: &Link) -> Found {
+    let arena = |(number, _)| Some((number, link.item(number, Name::of_arena())?));
+    let find = |(number, arena)| (number, tokio::task::spawn_blocking(move || crate::recover(arena)));
+    link.mounts().into_iter().filter_map(arena).map(find).collect()
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Mounts {
+    /// Serves every volume that the holder keeps a mount for; what is named on the command line and not there yet is made.
+    /// Where a volume was closed and unmounted before the last engine died its mount is let go.
+    ///
+    /// # Errors
+    /// [`StartError::Closed`] if that is so of all. One that cannot go on is given up only where there are others, or
+    /// a driver that can make it anew.
+    pub async fn start(common: Common, mut found: Found) -> anyhow::Result<Arc<Mounts>> {
+        let (tell_ended, hear_ended) = mpsc::unbounded_channel();
+        let mounts = Mounts {
+            common,
+            served: Mutex::default(),
+            sessions: Mutex::default(),
+            ended: Mutex::default(),
+            tell_ended,
+            hear_ended: tokio::sync::Mutex::new(hear_ended),
+            gone: watch::Sender::new(()),
+        };
+        let mounts = Arc::new(mounts);
+        let mut kept = mounts.common.link.mounts();
+        // Sessions that go on are known before any is taken for left over.
+        kept.sort_by_key(|(number, _)| (!found.contains_key(number), *number));
+        let (mut opened, mut closed, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+        for (number, name) in kept {
+            if mounts.common.link.is_driven() && !found.contains_key(&number) {
+                // The driver was not told that it is served, and has taken it away.
+                mounts.common.link.let_go(number);
+                continue;
+            }
+            match mounts.open(number, &name, found.remove(&number)).await {
+                Ok((volume, one)) => opened.push((number, name, volume, one)),
+                // It was unmounted before.
+                Err(error) if is_closed(&error) && !mounts.common.link.is_mounted(number) => {
+                    closed.push((number, name, error));
+                }
+                Err(error) => failed.push((number, name, error)),
+            }
+        }
+        // If that was the end of `up` the mounts stay known: the next engine finds the same, should this one die too.
+        if opened.is_empty() && !mounts.common.link.is_driven() {
+            // One that the next engine may open comes before one that is over.
+            failed.sort_by_key(|(_, _, error)| !is_over(error));
+            let (first, other) = (failed.pop(), closed.pop());
+            if let Some((_, name, error)) = first {
+                return Err(error.context(format!("open volume {name}")));
+            }
+            if let Some((_, _, error)) = other {
+                return Err(error);
+            }
+        }
+        for (number, ..) in closed {
+            mounts.common.link.let_go(number);
+        }
+        for (number, name, error) in failed {
+            if !is_its_own(&error) {
+                return Err(error.context(format!("open volume {name}")));
+            }
+            let error = format!("{error:#}");
+            tracing::error!(
+                volume = name,
+                error,
+                "this mount cannot go on and answers errors from now on; others do"
+            );
+            mounts.common.link.let_go(number);
+        }
+        // Only now: until all that are new have an arena a death leaves nothing to go on with, and nothing may be accepted.
+        for (number, name, volume, one) in opened {
+            mounts.serve(number, &name, volume, one).await.with_context(|| format!("serve volume {name}"))?;
+        }
+        Ok(mounts)
+    }
+
+    /// Opens a volume for a kept mount, or goes on where its last engine died.
+    async fn open(
+        &self,
+        number: u32,
+        name: &str,
+        left: Option<JoinHandle<Result<crate::Left, StartError>>>,
+    ) -> anyhow::Result<(VolumeId, Opened)> {
+        let Common { link, service, copies, is_alone, node, .. } = &self.common;
+        let left = match left {
+            Some(left) => Some(left.await.context("find what was accepted")??),
+            None => None,
+        };
+        let volume = match left {
+            None if !link.is_driven() => open_volume(service.as_ref(), name, *copies, *is_alone).await?,
+            _ => find_volume(service.as_ref(), name).await?,
+        };
+        if left.is_none() {
+            let ours: Vec<_> = locked(&self.sessions).values().copied().collect();
+            close_left(service.as_ref(), volume, *node, &ours).await?;
+        }
+        let options = self.options(number, name, left.is_some())?;
+        let opened = match left {
+            None => {
+                let is_shared = options.kept.agreed.is_shared();
+                match crate::open(options, |arena| link.keep(number, Name::of_arena(), arena)).await {
+                    Err(StartError::Session { source: OpenSessionError::Busy { node }, .. }) => {
+                        return Err(self.busy(name, node, is_shared).await.into());
+                    }
+                    opened => opened?,
+                }
+            }
+            Some(left) => crate::resume(options, left).await?,
+        };
+        let SessionInfo { volume, session, .. } = opened.session();
+        locked(&self.sessions).insert(number, (volume, session));
+        Ok((volume, opened))
+    }
+
+    /// Another node has the volume, and one of the two does not share it.
+    async fn busy(&self, volume: &str, node: u64, is_shared: bool) -> MountedElsewhere {
+        let name = match &self.common.metadata {
+            Some(metadata) => remote::node_name(metadata, node).await,
+            None => None,
+        };
+        let node = name.unwrap_or_else(|| format!("node {node:016x}"));
+        let what_to_do = match (self.common.link.is_driven(), is_shared) {
+            (true, _) => ", by pods of that node: when they have ended it is free",
+            (false, true) => ", which does not share it: stop its `up` there, or start it with --shared too",
+            (false, false) => ": stop its `up` there, or start both with --shared",
+        };
+        MountedElsewhere(format!("volume {volume} is mounted on {node}{what_to_do}"))
+    }
+
+    fn options(&self, number: u32, name: &str, was_served: bool) -> anyhow::Result<MountOptions> {
+        let Common {
+            link,
+            tuning,
+            service,
+            placement,
+            reservations,
+            memory,
+            is_alone,
+            node,
+            incarnation,
+            clock,
+            ..
+        } = &self.common;
+        Ok(MountOptions {
+            kept: link.mount(number, was_served, tuning.slots == Some(1))?,
+            volume: name.to_string(),
+            arena_bytes: tuning.arena_bytes.unwrap_or(ARENA_BYTES),
+            memory: Arc::clone(memory),
+            service: service.clone(),
+            placement: placement.clone(),
+            reservations: Arc::clone(reservations),
+            node: *node,
+            incarnation: *incarnation,
+            patience: if *is_alone { Duration::ZERO } else { PATIENCE },
+            clock: clock.clone(),
+            threads: tuning.readers.map_or(READERS, |readers| readers as usize),
+        })
+    }
+
+    async fn serve(
+        self: &Arc<Self>,
+        number: u32,
+        name: &str,
+        volume: VolumeId,
+        opened: Opened,
+    ) -> anyhow::Result<()> {
+        let mount = opened.serve().await?;
+        let one = Arc::new(Mounted { number, name: name.to_string(), volume, mount });
+        locked(&self.served).insert(number, Arc::clone(&one));
+        let tell = self.tell_ended.clone();
+        tokio::spawn(async move {
+            one.mount.ended().await;
+            let _ = tell.send(number); // the receiver is gone when everything stops
+        });
+        Ok(())
+    }
+
+    /// Serves a volume on a mount that a driver has made. When it returns applications can use it.
+    pub async fn attach(
+        self: &Arc<Self>,
+        volume: VolumeId,
+        name: &str,
+        begun: fuse_mount::Begun,
+    ) -> anyhow::Result<()> {
+        let link = &self.common.link;
+        let number =
+            link.add(name, begun.place, begun.agreed, begun.device.as_fd()).context("have the mount kept")?;
+        let served = async {
+            let (_, opened) = self.open(number, name, None).await?;
+            self.serve(number, name, volume, opened).await
+        };
+        let served = served.await;
+        if served.is_err() {
+            locked(&self.sessions).remove(&number);
+            link.let_go(number);
+        }
+        served
+    }
+
+    /// The metadata service of the mounts.
+    pub fn service(&self) -> &dyn MetaService {
+        self.common.service.as_ref()
+    }
+
+    /// Calls `action` with the volumes as this engine sees them.
+    pub(crate) async fn with_volumes<T>(&self, action: impl AsyncFnOnce(Volumes<'_>) -> T) -> T {
+        let dir_of = |volume| self.of(volume).map(|one| one.mount.dir().to_path_buf());
+        let Common { node, cluster, driver, .. } = &self.common;
+        let (service, cluster, driver) = (self.service(), cluster.to_string(), driver.as_deref());
+        action(Volumes { service, node: *node, cluster, dir_of: &dir_of, driver }).await
+    }
+
+    /// How their memory is divided.
+    pub fn memory(&self) -> MemoryPlan {
+        self.common.memory.plan
+    }
+
+    /// The mounts that are served.
+    pub fn all(&self) -> Vec<Arc<Mounted>> {
+        locked(&self.served).values().cloned().collect()
+    }
+
+    /// The mount of a volume.
+    pub fn of(&self, volume: VolumeId) -> Option<Arc<Mounted>> {
+        locked(&self.served).values().find(|one| one.volume == volume).cloned()
+    }
+
+    /// Resolves with the number of a mount that was unmounted, and whether it was the last one. Each is told once.
+    /// Cancel safe.
+    pub async fn ended(&self) -> (u32, bool) {
+        let number = self.hear_ended.lock().await.recv().await;
+        let number = number.expect("this holds a sender itself");
+        let mut ended = locked(&self.ended);
+        ended.insert(number);
+        let is_last = locked(&self.served).keys().all(|number| ended.contains(number));
+        (number, is_last)
+    }
+
+    /// Resolves when a mount has gone, with all that it had accepted stored.
+    pub async fn gone(&self, number: u32) {
+        let mut gone = self.gone.subscribe();
+        while locked(&self.served).contains_key(&number) {
+            if gone.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Ends a mount that cannot be used: what it has accepted is stored, and the others go on. Tried again as long as
+    /// that cannot be stored, unless it never can be.
+    pub async fn let_go(&self, number: u32) {
+        let Some(one) = locked(&self.served).get(&number).cloned() else { return };
+        while let Err(error) = one.mount.flush().await {
+            if one.mount.is_over() {
+                break;
+            }
+            let error = format!("{:#}", anyhow::Error::new(error));
+            tracing::warn!(
+                volume = one.name,
+                error,
+                "its mount was taken away, and waits until all is stored"
+            );
+            tokio::time::sleep(RETRY).await;
+        }
+        match one.mount.stop().await {
+            Ok(()) => {
+                tracing::info!(volume = one.name, "its mount was taken away; the others go on");
+                self.common.link.let_go(number);
+            }
+            // Its applications have been told. Kept, it would be in the way of the volume's next mount here.
+            Err(_) if one.mount.is_over() => {
+                tracing::error!(
+                    volume = one.name,
+                    "its mount was taken away; the volume is elsewhere, and what was not stored is lost"
+                );
+                self.common.link.let_go(number);
+            }
+            Err(error) => {
+                let error = format!("{:#}", anyhow::Error::new(error));
+                tracing::error!(
+                    volume = one.name,
+                    error,
+                    "the next start stores what its mount has accepted"
+                );
+            }
+        }
+        locked(&self.served).remove(&number);
+        locked(&self.sessions).remove(&number);
+        locked(&self.ended).remove(&number);
+        self.gone.send_replace(());
+    }
+
+    /// Stores what all have accepted, and leaves them for the next engine.
+    pub async fn flush(&self) {
+        for one in self.all() {
+            if let Err(error) = one.mount.flush().await {
+                let error = format!("{:#}", anyhow::Error::new(error));
+                tracing::warn!(
+                    volume = one.name,
+                    error,
+                    "the next engine stores what this mount has accepted"
+                );
+            }
+        }
+    }
+}
+
+/// Whether everything is stored, and the session is over: closed by an engine before it died, or by the metadata service.
+pub fn is_closed(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(StartError::Closed(_)))
+}
+
+/// Whether the session is over, whatever is stored: no engine can go on with it.
+pub fn is_over(error: &anyhow::Error) -> bool {
+    match error.downcast_ref() {
+        Some(StartError::Resume { source: ResumeError::Session(SessionError::Fenced), .. }) => true,
+        _ => is_closed(error),
+    }
+}
+
+/// Whether the cause lies in this one mount, and would be there the next time too.
+fn is_its_own(error: &anyhow::Error) -> bool {
+    matches!(
+        error.downcast_ref(),
+        Some(
+            StartError::Closed(_)
+                | StartError::Recover(_)
+                | StartError::Resume { .. }
+                | StartError::ResumeShared { .. }
+                | StartError::Adopt(_)
+                | StartError::NoVolume(_)
+        )
+    )
+}

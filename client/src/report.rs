@@ -1,0 +1,35 @@
+//! The entry of a mount in the status document.
+
+use namespace::VolumeInfo;
+use status::MountReport;
+
+use crate::mounted::Mounted;
+use crate::mounts::Mounts;
+use crate::quotas;
+
+/// Describes one mount. `volume` is `None` if the metadata service did not answer.
+pub async fn mount_report(mounts: &Mounts, one: &Mounted, volume: Option<&VolumeInfo>) -> MountReport {
+    let figures = one.mount.figures();
+    MountReport {
+        volume: one.name.clone(),
+        dir: one.mount.dir().to_path_buf(),
+        limit_bytes: volume.map_or(0, |volume| volume.limit),
+        used_bytes: volume.map_or(0, |volume| volume.used),
+        inodes: volume.map_or(0, |volume| volume.inodes),
+        // A service that does not tell them tells no volume either, which says why.
+        quotas: quotas::of_directories(mounts, one.volume).await.unwrap_or_default(),
+        dirty_bytes: figures.files.dirty_bytes,
+        pending_commands: figures.pending,
+        locks: figures.locks,
+        lock_waits: figures.lock_waits,
+        nodes: figures.files.nodes,
+        flush_failures: figures.files.flush_failures,
+        lost: figures.files.lost,
+        compaction_walks: figures.files.compaction.walks,
+        compacted_windows: figures.files.compaction.windows,
+        compacted_bytes: figures.files.compaction.bytes,
+        compaction_lost: figures.files.compaction.lost,
+        compaction_failed: figures.files.compaction.failed,
+        to_reclaim_bytes: one.dead_bytes(mounts.service()).await.unwrap_or(0),
+    }
+}

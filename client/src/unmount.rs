@@ -1,0 +1,58 @@
+//! Unmounts at shutdown, and waits for a limited time while files are open.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use daemon::signals::Signals;
+use tokio::time::Instant;
+
+use crate::{Ended, Mount, UnmountError};
+
+/// How long open files keep the mounts after `up` was asked to end.
+pub const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Signals within this are one wish.
+const SAME: Duration = Duration::from_secs(1);
+
+/// How often it is tried meanwhile.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// Unmounts. While files are open it names their processes and waits until `deadline`; then, or at another signal, it
+/// detaches the mount.
+pub async fn unmount(mount: &Mount, signals: &mut Signals, deadline: Instant) -> anyhow::Result<()> {
+    let Err(busy) = mount.unmount().await else { return ended(mount, deadline).await };
+    let UnmountError::Busy { .. } = &busy else { return Err(busy).context("unmount") };
+    tracing::warn!("{busy}; waiting {} s at most for that to end", PATIENCE.as_secs());
+    let began = Instant::now();
+    while Instant::now() < deadline {
+        // Dropping the sleep or the wait for a signal loses nothing: both begin anew.
+        tokio::select! {
+            () = tokio::time::sleep(RETRY) => {}
+            // A service manager tells every process, and the holder tells this one too.
+            _ = signals.next() => if began.elapsed() > SAME { break },
+        }
+        match mount.unmount().await {
+            Ok(()) => return ended(mount, deadline).await,
+            Err(UnmountError::Busy { .. }) => {}
+            Err(error) => return Err(error).context("unmount"),
+        }
+    }
+    tracing::warn!("still in use: writing what was accepted, and detaching {}", mount.dir().display());
+    mount.detach().await.context("detach")
+}
+
+/// The last requests may still be on their way when a mount is gone from the table, and one that was detached may
+/// still be in use.
+async fn ended(mount: &Mount, deadline: Instant) -> anyhow::Result<()> {
+    match tokio::time::timeout_at(deadline, mount.ended()).await {
+        Ok(Ended::Unmounted | Ended::Aborted) => Ok(()),
+        Ok(Ended::Failed(why)) => anyhow::bail!("the mount ended with an error: {why}"),
+        Err(_) => {
+            tracing::warn!(
+                "{} was detached and is still in use: writing what was accepted",
+                mount.dir().display()
+            );
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The client of a server's admin socket.
+
+use std::path::Path;
+
+use anyhow::{Context, bail};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Bytes;
+use hyper::{Method, Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use status::Report;
+use tokio::net::UnixStream;
+use uuid::Uuid;
+
+use crate::routes::{FAIL_DISK, LEAVE, STATUS};
+
+/// How the `up` does that is behind the admin socket at `path`.
+pub async fn status(path: &Path) -> anyhow::Result<Report> {
+    read_report(&ask(path, STATUS).await?)
+}
+
+/// What the page [`STATUS`] says.
+pub fn read_report(text: &str) -> anyhow::Result<Report> {
+    serde_json::from_str(text).context("read the status")
+}
+
+/// Asks the admin socket at `path` for a page.
+pub async fn ask(path: &Path, page: &str) -> anyhow::Result<String> {
+    send(path, request(Method::GET, page, String::new())?).await
+}
+
+/// Sends an order to a page of the admin socket at `path`.
+pub async fn order(path: &Path, page: &str, order: String) -> anyhow::Result<String> {
+    send(path, request(Method::POST, page, order)?).await
+}
+
+/// Tells the `up` behind the admin socket at `path` to give a disk up.
+pub async fn fail_disk(path: &Path, disk: Uuid) -> anyhow::Result<()> {
+    order(path, &format!("{FAIL_DISK}{disk}"), String::new()).await.map(drop)
+}
+
+/// Tells the replica behind the admin socket at `path` to have others, or itself, taken out of their group.
+pub async fn leave(path: &Path, replicas: &[String]) -> anyhow::Result<()> {
+    order(path, &format!("{LEAVE}{}", replicas.join(",")), String::new()).await.map(drop)
+}
+
+fn request(method: Method, page: &str, body: String) -> anyhow::Result<Request<Full<Bytes>>> {
+    let request = Request::builder().method(method).uri(page).header("host", "holdfast");
+    Ok(request.body(Full::new(Bytes::from(body)))?)
+}
+
+/// Whether an `up` listens on the admin socket at `path`; the socket of one that was killed stays behind.
+pub async fn is_served(path: &Path) -> bool {
+    UnixStream::connect(path).await.is_ok()
+}
+
+async fn send(path: &Path, request: Request<Full<Bytes>>) -> anyhow::Result<String> {
+    let mut body = Vec::new();
+    receive(path, request, &mut |part| {
+        body.extend_from_slice(part);
+        Ok(())
+    })
+    .await?;
+    String::from_utf8(body).context("read the answer")
+}
+
+/// Asks the admin socket at `path` for a page that may be long: gives its parts to `take` as they come.
+pub async fn read(
+    path: &Path,
+    page: &str,
+    take: &mut dyn FnMut(&[u8]) -> std::io::Result<()>,
+) -> anyhow::Result<()> {
+    receive(path, request(Method::GET, page, String::new())?, take).await
+}
+
+async fn receive(
+    path: &Path,
+    request: Request<Full<Bytes>>,
+    take: &mut dyn FnMut(&[u8]) -> std::io::Result<()>,
+) -> anyhow::Result<()> {
+    let stream = UnixStream::connect(path).await.with_context(|| format!("connect to {}", path.display()))?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let driver = tokio::spawn(connection);
+    let response = sender.send_request(request).await.context("ask the running `up`")?;
+    let status = response.status();
+    let mut body = response.into_body();
+    if status != StatusCode::OK {
+        let why = body.collect().await.context("read the answer")?.to_bytes();
+        let why = String::from_utf8_lossy(&why);
+        if status == StatusCode::CONFLICT {
+            bail!("{}", why.trim());
+        }
+        bail!("the running `up` answered {status}: {}", why.trim());
+    }
+    while let Some(frame) = body.frame().await {
+        if let Ok(part) = frame.context("the running `up` broke off")?.into_data() {
+            take(&part).context("write the answer")?;
+        }
+    }
+    drop(sender);
+    let _ = driver.await;
+    Ok(())
+}

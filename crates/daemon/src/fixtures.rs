@@ -1,0 +1,39 @@
+//! Test data.
+
+use status::{DataReport, MetadataReport, Report, ScrubReport, UpState};
+use uuid::Uuid;
+
+/// A report without mounts or disks.
+pub fn blank_report() -> Report {
+    let metadata = MetadataReport {
+        copies: 1,
+        backup_age_seconds: None,
+        backup_entry: None,
+        applied: 7,
+        synced: 5,
+        log_used_bytes: 4096,
+        log_bytes: 8192,
+        purges: 1,
+        replicas: Vec::new(),
+        volumes: 3,
+        volumes_deleted: 2,
+        fenced_sessions: 1,
+    };
+    Report {
+        version: "1".into(),
+        pid: 1,
+        held: true,
+        uptime_seconds: 1,
+        state: UpState::Ready,
+        why: None,
+        cluster: Uuid::nil(),
+        starts: 3,
+        mounts: Vec::new(),
+        data: DataReport::default(),
+        disks: Vec::new(),
+        scrub: Some(ScrubReport::default()),
+        metadata: Some(metadata),
+        memory: None,
+        refused: [("no certificate".to_string(), 4)].into(),
+    }
+}

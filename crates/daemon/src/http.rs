@@ -1,0 +1,375 @@
+//! The HTTP server of every daemon: `/metrics`, `/healthz` and `/readyz` on TCP, and all routes on the admin socket.
+
+use std::convert::Infallible;
+use std::future::Future;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use anyhow::Context;
+use fuse::OpFigures;
+use http_body_util::{BodyExt, Either, Full};
+use hyper::body::{Bytes, Incoming};
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use status::quota::{Order, Page};
+use status::{LockReport, Report, SessionReport, UpState};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, UnixListener};
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+use uuid::Uuid;
+
+use crate::metrics;
+use crate::routes::{
+    BACKUP, CHECKPOINT, EVICT, FAIL_DISK, HEALTHZ, LEAVE, LOCKS, METRICS, QUOTA, READYZ, SESSIONS, STATUS,
+};
+use crate::stream::Streamed;
+
+/// The most connections that are served at a time; further ones wait to be accepted.
+const CONNECTIONS_MAX: usize = 64;
+
+/// Why a process does not know the sessions.
+const NO_METADATA: &str =
+    "this process has no metadata; ask with the --data of the cluster's `holdfast metadata serve`";
+
+/// What the pages show at one moment.
+pub struct Live {
+    /// The status document.
+    pub report: Report,
+    /// What each volume's mount counted.
+    pub operations: Vec<(String, Vec<OpFigures>)>,
+}
+
+/// Where the pages take it from.
+pub trait Pages: Send + Sync + 'static {
+    /// What they show now; `None` while everything stops.
+    fn gather(&self) -> Pin<Box<dyn Future<Output = Option<Live>> + Send + '_>>;
+
+    /// Does what is ordered of quotas; `None` while everything stops.
+    fn obey(&self, order: Order) -> Pin<Box<dyn Future<Output = Option<anyhow::Result<Page>>> + Send + '_>>;
+
+    /// Gives a disk up for ever. An error says why not, in a sentence.
+    fn fail_disk(&self, disk: Uuid) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>>;
+
+    /// Makes the metadata rows durable now, so that the next start is quick. An error says why not, in a sentence.
+    fn checkpoint(&self) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>>;
+
+    /// Begins a backup of the metadata. An error says why not, in a sentence.
+    fn backup(&self) -> Pin<Box<dyn Future<Output = Result<Streamed, String>> + Send + '_>>;
+
+    /// The locks of programs on files. An error says why they are not known, in a sentence.
+    fn locks(&self) -> Pin<Box<dyn Future<Output = Result<Vec<LockReport>, String>> + Send + '_>> {
+        let why = "this process knows no locks; ask with the --data of an `up`, or of a `metadata serve`";
+        Box::pin(std::future::ready(Err(why.to_string())))
+    }
+
+    /// Lists the open sessions. An error says why not, in a sentence.
+    fn sessions(&self) -> Pin<Box<dyn Future<Output = Result<Vec<SessionReport>, String>> + Send + '_>> {
+        Box::pin(std::future::ready(Err(NO_METADATA.to_string())))
+    }
+
+    /// Ends the session with this id. An error says why not, in a sentence.
+    fn evict(&self, _session: String) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+        Box::pin(std::future::ready(Err(NO_METADATA.to_string())))
+    }
+
+    /// Takes replicas out of the metadata's group. An error says why not, in a sentence.
+    fn leave(&self, _replicas: Vec<String>) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+        let why = "this process is no replica of a cluster's metadata; ask with the --data of `holdfast metadata serve`";
+        Box::pin(std::future::ready(Err(why.to_string())))
+    }
+}
+
+/// Serves all pages on the admin socket, and the public ones on `metrics`, until the tasks are aborted.
+pub fn serve_all(
+    socket: &Path,
+    metrics: Option<std::net::TcpListener>,
+    pages: Arc<dyn Pages>,
+) -> anyhow::Result<Vec<JoinHandle<()>>> {
+    let mut servers = vec![tokio::spawn(serve_admin(bind_admin(socket)?, pages.clone()))];
+    if let Some(listener) = metrics {
+        let listener = TcpListener::from_std(listener).context("use the metrics socket")?;
+        servers.push(tokio::spawn(serve_tcp(listener, pages)));
+    }
+    Ok(servers)
+}
+
+/// Serves the public pages on `listener` until dropped.
+pub async fn serve_tcp(listener: TcpListener, pages: Arc<dyn Pages>) {
+    let seats = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => serve(stream, pages.clone(), false, seats.clone()).await,
+            Err(error) => refused(&error).await,
+        }
+    }
+}
+
+/// Makes the admin socket, which only its owner may use.
+pub fn bind_admin(path: &Path) -> anyhow::Result<UnixListener> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            return Err(error).with_context(|| format!("remove the old {}", path.display()));
+        }
+        _ => {}
+    }
+    let listener = UnixListener::bind(path).with_context(|| format!("listen on {}", path.display()))?;
+    // The data directory is 0700 when `up` made it; where it was there before, the socket still is its owner's alone.
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))
+        .with_context(|| format!("protect {}", path.display()))?;
+    Ok(listener)
+}
+
+/// Serves all pages on the admin socket until dropped.
+pub async fn serve_admin(listener: UnixListener, pages: Arc<dyn Pages>) {
+    let seats = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => serve(stream, pages.clone(), true, seats.clone()).await,
+            Err(error) => refused(&error).await,
+        }
+    }
+}
+
+/// An accept fails when descriptors run out; those come back only with time.
+async fn refused(error: &std::io::Error) {
+    tracing::warn!(%error, "cannot accept a connection");
+    tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+}
+
+async fn serve<S>(stream: S, pages: Arc<dyn Pages>, admin: bool, seats: Arc<Semaphore>)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let Ok(seat) = seats.acquire_owned().await else { return };
+    tokio::spawn(async move {
+        let _seat = seat;
+        let service = hyper::service::service_fn(move |request| {
+            let pages = pages.clone();
+            async move { Ok::<_, Infallible>(answer(request, pages.as_ref(), admin).await) }
+        });
+        let mut http = hyper::server::conn::http1::Builder::new();
+        http.timer(hyper_util::rt::TokioTimer::new()).header_read_timeout(std::time::Duration::from_secs(10));
+        // A peer that breaks off is its own affair.
+        let _ = http.serve_connection(TokioIo::new(stream), service).await;
+    });
+}
+
+type Answer = Response<Either<Full<Bytes>, Streamed>>;
+
+async fn answer(request: Request<Incoming>, pages: &dyn Pages, admin: bool) -> Answer {
+    let text = "text/plain; charset=utf-8";
+    let stopping = (StatusCode::SERVICE_UNAVAILABLE, text, "stopping\n".to_string());
+    let (status, kind, body) = match (request.method(), request.uri().path()) {
+        (&Method::GET, HEALTHZ) => (StatusCode::OK, text, "ok\n".to_string()),
+        (&Method::GET, READYZ) => match pages.gather().await.map(|live| live.report) {
+            None => stopping,
+            Some(report) if report.state == UpState::Ready => (StatusCode::OK, text, "ready\n".to_string()),
+            Some(report) => {
+                let why = report.why.unwrap_or_else(|| report.state.to_string());
+                (StatusCode::SERVICE_UNAVAILABLE, text, format!("{why}\n"))
+            }
+        },
+        (&Method::GET, METRICS) => match pages.gather().await {
+            None => stopping,
+            Some(live) => {
+                let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+                (StatusCode::OK, kind, metrics::text(&live.report, live.operations))
+            }
+        },
+        (&Method::GET, STATUS) if admin => match pages.gather().await {
+            None => stopping,
+            Some(live) => match serde_json::to_string(&live.report) {
+                Ok(body) => (StatusCode::OK, "application/json", body),
+                Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, text, format!("{error}\n")),
+            },
+        },
+        (&Method::POST, QUOTA) if admin => match read_order(request.into_body()).await {
+            Err(error) => (StatusCode::BAD_REQUEST, text, format!("{error:#}\n")),
+            Ok(order) => match pages.obey(order).await {
+                None => stopping,
+                Some(done) => match done.and_then(|page| Ok(serde_json::to_string(&page)?)) {
+                    Ok(body) => (StatusCode::OK, "application/json", body),
+                    Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, text, format!("{error:#}\n")),
+                },
+            },
+        },
+        (&Method::GET, LOCKS) if admin => match pages.locks().await {
+            Ok(locks) => match serde_json::to_string(&locks) {
+                Ok(body) => (StatusCode::OK, "application/json", body),
+                Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, text, format!("{error}\n")),
+            },
+            Err(why) => (StatusCode::CONFLICT, text, format!("{why}\n")),
+        },
+        (&Method::GET, BACKUP) if admin => match pages.backup().await {
+            Ok(body) => return Response::new(Either::Right(body)),
+            Err(why) => (StatusCode::CONFLICT, text, format!("{why}\n")),
+        },
+        (&Method::POST, CHECKPOINT) if admin => match pages.checkpoint().await {
+            Ok(()) => (StatusCode::OK, text, String::new()),
+            Err(why) => (StatusCode::CONFLICT, text, format!("{why}\n")),
+        },
+        (&Method::GET, SESSIONS) if admin => match pages.sessions().await {
+            Ok(sessions) => match serde_json::to_string(&sessions) {
+                Ok(body) => (StatusCode::OK, "application/json", body),
+                Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, text, format!("{error}\n")),
+            },
+            Err(why) => (StatusCode::CONFLICT, text, format!("{why}\n")),
+        },
+        (&Method::POST, path) if admin && path.starts_with(EVICT) => {
+            match pages.evict(path[EVICT.len()..].to_string()).await {
+                Ok(()) => (StatusCode::OK, text, String::new()),
+                Err(why) => (StatusCode::CONFLICT, text, format!("{why}\n")),
+            }
+        }
+        (&Method::POST, path) if admin && path.starts_with(LEAVE) => {
+            let replicas = path[LEAVE.len()..].split(',').map(str::to_string).collect();
+            match pages.leave(replicas).await {
+                Ok(()) => (StatusCode::OK, text, String::new()),
+                Err(why) => (StatusCode::CONFLICT, text, format!("{why}\n")),
+            }
+        }
+        (&Method::POST, path) if admin && path.starts_with(FAIL_DISK) => {
+            let failed = match path[FAIL_DISK.len()..].parse() {
+                Ok(disk) => pages.fail_disk(disk).await,
+                Err(_) => Err("this is not the id of a disk".to_string()),
+            };
+            match failed {
+                Ok(()) => (StatusCode::OK, text, String::new()),
+                Err(why) => (StatusCode::CONFLICT, text, format!("{why}\n")),
+            }
+        }
+        (&Method::GET, _) => {
+            (StatusCode::NOT_FOUND, text, format!("there are {METRICS}, {HEALTHZ} and {READYZ}\n"))
+        }
+        _ => (StatusCode::METHOD_NOT_ALLOWED, text, "only GET is served\n".to_string()),
+    };
+    let mut response = Response::new(Either::Left(Full::new(Bytes::from(body))));
+    *response.status_mut() = status;
+    response.headers_mut().insert(hyper::header::CONTENT_TYPE, hyper::header::HeaderValue::from_static(kind));
+    response
+}
+
+/// An order of at most 4 KiB.
+async fn read_order(body: Incoming) -> anyhow::Result<Order> {
+    const ORDER_MAX: usize = 4096;
+    let body = http_body_util::Limited::new(body, ORDER_MAX).collect().await;
+    let body = body.map_err(|error| anyhow::anyhow!("read the order: {error}"))?.to_bytes();
+    serde_json::from_slice(&body).context("understand the order")
+}
+
+/// Why a process without mounts sets no quota.
+pub const QUOTAS_ELSEWHERE: &str =
+    "quotas are set where the volume is mounted: ask with the --data of that `up`";
+
+#[cfg(test)]
+mod tests {
+    use super::{Live, Order, Page, Pages, Report, Streamed, UpState, bind_admin, serve_admin};
+    use crate::admin_client::{self, fail_disk, is_served};
+    use crate::fixtures::blank_report;
+    use crate::stream::streamed;
+    use status::quota::What;
+    use std::future::Future;
+    use std::os::unix::fs::PermissionsExt;
+    use std::pin::Pin;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering};
+    use uuid::Uuid;
+
+    /// Counts the backups.
+    struct Fixed(AtomicU64);
+
+    impl Pages for Fixed {
+        fn gather(&self) -> Pin<Box<dyn Future<Output = Option<Live>> + Send + '_>> {
+            let report =
+                Report { state: UpState::ReadOnly, why: Some("nearly full".into()), ..blank_report() };
+            Box::pin(std::future::ready(Some(Live { report, operations: Vec::new() })))
+        }
+
+        fn obey(
+            &self,
+            order: Order,
+        ) -> Pin<Box<dyn Future<Output = Option<anyhow::Result<Page>>> + Send + '_>> {
+            assert_eq!(order.what, What::List);
+            let page = Page { refused: None, counting: false, inodes: 3, quotas: Vec::new() };
+            Box::pin(std::future::ready(Some(Ok(page))))
+        }
+
+        fn fail_disk(&self, disk: Uuid) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+            let refused = Err("files are whole nowhere else".to_string());
+            Box::pin(std::future::ready(if disk.is_nil() { Ok(()) } else { refused }))
+        }
+
+        fn checkpoint(&self) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+            Box::pin(std::future::ready(Ok(())))
+        }
+
+        fn backup(&self) -> Pin<Box<dyn Future<Output = Result<Streamed, String>> + Send + '_>> {
+            let (parts, body) = streamed();
+            let sent = self.0.fetch_add(1, Ordering::Relaxed);
+            tokio::spawn(async move {
+                // More than the queue and the socket hold: the peer has to keep up.
+                for n in 0..50u8 {
+                    parts.send(vec![n; 100_000]).await.expect("the peer reads");
+                }
+                if sent > 0 {
+                    parts.fail(std::io::Error::other("the rows cannot be read")).await;
+                }
+            });
+            Box::pin(std::future::ready(if sent < 2 { Ok(body) } else { Err("another one".into()) }))
+        }
+    }
+
+    #[tokio::test]
+    async fn the_admin_socket_is_private_and_answers() {
+        let tmp = tempfile::tempdir().expect("a folder");
+        let path = tmp.path().join("admin.sock");
+        std::fs::write(&path, "left over").expect("written");
+        let listener = bind_admin(&path).expect("bound");
+        assert_eq!(std::fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o600);
+        let server = tokio::spawn(serve_admin(listener, Arc::new(Fixed(AtomicU64::new(0)))));
+        assert_eq!(admin_client::status(&path).await.expect("answered").state, UpState::ReadOnly);
+        let metrics = admin_client::ask(&path, "/metrics").await.expect("answered");
+        assert!(metrics.ends_with("# EOF\n"), "{metrics}");
+        let why = format!("{:#}", admin_client::ask(&path, "/readyz").await.expect_err("not ready"));
+        assert!(why.contains("nearly full"), "{why}");
+        assert!(admin_client::ask(&path, "/else").await.is_err());
+        let page = admin_client::order(&path, "/quota", r#"{"volume":"v","order":"list"}"#.into())
+            .await
+            .expect("answered");
+        assert!(page.contains("\"inodes\":3"), "{page}");
+        let why = admin_client::order(&path, "/quota", "{}".into()).await.expect_err("no order");
+        assert!(format!("{why:#}").contains("understand"), "{why:#}");
+        fail_disk(&path, Uuid::nil()).await.expect("given up");
+        let why = format!("{:#}", fail_disk(&path, Uuid::max()).await.expect_err("refused"));
+        assert_eq!(why, "files are whole nowhere else");
+        server.abort();
+    }
+
+    #[tokio::test]
+    async fn a_long_page_comes_whole_or_breaks_off() {
+        let tmp = tempfile::tempdir().expect("a folder");
+        let path = tmp.path().join("admin.sock");
+        assert!(!is_served(&path).await);
+        let server =
+            tokio::spawn(serve_admin(bind_admin(&path).expect("bound"), Arc::new(Fixed(AtomicU64::new(0)))));
+        assert!(is_served(&path).await);
+        let mut got = Vec::new();
+        let mut take = |part: &[u8]| {
+            got.extend_from_slice(part);
+            Ok(())
+        };
+        admin_client::read(&path, "/backup", &mut take).await.expect("whole");
+        let why = admin_client::read(&path, "/backup", &mut take).await.expect_err("broken off");
+        assert!(format!("{why:#}").contains("broke off"), "{why:#}");
+        let why = admin_client::read(&path, "/backup", &mut take).await.expect_err("refused");
+        assert_eq!(format!("{why:#}"), "another one");
+        let whole: Vec<u8> = (0..50u8).flat_map(|n| vec![n; 100_000]).collect();
+        assert!(got.starts_with(&whole));
+        server.abort();
+        let _ = server.await;
+        assert!(!is_served(&path).await, "the socket stays and no process listens");
+    }
+}

@@ -1,0 +1,31 @@
+//! What every Holdfast server needs: the metadata server, the node agent, and the engine that serves mounts.
+//!
+//! | module | has |
+//! |---|---|
+//! | `startup`, `runtime`, `signals`, `stdout` | startup steps, tokio runtimes, SIGINT and SIGTERM, the `ready:` line |
+//! | `data_dir` | the layout of a data directory, and its lock |
+//! | `member`, `registration` | cluster membership: the certificate, the metadata connection, the node's incarnation |
+//! | `http`, `routes`, `stream` | the HTTP server of the metrics port and the admin socket; its paths; streamed bodies |
+//! | `admin_client` | the client of the admin socket |
+//! | `metrics`, `rejections` | `/metrics`, built from the status document; counters of rejected peers |
+//! | `tuning` | sizes and timeouts that tests override |
+
+// Both panic when the reader has closed the pipe: see `stdout`.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
+pub mod admin_client;
+pub mod data_dir;
+#[cfg(test)]
+mod fixtures;
+pub mod http;
+pub mod member;
+mod metrics;
+pub mod registration;
+pub mod rejections;
+pub mod routes;
+pub mod runtime;
+pub mod signals;
+pub mod startup;
+pub mod stdout;
+pub mod stream;
+pub mod tuning;

@@ -1,0 +1,137 @@
+//! This process as a member of a cluster: its identity, and its way to the metadata service.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, anyhow, ensure};
+use clock::SystemClock;
+use enroll::Enrollment;
+use extents::Placement;
+use identity::{Credentials, Name, Role};
+use meta_client::{MetaService, Remote};
+use remote::{Map, MetadataWire, node_number, places};
+use rpc::{Limits, Link};
+
+use crate::data_dir::DataDir;
+
+/// How a process finds its cluster and authenticates to it.
+#[derive(Clone, Debug)]
+pub struct ClusterOptions {
+    /// The addresses of the metadata replicas, as `HOST:PORT`.
+    pub metadata: Vec<String>,
+    /// The directory that contains this process's certificate.
+    pub certs: PathBuf,
+    /// Where the certificate comes from, on Kubernetes.
+    pub enroll: Option<EnrollOptions>,
+}
+
+/// How a pod gets its certificate from the operator.
+#[derive(Clone, Debug)]
+pub struct EnrollOptions {
+    /// The operator's address, as `HOST:PORT`.
+    pub operator: String,
+    /// The directory that contains the pod's token and the CAs to trust.
+    pub proof: PathBuf,
+}
+
+/// A process of a cluster that is not its metadata service.
+pub struct Member {
+    who: Arc<Credentials>,
+    metadata: Arc<Link>,
+    /// The operator has signed its certificate, for the name that Kubernetes has for this node.
+    is_enrolled: bool,
+}
+
+impl Member {
+    /// Reads the certificate. In a tokio runtime, which looks for the metadata service from now on.
+    pub async fn load(options: &ClusterOptions) -> anyhow::Result<Member> {
+        enroll(options.enroll.as_ref(), &options.certs).await;
+        let who = credentials(&options.certs)?;
+        let replicas = places(options.metadata.clone());
+        let metadata = Link::among(replicas, Role::Metadata, Arc::clone(&who), Limits::default());
+        Ok(Member { who, metadata, is_enrolled: options.enroll.is_some() })
+    }
+
+    /// The identity in its certificate.
+    pub fn name(&self) -> &Name {
+        self.who.name()
+    }
+
+    /// The number of this node in the cluster.
+    pub fn node(&self) -> u64 {
+        node_number(self.name())
+    }
+
+    /// The certificate.
+    pub fn credentials(&self) -> &Arc<Credentials> {
+        &self.who
+    }
+
+    /// The way to the metadata service.
+    pub fn metadata(&self) -> &Arc<Link> {
+        &self.metadata
+    }
+
+    /// Whether a data directory was made by this node under an earlier name. Only an operator's certificate tells that from a
+    /// directory that was given by mistake.
+    pub fn is_renamed(&self, dir: &DataDir) -> bool {
+        let identity = dir.identity();
+        self.is_enrolled && identity.cluster == self.name().cluster && identity.node != self.node()
+    }
+
+    /// Refuses a data directory of another cluster or node.
+    pub fn must_be_of(&self, dir: &DataDir) -> anyhow::Result<()> {
+        let (name, identity) = (self.name(), dir.identity());
+        must_be_of_cluster(name, dir)?;
+        ensure!(
+            identity.node == self.node(),
+            "{} was made by another node than {}; give --data a directory of this one",
+            dir.path().display(),
+            name.node
+        );
+        Ok(())
+    }
+
+    /// Waits until the metadata service is there. An error if one side does not take the other's certificate.
+    pub async fn meet(&self) -> anyhow::Result<()> {
+        let met = self.metadata.meet().await;
+        met.map_err(|why| anyhow!("the metadata service and {} do not go together: {why}", self.name()))
+    }
+
+    /// The metadata service. Whatever becomes of it, calls wait for it.
+    pub fn service(&self) -> Arc<dyn MetaService> {
+        let wire = Arc::new(MetadataWire(Arc::clone(&self.metadata)));
+        Arc::new(Remote::new(wire, Arc::new(SystemClock::new())))
+    }
+
+    /// The disks of the cluster, once the metadata service has told of them.
+    pub async fn placement(&self) -> anyhow::Result<Arc<dyn Placement>> {
+        let map = Map::follow(Arc::clone(&self.metadata), Arc::clone(&self.who), Limits::default()).await;
+        Ok(map.context("ask the metadata service for the disks")?)
+    }
+}
+
+/// Waits for a certificate of the operator, if that is where it comes from, and keeps it valid from now on.
+pub async fn enroll(options: Option<&EnrollOptions>, certs: &Path) {
+    let Some(EnrollOptions { operator, proof }) = options else { return };
+    let enrollment = Enrollment { operator: operator.clone(), proof: proof.clone(), certs: certs.to_owned() };
+    enrollment.ready().await;
+    tokio::spawn(enrollment.keep());
+}
+
+/// The certificate in a directory.
+pub fn credentials(certs: &Path) -> anyhow::Result<Arc<Credentials>> {
+    Credentials::load(certs).with_context(|| format!("use the certificate in {}", certs.display()))
+}
+
+/// Refuses a data directory of another cluster.
+pub fn must_be_of_cluster(name: &Name, dir: &DataDir) -> anyhow::Result<()> {
+    let cluster = dir.identity().cluster;
+    ensure!(
+        cluster == name.cluster,
+        "{} is of cluster {cluster}, and the certificate of cluster {}; give a certificate of the first (`holdfast cert create-ca --cluster {cluster}` begins one)",
+        dir.path().display(),
+        name.cluster
+    );
+    Ok(())
+}

@@ -1,0 +1,360 @@
+//! `/metrics`: the figures of the status document and the histograms of the mount, in the OpenMetrics text format.
+//!
+//! Names are `holdfast_<part>_<what>_<unit>`; docs/reference/metrics.md lists them, and a test compares it with a scrape.
+
+use std::collections::BTreeMap;
+
+use fuse::{LATENCY_BOUNDS_US, OpFigures};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::encoding::text::encode;
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::{Registry, Unit};
+use status::{DiskState, MetadataReport, MountReport, QuotaReport, Report, UpState};
+
+type Labels = Vec<(String, String)>;
+
+/// The operations of each volume's mount, as counted up to a scrape.
+#[derive(Debug)]
+struct Operations(Vec<(String, Vec<OpFigures>)>);
+
+impl Collector for Operations {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+        let all = || self.0.iter().flat_map(|(volume, figures)| figures.iter().map(move |f| (volume, f)));
+        let seen = || all().filter(|(_, f)| f.succeeded > 0 || !f.failed.is_empty());
+        let labels = |volume: &String, figures: &OpFigures| -> Labels {
+            vec![("op".into(), figures.kind.name().into()), ("volume".into(), volume.clone())]
+        };
+        let help = "How long requests of the kernel took, from arrival to reply";
+        let mut family = encoder.encode_descriptor(
+            "fuse_op_duration",
+            help,
+            Some(&Unit::Seconds),
+            MetricType::Histogram,
+        )?;
+        for (volume, figures) in seen() {
+            let bounds = LATENCY_BOUNDS_US.iter().map(|us| *us as f64 / 1e6).chain([f64::INFINITY]);
+            let buckets: Vec<(f64, u64)> = bounds.zip(figures.latency).collect();
+            let count = figures.latency.iter().sum();
+            let labels = labels(volume, figures);
+            let mut one = family.encode_family(&labels)?;
+            one.encode_histogram::<Labels>(figures.total_us as f64 / 1e6, count, &buckets, None)?;
+        }
+        let help = "Requests of the kernel that were answered with an error";
+        let mut family = encoder.encode_descriptor("fuse_op_errors", help, None, MetricType::Counter)?;
+        for (volume, figures) in seen() {
+            for (errno, count) in &figures.failed {
+                let mut labels = labels(volume, figures);
+                labels.push(("result".into(), types::Errno(*errno).to_string()));
+                family.encode_family(&labels)?.encode_counter::<Labels, _, f64>(count, None)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Gauges of one scrape, by name.
+struct Gauges<'a> {
+    registry: &'a mut Registry,
+}
+
+impl Gauges<'_> {
+    fn each<T>(
+        &mut self,
+        name: &str,
+        help: &str,
+        unit: Option<Unit>,
+        label: &str,
+        of: &[T],
+        value: impl Fn(&T) -> (String, u64),
+    ) {
+        self.each_labelled(name, help, unit, of, |item| {
+            let (label_value, number) = value(item);
+            (vec![(label.to_string(), label_value)], number)
+        });
+    }
+
+    fn each_labelled<T>(
+        &mut self,
+        name: &str,
+        help: &str,
+        unit: Option<Unit>,
+        of: &[T],
+        value: impl Fn(&T) -> (Labels, u64),
+    ) {
+        let family = Family::<Labels, Gauge>::default();
+        for item in of {
+            let (labels, number) = value(item);
+            family.get_or_create(&labels).set(i64::try_from(number).unwrap_or(i64::MAX));
+        }
+        match unit {
+            Some(unit) => self.registry.register_with_unit(name, help, unit, family),
+            None => self.registry.register(name, help, family),
+        }
+    }
+}
+
+/// The OpenMetrics text of a scrape: the status document, and what each volume's mount counted.
+pub fn text(report: &Report, operations: Vec<(String, Vec<OpFigures>)>) -> String {
+    let mut registry = registry(report);
+    registry.register_collector(Box::new(Operations(operations)));
+    let mut text = String::new();
+    match encode(&mut text, &registry) {
+        Ok(()) => text,
+        // Writing to a string does not fail; an encoder that does is told about, and the scrape is empty.
+        Err(error) => {
+            tracing::error!(%error, "cannot encode the metrics");
+            "# EOF\n".to_string()
+        }
+    }
+}
+
+fn registry(report: &Report) -> Registry {
+    let mut registry = Registry::with_prefix("holdfast");
+    let bytes = || Some(Unit::Bytes);
+    let mut gauges = Gauges { registry: &mut registry };
+    let mounts = &report.mounts;
+    gauges.each("volume_limit", "Most bytes of file data", bytes(), "volume", mounts, |m| {
+        (m.volume.clone(), m.limit_bytes)
+    });
+    gauges.each("volume_used", "Bytes of file data", bytes(), "volume", mounts, |m| {
+        (m.volume.clone(), m.used_bytes)
+    });
+    gauges.each("volume_inodes", "Files, directories and the like", None, "volume", mounts, |m| {
+        (m.volume.clone(), m.inodes)
+    });
+    gauges.each("client_dirty", "Bytes accepted and not yet on disk", bytes(), "volume", mounts, |m| {
+        (m.volume.clone(), m.dirty_bytes)
+    });
+    gauges.each("client_pending", "Commands answered and not sent yet", None, "volume", mounts, |m| {
+        (m.volume.clone(), m.pending_commands)
+    });
+    gauges.each("client_nodes", "Inodes that are remembered", None, "volume", mounts, |m| {
+        (m.volume.clone(), m.nodes)
+    });
+    // Several mounts of a volume are one to a scraper.
+    let mut locks = BTreeMap::<&str, (u64, u64)>::new();
+    for mount in mounts {
+        let sums = locks.entry(&mount.volume).or_default();
+        *sums = (sums.0 + mount.locks, sums.1 + mount.lock_waits);
+    }
+    let locks: Vec<_> = locks.into_iter().collect();
+    let help = "Owners of locks, counted for each file, of volumes with several mounts";
+    gauges.each("client_locks", help, None, "volume", &locks, |(volume, (held, _))| {
+        (volume.to_string(), *held)
+    });
+    gauges.each("client_lock_waits", "Requests that wait for a lock", None, "volume", &locks, |lock| {
+        (lock.0.to_string(), lock.1.1)
+    });
+    gauges.each(
+        "client_flush_failures",
+        "Same as holdfast_client_failed_flushes_total",
+        None,
+        "volume",
+        mounts,
+        |m| (m.volume.clone(), m.flush_failures),
+    );
+    gauges.each(
+        "client_files_lost",
+        "Same as holdfast_client_lost_files_total",
+        None,
+        "volume",
+        mounts,
+        |m| (m.volume.clone(), m.lost),
+    );
+    let quotas: Vec<(Labels, &QuotaReport)> = mounts
+        .iter()
+        .flat_map(|mount| mount.quotas.iter().map(|quota| (&mount.volume, quota)))
+        .map(|(volume, quota)| {
+            (vec![("dir".into(), quota.dir.clone()), ("volume".into(), volume.clone())], quota)
+        })
+        .collect();
+    let mut quota = |name: &str, help: &str, unit, value: fn(&QuotaReport) -> Option<u64>| {
+        let known: Vec<_> =
+            quotas.iter().filter_map(|(labels, quota)| Some((labels.clone(), value(quota)?))).collect();
+        gauges.each_labelled(name, help, unit, &known, Clone::clone);
+    };
+    quota("quota_used", "Bytes below a directory with a quota", bytes(), |q| Some(q.used_bytes));
+    quota("quota_inodes", "Inodes below a directory with a quota", None, |q| Some(q.inodes));
+    quota("quota_limit", "Most bytes below a directory", bytes(), |q| q.limit_bytes);
+    quota("quota_inodes_limit", "Most inodes below a directory", None, |q| q.limit_inodes);
+    gauges.each(
+        "compaction",
+        "Same as holdfast_client_compacted_bytes_total",
+        bytes(),
+        "volume",
+        mounts,
+        |m| (m.volume.clone(), m.compacted_bytes),
+    );
+    gauges.each("reclaim_waiting", "Dead bytes that are not freed yet", bytes(), "volume", mounts, |m| {
+        (m.volume.clone(), m.to_reclaim_bytes)
+    });
+    let scrub: Vec<_> = report.scrub.iter().collect();
+    let node = |value: u64| ("0".to_string(), value);
+    gauges.each("scrub_bad", "Bad copies that the last pass found", None, "node", &scrub, |s| node(s.bad));
+    gauges.each("scrub_passes", "Same as holdfast_scrub_finished_passes_total", None, "node", &scrub, |s| {
+        node(s.passes)
+    });
+    gauges.each("scrub_read", "Bytes that the pass under way has read", bytes(), "node", &scrub, |s| {
+        node(s.bytes)
+    });
+    let disks = &report.disks;
+    gauges.each("disk_data", "Bytes that fragments may take", bytes(), "device", disks, |d| {
+        (d.uuid.to_string(), d.data_bytes)
+    });
+    gauges.each("disk_free", "Bytes that are free for fragments", bytes(), "device", disks, |d| {
+        (d.uuid.to_string(), d.free_bytes)
+    });
+    gauges.each("disk_fragments", "Fragments on the disk", None, "device", disks, |d| {
+        (d.uuid.to_string(), d.fragments)
+    });
+    gauges.each("disk_failed", "1 if the disk failed or is away", None, "device", disks, |d| {
+        (d.uuid.to_string(), u64::from(matches!(d.state, DiskState::Failed | DiskState::Away)))
+    });
+    let data = [&report.data];
+    let all = |value: u64| ("all".to_string(), value);
+    gauges.each("data_copies", "Copies that each file has at least", None, "groups", &data, |d| {
+        all(d.copies_now)
+    });
+    gauges.each(
+        "data_at_risk",
+        "1 if files have fewer copies than they should",
+        None,
+        "groups",
+        &data,
+        |d| all(u64::from(d.at_risk)),
+    );
+    gauges.each("data_slots_absent", "Slots whose disk is away", None, "groups", &data, |d| {
+        all(d.slots_absent)
+    });
+    gauges.each("data_slots_filling", "Slots that are being filled", None, "groups", &data, |d| {
+        all(d.slots_filling)
+    });
+    gauges.each("data_fill_done", "Copied into the slot that is filled", bytes(), "groups", &data, |d| {
+        all(d.fill_done_bytes)
+    });
+    gauges.each("data_fill_total", "Lacking when its fill began", bytes(), "groups", &data, |d| {
+        all(d.fill_total_bytes)
+    });
+    gauges.each(
+        "data_bad_copies",
+        "Same as holdfast_data_found_bad_copies_total",
+        None,
+        "groups",
+        &data,
+        |d| all(d.bad_copies),
+    );
+    gauges.each("data_reclaimed", "Same as holdfast_data_freed_extents_total", None, "groups", &data, |d| {
+        all(d.reclaimed)
+    });
+    gauges.each(
+        "data_repaired",
+        "Same as holdfast_data_replaced_bad_copies_total",
+        None,
+        "groups",
+        &data,
+        |d| all(d.repaired),
+    );
+    let raft: Vec<_> = report.metadata.iter().collect();
+    let voter = |value: u64| ("0".to_string(), value);
+    gauges.each(
+        "raft_applied",
+        "Same as holdfast_raft_applied_entries_total",
+        None,
+        "partition",
+        &raft,
+        |m| voter(m.applied),
+    );
+    gauges.each("raft_synced", "Same as holdfast_raft_synced_entries_total", None, "partition", &raft, |m| {
+        voter(m.synced)
+    });
+    gauges.each("raft_log_used", "Bytes of the log that are in use", bytes(), "partition", &raft, |m| {
+        voter(m.log_used_bytes)
+    });
+    gauges.each("raft_log_size", "Bytes of the log", bytes(), "partition", &raft, |m| voter(m.log_bytes));
+    gauges.each("volumes", "Volumes, mounted or not", None, "partition", &raft, |m| voter(m.volumes));
+    gauges.each("volumes_deleted", "Deleted volumes that still take space", None, "partition", &raft, |m| {
+        voter(m.volumes_deleted)
+    });
+    counters(&mut registry, report);
+    registry.register("starts", "How often the data directory was started", ConstCounter::new(report.starts));
+    let ready = Gauge::<i64>::default();
+    ready.set(i64::from(report.state == UpState::Ready));
+    registry.register("ready", "1 if the mount can be used and written", ready);
+    registry
+}
+
+/// What only grows. Most of it is a gauge of another name too, which older dashboards have.
+fn counters(registry: &mut Registry, report: &Report) {
+    let mut counter =
+        |name: &str, help: &str, unit: Option<Unit>, label: &str, counts: Vec<(String, u64)>| {
+            let family = Family::<Labels, Counter>::default();
+            for (value, count) in counts {
+                family.get_or_create(&vec![(label.to_string(), value)]).inc_by(count);
+            }
+            match unit {
+                Some(unit) => registry.register_with_unit(name, help, unit, family),
+                None => registry.register(name, help, family),
+            }
+        };
+    let refused = report.refused.iter().map(|(why, count)| (why.clone(), *count)).collect();
+    let help = "Connections and calls of other nodes that were refused";
+    counter("rpc_refused", help, None, "reason", refused);
+    let mounts = |count: fn(&MountReport) -> u64| {
+        report.mounts.iter().map(|mount| (mount.volume.clone(), count(mount))).collect()
+    };
+    counter("client_failed_flushes", "Flushes that failed", None, "volume", mounts(|m| m.flush_failures));
+    let help = "Files whose accepted data was lost";
+    counter("client_lost_files", help, None, "volume", mounts(|m| m.lost));
+    let help = "Bytes that compaction wrote anew";
+    counter("client_compacted", help, Some(Unit::Bytes), "volume", mounts(|m| m.compacted_bytes));
+    let passes = report.scrub.iter().map(|scrub| ("0".to_string(), scrub.passes)).collect();
+    counter("scrub_finished_passes", "Passes over all stored bytes", None, "node", passes);
+    let data = |count: u64| vec![("all".to_string(), count)];
+    counter(
+        "data_found_bad_copies",
+        "Bad copies found since the start",
+        None,
+        "groups",
+        data(report.data.bad_copies),
+    );
+    counter(
+        "data_replaced_bad_copies",
+        "Bad copies replaced since the start",
+        None,
+        "groups",
+        data(report.data.repaired),
+    );
+    counter(
+        "data_freed_extents",
+        "Dead extents freed since the start",
+        None,
+        "groups",
+        data(report.data.reclaimed),
+    );
+    let raft = |count: fn(&MetadataReport) -> u64| {
+        report.metadata.iter().map(|metadata| ("0".to_string(), count(metadata))).collect()
+    };
+    counter(
+        "raft_applied_entries",
+        "Log entries that are in the rows",
+        None,
+        "partition",
+        raft(|m| m.applied),
+    );
+    counter(
+        "raft_synced_entries",
+        "Log entries that are durable in the rows",
+        None,
+        "partition",
+        raft(|m| m.synced),
+    );
+    let help = "Sessions that were ended for a node that was gone, or by hand";
+    counter("sessions_fenced", help, None, "partition", raft(|m| m.fenced_sessions));
+}
+
+#[cfg(test)]
+mod tests;

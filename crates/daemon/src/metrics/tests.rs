@@ -1,0 +1,120 @@
+use std::collections::BTreeSet;
+
+use fuse::{BUCKETS, OpKind};
+use status::{DiskReport, DiskState, MountReport, QuotaReport, QuotaState, Report};
+use uuid::Uuid;
+
+use super::{OpFigures, text};
+use crate::fixtures::blank_report;
+
+/// Its tables have a row for each metric: `| name | type | labels | help |`.
+const PAGE: &str = include_str!("../../../../docs/reference/metrics.md");
+
+/// Two reads, one of which failed.
+fn reads() -> OpFigures {
+    let mut latency = [0; BUCKETS];
+    latency[1] = 2;
+    OpFigures { kind: OpKind::Read, succeeded: 1, failed: [(5, 1)].into(), latency, total_us: 30, bytes: 9 }
+}
+
+/// A report with one of everything.
+fn full() -> Report {
+    let quota = QuotaReport {
+        dir: "/a".into(),
+        ino: 2,
+        limit_bytes: Some(1),
+        limit_inodes: Some(1),
+        used_bytes: 1,
+        inodes: 1,
+        state: QuotaState::Set,
+    };
+    let mount = MountReport {
+        volume: "default".into(),
+        dir: "/mnt".into(),
+        limit_bytes: 1,
+        used_bytes: 1,
+        inodes: 1,
+        quotas: vec![quota],
+        dirty_bytes: 1,
+        pending_commands: 1,
+        locks: 1,
+        lock_waits: 1,
+        nodes: 1,
+        flush_failures: 6,
+        lost: 1,
+        compaction_walks: 1,
+        compacted_windows: 1,
+        compacted_bytes: 1,
+        compaction_lost: 1,
+        compaction_failed: 1,
+        to_reclaim_bytes: 1,
+    };
+    let disk = DiskReport {
+        uuid: Uuid::nil(),
+        node: None,
+        path: "disk".into(),
+        state: DiskState::Ok,
+        data_bytes: 1,
+        free_bytes: 1,
+        withheld_bytes: 0,
+        fragments: 1,
+        checkpoints: 1,
+    };
+    Report { mounts: vec![mount], disks: vec![disk], ..blank_report() }
+}
+
+/// The row that the page has for a family, whose samples are among `lines`.
+fn row(family: &str, kind: &str, lines: &[&str]) -> String {
+    let name = if kind == "counter" { format!("{family}_total") } else { family.to_owned() };
+    let sample = if kind == "histogram" { format!("{family}_count") } else { name.clone() };
+    let found = lines.iter().find_map(|line| line.strip_prefix(&sample)?.strip_prefix(['{', ' ']));
+    let found = found.unwrap_or_else(|| panic!("a full report has no sample of {family}"));
+    let labels = found.split_once('}').map_or("", |(labels, _)| labels);
+    let labels: Vec<&str> = labels.split(',').filter_map(|label| Some(label.split_once('=')?.0)).collect();
+    let help =
+        lines.iter().find_map(|line| line.strip_prefix("# HELP ")?.strip_prefix(family)?.strip_prefix(' '));
+    let help = help.unwrap_or_default().trim_end_matches('.');
+    format!("| `{name}` | {kind} | {} | {help} |", labels.join(", "))
+}
+
+#[test]
+fn the_page_about_metrics_has_what_a_scrape_has() {
+    let text = text(&full(), vec![("default".into(), vec![reads()])]);
+    let lines: Vec<&str> = text.lines().collect();
+    let families = lines.iter().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
+    let scraped: BTreeSet<String> = families.map(|(family, kind)| row(family, kind, &lines)).collect();
+    let of_operator = |line: &&str| line.starts_with("| `holdfast_operator_");
+    let rows = PAGE.lines().filter(|line| line.starts_with("| `holdfast_") && !of_operator(line));
+    let told: BTreeSet<String> = rows.map(str::to_owned).collect();
+    let missing: Vec<_> = scraped.difference(&told).collect();
+    let outdated: Vec<_> = told.difference(&scraped).collect();
+    assert!(
+        missing.is_empty() && outdated.is_empty(),
+        "docs/reference/metrics.md lacks {missing:#?}, and has {outdated:#?}"
+    );
+}
+
+#[test]
+fn a_scrape_has_figures_and_histograms() {
+    let report = full();
+    let text = text(&report, vec![("default".into(), vec![reads()]), ("other".into(), vec![reads()])]);
+    assert_eq!(text.matches("# TYPE holdfast_fuse_op_duration_seconds ").count(), 1, "{text}");
+    for line in [
+        "holdfast_raft_applied{partition=\"0\"} 7",
+        "holdfast_raft_applied_entries_total{partition=\"0\"} 7",
+        "holdfast_client_flush_failures{volume=\"default\"} 6",
+        "holdfast_client_failed_flushes_total{volume=\"default\"} 6",
+        "holdfast_volumes{partition=\"0\"} 3",
+        "holdfast_volumes_deleted{partition=\"0\"} 2",
+        "holdfast_rpc_refused_total{reason=\"no certificate\"} 4",
+        "holdfast_ready 1",
+        "holdfast_starts_total 3",
+        "holdfast_fuse_op_errors_total{op=\"read\",volume=\"default\",result=\"EIO\"} 1",
+        "holdfast_fuse_op_duration_seconds_bucket{le=\"0.00002\",op=\"read\",volume=\"default\"} 2",
+        "holdfast_fuse_op_duration_seconds_bucket{le=\"+Inf\",op=\"read\",volume=\"default\"} 2",
+        "holdfast_fuse_op_duration_seconds_count{op=\"read\",volume=\"default\"} 2",
+        "# EOF",
+    ] {
+        assert!(text.contains(line), "no {line} in\n{text}");
+    }
+}

@@ -1,0 +1,22 @@
+//! The JSON documents that servers return on their admin socket and to the operator.
+//!
+//! Their field names and values are a released interface. Add fields with `#[serde(default)]`, so that reports of older
+//! servers still parse. This crate contains only types, so that the operator can use it without compiling a server.
+//!
+//! | module | has |
+//! |---|---|
+//! | `report` | the status document, [`Report`] |
+//! | `sessions`, `locks` | entries of the session and lock listings |
+//! | `quota` | the quota request and its response |
+
+mod locks;
+pub mod quota;
+mod report;
+mod sessions;
+
+pub use locks::LockReport;
+pub use report::{
+    DataReport, DiskReport, DiskState, MemoryReport, MetadataReport, MountReport, QuotaReport, QuotaState,
+    ReplicaReport, ReplicaState, Report, ScrubReport, UpState,
+};
+pub use sessions::SessionReport;

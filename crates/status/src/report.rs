@@ -1,0 +1,353 @@
+//! The status document that every server reports, and that `holdfast status --json` prints.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Instant;
+
+use budget::MemoryPlan;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+/// States with the words that stand for them in the document.
+macro_rules! states {
+    ($($(#[$doc:meta])* $name:ident { $($(#[$about:meta])* $state:ident = $word:literal,)* })*) => {
+        $($(#[$doc])*
+        #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+        pub enum $name {
+            $($(#[$about])* #[serde(rename = $word)] $state,)*
+            /// A newer `up` has more of them.
+            #[serde(other, rename = "unknown")]
+            Unknown,
+        }
+
+        impl std::fmt::Display for $name {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.pad(match self { $($name::$state => $word,)* $name::Unknown => "unknown" })
+            }
+        })*
+    };
+}
+
+states! {
+    /// Of a running `up`.
+    UpState {
+        /// Everything works, though maybe with fewer copies than there should be.
+        Ready = "ready",
+        /// Nothing can be changed.
+        ReadOnly = "read-only",
+        /// Files cannot be read or written.
+        Failed = "failed",
+    }
+    /// Of a disk.
+    DiskState {
+        /// It has everything that it should.
+        Ok = "ok",
+        /// It lacks copies, and gets them.
+        Filling = "filling",
+        /// It is not here.
+        Away = "away",
+        /// A write or flush failed.
+        Failed = "failed",
+    }
+    /// Of a replica of the metadata.
+    ReplicaState {
+        /// It serves clients.
+        Leads = "leads",
+        /// It has a vote, and everything but the newest.
+        Follows = "follows",
+        /// It gets what the others have, and will have a vote when there are two like it.
+        Learns = "learns",
+        /// The leader does not hear it.
+        Away = "away",
+    }
+    /// Of a quota.
+    QuotaState {
+        /// It holds.
+        Set = "set",
+        /// What was there before is counted.
+        Counting = "counting",
+        /// It is taken away.
+        Removing = "removing",
+    }
+}
+
+/// How a running `up` does.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Report {
+    /// The release.
+    pub version: String,
+    /// The process that serves.
+    pub pid: u32,
+    /// Whether another one keeps the mounts should it die.
+    pub held: bool,
+    /// Since it was ready.
+    pub uptime_seconds: u64,
+    /// Whether it can be used.
+    pub state: UpState,
+    /// Why it is not ready, or what is wrong all the same.
+    pub why: Option<String>,
+    /// The cluster it carries.
+    pub cluster: Uuid,
+    /// How often the data directory was started.
+    pub starts: u64,
+    /// Its mounts.
+    pub mounts: Vec<MountReport>,
+    /// The copies of the files' data.
+    pub data: DataReport,
+    /// Its disks, those that are away among them.
+    pub disks: Vec<DiskReport>,
+    /// Its scrub; `None` where other nodes have the disks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scrub: Option<ScrubReport>,
+    /// Its metadata service, unless that is another process.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metadata: Option<MetadataReport>,
+    /// The bounds of its memory, of a process with mounts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory: Option<MemoryReport>,
+    /// Connections, calls and requests of other nodes that were refused since the start, by reason.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub refused: BTreeMap<String, u64>,
+}
+
+/// How the memory of a process is divided. What is small or grows with stored data alone is not in it.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct MemoryReport {
+    /// The most bytes of all together, for up to 64 mounts.
+    pub ceiling_bytes: u64,
+    /// Of them: writes that were accepted and are not on disk yet.
+    pub writes_bytes: u64,
+    /// The metadata cache.
+    pub rows_bytes: u64,
+    /// The read-ahead cache.
+    pub read_ahead_bytes: u64,
+    /// Data that is being stored.
+    pub seals_bytes: u64,
+    /// Data on its way to the disks of this process.
+    pub puts_bytes: u64,
+    /// Buffers for requests of the kernel.
+    pub requests_bytes: u64,
+}
+
+impl From<MemoryPlan> for MemoryReport {
+    fn from(plan: MemoryPlan) -> MemoryReport {
+        let MemoryPlan { ceiling, writes, rows, read_ahead, seals, puts, requests } = plan;
+        MemoryReport {
+            ceiling_bytes: ceiling,
+            writes_bytes: writes,
+            rows_bytes: rows,
+            read_ahead_bytes: read_ahead,
+            seals_bytes: seals,
+            puts_bytes: puts,
+            requests_bytes: requests,
+        }
+    }
+}
+
+/// A mount of a volume.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct MountReport {
+    /// The volume's name.
+    pub volume: String,
+    /// Where it is mounted.
+    pub dir: PathBuf,
+    /// Most bytes of file data.
+    pub limit_bytes: u64,
+    /// Bytes of file data.
+    pub used_bytes: u64,
+    /// Files, directories and the like.
+    pub inodes: u64,
+    /// The quotas of its directories, at most 10,000.
+    pub quotas: Vec<QuotaReport>,
+    /// Bytes accepted by write(2) and not yet on disk.
+    pub dirty_bytes: u64,
+    /// Changes of names and attributes that were answered and are not at the metadata service yet.
+    pub pending_commands: u64,
+    /// Owners of locks on files, where the volume has several mounts.
+    #[serde(default)]
+    pub locks: u64,
+    /// Requests that wait for a lock.
+    #[serde(default)]
+    pub lock_waits: u64,
+    /// Inodes that are remembered.
+    pub nodes: u64,
+    /// Flushes of a file that failed since the mount; their data waits for the next.
+    pub flush_failures: u64,
+    /// Files whose accepted data was lost since the mount.
+    pub lost: u64,
+    /// Walks of compaction over all files since the mount.
+    pub compaction_walks: u64,
+    /// Windows of files that compaction wrote anew since the mount.
+    pub compacted_windows: u64,
+    /// Their bytes.
+    pub compacted_bytes: u64,
+    /// Windows that compaction rewrote in vain: they were changed meanwhile.
+    pub compaction_lost: u64,
+    /// Windows that compaction could not read or write.
+    pub compaction_failed: u64,
+    /// Stored bytes that nothing names any more and that are not freed yet, of the first 10,000 extents.
+    pub to_reclaim_bytes: u64,
+}
+
+/// The scrub: every stored byte is read again in a period.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct ScrubReport {
+    /// Passes that were finished.
+    pub passes: u64,
+    /// When the last one was, in seconds since 1970.
+    pub last_pass: Option<u64>,
+    /// Bad copies that the last pass, or the one that is under way, found.
+    pub bad: u64,
+    /// Fragments that the pass under way has read; 0 between two.
+    pub fragments: u64,
+    /// Their stored bytes.
+    pub bytes: u64,
+}
+
+/// A quota of a directory, or the volume's own limits.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct QuotaReport {
+    /// The directory's path in the volume.
+    pub dir: String,
+    /// Its inode number.
+    pub ino: u64,
+    /// Most bytes, if they are limited.
+    pub limit_bytes: Option<u64>,
+    /// Most inodes, if they are limited.
+    pub limit_inodes: Option<u64>,
+    /// Bytes of file data below it.
+    pub used_bytes: u64,
+    /// Inodes below it, itself included.
+    pub inodes: u64,
+    /// Whether it holds yet.
+    pub state: QuotaState,
+}
+
+/// How safe the files' data is.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct DataReport {
+    /// How many copies there should be.
+    pub copies: u64,
+    /// How many every file has at least.
+    pub copies_now: u64,
+    /// Some files have fewer copies than they should.
+    pub at_risk: bool,
+    /// Placement groups.
+    pub groups: u64,
+    /// Slots of groups whose disk is away.
+    pub slots_absent: u64,
+    /// Of these, those that no other disk can take over, because there are too few nodes.
+    #[serde(default)]
+    pub slots_stuck: u64,
+    /// Slots of groups that are being filled.
+    pub slots_filling: u64,
+    /// Of the slot that is being filled now: bytes that it got.
+    pub fill_done_bytes: u64,
+    /// Of the slot that is being filled now: bytes that it lacked.
+    pub fill_total_bytes: u64,
+    /// Bytes that slots were filled with since the start.
+    pub filled_bytes: u64,
+    /// Extents of which no good copy could be reached when a slot was filled, since the start.
+    #[serde(default)]
+    pub unfillable: u64,
+    /// Copies that were found bad since the start while another one served.
+    pub bad_copies: u64,
+    /// Of these, those that were replaced by a good one.
+    pub repaired: u64,
+    /// Extents that nothing names any more and whose bytes were freed since the start.
+    pub reclaimed: u64,
+}
+
+/// A disk.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct DiskReport {
+    /// Its identity.
+    pub uuid: Uuid,
+    /// The node that has it, if that is another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// Where it is, or was last; empty if that is not known.
+    pub path: PathBuf,
+    /// What it lacks.
+    pub state: DiskState,
+    /// Bytes that fragments may take.
+    pub data_bytes: u64,
+    /// Of these, bytes that are free.
+    pub free_bytes: u64,
+    /// Of these, bytes that are out of use, because what was read from there was not what had been written.
+    pub withheld_bytes: u64,
+    /// Fragments on it.
+    pub fragments: u64,
+    /// Checkpoints of its index since the start.
+    pub checkpoints: u64,
+}
+
+/// The metadata service.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct MetadataReport {
+    /// How many copies there are: replicas with a vote.
+    pub copies: u64,
+    /// How long ago the last backup was made here; `None` if there is none.
+    pub backup_age_seconds: Option<u64>,
+    /// Log index of the last entry in that backup.
+    pub backup_entry: Option<u64>,
+    /// Log index of the last entry in the rows.
+    pub applied: u64,
+    /// Log index up to which the rows are durable by themselves.
+    pub synced: u64,
+    /// Bytes of the log that hold entries still needed.
+    pub log_used_bytes: u64,
+    /// Bytes of the log.
+    pub log_bytes: u64,
+    /// How often the log was purged since the start.
+    pub purges: u64,
+    /// Its replicas, if it has a group of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replicas: Vec<ReplicaReport>,
+    /// Volumes that there are, mounted or not.
+    #[serde(default)]
+    pub volumes: u64,
+    /// Volumes that were deleted and whose space is not all free yet.
+    #[serde(default)]
+    pub volumes_deleted: u64,
+    /// Sessions that were ended because their nodes were gone, or by `holdfast session evict`, since this process leads.
+    #[serde(default)]
+    pub fenced_sessions: u64,
+}
+
+/// A replica of the metadata.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ReplicaReport {
+    /// Its number, in hexadecimal digits.
+    pub id: String,
+    /// Where others reach it.
+    pub address: String,
+    /// What it does.
+    pub state: ReplicaState,
+    /// Entries of the log that it lacks. Only the leader knows them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub behind: Option<u64>,
+}
+
+impl Report {
+    /// Of this process, which serves since then and has nothing more to tell.
+    pub fn of_process(cluster: Uuid, starts: u64, since: Instant) -> Report {
+        Report {
+            version: env!("CARGO_PKG_VERSION").to_string(),
+            pid: std::process::id(),
+            held: true,
+            uptime_seconds: since.elapsed().as_secs(),
+            state: UpState::Ready,
+            why: None,
+            cluster,
+            starts,
+            mounts: Vec::new(),
+            data: DataReport::default(),
+            disks: Vec::new(),
+            scrub: None,
+            metadata: None,
+            memory: None,
+            refused: BTreeMap::new(),
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! Allows one attach, detach or delete of a volume at a time.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
+
+use types::VolumeId;
+use volume_api::{Kind, Order, Refusal};
+
+/// Volumes that are being attached, detached or deleted.
+#[derive(Default)]
+pub struct Busy(Mutex<BTreeSet<VolumeId>>);
+
+/// Marks a volume busy during attach, detach or delete.
+pub struct Turn<'a>(&'a Busy, VolumeId);
+
+impl Busy {
+    /// The turn of an order, if it needs one; refused while another one has it.
+    pub fn take(&self, order: &Order) -> Result<Option<Turn<'_>>, Refusal> {
+        let volume = match order {
+            Order::Attach { volume, .. }
+            | Order::AttachShared { volume, .. }
+            | Order::Detach { volume }
+            | Order::Delete { volume } => VolumeId(*volume),
+            _ => return Ok(None),
+        };
+        match self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(volume) {
+            true => Ok(Some(Turn(self, volume))),
+            false => Err(Refusal::new(
+                Kind::Later,
+                format!("volume {volume} is busy with another order; try again"),
+            )),
+        }
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.0.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.1);
+    }
+}

@@ -1,0 +1,110 @@
+//! Finds a volume by name, or creates it.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use meta_client::MetaService;
+use namespace::{Answer, Command, Cred, Query, Reply};
+use types::VolumeId;
+
+use crate::calls::{call, disk_rows, done};
+
+/// Of the disks' bytes, the part that is left for content when each whole extent has its header block.
+const CONTENT: (u64, u64) = (256, 257);
+
+/// How often disks are looked for while there are none.
+const LOOK: Duration = Duration::from_millis(100);
+
+/// The volume that an earlier engine has opened.
+pub async fn find_volume(service: &dyn MetaService, name: &str) -> anyhow::Result<VolumeId> {
+    let query = Query::VolumeByName { name: name.as_bytes().to_vec() };
+    match service.read(query).await.context("ask for the volume")? {
+        Answer::Volume(volume) => Ok(volume.id),
+        other => bail!("the metadata service does not know the mounted volume {name}: {other:?}"),
+    }
+}
+
+/// A volume that is mounted, which is made if it is not there, as large as the disks; all volumes share them. That of an `up` that
+/// `is_alone` grows with its disks.
+pub async fn open_volume(
+    service: &dyn MetaService,
+    name: &str,
+    copies: u8,
+    is_alone: bool,
+) -> anyhow::Result<VolumeId> {
+    // Those of an `up` that is alone have as many as its data directory.
+    let own_copies = (!is_alone && copies > 0).then_some(copies);
+    if !is_alone {
+        let query = Query::VolumeByName { name: name.as_bytes().to_vec() };
+        if let Answer::Volume(volume) = service.read(query).await.context("ask for the volume")? {
+            return Ok(volume.id);
+        }
+    }
+    let mut limit = size_for(service, copies).await?;
+    // The agents of a new cluster may come later than its clients, and a volume keeps the size that it is made with.
+    if limit == 0 && !is_alone {
+        tracing::warn!(volume = name, copies, "waiting: the cluster has too few disks for so many copies");
+    }
+    while limit == 0 && !is_alone {
+        tokio::time::sleep(LOOK).await;
+        limit = size_for(service, copies).await?;
+    }
+    let volume = make_volume(service, name, limit, own_copies).await?;
+    if is_alone {
+        done(service, Command::SetLimit { volume, limit }, "set the volume's size").await?;
+    }
+    Ok(volume)
+}
+
+/// How much fits on the disks in so many copies. Those that are away count too: a volume does not shrink because a disk fails.
+async fn size_for(service: &dyn MetaService, copies: u8) -> anyhow::Result<u64> {
+    let disks = disk_rows(service).await?.into_iter().filter(|row| !row.retired);
+    let bytes = extents::capacity(disks.map(|row| row.bytes).collect(), usize::from(copies.max(1)));
+    Ok(bytes / CONTENT.1 * CONTENT.0 / types::BLOCK * types::BLOCK)
+}
+
+/// The volume of that name. If it is not there yet it is made, of so many bytes.
+pub async fn make_volume(
+    service: &dyn MetaService,
+    name: &str,
+    limit: u64,
+    copies: Option<u8>,
+) -> anyhow::Result<VolumeId> {
+    let mut hash_key = [0; 16];
+    getrandom::fill(&mut hash_key).context("draw a random key")?;
+    let cred = Cred { uid: rustix::process::geteuid().as_raw(), gid: rustix::process::getegid().as_raw() };
+    let (name, mode) = (name.as_bytes().to_vec(), 0o755);
+    let command = match copies {
+        None => Command::CreateVolume { name, limit, hash_key, mode, cred },
+        Some(copies) => Command::CreateReplicated { copies, name, limit, hash_key, mode, cred },
+    };
+    match call(service, command, "make the volume").await? {
+        Reply::Volume(volume) => Ok(volume),
+        other => bail!("make the volume: the metadata service answered {other:?}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{MetaService, Query, open_volume};
+    use meta_client::memory::MemoryService;
+    use namespace::{Answer, Command, Reply};
+
+    #[tokio::test]
+    async fn a_volume_of_a_cluster_is_made_when_there_are_disks_for_it() {
+        let service = MemoryService::new();
+        let disks_come = async {
+            for disk in [1, 2] {
+                tokio::task::yield_now().await;
+                let added = service.run(Command::AddDisk { disk: [disk; 16], bytes: 1 << 30 });
+                assert_eq!(added, Reply::Done);
+            }
+        };
+        let (volume, ()) = tokio::join!(open_volume(&service, "v", 2, false), disks_come);
+        let volume = volume.expect("made");
+        let Ok(Answer::Volume(made)) = service.read(Query::Volume { volume }).await else {
+            panic!("no volume")
+        };
+        assert!(made.limit > 1 << 29, "{} bytes", made.limit);
+    }
+}

@@ -1,0 +1,26 @@
+//! The volume lifecycle, on top of any [`meta_client::MetaService`].
+//!
+//! The metadata server and the engine of a node both answer requests of the crate `volume-api` with [`Volumes`].
+//!
+//! | module | has |
+//! |---|---|
+//! | `lifecycle` | requests to create, describe, list, expand and delete volumes |
+//! | `create` | lookup by name, creation, and the default size |
+//! | `busy` | one attach, detach or delete of a volume at a time |
+//! | `sessions`, `locks` | listing and eviction of sessions; listing of file locks |
+//! | `calls` | checked calls to the metadata service |
+
+mod busy;
+mod calls;
+mod create;
+mod lifecycle;
+pub mod locks;
+pub mod sessions;
+
+pub use busy::{Busy, Turn};
+pub use calls::disk_rows;
+pub use create::{find_volume, make_volume, open_volume};
+pub use lifecycle::{Volumes, failed};
+
+/// The name of the volume API's socket in the directory of `--run`.
+pub const SOCKET: &str = "client.sock";

@@ -1,0 +1,152 @@
+//! Handles the volume requests that need no mount: create, describe, list, expand and delete.
+
+use std::path::PathBuf;
+
+use anyhow::anyhow;
+use meta_client::MetaService;
+use namespace::{Command, Envelope, Query, Reply, VolumeInfo, is_volume_name};
+use placement::Driver;
+use types::{ByteSize, Errno, VolumeId};
+use volume_api::{Answer, Kind, Order, Refusal, Volume};
+
+use crate::calls::{disk_rows, done};
+use crate::create::make_volume;
+use crate::sessions::close_left;
+
+/// Volumes that one answer lists.
+const LISTED_MAX: u32 = 128;
+
+/// The volumes of a metadata service, as one process sees them.
+pub struct Volumes<'a> {
+    /// The service.
+    pub service: &'a dyn MetaService,
+    /// The node of this process.
+    pub node: u64,
+    /// The cluster.
+    pub cluster: String,
+    /// Where a volume is mounted, if this process serves it.
+    pub dir_of: &'a (dyn Fn(VolumeId) -> Option<PathBuf> + Send + Sync),
+    /// Who knows which disks are of one node, if this process does.
+    pub driver: Option<&'a Driver>,
+}
+
+impl Volumes<'_> {
+    /// Does what is ordered of volumes; `None` if it is of mounts.
+    pub async fn obey(&self, order: &Order) -> Result<Option<Answer>, Refusal> {
+        Ok(Some(match order {
+            Order::Cluster => Answer::Cluster { id: self.cluster.clone() },
+            Order::Create { name, bytes, copies, .. } => self.create(name, size(*bytes)?, *copies).await?,
+            Order::Grow { volume, bytes } => self.grow(VolumeId(*volume), size(*bytes)?).await?,
+            Order::Volume { volume } => Answer::Volume(self.tell(&self.find(VolumeId(*volume)).await?)),
+            Order::Volumes { after, most } => {
+                let most = (*most).clamp(1, LISTED_MAX) as usize;
+                let mut all = match self.service.read(Query::Volumes).await.map_err(failed)? {
+                    namespace::Answer::Volumes(all) => all,
+                    other => {
+                        return Err(failed(anyhow!("the metadata service does not list volumes: {other:?}")));
+                    }
+                };
+                all.sort_by_key(|volume| volume.id); // they come by name
+                let later =
+                    all.iter().filter(|volume| !volume.is_deleted() && volume.id.0 > *after).take(most);
+                Answer::Volumes { volumes: later.map(|volume| self.tell(volume)).collect() }
+            }
+            Order::Delete { volume } => self.delete(VolumeId(*volume)).await?,
+            _ => return Ok(None),
+        }))
+    }
+
+    async fn create(&self, name: &str, bytes: u64, copies: Option<u8>) -> Result<Answer, Refusal> {
+        if !is_volume_name(name.as_bytes()) {
+            return Err(Refusal::new(Kind::Invalid, format!("{name:?} cannot be a volume's name")));
+        }
+        let room = self.room_for_copies().await.map_err(failed)?;
+        if let Some(copies) = copies.filter(|copies| usize::from(*copies) > room) {
+            let why = format!(
+                "{copies} copies need as many nodes with disks, one for each copy, and there are {room}"
+            );
+            return Err(Refusal::new(Kind::Full, why));
+        }
+        let volume = make_volume(self.service, name, bytes, copies).await.map_err(failed)?;
+        let there = self.find(volume).await?;
+        if there.limit != bytes {
+            let (has, wanted) = (ByteSize(there.limit), ByteSize(bytes));
+            let why = format!("there is a volume {name} already, of {has} and not of {wanted}");
+            return Err(Refusal::new(Kind::Exists, why));
+        }
+        Ok(Answer::Volume(self.tell(&there)))
+    }
+
+    /// How many copies can lie apart from each other.
+    async fn room_for_copies(&self) -> anyhow::Result<usize> {
+        match self.driver {
+            Some(driver) => Ok(driver.nodes().await?),
+            // At most one on each disk.
+            None => Ok(disk_rows(self.service).await?.iter().filter(|row| !row.retired).count()),
+        }
+    }
+
+    async fn grow(&self, volume: VolumeId, bytes: u64) -> Result<Answer, Refusal> {
+        let there = self.find(volume).await?;
+        if bytes < there.limit {
+            let why = format!("a volume does not shrink: this one has {}", ByteSize(there.limit));
+            return Err(Refusal::new(Kind::Invalid, why));
+        }
+        let grown =
+            done(self.service, Command::SetLimit { volume, limit: bytes }, "set the volume's size").await;
+        grown.map_err(failed)?;
+        Ok(Answer::Volume(self.tell(&self.find(volume).await?)))
+    }
+
+    async fn delete(&self, volume: VolumeId) -> Result<Answer, Refusal> {
+        // It is not served here: what is open was left so by a dead engine.
+        close_left(self.service, volume, self.node, &[]).await.map_err(failed)?;
+        let command = Command::DeleteVolume { volume };
+        match self.service.call(Envelope { slot: None, command }).await.map_err(failed)? {
+            // One that never was is as good as gone.
+            Reply::Done | Reply::Gone | Reply::Failed(Errno::ENOENT) => Ok(Answer::Done),
+            Reply::Failed(Errno::EBUSY) => {
+                Err(Refusal::new(Kind::InUse, format!("volume {volume} is open elsewhere")))
+            }
+            other => Err(failed(anyhow!("the metadata service does not delete a volume: {other:?}"))),
+        }
+    }
+
+    /// A volume that is there.
+    pub async fn find(&self, volume: VolumeId) -> Result<VolumeInfo, Refusal> {
+        match self.service.read(Query::Volume { volume }).await.map_err(failed)? {
+            namespace::Answer::Volume(volume) if !volume.is_deleted() => Ok(volume),
+            namespace::Answer::Volume(_) | namespace::Answer::Failed(Errno::ENOENT) => {
+                Err(Refusal::new(Kind::NotFound, format!("there is no volume with the id {volume}")))
+            }
+            other => Err(failed(anyhow!("the metadata service does not tell of a volume: {other:?}"))),
+        }
+    }
+
+    fn tell(&self, volume: &VolumeInfo) -> Volume {
+        Volume {
+            id: volume.id.0,
+            name: String::from_utf8_lossy(&volume.name).into_owned(),
+            bytes: volume.limit,
+            used: volume.used,
+            free: volume.limit.saturating_sub(volume.used),
+            inodes: volume.inodes,
+            inodes_max: (volume.limit_inodes < u64::MAX).then_some(volume.limit_inodes),
+            dir: (self.dir_of)(volume.id),
+            is_fenced: false,
+        }
+    }
+}
+
+/// In whole blocks.
+fn size(bytes: u64) -> Result<u64, Refusal> {
+    match bytes.checked_next_multiple_of(types::BLOCK) {
+        Some(bytes) if bytes > 0 && bytes <= i64::MAX as u64 => Ok(bytes),
+        _ => Err(Refusal::new(Kind::Invalid, format!("a volume cannot have {bytes} bytes"))),
+    }
+}
+
+/// An order that failed for another reason than what was ordered.
+pub fn failed(error: impl Into<anyhow::Error>) -> Refusal {
+    Refusal::new(Kind::Failed, format!("{:#}", error.into()))
+}

@@ -1,0 +1,66 @@
+//! Lists the file locks of shared volumes.
+
+use anyhow::{Context, bail};
+use meta_client::MetaService;
+use namespace::{Answer, LockInfo, LockKind, LockRange, Query};
+use status::LockReport;
+use types::{Ino, VolumeId};
+
+/// Locks that are asked for at once.
+const AT_ONCE: u32 = 1_000;
+
+/// The locks of some volumes, by their names.
+pub async fn of_volumes(
+    service: &dyn MetaService,
+    volumes: impl IntoIterator<Item = (String, VolumeId)>,
+) -> anyhow::Result<Vec<LockReport>> {
+    let mut reports = Vec::new();
+    for (name, volume) in volumes {
+        let mut after = Ino(0);
+        loop {
+            let query = Query::Locks { volume, after, max: AT_ONCE };
+            let locks = match service.read(query).await.context("ask for locks")? {
+                Answer::Locks(locks) => locks,
+                other => bail!("the metadata service does not list locks: {other:?}"),
+            };
+            let Some(last) = locks.last().map(|lock| lock.ino) else { break };
+            let (mut path, mut of) = (None, after);
+            for lock in locks {
+                if lock.ino != of {
+                    of = lock.ino;
+                    path = path_of(service, volume, of).await?;
+                }
+                reports.push(report(&name, path.clone(), &lock));
+            }
+            after = last;
+        }
+    }
+    Ok(reports)
+}
+
+async fn path_of(service: &dyn MetaService, volume: VolumeId, ino: Ino) -> anyhow::Result<Option<String>> {
+    match service.read(Query::Path { volume, ino }).await.context("ask for a path")? {
+        Answer::Bytes(path) => Ok(Some(String::from_utf8_lossy(&path).into_owned())),
+        Answer::Failed(_) => Ok(None),
+        other => bail!("the metadata service does not tell a path: {other:?}"),
+    }
+}
+
+fn report(volume: &str, file: Option<String>, lock: &LockInfo) -> LockReport {
+    LockReport {
+        volume: volume.to_string(),
+        file,
+        ino: lock.ino.0,
+        kind: match lock.kind {
+            LockKind::Record => "fcntl",
+            LockKind::Flock => "flock",
+        }
+        .to_string(),
+        exclusive: lock.range.exclusive,
+        waits: lock.waits,
+        start: lock.range.start,
+        last: (lock.range.last < LockRange::LAST).then_some(lock.range.last),
+        node: format!("{:016x}", lock.node),
+        pid: lock.pid,
+    }
+}

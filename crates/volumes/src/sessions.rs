@@ -1,0 +1,96 @@
+//! Lists and closes the sessions of volumes.
+
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use meta_client::MetaService;
+use namespace::{
+    Answer, Command, Envelope, Query, Reply, SessionInfo, VolumeInfo, open_sessions, sessions_of,
+};
+use status::SessionReport;
+use types::{SessionId, VolumeId};
+
+use crate::calls::done;
+
+/// What is known of a session's node.
+pub struct NodeState {
+    /// Its name.
+    pub name: Option<String>,
+    /// Since it was last heard, if it is another one.
+    pub silent: Option<Duration>,
+}
+
+/// The open sessions of all volumes, by volume.
+pub async fn list(
+    service: &dyn MetaService,
+    state_of: &(dyn Fn(u64) -> NodeState + Send + Sync),
+) -> anyhow::Result<Vec<SessionReport>> {
+    let mut reports = Vec::new();
+    for VolumeInfo { id, name, .. } in volumes(service).await? {
+        let Answer::Rows(rows) = service.read(sessions_of(id)).await.context("ask for sessions")? else {
+            bail!("the metadata service does not list sessions");
+        };
+        let volume = String::from_utf8_lossy(&name).into_owned();
+        for open in open_sessions(id, &rows).context("read the sessions")? {
+            let NodeState { name, silent } = state_of(open.info.node);
+            reports.push(SessionReport {
+                id: format!("{volume}/{}", open.info.session.0),
+                volume: volume.clone(),
+                node: name.unwrap_or_else(|| format!("{:016x}", open.info.node)),
+                shared: open.is_shared,
+                silent_seconds: silent.map(|silent| silent.as_secs()),
+            });
+        }
+    }
+    Ok(reports)
+}
+
+async fn volumes(service: &dyn MetaService) -> anyhow::Result<Vec<VolumeInfo>> {
+    match service.read(Query::Volumes).await.context("ask for the volumes")? {
+        Answer::Volumes(all) => Ok(all.into_iter().filter(|volume| !volume.is_deleted()).collect()),
+        other => bail!("the metadata service does not list volumes: {other:?}"),
+    }
+}
+
+/// The session with this id.
+pub async fn find(service: &dyn MetaService, id: &str) -> anyhow::Result<(VolumeId, SessionId)> {
+    let unknown = || anyhow!("there is no session {id}");
+    let (name, number) = id.split_once('/').with_context(unknown)?;
+    let volume = volumes(service).await?.into_iter().find(|volume| volume.name == name.as_bytes());
+    let (volume, session) =
+        (volume.with_context(unknown)?.id, SessionId(number.parse().with_context(unknown)?));
+    match service.read(Query::Sessions { volume }).await.context("ask for sessions")? {
+        Answer::Sessions(open) if open.iter().any(|info| info.session == session) => Ok((volume, session)),
+        _ => Err(unknown()),
+    }
+}
+
+/// Closes the session with this id: nothing that its mount still sends is applied.
+pub async fn evict(service: &dyn MetaService, id: &str) -> anyhow::Result<()> {
+    let (volume, session) = find(service, id).await?;
+    let command = Command::CloseSession { volume, session };
+    match service.call(Envelope { slot: None, command }).await.context("close the session")? {
+        Reply::Done => Ok(()),
+        other => bail!("the metadata service does not close a session: {other:?}"),
+    }
+}
+
+/// Ends the sessions of a volume that dead engines of this node have left open: all but those that are `ours`.
+pub async fn close_left(
+    service: &dyn MetaService,
+    volume: VolumeId,
+    node: u64,
+    ours: &[(VolumeId, SessionId)],
+) -> anyhow::Result<()> {
+    let sessions = match service.read(Query::Sessions { volume }).await.context("ask for sessions")? {
+        Answer::Sessions(sessions) => sessions,
+        other => bail!("the metadata service does not list sessions: {other:?}"),
+    };
+    let is_left = |info: &SessionInfo| info.node == node && !ours.contains(&(info.volume, info.session));
+    for left in sessions.into_iter().filter(is_left) {
+        tracing::warn!(%volume, session = %left.session, "a session that a dead engine left open is closed");
+        let command = Command::CloseSession { volume, session: left.session };
+        done(service, command, "close a session that was left open").await?;
+    }
+    Ok(())
+}

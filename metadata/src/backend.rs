@@ -1,0 +1,137 @@
+//! The metadata service together with the placement driver and its background tasks: repair, reclaim and scrub.
+
+pub(crate) mod replicas;
+pub mod report;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use clock::{Clock, SystemClock};
+use daemon::data_dir::{DataDir, SetupState};
+use daemon::stream::{Parts as BodyParts, Streamed, streamed};
+use daemon::tuning::Tuning;
+use meta_client::MetaService;
+use placement::{Background, Driver, DriverError, Pace, Providing, Scrubbing};
+use store::DiskId;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::JoinHandle;
+use uuid::Uuid;
+
+use crate::{Backup, OnFailure, Options, Service};
+
+/// The metadata service, and what looks after the disks.
+pub struct Backend {
+    /// The metadata service.
+    pub service: Arc<Service>,
+    /// The groups over all disks.
+    pub driver: Arc<Driver>,
+    /// The loops over them.
+    pub background: Background,
+    /// What reads everything now and then.
+    pub scrub: Scrubbing,
+    /// One backup at a time: each keeps tables of its moment on the disk.
+    backups: Arc<Semaphore>,
+}
+
+impl Backend {
+    /// Starts the loops over the disks of a driver that has started.
+    pub fn start(
+        dir: &DataDir,
+        service: Arc<Service>,
+        (driver, bad_copies): (Arc<Driver>, mpsc::Receiver<extents::BadCopy>),
+        clock: &Arc<dyn Clock>,
+        scrub_days: u16,
+    ) -> Backend {
+        let background =
+            Background::start(driver.clone(), bad_copies, service.clone(), clock.clone(), Pace::default());
+        let period = Duration::from_secs(u64::from(scrub_days) * 86_400);
+        let path = dir.path().join("scrub.json");
+        let scrub = Scrubbing::start(driver.clone(), service.clone(), clock.clone(), path, period);
+        Backend { service, driver, background, scrub, backups: Arc::new(Semaphore::new(1)) }
+    }
+
+    /// The metadata service as mounts and drivers ask it: a volume that wants copies of its own gets groups for them.
+    pub async fn service_for_mounts(&self) -> anyhow::Result<Arc<dyn MetaService>> {
+        let volumes = self.service.volumes().context("list the volumes")?;
+        let (service, driver) = (self.service.clone(), self.driver.clone());
+        Ok(Providing::start(service, driver, &volumes).await)
+    }
+
+    /// Stops everything in order. All that was accepted is stored before.
+    pub async fn stop(self) -> anyhow::Result<()> {
+        self.background.stop().await;
+        self.scrub.stop().await;
+        let stopped = self.service.close().await;
+        if stopped.closed { Ok(()) } else { Err(anyhow!("the metadata service had stopped: {stopped}")) }
+    }
+
+    /// Gives a disk up for ever. An error says why not, in a sentence.
+    pub async fn fail_disk(&self, disk: Uuid) -> Result<(), String> {
+        let retired = self.driver.retire(DiskId(*disk.as_bytes())).await;
+        retired.map_err(|error: DriverError| error.to_string())
+    }
+
+    /// The turn of one backup: the next one waits until it is dropped.
+    pub fn take_turn(&self) -> Result<OwnedSemaphorePermit, String> {
+        let busy = "another backup is being made; wait for its end";
+        Arc::clone(&self.backups).try_acquire_owned().map_err(|_| busy.to_string())
+    }
+
+    /// Begins a backup of the metadata as they are now.
+    pub fn backup(&self, dir: &DataDir, turn: OwnedSemaphorePermit) -> Result<Streamed, String> {
+        let cluster = *dir.identity().cluster.as_bytes();
+        let made = SystemClock::new().now();
+        let backup = self.service.backup(cluster, made).map_err(|error| error.to_string())?;
+        let (parts, body) = streamed();
+        // It reads rows from the disk, which blocks.
+        tokio::task::spawn_blocking(move || send(backup, parts, turn));
+        Ok(body)
+    }
+}
+
+/// Streams a backup to the caller.
+fn send(backup: Backup, parts: BodyParts, _turn: OwnedSemaphorePermit) {
+    let runtime = tokio::runtime::Handle::current();
+    if let Err(error) = backup.write(&mut |part| runtime.block_on(parts.send(part))) {
+        let error = anyhow::Error::new(error);
+        tracing::warn!(error = format!("{error:#}"), "a backup of the metadata broke off");
+        runtime.block_on(parts.fail(std::io::Error::other(format!("{error:#}"))));
+    }
+}
+
+/// Makes the metadata service of a new data directory, which is whole from then on.
+pub async fn make_service(
+    dir: &mut DataDir,
+    clock: Arc<dyn Clock>,
+    tuning: &Tuning,
+    on_failure: OnFailure,
+) -> anyhow::Result<Service> {
+    let (path, options) = (dir.path().to_path_buf(), Options::tuned(tuning, clock.clone())?);
+    let making = tokio::task::spawn_blocking(move || Service::create(&path, &options));
+    making.await.context("make the metadata service")?.context("make the metadata service")?;
+    let opening = open_service(dir.path(), clock, tuning, on_failure, false)?;
+    let service = opening.await.context("open the metadata service")??;
+    dir.update(|identity| identity.state = SetupState::Ready)?;
+    Ok(service)
+}
+
+/// A service that is being opened.
+pub type Opening = JoinHandle<anyhow::Result<Service>>;
+
+/// `used`: it has held something.
+pub fn open_service(
+    path: &Path,
+    clock: Arc<dyn Clock>,
+    tuning: &Tuning,
+    on_failure: OnFailure,
+    used: bool,
+) -> anyhow::Result<Opening> {
+    let path = path.to_path_buf();
+    let options = Options { used, on_failure, ..Options::tuned(tuning, clock)? };
+    // It reads and writes files by plain system calls.
+    Ok(tokio::task::spawn_blocking(move || {
+        Service::open(&path, options).context("open the metadata service")
+    }))
+}

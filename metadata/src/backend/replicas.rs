@@ -1,0 +1,92 @@
+//! What the status document tells of the replicas of the metadata, and what is to be done about them.
+
+use std::time::Duration;
+
+use status::{ReplicaReport, ReplicaState, UpState};
+
+use crate::{Member, Replica};
+
+/// A replica that the leader has not heard for so long is away.
+const SILENT: Duration = Duration::from_secs(3);
+
+/// Why nothing can be done.
+pub const NO_LEADER: &str = "no replica of the metadata leads: a majority of them has to run; if that is lost for good, see `holdfast metadata recover`";
+
+/// Its number as shown to users.
+fn id(one: &Member) -> String {
+    format!("{:016x}", one.id)
+}
+
+/// Whether a name means this one: by its number, or where it is.
+pub fn is_meant(one: &Member, meant: &str) -> bool {
+    id(one) == meant || one.address == meant
+}
+
+/// All replicas, as one of them knows them.
+pub fn all(replica: &Replica) -> Vec<ReplicaReport> {
+    let (_, all) = replica.replicas();
+    let newest = all.iter().filter_map(|one| one.has).max();
+    let one = |one: &Member| ReplicaReport {
+        id: id(one),
+        address: one.address.clone(),
+        state: match one {
+            Member { leads: true, .. } => ReplicaState::Leads,
+            Member { silent: Some(silent), .. } if *silent > SILENT => ReplicaState::Away,
+            Member { votes: true, .. } => ReplicaState::Follows,
+            Member { .. } => ReplicaState::Learns,
+        },
+        behind: newest.zip(one.has).map(|(newest, has)| newest - has),
+    };
+    all.iter().map(one).collect()
+}
+
+/// What is to be said when replicas are away.
+pub fn lacking(replicas: &[ReplicaReport]) -> Option<String> {
+    let away: Vec<&str> = replicas
+        .iter()
+        .filter(|one| one.state == ReplicaState::Away)
+        .map(|one| if one.address.is_empty() { one.id.as_str() } else { one.address.as_str() })
+        .collect();
+    let say = "start it again, or an empty one at the same address";
+    (!away.is_empty())
+        .then(|| format!("metadata: no answer from the replica at {}; {say}", away.join(" and ")))
+}
+
+/// How a replica does that does not lead.
+pub fn state_of_follower(replica: &Replica) -> (UpState, Option<String>) {
+    let (members, _) = replica.replicas();
+    match replica.standing().borrow().leader.as_deref() {
+        Some(leader) => (UpState::Ready, Some(format!("this replica follows the one at {leader}"))),
+        None if members.configs.is_empty() => {
+            let why =
+                "this replica is empty, and waits for the others: all of them have to run to begin a cluster";
+            (UpState::Failed, Some(why.to_string()))
+        }
+        None if !members.nodes.contains_key(&replica.id()) => {
+            let why = "this replica was taken out of its group; it can be stopped, and its directory removed";
+            (UpState::Failed, Some(why.to_string()))
+        }
+        None => (UpState::Failed, Some(NO_LEADER.to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::lacking;
+    use status::{ReplicaReport, ReplicaState};
+
+    #[test]
+    fn an_absent_replica_is_reported_with_what_to_do() {
+        let one = |address: &str, state| ReplicaReport {
+            id: "7".into(),
+            address: address.into(),
+            state,
+            behind: None,
+        };
+        let mut all = vec![one("a:1", ReplicaState::Leads), one("b:1", ReplicaState::Follows)];
+        assert_eq!(lacking(&all), None);
+        all.push(one("c:1", ReplicaState::Away));
+        let told = lacking(&all).expect("one is away");
+        assert!(told.contains("replica at c:1; start it again"), "{told}");
+    }
+}

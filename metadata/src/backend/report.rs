@@ -1,0 +1,196 @@
+//! What the status document tells of metadata, copies and disks.
+
+use std::path::PathBuf;
+
+use clock::{Clock, SystemClock};
+use daemon::data_dir::DataDir;
+use extents::{Group, Slot};
+use meta_client::MetaService;
+use namespace::{Answer, DiskRow, Query, SlotState};
+use placement::Counts;
+use status::{DataReport, DiskReport, DiskState, MetadataReport, ReplicaState, ScrubReport, UpState};
+use store::DiskId;
+use types::ByteSize;
+use uuid::Uuid;
+
+use crate::backend::{Backend, replicas};
+use crate::{Figures, Replica, last_backup};
+
+/// Whether files can be read and written, and what is wrong if they can, too.
+/// `local` lists the disks that are open in this process.
+pub fn state(backend: &Backend, local: &[DiskReport], data: &DataReport) -> (UpState, Option<String>) {
+    if data.copies_now == 0 && data.groups > 0 {
+        let failed = local.iter().find(|disk| disk.state == DiskState::Failed);
+        let why = match failed {
+            Some(disk) => {
+                format!("the disk {} failed, and files are on it that are nowhere else", disk.path.display())
+            }
+            None => "files are on disks that cannot be reached now, and nowhere else".to_string(),
+        };
+        return (UpState::Failed, Some(why));
+    }
+    match backend.service.figures().read_only {
+        Some(why) => (UpState::ReadOnly, Some(why)),
+        None => (UpState::Ready, at_risk(data)),
+    }
+}
+
+/// What is to be said when there are fewer copies than there should be.
+pub fn at_risk(data: &DataReport) -> Option<String> {
+    let DataReport { copies, copies_now, slots_stuck, slots_filling, .. } = data;
+    let say = match (slots_filling, slots_stuck) {
+        (0, 0) => "give a new disk, or say `holdfast disk fail` of the one that is away".to_string(),
+        (0, _) => {
+            "no other node can take over: give one more node a disk, or bring back the one that is away"
+                .to_string()
+        }
+        _ => {
+            let (done, total) = (ByteSize(data.fill_done_bytes), ByteSize(data.fill_total_bytes));
+            format!("{slots_filling} slots are being filled, {done} of {total} of the first one copied")
+        }
+    };
+    data.at_risk.then(|| format!("data is at risk: some files have {copies_now} of {copies} copies; {say}"))
+}
+
+/// A disk that is not of this process.
+#[derive(Default)]
+pub struct Elsewhere {
+    /// The node that has it.
+    pub node: Option<String>,
+    /// Its free bytes, if it can be used.
+    pub free: Option<u64>,
+}
+
+/// The disks that are used, those that are away among them. `local` lists those that are open in this process, and
+/// `elsewhere` describes those of other nodes.
+pub async fn disks(
+    dir: &DataDir,
+    backend: &Backend,
+    local: &[DiskReport],
+    elsewhere: impl Fn(DiskId) -> Elsewhere,
+) -> Vec<DiskReport> {
+    let groups = backend.driver.snapshot();
+    let rows = match backend.service.read(Query::Disks).await {
+        Ok(Answer::Disks(rows)) => rows,
+        _ => Vec::new(),
+    };
+    let one = |row: &DiskRow| {
+        let id = DiskId(row.disk);
+        let known = disk(&groups, row, local.iter().find(|disk| *disk.uuid.as_bytes() == row.disk));
+        let record = dir.identity().disks.iter().find(|record| record.uuid == known.uuid);
+        let path = match known.path.as_os_str().is_empty() {
+            true => record.map(|record| dir.disk_path(record)).unwrap_or_default(),
+            false => known.path,
+        };
+        let Elsewhere { node, free } = elsewhere(id);
+        let is_in_group = groups.iter().flat_map(|group| &group.slots).any(|slot| slot.disk == id);
+        match free {
+            // Only its node knows it yet.
+            Some(free_bytes) if !is_in_group => {
+                DiskReport { path, node, state: DiskState::Ok, free_bytes, ..known }
+            }
+            _ => DiskReport { path, node, ..known },
+        }
+    };
+    rows.iter().filter(|row| !row.retired).map(one).collect()
+}
+
+/// A disk of the rows: open in this process, or reached on another node through its groups.
+fn disk(groups: &[Group], row: &DiskRow, open: Option<&DiskReport>) -> DiskReport {
+    let slots = || groups.iter().flat_map(|group| &group.slots).filter(|slot| slot.disk.0 == row.disk);
+    let store = slots().find_map(|slot: &Slot| slot.store.as_ref());
+    let has_failed = match open {
+        Some(disk) => disk.state == DiskState::Failed,
+        None => store.is_some_and(|store| store.has_failed()),
+    };
+    let state = match open.is_some() || store.is_some() {
+        false => DiskState::Away,
+        true if has_failed => DiskState::Failed,
+        true if slots().any(|slot| slot.state == SlotState::Absent) => DiskState::Away,
+        true if slots().any(|slot| slot.state == SlotState::Filling) => DiskState::Filling,
+        true => DiskState::Ok,
+    };
+    let uuid = Uuid::from_bytes(row.disk);
+    let known = match open {
+        Some(disk) => disk.clone(),
+        // Its node tells more.
+        None => DiskReport {
+            uuid,
+            node: None,
+            path: PathBuf::new(),
+            state,
+            data_bytes: row.bytes,
+            // With all that a growing file may still take.
+            free_bytes: store.map(|store| store.grown_space()).unwrap_or_default().free,
+            withheld_bytes: 0,
+            fragments: 0,
+            checkpoints: 0,
+        },
+    };
+    DiskReport { state, ..known }
+}
+
+/// How safe the files' data is, as the groups tell. `copies`: how many there should be. Only a placement driver knows which slots are stuck.
+pub fn data(groups: &[Group], copies: u64, counts: &Counts) -> DataReport {
+    let slots = |state: SlotState| groups.iter().flat_map(|g| &g.slots).filter(|s| s.state == state).count();
+    let lacking = |group: &&Group| group.held() < group.slots.len();
+    let copies_now = groups.iter().map(Group::held).min().unwrap_or(0) as u64;
+    DataReport {
+        copies,
+        copies_now,
+        at_risk: copies_now < copies || groups.iter().any(|group| lacking(&group)),
+        groups: groups.len() as u64,
+        slots_absent: slots(SlotState::Absent) as u64,
+        slots_stuck: 0,
+        slots_filling: slots(SlotState::Filling) as u64,
+        fill_done_bytes: counts.fill_done,
+        fill_total_bytes: counts.fill_total,
+        filled_bytes: counts.filled_bytes,
+        unfillable: counts.unfillable,
+        bad_copies: counts.bad_copies,
+        repaired: counts.repaired,
+        reclaimed: counts.dead_extents,
+    }
+}
+
+/// How the scrub does.
+pub fn scrub(backend: &Backend) -> ScrubReport {
+    let state = backend.scrub.state();
+    ScrubReport {
+        passes: state.passes,
+        last_pass: state.last_pass,
+        bad: state.bad_in_pass,
+        fragments: state.fragments,
+        bytes: state.bytes,
+    }
+}
+
+/// How the metadata service does, with its replicas if it has a group of them.
+pub fn metadata(dir: &DataDir, figures: &Figures, replica: Option<&Replica>) -> MetadataReport {
+    let figures = &figures.partition;
+    let last = last_backup::read(dir.path());
+    let now = SystemClock::new().now();
+    let replicas = replica.map(replicas::all).unwrap_or_default();
+    MetadataReport {
+        copies: replicas.iter().filter(|one| one.state != ReplicaState::Learns).count().max(1) as u64,
+        backup_age_seconds: last.as_ref().map(|note| last_backup::age(note, now)),
+        backup_entry: last.map(|note| note.entry),
+        applied: figures.applied.map_or(0, |position| position.index),
+        synced: figures.synced.map_or(0, |position| position.index),
+        log_used_bytes: figures.log_used,
+        log_bytes: figures.log_capacity,
+        purges: figures.purges,
+        replicas,
+        volumes: 0,
+        volumes_deleted: 0,
+        fenced_sessions: 0,
+    }
+}
+
+/// The same with the volumes that there are.
+pub fn with_volumes(report: MetadataReport, backend: &Backend) -> MetadataReport {
+    let volumes = backend.service.volumes().unwrap_or_default();
+    let deleted = volumes.iter().filter(|volume| volume.is_deleted()).count();
+    let (volumes, volumes_deleted) = ((volumes.len() - deleted) as u64, deleted as u64);
+    MetadataReport { volumes, volumes_deleted, ..report }
+}

@@ -1,0 +1,331 @@
+//! The metadata process (`holdfast metadata serve`): one replica. While it leads, it serves clients and places data.
+
+mod handlers;
+mod leader;
+mod peers;
+
+use std::future::Future;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Instant;
+
+use anyhow::anyhow;
+use clock::{Clock, SystemClock};
+use daemon::data_dir::{DataDir, admin_socket, reachable};
+use daemon::http::{self, Live, Pages, QUOTAS_ELSEWHERE};
+use daemon::member::{EnrollOptions, credentials, enroll};
+use daemon::rejections::Refusals;
+use daemon::signals::Signals;
+use daemon::startup::{self, bind_metrics, listen, must_have_role, open_data_dir};
+use daemon::stdout::notify;
+use daemon::stream::Streamed;
+use daemon::tuning::Tuning;
+use identity::Role;
+use remote::{Redirect, node_number};
+use rpc::Limits;
+use status::quota::{Order, Page};
+use status::{DataReport, LockReport, MetadataReport, Report, SessionReport};
+use store::DiskId;
+use tokio::sync::RwLock;
+use uuid::Uuid;
+use volumes::locks;
+use volumes::sessions::{self, NodeState};
+
+use crate::backend::{replicas, report as about};
+use crate::server::handlers::{Orders, obey};
+use crate::server::leader::{Common, Leading};
+use crate::server::peers::Places;
+use crate::{Member, Replica, Service};
+
+/// The options of the metadata process.
+#[derive(Clone, Debug)]
+pub struct ServerOptions {
+    /// The data directory, which is created if it does not exist.
+    pub data: PathBuf,
+    /// The address on which agents, clients and other replicas are served.
+    pub listen: SocketAddr,
+    /// The addresses of all replicas, including this one. Empty for a single replica.
+    pub replicas: Vec<String>,
+    /// The address that other replicas connect to, if it differs from `listen`.
+    pub advertise: Option<String>,
+    /// The index of this replica in `replicas`, as an alternative to `advertise`.
+    pub replica: Option<u8>,
+    /// The directory that contains this process's certificate.
+    pub certs: PathBuf,
+    /// Where the certificate comes from, on Kubernetes.
+    pub enroll: Option<EnrollOptions>,
+    /// The directory in which to create the volume API's socket for a CSI driver.
+    pub run: Option<PathBuf>,
+    /// The duration of one scrub pass.
+    pub scrub_days: u16,
+    /// The address of `/metrics`, `/healthz` and `/readyz`.
+    pub metrics: Option<SocketAddr>,
+}
+
+/// Serves until SIGINT or SIGTERM.
+pub fn run(options: &ServerOptions) -> anyhow::Result<()> {
+    startup::run(serve(options))
+}
+
+async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
+    let (began, mut signals, tuning) = (Instant::now(), Signals::take()?, Tuning::from_env()?);
+    enroll(options.enroll.as_ref(), &options.certs).await;
+    let who = credentials(&options.certs)?;
+    let name = who.name().clone();
+    must_have_role(&name, Role::Metadata)?;
+    let (listener, at) = listen(options.listen).await?;
+    let places = Places::new(options, at)?;
+    let metrics = options.metrics.map(bind_metrics).transpose()?;
+    let mut dir = open_data_dir(&options.data, &name, node_number(&name))?;
+    let cluster = dir.identity().cluster;
+    let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
+    let replica =
+        peers::open(&mut dir, &places, has_begun(options.enroll.as_ref()), &who, clock.clone(), &tuning);
+    let replica = Arc::new(replica.await?);
+    let refusals = Arc::new(Refusals::default());
+    let gate =
+        Redirect::new(Arc::new(peers::Asked { replica: replica.clone(), refusals: Arc::clone(&refusals) }));
+    let serving = tokio::spawn(rpc::serve(listener, Arc::clone(&who), Limits::default(), gate.clone()));
+    let (orders, told) = (Arc::new(Orders::new(&name)), Arc::new(OnceLock::<Weak<dyn Pages>>::new()));
+    let common = Common {
+        who,
+        clock,
+        tuning,
+        scrub_days: options.scrub_days,
+        since: began,
+        refusals,
+        orders: Arc::clone(&orders),
+        pages: Arc::clone(&told),
+    };
+    let (dir, leading) = (RwLock::new(dir), RwLock::new(None));
+    let pages = Arc::new(MetadataPages { dir, leading, replica, common, since: began });
+    let for_others: Arc<dyn Pages> = pages.clone();
+    let _ = told.set(Arc::downgrade(&for_others)); // set here only
+    let socket = reachable(admin_socket(&options.data));
+    let servers = http::serve_all(&socket, metrics, pages.clone())?;
+    if let Some(run) = &options.run {
+        obey(run, orders)?;
+    }
+    let mut greeting = Some(format!("ready: metadata of cluster {cluster} on {at}"));
+    let mut greet = || {
+        if let Some(greeting) = greeting.take() {
+            notify(&format!("{greeting} (started in {:.1} s)", began.elapsed().as_secs_f64()));
+        }
+    };
+    if !places.others.is_empty() || pages.replica.replicas().0.nodes.len() > 1 {
+        // That one of them leads takes all of them, or most.
+        greet();
+    }
+    // Dropping either loses nothing: a signal stays one, and what has stopped stays so.
+    let ended = tokio::select! {
+        signal = signals.next() => {
+            tracing::info!(signal, "stopping");
+            Ok(())
+        }
+        error = pages.lead_again_and_again(&gate, &mut greet) => Err(error),
+    };
+    // Others go on at once.
+    pages.replica.hand_over().await;
+    gate.set_door(None);
+    servers.iter().for_each(tokio::task::JoinHandle::abort);
+    let led = pages.step_aside().await;
+    let stopped = pages.replica.close().await;
+    serving.abort();
+    // It may never have been made.
+    let _ = std::fs::remove_file(&socket);
+    let closed =
+        if stopped.closed { Ok(()) } else { Err(anyhow!("the metadata service had stopped: {stopped}")) };
+    ended.and(led).and(closed)
+}
+
+/// Whether the operator knows that the cluster has metadata already. New ones would give the numbers of its volumes to others.
+fn has_begun(enroll: Option<&EnrollOptions>) -> bool {
+    enroll.is_some_and(|enroll| enroll.proof.join("begun").exists())
+}
+
+struct MetadataPages {
+    dir: RwLock<DataDir>,
+    /// As long as the replica leads.
+    leading: RwLock<Option<Leading>>,
+    replica: Arc<Replica>,
+    common: Common,
+    since: Instant,
+}
+
+impl MetadataPages {
+    /// Has what the leader has whenever this replica leads. Returns why it cannot go on.
+    async fn lead_again_and_again(&self, gate: &Redirect, greet: &mut dyn FnMut()) -> anyhow::Error {
+        let mut is_failover = false;
+        loop {
+            is_failover |= self.replica.follows().await;
+            let Some(service) = self.replica.leads().await else {
+                return anyhow!("the metadata service has stopped: {}", self.replica.stopped().await);
+            };
+            let service = Arc::new(service);
+            tracing::info!("this replica leads");
+            match self.lead(Arc::clone(&service), gate, is_failover).await {
+                Ok(()) => {
+                    greet();
+                    service.deposed().await;
+                }
+                Err(error) if service.is_ready() => return error,
+                Err(error) => {
+                    tracing::info!(error = format!("{error:#}"), "this replica did not lead for long")
+                }
+            }
+            gate.set_door(None);
+            tracing::info!("this replica does not lead any more");
+            if let Err(error) = self.step_aside().await {
+                tracing::warn!(error = format!("{error:#}"), "what the leader has did not end in order");
+            }
+        }
+    }
+
+    async fn lead(&self, service: Arc<Service>, gate: &Redirect, is_failover: bool) -> anyhow::Result<()> {
+        let leading =
+            Leading::begin(&self.common, &mut *self.dir.write().await, service, is_failover).await?;
+        let door = Arc::clone(&leading.door);
+        *self.leading.write().await = Some(leading);
+        gate.set_door(Some(door));
+        Ok(())
+    }
+
+    /// Ends what only the leader has.
+    async fn step_aside(&self) -> anyhow::Result<()> {
+        let leading = self.leading.write().await.take();
+        match leading {
+            Some(leading) => leading.end(&self.common).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Why something cannot be done here.
+    fn elsewhere(&self) -> String {
+        match self.replica.standing().borrow().leader.as_deref() {
+            Some(leader) => format!("another replica leads, at {leader}: ask there"),
+            None => replicas::NO_LEADER.to_string(),
+        }
+    }
+}
+
+impl Pages for MetadataPages {
+    fn gather(&self) -> Pin<Box<dyn Future<Output = Option<Live>> + Send + '_>> {
+        Box::pin(async {
+            let (dir, leading) = (self.dir.read().await, self.leading.read().await);
+            let identity = dir.identity();
+            let process = Report::of_process(identity.cluster, identity.starts, self.since);
+            let metadata = about::metadata(&dir, &self.replica.figures(), Some(&self.replica));
+            let Some(Leading { backend, nodes, answers, fencing, .. }) = &*leading else {
+                let (state, why) = replicas::state_of_follower(&self.replica);
+                let refused = self.common.refusals.counts();
+                let report = Report { state, why, metadata: Some(metadata), refused, ..process };
+                return Some(Live { report, operations: Vec::new() });
+            };
+            let agents = nodes.agents();
+            let elsewhere = |disk: DiskId| {
+                let agent = agents.iter().find(|agent| agent.disks.contains(&disk));
+                agent.map_or_else(about::Elsewhere::default, |agent| about::Elsewhere {
+                    node: Some(agent.name.clone()),
+                    free: agent.free.get(&disk).copied(),
+                })
+            };
+            let counts = backend.background.figures().counts();
+            let groups = backend.driver.snapshot();
+            // Each volume has as many as it wants; told is of the one with the fewest.
+            let copies = groups.iter().map(|group| group.slots.len()).min().unwrap_or(0) as u64;
+            let slots_stuck = backend.driver.stuck_slots() as u64;
+            let data = DataReport { slots_stuck, ..about::data(&groups, copies, &counts) };
+            let (state, why) = about::state(backend, &[], &data);
+            let refused = agents.iter().flat_map(|agent| {
+                agent.refused.iter().map(|why| format!("a disk of {} is not taken: {why}", agent.name))
+            });
+            let lacking = replicas::lacking(&metadata.replicas);
+            let why =
+                why.into_iter().chain(lacking).chain(refused).reduce(|all, one| format!("{all}; {one}"));
+            let report = Report {
+                state,
+                why,
+                data,
+                disks: about::disks(&dir, backend, &[], elsewhere).await,
+                scrub: Some(about::scrub(backend)),
+                metadata: Some(MetadataReport {
+                    fenced_sessions: fencing.fenced(),
+                    ..about::with_volumes(metadata, backend)
+                }),
+                refused: answers.refused(),
+                ..process
+            };
+            Some(Live { report, operations: Vec::new() })
+        })
+    }
+
+    fn obey(&self, _: Order) -> Pin<Box<dyn Future<Output = Option<anyhow::Result<Page>>> + Send + '_>> {
+        Box::pin(std::future::ready(Some(Err(anyhow!(QUOTAS_ELSEWHERE)))))
+    }
+
+    fn locks(&self) -> Pin<Box<dyn Future<Output = Result<Vec<LockReport>, String>> + Send + '_>> {
+        Box::pin(async move {
+            let leading = self.leading.read().await;
+            let Some(Leading { backend, .. }) = &*leading else { return Err(self.elsewhere()) };
+            let volumes = backend.service.volumes().map_err(|error| error.to_string())?;
+            let there = volumes.into_iter().filter(|volume| !volume.is_deleted());
+            let named = there.map(|volume| (String::from_utf8_lossy(&volume.name).into_owned(), volume.id));
+            locks::of_volumes(backend.service.as_ref(), named).await.map_err(|error| format!("{error:#}"))
+        })
+    }
+
+    fn fail_disk(&self, disk: Uuid) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+        Box::pin(async move {
+            match &*self.leading.read().await {
+                Some(leading) => leading.backend.fail_disk(disk).await,
+                None => Err(self.elsewhere()),
+            }
+        })
+    }
+
+    fn checkpoint(&self) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+        Box::pin(async move { self.replica.sync().await.map_err(|stopped| stopped.to_string()) })
+    }
+
+    fn backup(&self) -> Pin<Box<dyn Future<Output = Result<Streamed, String>> + Send + '_>> {
+        Box::pin(async move {
+            let (dir, leading) = (self.dir.read().await, self.leading.read().await);
+            let Some(Leading { backend, .. }) = &*leading else { return Err(self.elsewhere()) };
+            backend.backup(&dir, backend.take_turn()?)
+        })
+    }
+
+    fn sessions(&self) -> Pin<Box<dyn Future<Output = Result<Vec<SessionReport>, String>> + Send + '_>> {
+        Box::pin(async move {
+            let leading = self.leading.read().await;
+            let Some(Leading { nodes, fencing, .. }) = &*leading else { return Err(self.elsewhere()) };
+            let state = |node| NodeState { name: nodes.name_of(node), silent: Some(nodes.silent(node)) };
+            sessions::list(&**fencing, &state).await.map_err(|error| format!("{error:#}"))
+        })
+    }
+
+    fn evict(&self, id: String) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+        Box::pin(async move {
+            let leading = self.leading.read().await;
+            let Some(Leading { fencing, .. }) = &*leading else { return Err(self.elsewhere()) };
+            let found = sessions::find(&**fencing, &id).await;
+            let (volume, session) = found.map_err(|error| format!("{error:#}"))?;
+            fencing.evict(volume, session).await.map_err(|error| error.to_string())
+        })
+    }
+
+    fn leave(&self, gone: Vec<String>) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+        Box::pin(async move {
+            let (_, all) = self.replica.replicas();
+            let find = |meant: &String| {
+                let is_it = |one: &&Member| replicas::is_meant(one, meant);
+                let found = all.iter().find(is_it).map(|one| one.id);
+                found.ok_or_else(|| format!("there is no replica {meant}"))
+            };
+            let ids = gone.iter().map(find).collect::<Result<Vec<u64>, String>>()?;
+            self.replica.leave(ids).await.map_err(|error| error.to_string())
+        })
+    }
+}

@@ -1,0 +1,160 @@
+//! The server of the metadata process: commands of clients, orders of drivers and operators.
+
+use std::collections::BTreeMap;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+
+use anyhow::Context;
+use daemon::data_dir::reachable;
+use daemon::http::Pages;
+use daemon::rejections::Refusals;
+use identity::{Name, Role};
+use meta_client::MetaService;
+use placement::Driver;
+use remote::{Metadata, node_number};
+use rpc::{Later, Rejection};
+use tokio::runtime::Handle;
+use types::VolumeId;
+use volume_api::{Answer, Kind, Obey, Order, Refusal};
+use volumes::{Busy, SOCKET, Volumes, failed};
+
+use crate::{Caller, FenceError, Fencing, Served};
+
+/// Makes volumes for the driver that finds the socket in `run`, for as long as the process lives.
+pub fn obey(run: &Path, orders: Arc<Orders>) -> anyhow::Result<()> {
+    let socket = reachable(run.join(SOCKET));
+    let listener = volume_api::bind(&socket).with_context(|| format!("listen on {}", socket.display()))?;
+    volume_api::serve(listener, orders).context("start a thread")
+}
+
+/// What the leading replica has.
+#[derive(Clone)]
+pub struct Led {
+    /// The metadata.
+    pub service: Arc<dyn MetaService>,
+    /// The placement of data.
+    pub driver: Arc<Driver>,
+    /// What closes the sessions of nodes that are gone.
+    pub fencing: Arc<Fencing>,
+}
+
+/// Does what is ordered of volumes, by a driver beside this process or by an operator elsewhere.
+pub struct Orders {
+    /// While its replica leads.
+    leading: Mutex<Option<Led>>,
+    name: Name,
+    runtime: Handle,
+    busy: Busy,
+}
+
+impl Orders {
+    /// As the process of this name. In a tokio runtime.
+    pub fn new(name: &Name) -> Orders {
+        let (name, runtime) = (name.clone(), Handle::current());
+        Orders { leading: Mutex::default(), name, runtime, busy: Busy::default() }
+    }
+
+    /// From now on they are for these; without them they have to wait.
+    pub fn serve(&self, leading: Option<Led>) {
+        *self.leading.lock().unwrap_or_else(PoisonError::into_inner) = leading;
+    }
+
+    fn fence(&self, volume: u32, node: &str, fencing: &Fencing) -> Result<Answer, Refusal> {
+        let number = node_number(&Name { node: node.to_owned(), ..self.name.clone() });
+        match self.runtime.block_on(fencing.fence(VolumeId(volume), number)) {
+            Ok(()) => Ok(Answer::Done),
+            Err(error @ FenceError::Heard(_)) => {
+                Err(Refusal::new(Kind::InUse, format!("{node} is there: {error}")))
+            }
+            Err(error) => Err(failed(error)),
+        }
+    }
+}
+
+impl Obey for Orders {
+    fn obey(&self, order: Order, _: Option<OwnedFd>) -> Result<Answer, Refusal> {
+        let _turn = self.busy.take(&order)?;
+        let leading = self.leading.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let Led { service, driver, fencing } =
+            leading.ok_or_else(|| Refusal::new(Kind::Later, "another replica of the metadata leads"))?;
+        if let Order::Fence { volume, node } = &order {
+            return self.fence(*volume, node, &fencing);
+        }
+        let (service, driver) = (service.as_ref(), Some(driver.as_ref()));
+        let (node, cluster) = (node_number(&self.name), self.name.cluster.to_string());
+        let volumes = Volumes { service, node, cluster, dir_of: &|_| None, driver };
+        let done = self.runtime.block_on(volumes.obey(&order))?;
+        done.ok_or_else(|| {
+            Refusal::new(Kind::Invalid, "volumes are mounted by the `up` of their node, not here")
+        })
+    }
+}
+
+/// What other nodes ask, with their identities.
+pub struct Asked {
+    /// Answers clients.
+    pub served: Served,
+    /// Answers operators.
+    pub orders: Arc<Orders>,
+    /// Tells operators how the cluster does, once it is there.
+    pub pages: Arc<OnceLock<Weak<dyn Pages>>>,
+    /// Counts peers that are turned away.
+    pub refusals: Arc<Refusals>,
+}
+
+impl Asked {
+    /// Connections, calls and requests that were refused, by reason.
+    pub fn refused(&self) -> BTreeMap<String, u64> {
+        self.refusals.counts_with(self.served.refused().map(|(why, count)| (why.name(), count)))
+    }
+}
+
+impl Metadata for Asked {
+    fn answer(&self, peer: &Arc<Name>, request: Vec<u8>) -> Later<Vec<u8>> {
+        let role = match peer.role {
+            Role::Operator => crate::Role::Operator,
+            Role::Client => crate::Role::Client,
+            Role::Agent | Role::Metadata => crate::Role::Agent,
+        };
+        Box::pin(self.served.answer(&Caller { role, node: node_number(peer) }, &request))
+    }
+
+    fn order(&self, document: Vec<u8>) -> Later<Vec<u8>> {
+        let orders = Arc::clone(&self.orders);
+        // It waits for the metadata service on a thread that may block.
+        let done = tokio::task::spawn_blocking(move || match serde_json::from_slice(&document) {
+            Ok(order) => orders.obey(order, None).unwrap_or_else(Answer::Refused),
+            Err(error) => Answer::Refused(Refusal::new(Kind::Invalid, format!("no order: {error}"))),
+        });
+        Box::pin(async move {
+            let answer = done.await.unwrap_or_else(|error| Answer::Refused(Refusal::new(Kind::Later, error)));
+            serde_json::to_vec(&answer).expect("answers are documents")
+        })
+    }
+
+    fn report(&self) -> Later<Vec<u8>> {
+        let pages = self.pages.get().and_then(Weak::upgrade);
+        Box::pin(async move {
+            let live = match &pages {
+                Some(pages) => pages.gather().await,
+                None => None,
+            };
+            serde_json::to_vec(&live.map(|live| live.report)).expect("a report is a document")
+        })
+    }
+
+    fn leave(&self, replicas: Vec<String>) -> Later<Result<(), String>> {
+        let pages = self.pages.get().and_then(Weak::upgrade);
+        Box::pin(async move {
+            match &pages {
+                Some(pages) => pages.leave(replicas).await,
+                None => Err("the service is starting or stopping".to_owned()),
+            }
+        })
+    }
+
+    fn rejected(&self, why: Rejection) {
+        self.refusals.count(why);
+    }
+}

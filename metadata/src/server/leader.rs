@@ -1,0 +1,111 @@
+//! What runs on the leading replica only: the placement of data, the nodes of the cluster, and the way in for them.
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use clock::Clock;
+use daemon::data_dir::DataDir;
+use daemon::http::Pages;
+use daemon::registration::register;
+use daemon::rejections::Refusals;
+use daemon::tuning::Tuning;
+use identity::{Credentials, Name};
+use meta_client::MetaService;
+use placement::Driver;
+use remote::{MetadataServer, Nodes, node_number};
+use rpc::Limits;
+use tokio::task::JoinHandle;
+
+use crate::backend::Backend;
+use crate::server::handlers::{Asked, Led, Orders};
+use crate::{Fencing, Served, Service};
+
+/// All of it, from the moment at which a replica leads until it does not any more.
+pub struct Leading {
+    /// The metadata service, and what looks after the disks.
+    pub backend: Backend,
+    /// Which replicas are there.
+    pub nodes: Arc<Nodes>,
+    /// What other processes are answered.
+    pub answers: Arc<Asked>,
+    /// Their way in.
+    pub door: Arc<MetadataServer>,
+    /// Ends the sessions of nodes that are gone.
+    pub fencing: Arc<Fencing>,
+    watching: JoinHandle<()>,
+}
+
+/// What does not change from one leadership to the next.
+pub struct Common {
+    /// This process.
+    pub who: Arc<Credentials>,
+    /// Its clock.
+    pub clock: Arc<dyn Clock>,
+    /// Its tuning.
+    pub tuning: Tuning,
+    /// How long a pass of the scrub takes.
+    pub scrub_days: u16,
+    /// When this process started.
+    pub since: Instant,
+    /// Counts the callers that are turned away.
+    pub refusals: Arc<Refusals>,
+    /// What a driver beside this process orders.
+    pub orders: Arc<Orders>,
+    /// Tells operators how the cluster does, once it is there.
+    pub pages: Arc<OnceLock<Weak<dyn Pages>>>,
+}
+
+impl Leading {
+    /// Begins all of it. `is_failover`: this process has followed another leader before.
+    pub async fn begin(
+        common: &Common,
+        dir: &mut DataDir,
+        service: Arc<Service>,
+        is_failover: bool,
+    ) -> anyhow::Result<Leading> {
+        let Common { who, clock, tuning, scrub_days, since, refusals, orders, pages } = common;
+        end_one_machine(dir, service.as_ref(), who.name()).await?;
+        let copies = usize::from(dir.identity().copies);
+        let mut patience = tuning.patience();
+        // The grace period is for a power cut of all nodes, after which this process has just started too. Where only the former
+        // leader is gone, its disks may be gone with it, and writers wait until they are given up.
+        patience.cold =
+            if is_failover { Duration::ZERO } else { patience.cold.saturating_sub(since.elapsed()) };
+        let driver = Driver::without_disks(service.clone(), clock.clone(), patience, copies).await;
+        let driver = driver.context("read the placement groups")?;
+        let nodes = Nodes::start(driver.0.clone(), Arc::clone(who), Limits::default());
+        let nodes = nodes.context("draw a number")?;
+        let backend = Backend::start(dir, service, driver, clock, *scrub_days);
+        let (silent, asked) = (Arc::clone(&nodes), backend.service_for_mounts().await?);
+        let fencing = Fencing::new(asked, move |node| silent.silent(node));
+        let (watched, clock) = (Arc::clone(&fencing), clock.clone());
+        let watching = tokio::spawn(async move { watched.watch(clock).await });
+        let served = Served::new(fencing.clone());
+        let service: Arc<dyn MetaService> = fencing.clone();
+        orders.serve(Some(Led { service, driver: backend.driver.clone(), fencing: fencing.clone() }));
+        let (orders, pages, refusals) = (Arc::clone(orders), Arc::clone(pages), Arc::clone(refusals));
+        let answers = Arc::new(Asked { served, orders, pages, refusals });
+        let door = MetadataServer::new(answers.clone(), Arc::clone(&nodes));
+        Ok(Leading { backend, nodes, answers, door, fencing, watching })
+    }
+
+    /// Ends all of it. No connection comes in any more.
+    pub async fn end(self, common: &Common) -> anyhow::Result<()> {
+        common.orders.serve(None);
+        self.watching.abort();
+        self.backend.stop().await
+    }
+}
+
+/// A directory that `up` has served becomes a cluster's. Only this process serves it, so whatever has its volumes open
+/// there is gone, and no client waits until that node has been silent for long enough.
+async fn end_one_machine(dir: &mut DataDir, service: &dyn MetaService, name: &Name) -> anyhow::Result<()> {
+    let node = node_number(name);
+    if dir.identity().node == node {
+        return Ok(());
+    }
+    register(dir, service).await?;
+    // Only now: a start that is cut off before does it again.
+    dir.update(|identity| identity.node = node)
+}

@@ -1,0 +1,165 @@
+//! This process as a replica of the metadata service: how it is opened, and what others ask of it.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::{Context, bail, ensure};
+use clock::Clock;
+use daemon::data_dir::{DataDir, SetupState};
+use daemon::rejections::Refusals;
+use daemon::tuning::Tuning;
+use identity::Credentials;
+use remote::Replicas;
+use rpc::{Later, Limits, Rejection};
+
+use crate::server::ServerOptions;
+use crate::{Group, OnFailure, Options, Replica, Service};
+
+/// Where replicas find each other.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Places {
+    /// Where the others reach this one; empty if it never has any.
+    pub own: String,
+    /// Where they are.
+    pub others: Vec<String>,
+}
+
+impl Places {
+    /// The addresses for a process that listens at `at`.
+    pub fn new(options: &ServerOptions, at: SocketAddr) -> anyhow::Result<Places> {
+        let own = match (&options.advertise, options.replica) {
+            (Some(address), _) => address.clone(),
+            (None, Some(number)) => {
+                options.replicas.get(usize::from(number)).cloned().with_context(|| {
+                    format!(
+                        "--replica is {number}, and --replicas names {}, counted from 0",
+                        options.replicas.len()
+                    )
+                })?
+            }
+            (None, None) if at.ip().is_unspecified() => String::new(),
+            (None, None) => at.to_string(),
+        };
+        let others: Vec<String> = options.replicas.iter().filter(|place| **place != own).cloned().collect();
+        ensure!(
+            options.replicas.len() != others.len() || others.is_empty(),
+            "none of --replicas is this one ({}); name all of them, and say with --advertise which of them it is",
+            if own.is_empty() { "its address is not known" } else { &own }
+        );
+        Ok(Places { own, others })
+    }
+}
+
+/// Opens the replica in a data directory, and makes it if the directory is new. `has_begun`: the cluster has metadata already, so
+/// that none may be begun.
+pub async fn open(
+    dir: &mut DataDir,
+    places: &Places,
+    has_begun: bool,
+    who: &Arc<Credentials>,
+    clock: Arc<dyn Clock>,
+    tuning: &Tuning,
+) -> anyhow::Result<Replica> {
+    // The supervisor of this process starts it again, and clients wait until then, or goes on with the others.
+    let on_failure: OnFailure = Arc::new(|why| {
+        tracing::error!(%why, "the metadata's log cannot be written: stopping");
+        std::process::exit(1);
+    });
+    let mut options = Options::tuned(tuning, clock)?;
+    (options.on_failure, options.used) = (on_failure, true);
+    let path = dir.path().to_path_buf();
+    match dir.identity().state {
+        SetupState::Creating if has_begun && places.others.is_empty() => bail!(
+            "{} holds no metadata, but cluster {} has some: put its directory back, or restore a backup there (`holdfast metadata restore`)",
+            path.display(),
+            dir.identity().cluster
+        ),
+        SetupState::Creating => {
+            let (path, options) = (path.clone(), options.clone());
+            let making = tokio::task::spawn_blocking(move || Replica::create(&path, &options));
+            making.await.context("make the metadata service")?.context("make the metadata service")?;
+            // Before its first message: with another number it would not know its own votes.
+            dir.update(|identity| identity.state = SetupState::Ready)?;
+        }
+        SetupState::Ready if !Service::exists(&path) => {
+            bail!("{} holds no metadata: it is the directory of another process of a cluster", path.display())
+        }
+        SetupState::Ready => {}
+    }
+    let group = Group {
+        peers: Arc::new(Replicas::new(Arc::clone(who), Limits::default())),
+        address: places.own.clone(),
+        others: places.others.clone(),
+        may_begin: !has_begun,
+    };
+    // It reads and writes files by plain system calls.
+    let opening = tokio::task::spawn_blocking(move || Replica::open(&path, options, group));
+    opening.await.context("open the metadata service")?.context("open the metadata service")
+}
+
+/// What other processes ask of the replica itself.
+pub struct Asked {
+    /// It.
+    pub replica: Arc<Replica>,
+    /// Counts the callers that are turned away.
+    pub refusals: Arc<Refusals>,
+}
+
+impl remote::Replica for Asked {
+    fn answer(&self, request: Vec<u8>) -> Later<Option<Vec<u8>>> {
+        let replica = Arc::clone(&self.replica);
+        Box::pin(async move { replica.answer(request).await.ok() })
+    }
+
+    fn leader(&self) -> Option<String> {
+        self.replica.standing().borrow().leader.clone()
+    }
+
+    fn rejected(&self, why: Rejection) {
+        self.refusals.count(why);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Places;
+    use crate::server::ServerOptions;
+
+    #[test]
+    fn a_replica_knows_which_of_all_it_is() {
+        let places = |replicas: &[&str], advertise: Option<&str>, replica: Option<u8>, at: &str| {
+            let options = ServerOptions {
+                data: "/d".into(),
+                listen: "0.0.0.0:1".parse().expect("an address"),
+                replicas: replicas.iter().map(ToString::to_string).collect(),
+                advertise: advertise.map(str::to_owned),
+                replica,
+                certs: "/c".into(),
+                enroll: None,
+                run: None,
+                scrub_days: 7,
+                metrics: None,
+            };
+            Places::new(&options, at.parse().expect("an address"))
+                .map(|places| (places.own, places.others.join(" ")))
+        };
+        let three = ["10.0.0.1:7", "10.0.0.2:7", "10.0.0.3:7"];
+        let is = |own: &str, others: &str| Some((own.to_owned(), others.to_owned()));
+        assert_eq!(places(&[], None, None, "0.0.0.0:7").ok(), is("", ""));
+        assert_eq!(places(&[], None, None, "10.0.0.1:7").ok(), is("10.0.0.1:7", ""));
+        assert_eq!(places(&three, None, None, "10.0.0.2:7").ok(), is("10.0.0.2:7", "10.0.0.1:7 10.0.0.3:7"));
+        let named = Some("10.0.0.3:7");
+        assert_eq!(places(&three, named, None, "0.0.0.0:7").ok(), is("10.0.0.3:7", "10.0.0.1:7 10.0.0.2:7"));
+        assert_eq!(
+            places(&three, None, Some(1), "0.0.0.0:7").ok(),
+            is("10.0.0.2:7", "10.0.0.1:7 10.0.0.3:7")
+        );
+        assert_eq!(places(&["a:7"], None, Some(0), "0.0.0.0:7").ok(), is("a:7", ""));
+        let refused = places(&three, None, Some(3), "0.0.0.0:7").expect_err("there are three").to_string();
+        assert!(refused.contains("names 3, counted from 0"), "{refused}");
+        for at in ["0.0.0.0:7", "10.0.0.4:7"] {
+            let refused = places(&three, None, None, at).expect_err("it is none of them").to_string();
+            assert!(refused.contains("--advertise"), "{refused}");
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! Plans which disks a process opens, creates or grows. Planning changes nothing.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use daemon::data_dir::{DataDir, SetupState};
+use types::ByteSize;
+
+/// The smallest disk: below it the fixed regions leave no sensible room for data.
+pub const CAPACITY_MIN: ByteSize = ByteSize(256 << 20);
+
+/// The smallest capacity that is chosen where none is asked for.
+const CAPACITY_DEFAULT_MIN: ByteSize = ByteSize(1 << 30);
+
+/// What stays free on the data directory's filesystem beside a disk file: the metadata's log and rows.
+const BESIDE: u64 = device::KEPT_FREE;
+
+/// The disks that the user asks for.
+#[derive(Clone, Debug)]
+pub struct DiskOptions {
+    /// The data directory. It contains the disk file if `disks` is empty.
+    pub data: PathBuf,
+    /// Block devices and files (`--disk`).
+    pub disks: Vec<PathBuf>,
+    /// The size of each disk file (`--capacity`).
+    pub capacity: Option<ByteSize>,
+    /// The number of copies, on one machine (`--redundancy`).
+    pub redundancy: Option<u8>,
+}
+
+/// A disk that is asked for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum DiskPlan {
+    /// A file that is to be made, of so many bytes.
+    Make(PathBuf, ByteSize),
+    /// A file that is to be made, and grows by itself up to so many bytes.
+    MakeGrowing(PathBuf, ByteSize),
+    /// A file that is there; it grows if it is smaller.
+    File(PathBuf, Option<ByteSize>),
+    /// A block device, taken whole.
+    Device(PathBuf),
+    /// A disk of this data directory that is not in its place; the others have its data.
+    Away(PathBuf),
+}
+
+impl DiskPlan {
+    /// The same without a larger size.
+    pub fn unchanged(self) -> DiskPlan {
+        match self {
+            DiskPlan::File(path, _) => DiskPlan::File(path, None),
+            other => other,
+        }
+    }
+}
+
+/// The disks that a start of `agent` takes: as those of an `up` that has no metadata.
+pub fn agent_disks(options: &DiskOptions, dir: &DataDir) -> anyhow::Result<Vec<DiskPlan>> {
+    let plans = match dir.identity().state {
+        SetupState::Ready => known_disks(dir, options)?,
+        SetupState::Creating => new_disks(options)?,
+    };
+    capacity_is_of_files(&plans, options.capacity)?;
+    Ok(plans)
+}
+
+/// The disks of the command line, none of them twice, whatever it is called.
+pub fn full_paths(options: &DiskOptions) -> anyhow::Result<Vec<PathBuf>> {
+    let mut full: Vec<PathBuf> = Vec::new();
+    for path in &options.disks {
+        let this = std::path::absolute(path).with_context(|| format!("find --disk {}", path.display()))?;
+        if full.iter().any(|other| is_same(other, &this)) {
+            bail!("--disk {} is given twice", path.display());
+        }
+        full.push(this);
+    }
+    Ok(full)
+}
+
+/// Whether two paths lead to one file or one device.
+fn is_same(one: &Path, other: &Path) -> bool {
+    use std::os::unix::fs::{FileTypeExt, MetadataExt};
+    let identity = |path: &Path| {
+        let found = std::fs::metadata(path).ok()?;
+        let device = found.file_type().is_block_device();
+        Some(if device { (true, 0, found.rdev()) } else { (false, found.dev(), found.ino()) })
+    };
+    one == other || identity(one).is_some_and(|one| identity(other) == Some(one))
+}
+
+/// A size is asked for files; a block device is used whole.
+pub fn capacity_is_of_files(disks: &[DiskPlan], capacity: Option<ByteSize>) -> anyhow::Result<()> {
+    if let Some(capacity) = capacity
+        && disks.iter().all(|disk| matches!(disk, DiskPlan::Device(_)))
+    {
+        bail!(
+            "--capacity {capacity} is for disk files, and every disk here is a block device, which is used whole; leave it out"
+        );
+    }
+    Ok(())
+}
+
+/// The disks of a new data directory.
+pub fn new_disks(options: &DiskOptions) -> anyhow::Result<Vec<DiskPlan>> {
+    let (copies, disks) = (usize::from(options.redundancy.unwrap_or(1)), options.disks.len().max(1));
+    if disks < copies {
+        bail!(
+            "--redundancy replica:{copies} needs {copies} disks, each for another copy, and there is {disks}; give more with --disk"
+        );
+    }
+    if options.disks.is_empty() {
+        return Ok(vec![new_file(PathBuf::from("disks/disk-0"), &options.data, options.capacity)?]);
+    }
+    let mut plans = Vec::new();
+    for full in full_paths(options)? {
+        let plan = disk(&full, options.capacity)?;
+        if let DiskPlan::File(path, grown) = &plan {
+            large_enough(path, *grown)?;
+        }
+        plans.push(plan);
+    }
+    Ok(plans)
+}
+
+/// A file that is there and new to us has to be a disk's size, or to become it.
+fn large_enough(path: &Path, grown: Option<ByteSize>) -> anyhow::Result<()> {
+    let found = std::fs::metadata(path).with_context(|| format!("look at --disk {}", path.display()))?;
+    let bytes = grown.unwrap_or(ByteSize(found.len()));
+    if bytes < CAPACITY_MIN {
+        bail!(
+            "--disk {} is too small ({bytes}); let it grow with --capacity, to at least {CAPACITY_MIN}",
+            path.display()
+        );
+    }
+    Ok(())
+}
+
+fn disk(path: &Path, capacity: Option<ByteSize>) -> anyhow::Result<DiskPlan> {
+    use std::os::unix::fs::{FileTypeExt, MetadataExt};
+    match std::fs::metadata(path) {
+        Ok(found) if found.file_type().is_block_device() => Ok(DiskPlan::Device(path.to_path_buf())),
+        Ok(found) if found.is_file() => {
+            let now = ByteSize(found.len());
+            match capacity {
+                Some(capacity) if capacity < now => bail!(
+                    "--capacity {capacity} is smaller than the disk {} ({now}), and disks do not shrink; leave --capacity out or give at least {}",
+                    path.display(),
+                    now.0
+                ),
+                Some(capacity) => {
+                    // Also at its size: the file may have grown and the disk on it not, in a start that was cut off.
+                    // One that grew by itself gets all of its room now.
+                    let missing = capacity.0.saturating_sub(now.0.min(found.blocks() * 512));
+                    if missing > 0 {
+                        room_for(path, ByteSize(missing))?;
+                    }
+                    Ok(DiskPlan::File(path.to_path_buf(), Some(capacity)))
+                }
+                None => Ok(DiskPlan::File(path.to_path_buf(), None)),
+            }
+        }
+        Ok(_) => bail!("--disk {} is neither a file nor a block device", path.display()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            if !path.parent().is_some_and(Path::is_dir) {
+                bail!(
+                    "--disk {} cannot be made: its directory does not exist; make it first",
+                    path.display()
+                );
+            }
+            new_file(path.to_path_buf(), path, capacity)
+        }
+        Err(error) => Err(error).with_context(|| format!("look at --disk {}", path.display())),
+    }
+}
+
+/// The disks of a whole data directory: those that it knows, where they were last, and new ones that the command line
+/// names. With several copies the command line, if it names any, leaves out those that it does not name.
+pub fn known_disks(dir: &DataDir, options: &DiskOptions) -> anyhow::Result<Vec<DiskPlan>> {
+    let copies = dir.identity().copies;
+    if let Some(asked) = options.redundancy.filter(|asked| *asked != copies) {
+        bail!(
+            "--redundancy replica:{asked} is not what this data directory was made with (replica:{copies}), and it cannot be changed; leave it out"
+        );
+    }
+    let named = full_paths(options)?;
+    let records: Vec<PathBuf> = dir.identity().disks.iter().map(|record| dir.disk_path(record)).collect();
+    // With one copy all are needed, named or not.
+    let is_used = |path: &&PathBuf| copies == 1 || named.is_empty() || named.contains(path);
+    let mut plans = Vec::new();
+    for path in records.iter().filter(is_used) {
+        // Before any question of size: a disk with files on it is not made anew, whatever room there is.
+        match path.exists() {
+            true => plans.push(disk(path, options.capacity)?),
+            false if copies > 1 => plans.push(DiskPlan::Away(path.clone())),
+            false => bail!(
+                "the disk {} of this data directory is missing; put it back in its place (files may be on it that are nowhere else)",
+                path.display()
+            ),
+        }
+    }
+    for path in named.iter().filter(|path| !records.contains(path)) {
+        plans.push(disk(path, options.capacity)?);
+    }
+    Ok(plans)
+}
+
+/// A disk file that does not exist, on the filesystem where `near` is or will be. A capacity that is asked for is taken at once, and
+/// so is sure; without one the file may become half of what is free.
+fn new_file(path: PathBuf, near: &Path, capacity: Option<ByteSize>) -> anyhow::Result<DiskPlan> {
+    let whole = |bytes: ByteSize| ByteSize(bytes.0 / 4096 * 4096);
+    let Some(bytes) = capacity else {
+        let most = ByteSize(free_bytes(near)?.0 / 2).max(CAPACITY_DEFAULT_MIN);
+        room_for(near, most)?;
+        return Ok(DiskPlan::MakeGrowing(path, whole(most)));
+    };
+    if bytes < CAPACITY_MIN {
+        bail!("--capacity {bytes} is too small; give at least {CAPACITY_MIN}");
+    }
+    room_for(near, bytes)?;
+    Ok(DiskPlan::Make(path, whole(bytes)))
+}
+
+fn room_for(path: &Path, bytes: ByteSize) -> anyhow::Result<()> {
+    let free = free_bytes(path)?;
+    if bytes.0.saturating_add(BESIDE) > free.0 {
+        bail!(
+            "there is no room for {bytes} at {}: its filesystem has {free} free, of which {} stay for metadata; give a smaller --capacity or free some space",
+            path.display(),
+            ByteSize(BESIDE)
+        );
+    }
+    Ok(())
+}
+
+/// What a user may still write on the filesystem where `path` is or will be.
+fn free_bytes(path: &Path) -> anyhow::Result<ByteSize> {
+    let full = std::path::absolute(path).with_context(|| format!("find {}", path.display()))?;
+    let there = full.ancestors().find(|part| part.exists()).unwrap_or(Path::new("/"));
+    let stat =
+        rustix::fs::statvfs(there).with_context(|| format!("ask how much is free at {}", there.display()))?;
+    Ok(ByteSize(stat.f_bavail.saturating_mul(stat.f_frsize)))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,187 @@
+//! The agent process (`holdfast agent`): serves the disks of this node to a cluster.
+
+use std::future::Future;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow};
+use clock::{Clock, SystemClock};
+use daemon::data_dir::{DataDir, SetupState, admin_socket, reachable};
+use daemon::http::{self, Live, Pages, QUOTAS_ELSEWHERE};
+use daemon::member::{ClusterOptions, Member};
+use daemon::rejections::Refusals;
+use daemon::signals::Signals;
+use daemon::startup::{self, bind_metrics, listen, must_have_role, open_data_dir};
+use daemon::stdout::notify;
+use daemon::stream::Streamed;
+use daemon::tuning::Tuning;
+use identity::Role;
+use remote::{AgentServer, announce};
+use rpc::Limits;
+use status::quota::{Order, Page};
+use status::{DiskState, Report, UpState};
+use tokio::sync::RwLock;
+use types::ByteSize;
+use uuid::Uuid;
+
+use crate::plan::{self, DiskOptions, DiskPlan};
+use crate::{NodeAgent, devices, disks};
+
+/// A disk that cannot be opened is left out: that others hold what is on it is the placement driver's care.
+const OTHERS_HAVE_COPIES: u8 = 2;
+
+/// A certificate that is not taken shows within this.
+const MET_WITHIN: Duration = Duration::from_secs(2);
+
+/// The options of the agent process.
+#[derive(Clone, Debug)]
+pub struct ServerOptions {
+    /// The data directory, which is created if it does not exist.
+    pub data: PathBuf,
+    /// Block devices and files to store data on.
+    pub disks: Vec<PathBuf>,
+    /// Block devices to use only if they exist on this node and are blank.
+    pub devices: Vec<PathBuf>,
+    /// The size of each disk file.
+    pub capacity: Option<ByteSize>,
+    /// The cluster to join.
+    pub cluster: ClusterOptions,
+    /// The address on which the disks are served.
+    pub listen: SocketAddr,
+    /// The address that other nodes connect to, if it differs from `listen`.
+    pub advertise: Option<SocketAddr>,
+    /// The address of `/metrics`, `/healthz` and `/readyz`.
+    pub metrics: Option<SocketAddr>,
+}
+
+/// Serves until SIGINT or SIGTERM.
+pub fn run(options: &ServerOptions) -> anyhow::Result<()> {
+    startup::run(serve(options))
+}
+
+async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
+    let (began, mut signals, tuning) = (Instant::now(), Signals::take()?, Tuning::from_env()?);
+    let member = Member::load(&options.cluster).await?;
+    must_have_role(member.name(), Role::Agent)?;
+    // A metadata service that is not there yet comes later.
+    if let Ok(met) = tokio::time::timeout(MET_WITHIN, member.meet()).await {
+        met?;
+    }
+    let (listener, at) = listen(options.listen).await?;
+    let metrics = options.metrics.map(bind_metrics).transpose()?;
+    let mut dir = open_data_dir(&options.data, member.name(), member.node())?;
+    let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
+    let (plans, refused) = plans(options, &dir, &tuning).await?;
+    let agent = disks::open(&mut dir, OTHERS_HAVE_COPIES, &plans, &clock, &tuning).await?;
+    if dir.identity().state == SetupState::Creating {
+        dir.update(|identity| identity.state = SetupState::Ready)?;
+    }
+    let refusals = Arc::new(Refusals::default());
+    let counted = Arc::clone(&refusals);
+    let who = Arc::clone(member.credentials());
+    let stores =
+        AgentServer::new(agent.stores(), Arc::clone(&who), Limits::default(), move |why| counted.count(why));
+    let serving = tokio::spawn(rpc::serve(listener, who, Limits::default(), stores.clone()));
+    let announcing = tokio::spawn(announce(
+        Arc::clone(member.metadata()),
+        options.advertise.unwrap_or(at),
+        stores,
+        refused,
+    ));
+    let identity = dir.identity();
+    let (cluster, starts, count) = (identity.cluster, identity.starts, agent.disks().len());
+    let agent = RwLock::new(Some(agent));
+    let pages = Arc::new(AgentPages { agent, refusals, cluster, starts, since: began });
+    let socket = reachable(admin_socket(&options.data));
+    let servers = http::serve_all(&socket, metrics, pages.clone())?;
+    let (node, took) = (member.name().node.clone(), began.elapsed().as_secs_f64());
+    notify(&format!("ready: {count} disks of {node} on {at} (started in {took:.1} s)"));
+    let signal = signals.next().await;
+    tracing::info!(signal, "stopping");
+    for task in servers.iter().chain([&announcing, &serving]) {
+        task.abort();
+    }
+    let closed = match pages.agent.write().await.take() {
+        Some(agent) => agent.close().await.context("close the disks"),
+        None => Ok(()),
+    };
+    // It may never have been made.
+    let _ = std::fs::remove_file(&socket);
+    closed
+}
+
+/// The disks to open, and a sentence for each device that is left out.
+async fn plans(
+    options: &ServerOptions,
+    dir: &DataDir,
+    tuning: &Tuning,
+) -> anyhow::Result<(Vec<DiskPlan>, Vec<String>)> {
+    let wanted = |disks| DiskOptions {
+        data: options.data.clone(),
+        disks,
+        capacity: options.capacity,
+        redundancy: None,
+    };
+    if options.devices.is_empty() {
+        return Ok((plan::agent_disks(&wanted(options.disks.clone()), dir)?, Vec::new()));
+    }
+    let (disks, refused) = devices::choose(&options.devices, &options.disks, dir, tuning).await;
+    // Without any, a start would make a file.
+    let plans = match disks.is_empty() {
+        true => Vec::new(),
+        false => plan::agent_disks(&wanted(disks), dir)?,
+    };
+    Ok((plans, refused))
+}
+
+struct AgentPages {
+    agent: RwLock<Option<NodeAgent>>,
+    refusals: Arc<Refusals>,
+    cluster: Uuid,
+    starts: u64,
+    since: Instant,
+}
+
+type Later<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// What can only be asked of the process that has the metadata.
+fn elsewhere<T>() -> Result<T, String> {
+    Err("this process has disks only; ask with the --data of `holdfast metadata serve`".to_string())
+}
+
+impl Pages for AgentPages {
+    fn gather(&self) -> Later<'_, Option<Live>> {
+        Box::pin(async {
+            let agent = self.agent.read().await;
+            let disks = agent.as_ref()?.disk_reports();
+            let failed = disks.iter().find(|disk| disk.state == DiskState::Failed);
+            let report = Report {
+                state: if failed.is_some() { UpState::Failed } else { UpState::Ready },
+                why: failed.map(|disk| format!("the disk {} failed", disk.path.display())),
+                disks,
+                refused: self.refusals.counts(),
+                ..Report::of_process(self.cluster, self.starts, self.since)
+            };
+            Some(Live { report, operations: Vec::new() })
+        })
+    }
+
+    fn obey(&self, _: Order) -> Later<'_, Option<anyhow::Result<Page>>> {
+        Box::pin(std::future::ready(Some(Err(anyhow!(QUOTAS_ELSEWHERE)))))
+    }
+
+    fn fail_disk(&self, _: Uuid) -> Later<'_, Result<(), String>> {
+        Box::pin(std::future::ready(elsewhere()))
+    }
+
+    fn checkpoint(&self) -> Later<'_, Result<(), String>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    fn backup(&self) -> Later<'_, Result<Streamed, String>> {
+        Box::pin(std::future::ready(elsewhere()))
+    }
+}
