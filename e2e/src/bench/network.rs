@@ -53,22 +53,24 @@ pub fn run(dir: &Path) -> anyhow::Result<String> {
 }
 
 fn measure(dir: &Path, subjects: &[Subject; 4]) -> anyhow::Result<String> {
-    let [up, plain, one, three] = subjects;
+    let [up, _, one, three] = subjects;
     let pair = |mount: &Subject, against: &Subject| {
         let mut command = super::command(dir);
         command.arg("--mount").arg(&mount.dir).arg("--against").arg(&against.dir);
         super::figures(command.args(ROWS.iter().flat_map(|row| ["--only", row])))
     };
-    let pairs = [pair(up, plain)?, pair(one, up)?, pair(three, up)?];
-    let mut table =
-        String::from("| row | unit | `up` | plain | one copy | three copies |\n|---|---|---|---|---|---|\n");
+    let pairs = [pair(one, up)?, pair(three, up)?];
+    let mut table = String::from("| row | one copy | three copies |\n|---|---|---|\n");
     for name in ROWS {
         let rows = pairs.each_ref().map(|figures| row_of(figures, name));
         table.push_str(&line(rows).with_context(|| format!("the figures lack a part of {name}"))?);
     }
-    let [up, others @ ..] = git_status(subjects)?;
-    let others = others.map(|other| cell(other, up / other));
-    table.push_str(&format!("| cold `git status` | ms | {up:.0} | {} |\n", others.join(" | ")));
+    let [up_ms, plain_ms, one_ms, three_ms] = git_status(subjects)?;
+    table.push_str(&format!(
+        "| cold `git status` ({up_ms:.0} ms on the local volume, {plain_ms:.0} ms in a plain directory) | {:.2} | {:.2} |\n",
+        up_ms / one_ms,
+        up_ms / three_ms,
+    ));
     Ok(table)
 }
 
@@ -76,24 +78,11 @@ fn row_of<'a>(figures: &'a Value, name: &str) -> &'a Value {
     figures["rows"].as_array().into_iter().flatten().find(|row| row["name"] == name).unwrap_or(&Value::Null)
 }
 
-/// A row of the table, of `up` beside the plain directory, and of each volume of the cluster beside `up`.
-fn line([plain, one, three]: [&Value; 3]) -> Option<String> {
+/// A row of the table: the speed of each volume of the cluster relative to `up`. The absolute figures of `up` are left out,
+/// because the page already has them from another run.
+fn line([one, three]: [&Value; 2]) -> Option<String> {
     let ratio = |row: &Value| row["ratio"]["other"].as_f64();
-    let of_cluster = |row: &Value| Some(cell(row["median"]["mount"].as_f64()?, ratio(row)?));
-    Some(format!(
-        "| `{}` | {} | {:.0} | {} | {} | {} |\n",
-        plain["name"].as_str()?,
-        plain["unit"].as_str()?,
-        plain["median"]["mount"].as_f64()?,
-        cell(plain["median"]["other"].as_f64()?, ratio(plain)?.recip()),
-        of_cluster(one)?,
-        of_cluster(three)?,
-    ))
-}
-
-/// A figure, and its speed as a part of that of `up`.
-fn cell(figure: f64, ratio: f64) -> String {
-    format!("{figure:.0} ({ratio:.2})")
+    Some(format!("| `{}` | {:.2} | {:.2} |\n", one["name"].as_str()?, ratio(one)?, ratio(three)?))
 }
 
 /// The median time of `git status` in a clone of this tree, in ms, with a new engine and nothing in the kernel's caches.
@@ -142,9 +131,10 @@ mod tests {
             let (median, ratio) = (json!({"mount": mount, "other": other}), json!({"other": mount / other}));
             json!({"name": "create", "unit": "/s", "median": median, "ratio": ratio})
         };
-        let (plain, one, three) = (row(10.0, 80.0), row(9.0, 10.0), row(6.0, 12.0));
-        let expected = "| `create` | /s | 10 | 80 (8.00) | 9 (0.90) | 6 (0.50) |\n";
-        assert_eq!(line([&plain, &one, &three]).as_deref(), Some(expected));
-        assert_eq!(line([&plain, &Value::Null, &three]), None);
+        let (one, three) = (row(9.0, 10.0), row(6.0, 12.0));
+        let expected = "| `create` | 0.90 | 0.50 |\n";
+        assert_eq!(line([&one, &three]).as_deref(), Some(expected));
+        assert_eq!(line([&Value::Null, &three]), None);
+        assert_eq!(line([&one, &Value::Null]), None);
     }
 }

@@ -136,7 +136,7 @@ fn scratch(name: &str) -> anyhow::Result<PathBuf> {
 
 fn record(args: &Args, notes: &[String]) -> anyhow::Result<()> {
     let mut text = String::from(
-        "# Results\n\nThe last recorded run of `cargo xtask crash --record`: nothing that was acknowledged was lost, `fsck` was clean after each crash.\n\n",
+        "# Test results\n\nIn the last run of `cargo xtask crash --record`, no acknowledged data was lost, and `fsck` was clean after every crash.\n\n",
     );
     text.push_str(&format!("Seed {}.\n\n", args.seed));
     for note in notes {

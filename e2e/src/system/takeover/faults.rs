@@ -122,9 +122,9 @@ impl Bench {
 pub fn summary(fault: Fault, pauses: &[Pause]) -> String {
     let what = match fault {
         Fault::Kill => "killed",
-        Fault::DoubleKill => "killed, and the next one before it served",
+        Fault::DoubleKill => "killed, and its successor too before it serves",
         Fault::Stop => "stopped for 20 s, then killed",
-        Fault::Upgrade => "upgraded, and then the holder",
+        Fault::Upgrade => "upgraded, followed by the holder",
         Fault::Nothing => "left alone for 0.4 s",
     };
     let cells = [|pause: &Pause| pause.asked, |pause: &Pause| pause.any].map(|of| {
@@ -145,9 +145,9 @@ pub fn record(lines: &[String]) -> anyhow::Result<()> {
     let (before, rest) = text.split_once(SECTION).unwrap_or((&text, ""));
     let after = rest.find("\n## ").map_or("", |at| &rest[at + 1..]);
     let table = format!(
-        "{SECTION}\n\nThe longest system calls at each, in ms (`cargo xtask takeover --record`): of lookups, which wait for the engine alone, \
-         and of applications of every kind, a sync of much data among them.\n\n\
-         | the engine is | times | a lookup, median | worst | any call, median | worst |\n|---|---|---|---|---|---|\n{}\n",
+        "{SECTION}\n\nThe longest system call during each event, in ms (`cargo xtask takeover --record`). Lookups wait only for the engine. \
+         \"Any call\" covers all test applications, including one that syncs a large amount of data.\n\n\
+         | the engine is | runs | lookup, median | worst | any call, median | worst |\n|---|---|---|---|---|---|\n{}\n",
         lines.join("\n")
     );
     let whole =
