@@ -71,7 +71,7 @@ mod tests {
         assert_eq!(said, "it runs\n");
         for file in [
             "share/doc/holdfast/LICENSE",
-            "share/doc/holdfast/docs/RUNNING.md",
+            "share/doc/holdfast/docs/install/one-machine.md",
             "lib/systemd/system/holdfast.service",
         ] {
             assert!(place.join(file).is_file(), "{file} is not there");

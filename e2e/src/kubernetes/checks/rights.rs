@@ -10,10 +10,10 @@ use crate::kubernetes::NAMESPACE;
 use crate::kubernetes::cluster::Cluster;
 use crate::kubernetes::release;
 
-const MANUAL: &str = "docs/KUBERNETES.md";
+const MANUAL: &str = "docs/operate/security.md";
 
 /// What the table of the manual begins with.
-const HEAD: &str = "| ServiceAccount | in | can |\n|---|---|---|\n";
+const HEAD: &str = "| ServiceAccount | scope | permissions |\n|---|---|---|\n";
 
 /// A namespace in which Holdfast has no rights of its own: those that it has there it has in the whole cluster.
 const ELSEWHERE: &str = "default";

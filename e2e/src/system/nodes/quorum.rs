@@ -1,5 +1,5 @@
 //! Loss of the metadata's quorum. If the majority comes back, writers have only waited; if it is gone for good, the replica that is
-//! left is recovered as docs/RUNNING.md describes it.
+//! left is recovered as docs/troubleshooting.md describes.
 
 use std::fs::File;
 use std::process::Command;
