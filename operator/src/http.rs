@@ -45,13 +45,13 @@ impl Metrics {
         let [reconciled, failed, failovers] =
             [&self.reconciled, &self.failed, &self.failovers].map(|count| count.load(Ordering::Relaxed));
         format!(
-            "# HELP holdfast_operator_reconciles Resources that were looked at since the start.\n\
+            "# HELP holdfast_operator_reconciles Reconciles since startup.\n\
              # TYPE holdfast_operator_reconciles counter\n\
              holdfast_operator_reconciles_total {reconciled}\n\
-             # HELP holdfast_operator_reconcile_errors How often that failed and was done again.\n\
+             # HELP holdfast_operator_reconcile_errors Reconciles that failed and were retried.\n\
              # TYPE holdfast_operator_reconcile_errors counter\n\
              holdfast_operator_reconcile_errors_total {failed}\n\
-             # HELP holdfast_operator_pod_failovers Pods of lost nodes that were deleted since the start.\n\
+             # HELP holdfast_operator_pod_failovers Pods deleted from lost nodes since startup.\n\
              # TYPE holdfast_operator_pod_failovers counter\n\
              holdfast_operator_pod_failovers_total {failovers}\n\
              # EOF\n"

@@ -28,7 +28,7 @@ impl Collector for Operations {
         let labels = |volume: &String, figures: &OpFigures| -> Labels {
             vec![("op".into(), figures.kind.name().into()), ("volume".into(), volume.clone())]
         };
-        let help = "How long requests of the kernel took, from arrival to reply";
+        let help = "Latency of FUSE requests, from arrival to reply";
         let mut family = encoder.encode_descriptor(
             "fuse_op_duration",
             help,
@@ -43,7 +43,7 @@ impl Collector for Operations {
             let mut one = family.encode_family(&labels)?;
             one.encode_histogram::<Labels>(figures.total_us as f64 / 1e6, count, &buckets, None)?;
         }
-        let help = "Requests of the kernel that were answered with an error";
+        let help = "FUSE requests that returned an error";
         let mut family = encoder.encode_descriptor("fuse_op_errors", help, None, MetricType::Counter)?;
         for (volume, figures) in seen() {
             for (errno, count) in &figures.failed {
@@ -117,22 +117,27 @@ fn registry(report: &Report) -> Registry {
     let bytes = || Some(Unit::Bytes);
     let mut gauges = Gauges { registry: &mut registry };
     let mounts = &report.mounts;
-    gauges.each("volume_limit", "Most bytes of file data", bytes(), "volume", mounts, |m| {
+    gauges.each("volume_limit", "Size limit of the volume", bytes(), "volume", mounts, |m| {
         (m.volume.clone(), m.limit_bytes)
     });
-    gauges.each("volume_used", "Bytes of file data", bytes(), "volume", mounts, |m| {
+    gauges.each("volume_used", "File data stored in the volume", bytes(), "volume", mounts, |m| {
         (m.volume.clone(), m.used_bytes)
     });
-    gauges.each("volume_inodes", "Files, directories and the like", None, "volume", mounts, |m| {
+    gauges.each("volume_inodes", "Inodes in the volume", None, "volume", mounts, |m| {
         (m.volume.clone(), m.inodes)
     });
-    gauges.each("client_dirty", "Bytes accepted and not yet on disk", bytes(), "volume", mounts, |m| {
+    gauges.each("client_dirty", "Written bytes not yet flushed to disk", bytes(), "volume", mounts, |m| {
         (m.volume.clone(), m.dirty_bytes)
     });
-    gauges.each("client_pending", "Commands answered and not sent yet", None, "volume", mounts, |m| {
-        (m.volume.clone(), m.pending_commands)
-    });
-    gauges.each("client_nodes", "Inodes that are remembered", None, "volume", mounts, |m| {
+    gauges.each(
+        "client_pending",
+        "Metadata changes applied locally but not yet sent",
+        None,
+        "volume",
+        mounts,
+        |m| (m.volume.clone(), m.pending_commands),
+    );
+    gauges.each("client_nodes", "Inodes cached by the client", None, "volume", mounts, |m| {
         (m.volume.clone(), m.nodes)
     });
     // Several mounts of a volume are one to a scraper.
@@ -142,11 +147,11 @@ fn registry(report: &Report) -> Registry {
         *sums = (sums.0 + mount.locks, sums.1 + mount.lock_waits);
     }
     let locks: Vec<_> = locks.into_iter().collect();
-    let help = "Owners of locks, counted for each file, of volumes with several mounts";
+    let help = "Lock owners on a shared volume, counted once per file";
     gauges.each("client_locks", help, None, "volume", &locks, |(volume, (held, _))| {
         (volume.to_string(), *held)
     });
-    gauges.each("client_lock_waits", "Requests that wait for a lock", None, "volume", &locks, |lock| {
+    gauges.each("client_lock_waits", "Requests waiting for a lock", None, "volume", &locks, |lock| {
         (lock.0.to_string(), lock.1.1)
     });
     gauges.each(
@@ -177,10 +182,10 @@ fn registry(report: &Report) -> Registry {
             quotas.iter().filter_map(|(labels, quota)| Some((labels.clone(), value(quota)?))).collect();
         gauges.each_labelled(name, help, unit, &known, Clone::clone);
     };
-    quota("quota_used", "Bytes below a directory with a quota", bytes(), |q| Some(q.used_bytes));
-    quota("quota_inodes", "Inodes below a directory with a quota", None, |q| Some(q.inodes));
-    quota("quota_limit", "Most bytes below a directory", bytes(), |q| q.limit_bytes);
-    quota("quota_inodes_limit", "Most inodes below a directory", None, |q| q.limit_inodes);
+    quota("quota_used", "Bytes used under a directory with a quota", bytes(), |q| Some(q.used_bytes));
+    quota("quota_inodes", "Inodes used under a directory with a quota", None, |q| Some(q.inodes));
+    quota("quota_limit", "Byte limit of the quota", bytes(), |q| q.limit_bytes);
+    quota("quota_inodes_limit", "Inode limit of the quota", None, |q| q.limit_inodes);
     gauges.each(
         "compaction",
         "Same as holdfast_client_compacted_bytes_total",
@@ -189,23 +194,26 @@ fn registry(report: &Report) -> Registry {
         mounts,
         |m| (m.volume.clone(), m.compacted_bytes),
     );
-    gauges.each("reclaim_waiting", "Dead bytes that are not freed yet", bytes(), "volume", mounts, |m| {
-        (m.volume.clone(), m.to_reclaim_bytes)
-    });
+    gauges.each(
+        "reclaim_waiting",
+        "Unreferenced bytes waiting to be freed",
+        bytes(),
+        "volume",
+        mounts,
+        |m| (m.volume.clone(), m.to_reclaim_bytes),
+    );
     let scrub: Vec<_> = report.scrub.iter().collect();
     let node = |value: u64| ("0".to_string(), value);
-    gauges.each("scrub_bad", "Bad copies that the last pass found", None, "node", &scrub, |s| node(s.bad));
+    gauges.each("scrub_bad", "Bad copies found by the latest scrub", None, "node", &scrub, |s| node(s.bad));
     gauges.each("scrub_passes", "Same as holdfast_scrub_finished_passes_total", None, "node", &scrub, |s| {
         node(s.passes)
     });
-    gauges.each("scrub_read", "Bytes that the pass under way has read", bytes(), "node", &scrub, |s| {
-        node(s.bytes)
-    });
+    gauges.each("scrub_read", "Bytes read by the current scrub", bytes(), "node", &scrub, |s| node(s.bytes));
     let disks = &report.disks;
-    gauges.each("disk_data", "Bytes that fragments may take", bytes(), "device", disks, |d| {
+    gauges.each("disk_data", "Capacity of the disk for file data", bytes(), "device", disks, |d| {
         (d.uuid.to_string(), d.data_bytes)
     });
-    gauges.each("disk_free", "Bytes that are free for fragments", bytes(), "device", disks, |d| {
+    gauges.each("disk_free", "Free space on the disk for file data", bytes(), "device", disks, |d| {
         (d.uuid.to_string(), d.free_bytes)
     });
     gauges.each("disk_fragments", "Fragments on the disk", None, "device", disks, |d| {
@@ -216,7 +224,7 @@ fn registry(report: &Report) -> Registry {
     });
     let data = [&report.data];
     let all = |value: u64| ("all".to_string(), value);
-    gauges.each("data_copies", "Copies that each file has at least", None, "groups", &data, |d| {
+    gauges.each("data_copies", "Lowest number of copies of any file", None, "groups", &data, |d| {
         all(d.copies_now)
     });
     gauges.each(
@@ -227,18 +235,28 @@ fn registry(report: &Report) -> Registry {
         &data,
         |d| all(u64::from(d.at_risk)),
     );
-    gauges.each("data_slots_absent", "Slots whose disk is away", None, "groups", &data, |d| {
-        all(d.slots_absent)
-    });
-    gauges.each("data_slots_filling", "Slots that are being filled", None, "groups", &data, |d| {
+    gauges.each(
+        "data_slots_absent",
+        "Placement group slots whose disk is away",
+        None,
+        "groups",
+        &data,
+        |d| all(d.slots_absent),
+    );
+    gauges.each("data_slots_filling", "Placement group slots being rebuilt", None, "groups", &data, |d| {
         all(d.slots_filling)
     });
-    gauges.each("data_fill_done", "Copied into the slot that is filled", bytes(), "groups", &data, |d| {
+    gauges.each("data_fill_done", "Bytes copied to the slot being rebuilt", bytes(), "groups", &data, |d| {
         all(d.fill_done_bytes)
     });
-    gauges.each("data_fill_total", "Lacking when its fill began", bytes(), "groups", &data, |d| {
-        all(d.fill_total_bytes)
-    });
+    gauges.each(
+        "data_fill_total",
+        "Bytes that the slot lacked when its rebuild began",
+        bytes(),
+        "groups",
+        &data,
+        |d| all(d.fill_total_bytes),
+    );
     gauges.each(
         "data_bad_copies",
         "Same as holdfast_data_found_bad_copies_total",
@@ -271,19 +289,24 @@ fn registry(report: &Report) -> Registry {
     gauges.each("raft_synced", "Same as holdfast_raft_synced_entries_total", None, "partition", &raft, |m| {
         voter(m.synced)
     });
-    gauges.each("raft_log_used", "Bytes of the log that are in use", bytes(), "partition", &raft, |m| {
+    gauges.each("raft_log_used", "Used space in the Raft log", bytes(), "partition", &raft, |m| {
         voter(m.log_used_bytes)
     });
-    gauges.each("raft_log_size", "Bytes of the log", bytes(), "partition", &raft, |m| voter(m.log_bytes));
-    gauges.each("volumes", "Volumes, mounted or not", None, "partition", &raft, |m| voter(m.volumes));
-    gauges.each("volumes_deleted", "Deleted volumes that still take space", None, "partition", &raft, |m| {
+    gauges.each("raft_log_size", "Size of the Raft log", bytes(), "partition", &raft, |m| voter(m.log_bytes));
+    gauges
+        .each("volumes", "Number of volumes, mounted or not", None, "partition", &raft, |m| voter(m.volumes));
+    gauges.each("volumes_deleted", "Deleted volumes that still use space", None, "partition", &raft, |m| {
         voter(m.volumes_deleted)
     });
     counters(&mut registry, report);
-    registry.register("starts", "How often the data directory was started", ConstCounter::new(report.starts));
+    registry.register(
+        "starts",
+        "Number of starts with this data directory",
+        ConstCounter::new(report.starts),
+    );
     let ready = Gauge::<i64>::default();
     ready.set(i64::from(report.state == UpState::Ready));
-    registry.register("ready", "1 if the mount can be used and written", ready);
+    registry.register("ready", "1 if the process is ready for reads and writes", ready);
     registry
 }
 
@@ -301,36 +324,36 @@ fn counters(registry: &mut Registry, report: &Report) {
             }
         };
     let refused = report.refused.iter().map(|(why, count)| (why.clone(), *count)).collect();
-    let help = "Connections and calls of other nodes that were refused";
+    let help = "Connections and calls from other nodes that were refused";
     counter("rpc_refused", help, None, "reason", refused);
     let mounts = |count: fn(&MountReport) -> u64| {
         report.mounts.iter().map(|mount| (mount.volume.clone(), count(mount))).collect()
     };
-    counter("client_failed_flushes", "Flushes that failed", None, "volume", mounts(|m| m.flush_failures));
-    let help = "Files whose accepted data was lost";
+    counter("client_failed_flushes", "Failed flushes", None, "volume", mounts(|m| m.flush_failures));
+    let help = "Files that lost unflushed writes";
     counter("client_lost_files", help, None, "volume", mounts(|m| m.lost));
-    let help = "Bytes that compaction wrote anew";
+    let help = "Bytes rewritten by compaction";
     counter("client_compacted", help, Some(Unit::Bytes), "volume", mounts(|m| m.compacted_bytes));
     let passes = report.scrub.iter().map(|scrub| ("0".to_string(), scrub.passes)).collect();
-    counter("scrub_finished_passes", "Passes over all stored bytes", None, "node", passes);
+    counter("scrub_finished_passes", "Completed scrub passes", None, "node", passes);
     let data = |count: u64| vec![("all".to_string(), count)];
     counter(
         "data_found_bad_copies",
-        "Bad copies found since the start",
+        "Bad copies found since startup",
         None,
         "groups",
         data(report.data.bad_copies),
     );
     counter(
         "data_replaced_bad_copies",
-        "Bad copies replaced since the start",
+        "Bad copies repaired since startup",
         None,
         "groups",
         data(report.data.repaired),
     );
     counter(
         "data_freed_extents",
-        "Dead extents freed since the start",
+        "Unreferenced extents freed since startup",
         None,
         "groups",
         data(report.data.reclaimed),
@@ -340,19 +363,19 @@ fn counters(registry: &mut Registry, report: &Report) {
     };
     counter(
         "raft_applied_entries",
-        "Log entries that are in the rows",
+        "Log entries applied to the metadata",
         None,
         "partition",
         raft(|m| m.applied),
     );
     counter(
         "raft_synced_entries",
-        "Log entries that are durable in the rows",
+        "Applied log entries synced to disk",
         None,
         "partition",
         raft(|m| m.synced),
     );
-    let help = "Sessions that were ended for a node that was gone, or by hand";
+    let help = "Sessions fenced after a node failure or evicted manually";
     counter("sessions_fenced", help, None, "partition", raft(|m| m.fenced_sessions));
 }
 
