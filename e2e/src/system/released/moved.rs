@@ -1,4 +1,4 @@
-//! Migration from one machine to a cluster (docs/operate/nodes-and-disks.md): what `holdfast up` has written is served
+//! Migration from one machine to a cluster (docs/install/one-machine.md): what `holdfast up` has written is served
 //! by processes of their own for metadata, disks and mounts.
 
 use std::fs::File;
