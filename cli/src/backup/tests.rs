@@ -10,7 +10,7 @@ fn only_a_whole_backup_gets_its_name_and_nothing_else_is_replaced() {
     let target = Target::check(&file).expect("nothing is there");
     target.write(|out| Ok(out.write_all(b"HFMBKP01 and then nothing")?)).expect("written");
     let why = format!("{:#}", target.finish().expect_err("it is not whole"));
-    assert!(why.contains("cut off"), "{why}");
+    assert!(why.contains("is truncated"), "{why}");
     drop(target);
     assert_eq!(fs::read_dir(tmp.path()).expect("listed").count(), 0, "nothing is left of it");
 

@@ -75,10 +75,10 @@ pub enum AcceptError {
     #[error("the arena is full")]
     ArenaFull,
     /// A record holds 1 byte to 1 MiB, and no more than a chunk.
-    #[error("record length {0} is out of range (1 byte to a chunk)")]
+    #[error("record length {0} is out of range (1 byte to one chunk)")]
     Length(usize),
     /// It reaches over the largest offset of a file, 2^63 - 1.
-    #[error("write offset {0} is out of range (its end is over 2^63 - 1)")]
+    #[error("write offset {0} is out of range (the write must end at or before 2^63 - 1)")]
     Offset(u64),
     /// There is no memory for it, although the arena has room.
     #[error(transparent)]

@@ -29,7 +29,7 @@ pub struct Entry<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AppendError {
     /// There is no room until entries are acked and answered.
-    #[error("the journal is full")]
+    #[error("the command journal is full")]
     Full,
     /// There is no memory for it.
     #[error(transparent)]

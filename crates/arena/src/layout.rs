@@ -69,16 +69,16 @@ pub(crate) struct Geometry {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LayoutError {
     /// It does not begin as an arena does.
-    #[error("the memory has no arena header")]
+    #[error("the shared memory has no arena header")]
     NotAnArena,
     /// Another release made it.
-    #[error("the arena has version {0}, this release reads version {VERSION}")]
+    #[error("unsupported arena version {0} (this release reads version {VERSION})")]
     Version(u32),
     /// The header does not match its checksum.
-    #[error("the arena's header is damaged")]
+    #[error("the arena header is corrupt")]
     Damaged,
     /// A reserved field is in use, or sizes and places do not fit one another.
-    #[error("a field of the arena's header is out of range")]
+    #[error("a field of the arena header is out of range")]
     Unknown,
 }
 

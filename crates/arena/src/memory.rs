@@ -9,7 +9,7 @@ use rustix::io::Errno;
 
 /// The kernel refused an operation on the arena's memory: there is none left, or the descriptor is not what it was.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{op} of the arena's memory failed: {errno}")]
+#[error("{op} on the arena's memory failed: {errno}")]
 pub struct MemoryFailed {
     /// `creation`, `read`, `write` or `freeing`.
     pub op: &'static str,

@@ -25,7 +25,7 @@ pub enum RecoverError {
     Layout(#[from] LayoutError),
     /// An entry, a mark or the slot of the journal is not what was written: what lies behind it cannot be found, and an
     /// order with a gap is none.
-    #[error("the arena's journal is damaged at {at:#x}")]
+    #[error("the arena's command journal is corrupt at offset {at:#x}")]
     JournalDamaged {
         /// Where in the arena, in bytes.
         at: u64,

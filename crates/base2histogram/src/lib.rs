@@ -97,7 +97,7 @@ pub struct PercentileStats {
 impl fmt::Display for PercentileStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let PercentileStats { samples, p50, p99, .. } = self;
-        write!(f, "{samples} values, median {p50}, 99 % below {p99}")
+        write!(f, "{samples} samples, median {p50}, p99 {p99}")
     }
 }
 
@@ -147,6 +147,6 @@ mod tests {
         let stats = values.percentile_stats();
         assert_eq!((stats.samples, stats.p10, stats.p50, stats.p99, stats.p99_9), (100, 0, 4, 4, 1 << 63));
         let chart = AsciiChart::new().add("sizes", values).to_string();
-        assert_eq!(chart, "sizes: 100 values, median 4, 99 % below 4\n");
+        assert_eq!(chart, "sizes: 100 samples, median 4, p99 4\n");
     }
 }

@@ -39,8 +39,8 @@ impl Served {
         stop: &AtomicBool,
     ) -> Result<Served, BenchError> {
         let system = |what: &str| BenchError::system(format!("{what} {who}"));
-        std::fs::create_dir_all(mount).map_err(system("make the mount point of"))?;
-        let errors = std::fs::File::create(log).map_err(system("make the log of"))?;
+        std::fs::create_dir_all(mount).map_err(system("create the mount point for"))?;
+        let errors = std::fs::File::create(log).map_err(system("create the log file for"))?;
         // A group of its own: Ctrl-C is for us, and we stop everything in order.
         let mut child = command
             .process_group(0)
@@ -68,8 +68,10 @@ impl Served {
                     return Err(BenchError::Stopped);
                 }
                 Err(RecvTimeoutError::Timeout) if began.elapsed() < PATIENCE => {}
-                Err(RecvTimeoutError::Timeout) => return Err(served.not_started(log, "it took too long")),
-                Err(RecvTimeoutError::Disconnected) => return Err(served.not_started(log, "it ended")),
+                Err(RecvTimeoutError::Timeout) => return Err(served.not_started(log, "timed out")),
+                Err(RecvTimeoutError::Disconnected) => {
+                    return Err(served.not_started(log, "the process exited"));
+                }
             }
         }
     }

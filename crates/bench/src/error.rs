@@ -9,7 +9,7 @@ use types::ByteSize;
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
     /// A row was asked for that does not exist.
-    #[error("there is no row '{name}'; there are {}", .rows.join(", "))]
+    #[error("unknown benchmark '{name}'; choose from {}", .rows.join(", "))]
     UnknownRow {
         /// What was asked for.
         name: String,
@@ -17,7 +17,7 @@ pub enum BenchError {
         rows: Vec<&'static str>,
     },
     /// The directory cannot be used.
-    #[error("{} is not a directory; give {option} one that exists", .dir.display())]
+    #[error("{} is not a directory; set {option} to an existing directory", .dir.display())]
     NotADirectory {
         /// Which.
         dir: PathBuf,
@@ -25,12 +25,12 @@ pub enum BenchError {
         option: &'static str,
     },
     /// Nothing is mounted where a mount was expected.
-    #[error("nothing is mounted on {}; give --mount the mount point of a running `holdfast up`, or leave it out", .0.display())]
+    #[error("nothing is mounted on {}; set --mount to the mount point of a running `holdfast up`, or omit it", .0.display())]
     NotMounted(PathBuf),
     /// There is too little room.
     #[error(
-        "the benchmark needs up to {needed} in {}, whose filesystem has {free} free; free some, choose another --dir, or \
-         measure less with --quick or --only", .dir.display()
+        "the benchmark needs up to {needed} in {}, but only {free} is free; free up space, choose another \
+         --dir, or use --quick or --only", .dir.display()
     )]
     NoRoom {
         /// Where.
@@ -42,7 +42,7 @@ pub enum BenchError {
     },
     /// There is too little memory for the filesystem that keeps everything there.
     #[error(
-        "the memory floor needs up to {needed} of memory and {free} are available; measure less with --quick or --only"
+        "the memory floor benchmark needs up to {needed} of memory, but only {free} is available; use --quick or --only"
     )]
     NoMemory {
         /// How much it takes at most.
@@ -59,7 +59,7 @@ pub enum BenchError {
         why: String,
     },
     /// A row's work failed.
-    #[error("{row} on {who} failed")]
+    #[error("benchmark {row} failed on {who}")]
     Row {
         /// Which row.
         row: &'static str,
@@ -79,7 +79,7 @@ pub enum BenchError {
         source: io::Error,
     },
     /// It was asked to stop.
-    #[error("interrupted; what it had made is removed")]
+    #[error("interrupted; the benchmark's files were removed")]
     Stopped,
 }
 

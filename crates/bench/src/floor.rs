@@ -49,7 +49,7 @@ pub enum FloorError {
         source: io::Error,
     },
     /// Standard input or output failed.
-    #[error("standard input or output failed")]
+    #[error("cannot read standard input or write standard output")]
     Standard(#[source] io::Error),
 }
 

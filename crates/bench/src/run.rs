@@ -106,18 +106,19 @@ impl Plan {
         let dir = self.options.dir.display();
         let mount = match &self.options.mount {
             Some(mount) => format!("the volume mounted on {}", mount.display()),
-            None => format!("a new volume with a disk of {}", space::disk_bytes(&self.rows, &self.scale)),
+            None => format!("a new volume on a {} disk", space::disk_bytes(&self.rows, &self.scale)),
         };
         if let Some(other) = &self.options.against {
             let each = space::largest(&self.rows, &self.scale, Subject::Mount);
             let other = other.display();
             return format!(
-                "measures {mount} beside {other}; writes up to {} in each of them, and removes it at the end",
+                "comparing {mount} with {other}; this writes up to {} to each and removes the files afterwards",
                 ByteSize(each)
             );
         }
         format!(
-            "measures {mount}; takes up to {} in {dir} (filesystem {}) and {} of memory, and removes it at the end",
+            "benchmarking {mount}; this uses up to {} in {dir} (filesystem {}) and {} of memory, and \
+             removes the files afterwards",
             self.needed, self.machine.filesystem, self.memory
         )
     }

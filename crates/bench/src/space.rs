@@ -47,7 +47,7 @@ pub(crate) fn memory_needed(rows: &[&Row], scale: &Scale, subjects: &[Subject]) 
 pub(crate) fn free(dir: &Path) -> Result<ByteSize, BenchError> {
     let found = rustix::fs::statvfs(dir);
     let found = found.map_err(|error| {
-        BenchError::system(format!("ask how much is free at {}", dir.display()))(error.into())
+        BenchError::system(format!("get the free space of {}", dir.display()))(error.into())
     })?;
     Ok(ByteSize(found.f_bavail.saturating_mul(found.f_frsize)))
 }

@@ -126,7 +126,7 @@ impl Stage {
 }
 
 fn making(dir: &Path) -> impl FnOnce(std::io::Error) -> BenchError + use<> {
-    BenchError::system(format!("make {}", dir.display()))
+    BenchError::system(format!("create {}", dir.display()))
 }
 
 impl Drop for Stage {
@@ -140,7 +140,7 @@ impl Drop for Stage {
         if let Some(root) = self.made.first() {
             // Nothing is removed through a mount that did not go away.
             if below.iter().any(|name| is_mount_point(&root.join(name))) {
-                eprintln!("{} is left behind: something in it is still mounted", root.display());
+                eprintln!("cannot remove {}: it still contains a mount", root.display());
             } else {
                 remove(root);
             }
@@ -150,6 +150,6 @@ impl Drop for Stage {
 
 fn remove(dir: &Path) {
     if let Err(error) = std::fs::remove_dir_all(dir) {
-        eprintln!("{} is left behind: {error}", dir.display());
+        eprintln!("cannot remove {}: {error}", dir.display());
     }
 }

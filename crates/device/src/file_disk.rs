@@ -98,7 +98,7 @@ impl Shared {
                 op = request.name(),
                 at = request.at,
                 ?result,
-                "the disk is poisoned: it failed a write"
+                "a write or flush failed; the disk is now marked as failed"
             );
         }
         // What succeeded beside a failure proves nothing.
@@ -152,7 +152,7 @@ impl FileDisk {
             Backend::IoUring => Some(Ring::start(Arc::clone(&shared))?),
             Backend::Auto => Ring::start(Arc::clone(&shared))
                 .inspect_err(|error| {
-                    tracing::info!(%error, "io_uring is not to be had here: threads serve the disk");
+                    tracing::info!(%error, "io_uring is unavailable; using threads for disk I/O");
                 })
                 .ok(),
         };
@@ -299,7 +299,7 @@ impl BlockDev for FileDisk {
         match reserving {
             Ok(_) => answer,
             Err(error) => {
-                tracing::warn!(%error, "no thread could be started to reserve room");
+                tracing::warn!(%error, "cannot start a thread to preallocate disk space");
                 ready(Ok(false))
             }
         }

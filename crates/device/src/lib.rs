@@ -86,7 +86,7 @@ pub enum IoClass {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum IoError {
     /// The disk answered with an error.
-    #[error("{op} of {len} bytes at {at} failed: {errno}")]
+    #[error("{op} of {len} bytes at offset {at} failed: {errno}")]
     Failed {
         /// `read`, `write`, `flush` or `reserve`.
         op: &'static str,
@@ -98,7 +98,7 @@ pub enum IoError {
         errno: types::Errno,
     },
     /// Offset, length or buffer are not aligned to blocks, or reach over the end of the disk.
-    #[error("an operation of {len} bytes at {at} does not fit the disk")]
+    #[error("I/O of {len} bytes at offset {at} is unaligned or past the end of the disk")]
     Misfit {
         /// Where.
         at: u64,
@@ -106,7 +106,7 @@ pub enum IoError {
         len: u64,
     },
     /// The disk was lost: poisoned by an earlier failure, closed, or cut off by a simulated power cut.
-    #[error("the disk is gone")]
+    #[error("the disk is unavailable")]
     Gone,
 }
 

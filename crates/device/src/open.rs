@@ -50,7 +50,7 @@ pub enum OpenError {
         path: PathBuf,
     },
     /// We may not read and write it.
-    #[error("{} may not be read and written by this user", .path.display())]
+    #[error("this user has no permission to read and write {}", .path.display())]
     Permission {
         /// The path.
         path: PathBuf,
@@ -62,7 +62,7 @@ pub enum OpenError {
         path: PathBuf,
     },
     /// It is smaller than [`OpenOptions::min_bytes`].
-    #[error("{} has {bytes}, but a disk needs at least {needed}", .path.display())]
+    #[error("{} is too small: its size is {bytes}, but a disk needs at least {needed}", .path.display())]
     TooSmall {
         /// The path.
         path: PathBuf,
@@ -72,13 +72,13 @@ pub enum OpenError {
         needed: ByteSize,
     },
     /// The path was replaced between two looks at it.
-    #[error("{} was replaced while it was opened", .path.display())]
+    #[error("{} was replaced while it was being opened", .path.display())]
     Replaced {
         /// The path.
         path: PathBuf,
     },
     /// The filesystem has no room to grow the file.
-    #[error("the filesystem of {} has no room for {needed} more", .path.display())]
+    #[error("cannot grow {} by {needed}: not enough space on its filesystem", .path.display())]
     NoSpace {
         /// The path.
         path: PathBuf,
@@ -86,7 +86,7 @@ pub enum OpenError {
         needed: ByteSize,
     },
     /// The backend that was asked for is not to be had (seccomp, `kernel.io_uring_disabled`, limits).
-    #[error("{}: the disk's queue could not be set up", .path.display())]
+    #[error("{}: cannot set up the I/O queue", .path.display())]
     Backend {
         /// The path.
         path: PathBuf,
@@ -123,13 +123,13 @@ impl OpenError {
 #[derive(Debug, thiserror::Error)]
 pub enum CreateError {
     /// Something is there already; it was not touched.
-    #[error("{} exists already", .path.display())]
+    #[error("{} already exists", .path.display())]
     Exists {
         /// The path.
         path: PathBuf,
     },
     /// The filesystem cannot hold it.
-    #[error("the filesystem of {} has no room for a disk of {needed}: {free} are free", .path.display())]
+    #[error("not enough space to create {}: the disk needs {needed}, but only {free} is free", .path.display())]
     NoSpace {
         /// The path.
         path: PathBuf,
@@ -204,7 +204,7 @@ fn create(
             let (needed, free) = (ByteSize(bytes), ByteSize(free_near(path)));
             return CreateError::NoSpace { path: path.to_path_buf(), needed, free };
         }
-        fail("reserve its space")(error)
+        fail("preallocate space")(error)
     })
 }
 
@@ -225,7 +225,7 @@ pub fn grow_disk_file(path: &Path, bytes: u64) -> Result<(), OpenError> {
     let reserved = reserved_end(&file, &(0..before));
     let reserved = reserved.map_err(|source| OpenError::Io {
         path: path.to_path_buf(),
-        doing: "find what is reserved",
+        doing: "find the allocated ranges",
         source,
     })?;
     reserve(&file, reserved..bytes).and_then(|()| file.sync_all()).map_err(|source| {
@@ -269,7 +269,7 @@ fn claim_now(path: &Path) -> Result<(File, u64), OpenError> {
     }
     let bytes = file.seek(SeekFrom::End(0)).map_err(|source| OpenError::Io {
         path: path.to_path_buf(),
-        doing: "find the size",
+        doing: "get the size",
         source,
     })?;
     Ok((file, bytes - bytes % BLOCK))
@@ -306,7 +306,7 @@ fn overwrite_in_place(file: &File) {
     let flagged = rustix::fs::ioctl_getflags(file)
         .and_then(|flags| rustix::fs::ioctl_setflags(file, flags | IFlags::NOCOW));
     // Other filesystems do not know the flag, and overwrite in place anyway.
-    tracing::debug!(?flagged, "a disk file is to be overwritten in place");
+    tracing::debug!(?flagged, "requested in-place overwrites for a disk file");
 }
 
 fn sync_parent(path: &Path) -> std::io::Result<()> {

@@ -159,7 +159,7 @@ impl Core {
 
     /// The ring does not work any more. Buffers that the kernel may still use are never freed.
     fn give_up(&self, mut in_flight: MutexGuard<'_, InFlight>, error: &std::io::Error) {
-        tracing::error!(%error, "the disk is poisoned: its ring failed");
+        tracing::error!(%error, "io_uring failed; the disk is now marked as failed");
         self.shared.poison();
         in_flight.broken = true;
         let stuck: Vec<Flying> = in_flight.slots.drain(..).flatten().collect();

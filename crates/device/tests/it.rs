@@ -21,7 +21,7 @@ fn backends() -> Vec<Backend> {
     match open_disk(&path, options(Backend::IoUring)) {
         Ok(_) => vec![Backend::IoUring, Backend::Threads],
         Err(OpenError::Backend { source, .. }) => {
-            eprintln!("io_uring is not to be had here: {source}");
+            eprintln!("io_uring is unavailable: {source}");
             vec![Backend::Threads]
         }
         Err(error) => panic!("{error}"),
@@ -257,7 +257,12 @@ fn what_is_no_disk_is_refused_by_name() {
     std::fs::write(at("small"), [0; 8192]).expect("a file");
     let error = open(&at("small")).expect_err("small");
     assert!(matches!(error, OpenError::TooSmall { .. }));
-    assert!(error.to_string().ends_with("small has 8.0 KiB, but a disk needs at least 1.0 MiB"), "{error}");
+    assert!(
+        error
+            .to_string()
+            .ends_with("small is too small: its size is 8.0 KiB, but a disk needs at least 1.0 MiB"),
+        "{error}"
+    );
     std::fs::write(at("odd"), vec![0; MIB as usize + 100]).expect("a file");
     let odd = open_disk(&at("odd"), OpenOptions::default()).expect("open");
     assert_eq!(odd.geometry().bytes, MIB, "a part of a block is not used");

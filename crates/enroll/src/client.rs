@@ -39,9 +39,9 @@ pub struct Enrollment {
 enum EnrollError {
     #[error("cannot {doing}: {why}")]
     Files { doing: String, why: std::io::Error },
-    #[error("the operator at {at} does not answer: {why}")]
+    #[error("cannot reach the operator at {at}: {why}")]
     Silent { at: String, why: String },
-    #[error("the operator refuses a certificate: {0}")]
+    #[error("the operator refused to issue a certificate: {0}")]
     Refused(String),
     #[error(transparent)]
     Identity(Box<dyn std::error::Error + Send + Sync>),
@@ -69,7 +69,7 @@ impl Enrollment {
             if !self.has(LEFT_MIN)
                 && let Err(error) = self.renew().await
             {
-                tracing::warn!(%error, "renewing the certificate failed and is retried");
+                tracing::warn!(%error, "cannot renew the certificate; retrying");
             }
             sleep(LOOK).await;
         }
@@ -106,7 +106,7 @@ impl Enrollment {
                 let made = std::os::unix::fs::DirBuilderExt::mode(&mut std::fs::DirBuilder::new(), 0o700)
                     .recursive(true)
                     .create(&self.certs);
-                let doing = || format!("make {}", self.certs.display());
+                let doing = || format!("create {}", self.certs.display());
                 made.map_err(|why| EnrollError::Files { doing: doing(), why })?;
                 newcomer.with(certificate).save(&self.certs).map_err(|why| EnrollError::Identity(why.into()))
             }

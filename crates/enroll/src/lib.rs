@@ -55,7 +55,7 @@ async fn read<T: serde::de::DeserializeOwned>(stream: &mut (impl AsyncRead + Unp
     let mut bytes = Vec::new();
     stream.take(DOCUMENT_MAX + 1).read_to_end(&mut bytes).await?;
     if bytes.len() as u64 > DOCUMENT_MAX {
-        return Err(io::Error::other(format!("the message is over {DOCUMENT_MAX} bytes long")));
+        return Err(io::Error::other(format!("the message exceeds {DOCUMENT_MAX} bytes")));
     }
     Ok(serde_json::from_slice(&bytes)?)
 }

@@ -35,7 +35,7 @@ pub async fn serve(listener: TcpListener, who: Arc<Credentials>, signer: Arc<dyn
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::warn!(%error, "a connection could not be accepted");
+                tracing::warn!(%error, "cannot accept a connection");
                 sleep(Duration::from_millis(100)).await;
                 continue;
             }
@@ -44,8 +44,8 @@ pub async fn serve(listener: TcpListener, who: Arc<Credentials>, signer: Arc<dyn
         tokio::spawn(async move {
             match timeout(EXCHANGE_MAX, answer(stream, &who, signer.as_ref())).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::debug!(%error, "a request for a certificate failed"),
-                Err(_) => tracing::debug!("a request for a certificate timed out"),
+                Ok(Err(error)) => tracing::debug!(%error, "a certificate request failed"),
+                Err(_) => tracing::debug!("a certificate request timed out"),
             }
             drop(place);
         });

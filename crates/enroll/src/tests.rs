@@ -88,7 +88,10 @@ async fn silent_and_oversized_requests_delay_no_other() {
     let _ = noisy.read_to_end(&mut rest).await;
     let (_dir, bad) = pod(&certificate, "Not A Node", &at);
     let refused = bad.renew_once().await.unwrap_err();
-    assert!(refused.contains("refuses a certificate") && refused.contains("Not A Node"), "{refused}");
+    assert!(
+        refused.contains("refused to issue a certificate") && refused.contains("Not A Node"),
+        "{refused}"
+    );
     assert!(!bad.certs.exists());
     let (_dir, good) = pod(&certificate, "node-1", &at);
     soon(good.ready()).await;

@@ -26,16 +26,16 @@ pub enum SealError {
     #[error("extent length {0} is out of range (1 byte to 1 MiB)")]
     Length(usize),
     /// No group has room for it.
-    #[error("no group has space for an extent of {0} bytes")]
+    #[error("no placement group has space for an extent of {0} bytes")]
     NoSpace(u32),
     /// Too many disks are away: no group has as many slots as it must have to be written.
-    #[error("no group has enough disks to be written")]
+    #[error("no placement group has enough available disks to accept writes")]
     NoGroup,
     /// The session has used up its extent ids.
-    #[error("the session has no extent ids left: mount again")]
+    #[error("the session has run out of extent IDs; remount the volume")]
     NoIds,
     /// No group could take it, and at least one for another reason than space.
-    #[error("no group could take extent {extent}; the last to fail was group {group}")]
+    #[error("cannot write extent {extent} to any placement group; the last attempt was on group {group}")]
     Put {
         /// The extent, given up now.
         extent: ExtentId,
@@ -50,7 +50,7 @@ pub enum SealError {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReadExtentError {
     /// The range is not within the extent.
-    #[error("range {from} to {to} is outside of extent {extent}")]
+    #[error("range {from} to {to} is outside extent {extent}")]
     OutOfRange {
         /// Which extent.
         extent: ExtentId,
@@ -60,7 +60,7 @@ pub enum ReadExtentError {
         to: u32,
     },
     /// The group is not known here.
-    #[error("extent {extent} is in group {group}, which is not known here")]
+    #[error("extent {extent} is in unknown placement group {group}")]
     UnknownGroup {
         /// Which extent.
         extent: ExtentId,
@@ -68,7 +68,7 @@ pub enum ReadExtentError {
         group: GroupId,
     },
     /// The row names a way of storing that this release does not know.
-    #[error("extent {extent} is stored with codec {codec}, which this release does not know")]
+    #[error("extent {extent} uses codec {codec}, which this release does not support")]
     UnknownCodec {
         /// Which extent.
         extent: ExtentId,
@@ -76,7 +76,7 @@ pub enum ReadExtentError {
         codec: u32,
     },
     /// No slot holds the bytes that were written: rotten, of another length, of another content, or not there at all.
-    #[error("extent {extent} is damaged at byte {at} of its stored bytes")]
+    #[error("extent {extent} is corrupt at stored byte {at}")]
     Damaged {
         /// Which extent.
         extent: ExtentId,
@@ -86,7 +86,7 @@ pub enum ReadExtentError {
         source: Option<ReadError>,
     },
     /// No slot could be read because of its disk.
-    #[error("extent {extent} cannot be read")]
+    #[error("cannot read extent {extent}")]
     Io {
         /// Which extent.
         extent: ExtentId,
@@ -257,7 +257,7 @@ impl Extents {
         if slot.store.as_ref().is_none_or(|store| store.has_failed()) {
             return;
         }
-        tracing::warn!(extent = %row.id, disk = %slot.disk, %error, "a copy is bad, another one served");
+        tracing::warn!(extent = %row.id, disk = %slot.disk, %error, "found a bad copy; read another copy instead");
         self.placement.bad_copy(BadCopy { row: *row, index, disk: slot.disk });
     }
 

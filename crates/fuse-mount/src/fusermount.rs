@@ -38,7 +38,7 @@ pub(crate) fn mount(dir: &Path, source: &str) -> Result<OwnedFd, MountError> {
     // The program has ended, so what it sent is there and this cannot block.
     receive(&ours)
         .map_err(system(dir, "recvmsg(2)"))?
-        .ok_or_else(|| refused("it sent no descriptor".to_string()))
+        .ok_or_else(|| refused("it returned no file descriptor".to_string()))
 }
 
 fn receive(socket: &OwnedFd) -> io::Result<Option<OwnedFd>> {

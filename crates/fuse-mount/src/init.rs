@@ -166,10 +166,10 @@ pub enum InitError {
     #[error("the kernel's first request is not FUSE_INIT")]
     NotInit,
     /// The major version of the protocol is not 7.
-    #[error("this kernel speaks version {0}.{1} of the FUSE protocol; version 7 is needed")]
+    #[error("unsupported FUSE protocol version {0}.{1} in the kernel (version 7 is required)")]
     Version(u32, u32),
     /// The kernel is too old: it lacks flags that are needed.
-    #[error("this kernel's FUSE lacks {}; Linux 5.12 and later have it", names_of(*.0))]
+    #[error("the kernel's FUSE lacks {}; use Linux 5.12 or later", names_of(*.0))]
     Lacks(u64),
 }
 

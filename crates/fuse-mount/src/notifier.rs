@@ -18,7 +18,7 @@ const CLONE: rustix::ioctl::Opcode = rustix::ioctl::opcode::read::<u32>(229, 0);
 /// This process has no descriptor left.
 pub fn notifier(device: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     clone_of(device).or_else(|error| {
-        tracing::debug!(%error, "the FUSE device cannot be cloned");
+        tracing::debug!(%error, "cannot clone the FUSE device");
         device.try_clone_to_owned()
     })
 }

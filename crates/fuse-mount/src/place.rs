@@ -24,7 +24,7 @@ pub enum MountError {
     #[error("the mount point {} does not exist; create it with: mkdir -p {}", .0.display(), .0.display())]
     NoMountPoint(PathBuf),
     /// The mount point is no directory.
-    #[error("the mount point {} is not a directory; choose or create one", .0.display())]
+    #[error("the mount point {} is not a directory; choose a directory", .0.display())]
     NotADirectory(PathBuf),
     /// Something is mounted there.
     #[error("{} is in use: {what} is mounted there; unmount it or choose another directory", .dir.display())]
@@ -36,8 +36,8 @@ pub enum MountError {
     },
     /// A mount of Holdfast is there that hangs: its process neither answers nor is dead.
     #[error(
-        "a mount of Holdfast on {} does not answer; wait for the process that serves it, or if there is none, end it with: \
-         umount -f {}", .0.display(), .0.display()
+        "the Holdfast mount on {} is not responding; wait for the process that serves it or, if that \
+         process is gone, run: umount -f {}", .0.display(), .0.display()
     )]
     Silent(PathBuf),
     /// There is no /dev/fuse.
@@ -47,16 +47,18 @@ pub enum MountError {
     )]
     NoFuseDevice(#[source] io::Error),
     /// This user has no permission for it.
-    #[error("this user may not open /dev/fuse; allow it (chmod 0666 /dev/fuse), or run as root")]
+    #[error(
+        "this user has no permission to open /dev/fuse; grant access (chmod 0666 /dev/fuse), or run as root"
+    )]
     DeviceRefused,
     /// This process may not mount.
     #[error(
-        "this process may not mount: it is root without CAP_SYS_ADMIN; run it with that capability (in a container: \
-         --cap-add SYS_ADMIN)"
+        "cannot mount: this process runs as root but lacks CAP_SYS_ADMIN; add that capability (in a \
+         container: --cap-add SYS_ADMIN)"
     )]
     NotPermitted,
     /// A user's mounts need the set-uid helper.
-    #[error("mounting as a user needs fusermount3; install the package fuse3, or run as root")]
+    #[error("mounting without root requires fusermount3; install the fuse3 package, or run as root")]
     NoFusermount(#[source] io::Error),
     /// The set-uid helper refused.
     #[error("fusermount3 could not mount {}: {message}", .dir.display())]
@@ -70,7 +72,7 @@ pub enum MountError {
     #[error(transparent)]
     Init(#[from] InitError),
     /// A library could not begin the protocol.
-    #[error("the kernel's FUSE connection could not be opened")]
+    #[error("cannot initialize the FUSE connection")]
     Handshake(#[source] io::Error),
     /// Another system call failed.
     #[error("cannot mount {}: {call} failed", .dir.display())]
@@ -207,7 +209,7 @@ fn mount_or_replace(dir: &Path, source: &str) -> Result<OwnedFd, MountError> {
                 return Ok(device);
             }
             Err(error) => {
-                tracing::debug!(dir = %dir.display(), %error, "a dead mount cannot be replaced in place")
+                tracing::debug!(dir = %dir.display(), %error, "cannot replace a stale mount in place")
             }
         }
         point::clear(dir, Way::Privileged, 0)?;
@@ -239,7 +241,7 @@ impl MountPoint {
     /// Detaches a mount that cannot be used; an error is only logged.
     pub fn give_up(&self) {
         if let Err(error) = self.unmount(true) {
-            tracing::warn!(dir = %self.dir.display(), %error, "a mount that failed could not be detached");
+            tracing::warn!(dir = %self.dir.display(), %error, "cannot detach a failed mount");
         }
     }
 

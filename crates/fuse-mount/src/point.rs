@@ -101,7 +101,7 @@ pub(crate) fn clear(dir: &Path, way: Way, left: usize) -> Result<(), MountError>
             Way::Privileged => privileged::unmount(dir, true),
             Way::Fusermount => fusermount::unmount(dir, true),
         };
-        detached.map_err(system(dir, "detaching a dead mount"))?;
+        detached.map_err(system(dir, "detaching a stale mount"))?;
         tell_detached(dir);
     }
     let what = top(dir)?.map_or_else(String::new, |row| row.describe());
@@ -109,7 +109,7 @@ pub(crate) fn clear(dir: &Path, way: Way, left: usize) -> Result<(), MountError>
 }
 
 pub(crate) fn tell_detached(dir: &Path) {
-    tracing::info!(dir = %dir.display(), "detached a mount whose process is gone");
+    tracing::info!(dir = %dir.display(), "detached a stale mount");
 }
 
 /// Whether the mount on `dir` answers that its server is gone for good. Blocks for two seconds if it does not answer.

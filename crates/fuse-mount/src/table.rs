@@ -35,7 +35,7 @@ pub fn rows() -> io::Result<Vec<Row>> {
 pub fn mount_of(file: BorrowedFd<'_>) -> io::Result<u64> {
     let info = std::fs::read_to_string(format!("/proc/thread-self/fdinfo/{}", file.as_raw_fd()))?;
     let number = info.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
-    number.ok_or_else(|| io::Error::other("/proc/thread-self/fdinfo names no mount"))
+    number.ok_or_else(|| io::Error::other("/proc/thread-self/fdinfo contains no mount ID"))
 }
 
 fn parse(line: &[u8]) -> Option<Row> {

@@ -37,7 +37,7 @@ pub(crate) fn mismatch(outcome: &Outcome) -> Errno {
         Outcome::Names(_) => "Names",
         Outcome::Lock(_) => "Lock",
     };
-    tracing::error!(outcome = kind, "an operation was answered with an outcome of another kind");
+    tracing::error!(outcome = kind, "an operation returned the wrong type of result");
     Errno::EIO
 }
 

@@ -116,7 +116,7 @@ impl PageCoherence {
     /// Has the kernel drop its pages of a range, for a write that waits for it.
     async fn drop_pages(&self, ino: Ino, offset: u64, len: u64) {
         if tokio::time::timeout(PATIENCE, self.ask(ino, offset..offset + len)).await.is_err() {
-            tracing::warn!(ino = ino.0, "a write ends before the kernel has dropped older pages");
+            tracing::warn!(ino = ino.0, "timed out invalidating the page cache; completing the write anyway");
         }
     }
 
@@ -325,7 +325,7 @@ fn start(device: &Arc<OwnedFd>) -> Option<Sender<Job>> {
     match started {
         Ok(_) => Some(jobs),
         Err(error) => {
-            tracing::error!(%error, "files that are written directly may be read as they were before");
+            tracing::error!(%error, "cannot start page cache invalidation; reads may return stale data after direct writes");
             None
         }
     }

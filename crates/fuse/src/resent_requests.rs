@@ -73,7 +73,7 @@ impl ResentRequests {
         let still: Vec<u64> = running.iter().copied().collect();
         filesystem.resends_ended(&still);
         let came = self.came.load(Ordering::Relaxed);
-        tracing::info!(came, running = still.len(), "all requests have come that come again");
+        tracing::info!(came, running = still.len(), "the kernel has resent all pending requests");
         self.over.store(true, Ordering::Release);
         self.changed.notify_all();
     }

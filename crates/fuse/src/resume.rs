@@ -44,7 +44,7 @@ impl HeldMount {
             (false, true) => Err(ResumeError::NoResend),
             (false, false) => {
                 tracing::warn!(
-                    "{}: should the engine of this mount die, applications wait until it is unmounted",
+                    "{}; if this mount's engine dies, applications will hang until it is unmounted",
                     ResumeError::NoResend
                 );
                 Ok(())
@@ -77,16 +77,14 @@ impl HeldMount {
 #[derive(Debug, thiserror::Error)]
 pub enum ResumeError {
     /// What a dead process had read would never be answered.
-    #[error(
-        "this kernel's FUSE does not send requests again whose reader is gone; Linux 6.9 and later do, and our own channel needs none"
-    )]
+    #[error("the kernel cannot resend FUSE requests after an engine failure (this needs Linux 6.9 or later)")]
     NoResend,
     /// What is kept of requests cannot be read.
-    #[error("the requests that an earlier engine had read cannot be opened")]
+    #[error("cannot open the requests saved by the previous engine")]
     Requests(#[source] io::Error),
     /// The mount was begun by a newer program.
     #[error(
-        "this program does not know all that the mount was begun with; serve it with the one that began it, or a newer one"
+        "the mount uses FUSE features that this release does not support; use the release that mounted it, or a newer one"
     )]
     Disagrees,
     /// A system call on the device failed.

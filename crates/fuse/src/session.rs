@@ -113,7 +113,7 @@ impl Session {
         let mut ended = self.ended.clone();
         match ended.wait_for(Option::is_some).await {
             Ok(ended) => ended.clone().unwrap_or(Ended::Unmounted),
-            Err(_) => Ended::Failed("the thread that serves the mount is gone".to_string()),
+            Err(_) => Ended::Failed("the mount's FUSE thread exited".to_string()),
         }
     }
 

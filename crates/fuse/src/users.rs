@@ -34,9 +34,9 @@ impl fmt::Display for User {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             User::Process { pid, command, path } => {
-                write!(f, "process {pid} ({command}) uses {}", path.display())
+                write!(f, "process {pid} ({command}) is using {}", path.display())
             }
-            User::Mount { path } => write!(f, "something is mounted on {}", path.display()),
+            User::Mount { path } => write!(f, "another filesystem is mounted on {}", path.display()),
         }
     }
 }

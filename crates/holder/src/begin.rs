@@ -79,13 +79,13 @@ pub enum HoldError {
     #[error(transparent)]
     Mount(#[from] MountError),
     /// Another holder is at the same socket. Nothing was done: what is kept, it keeps, and a standby may connect to it.
-    #[error("another holder listens on the same socket")]
+    #[error("another holder is already listening on the socket")]
     AnotherHolds,
     /// No engine came to a holder that wanted to adopt one.
-    #[error("no engine came that serves without its holder")]
+    #[error("no running engine connected to be adopted")]
     NoPeer,
     /// What it is to begin with contradicts itself.
-    #[error("what is to be kept contradicts itself: {0}")]
+    #[error("the holder's initial state is inconsistent: {0}")]
     Start(String),
     /// A system call failed.
     #[error("{call} failed in the holder")]

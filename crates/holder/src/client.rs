@@ -15,22 +15,22 @@ use crate::wire::{BadMessage, Message, Role};
 #[derive(Debug, thiserror::Error)]
 pub enum HolderClientError {
     /// It has closed the socket, most likely because it is dead. What was asked may have been done.
-    #[error("the holder is gone")]
+    #[error("the holder closed the connection")]
     Gone,
     /// Another one has taken its place: connect anew.
-    #[error("another holder has taken the holder's place")]
+    #[error("the holder was replaced by another holder")]
     Succeeded,
     /// It says no.
-    #[error("the holder refuses: {0}")]
+    #[error("the holder refused the request: {0}")]
     Refused(String),
     /// What it says cannot be understood.
-    #[error("the holder's answer cannot be understood")]
+    #[error("cannot decode the holder's response")]
     Bad(#[from] BadMessage),
     /// It says what does not answer the question.
-    #[error("the holder's answer belongs to another question")]
+    #[error("unexpected response from the holder")]
     Unexpected,
     /// A system call failed.
-    #[error("{call} failed on the way to the holder")]
+    #[error("{call} failed on the connection to the holder")]
     System {
         /// What failed.
         call: &'static str,

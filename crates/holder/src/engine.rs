@@ -54,7 +54,7 @@ impl Engine {
             let _ = child.kill().and_then(|()| child.wait());
         })?);
         if let Err(error) = oom::offer_engine(child.id()) {
-            tracing::warn!(%error, "the engine is not the first to end when memory is short");
+            tracing::warn!(%error, "cannot set the engine's OOM score; the OOM killer may pick another process first");
         }
         let engine = Engine {
             pid: Some(child.id()),
@@ -88,21 +88,21 @@ impl Engine {
     /// Ends it. What it was doing is for the next one, as after any death.
     pub(crate) fn kill(&self) {
         if let Err(error) = pidfd_send_signal(self.process.as_ref(), Signal::KILL) {
-            tracing::debug!(pid = self.pid, %error, "the engine could not be killed");
+            tracing::debug!(pid = self.pid, %error, "cannot send SIGKILL to the engine");
         }
     }
 
     /// Asks it to end. One that is dead already needs no asking.
     pub(crate) fn ask_to_end(&self) {
         if let Err(error) = pidfd_send_signal(self.process.as_ref(), Signal::TERM) {
-            tracing::debug!(pid = self.pid, %error, "the engine could not be asked to end");
+            tracing::debug!(pid = self.pid, %error, "cannot send SIGTERM to the engine");
         }
     }
 }
 
 fn open(pid: u32) -> io::Result<OwnedFd> {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
-    let pid = pid.ok_or_else(|| io::Error::other("its process id is not visible here"))?;
+    let pid = pid.ok_or_else(|| io::Error::other("the process ID is not visible in this PID namespace"))?;
     Ok(pidfd_open(pid, PidfdFlags::empty())?)
 }
 

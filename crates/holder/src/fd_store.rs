@@ -25,7 +25,7 @@ pub struct Name(String);
 
 /// Not a name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a descriptor's name has 1 to 64 of a to z, 0 to 9 and -")]
+#[error("a descriptor name must be 1 to 64 characters from a-z, 0-9 and '-'")]
 pub struct NameError;
 
 impl Name {
@@ -93,13 +93,13 @@ pub struct Item {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum KeepError {
     /// It belongs to a mount that is not kept.
-    #[error("there is no mount {0}")]
+    #[error("mount {0} does not exist")]
     NoMount(u32),
     /// Requests in flight belong to it.
     #[error("a mount's device cannot be replaced")]
     DeviceStays,
     /// By another mount.
-    #[error("there is a mount {0} already")]
+    #[error("mount {0} already exists")]
     Taken(u32),
     /// 512 mounts and 4,096 descriptors are.
     #[error("the descriptor store is full")]

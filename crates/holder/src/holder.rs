@@ -57,10 +57,11 @@ pub enum Ended {
 /// serves.
 pub fn hold(options: Options, stop: BorrowedFd<'_>) -> Result<Ended, HoldError> {
     let adj = oom::spare_this_process();
-    tracing::debug!(oom_score_adj = adj, "the holder begins");
+    tracing::debug!(oom_score_adj = adj, "the holder is starting");
     if oom::is_ended_with_others() {
         tracing::warn!(
-            "should memory run short, this process ends with the one that serves, and what was accepted and not stored is lost: memory.oom.group of its control group is 1"
+            "memory.oom.group is 1 in this cgroup: an OOM kill of the engine would also kill the holder \
+             and lose buffered writes"
         );
     }
     run(options, Holder::new, stop)
@@ -80,7 +81,7 @@ pub(crate) fn run(
     };
     // Before the connected peers see the end: a successor listens there then.
     if let Err(error) = std::fs::remove_file(&socket) {
-        tracing::debug!(socket = %socket.display(), %error, "the socket's file stays");
+        tracing::debug!(socket = %socket.display(), %error, "cannot remove the socket file");
     }
     drop(right);
     holder.and(ended)
@@ -184,7 +185,7 @@ impl Holder {
             }
             // Before the wait: a standby that has everything already says nothing more.
             if self.leaving && self.is_followed() {
-                tracing::info!("another standby has the mounts");
+                tracing::info!("handed the mounts over to another standby");
                 return Ok(Ended::HandedOver);
             }
             let happened = self.wait(listener, stop)?;
@@ -193,7 +194,7 @@ impl Holder {
                 self.hear(id, TURN);
             }
             if self.succeeded {
-                tracing::info!("another holder has taken this one's place");
+                tracing::info!("another holder has taken over");
                 return Ok(Ended::Succeeded);
             }
             if self.renewing {
@@ -202,7 +203,7 @@ impl Holder {
             if let Some(next) = &self.next
                 && (happened.next_death || next.until <= Instant::now())
             {
-                self.give_next_up("it did not greet; the old one serves on");
+                self.give_next_up("it did not connect to the holder; the old engine keeps serving");
             }
             if happened.death
                 && let Some(ended) = self.bury()
@@ -267,7 +268,7 @@ impl Holder {
                 let program = self.program.path.display();
                 // The first one serves, or says itself why not.
                 if start > 1 {
-                    tracing::info!(start, %program, pid = engine.pid, "an engine is started");
+                    tracing::info!(start, %program, pid = engine.pid, "started an engine");
                 }
                 let voice = self.add(Peer::new(socket));
                 self.seat(engine, voice);
@@ -275,7 +276,7 @@ impl Holder {
             Err(error) => {
                 let pause = self.pause.next(false, true, Duration::ZERO);
                 let program = self.program.path.display();
-                tracing::error!(start, %program, %error, ?pause, "the engine cannot be started; another try follows");
+                tracing::error!(start, %program, %error, ?pause, "cannot start the engine; retrying");
                 self.due = Some(Instant::now() + pause);
             }
         }
@@ -307,14 +308,14 @@ impl Holder {
         let (pid, served, lived) = (engine.pid, engine.serves, engine.started.elapsed());
         let end = self.end(engine);
         if let Some(last) = self.bye.take() {
-            tracing::debug!(pid, %end, "the engine has ended");
-            self.give_next_up("the one that served has ended for good");
+            tracing::debug!(pid, %end, "the engine exited");
+            self.give_next_up("the old engine has shut down");
             return Some(last.map_or(Ended::Done, Ended::Failed));
         }
         if self.promote_next() {
             return None;
         }
-        self.give_next_up("the one that served has died meanwhile");
+        self.give_next_up("the old engine died during the upgrade");
         if self.stopping && self.hands_over {
             self.leave();
             return None;
@@ -325,11 +326,11 @@ impl Holder {
             true => Duration::ZERO,
             false => self.pause.next(served, end.is_its_own(), lived),
         };
-        tracing::warn!(pid, %end, served, ?lived, ?pause, "the engine died; another one is started");
+        tracing::warn!(pid, %end, served, ?lived, ?pause, "the engine died; restarting it");
         // So that callers of its requests can be killed while no engine serves. The next engine asks once more.
         for (mount, device) in self.kept.devices() {
             if let Err(error) = fuse_mount::ask_for_resend(device.as_fd()) {
-                tracing::debug!(dir = %mount.place.dir.display(), %error, "no requests to take back");
+                tracing::debug!(dir = %mount.place.dir.display(), %error, "cannot ask the kernel to resend pending requests");
             }
         }
         self.due = self.starts_engines.then(|| Instant::now() + pause);
@@ -340,7 +341,9 @@ impl Holder {
     fn leave(&mut self) {
         (self.leaving, self.due) = (true, None);
         if !self.is_followed() {
-            tracing::warn!("no other standby has the mounts: waiting for one, or they are lost");
+            tracing::warn!(
+                "waiting for another standby to take over the mounts; they will be lost if none does"
+            );
         }
     }
 
@@ -376,7 +379,7 @@ impl Holder {
         if upgrades > 0
             && let Err(why) = self.replace(NO_PEER, self.program.path.clone())
         {
-            tracing::error!(why, "no newer engine is started");
+            tracing::error!(why, "cannot start the engine upgrade");
         }
         for _ in upgrades..count {
             self.stopping = true;
@@ -387,14 +390,18 @@ impl Holder {
                 // It may wait for something that never comes, and has nothing to lose.
                 Some(engine) if !self.has_accepted() => engine.ask_to_end(),
                 _ if !std::mem::replace(&mut self.stopping_idle, true) => {
-                    tracing::info!("stopping as soon as an engine serves: it stores what was accepted");
+                    tracing::info!(
+                        "shutdown is delayed until an engine has started and flushed the buffered writes"
+                    );
                     self.due = self.due.map(|_| Instant::now());
                 }
                 _ => {
                     if let Some(engine) = &self.engine {
                         engine.ask_to_end();
                     }
-                    tracing::error!("told to stop twice while no engine served; what it accepted is lost");
+                    tracing::error!(
+                        "received a second stop signal while no engine was serving; buffered writes are lost"
+                    );
                     return Some(Ended::GivenUp);
                 }
             }
@@ -406,7 +413,7 @@ impl Holder {
         let Ok(socket) = rustix::net::accept_with(listener, SocketFlags::CLOEXEC) else { return };
         let mut peer = Peer::new(socket);
         if self.peers.len() >= PEERS_MAX {
-            peer.refuse("too many are connected");
+            peer.refuse("too many connections");
             let _ = peer.flush(); // it is let go in any case
             return;
         }
@@ -423,7 +430,7 @@ impl Holder {
                 Ok((message, descriptor)) => self.answer(id, message, descriptor.map(Arc::new)),
                 Err(ReceiveError::System(Errno::AGAIN)) => break,
                 Err(ReceiveError::Bad(bad)) => {
-                    tracing::warn!(%bad, "a message is refused");
+                    tracing::warn!(%bad, "rejected a message");
                     peer.refuse(bad);
                     peer.ends = true;
                 }
@@ -438,7 +445,7 @@ impl Holder {
     fn let_go(&mut self, id: u64) {
         self.peers.remove(&id);
         if self.gives(id) {
-            tracing::warn!("an engine went before it had given all");
+            tracing::warn!("an engine disconnected before it had sent all its descriptors");
             self.giver = None;
         }
     }

@@ -39,16 +39,16 @@ impl Holder {
     /// Begins. `asker` is told later how it went.
     pub(crate) fn replace(&mut self, asker: u64, path: PathBuf) -> Result<(), String> {
         if self.next.is_some() || self.trial.is_some() || self.stopping {
-            return Err("something else is under way".to_string());
+            return Err("an upgrade or shutdown is already in progress".to_string());
         }
         if !self.engine.as_ref().is_some_and(|engine| engine.serves) {
-            return Err("no engine serves whose place it could take".to_string());
+            return Err("there is no serving engine to replace".to_string());
         }
         let arguments = self.program.arguments.clone();
         let program = Program { path: path.clone(), arguments };
-        let (engine, socket) = Engine::start(&program)
-            .map_err(|error| format!("{} cannot be started: {error}", path.display()))?;
-        tracing::info!(program = %path.display(), pid = engine.pid, "a newer engine is started");
+        let (engine, socket) =
+            Engine::start(&program).map_err(|error| format!("cannot start {}: {error}", path.display()))?;
+        tracing::info!(program = %path.display(), pid = engine.pid, "started the new engine");
         let voice = self.add(Peer::new(socket));
         let until = Instant::now() + PATIENCE;
         self.next = Some(Next { engine, voice, until, greeted: false, program: path, asker });
@@ -71,7 +71,7 @@ impl Holder {
         next.engine.kill();
         let end = self.end(next.engine);
         self.peers.remove(&next.voice);
-        tracing::error!(program = %next.program.display(), %end, "the newer engine is given up: {why}");
+        tracing::error!(program = %next.program.display(), %end, "aborted the engine upgrade: {why}");
         let why = format!("{why} ({end})");
         self.tell(next.asker, Message::Refused { why }, None);
     }
@@ -80,7 +80,7 @@ impl Holder {
     pub(crate) fn promote_next(&mut self) -> bool {
         let Some(next) = self.next.take_if(|next| next.greeted) else { return false };
         self.starts += 1;
-        tracing::info!(start = self.starts, program = %next.program.display(), "the newer engine takes over");
+        tracing::info!(start = self.starts, program = %next.program.display(), "the new engine is taking over");
         let old = std::mem::replace(&mut self.program.path, next.program);
         self.trial = Some(Trial { old, asker: next.asker });
         self.seat(next.engine, next.voice);
@@ -95,11 +95,11 @@ impl Holder {
             self.renewing = self.renews && !self.stopping;
             return self.tell(trial.asker, Message::Done, None);
         }
-        tracing::error!(program = %trial.old.display(), "the newer engine did not come to serve: back to the old program");
+        tracing::error!(program = %trial.old.display(), "the new engine failed to start serving; rolling back to the previous binary");
         self.program.path = trial.old;
         // It served before, so it needs no pause.
         self.pause = Pause::default();
-        let why = "it died before it served; the old program is started again".to_string();
+        let why = "the new engine died before it started serving; restarting the previous binary".to_string();
         self.tell(trial.asker, Message::Refused { why }, None);
     }
 

@@ -17,7 +17,7 @@ impl Holder {
             Ok(Some(message)) => peer.say(message),
             Ok(None) => {}
             Err(why) => {
-                tracing::warn!(why, "a message is refused");
+                tracing::warn!(why, "rejected a message");
                 peer.refuse(why);
             }
         }
@@ -34,7 +34,7 @@ impl Holder {
         let engine = self.voice == Some(id);
         match (&message, role) {
             (Message::Hello { role }, None) => return self.greet(id, *role),
-            (_, None) => return Err("nothing is done before a hello".to_string()),
+            (_, None) => return Err("the first message must be a hello".to_string()),
             (Message::Take, Some(role))
                 if self.empty_until.is_none() && (engine || role == Role::Standby) =>
             {
@@ -42,7 +42,7 @@ impl Holder {
                 return Ok(None);
             }
             (Message::Put { name, .. }, _) if engine && [Name::engine(), Name::life()].contains(name) => {
-                return Err("the engine's process is the holder's to put".to_string());
+                return Err("only the holder may store the engine's process descriptors".to_string());
             }
             (Message::Mount { .. } | Message::Put { .. } | Message::Drop { .. }, _) if engine => {
                 self.change(message, descriptor).map_err(|e| e.to_string())?;
@@ -67,7 +67,7 @@ impl Holder {
             }
             (Message::Ready, _) if engine => self.serves(),
             (Message::Bye { failed }, _) if engine => self.bye = Some(failed.clone()),
-            _ => return Err("it is not for this one to say, or not now".to_string()),
+            _ => return Err("the message is not allowed from this peer or in this state".to_string()),
         }
         Ok(Some(Message::Done))
     }
@@ -83,7 +83,7 @@ impl Holder {
             let orphan =
                 self.engine.as_ref().is_some_and(|engine| engine.is_anothers) && self.voice.is_none();
             if self.giver.is_some() || !(orphan || self.empty_until.is_some()) {
-                return Err("this holder has an engine of its own".to_string());
+                return Err("this holder already has an engine".to_string());
             }
             self.giver = Some((id, FdStore::default()));
             start += 1;
@@ -123,7 +123,7 @@ impl Holder {
     /// Keeps what tells of the engine.
     pub(crate) fn keep(&mut self, name: Name, descriptor: Arc<OwnedFd>) {
         if let Err(error) = self.change(Message::Put { mount: 0, name }, Some(descriptor)) {
-            tracing::warn!(%error, "standbys are not told of the engine's process");
+            tracing::warn!(%error, "cannot send the engine's process descriptor to the standbys");
         }
     }
 
@@ -145,10 +145,11 @@ impl Holder {
     fn adopt(&mut self, id: u64, end: &Message) -> Result<(), String> {
         let given = self.giver.as_ref().map(|(_, given)| given.clone()).unwrap_or_default();
         if given.end() != *end {
-            return Err("more or less was given than it says".to_string());
+            return Err("the mounts and descriptors received do not match the declared counts".to_string());
         }
         if self.empty_until.is_some() {
-            self.engine = Some(watch(&given).ok_or("it cannot be watched: it gave no descriptor of itself")?);
+            self.engine =
+                Some(watch(&given).ok_or("cannot monitor the engine: it sent no process descriptor")?);
             (self.adopted)();
         }
         for (message, descriptor) in given.changes() {
@@ -161,7 +162,7 @@ impl Holder {
         (self.empty_until, self.giver, self.voice) = (None, None, Some(id));
         self.starts += 1;
         let pid = self.engine.as_ref().and_then(|engine| engine.pid);
-        tracing::info!(pid, "an engine that served without its holder is adopted");
+        tracing::info!(pid, "adopted a running engine that had lost its holder");
         if let Some(engine) = self.engine.as_ref().filter(|_| self.stopping) {
             engine.ask_to_end();
         }
@@ -172,7 +173,7 @@ impl Holder {
         let Some(engine) = &mut self.engine else { return };
         engine.serves = true;
         self.stopping_idle = false;
-        tracing::info!(start = self.starts, pid = engine.pid, after = ?engine.started.elapsed(), "the engine serves");
+        tracing::info!(start = self.starts, pid = engine.pid, after = ?engine.started.elapsed(), "the engine is serving");
         if self.stopping {
             engine.ask_to_end();
         }

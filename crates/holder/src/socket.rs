@@ -19,13 +19,13 @@ pub(crate) type Received = (Message, Option<OwnedFd>);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReceiveError {
     /// The other side is gone.
-    #[error("the other side has closed the socket")]
+    #[error("the peer closed the socket")]
     Closed,
     /// What came is no message; what came beside it is closed.
     #[error(transparent)]
     Bad(#[from] BadMessage),
     /// recvmsg(2) failed: `EAGAIN` if nothing is there and it was not to block.
-    #[error("receiving failed")]
+    #[error("cannot receive a message")]
     System(#[from] Errno),
 }
 

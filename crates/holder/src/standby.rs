@@ -45,12 +45,12 @@ pub fn run_standby(socket: &Path, tell: impl Fn(Stored)) {
         tell(Stored::All);
         tracing::warn!(
             mounts = kept.mounts().count(),
-            "the holder is gone: keeping its mounts for the next one"
+            "the holder is gone; keeping its mounts until a new holder starts"
         );
         match stand_in(socket.to_path_buf(), kept) {
-            Ok(_) => tracing::info!("another holder has the mounts"),
-            Err(HoldError::AnotherHolds) => tracing::info!("another holder was there before"),
-            Err(error) => tracing::error!(%error, "the mounts are not kept here any more"),
+            Ok(_) => tracing::info!("another holder has taken over the mounts"),
+            Err(HoldError::AnotherHolds) => tracing::info!("another holder is already running"),
+            Err(error) => tracing::error!(%error, "the standby failed and no longer holds the mounts"),
         }
     }
 }
@@ -66,7 +66,7 @@ fn follow(socket: &Path, tell: &impl Fn(Stored)) -> Option<FdStore> {
             Err(HolderClientError::Gone) => return Some(kept),
             Err(HolderClientError::Succeeded) => return None,
             Err(error) => {
-                tracing::warn!(%error, "the holder is not understood; connecting anew");
+                tracing::warn!(%error, "cannot follow the holder; reconnecting");
                 return None;
             }
         }

@@ -94,22 +94,22 @@ messages! {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadMessage {
     /// They do not begin like one.
-    #[error("these bytes are no message of the holder's protocol")]
+    #[error("not a holder protocol message")]
     Magic,
     /// Another version of the protocol.
-    #[error("version {0} of the holder's protocol; version {VERSION} is spoken here")]
+    #[error("unsupported holder protocol version {0} (this release uses version {VERSION})")]
     Version(u16),
     /// No such kind.
-    #[error("message kind {0} is unknown")]
+    #[error("unknown message kind {0}")]
     Kind(u16),
     /// The length is not what the header or the kind says.
-    #[error("the message has another length than its fields")]
+    #[error("the message length does not match its fields")]
     Length,
     /// A field has a value that it cannot have.
     #[error("message field {0} is out of range")]
     Field(&'static str),
     /// Descriptors are missing, or there are too many.
-    #[error("{got} descriptors came with a message that needs {wanted}")]
+    #[error("received {got} descriptors with a message that needs {wanted}")]
     Descriptors {
         /// How many came.
         got: usize,

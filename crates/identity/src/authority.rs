@@ -44,15 +44,13 @@ pub enum AuthorityError {
     #[error(transparent)]
     File(#[from] FileError),
     /// The certificate is not one that [`Authority::new`] has made.
-    #[error("ca.crt is not the certificate of a Holdfast authority: {0}")]
+    #[error("ca.crt is not a Holdfast CA certificate: {0}")]
     NotOurs(String),
     /// The key does not fit the certificate.
-    #[error(
-        "ca.key is not the key of the certificate in ca.crt: put back the two files that were saved together"
-    )]
+    #[error("ca.key does not match ca.crt; restore both files from the same backup")]
     OtherKey,
     /// The name is not valid, or of another cluster.
-    #[error("no certificate can be issued for {name}: {why}")]
+    #[error("cannot issue a certificate for {name}: {why}")]
     Name {
         /// The name that the certificate would have.
         name: Name,
@@ -66,7 +64,7 @@ pub enum AuthorityError {
     #[error("the public key is not a P-256 key")]
     PublicKey,
     /// The cryptography failed.
-    #[error("cannot make a key or certificate: {0}")]
+    #[error("cannot create a key or certificate: {0}")]
     Crypto(#[from] rcgen::Error),
 }
 
@@ -94,7 +92,8 @@ impl Authority {
     pub fn load(dir: &Path) -> Result<Authority, AuthorityError> {
         let text = |name| {
             let bytes = files::read(&dir.join(name))?;
-            String::from_utf8(bytes).map_err(|_| AuthorityError::NotOurs(format!("{name} is no text")))
+            String::from_utf8(bytes)
+                .map_err(|_| AuthorityError::NotOurs(format!("{name} is not a text file")))
         };
         Authority::parse(&text(CERTIFICATE)?, &text(KEY)?)
     }
@@ -170,7 +169,7 @@ impl Authority {
         let refused = |why: String| AuthorityError::Name { name: name.clone(), why };
         name.to_string().parse::<Name>().map_err(|why: NameError| refused(why.to_string()))?;
         if name.cluster != self.cluster {
-            return Err(refused(format!("this is the authority of cluster {}", self.cluster)));
+            return Err(refused(format!("this CA belongs to cluster {}", self.cluster)));
         }
         if valid > VALID_MAX {
             return Err(AuthorityError::TooLong);

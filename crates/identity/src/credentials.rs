@@ -138,7 +138,7 @@ impl Credentials {
             Ok(read) if read == current.read => return,
             Ok(read) => read,
             Err(why) => {
-                return tracing::warn!(%why, "cannot read the certificate's files; the last certificate stays in use");
+                return tracing::warn!(%why, "cannot read the certificate files; keeping the current certificate");
             }
         };
         let parsed = read.parse().and_then(|(new, tls)| match new == self.name {
@@ -148,11 +148,11 @@ impl Credentials {
         current.read = read;
         match parsed {
             Ok(tls) => {
-                tracing::info!(dir = %self.dir.display(), "a new certificate is in use");
+                tracing::info!(dir = %self.dir.display(), "loaded a new certificate");
                 current.tls = tls;
             }
             Err(why) => {
-                tracing::warn!(dir = %self.dir.display(), %why, "cannot use the new certificate; the last one stays in use");
+                tracing::warn!(dir = %self.dir.display(), %why, "cannot use the new certificate; keeping the current certificate");
             }
         }
     }
@@ -207,7 +207,7 @@ pub(crate) fn certificates(
         .collect::<Result<_, _>>()
         .map_err(|why| wrong(why.to_string()))?;
     if found.is_empty() {
-        return Err(wrong("there is no certificate".into()));
+        return Err(wrong("no certificate found".into()));
     }
     Ok(found)
 }

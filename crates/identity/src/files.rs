@@ -24,7 +24,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, FileError> {
         let mut bytes = Vec::new();
         File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
         if bytes.len() as u64 > BYTES_MAX {
-            return Err(io::Error::other(format!("it has more than {BYTES_MAX} bytes")));
+            return Err(io::Error::other(format!("the file exceeds {BYTES_MAX} bytes")));
         }
         Ok(bytes)
     };

@@ -59,17 +59,17 @@ pub struct Name {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NameError {
     /// It is not of the form `holdfast://CLUSTER/ROLE/NODE`.
-    #[error("{0:?} is no name: it has to be holdfast://CLUSTER/ROLE/NODE")]
+    #[error("invalid identity {0:?}: expected holdfast://CLUSTER/ROLE/NODE")]
     Form(String),
     /// The cluster is no UUID in its usual form.
-    #[error("{0:?} is no cluster: it has to be a UUID in lower case with hyphens")]
+    #[error("invalid cluster ID {0:?}: expected a lowercase UUID with hyphens")]
     Cluster(String),
     /// There is no such role.
-    #[error("{0:?} is no role: there are metadata, agent, client and operator")]
+    #[error("invalid role {0:?}: expected metadata, agent, client or operator")]
     Role(String),
     /// No node can be called that.
     #[error(
-        "{0:?} is no name of a node: it has to be a DNS name of at most 253 bytes, of a to z, 0 to 9, '-' and '.'"
+        "invalid node name {0:?}: expected a DNS name of at most 253 characters from a-z, 0-9, '-' and '.'"
     )]
     Node(String),
 }

@@ -22,16 +22,16 @@ use crate::name::{Name, NameError, Role};
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PeerError {
     /// It cannot be read.
-    #[error("the certificate cannot be read: {0}")]
+    #[error("cannot parse the certificate: {0}")]
     Certificate(String),
     /// It has no URI, or several.
-    #[error("the certificate has {0} URIs, and has to have one: the peer's name")]
+    #[error("the certificate contains {0} URIs; expected exactly one, the peer's identity")]
     Uris(usize),
     /// Its URI is no name.
     #[error(transparent)]
     Name(#[from] NameError),
     /// It is of another cluster.
-    #[error("{name} is not of cluster {cluster}")]
+    #[error("{name} does not belong to cluster {cluster}")]
     OtherCluster {
         /// Its name.
         name: Name,
@@ -39,7 +39,7 @@ pub enum PeerError {
         cluster: Uuid,
     },
     /// It is of this cluster, but of another role than the process that was called.
-    #[error("the peer is {name}, and not of role {role}")]
+    #[error("the peer is {name}, but role {role} was expected")]
     OtherRole {
         /// Its name.
         name: Name,

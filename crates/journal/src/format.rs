@@ -47,7 +47,7 @@ pub enum ShapeError {
     #[error("log offset {0} is not a multiple of {BLOCK}")]
     Unaligned(u64),
     /// The region has room for fewer than four segments.
-    #[error("a log of {bytes} bytes has no room for four segments of {segment_bytes}")]
+    #[error("a log of {bytes} bytes is too small for four segments of {segment_bytes} bytes")]
     TooSmall {
         /// Its size.
         bytes: u64,
@@ -55,7 +55,7 @@ pub enum ShapeError {
         segment_bytes: u32,
     },
     /// The region reaches over the end of the disk.
-    #[error("a log of {bytes} bytes at {at} reaches over the end of its disk")]
+    #[error("a log of {bytes} bytes at offset {at} extends past the end of the disk")]
     OverTheEnd {
         /// Where it begins.
         at: u64,

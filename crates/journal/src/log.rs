@@ -68,7 +68,7 @@ pub struct Append {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AppendError {
     /// No segment is free: [`Log::free_before`] has to give some back first.
-    #[error("the log is full: {live} of {segments} segments hold what is still needed")]
+    #[error("the log is full: {live} of {segments} segments are in use")]
     LogFull {
         /// Segments in use.
         live: u64,
@@ -76,7 +76,7 @@ pub enum AppendError {
         segments: u64,
     },
     /// The batch was made for a log with larger segments.
-    #[error("batch length {bytes} is over the size of a segment")]
+    #[error("batch length {bytes} exceeds the segment size")]
     TooLarge {
         /// Its size.
         bytes: u64,

@@ -32,7 +32,7 @@ pub enum OpenError {
     #[error(transparent)]
     Shape(#[from] ShapeError),
     /// A batch that was durable is missing or damaged.
-    #[error("the log is damaged at byte {} of its disk ({lsn}): everything below {flushed} was durable", .at.0)]
+    #[error("the log is damaged at byte {} of the disk ({lsn}), although it was flushed up to {flushed}", .at.0)]
     Damaged {
         /// Where it should be on the disk.
         at: ByteOffset,
@@ -42,7 +42,7 @@ pub enum OpenError {
         flushed: Lsn,
     },
     /// A batch is whole but says what this release does not understand.
-    #[error("the batch at byte {} of the disk ({lsn}) is whole but not well formed", .at.0)]
+    #[error("the batch at byte {} of the disk ({lsn}) has a valid checksum but is malformed", .at.0)]
     Malformed {
         /// Where it is on the disk.
         at: ByteOffset,
@@ -50,7 +50,7 @@ pub enum OpenError {
         lsn: Lsn,
     },
     /// The disk did not answer a read, write or flush.
-    #[error("the log cannot be read or continued at byte {} of its disk", .at.0)]
+    #[error("I/O error in the log at byte {} of the disk", .at.0)]
     Disk {
         /// Where.
         at: ByteOffset,

@@ -523,7 +523,7 @@ fn look<T>(view: View<'_>, found: Result<T, RowsError>) -> Result<Look<T>, Sessi
     match (found, view.into_missing()) {
         (Ok(found), _) => Ok(Look::Found(found)),
         (Err(_), Some(missing)) => Ok(Look::Missing(missing)),
-        (Err(error), None) => Err(CallError::Stopped(format!("rows cannot be read: {error}")).into()),
+        (Err(error), None) => Err(CallError::Stopped(format!("cannot read metadata rows: {error}")).into()),
     }
 }
 
@@ -537,7 +537,7 @@ async fn applied_time(session: &Session) -> Result<Nanos, SessionError> {
 
 fn wrong_answer(answer: &Answer) -> SessionError {
     let what = std::mem::discriminant(answer);
-    CallError::Stopped(format!("unexpected answer of the metadata service: {what:?}")).into()
+    CallError::Stopped(format!("unexpected response from the metadata service: {what:?}")).into()
 }
 
 #[cfg(test)]

@@ -86,10 +86,10 @@ impl Refusal {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ProtocolError {
     /// Too short, or of another version.
-    #[error("it is not a message of version {VERSION}")]
+    #[error("the message is truncated or is not version {VERSION}")]
     Head,
     /// A command with a slot has no number, and one without a slot has one.
-    #[error("a command has both a slot and a number, or none of them")]
+    #[error("a command must have either a slot or a number, but not both")]
     Slot,
     /// What it carries cannot be read.
     #[error(transparent)]

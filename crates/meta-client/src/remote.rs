@@ -30,10 +30,10 @@ pub type WireFuture = Pin<Box<dyn Future<Output = Result<Vec<u8>, WireError>> + 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WireError {
     /// The service refuses this client, and always will.
-    #[error("the connection is refused: {0}")]
+    #[error("the connection was refused: {0}")]
     Refused(String),
     /// This process is about to end.
-    #[error("this process is about to end")]
+    #[error("the process is shutting down")]
     Stopping,
 }
 
@@ -184,13 +184,13 @@ impl Inner {
                 Err(error @ WireError::Stopping) => return Err(CallError::Stopped(error.to_string())),
             };
             match Response::from_bytes(&response) {
-                Ok(Response::Later(why)) => tracing::debug!(%why, "the metadata service answers later"),
+                Ok(Response::Later(why)) => tracing::debug!(%why, "the metadata service asked for a retry"),
                 Ok(Response::Refused(refusal, why)) => {
                     return Err(CallError::Refused(format!("{}: {why}", refusal.name())));
                 }
                 Ok(response) => return Ok(response),
                 Err(error) => {
-                    return Err(CallError::Refused(format!("its response cannot be read: {error}")));
+                    return Err(CallError::Refused(format!("cannot decode the response: {error}")));
                 }
             }
             backoff.next(self.clock.as_ref()).await;

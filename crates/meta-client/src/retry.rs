@@ -46,7 +46,7 @@ pub(crate) async fn until_answered<T>(
             return Err(error);
         }
         if !was_lost {
-            tracing::info!(%error, "the metadata service is asked again until it answers");
+            tracing::info!(%error, "no response from the metadata service; retrying");
         }
         was_lost = true;
         backoff.next(clock).await;

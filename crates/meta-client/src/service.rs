@@ -21,7 +21,7 @@ pub enum CallError {
     #[error("the metadata service is read-only: {0}")]
     ReadOnly(String),
     /// The service does not do this for this client, and never will. Nothing was applied.
-    #[error("the metadata service refused: {0}")]
+    #[error("the metadata service refused the request: {0}")]
     Refused(String),
 }
 

@@ -26,16 +26,16 @@ pub enum OpenSessionError {
         node: u64,
     },
     /// There is no such volume.
-    #[error("there is no volume {0}")]
+    #[error("volume {0} does not exist")]
     NoVolume(VolumeId),
     /// The node has been started again since: this process is an old one.
-    #[error("this node was started again elsewhere with the same identity")]
+    #[error("a newer process has started with this node's identity")]
     OldIncarnation,
     /// The service refused with an error that opening a session does not have.
     #[error("the metadata service refused the session: {0}")]
     Refused(Errno),
     /// The service answered something that is no answer to the command.
-    #[error("the metadata service does not speak our protocol")]
+    #[error("unexpected response from the metadata service")]
     Protocol,
     /// There was no answer.
     #[error(transparent)]
@@ -46,19 +46,17 @@ pub enum OpenSessionError {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SessionError {
     /// The session was closed or fenced by the service: the command was not applied, and no later one will be.
-    #[error("the session is over: another one may have the volume")]
+    #[error("the session was fenced; another mount may be using the volume")]
     Fenced,
     /// The session was closed here.
     #[error("the session is closed")]
     Closed,
     /// The service found a slot used out of order. It is a bug, and the session is of no more use.
-    #[error("a command slot was used out of order: this is a bug; unmount and mount again")]
+    #[error("a command slot was used out of order; this is a bug; remount the volume")]
     SlotMisuse,
     /// The service came to another result than this mount, which had answered for it already. It is a bug: what the
     /// mount answered since cannot be kept.
-    #[error(
-        "the metadata service disagrees with what this mount did: {0}; this is a bug; unmount and mount again"
-    )]
+    #[error("this mount has diverged from the metadata service: {0}; this is a bug; remount the volume")]
     Diverged(String),
     /// The service gave no answer, and will not. After `ReadOnly` the session goes on; after anything else it is of no
     /// more use, and whether the command was applied is unknown. A reply that is only lost is waited for.
@@ -298,7 +296,7 @@ impl Inner {
     fn end(&self, why: SessionError) -> SessionError {
         let mut over = self.over();
         if over.is_none() {
-            tracing::debug!(session = %self.info.session, reason = %why, "the session ends");
+            tracing::debug!(session = %self.info.session, reason = %why, "the session ended");
             *over = Some(why.clone());
             self.permits.close();
         }

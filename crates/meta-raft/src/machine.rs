@@ -40,8 +40,8 @@ impl StateMachine for Namespace {
     }
 
     fn apply(&self, rows: &dyn Rows, entry: &[u8]) -> Result<(Batch, Vec<Reply>), RowsError> {
-        let entry =
-            namespace::decode_entry(entry).map_err(|error| RowsError(format!("a log entry: {error}")))?;
+        let entry = namespace::decode_entry(entry)
+            .map_err(|error| RowsError(format!("invalid log entry: {error}")))?;
         namespace::apply(rows, &entry)
     }
 }
@@ -160,7 +160,7 @@ impl<R: RowStore, M: StateMachine> RaftStateMachine<Types> for Machine<R, M> {
                     }
                 }
                 Err(error) => {
-                    self.stop.fail(format!("entry {} cannot be applied: {error}", entry.log_id));
+                    self.stop.fail(format!("cannot apply entry {}: {error}", entry.log_id));
                     return Err(io::Error::other(error));
                 }
             }
@@ -194,7 +194,7 @@ impl<R: RowStore, M: StateMachine> RaftStateMachine<Types> for Machine<R, M> {
         if let Err(error) =
             done.map_err(|error| error.to_string()).and_then(|done| done.map_err(|error| error.to_string()))
         {
-            self.stop.fail(format!("the snapshot of another replica cannot be installed: {error}"));
+            self.stop.fail(format!("cannot install a snapshot from another replica: {error}"));
             return Err(io::Error::other(error));
         }
         let position = applied.position;

@@ -12,7 +12,7 @@ const VERSION: u8 = 1;
 /// The version of a list with addresses.
 const WITH_ADDRESSES: u8 = 2;
 
-const WHAT: &str = "list of members";
+const WHAT: &str = "member list";
 
 /// The membership of a group.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

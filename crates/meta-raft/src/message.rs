@@ -7,7 +7,7 @@ use crate::rows::{FormatError, Row};
 
 const VERSION: u8 = 1;
 
-const WHAT: &str = "message of a replica";
+const WHAT: &str = "replica message";
 
 /// The sender and the receiver.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

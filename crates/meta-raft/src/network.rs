@@ -39,7 +39,7 @@ const PART_PAUSE: Duration = Duration::from_millis(200);
 
 /// A request that had no answer. It may have been done.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a replica does not answer: {0}")]
+#[error("cannot reach a replica: {0}")]
 pub struct Unreachable(pub String);
 
 /// An answer that will come, or not.
@@ -100,7 +100,7 @@ impl PeerClient {
         request: &Request,
         within: Duration,
     ) -> Result<Response, Unreachable> {
-        let Some(peers) = &self.peers else { return Err(Unreachable("this replica has no others".into())) };
+        let Some(peers) = &self.peers else { return Err(Unreachable("this replica has no peers".into())) };
         let bytes = request.to_bytes(Head { group: self.group, to, from: self.from });
         let address = &self.moved.present(to, address);
         let answered = Rt::timeout(within, peers.call(address, bytes)).await;
@@ -109,7 +109,9 @@ impl PeerClient {
             Response::from_bytes(&answer).map_err(|error| Unreachable(error.to_string()))?;
         match head.group == self.group && (to == 0 || head.from == to) {
             true => Ok(response),
-            false => Err(Unreachable(format!("replica {:016x} is at {address}, not {to:016x}", head.from))),
+            false => {
+                Err(Unreachable(format!("found replica {:016x} at {address}, expected {to:016x}", head.from)))
+            }
         }
     }
 }
@@ -221,7 +223,8 @@ impl<R: RowStore> RaftNetworkV2<Types> for Network<R> {
         let answered = match Rt::select2(given_up, self.ask(&request, APPEND_WITHIN)).await {
             // openraft sends a snapshot then, since it is to purge these entries.
             Select2::First(()) => {
-                Err(NetworkError::new(&Unreachable("it is too slow for the log".into())).into())
+                Err(NetworkError::new(&Unreachable("it lags too far behind to catch up from the log".into()))
+                    .into())
             }
             Select2::Second(answered) => answered,
         };
@@ -269,7 +272,7 @@ impl<R: RowStore> RaftNetworkV2<Types> for Network<R> {
                     other => return Err(Unreachable(format!("unexpected response {other:?}"))),
                 }
             }
-            Err(Unreachable("it did not confirm that it has all rows".into()))
+            Err(Unreachable("it did not confirm the complete snapshot".into()))
         };
         match Rt::select2(cancel, send).await {
             Select2::First(closed) => Err(closed.into()),

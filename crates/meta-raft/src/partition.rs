@@ -56,7 +56,7 @@ struct Call {
 
 /// The replica does not lead any more. Whether the command was applied is unknown; the next leader knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("this replica does not lead any more")]
+#[error("this replica is no longer the leader")]
 pub struct Deposed;
 
 /// Why there is no reply. Whether the command was applied is unknown.

@@ -32,7 +32,7 @@ pub type Row = (Vec<u8>, Vec<u8>);
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FormatError {
     /// It ends too early.
-    #[error("a {what} is too short")]
+    #[error("a {what} is truncated")]
     Short {
         /// What.
         what: &'static str,
@@ -44,13 +44,13 @@ pub enum FormatError {
         what: &'static str,
     },
     /// Its parts contradict each other.
-    #[error("a {what} contradicts itself")]
+    #[error("a {what} is inconsistent")]
     Unfit {
         /// What.
         what: &'static str,
     },
     /// A kind or version that this program does not know.
-    #[error("a {what} of kind {kind:#x} is from another version")]
+    #[error("a {what} has unsupported kind or version {kind:#x}")]
     Unknown {
         /// What.
         what: &'static str,
@@ -102,7 +102,7 @@ pub(crate) fn position_row(position: Position) -> Vec<u8> {
 
 /// The entry that a row of table 0 names, if there is the row.
 pub(crate) fn read_position(rows: &dyn Rows, key: &[u8]) -> Result<Option<Position>, RowsError> {
-    const WHAT: &str = "row that names an entry";
+    const WHAT: &str = "log position row";
     let read = |value: &[u8]| {
         let mut rest = Reader::new(WHAT, value);
         let version = rest.number(1)?;
@@ -124,7 +124,7 @@ fn damaged(error: FormatError) -> RowsError {
 #[derive(Debug, thiserror::Error)]
 pub enum SyncError {
     /// The filesystem failed.
-    #[error("writing rows below {path} failed: {source}")]
+    #[error("cannot write the metadata store in {path}: {source}")]
     Io {
         /// The store's folder.
         path: PathBuf,
@@ -132,7 +132,7 @@ pub enum SyncError {
         source: io::Error,
     },
     /// Rows that were read for it are damaged.
-    #[error("rows below {path} are damaged: {detail}")]
+    #[error("the metadata store in {path} is damaged: {detail}")]
     Damaged {
         /// The store's folder.
         path: PathBuf,
@@ -140,7 +140,7 @@ pub enum SyncError {
         detail: String,
     },
     /// An earlier sync failed.
-    #[error("an earlier sync of the rows failed")]
+    #[error("an earlier sync of the metadata store failed")]
     Poisoned,
     /// A simulated power cut.
     #[error("the simulated machine is off")]

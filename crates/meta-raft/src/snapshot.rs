@@ -48,7 +48,8 @@ impl<R: RowStore> Sending<R> {
         let Some(rows) = self.rows.take() else { return Ok(None) };
         // It reads from the disk.
         let read = Rt::spawn_blocking(move || read_part::<R>(rows)).await;
-        let unreadable = |error: &dyn std::error::Error| Unreachable(format!("own rows: {error}"));
+        let unreadable =
+            |error: &dyn std::error::Error| Unreachable(format!("cannot read the local snapshot: {error}"));
         let (part, rows) = read.map_err(|error| unreadable(&error))?.map_err(|error| unreadable(&error))?;
         self.rows = rows;
         self.count += part.len() as u64;
@@ -140,7 +141,7 @@ impl<R: RowStore> Receiving<R> {
                 if let Some(other) = other {
                     self.keep(other);
                 }
-                return Err("another part of the snapshot belongs here".into());
+                return Err("received a snapshot part out of order".into());
             }
         };
         incoming.next += 1;
@@ -168,7 +169,7 @@ impl<R: RowStore> Receiving<R> {
                 }
                 Ok(Received::All(incoming.staged, Applied { position: Some(position), members }))
             }
-            Some(_) => Err("rows of the snapshot are missing".into()),
+            Some(_) => Err("the snapshot is incomplete".into()),
         }
     }
 }

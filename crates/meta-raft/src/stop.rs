@@ -44,13 +44,13 @@ impl Stop {
     pub(crate) fn fail(&self, reason: impl Into<Arc<str>>) {
         let stopped = Stopped { reason: reason.into(), closed: false };
         if self.set(stopped.clone()) {
-            tracing::debug!(%stopped, "partition stops");
+            tracing::debug!(%stopped, "the partition is stopping");
         }
     }
 
     /// Stops because it was asked to.
     pub(crate) fn close(&self) {
-        self.set(Stopped { reason: "it was closed".into(), closed: true });
+        self.set(Stopped { reason: "it was shut down".into(), closed: true });
     }
 
     fn set(&self, stopped: Stopped) -> bool {
@@ -68,7 +68,7 @@ impl Stop {
 
     /// Why it stopped; for callers that saw it end without a reason.
     pub(crate) fn reason(&self) -> Stopped {
-        self.stopped().unwrap_or_else(|| Stopped { reason: "its thread ended".into(), closed: false })
+        self.stopped().unwrap_or_else(|| Stopped { reason: "its thread exited".into(), closed: false })
     }
 
     /// Resolves when it stops.

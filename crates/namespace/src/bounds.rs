@@ -12,7 +12,7 @@ pub const MESSAGE_MAX: usize = 4 << 20;
 
 /// A query that asks for more than an answer holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{asked} are asked for at once, of at most {most}")]
+#[error("requested {asked} items at once, but the limit is {most}")]
 pub struct TooMany {
     /// How many.
     pub asked: usize,

@@ -49,65 +49,65 @@ impl fmt::Display for Problem {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[allow(missing_docs)] // each variant's message says what it means
 pub enum Fault {
-    #[error("the row cannot be read: {0}")]
+    #[error("cannot decode the row: {0}")]
     Unreadable(String),
-    #[error("no row of this kind is known")]
+    #[error("unknown row type")]
     UnknownKind,
-    #[error("the volume has no row, or its name does not lead to it")]
+    #[error("the volume row is missing, or the volume's name does not refer to it")]
     NoVolume,
-    #[error("it belongs to an inode that does not exist")]
+    #[error("the row belongs to an inode that does not exist")]
     NoInode,
-    #[error("the directory that holds it does not exist or has been removed")]
+    #[error("the parent directory does not exist or was removed")]
     NoDirectory,
-    #[error("no file can have this name")]
+    #[error("invalid file name")]
     BadName,
-    #[error("the directory holds this name twice")]
+    #[error("duplicate name in the directory")]
     NameTwice,
-    #[error("its cookie is not that of its name")]
+    #[error("the cookie does not match the name")]
     WrongCookie,
-    #[error("it says {said}, but the inode is {is}")]
+    #[error("the entry's type is {said}, but the inode is {is}")]
     WrongKind { said: &'static str, is: &'static str },
-    #[error("the inode does not lead back to this name")]
+    #[error("the inode has no back-pointer to this entry")]
     NoWayBack,
-    #[error("there is no such name")]
+    #[error("the back-pointer has no matching directory entry")]
     NoSuchName,
-    #[error("{field} is {stored}, but {counted} are counted")]
+    #[error("{field} is {stored}, but the actual count is {counted}")]
     Miscounted { field: &'static str, stored: u64, counted: u64 },
-    #[error("it cannot be reached from the root")]
+    #[error("unreachable from the root directory")]
     Unreachable,
-    #[error("it has no name, and {0}")]
+    #[error("the inode has no links and {0}")]
     Nameless(&'static str),
-    #[error("it has a name, or is gone, but is held as if it had none")]
+    #[error("held as an unlinked inode, but the inode has links or does not exist")]
     HeldWithName,
-    #[error("a flag of the inode says otherwise")]
+    #[error("inconsistent with the inode's flags or state")]
     WrongFlag,
-    #[error("its length is not one that it can have")]
+    #[error("invalid length")]
     WrongLength,
-    #[error("it lies behind the end of the file")]
+    #[error("the row lies past the end of the file")]
     BehindEnd,
-    #[error("it overlaps the row before it")]
+    #[error("the row overlaps the previous row")]
     Overlap,
-    #[error("it names extent {0}, which does not exist or has no such range")]
+    #[error("the row refers to extent {0}, which does not exist or does not contain the range")]
     NoExtent(types::ExtentId),
-    #[error("nothing names it, but it is not listed as dead")]
+    #[error("the extent is unreferenced but not listed as dead")]
     DeadUnlisted,
-    #[error("it is listed as dead, but is not")]
+    #[error("the extent is listed as dead but is referenced or does not exist")]
     ListedAlive,
-    #[error("it is no access control list that its inode can have, or the mode says otherwise")]
+    #[error("the ACL is invalid for the inode or does not match its mode")]
     WrongAcl,
-    #[error("its session is neither open nor being reclaimed")]
+    #[error("the row's session is neither open nor being reclaimed")]
     NoSession,
-    #[error("the group {0}")]
+    #[error("the placement group {0}")]
     BadGroup(&'static str),
-    #[error("its number has not been given out yet")]
+    #[error("the row uses a number that has not been allocated yet")]
     NumberAhead,
-    #[error("it counts for project {0}, which does not exist")]
+    #[error("charged to quota project {0}, which does not exist")]
     NoProject(types::Ino),
-    #[error("it counts for project {counts_for}, but its directory for {dir}")]
+    #[error("charged to quota project {counts_for}, but its directory is charged to {dir}")]
     OtherProject { counts_for: types::Ino, dir: types::Ino },
-    #[error("it is half of a lock: the other row is not there")]
+    #[error("incomplete lock: its other row is missing")]
     HalfLock,
-    #[error("its state is not that of its directory, or of the volume")]
+    #[error("the row's state is inconsistent with its directory or volume")]
     WrongState,
 }
 
@@ -353,19 +353,19 @@ impl Check<'_> {
 fn bad_slots(group: &Group, disks: &BTreeMap<[u8; 16], Disk>) -> Option<&'static str> {
     let slots = &group.slots;
     if slots.is_empty() || slots.len() > crate::groups::SLOTS_MAX {
-        return Some("has no slot, or too many");
+        return Some("has no slots or too many slots");
     }
     if slots.iter().enumerate().any(|(at, slot)| slots[..at].iter().any(|other| other.disk == slot.disk)) {
-        return Some("has a disk twice");
+        return Some("contains the same disk twice");
     }
     if slots.iter().all(|slot| slot.state != SlotState::In) {
-        return Some("has no slot that holds all of its data");
+        return Some("has no slot with a complete copy of its data");
     }
     let usable = |slot: &GroupSlot| match disks.get(&slot.disk) {
         Some(disk) => !disk.retired || slot.state == SlotState::Absent,
         None => false,
     };
-    if slots.iter().all(usable) { None } else { Some("has a disk that is not in use") }
+    if slots.iter().all(usable) { None } else { Some("contains an unknown or retired disk") }
 }
 
 #[cfg(test)]

@@ -185,7 +185,7 @@ impl MapEdit {
             }
             let key = keys::extent(id);
             let wrong =
-                || RowsError(format!("extent {id}, named by the map of inode {}, is miscounted", self.ino));
+                || RowsError(format!("wrong reference count for extent {id}, which inode {} maps", self.ino));
             let mut extent: Extent = tx.get(&key)?.ok_or_else(wrong)?;
             let refs = i64::from(extent.refs) + refs;
             if refs > i64::from(u32::MAX) {

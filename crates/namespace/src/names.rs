@@ -307,7 +307,7 @@ pub(crate) fn drop_pointer(tx: &mut Tx<'_, '_>, ino: Ino, dir: Ino, cookie: u64)
 }
 
 fn broken(ino: Ino) -> RowsError {
-    RowsError(format!("inode {ino} has a name that no back-pointer row tells"))
+    RowsError(format!("inode {ino} has a name without a back-pointer row"))
 }
 
 /// The inode moved from one name to another.

@@ -39,7 +39,7 @@ pub(crate) fn chain(
     while at != NONE {
         let row: Option<Project> = row::get(rows, &keys::of_inode(volume, kind::PROJECT, at))?;
         let Some(project) = row.filter(|_| chain.iter().all(|(seen, _)| *seen != at)) else {
-            return Err(RowsError(format!("project {label} lies in project {at}, which is not there")));
+            return Err(RowsError(format!("quota project {label} has a missing or cyclic ancestor {at}")));
         };
         chain.push((at, project));
         at = project.outer;

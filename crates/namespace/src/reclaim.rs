@@ -40,7 +40,7 @@ pub(crate) fn reclaim(tx: &mut Tx<'_, '_>, steps: u32) -> Outcome<Reply> {
                 class::INODE => inode_rows(tx, Ino(id), left)?,
                 class::TAIL => tail_rows(tx, Ino(id), left)?,
                 class::SESSION => session_rows(tx, SessionId(id), left)?,
-                _ => return Err(RowsError(format!("reclaim class {class} is unknown")).into()),
+                _ => return Err(RowsError(format!("unknown reclaim class {class}")).into()),
             };
             left = left.saturating_sub(used);
         }

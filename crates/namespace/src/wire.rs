@@ -7,16 +7,16 @@ use types::{Dseq, Epoch, Errno, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos, 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
     /// A field reaches past the end.
-    #[error("the bytes end inside a field")]
+    #[error("the data is truncated inside a field")]
     Short,
     /// Something follows the last field.
-    #[error("{0} bytes follow the last field")]
+    #[error("{0} unexpected bytes follow the last field")]
     Trailing(usize),
     /// Written by a program that this one does not know.
-    #[error("version {0} is unknown")]
+    #[error("unknown version {0}")]
     Version(u8),
     /// A variant that does not exist.
-    #[error("{what} has no variant {tag}")]
+    #[error("unknown tag {tag} for {what}")]
     Tag {
         /// The type.
         what: &'static str,
@@ -24,7 +24,7 @@ pub enum DecodeError {
         tag: u8,
     },
     /// A list or a number is larger than any program writes.
-    #[error("{0} is over its bound")]
+    #[error("{0} is out of range")]
     Bound(&'static str),
 }
 

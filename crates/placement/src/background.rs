@@ -155,7 +155,7 @@ impl Loops {
                 true => watch_every,
                 false => between_steps.max(self.yielding(&driver, began, served)),
             });
-            let pause = self.judge("cleaning disks that were away", outcome, &mut trouble);
+            let pause = self.judge("cleaning up disks that were offline", outcome, &mut trouble);
             if self.pause(pause).await {
                 return;
             }
@@ -236,7 +236,7 @@ impl Loops {
                     None => error.to_string(),
                 };
                 if trouble.as_ref() != Some(&text) {
-                    tracing::warn!(error = %text, "{work} failed and is retried");
+                    tracing::warn!(error = %text, "{work} failed; retrying");
                     *trouble = Some(text);
                 }
                 self.pace.after_failure

@@ -39,29 +39,33 @@ pub enum DriverError {
     Ask(#[from] CallError),
     /// A retired disk was added: other disks have taken over its slots.
     #[error(
-        "disk {0} was given up and others hold its data now; leave it out, or erase it to use it as a new one"
+        "disk {0} was retired and its data is now on other disks; remove it from the configuration, or \
+         erase it to reuse it as a new disk"
     )]
     Retired(DiskId),
     /// Groups have all of their data on disks that are missing.
     #[error("{}", away(.0))]
     Away(Vec<DiskId>),
     /// The disk has the last complete copy of some files.
-    #[error("disk {0} holds files that are whole nowhere else; wait until the other copies are filled")]
+    #[error("disk {0} holds the only complete copy of some files; wait for re-replication to finish")]
     LastCopy(DiskId),
     /// There is no such disk.
-    #[error("the cluster has no disk {0}")]
+    #[error("disk {0} is not in the cluster")]
     NoDisk(DiskId),
     /// The metadata service refused a change of the groups.
-    #[error("the metadata service refused to change the groups: {0}")]
+    #[error("the metadata service refused to change the placement groups: {0}")]
     Refused(Errno),
     /// The type of the metadata service's answer is not that of the request.
-    #[error("the metadata service does not speak our protocol")]
+    #[error("unexpected response from the metadata service")]
     Protocol,
 }
 
 fn away(disks: &[DiskId]) -> String {
     let names: Vec<String> = disks.iter().map(DiskId::to_string).collect();
-    format!("files are on disk {} that are whole nowhere else; give it too", names.join(" and on disk "))
+    format!(
+        "the only complete copy of some files is on disk {}; add each missing disk and try again",
+        names.join(" and on disk ")
+    )
 }
 
 /// The placement driver of a cluster: its groups, and the disks that it knows.
@@ -489,7 +493,7 @@ impl Placement for Driver {
         Box::pin(async move {
             let Some(driver) = driver.upgrade() else { return };
             if let Err(error) = driver.suspect(disks).await {
-                tracing::error!(%error, "a disk failed and its groups could not be changed");
+                tracing::error!(%error, "cannot update the placement groups of a failed disk");
             }
         })
     }
@@ -518,13 +522,13 @@ fn tell(command: &Command) {
     let id = |disk: &[u8; 16]| DiskId(*disk);
     match command {
         Command::DiskAbsent { disk } => {
-            tracing::error!(disk = %id(disk), "the disk is absent or has failed: its groups are degraded, and written without it");
+            tracing::error!(disk = %id(disk), "the disk is absent or has failed; its placement groups are degraded and writes continue without it");
         }
         Command::SlotAbsent { group, disk } => {
-            tracing::error!(%group, disk = %id(disk), "the disk is absent: the group is degraded, and written without it");
+            tracing::error!(%group, disk = %id(disk), "the disk is absent; the placement group is degraded and writes continue without it");
         }
         Command::DiskBack { disk } => {
-            tracing::info!(disk = %id(disk), "the disk is back: re-replication copies what it lacks");
+            tracing::info!(disk = %id(disk), "the disk is back; re-replicating the data it missed");
         }
         Command::ReplaceSlot { group, old, new } | Command::TakeSlot { group, old, new } => {
             tracing::info!(%group, old = %id(old), new = %id(new), "a slot was assigned to another disk");

@@ -29,13 +29,13 @@ const AT_ONCE: usize = 8;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FillError {
     /// A store did not list its fragments.
-    #[error("listing fragments failed")]
+    #[error("cannot list fragments")]
     List(#[from] ListError),
     /// A store of the group did not take its new epoch.
-    #[error("a disk did not take the epoch of its group")]
+    #[error("cannot update the placement group's epoch on a disk")]
     Fence(#[from] IoError),
     /// The disk that is filled did not take a copy.
-    #[error("disk {disk} failed to store a copy that it lacks")]
+    #[error("cannot write a missing copy to disk {disk}")]
     Put {
         /// Which.
         disk: DiskId,
@@ -43,7 +43,7 @@ pub enum FillError {
         source: PutError,
     },
     /// The only disk that may have a good copy does not answer.
-    #[error("disk {0} may have the only copies of some extents, and does not answer")]
+    #[error("disk {0} is not responding and may hold the only copies of some extents")]
     Away(DiskId),
     /// What was copied could not be compared with the rows.
     #[error(transparent)]
@@ -220,7 +220,7 @@ impl Fill {
                 // It may have a good copy, and come back.
                 Err(FetchError::Read(ReadError::Io(IoError::Gone))) => away = Some(slot.disk),
                 Err(error) => {
-                    tracing::warn!(id = %from, disk = %slot.disk, %error, "a copy cannot be read");
+                    tracing::warn!(id = %from, disk = %slot.disk, %error, "cannot read a copy");
                 }
             }
         }
@@ -234,7 +234,7 @@ impl Fill {
             return Err(FillError::Away(disk));
         }
         add(&self.figures.unfillable, 1);
-        tracing::error!(%extent, "no copy can be read: the extent cannot be re-replicated");
+        tracing::error!(%extent, "cannot re-replicate the extent: no copy is readable");
         Ok(())
     }
 

@@ -31,7 +31,7 @@ impl Providing {
 
 async fn provide(driver: &Driver, copies: usize) {
     if let Err(error) = driver.provide(copies).await {
-        tracing::warn!(copies, %error, "placement groups for this number of copies could not be created yet");
+        tracing::warn!(copies, %error, "cannot create placement groups for this number of copies yet");
     }
 }
 

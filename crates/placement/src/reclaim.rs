@@ -18,16 +18,16 @@ const BATCH: u32 = 512;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReclaimError {
     /// A store did not delete fragments.
-    #[error("deleting fragments failed")]
+    #[error("cannot delete fragments")]
     Delete(#[from] DeleteError),
     /// The metadata service did not answer.
     #[error(transparent)]
     Ask(#[from] CallError),
     /// The metadata service did not drop the rows.
-    #[error("the metadata service kept the rows of dead extents: {0}")]
+    #[error("the metadata service refused to delete the rows of dead extents: {0}")]
     Refused(Errno),
     /// The type of the metadata service's answer is not that of the request.
-    #[error("the metadata service does not speak our protocol")]
+    #[error("unexpected response from the metadata service")]
     Protocol,
 }
 

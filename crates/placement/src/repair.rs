@@ -20,10 +20,10 @@ pub enum RepairError {
     #[error(transparent)]
     Ask(#[from] CallError),
     /// The disk did not take the new copy.
-    #[error("the disk did not take a new copy")]
+    #[error("cannot write the new copy to the disk")]
     Put(#[from] PutError),
     /// The type of the metadata service's answer is not that of the request.
-    #[error("the metadata service does not speak our protocol")]
+    #[error("unexpected response from the metadata service")]
     Protocol,
 }
 

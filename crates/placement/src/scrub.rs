@@ -31,13 +31,13 @@ const RATE_MIN: u64 = 1 << 20;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ScrubError {
     /// A store did not list its fragments.
-    #[error("listing fragments failed")]
+    #[error("cannot list fragments")]
     List(#[from] ListError),
     /// The metadata service did not answer.
     #[error(transparent)]
     Ask(#[from] CallError),
     /// The type of the metadata service's answer is not that of the query.
-    #[error("the metadata service does not speak our protocol")]
+    #[error("unexpected response from the metadata service")]
     Protocol,
 }
 
@@ -74,12 +74,12 @@ impl ScrubState {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return ScrubState::default(),
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "the progress of the scrub cannot be read: it starts from the beginning");
+                tracing::warn!(path = %path.display(), %error, "cannot read the saved scrub progress; starting from the beginning");
                 return ScrubState::default();
             }
         };
         serde_json::from_slice(&text).unwrap_or_else(|error| {
-            tracing::warn!(path = %path.display(), %error, "the progress of the scrub cannot be read: it starts from the beginning");
+            tracing::warn!(path = %path.display(), %error, "cannot read the saved scrub progress; starting from the beginning");
             ScrubState::default()
         })
     }
@@ -161,7 +161,7 @@ impl Scrub {
             let group = groups.iter().find(|group| group.id.0 >= self.state.group);
             if let Some(group) = group {
                 if let Some((index, row)) = self.missing.pop() {
-                    self.tell(group, index, &row, "it is missing").await;
+                    self.tell(group, index, &row, "the copy is missing").await;
                     continue;
                 }
                 if let Some((fragment, row)) = self.listed.pop() {
@@ -293,7 +293,7 @@ async fn missing(
 async fn check(store: &dyn FragmentStore, id: FragmentId, row: &ExtentRow) -> Result<(), String> {
     match store.check(id).await {
         Ok(whole) if copies::is_of(&whole, row) => Ok(()),
-        Ok(_) => Err("it holds other content than its extent's row says".to_string()),
+        Ok(_) => Err("the content does not match the extent's metadata".to_string()),
         // The whole disk is gone, which the failure detector reports.
         Err(ReadError::Io(device::IoError::Gone)) => Ok(()),
         Err(error) => Err(error.to_string()),

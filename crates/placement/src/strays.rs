@@ -164,7 +164,7 @@ impl StrayFragments {
             let copy = store.check(group.fragment(row.id, row.layout, index)).await;
             let is_good = copy.as_ref().is_ok_and(|copy| copies::is_of(copy, row));
             if !is_good && !store.has_failed() {
-                tracing::warn!(extent = %row.id, disk = %slot.disk, "a copy is bad; one on a disk that was away may serve");
+                tracing::warn!(extent = %row.id, disk = %slot.disk, "found a bad copy; a disk that was offline may hold a good one");
                 self.driver.bad_copy(BadCopy { row: *row, index, disk: slot.disk });
             }
             is_good

@@ -18,16 +18,16 @@ const BATCH: usize = 512;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SweepError {
     /// A store did not list its fragments.
-    #[error("listing fragments failed")]
+    #[error("cannot list fragments")]
     List(#[from] ListError),
     /// A store did not delete fragments.
-    #[error("deleting fragments failed")]
+    #[error("cannot delete fragments")]
     Delete(#[from] DeleteError),
     /// The metadata service did not answer.
     #[error(transparent)]
     Ask(#[from] CallError),
     /// The type of the metadata service's answer is not that of the query.
-    #[error("the metadata service does not speak our protocol")]
+    #[error("unexpected response from the metadata service")]
     Protocol,
 }
 

@@ -17,7 +17,7 @@ const BATCH: usize = 4096;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Problem {
     /// None of the disks of its group is present.
-    #[error("extent {extent} is in group {group}, none of whose disks is present")]
+    #[error("extent {extent} is in placement group {group}, whose disks are all missing")]
     NoGroup {
         /// Which extent.
         extent: ExtentId,
@@ -33,7 +33,7 @@ pub enum Problem {
         disk: DiskId,
     },
     /// A disk that should have a copy is missing.
-    #[error("disk {disk}, which has a copy of extent {extent}, is missing")]
+    #[error("disk {disk}, which holds a copy of extent {extent}, is missing")]
     Away {
         /// Which extent.
         extent: ExtentId,
@@ -41,7 +41,7 @@ pub enum Problem {
         disk: DiskId,
     },
     /// The fragment is missing, or its checksums are wrong.
-    #[error("fragment {fragment} of a live extent cannot be read")]
+    #[error("cannot read fragment {fragment} of a live extent")]
     Unreadable {
         /// Which.
         fragment: FragmentId,
@@ -49,7 +49,7 @@ pub enum Problem {
         source: ReadError,
     },
     /// The fragment is intact, but its checksum is not that of its extent's row.
-    #[error("fragment {fragment} holds other content than its extent's row says")]
+    #[error("the content of fragment {fragment} does not match the extent's metadata")]
     OtherContent {
         /// Which.
         fragment: FragmentId,

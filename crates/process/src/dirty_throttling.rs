@@ -14,7 +14,7 @@ const SET_IO_FLUSHER: libc::c_int = 57;
 /// It needs the capability `CAP_SYS_RESOURCE`; without it the process is throttled like any other.
 pub fn exempt_from_dirty_throttling() {
     if let Err(error) = set() {
-        tracing::debug!(%error, "when memory is short this process may wait for pages that only it can clean");
+        tracing::debug!(%error, "cannot exempt this process from dirty-page throttling; it may stall under memory pressure");
     }
 }
 

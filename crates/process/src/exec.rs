@@ -16,7 +16,7 @@ pub fn close_files_on_exec() {
     #[allow(unsafe_code)]
     let marked = unsafe { libc::close_range(3, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC as libc::c_int) };
     if marked != 0 {
-        tracing::debug!(error = %io::Error::last_os_error(), "open files are inherited by programs that this process starts");
+        tracing::debug!(error = %io::Error::last_os_error(), "cannot set close-on-exec; child processes will inherit open files");
     }
 }
 

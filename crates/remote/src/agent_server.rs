@@ -76,7 +76,9 @@ impl AgentServer {
                 let disk = self.disk(&head.disk)?;
                 let put = head.put()?;
                 if bulk.iter().map(|part| part.len()).sum::<usize>() < put.stored_len as usize {
-                    return Err(Malformed("a put has less data than its stored_len".into()).into());
+                    return Err(
+                        Malformed("a put request contains less data than its stored_len".into()).into()
+                    );
                 }
                 let done = |already| Ok((PutDone { already }.encode_to_vec(), IoVec::new()));
                 if kind == kind::PUT {
@@ -174,7 +176,7 @@ fn fragment(info: FragmentInfo) -> Fragment {
 pub(crate) fn unknown(kind: u16) -> Refused {
     Refused {
         code: RefusedCode::UnknownKind,
-        why: format!("kind {kind} is not known here; is this an older release?"),
+        why: format!("unknown request kind {kind}; the server may be running an older release"),
     }
 }
 
@@ -205,7 +207,7 @@ impl Serve for AgentServer {
             true => self.begin(call),
             false => Err(Refused {
                 code: RefusedCode::NotAllowed,
-                why: format!("{peer} may not ask a disk for this (kind {kind})"),
+                why: format!("{peer} is not authorized to send request kind {kind} to an agent"),
             }),
         };
         match begun {

@@ -31,8 +31,10 @@ pub async fn announce(metadata: Arc<Link>, at: SocketAddr, stores: Arc<AgentServ
         let call = Message { kind: kind::HERE, head: here.encode_to_vec(), bulk: IoVec::new() };
         let heard = metadata.call(call, Repeat::Within(BEAT)).await;
         match &heard {
-            Ok(_) if !was_heard => tracing::info!("heartbeats reach the metadata service again"),
-            Err(error) if was_heard => tracing::warn!(%error, "heartbeats do not reach the metadata service"),
+            Ok(_) if !was_heard => tracing::info!("heartbeats are reaching the metadata service again"),
+            Err(error) if was_heard => {
+                tracing::warn!(%error, "cannot send heartbeats to the metadata service")
+            }
             _ => {}
         }
         was_heard = heard.is_ok();

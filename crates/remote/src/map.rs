@@ -84,7 +84,7 @@ impl Map {
             while let Some(map) = follower.upgrade() {
                 // The task has a weak reference: it keeps the map alive only during a request.
                 if let Err(error) = map.ask().await {
-                    tracing::error!(%error, "fetching the cluster map failed and is retried");
+                    tracing::error!(%error, "cannot fetch the cluster map; retrying");
                     tokio::time::sleep(PAUSE).await;
                 }
             }
@@ -118,7 +118,7 @@ impl Map {
 
     fn take(&self, head: &[u8]) {
         if let Err(error) = decode(head).and_then(|map| self.apply(map)) {
-            tracing::error!(%error, "the cluster map cannot be decoded");
+            tracing::error!(%error, "cannot decode the cluster map");
         }
     }
 
@@ -196,7 +196,7 @@ fn group(head: &GroupHead, stores: &BTreeMap<DiskId, Arc<RemoteStore>>) -> Resul
         let disk = disk_id(&slot.disk)?;
         let state = [SlotState::In, SlotState::Filling, SlotState::Absent];
         let state = state.into_iter().find(|state| *state as u32 == slot.state);
-        let state = state.ok_or_else(|| Malformed(format!("slot state {} is unknown", slot.state)))?;
+        let state = state.ok_or_else(|| Malformed(format!("unknown slot state {}", slot.state)))?;
         let store = stores.get(&disk).map(|store| Arc::clone(store) as Arc<dyn FragmentStore>);
         slots.push(Slot { disk, state, store });
     }
@@ -247,7 +247,7 @@ impl Placement for Map {
                 // The answer has the map after the decision.
                 (Ok(answer), Some(map)) => map.take(&answer.head),
                 (Err(error), _) => {
-                    tracing::error!(%error, "a failed disk could not be reported to the metadata service")
+                    tracing::error!(%error, "cannot report a failed disk to the metadata service")
                 }
                 (Ok(_), None) => {}
             }

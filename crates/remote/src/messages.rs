@@ -10,7 +10,7 @@ use crate::failure::Failure;
 
 /// A message that cannot be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the message cannot be read: {0}")]
+#[error("malformed message: {0}")]
 pub(crate) struct Malformed(pub(crate) String);
 
 impl From<prost::DecodeError> for Malformed {
@@ -24,7 +24,7 @@ pub(crate) fn decode<T: Message + Default>(head: &[u8]) -> Result<T, Malformed> 
 }
 
 pub(crate) fn disk_id(bytes: &[u8]) -> Result<DiskId, Malformed> {
-    Ok(DiskId(bytes.try_into().map_err(|_| Malformed("a disk's id has 16 bytes".into()))?))
+    Ok(DiskId(bytes.try_into().map_err(|_| Malformed("a disk ID must be 16 bytes long".into()))?))
 }
 
 pub(crate) fn address(text: &str) -> Result<SocketAddr, Malformed> {
@@ -145,7 +145,7 @@ impl FetchCall {
 
     pub(crate) fn read(&self) -> Result<(Fetch, StoreAddress), Malformed> {
         if self.stored_len > STORED_MAX {
-            return Err(Malformed(format!("fragment length {} is over {STORED_MAX}", self.stored_len)));
+            return Err(Malformed(format!("fragment length {} exceeds {STORED_MAX}", self.stored_len)));
         }
         let fetch = Fetch {
             id: fragment_id(&self.id)?,

@@ -80,7 +80,8 @@ impl MetadataServer {
                     let _ = tokio::time::timeout(POLL, maps.wait_for(is_new)).await; // after it, the same map is sent
                     // After a start there is no map yet.
                     let map = maps.wait_for(|map| map.number > 0).await.map(|map| Arc::clone(&map));
-                    let ends = |_| Refused { code: RefusedCode::Busy, why: "the service is stopping".into() };
+                    let ends =
+                        |_| Refused { code: RefusedCode::Busy, why: "the service is shutting down".into() };
                     Ok(map.map_err(ends)?.encode_to_vec())
                 })
             }
@@ -120,8 +121,11 @@ impl MetadataServer {
 }
 
 fn bad_copy(call: BadCopyCall) -> Result<BadCopy, Malformed> {
-    let extent =
-        call.extent.as_slice().try_into().map_err(|_| Malformed("an extent's id has 16 bytes".into()))?;
+    let extent = call
+        .extent
+        .as_slice()
+        .try_into()
+        .map_err(|_| Malformed("an extent ID must be 16 bytes long".into()))?;
     let row = ExtentRow {
         id: ExtentId::from_bytes(extent),
         group: GroupId(call.group),
@@ -156,7 +160,7 @@ impl Serve for MetadataServer {
             true => self.begin(peer, kind, head),
             false => Err(Refused {
                 code: RefusedCode::NotAllowed,
-                why: format!("{peer} may not ask the metadata service for this (kind {kind})"),
+                why: format!("{peer} is not authorized to send request kind {kind} to the metadata service"),
             }),
         };
         match begun {

@@ -140,7 +140,7 @@ impl Nodes {
         for (disk, store) in arrived {
             // The driver retries at its next reconcile.
             if let Err(error) = self.driver.arrived(disk, &peer.node, store).await {
-                tracing::warn!(%disk, node = peer.node, %error, "a disk that was added cannot be used yet");
+                tracing::warn!(%disk, node = peer.node, %error, "cannot use a newly added disk yet");
             }
         }
         Ok(())
@@ -180,7 +180,7 @@ impl Nodes {
                     continue;
                 }
                 if agent.heard.elapsed() < SILENT {
-                    tracing::warn!(%disk, node, has = other, "two nodes report the same disk: it stays with the first");
+                    tracing::warn!(%disk, node, has = other, "two nodes report the same disk; keeping it on the first node");
                     taken.insert(*disk);
                 } else {
                     agent.disks.remove(disk);
@@ -368,7 +368,7 @@ async fn watch_over(nodes: Weak<Nodes>) {
     loop {
         let Some(nodes) = nodes.upgrade() else { return };
         for (node, disks) in nodes.silent_now() {
-            tracing::warn!(node, disks = disks.len(), "a storage node sends no heartbeats any more");
+            tracing::warn!(node, disks = disks.len(), "a storage node has stopped sending heartbeats");
             for disk in disks {
                 nodes.driver.left(disk);
             }

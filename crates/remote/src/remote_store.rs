@@ -111,15 +111,15 @@ impl RemoteStore {
                 Err(error) => {
                     match error {
                         CallError::Refused(_) | CallError::TooLarge(_) => {
-                            tracing::error!(%disk, %error, "the node of a disk refused a call")
+                            tracing::error!(%disk, %error, "a disk's node refused a request")
                         }
-                        _ => tracing::debug!(%disk, %error, "a disk does not answer"),
+                        _ => tracing::debug!(%disk, %error, "a disk is not responding"),
                     }
                     return Err(Wrong::Silent);
                 }
             };
             let unreadable = |error| {
-                tracing::error!(%disk, %error, "the answer of a disk's node cannot be decoded");
+                tracing::error!(%disk, %error, "cannot decode the response from a disk's node");
                 Wrong::Silent
             };
             match answer.kind {

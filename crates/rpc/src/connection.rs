@@ -127,7 +127,9 @@ impl Caller {
         }
         let checked = answer.and_then(|message| match message.lengths() {
             Ok((head, bulk)) => Ok((message, head + bulk)),
-            Err(why) => Err(Refused { code: RefusedCode::Failed, why: format!("the answer is lost: {why}") }),
+            Err(why) => {
+                Err(Refused { code: RefusedCode::Failed, why: format!("cannot send the response: {why}") })
+            }
         });
         let (what, message, bytes) = match checked {
             Ok((message, bytes)) => (What::Answer, message, bytes),

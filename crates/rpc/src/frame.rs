@@ -39,11 +39,11 @@ pub(crate) struct Header {
 /// Why bytes are no frame.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum FrameError {
-    #[error("the bytes are not a frame of this protocol")]
+    #[error("received data that is not a Holdfast RPC frame")]
     NoFrame,
-    #[error("a frame with {head} bytes of head and {bulk} of bulk is too large")]
+    #[error("frame too large: {head} header bytes and {bulk} payload bytes")]
     TooLarge { head: u32, bulk: u32 },
-    #[error("a frame's checksum is wrong")]
+    #[error("frame checksum mismatch")]
     Checksum,
 }
 

@@ -114,7 +114,7 @@ enum ConnectError {
     Credentials(#[from] CredentialsError),
     #[error(transparent)]
     Broken(#[from] Broken),
-    #[error("no answer within {} s", .0.as_secs())]
+    #[error("no response within {} s", .0.as_secs())]
     Late(Duration),
 }
 
@@ -221,7 +221,7 @@ impl Lane {
                     let mut told = None;
                     match end {
                         Err(Broken::Elsewhere(place)) => {
-                            tracing::debug!(%address, role = %peer.role, place, "another one serves");
+                            tracing::debug!(%address, role = %peer.role, place, "redirected to another server");
                             told = find(&place).await;
                         }
                         Err(why) => {
@@ -245,7 +245,7 @@ impl Lane {
                     self.calls().unreachable();
                     self.mistrust.send_replace(why.is_mistrust().then(|| why.to_string()));
                     if !told {
-                        tracing::warn!(%address, role = %peer.role, %why, "cannot connect; trying again until it works");
+                        tracing::warn!(%address, role = %peer.role, %why, "cannot connect; retrying");
                         told = true;
                     }
                     peer.not_at(address, None);

@@ -121,9 +121,9 @@ impl Link {
         let (mut connected, mut mistrust) = (self.small.connected(), self.small.mistrust());
         // Dropping either wait loses nothing.
         tokio::select! {
-            met = connected.wait_for(|connected| *connected) => met.map(|_| ()).map_err(|_| "the link has ended".into()),
+            met = connected.wait_for(|connected| *connected) => met.map(|_| ()).map_err(|_| "the link is closed".into()),
             why = mistrust.wait_for(Option::is_some) => {
-                Err(why.ok().and_then(|why| why.clone()).unwrap_or_else(|| "the link has ended".into()))
+                Err(why.ok().and_then(|why| why.clone()).unwrap_or_else(|| "the link is closed".into()))
             }
         }
     }

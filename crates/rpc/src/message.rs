@@ -37,7 +37,7 @@ pub struct Message {
 /// A message over the largest size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "a message with {head} bytes of head and {bulk} of bulk is too large: at most {HEAD_MAX} and {BULK_MAX}"
+    "message too large: {head} header bytes and {bulk} payload bytes (the limits are {HEAD_MAX} and {BULK_MAX})"
 )]
 pub struct TooLarge {
     /// Bytes of the head.
@@ -116,10 +116,12 @@ pub enum Repeat {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CallError {
     /// The peer has seen nothing of it.
-    #[error("the peer cannot be reached; nothing was sent, so the call can be repeated")]
+    #[error("cannot reach the peer; the request was not sent and is safe to retry")]
     NotSent,
     /// The connection was lost before the answer.
-    #[error("the connection was lost before an answer; the call may have been done or not")]
+    #[error(
+        "the connection was lost before the response arrived; the request may or may not have been executed"
+    )]
     Lost,
     /// The peer refused it.
     #[error(transparent)]
@@ -128,6 +130,6 @@ pub enum CallError {
     #[error(transparent)]
     TooLarge(#[from] TooLarge),
     /// There was no answer in time.
-    #[error("no answer came in time; the call may have been done or not")]
+    #[error("timed out waiting for the response; the request may or may not have been executed")]
     TimedOut,
 }

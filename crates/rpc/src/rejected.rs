@@ -14,11 +14,12 @@ pub(crate) fn explain(why: &io::Error) -> String {
     match tls {
         Some(Error::InvalidCertificate(CertificateError::Other(why))) => why.to_string(),
         Some(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
-            "the peer's certificate is of an authority that is not in ca.crt here".into()
+            "the peer's certificate is not signed by a CA in the local ca.crt".into()
         }
         Some(Error::AlertReceived(alert)) => {
             format!(
-                "the peer does not take the certificate of this process ({alert:?}): see whether tls.crt is of its cluster and still valid"
+                "the peer rejected this process's certificate ({alert:?}); check that tls.crt belongs to \
+                 the peer's cluster and is still valid"
             )
         }
         _ => why.to_string(),

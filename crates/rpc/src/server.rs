@@ -49,7 +49,7 @@ pub async fn serve(on: TcpListener, who: Arc<Credentials>, limits: Limits, what:
                 }
                 Err(why) => {
                     if !failing {
-                        tracing::warn!(%why, "cannot take connections; if there are too many open files, allow more");
+                        tracing::warn!(%why, "cannot accept connections; if there are too many open files, raise the limit");
                         failing = true;
                     }
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -60,7 +60,7 @@ pub async fn serve(on: TcpListener, who: Arc<Credentials>, limits: Limits, what:
                     connections.spawn(run(stream, peer, shared.clone()));
                 }
                 Ok(Ok((_, peer))) => {
-                    tracing::warn!(%peer, most, "turned a peer away: there are as many connections as there may be");
+                    tracing::warn!(%peer, most, "rejected a peer: the connection limit is reached");
                     shared.what.rejected(Rejection::TooMany);
                 }
                 Ok(Err(Some(why))) => shared.what.rejected(why),
@@ -83,7 +83,7 @@ async fn run(stream: TlsStream<TcpStream>, peer: Arc<Name>, shared: Arc<Shared>)
     let why = connection::run(stream, peer.clone(), shared.clone()).await;
     match Rejection::of_connection(&why) {
         Some(kind) => {
-            tracing::warn!(%peer, %why, "ended a connection");
+            tracing::warn!(%peer, %why, "closed a connection");
             shared.what.rejected(kind);
         }
         None => tracing::debug!(%peer, %why, "a connection ended"),
@@ -135,7 +135,7 @@ async fn meet(stream: TcpStream, who: Arc<Credentials>, spoke: Arc<AtomicBool>) 
     let met = tokio::time::timeout(HANDSHAKE_WITHIN, handshake).await;
     let stream = met.map_err(|_| Some(Rejection::Silent))?.map_err(|why: io::Error| {
         let kind = Rejection::of_handshake(&why);
-        tracing::debug!(%why, ?kind, "turned a peer away");
+        tracing::debug!(%why, ?kind, "rejected a peer");
         kind
     })?;
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());

@@ -17,7 +17,7 @@ const FRAME_SILENCES: u32 = 6;
 /// Why a connection has ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Broken {
-    #[error("the peer has closed the connection")]
+    #[error("the peer closed the connection")]
     Closed,
     #[error("{}", explain(.0))]
     Io(#[from] io::Error),
@@ -25,13 +25,15 @@ pub(crate) enum Broken {
     Frame(#[from] FrameError),
     #[error("the peer sent an unexpected frame")]
     Unexpected,
-    #[error("the peer speaks version {0} of the protocol, this program {VERSION}: upgrade the older one")]
+    #[error(
+        "the peer uses protocol version {0}, but this process uses version {VERSION}; upgrade the older one"
+    )]
     OtherVersion(u16),
-    #[error("the peer is silent: its heartbeats have stopped")]
+    #[error("the peer stopped sending heartbeats")]
     Silent,
-    #[error("the peer did not finish a frame in time")]
+    #[error("timed out waiting for the rest of a frame")]
     Unfinished,
-    #[error("another process serves, at '{0}'")]
+    #[error("redirected to '{0}'")]
     Elsewhere(String),
 }
 

@@ -267,7 +267,7 @@ impl Committer<'_> {
         let run = self.shared.index.get(id).map(|entry| entry.run());
         let bad = run.filter(|run| self.shared.withhold(*run)).map(|run| {
             let Run { block, blocks } = run;
-            tracing::warn!(disk = %self.shared.disk, block, blocks, "blocks are bad and not used any more");
+            tracing::warn!(disk = %self.shared.disk, block, blocks, "marked blocks as bad; they will not be reused");
             Record::BadBlocks { run }.encode()
         });
         bad.into_iter()
@@ -341,7 +341,7 @@ impl Committer<'_> {
     }
 
     fn cannot_append(&self, error: AppendError) -> IoError {
-        tracing::error!(disk = %self.shared.disk, %error, "the journal refused a batch");
+        tracing::error!(disk = %self.shared.disk, %error, "cannot append a batch to the journal");
         IoError::Gone
     }
 

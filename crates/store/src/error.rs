@@ -27,13 +27,13 @@ pub enum Damage {
         lsn: u64,
     },
     /// The journal has no place or number left to go on.
-    #[error("its journal cannot go on")]
+    #[error("its journal has run out of space or sequence numbers")]
     JournalExhausted,
     /// A journal record contradicts its type.
-    #[error("its journal holds a bad record: {0}")]
+    #[error("its journal contains an invalid record: {0}")]
     Record(RecordError),
     /// Two fragments claim one block, or one lies outside the data region.
-    #[error("the blocks of fragment {0} are outside of the data region, or taken")]
+    #[error("the blocks of fragment {0} are outside the data region or overlap another fragment")]
     Overlap(FragmentId),
 }
 
@@ -41,13 +41,13 @@ pub enum Damage {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OpenError {
     /// It was never formatted.
-    #[error("the disk is blank: format it first")]
+    #[error("the disk is blank; format it first")]
     Blank,
     /// Formatting it was cut short; there is nothing on it.
-    #[error("formatting the disk was cut short: format it again")]
+    #[error("formatting of the disk was interrupted; format it again")]
     HalfFormatted,
     /// Something else is on it.
-    #[error("the disk holds something that is not Holdfast's")]
+    #[error("the disk contains data that Holdfast did not write")]
     NotHoldfast,
     /// Another cluster's data are on it.
     #[error("the disk belongs to cluster {found}, not to {expected}")]
@@ -58,7 +58,7 @@ pub enum OpenError {
         expected: ClusterId,
     },
     /// It is not the disk that is meant.
-    #[error("the disk is {found}, not {expected}")]
+    #[error("found disk {found}, expected disk {expected}")]
     OtherDisk {
         /// Which it is.
         found: DiskId,
@@ -66,7 +66,7 @@ pub enum OpenError {
         expected: DiskId,
     },
     /// The device or file is smaller than what was formatted.
-    #[error("the disk was cut off: it has {have} of {need}")]
+    #[error("the disk is truncated: its size is {have}, expected {need}")]
     Truncated {
         /// What is left.
         have: ByteSize,
@@ -75,7 +75,7 @@ pub enum OpenError {
     },
     /// A newer release wrote it.
     #[error(
-        "the disk was written by a newer release (format {version}, features {features:#x}): upgrade Holdfast"
+        "the disk was written by a newer release (format {version}, features {features:#x}); upgrade Holdfast"
     )]
     NewerFormat {
         /// The format's version.
@@ -84,7 +84,7 @@ pub enum OpenError {
         features: u64,
     },
     /// A newer release wrote its journal.
-    #[error("the disk's journal was written by a newer release ({0}): upgrade Holdfast")]
+    #[error("the disk's journal was written by a newer release ({0}); upgrade Holdfast")]
     NewerJournal(RecordError),
     /// What was once durable on it is not there any more.
     #[error("the disk is damaged: {0}")]
@@ -115,7 +115,7 @@ pub enum GrowError {
     #[error(transparent)]
     Open(#[from] OpenError),
     /// It would shrink.
-    #[error("a disk of {have} cannot shrink to {asked}")]
+    #[error("cannot shrink a disk from {have} to {asked}")]
     Shrink {
         /// Its size.
         have: ByteSize,
@@ -123,7 +123,7 @@ pub enum GrowError {
         asked: ByteSize,
     },
     /// The device has not that many bytes.
-    #[error("the device has {have}, {asked} were asked for")]
+    #[error("the device size is {have}, less than the requested {asked}")]
     DeviceTooSmall {
         /// The device's size.
         have: ByteSize,

@@ -31,13 +31,13 @@ pub struct Fetch {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FetchError {
     /// The other store does not give it.
-    #[error("the other copy cannot be read")]
+    #[error("cannot read the source copy")]
     Read(#[source] ReadError),
     /// The other store gives something else.
-    #[error("the other copy {0} has other content")]
+    #[error("the source copy {0} does not have the expected content")]
     OtherContent(FragmentId),
     /// This store does not take it.
-    #[error("the new copy cannot be stored")]
+    #[error("cannot write the new copy")]
     Put(#[source] PutError),
 }
 

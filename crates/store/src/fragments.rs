@@ -44,13 +44,13 @@ pub enum PutError {
     #[error("no space for a fragment of {0} bytes")]
     NoSpace(u32),
     /// The id is there with other content: the writer has a bug, or the id was used twice.
-    #[error("fragment {0} exists with other content")]
+    #[error("fragment {0} already exists with different content")]
     Conflict(FragmentId),
     /// The data does not match its checksums, or its length is out of range.
-    #[error("fragment {0} was damaged on its way")]
+    #[error("fragment {0} was corrupted in transit")]
     Damaged(FragmentId),
     /// The group has a later epoch: ask for the group anew.
-    #[error("epoch {sent} of the group is over: it is at {current}")]
+    #[error("stale placement group epoch {sent} (the current epoch is {current})")]
     StaleEpoch {
         /// The writer's.
         sent: Epoch,
@@ -84,7 +84,7 @@ pub struct Checked {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReadError {
     /// There is no such fragment here.
-    #[error("fragment {0} is not here")]
+    #[error("fragment {0} not found")]
     NotFound(FragmentId),
     /// It is here, and its bytes are not what was written.
     #[error("fragment {id} is damaged in block {block} at byte {at} of the disk")]
@@ -97,7 +97,7 @@ pub enum ReadError {
         at: u64,
     },
     /// The range reaches over its end.
-    #[error("fragment {0} is shorter than that")]
+    #[error("the requested range extends past the end of fragment {0}")]
     OutOfRange(FragmentId),
     /// The disk failed.
     #[error(transparent)]
@@ -127,7 +127,7 @@ pub enum ListError {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DeleteError {
     /// The group has a later epoch, and may have a slot here again.
-    #[error("epoch {sent} of the group is over: it is at {current}")]
+    #[error("stale placement group epoch {sent} (the current epoch is {current})")]
     StaleEpoch {
         /// The epoch that the delete came with.
         sent: Epoch,

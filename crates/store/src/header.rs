@@ -47,16 +47,16 @@ pub struct Header {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HeaderError {
     /// It does not start as a header does.
-    #[error("it is not a fragment's header")]
+    #[error("not a fragment header")]
     NotHeader,
     /// Its checksum is wrong.
-    #[error("its checksum is wrong")]
+    #[error("checksum mismatch")]
     BadCrc,
     /// A newer release wrote it.
-    #[error("a newer release wrote it: version {0}")]
+    #[error("written by a newer release (version {0})")]
     Newer(u16),
     /// Its checksum is right, and a field is out of range.
-    #[error("its {0} is out of range")]
+    #[error("invalid {0}")]
     Malformed(&'static str),
 }
 
@@ -111,7 +111,7 @@ impl Header {
         }
         let count = u32_at(block, 76);
         if count != stored_len.div_ceil(BLOCK as u32) {
-            return Err(malformed("count of checksums"));
+            return Err(malformed("checksum count"));
         }
         let crcs_end = CRCS_AT + count as usize * 4;
         let inline = if stored_len <= INLINE_MAX { stored_len as usize } else { 0 };

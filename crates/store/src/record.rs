@@ -54,7 +54,7 @@ pub enum Record {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecordError {
     /// Its type is unknown.
-    #[error("journal records of type {0} are unknown to this release")]
+    #[error("journal record type {0} is not supported by this release")]
     UnknownType(u16),
     /// Its body or its flags are not as its type has them.
     #[error("a journal record of type {0} is malformed")]

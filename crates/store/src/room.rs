@@ -84,7 +84,7 @@ impl Shared {
             is_whole &= has_room(&*self.dev, self.bytes_of(part)).await?;
         }
         if !is_whole {
-            tracing::warn!(disk = %self.disk, "the disk file has holes, and its filesystem is full: writes may fail");
+            tracing::warn!(disk = %self.disk, "the disk file is sparse and its filesystem is full; writes may fail");
         }
         self.grow_ahead().await;
         Ok(())
@@ -173,7 +173,7 @@ impl Shared {
                 Ok(false) if step > STEP_MIN => step = (step / 2).max(STEP_MIN),
                 Ok(false) => break,
                 Err(error) => {
-                    tracing::warn!(disk = %self.disk, %error, "the disk file does not grow");
+                    tracing::warn!(disk = %self.disk, %error, "cannot grow the disk file");
                     break;
                 }
             }

@@ -16,7 +16,7 @@ pub enum CopyError {
     #[error(transparent)]
     Invalid(#[from] SuperblockError),
     /// It is the copy of another place.
-    #[error("it is copy {found} at the place of copy {expected}")]
+    #[error("found copy {found} in the location of copy {expected}")]
     Misplaced {
         /// The copy that was found.
         found: u32,

@@ -92,7 +92,7 @@ impl Shared {
     /// Ends all service: what is on the disk is not known any more.
     pub(crate) fn poison(&self, why: &IoError) {
         if !self.poisoned.swap(true, Ordering::AcqRel) {
-            tracing::error!(disk = %self.disk, error = %why, "the store is poisoned: its disk failed");
+            tracing::error!(disk = %self.disk, error = %why, "the disk failed; its store rejects all further I/O");
         }
         self.admission.close();
         // The driver may be gone already.

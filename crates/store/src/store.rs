@@ -183,7 +183,7 @@ impl Shared {
             match self.judged(&pinned.entry, read) {
                 Ok(header) if same_content(&header, &put) => return Ok(PutAck::AlreadyHave),
                 Ok(_) => {
-                    tracing::error!(fragment = %put.id, "a fragment was put again with other content");
+                    tracing::error!(fragment = %put.id, "an existing fragment was written again with different content");
                     return Err(PutError::Conflict(put.id));
                 }
                 Err(ReadError::Io(IoError::Gone)) => return Err(IoError::Gone.into()),

@@ -80,16 +80,16 @@ pub struct Superblock {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SuperblockError {
     /// All of it is zero.
-    #[error("it is blank")]
+    #[error("blank superblock")]
     Blank,
     /// It does not start as a superblock does.
-    #[error("it is not a superblock")]
+    #[error("not a superblock")]
     NotSuperblock,
     /// It starts as one, and its checksum is wrong.
-    #[error("its checksum is wrong")]
+    #[error("checksum mismatch")]
     BadCrc,
     /// A newer release wrote it.
-    #[error("a newer release wrote it: version {version}, features {incompat:#x}")]
+    #[error("written by a newer release (version {version}, features {incompat:#x})")]
     Newer {
         /// Its version.
         version: u32,
@@ -97,7 +97,7 @@ pub enum SuperblockError {
         incompat: u64,
     },
     /// Its checksum is right, and it contradicts itself.
-    #[error("its {0} is out of range")]
+    #[error("invalid {0}")]
     Malformed(&'static str),
 }
 

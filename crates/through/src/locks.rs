@@ -330,7 +330,9 @@ impl Through {
                 // The service takes no changes now, and others wait for the locks.
                 Err(Errno::ENOSPC) if !self.is_over() => self.clock.sleep(POLL_MAX).await,
                 // They have gone with the session.
-                Err(error) => return tracing::debug!(%ino, %error, "locks of a closed file are not given up"),
+                Err(error) => {
+                    return tracing::debug!(%ino, %error, "cannot release the locks of a closed file");
+                }
                 Ok(_) => return,
             }
         }
@@ -374,7 +376,7 @@ impl Through {
                 let Some((key, _)) = rows.last() else { return Ok(()) };
                 last = Some(key.clone());
                 let found = locked_files(&rows).map_err(|error| {
-                    tracing::error!(%error, "the locks of an earlier process cannot be read");
+                    tracing::error!(%error, "cannot read the previous engine's locks");
                     Errno::EIO
                 })?;
                 for LockedFile { ino, owner, handle } in found {

@@ -88,7 +88,7 @@ impl Through {
                     seen = Some(map.attr.change);
                 }
                 Err(error) => {
-                    tracing::error!(ino = ino.0, %error, "a file cannot be read");
+                    tracing::error!(ino = ino.0, %error, "cannot read a file");
                     return Err(errno::of_read(&error));
                 }
             }

@@ -45,7 +45,7 @@ impl Through {
             (_, other) => {
                 tracing::error!(
                     unique = ctx.unique,
-                    "the reply that is kept for a resent request has another type: this is a bug"
+                    "the saved reply to a resent request has the wrong type; this is a bug"
                 );
                 Err(errno::of_wrong_reply(&other))
             }

@@ -116,7 +116,7 @@ impl Through {
 fn not_sealed(error: &SealError) -> Errno {
     let errno = errno::of_seal(error);
     if errno != Errno::ENOSPC {
-        tracing::error!(%error, "written data cannot be stored");
+        tracing::error!(%error, "cannot store written data");
     }
     errno
 }

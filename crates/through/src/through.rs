@@ -179,7 +179,7 @@ impl Through {
         let compacted = self.compact().await;
         let counted = self.count_quota().await;
         if let Err(error) = given_up.and(compacted).and(counted) {
-            tracing::debug!(%error, "maintenance of a shared mount failed and is retried");
+            tracing::debug!(%error, "maintenance of a shared mount failed; retrying");
         }
     }
 
@@ -246,7 +246,7 @@ impl Through {
     /// The errno of a failed call; notes if the session is over.
     pub(crate) fn no_answer(&self, error: &SessionError) -> Errno {
         if !errno::session_goes_on(error) && !self.is_over.swap(true, Ordering::Relaxed) {
-            tracing::error!(%error, "the mount cannot reach its volume any more; it has to be mounted again");
+            tracing::error!(%error, "the mount has lost access to its volume; remount the volume");
         }
         errno::of_session(error)
     }

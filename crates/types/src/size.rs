@@ -27,7 +27,11 @@ pub struct SizeError {
 
 impl fmt::Display for SizeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "'{}' is not a size: {}; write for example 10GiB, 500MB or 1073741824", self.text, self.why)
+        write!(
+            f,
+            "'{}' is not a size: {}; use a value such as 10GiB, 500MB or 1073741824",
+            self.text, self.why
+        )
     }
 }
 
@@ -43,7 +47,7 @@ impl core::str::FromStr for ByteSize {
         let (number, unit) = text.split_at(unit_at);
         let unit = unit.trim_start();
         if matches!(unit, "k" | "m" | "g" | "t" | "p") {
-            return Err(refuse("some programs mean 1000 by such a letter and some 1024"));
+            return Err(refuse("a single lowercase letter is ambiguous (1000 or 1024)"));
         }
         let scale = match unit.to_ascii_lowercase().as_str() {
             "" | "b" => 1,
@@ -57,24 +61,24 @@ impl core::str::FromStr for ByteSize {
             "gi" | "gib" => 1 << 30,
             "ti" | "tib" => 1 << 40,
             "pi" | "pib" => 1_u64 << 50,
-            _ => return Err(refuse("its unit is unknown")),
+            _ => return Err(refuse("unknown unit")),
         };
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
         if whole.is_empty() || (number.contains('.') && fraction.is_empty()) || fraction.contains('.') {
-            return Err(refuse("it needs a number"));
+            return Err(refuse("expected a number"));
         }
         if fraction.len() > 9 {
-            return Err(refuse("it has more than nine decimals"));
+            return Err(refuse("more than nine decimal places"));
         }
-        let whole: u64 = whole.parse().map_err(|_| refuse("it is too large"))?;
+        let whole: u64 = whole.parse().map_err(|_| refuse("the number is too large"))?;
         let part = if fraction.is_empty() {
             0
         } else {
-            fraction.parse::<u64>().map_err(|_| refuse("it needs a number"))?
+            fraction.parse::<u64>().map_err(|_| refuse("expected a number"))?
         };
         let tens = 10_u128.pow(fraction.len() as u32);
         let bytes = u128::from(whole) * u128::from(scale) + u128::from(part) * u128::from(scale) / tens;
-        u64::try_from(bytes).map(ByteSize).map_err(|_| refuse("it is too large"))
+        u64::try_from(bytes).map(ByteSize).map_err(|_| refuse("the number is too large"))
     }
 }
 
@@ -141,10 +145,10 @@ mod tests {
             "5 g",
         ] {
             let error = text.parse::<ByteSize>().expect_err(text).to_string();
-            assert!(error.contains("write for example"), "{error}");
+            assert!(error.contains("use a value such as"), "{error}");
         }
         let error = "10m".parse::<ByteSize>().expect_err("ambiguous").to_string();
-        assert!(error.contains("some 1024"), "{error}");
+        assert!(error.contains("1000 or 1024"), "{error}");
     }
 
     #[test]

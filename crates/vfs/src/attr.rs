@@ -198,7 +198,7 @@ impl Vfs {
             && let Err(error) = self.arena.times_are_set(node.ino)
         {
             // Before the command: if the engine dies in between, the request comes again.
-            tracing::warn!(ino = node.ino.0, %error, "after a death of the engine a time may be that of a write");
+            tracing::warn!(ino = node.ino.0, %error, "cannot record an explicit mtime; a failover may replace it with the time of the last write");
         }
         if let (Some(size), Some(before)) = (set.size, before) {
             let now = self.volume.now();
@@ -281,7 +281,7 @@ impl Vfs {
             }
             // An atime that is lost is not an error; a session that ended has been reported.
             Err(error) => {
-                tracing::debug!(ino = node.ino.0, %error, "an atime was not stored");
+                tracing::debug!(ino = node.ino.0, %error, "cannot store an atime");
                 None
             }
         };

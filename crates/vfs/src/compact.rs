@@ -170,7 +170,7 @@ impl Compaction {
             let pause = match self.step(&mut compactor).await {
                 Ok(pause) => pause,
                 Err(errno) => {
-                    tracing::debug!(%errno, "compaction pauses");
+                    tracing::debug!(%errno, "pausing compaction");
                     compactor.rest_long(self.volume.clock.elapsed())
                 }
             };

@@ -65,7 +65,7 @@ pub fn of_wrong_reply(reply: &Reply) -> Errno {
     match reply {
         Reply::Failed(errno) => *errno,
         other => {
-            tracing::error!(reply = ?std::mem::discriminant(other), "the metadata service answered another command");
+            tracing::error!(reply = ?std::mem::discriminant(other), "the metadata service returned the wrong type of reply to a command");
             Errno::EIO
         }
     }
@@ -76,7 +76,7 @@ pub fn of_wrong_answer(answer: &Answer) -> Errno {
     match answer {
         Answer::Failed(errno) => *errno,
         other => {
-            tracing::error!(answer = ?std::mem::discriminant(other), "the metadata service answered another query");
+            tracing::error!(answer = ?std::mem::discriminant(other), "the metadata service returned the wrong type of answer to a query");
             Errno::EIO
         }
     }

@@ -120,7 +120,7 @@ impl Vfs {
                     Some(FailedFlush { errno, next: now + delay, delay: (delay * 2).min(RETRY_MAX) });
                 drop(state);
                 self.flusher.failures.fetch_add(1, Ordering::Relaxed);
-                tracing::warn!(ino = node.ino.0, %errno, "written data could not be stored yet");
+                tracing::warn!(ino = node.ino.0, %errno, "cannot flush written data; retrying");
                 Err(errno)
             }
         }
@@ -368,7 +368,7 @@ impl Vfs {
             rest = behind;
         }
         self.compaction.seal_when_there_is_room(&bytes).await.map_err(|error| {
-            tracing::warn!(ino = node.ino.0, %error, "an extent was not stored");
+            tracing::warn!(ino = node.ino.0, %error, "cannot store an extent");
             errno::of_seal(&error)
         })
     }
@@ -397,7 +397,7 @@ impl Vfs {
         node.state().mapped += 1;
         if let Err(error) = self.arena.mapped(node.ino, through) {
             // They are gone for this engine; only their memory may not be.
-            tracing::warn!(ino = node.ino.0, %error, "the arena kept memory that is not used");
+            tracing::warn!(ino = node.ino.0, %error, "cannot release unused arena memory");
         }
     }
 }

@@ -108,7 +108,7 @@ fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Not everything that was accepted is durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{files} files have data that could not be stored: {errno}")]
+#[error("cannot flush the data of {files} files: {errno}")]
 pub struct FlushAllError {
     /// How many files.
     pub files: usize,
@@ -304,7 +304,7 @@ impl Vfs {
             self.flusher.lost.fetch_add(1, Ordering::Relaxed);
             tracing::error!(ino = ino.0, "written data was lost");
             if let Err(error) = self.arena.raise_late_error(ino, errno) {
-                tracing::error!(ino = ino.0, %error, "the error of lost written data cannot be kept");
+                tracing::error!(ino = ino.0, %error, "cannot record the write-back error for lost data");
             }
         }
         self.volume.freed.notify_waiters();

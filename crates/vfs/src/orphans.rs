@@ -100,7 +100,7 @@ impl Vfs {
         };
         if let Err(error) = self.volume.call(command).await {
             // They go with the session at the latest.
-            tracing::debug!(%error, "unlinked files were not released");
+            tracing::debug!(%error, "cannot release unlinked files");
         }
     }
 

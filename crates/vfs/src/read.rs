@@ -134,7 +134,7 @@ impl Vfs {
                 Err(RowsError::Moved(_)) if tries < MAP_TRIES => tries += 1,
                 // The same map again and again: the extent is lost, and not replaced.
                 Err(RowsError::Moved(error)) => {
-                    tracing::error!(ino = ino.0, %error, "a file cannot be read");
+                    tracing::error!(ino = ino.0, %error, "cannot read a file");
                     return Err(errno::of_read(&error));
                 }
                 Err(RowsError::Failed(errno)) => return Err(errno),
@@ -241,7 +241,7 @@ impl Vfs {
         if matches!(error, ReadExtentError::Damaged { source: Some(ReadError::NotFound(_)), .. }) {
             return RowsError::Moved(Box::new(error.clone()));
         }
-        tracing::error!(ino = ino.0, %error, "a file cannot be read");
+        tracing::error!(ino = ino.0, %error, "cannot read a file");
         RowsError::Failed(errno::of_read(error))
     }
 }

@@ -35,7 +35,7 @@ impl Vfs {
     pub fn answered(&self, unique: u64) {
         self.volume.session.answered(unique);
         if let Err(error) = self.arena.answered(unique) {
-            tracing::debug!(%error, "the arena keeps room that is not used");
+            tracing::debug!(%error, "cannot release unused arena space");
         }
     }
 
@@ -44,7 +44,7 @@ impl Vfs {
     pub fn resends_ended(&self, running: &[u64]) {
         self.volume.session.resends_ended(running);
         if let Err(error) = self.arena.resends_ended(running) {
-            tracing::debug!(%error, "the arena keeps room that is not used");
+            tracing::debug!(%error, "cannot release unused arena space");
         }
     }
 
@@ -123,6 +123,9 @@ impl Vfs {
 
 /// What is kept of a request does not belong to it.
 fn foreign(ctx: Ctx) -> Errno {
-    tracing::error!(unique = ctx.unique, "what is kept of a request is of another one: this is a bug");
+    tracing::error!(
+        unique = ctx.unique,
+        "the saved state of a resent request belongs to a different request; this is a bug"
+    );
     Errno::EIO
 }

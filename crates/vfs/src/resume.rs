@@ -75,7 +75,10 @@ impl Vfs {
             self.free(ino, last.dseq)?;
         }
         if left.iter().any(|record| record.grant != attr.grant) {
-            tracing::error!(ino = ino.0, "accepted writes have a grant that the file does not know");
+            tracing::error!(
+                ino = ino.0,
+                "buffered writes carry a write grant that does not match the file's"
+            );
             return Err(Errno::EIO);
         }
         if left.is_empty() {
@@ -96,7 +99,7 @@ impl Vfs {
             // There was room for it when it was accepted, and nothing of that was given to others.
             match self.charge_new(charge, 0) {
                 true => self.add_charge(&mut state.charge, charge),
-                false => tracing::warn!(ino = ino.0, "accepted data has less room than it had"),
+                false => tracing::warn!(ino = ino.0, "cannot reserve space again for recovered writes"),
             }
             state.charged_run = run;
             if record.kill_priv {

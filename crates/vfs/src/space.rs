@@ -256,7 +256,7 @@ impl Space {
     pub(crate) async fn let_disks_grow(&self, volume: &Volume, charge: Charge) {
         let needs = self.needs(charge.disk, volume.extents.space().total);
         if self.fits(0) && !volume.extents.make_free(needs).await {
-            tracing::debug!(needs, "the disks do not grow by that much");
+            tracing::debug!(needs, "the disks cannot grow by the required amount");
         }
     }
 

@@ -131,7 +131,7 @@ impl Vfs {
         self.extent_cache.trim();
         self.volume.session.trim().await;
         if let Err(error) = self.arena.trim() {
-            tracing::debug!(%error, "the arena keeps memory that is not used");
+            tracing::debug!(%error, "cannot release unused arena memory");
         }
     }
 

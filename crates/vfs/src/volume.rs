@@ -73,7 +73,7 @@ impl Volume {
     pub(crate) fn session_failed(&self, error: &SessionError) -> Errno {
         let errno = errno::of_session(error);
         if !errno::session_goes_on(error) && self.broken.set(errno).is_ok() {
-            tracing::error!(%error, "the mount cannot reach its volume any more; it has to be mounted again");
+            tracing::error!(%error, "the mount has lost access to its volume; remount the volume");
             self.work.notify_one();
             self.freed.notify_waiters();
         }

@@ -215,7 +215,7 @@ impl Vfs {
             }
             Err(error) => {
                 if !matches!(error, AcceptError::ArenaFull) {
-                    tracing::error!(ino = node.ino.0, %error, "a write was not accepted");
+                    tracing::error!(ino = node.ino.0, %error, "cannot buffer a write");
                 }
                 return Err(errno::of_accept(&error).map_or(Refused::Arena, Refused::Failed));
             }

@@ -26,7 +26,7 @@ pub enum AskError {
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// No engine answered in time. The order may have been carried out.
-    #[error("no engine answers at {}: {why}", .socket.display())]
+    #[error("no response from the engine at {}: {why}", .socket.display())]
     Silent {
         /// The socket that was tried.
         socket: PathBuf,

@@ -29,7 +29,7 @@ pub(crate) fn send<T: Serialize>(
     let mut control = SendAncillaryBuffer::new(&mut space);
     let beside: Vec<BorrowedFd<'_>> = beside.into_iter().collect();
     if !beside.is_empty() && !control.push(SendAncillaryMessage::ScmRights(&beside)) {
-        return Err(io::Error::other("no room for a descriptor"));
+        return Err(io::Error::other("the control message has no space for a file descriptor"));
     }
     let sent = || sendmsg(socket, &[IoSlice::new(&bytes)], &mut control, SendFlags::NOSIGNAL);
     rustix::io::retry_on_intr(sent)?;
@@ -55,7 +55,9 @@ pub(crate) fn receive<T: DeserializeOwned>(socket: impl AsFd) -> io::Result<Opti
     }
     let bad = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why.to_string());
     if received.flags.intersects(ReturnFlags::TRUNC | ReturnFlags::CTRUNC) || beside.len() > 1 {
-        return Err(bad(&format!("a packet has more than {PACKET_MAX} bytes, or more than one descriptor")));
+        return Err(bad(&format!(
+            "a packet exceeds {PACKET_MAX} bytes or carries more than one file descriptor"
+        )));
     }
     let document =
         serde_json::from_slice(&bytes[..received.bytes]).map_err(|error| bad(&error.to_string()))?;

@@ -48,7 +48,8 @@ pub fn serve(listener: OwnedFd, who: Arc<dyn Obey>) -> io::Result<()> {
             continue;
         }
         let accepted = rustix::net::accept_with(&listener, SocketFlags::CLOEXEC);
-        let Ok(socket) = accepted.inspect_err(|error| tracing::warn!(%error, "cannot accept an order"))
+        let Ok(socket) =
+            accepted.inspect_err(|error| tracing::warn!(%error, "cannot accept a volume request"))
         else {
             std::thread::sleep(PAUSE);
             continue;
@@ -60,7 +61,7 @@ pub fn serve(listener: OwnedFd, who: Arc<dyn Obey>) -> io::Result<()> {
             done.fetch_sub(1, Ordering::Relaxed);
         };
         if let Err(error) = std::thread::Builder::new().name("order".into()).spawn(one) {
-            tracing::warn!(%error, "cannot start a thread for an order");
+            tracing::warn!(%error, "cannot start a thread for a volume request");
             running.fetch_sub(1, Ordering::Relaxed);
         }
     };
@@ -72,12 +73,12 @@ fn answer(socket: &OwnedFd, who: &dyn Obey) {
         Ok(None) => return,
         Ok(Some((order, device))) => who.obey(order, device).unwrap_or_else(Answer::Refused),
         Err(error) => {
-            Answer::Refused(Refusal::new(Kind::Invalid, format!("the order cannot be read: {error}")))
+            Answer::Refused(Refusal::new(Kind::Invalid, format!("cannot read the request: {error}")))
         }
     };
     // A driver that does not wait for the answer sends the order again.
     if let Err(error) = send(socket.as_fd(), &answer, None) {
-        tracing::debug!(%error, "an answer cannot be sent");
+        tracing::debug!(%error, "cannot send a response");
     }
 }
 

@@ -44,14 +44,14 @@ pub(super) fn stop(place: &MountPoint) -> io::Result<()> {
 /// Fills in the same answer to FUSE_INIT as a volume's mount gives; an error if the kernel is too old.
 pub(super) fn agree(config: &mut KernelConfig) -> io::Result<()> {
     config.add_capabilities(InitFlags::from_bits_retain(fuse_mount::NEEDED)).map_err(|lacking| {
-        let text = format!("this kernel's FUSE lacks {lacking:?}; Linux 5.12 and later have it");
+        let text = format!("the kernel's FUSE lacks {lacking:?}; use Linux 5.12 or later");
         io::Error::new(io::ErrorKind::Unsupported, text)
     })?;
     let offered = InitFlags::from_bits_retain(fuse_mount::WANTED) & config.capabilities();
     if config.add_capabilities(offered).is_err() {
-        return Err(io::Error::other("a capability of the kernel was refused by its own list"));
+        return Err(io::Error::other("cannot enable a FUSE capability that the kernel offers"));
     }
-    let out_of_range = |_| io::Error::other("a limit of the FUSE connection is out of range");
+    let out_of_range = |_| io::Error::other("a FUSE connection limit is out of range");
     config.set_max_write(fuse_mount::TRANSFER_MAX).map_err(out_of_range)?;
     config
         .set_max_background(fuse_mount::BACKGROUND_MAX)

@@ -26,7 +26,7 @@ pub(crate) fn measure(at: &At<'_>) -> Done<f64> {
         Ok(())
     })?;
     if count != at.scale.listed {
-        return Err(io::Error::other(format!("{count} entries were listed of {}", at.scale.listed)).into());
+        return Err(io::Error::other(format!("listed {count} entries, expected {}", at.scale.listed)).into());
     }
     Ok(rate(count, took))
 }

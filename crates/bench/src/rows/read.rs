@@ -49,7 +49,7 @@ fn pass(at: &At<'_>, buffer: &mut [u8]) -> Done<()> {
     if total == at.scale.read_bytes {
         Ok(())
     } else {
-        Err(std::io::Error::other(format!("{total} bytes were read of {}", at.scale.read_bytes)).into())
+        Err(std::io::Error::other(format!("read {total} bytes, expected {}", at.scale.read_bytes)).into())
     }
 }
 

@@ -15,7 +15,7 @@ pub(crate) fn missing() -> Option<String> {
     let status = Command::new(PROGRAM).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
     match status {
         Ok(status) if status.success() => None,
-        _ => Some(format!("the program {PROGRAM} is not installed")),
+        _ => Some(format!("{PROGRAM} is not installed")),
     }
 }
 

@@ -14,7 +14,7 @@ impl Extents {
                 let Some(store) = &slot.store else { continue };
                 let id = group.fragment(extent.id, extent.layout, index);
                 if let Err(error) = store.delete(vec![id]).await {
-                    tracing::debug!(extent = %extent.id, %error, "an extent without references was not deleted");
+                    tracing::debug!(extent = %extent.id, %error, "cannot delete an unreferenced extent");
                 }
             }
         }

@@ -40,7 +40,7 @@ impl Ticket {
         match slot.move_out() {
             Ok(other) => self.slot = Some(Arc::new(other)),
             Err(error) => {
-                tracing::error!(%error, "a request is not kept: should this process die, its caller waits for ever");
+                tracing::error!(%error, "cannot save a request for failover; if this process dies, the calling application will hang");
                 slot.end();
                 self.slot = None;
             }
@@ -87,12 +87,12 @@ impl Connection {
             Ok(()) => return true,
             // It was answered by an earlier engine, or was aborted.
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {
-                tracing::debug!(unique, "the kernel does not wait for this reply");
+                tracing::debug!(unique, "the kernel is no longer waiting for this reply");
             }
             // The mount is gone.
             Err(error) if matches!(error.raw_os_error(), Some(libc::ENODEV | libc::ECONNABORTED)) => {}
             // The kernel has ended the request with an error.
-            Err(error) => tracing::error!(unique, %error, "the kernel did not take a reply"),
+            Err(error) => tracing::error!(unique, %error, "the kernel rejected a reply"),
         }
         false
     }

@@ -43,7 +43,7 @@ pub(super) fn invalidate_all(connection: &Connection, expires: bool) {
             connection.server.run(internal(), Op::Forget { ino, count: u64::MAX }, NoReply);
         }),
         Err(error) => {
-            tracing::warn!(%error, "the kernel may remember names for an hour as they were before the take-over")
+            tracing::warn!(%error, "cannot invalidate the kernel's name cache after a failover; names may be stale for up to an hour")
         }
     }
 }

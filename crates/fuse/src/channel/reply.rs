@@ -158,10 +158,7 @@ fn listing(entries: Vec<Listed>, size: u32, plus: bool) -> Result<Body, Errno> {
             let Some(attr) = listed.attr.or_else(|| placeholder(listed)) else {
                 // Without attributes it cannot be told here; skipped, it would be missing. The rest is asked for
                 // again behind the last one told, as plain names if the kernel likes.
-                tracing::error!(
-                    ino = listed.ino.0,
-                    "a directory entry came without the attributes asked for"
-                );
+                tracing::error!(ino = listed.ino.0, "a directory entry lacks the requested attributes");
                 break;
             };
             entry(&mut message, attr.ino, &attr, *ttl);

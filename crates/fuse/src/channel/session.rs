@@ -133,7 +133,7 @@ impl End {
     /// A thread ended. All see that the mount is gone; what only one of them saw comes first.
     fn note(&self, why: Ended) {
         if let Ended::Failed(error) = &why {
-            tracing::error!(error, "a thread that serves a mount has ended");
+            tracing::error!(error, "a FUSE thread failed");
         }
         let mut known = self.why.lock().unwrap_or_else(PoisonError::into_inner);
         if !matches!(*known, Some(Ended::Failed(_))) {
@@ -146,7 +146,7 @@ impl Drop for End {
     fn drop(&mut self) {
         self.connection.waiting.stop();
         let why = self.why.get_mut().unwrap_or_else(PoisonError::into_inner).take();
-        let panicked = || Ended::Failed("a thread that serves the mount panicked".to_string());
+        let panicked = || Ended::Failed("a FUSE thread panicked".to_string());
         self.tell.send_replace(Some(why.unwrap_or_else(panicked)));
     }
 }
@@ -166,7 +166,7 @@ fn finish(connection: &Arc<Connection>, buffer: &mut Buffer, left: Vec<RequestSl
             _ => slot.end(),
         }
     }
-    tracing::info!(found, awaited, "an earlier engine had read requests");
+    tracing::info!(found, awaited, "recovered the previous engine's pending requests");
 }
 
 /// Reads and runs requests.
@@ -187,7 +187,7 @@ fn read_on(connection: &Arc<Connection>, buffer: &mut Buffer, reading: Option<&A
             Err(SystemErrno::AGAIN) => {
                 let device = connection.device();
                 let waited = rustix::event::poll(&mut [PollFd::new(&device, PollFlags::IN)], None);
-                tracing::trace!(?waited, "the device does not block");
+                tracing::trace!(?waited, "polled the nonblocking FUSE device");
             }
             Err(SystemErrno::NODEV) => return Ended::Unmounted,
             // So does a read that met the last request of a mount just as that was taken away: the next one tells.
@@ -214,7 +214,7 @@ fn take(connection: &Arc<Connection>, buffer: &mut Buffer, slot: Option<&Arc<Req
         // Without a number it cannot be answered.
         Err(error) => {
             let bytes = buffer.received();
-            return tracing::error!(bytes, %error, "what came from the kernel is no request");
+            return tracing::error!(bytes, %error, "cannot parse the header of a FUSE request");
         }
     };
     header.resent |= slot.is_some_and(|slot| slot.purpose == Purpose::Left);
@@ -223,7 +223,7 @@ fn take(connection: &Arc<Connection>, buffer: &mut Buffer, slot: Option<&Arc<Req
         Ok(call) => run(connection, &header, ticket, call),
         Err(error) => {
             let (opcode, bytes) = (header.opcode, buffer.received());
-            tracing::error!(opcode, bytes, %error, "the kernel sent an odd request");
+            tracing::error!(opcode, bytes, %error, "received a malformed FUSE request");
             connection.reply(&ticket, Err(Errno::EIO));
         }
     }

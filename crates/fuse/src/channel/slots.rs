@@ -67,7 +67,7 @@ impl RequestSlots {
         if len == 0 {
             rustix::io::pwrite(&memory, &head, 0)?;
         } else if rustix::io::pread(&memory, &mut found, 0)? != head.len() || found[..] != head {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "they are of another version"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "unsupported format version"));
         }
         let count = len.saturating_sub(PAGE as u64) / slot_len as u64;
         let slots =
@@ -181,7 +181,7 @@ impl Drop for RequestSlot {
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             let (at, len) = (mapping.offset + PAGE as u64, mapping.len - PAGE);
             if let Err(error) = fallocate(&self.slots.memory, flags, at, len as u64) {
-                tracing::debug!(%error, "a free slot keeps its memory");
+                tracing::debug!(%error, "cannot release the memory of a free request slot");
             }
         }
         self.slots.state().free.push(mapping);
@@ -210,7 +210,7 @@ impl Mapping {
         // SAFETY: a new mapping, where the kernel finds room.
         #[allow(unsafe_code)]
         let at = unsafe { mmap(std::ptr::null_mut(), len, access, MapFlags::SHARED, memory, offset)? };
-        let at = NonNull::new(at.cast()).ok_or_else(|| io::Error::other("a mapping without an address"))?;
+        let at = NonNull::new(at.cast()).ok_or_else(|| io::Error::other("mmap returned a null address"))?;
         Ok(Mapping { at, len, offset })
     }
 

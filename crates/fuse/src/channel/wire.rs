@@ -105,16 +105,16 @@ pub(super) const WRITE_LEN: usize = 40;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum Malformed {
     /// Its last field is not all there.
-    #[error("it is shorter than its fields")]
+    #[error("the request is truncated")]
     Short,
     /// A name without the byte that ends it.
-    #[error("a name in it is not terminated")]
+    #[error("a name in the request is not terminated")]
     Endless,
     /// A name of no bytes.
-    #[error("a name in it is empty")]
+    #[error("a name in the request is empty")]
     Nameless,
     /// A length in it and the number of bytes do not agree.
-    #[error("its length field is {said}, its length {came}")]
+    #[error("the request declares {said} bytes but contains {came}")]
     Length {
         /// What it says.
         said: u64,

@@ -138,7 +138,10 @@ fn an_unmount_names_the_processes_that_keep_it_busy() {
     };
     let childs = User::Process { pid: child.id(), command: "sh".to_string(), path: mount.dir.clone() };
     assert!(users.contains(&ours) && users.contains(&childs) && users.len() == 2, "{users:?}");
-    assert!(text.contains(&format!("process {} (sh) uses {}", child.id(), mount.dir.display())), "{text}");
+    assert!(
+        text.contains(&format!("process {} (sh) is using {}", child.id(), mount.dir.display())),
+        "{text}"
+    );
     child.stdin.take().expect("its input").write_all(b"\n").expect("it goes on");
     child.wait().expect("it ends");
     mount.session.detach().expect("detach");

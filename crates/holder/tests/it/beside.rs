@@ -47,7 +47,7 @@ fn an_engine_whose_holder_is_dead_serves_on_beside_it() {
     let engine = scene.wait_for_engines(1);
     keeps(&scene, "Copy");
     signal(holder, Signal::KILL);
-    scene.wait("the engine found it", || scene.log().contains("is adopted"));
+    scene.wait("the engine found it", || scene.log().contains("adopted a running engine"));
     scene.look();
     scene.holder("successor");
     keeps(&scene, "Copy");
@@ -62,7 +62,7 @@ fn told_to_stop_a_holder_hands_over_once_a_standby_has_all() {
     let holder = scene.holder("holder").id() as i32;
     scene.wait_for_engines(1);
     signal(holder, Signal::TERM);
-    scene.wait("it looks for a holder", || scene.log().contains("waiting for one"));
+    scene.wait("it looks for a holder", || scene.log().contains("waiting for another standby"));
     assert!(scene.holders[0].try_wait().expect("asked").is_none(), "it keeps the mount");
     scene.holder("beside");
     let status = scene.holders[0].wait().expect("it ends");
@@ -82,7 +82,7 @@ fn told_to_stop_a_holder_ends_at_once_if_a_standby_has_all() {
     scene.wait_for_engines(1);
     keeps(&scene, "Copy");
     signal(holder, Signal::TERM);
-    scene.wait("it goes", || scene.log().contains("another standby has the mounts"));
+    scene.wait("it goes", || scene.log().contains("handed the mounts over to another standby"));
     let status = scene.holders[0].wait().expect("it ends");
     assert!(status.success() && scene.is_mounted(), "{status}: {}", scene.log());
     keeps(&scene, "All");

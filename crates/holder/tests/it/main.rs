@@ -229,7 +229,8 @@ fn an_engine_that_dies_at_its_start_is_tried_again_ever_later() {
 fn a_program_that_is_not_there_is_tried_again() {
     let Some(mut scene) = scene() else { return };
     scene.holder("no-program");
-    scene.wait("it was tried twice", || scene.log().matches("cannot be started").count() >= 2);
+    scene
+        .wait("it was tried twice", || scene.log().matches("cannot start the engine; retrying").count() >= 2);
     assert!(scene.is_mounted());
 }
 
@@ -286,7 +287,7 @@ fn an_engine_goes_on_without_its_holder_and_the_next_one_adopts_it() {
     scene.holders[0].wait().expect("it ends");
     scene.look();
     scene.holder("adopter");
-    scene.wait("it is adopted", || scene.log().contains("is adopted"));
+    scene.wait("it is adopted", || scene.log().contains("adopted a running engine"));
     scene.look();
     assert_eq!(scene.engines(), [engine], "no engine was started");
     signal(engine, Signal::KILL);
@@ -305,7 +306,7 @@ fn a_standby_goes_on_with_the_engine_that_lives() {
     signal(scene.engines()[0], Signal::KILL);
     let engine = scene.wait_for_engines(2);
     signal(first, Signal::KILL);
-    scene.wait("the engine found it", || scene.log().contains("is adopted"));
+    scene.wait("the engine found it", || scene.log().contains("adopted a running engine"));
     scene.look();
     assert_eq!(scene.engines().len(), 2, "none was started beside the one that lives");
     signal(engine, Signal::KILL);
@@ -324,7 +325,9 @@ fn a_newer_holder_takes_the_place_of_the_old_one_again_and_again() {
         let status = scene.holders[upgrades - 1].wait().expect("it ends");
         assert!(status.success(), "{status}: {}", scene.log());
         scene.look();
-        scene.wait("the engine found it", || scene.log().matches("is adopted").count() == upgrades);
+        scene.wait("the engine found it", || {
+            scene.log().matches("adopted a running engine").count() == upgrades
+        });
     }
     assert_eq!(scene.engines(), [engine], "one served through all of it");
     signal(engine, Signal::KILL);
@@ -356,7 +359,7 @@ fn a_holder_that_no_engine_comes_to_says_so() {
     let Some(mut scene) = scene() else { return };
     let status = scene.holder("lonely").wait().expect("it ends");
     assert!(!status.success());
-    assert!(scene.log().contains("no engine came"), "{}", scene.log());
+    assert!(scene.log().contains("no running engine connected"), "{}", scene.log());
 }
 
 #[test]

@@ -41,7 +41,7 @@ fn a_newer_engine_takes_over_again_and_again() {
     scene.wait_for_engines(TIMES + 2);
     scene.look();
     let log = scene.log();
-    let last = log.lines().rfind(|line| line.contains("an engine is started")).expect("a line");
+    let last = log.lines().rfind(|line| line.contains("started an engine")).expect("a line");
     assert!(last.contains(&format!("next-{TIMES}")), "{last}");
 }
 
@@ -51,9 +51,9 @@ fn a_program_that_does_not_get_to_greet_changes_nothing() {
     scene.holder("holder");
     let engine = scene.wait_for_engines(1);
     let missing = refusal(&scene, &scene.folder.join("nothing"));
-    assert!(missing.contains("cannot be started"), "{missing}");
+    assert!(missing.contains("cannot start /"), "{missing}");
     let broken = refusal(&scene, Path::new("/bin/false"));
-    assert!(broken.contains("serves on") && broken.contains("exit status: 1"), "{broken}");
+    assert!(broken.contains("keeps serving") && broken.contains("exit status: 1"), "{broken}");
     scene.look();
     assert_eq!(scene.engines(), [engine]);
     // Nothing is left under way.
@@ -68,10 +68,10 @@ fn a_program_that_dies_before_it_serves_is_followed_by_the_old_one() {
     scene.wait_for_engines(1);
     std::fs::write(scene.folder.join("crash-late"), "").expect("written");
     let why = refusal(&scene, &program(&scene, "bad"));
-    assert!(why.contains("old program"), "{why}");
+    assert!(why.contains("previous binary"), "{why}");
     scene.wait_for_engines(2);
     scene.look();
     let log = scene.log();
-    let last = log.lines().rfind(|line| line.contains("an engine is started")).expect("a line");
+    let last = log.lines().rfind(|line| line.contains("started an engine")).expect("a line");
     assert!(last.contains("/usr/bin/env"), "{last}");
 }

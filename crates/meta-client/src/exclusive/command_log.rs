@@ -36,7 +36,7 @@ impl CommandLog {
 
     pub(super) fn reply_to(&self, unique: u64) -> Result<Option<Reply>, SessionError> {
         let unreadable = |error: &dyn std::error::Error| {
-            SessionError::from(CallError::Stopped(format!("the journal cannot be read: {error}")))
+            SessionError::from(CallError::Stopped(format!("cannot read the command journal: {error}")))
         };
         let ran = self.journal.find_unique(unique).map_err(|error| unreadable(&error))?;
         let Some(reply) = ran.and_then(|ran| ran.reply) else { return Ok(None) };
@@ -73,7 +73,9 @@ impl CommandLog {
             match self.journal.append(Entry { unique, command: &command, reply: &reply, reply_room }) {
                 Ok(jseq) => return jseq,
                 Err(AppendError::Full) => {}
-                Err(AppendError::Memory(error)) => tracing::warn!(%error, "a command waits for memory"),
+                Err(AppendError::Memory(error)) => {
+                    tracing::warn!(%error, "cannot allocate memory to journal a command; retrying")
+                }
             }
             self.pause().await;
         }
@@ -89,7 +91,11 @@ impl CommandLog {
         for (jseq, reply) in replies {
             let mut reply = namespace::encode_reply(reply);
             if reply.len() > REPLY_ROOM {
-                tracing::error!(jseq, bytes = reply.len(), "a reply does not fit the journal: this is a bug");
+                tracing::error!(
+                    jseq,
+                    bytes = reply.len(),
+                    "a reply is too large for the command journal; this is a bug"
+                );
                 reply = namespace::encode_reply(&Reply::Failed(types::Errno::EIO));
             }
             self.store(|| self.journal.set_reply(*jseq, &reply)).await;
@@ -98,7 +104,7 @@ impl CommandLog {
         self.store(|| self.journal.set_free(seq)).await;
         if let Err(error) = self.journal.reclaim() {
             // The next batch does it.
-            tracing::debug!(%error, "the journal keeps room that is not used");
+            tracing::debug!(%error, "cannot release unused command journal space");
         }
     }
 
@@ -110,12 +116,14 @@ impl CommandLog {
     /// A command is taken out of the order, whose batch was refused before. Whether it is: if not, it stays.
     pub(super) fn withdraw(&self, seq: Seq) -> bool {
         let withdrawn = self.journal.withdraw(seq);
-        withdrawn.inspect_err(|error| tracing::warn!(%error, "a refused command stays in order")).is_ok()
+        withdrawn
+            .inspect_err(|error| tracing::warn!(%error, "cannot withdraw a refused command; it stays queued"))
+            .is_ok()
     }
 
     async fn store(&self, store: impl Fn() -> Result<(), MemoryFailed>) {
         while let Err(error) = store() {
-            tracing::warn!(%error, "the journal waits for memory");
+            tracing::warn!(%error, "cannot allocate memory for the command journal; retrying");
             self.pause().await;
         }
     }

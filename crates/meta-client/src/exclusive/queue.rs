@@ -185,9 +185,9 @@ impl Queue {
         match now {
             Progress { acked, .. } if acked >= seq => Ok(()),
             Progress { over: Some(over), .. } => Err(over),
-            Progress { refusing, .. } => {
-                Err(refusing.unwrap_or_else(|| CallError::ReadOnly(String::from("it was"))).into())
-            }
+            Progress { refusing, .. } => Err(refusing
+                .unwrap_or_else(|| CallError::ReadOnly(String::from("it recently refused a change")))
+                .into()),
         }
     }
 

@@ -23,7 +23,7 @@ pub enum ResumeError {
     #[error(transparent)]
     Session(#[from] SessionError),
     /// An entry is not what this release writes.
-    #[error("entry {jseq} of the journal cannot be read: {source}")]
+    #[error("cannot decode command journal entry {jseq}: {source}")]
     Entry {
         /// Its place in the order.
         jseq: u64,

@@ -43,7 +43,7 @@ pub(super) async fn run(session: Arc<Session>, queue: Arc<Queue>, log: CommandLo
             }
             Ok(other) => {
                 let why = SessionError::Diverged(format!("{other:?}"));
-                tracing::error!(error = %why, "changes of names and attributes are lost");
+                tracing::error!(error = %why, "pending metadata changes were lost");
                 return queue.end(&why);
             }
             Err(SessionError::Call(error @ CallError::ReadOnly(_))) => {
@@ -62,7 +62,7 @@ pub(super) async fn run(session: Arc<Session>, queue: Arc<Queue>, log: CommandLo
             }
             Err(error) => {
                 let lost = queue.len();
-                tracing::error!(%error, lost, "changes of names and attributes are lost");
+                tracing::error!(%error, lost, "pending metadata changes were lost");
                 return queue.end(&error);
             }
         }

@@ -49,7 +49,7 @@ impl<'a> View<'a> {
 
     fn fail<T>(&self, missing: Missing) -> Result<T, RowsError> {
         *self.missing.borrow_mut() = Some(missing);
-        Err(RowsError(String::from("a row is not known here")))
+        Err(RowsError(String::from("a row is not cached")))
     }
 
     /// The inode's group, unless a command on its way makes what is known of it meaningless.

@@ -9,7 +9,7 @@ use crate::rows::FormatError;
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// A record is not what this program writes.
-    #[error("the record at {lsn:#x} of the log: {source}")]
+    #[error("invalid log record at {lsn:#x}: {source}")]
     Format {
         /// Where its batch begins.
         lsn: u64,
@@ -17,7 +17,7 @@ pub enum LogError {
         source: FormatError,
     },
     /// Entries do not follow one another.
-    #[error("the log has entry {found} at {lsn:#x} where entry {expected} belongs")]
+    #[error("found log entry {found} at {lsn:#x}, expected entry {expected}")]
     Gap {
         /// Where the batch begins.
         lsn: u64,
@@ -27,7 +27,7 @@ pub enum LogError {
         found: u64,
     },
     /// A record names an entry before it that is not there.
-    #[error("the log had entry {expected} before {lsn:#x}, and ends at entry {found} there")]
+    #[error("log entries are missing before {lsn:#x}: the last is {found}, expected {expected}")]
     Lost {
         /// Where the record's batch begins.
         lsn: u64,
@@ -37,7 +37,7 @@ pub enum LogError {
         found: u64,
     },
     /// A record belongs to a group that this process does not run.
-    #[error("the log holds a record of group {group} at {lsn:#x}, which is not run here")]
+    #[error("the log record at {lsn:#x} belongs to unknown Raft group {group}")]
     Group {
         /// Where the batch begins.
         lsn: u64,
@@ -45,7 +45,7 @@ pub enum LogError {
         group: u32,
     },
     /// An entry is larger than a batch of the log can be.
-    #[error("an entry of {bytes} bytes does not fit a batch of the log")]
+    #[error("an entry of {bytes} bytes is too large for a log batch")]
     TooLarge {
         /// Its size.
         bytes: usize,
@@ -57,7 +57,7 @@ pub enum LogError {
     #[error(transparent)]
     Append(#[from] journal::AppendError),
     /// Its disk failed.
-    #[error("the log's disk failed: {0}")]
+    #[error("I/O error on the log: {0}")]
     Disk(#[from] device::IoError),
 }
 

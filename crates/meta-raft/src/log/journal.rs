@@ -58,7 +58,7 @@ async fn read_all(mut recovery: Recovery) -> Result<Vec<Recovered>, LogError> {
     let mut records = Vec::new();
     while let Some(batch) = recovery.next().await? {
         if batch.records().any(|record| record.flags != 0) {
-            let source = FormatError::Reserved { what: "log record's header" };
+            let source = FormatError::Reserved { what: "log record header" };
             return Err(LogError::Format { lsn: batch.lsn.0, source });
         }
         records.extend(batch.records().map(|record| Recovered {

@@ -20,7 +20,7 @@ pub enum RowsOpenError {
         source: io::Error,
     },
     /// What is there is not what was written.
-    #[error("the rows in {path} are damaged: {detail}")]
+    #[error("the metadata store in {path} is damaged: {detail}")]
     Damaged {
         /// Which file or folder.
         path: PathBuf,
@@ -28,13 +28,13 @@ pub enum RowsOpenError {
         detail: String,
     },
     /// The rows belong to another log.
-    #[error("the rows in {path} belong to another log")]
+    #[error("the metadata store in {path} belongs to a different log")]
     Foreign {
         /// The folder.
         path: PathBuf,
     },
     /// The first sync failed.
-    #[error("new rows cannot be made durable: {source}")]
+    #[error("cannot sync the new metadata store: {source}")]
     FirstSync {
         /// How.
         source: SyncError,
@@ -64,15 +64,15 @@ pub(super) fn manifest(path: &Path) -> Result<(), RowsOpenError> {
     let damaged =
         |name: &str, detail: &str| RowsOpenError::Damaged { path: path.join(name), detail: detail.into() };
     let current: [u8; 25] =
-        current.try_into().map_err(|_| damaged(CURRENT, "it does not have the 25 bytes of a pointer"))?;
+        current.try_into().map_err(|_| damaged(CURRENT, "the pointer file is not 25 bytes long"))?;
     let number = u64::from_le_bytes(std::array::from_fn(|i| current[i]));
     let sum = u128::from_le_bytes(std::array::from_fn(|i| current[8 + i]));
     if current[24] != 0 {
-        return Err(damaged(CURRENT, "it names a checksum of an unknown kind"));
+        return Err(damaged(CURRENT, "unknown checksum type"));
     }
     let name = format!("v{number}");
     if xxhash_rust::xxh3::xxh3_128(&read(&name)?) != sum {
-        return Err(damaged(&name, "its checksum is wrong"));
+        return Err(damaged(&name, "checksum mismatch"));
     }
     Ok(())
 }

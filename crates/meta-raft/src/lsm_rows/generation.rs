@@ -235,7 +235,9 @@ pub struct LsmView {
 impl LsmView {
     fn check(&self) -> Result<(), RowsError> {
         if self.ended.load(Ordering::Acquire) {
-            return Err(RowsError(format!("the view outlived {VIEW_SYNCS} syncs of the rows")));
+            return Err(RowsError(format!(
+                "the read view is stale after {VIEW_SYNCS} syncs of the metadata store"
+            )));
         }
         Ok(())
     }
@@ -248,7 +250,7 @@ impl Drop for LsmView {
 }
 
 pub(super) fn unreadable(error: lsm_tree::Error) -> RowsError {
-    RowsError(format!("the rows cannot be read: {error}"))
+    RowsError(format!("cannot read the metadata store: {error}"))
 }
 
 impl Rows for LsmView {

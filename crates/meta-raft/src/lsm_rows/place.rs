@@ -57,7 +57,7 @@ impl Generations {
             let is_whole = bytes.starts_with(MAGIC) && sum == crc32c(&bytes[8..]);
             is_whole.then(|| u64::from_le_bytes(std::array::from_fn(|i| bytes[8 + i])))
         };
-        let detail = || "it is no pointer to rows, or its checksum is wrong".to_owned();
+        let detail = || "the pointer file is invalid or has a bad checksum".to_owned();
         number().ok_or_else(|| RowsOpenError::Damaged { path, detail: detail() })
     }
 

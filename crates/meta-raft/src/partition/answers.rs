@@ -121,10 +121,10 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
     async fn message(&self, request: &[u8]) -> Vec<u8> {
         let (head, response) = match Request::from_bytes(request) {
             Ok((head, _)) if head.group != self.client.group => {
-                (head, Response::Refused(format!("group {} is not served here", head.group)))
+                (head, Response::Refused(format!("Raft group {} is not served here", head.group)))
             }
             Ok((head, _)) if head.to != self.id && head.to != 0 => {
-                let why = format!("replica {:016x} is here, not {:016x}", self.id, head.to);
+                let why = format!("this is replica {:016x}, not {:016x}", self.id, head.to);
                 (head, Response::Refused(why))
             }
             Ok((head, request)) => {
@@ -236,7 +236,7 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
             return Ok(response);
         }
         let index = applied.position.map(|position| position.index);
-        tracing::info!(index, "received a snapshot of another replica");
+        tracing::info!(index, "received a snapshot from another replica");
         let snapshot = SnapshotOf::<Types, Snapshot<R>> {
             meta: SnapshotMetaOf::<Types> {
                 last_log_id: applied.position.map(Into::into),
@@ -314,7 +314,9 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
         let asked = ids.clone();
         let leaving = Rt::spawn(async move { membership::leave(&raft, &leads, id, asked).await });
         let Ok(Ok(left)) = Rt::timeout(CHANGED_WITHIN, leaving).await else {
-            return Err(membership::Refusal::Later("a majority of the replicas does not answer".into()));
+            return Err(membership::Refusal::Later(
+                "no quorum: a majority of the replicas did not respond".into(),
+            ));
         };
         if matches!(left, Err(membership::Refusal::Later(_))) && ids.contains(&self.id) {
             // The next leader removes this one.
@@ -347,7 +349,9 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
                         Err(error) => Err(membership::Refusal::Later(error.to_string())),
                     }
                 }
-                None => Err(membership::Refusal::Later("no replica leads: a majority has to run".into())),
+                None => Err(membership::Refusal::Later(
+                    "there is no leader; a majority of the replicas must be running".into(),
+                )),
             };
             match left {
                 Ok(()) => return Ok(()),

@@ -128,7 +128,7 @@ impl<R: RowStore, M: StateMachine> Beater<R, M> {
         let synced = match Rt::spawn_blocking(move || rows.sync()).await {
             Ok(Ok(synced)) => synced,
             Ok(Err(error)) => return self.failed(&error),
-            Err(error) => return self.stop.fail(format!("the rows cannot be synced: {error}")),
+            Err(error) => return self.stop.fail(format!("cannot sync the metadata store: {error}")),
         };
         self.counts.syncs.fetch_add(1, Ordering::Relaxed);
         self.progress.note_synced(synced);

@@ -92,15 +92,15 @@ pub(super) async fn run<R: RowStore, M: StateMachine>(
         {
             let join = Request::Join { id: me, address: group.address.clone() };
             if let Ok(Response::Refused(why)) = client.ask(0, leader, &join, TAKEN_IN_WITHIN).await {
-                tracing::info!(leader, why, "the group does not add this replica yet");
+                tracing::info!(leader, why, "the Raft group has not accepted this replica yet");
             }
         } else if is_blank && all_answer && group.may_begin && found.iter().all(|(_, who)| !who.is_member) {
             // Each of them finds the same replicas, and begins the same group.
             let mut all: BTreeMap<u64, String> = found.into_iter().map(|(at, who)| (who.id, at)).collect();
             all.insert(me, group.address.clone());
-            tracing::info!(replicas = all.len(), "beginning a group");
+            tracing::info!(replicas = all.len(), "bootstrapping a Raft group");
             if let Err(error) = raft.initialize(all).await {
-                tracing::debug!(%error, "another replica has begun the group");
+                tracing::debug!(%error, "another replica has already bootstrapped the Raft group");
             }
         }
         Rt::sleep(LOOK).await;

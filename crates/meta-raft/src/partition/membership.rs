@@ -132,7 +132,7 @@ pub(super) async fn run<R: RowStore, M: StateMachine>(
             tracing::info!(voters = format!("{voters:016x?}"), "changing the voters");
             let changed = change(&raft, &leads, ChangeMembers::ReplaceAllVoters(voters)).await;
             if let Err(Refusal::Later(why) | Refusal::Never(why)) = changed {
-                tracing::warn!(why, "the voters are not changed yet");
+                tracing::warn!(why, "cannot change the voters yet");
             }
         }
     }
@@ -165,7 +165,7 @@ pub(super) async fn join<R: RowStore, M: StateMachine>(
         Some(_) => ChangeMembers::SetNodes(node),
         None => ChangeMembers::AddNodes(node),
     };
-    tracing::info!(id = format!("{id:016x}"), address, "adding a replica, or changing its address");
+    tracing::info!(id = format!("{id:016x}"), address, "adding a replica or updating its address");
     raft.change_membership(change, true).await.map(drop).map_err(refusal)
 }
 
@@ -178,20 +178,21 @@ pub(super) async fn leave<R: RowStore, M: StateMachine>(
 ) -> Result<(), Refusal> {
     let members = members(&raft.metrics().borrow_watched());
     if let Some(stranger) = ids.iter().find(|id| !members.nodes.contains_key(id)) {
-        return Err(Refusal::Never(format!("there is no replica {stranger:016x}")));
+        return Err(Refusal::Never(format!("replica {stranger:016x} is not a member")));
     }
     let mut voters = members.configs.last().cloned().unwrap_or_default();
     let before = voters.len();
     voters.retain(|id| !ids.contains(id));
     if voters.len() % 2 == 0 && voters.len() != before {
         let why = format!(
-            "{} voters would be left of {before}: name so many that 1, 3 or 5 are left, or start one that takes the place",
+            "this would leave {} of {before} voters; remove replicas so that 1, 3 or 5 remain, or start a \
+             replacement first",
             voters.len()
         );
         return Err(Refusal::Never(why));
     }
     if ids.contains(&me) {
-        return Err(Refusal::Later("it leads: another one has to lead first".into()));
+        return Err(Refusal::Later("the replica is the leader and must transfer leadership first".into()));
     }
     let gone = ChangeMembers::RemoveNodes(ids.into_iter().collect());
     if voters.len() != before {

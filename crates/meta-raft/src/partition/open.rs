@@ -75,7 +75,9 @@ pub enum OpenError {
     #[error(transparent)]
     Log(#[from] LogError),
     /// Entries between the rows and the log are missing.
-    #[error("the rows end at entry {rows} and the log begins at entry {log}: the entries between are lost")]
+    #[error(
+        "log entries are missing: the metadata store ends at entry {rows}, but the log starts at entry {log}"
+    )]
     Gap {
         /// The last entry that is in the rows, -1 if there is none.
         rows: i128,
@@ -83,7 +85,7 @@ pub enum OpenError {
         log: u64,
     },
     /// The rows have entries that the log does not, though they were durable in it first.
-    #[error("the rows hold entry {rows} but the log ends at entry {log}: the log has lost its end")]
+    #[error("the log is truncated: it ends at entry {log}, but the metadata store contains entry {rows}")]
     RowsAhead {
         /// The last entry that is in the rows.
         rows: u64,
@@ -91,22 +93,22 @@ pub enum OpenError {
         log: i128,
     },
     /// It belongs to a group with others.
-    #[error("it is one of {voters} replicas, and does not serve alone")]
+    #[error("this is one of {voters} replicas and cannot run standalone")]
     NotAlone {
         /// How many have a vote.
         voters: usize,
     },
     /// Its group does not know it by its id.
-    #[error("replica {id:016x} is not a member of the group in its own log")]
+    #[error("replica {id:016x} is not in the member list of its own log")]
     Stranger {
         /// Its number.
         id: u64,
     },
     /// It stopped while it replayed its log.
-    #[error("replaying the log failed: {0}")]
+    #[error("cannot replay the log: {0}")]
     Replay(Stopped),
     /// Raft refused its configuration or its state.
-    #[error("Raft cannot start: {0}")]
+    #[error("cannot start Raft: {0}")]
     Raft(String),
 }
 

@@ -79,7 +79,7 @@ impl Instant for Stamp {
 
 /// A task was dropped before it was done: its executor ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the task ended with its executor")]
+#[error("the task was dropped because its executor stopped")]
 pub struct TaskLost;
 
 /// The result of a task, later. Dropping it leaves the task alone.
@@ -127,7 +127,7 @@ impl Drop for Sleep {
 
 /// The deadline came first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the deadline has passed")]
+#[error("timed out")]
 pub struct TimeOver;
 
 /// A future with a deadline.
@@ -250,7 +250,7 @@ impl AsyncRuntime for Rt {
         };
         async move {
             started?;
-            joined.await.map_err(|_| io::Error::other("the work ended with a panic"))
+            joined.await.map_err(|_| io::Error::other("a blocking task panicked"))
         }
     }
 }

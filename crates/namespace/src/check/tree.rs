@@ -170,8 +170,11 @@ impl Check<'_> {
             self.problem(&key, Fault::WrongLength);
         }
         if nlink == 0 && seen.pinned == seen.condemned {
-            let why =
-                if seen.pinned { "is both open and to be reclaimed" } else { "nothing holds or reclaims it" };
+            let why = if seen.pinned {
+                "is both open and queued for reclaim"
+            } else {
+                "is neither open nor queued for reclaim"
+            };
             self.problem(&key, Fault::Nameless(why));
         }
     }

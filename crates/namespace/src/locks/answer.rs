@@ -166,7 +166,7 @@ pub fn locked_files(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<LockedFile>, Rows
         let Owned { handle } = row::parse(key, value)?;
         match LockKey::of(key) {
             Some(LockKey::Owned { ino, owner, .. }) => Ok(LockedFile { ino, owner, handle }),
-            _ => Err(RowsError(alloc::format!("{} is no row of a lock", crate::describe::key_text(key)))),
+            _ => Err(RowsError(alloc::format!("{} is not a lock row", crate::describe::key_text(key)))),
         }
     };
     rows.iter().map(read).collect()

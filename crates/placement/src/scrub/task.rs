@@ -84,7 +84,7 @@ impl Task {
                     }
                     Err(error) => {
                         if !std::mem::replace(&mut failing, true) {
-                            tracing::warn!(%error, "a step of the scrub failed and is retried");
+                            tracing::warn!(%error, "a scrub step failed; retrying");
                         }
                         AFTER_FAILURE
                     }
@@ -127,7 +127,7 @@ impl Task {
 
     fn save(&self) {
         if let Err(error) = self.scrub.state().save(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "the progress of the scrub could not be saved");
+            tracing::warn!(path = %self.path.display(), %error, "cannot save the scrub progress");
         }
     }
 }

@@ -71,7 +71,7 @@ fn what_a_right_checksum_hides_is_refused() {
         (41, &[7], HeaderError::Malformed("id")),
         (72, &[0, 0, 0, 0], HeaderError::Malformed("length")),
         (72, &[1, 0, 0x11, 0], HeaderError::Malformed("length")),
-        (76, &[2], HeaderError::Malformed("count of checksums")),
+        (76, &[2], HeaderError::Malformed("checksum count")),
         (90, &[1], HeaderError::Malformed("reserved space")),
         (4095, &[1], HeaderError::Malformed("reserved space")),
     ];

@@ -54,7 +54,7 @@ impl Compaction {
                     Err(error) => {
                         // Overwritten since the map was read, or damaged: then the next read of the file returns the
                         // error.
-                        tracing::debug!(ino = ino.0, %error, "a window was not compacted");
+                        tracing::debug!(ino = ino.0, %error, "cannot compact a window");
                         self.failed.fetch_add(1, Ordering::Relaxed);
                         return Ok(false);
                     }
@@ -66,7 +66,7 @@ impl Compaction {
             match self.volume.extents.seal_in_pieces(part, PIECE_MIN).await {
                 Ok(sealed) => extents.extend(sealed),
                 Err(error) => {
-                    tracing::debug!(ino = ino.0, %error, "a window was not compacted");
+                    tracing::debug!(ino = ino.0, %error, "cannot compact a window");
                     self.discard(&extents).await;
                     self.failed.fetch_add(1, Ordering::Relaxed);
                     return Ok(false);
