@@ -53,10 +53,10 @@ struct Loops {
 #[derive(Debug, thiserror::Error)]
 pub enum FlushError {
     /// Accepted data could not be written; it waits for the next try.
-    #[error("written data could not be stored")]
+    #[error("cannot flush written data")]
     Flush(#[from] vfs::FlushAllError),
     /// Changes of names and attributes could not be sent.
-    #[error("changes could not be sent to the metadata service")]
+    #[error("cannot send pending changes to the metadata service")]
     Send(#[from] SessionError),
 }
 
@@ -64,10 +64,10 @@ pub enum FlushError {
 #[derive(Debug, thiserror::Error)]
 pub enum StopError {
     /// Accepted data could not be written; it is lost with the arena.
-    #[error("written data could not be stored")]
+    #[error("cannot flush written data")]
     Flush(#[from] vfs::FlushAllError),
     /// The session was not closed. The next start of the node closes it.
-    #[error("the session could not be closed")]
+    #[error("cannot close the session")]
     Close(#[from] SessionError),
 }
 
@@ -232,7 +232,7 @@ impl Alone {
         if let Err(error) = flushed {
             // Not closed: an engine that goes on with the arena can still store what waits there.
             if let Err(error) = self.session.sync().await {
-                tracing::warn!(%error, "changes of names and attributes could not be sent");
+                tracing::warn!(%error, "cannot send pending metadata changes");
             }
             return Err(error.into());
         }

@@ -84,7 +84,7 @@ pub(crate) async fn resume(options: &MountOptions, arena: Arena) -> Result<OpenS
         return Err(StartError::Protocol);
     };
     let device = device_of(options)?;
-    tracing::info!(volume = options.volume, "going on where an engine died");
+    tracing::info!(volume = options.volume, "resuming the mount after an engine failure");
     Ok(opened(options, copies, resumed, arena, device, true))
 }
 

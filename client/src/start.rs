@@ -61,10 +61,10 @@ pub struct MountOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// There is no such volume.
-    #[error("there is no volume named '{0}'")]
+    #[error("volume '{0}' does not exist")]
     NoVolume(String),
     /// The metadata service did not answer as it should.
-    #[error("the metadata service refused to tell of volume '{volume}': {errno}")]
+    #[error("cannot look up volume '{volume}' in the metadata service: {errno}")]
     Refused {
         /// Which volume.
         volume: String,
@@ -72,13 +72,13 @@ pub enum StartError {
         errno: Errno,
     },
     /// The type of the metadata service's answer is not that of the query.
-    #[error("the metadata service does not speak our protocol")]
+    #[error("unexpected response from the metadata service")]
     Protocol,
     /// The metadata service did not answer.
     #[error(transparent)]
     Call(#[from] CallError),
     /// The session was not opened.
-    #[error("the volume '{volume}' cannot be opened")]
+    #[error("cannot open volume '{volume}'")]
     Session {
         /// Which volume.
         volume: String,
@@ -87,7 +87,7 @@ pub enum StartError {
         source: OpenSessionError,
     },
     /// The session ended right after it was opened.
-    #[error("the volume '{volume}' cannot be used")]
+    #[error("cannot start metadata write-back for volume '{volume}'")]
     WriteBackClient {
         /// Which volume.
         volume: String,
@@ -96,19 +96,19 @@ pub enum StartError {
         source: SessionError,
     },
     /// There is no memory for accepted writes.
-    #[error("the arena for accepted writes cannot be made")]
+    #[error("cannot create the write buffer (arena)")]
     Arena(#[from] arena::CreateError),
     /// No holder keeps that memory.
-    #[error("the holder did not take the arena")]
+    #[error("cannot hand the write buffer (arena) to the holder process")]
     Keep(#[source] io::Error),
     /// The arena of an earlier engine cannot be read.
-    #[error("the arena of an earlier engine cannot be read")]
+    #[error("cannot recover the previous engine's write buffer (arena)")]
     Recover(#[from] arena::RecoverError),
     /// Everything was stored and the volume closed before the engine that did it died.
-    #[error("the volume '{0}' was closed already")]
+    #[error("volume '{0}' is already closed")]
     Closed(String),
     /// The session of a shared mount, which an earlier engine had, cannot be resumed.
-    #[error("the session of the shared volume '{volume}' cannot be resumed")]
+    #[error("cannot resume the session of shared volume '{volume}'")]
     ResumeShared {
         /// Which volume.
         volume: String,
@@ -117,7 +117,7 @@ pub enum StartError {
         source: SessionError,
     },
     /// The session of an earlier engine cannot be resumed.
-    #[error("the session of the volume '{volume}' cannot be resumed")]
+    #[error("cannot resume the session of volume '{volume}'")]
     Resume {
         /// Which volume.
         volume: String,
@@ -126,13 +126,13 @@ pub enum StartError {
         source: ResumeError,
     },
     /// The accepted writes of an earlier engine cannot be applied.
-    #[error("the writes that an earlier engine has accepted cannot be applied: {0}")]
+    #[error("cannot replay the previous engine's buffered writes: {0}")]
     Adopt(Errno),
     /// The mount cannot be served.
     #[error(transparent)]
     Kernel(#[from] fuse::ResumeError),
     /// The runtime is shutting down.
-    #[error("the process is stopping")]
+    #[error("the process is shutting down")]
     Stopping,
 }
 
@@ -209,7 +209,7 @@ pub(crate) async fn open_session<S, F: Future<Output = Result<S, OpenSessionErro
                 if node != options.node && options.clock.elapsed() - began < options.patience =>
             {
                 if !std::mem::replace(&mut is_told, true) {
-                    tracing::warn!(volume = options.volume, %busy, patience = ?options.patience, "waiting for the volume");
+                    tracing::warn!(volume = options.volume, %busy, patience = ?options.patience, "waiting for another node to release the volume");
                 }
                 options.clock.sleep(RETRY).await;
             }
@@ -245,7 +245,7 @@ pub async fn resume(options: MountOptions, left: Left) -> Result<Opened, StartEr
     }
     for lost in damaged {
         let (ino, dseq) = lost.record.map(|(ino, dseq)| (ino.0, dseq.0)).unzip();
-        tracing::error!(at = lost.at, ino, dseq, "an accepted write is damaged and lost");
+        tracing::error!(at = lost.at, ino, dseq, "a buffered write is corrupt and was lost");
         if let Some((ino, _)) = lost.record {
             // Open handles of the file get the error.
             let told = arena.raise_late_error(ino, Errno::EIO);
@@ -274,7 +274,7 @@ pub async fn resume(options: MountOptions, left: Left) -> Result<Opened, StartEr
     };
     let (parts, extents) = parts(&options, &arena, &session, copies);
     let vfs = Arc::new(Vfs::resume(parts).await.map_err(StartError::Adopt)?);
-    tracing::info!(volume = options.volume, records, commands, "going on where an engine died");
+    tracing::info!(volume = options.volume, records, commands, "resuming the mount after an engine failure");
     Ok(Opened { options, volume: OpenVolume::Alone { vfs, arena, session, extents } })
 }
 
@@ -354,7 +354,7 @@ impl Opened {
 
 pub(crate) fn tell_left_open(closed: Result<(), SessionError>) {
     if let Err(error) = closed {
-        tracing::warn!(%error, "a session is left open; the next start of this node closes it");
+        tracing::warn!(%error, "cannot close a session; it will be closed when this node restarts");
     }
 }
 

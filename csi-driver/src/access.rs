@@ -11,8 +11,8 @@ use crate::proto::csi::VolumeCapability;
 use crate::proto::csi::volume_capability::access_mode::Mode;
 use crate::proto::csi::volume_capability::{AccessType, MountVolume};
 
-const BLOCK: &str = "Holdfast serves filesystems, not block devices; leave volumeMode: Block out of the claim, and mount the \
-                     volume instead of naming it in volumeDevices";
+const BLOCK: &str = "Holdfast does not support block volumes; remove volumeMode: Block from the claim, and use volumeMounts \
+    instead of volumeDevices";
 
 /// The options of a volume's mount in a pod.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,7 +40,7 @@ impl Access {
         let group = match mount.volume_mount_group.as_str() {
             "" => None,
             number => Some(Gid::from_raw(number.parse().map_err(|_| {
-                Status::invalid_argument(format!("the group {number:?} is not a number (volume_mount_group)"))
+                Status::invalid_argument(format!("volume_mount_group {number:?} is not a numeric group ID"))
             })?)),
         };
         Ok(Access { attributes, is_alone: mode == Mode::SingleNodeSingleWriter, group })
@@ -52,9 +52,7 @@ impl Access {
     /// INVALID_ARGUMENT, with what to change.
     pub fn check_all(capabilities: &[VolumeCapability]) -> Result<Vec<Mode>, Status> {
         if capabilities.is_empty() {
-            return Err(Status::invalid_argument(
-                "the request does not say how the volume is to be used (volume_capabilities)",
-            ));
+            return Err(Status::invalid_argument("volume_capabilities is required"));
         }
         let check = |one| Access::parse(Some(one)).and_then(|_| Ok(parts(Some(one))?.0));
         capabilities.iter().map(check).collect()
@@ -90,26 +88,24 @@ pub fn is_shared(
         Some("true") => Ok(true),
         Some("false") => Ok(false),
         Some(other) => Err(Status::invalid_argument(format!(
-            "the PersistentVolume has {SHARED}: {other:?} in csi.volumeAttributes; write \"true\" if several nodes may have the \
-             volume mounted at once, or leave it out"
+            "invalid value {SHARED}: {other:?} in the PersistentVolume's csi.volumeAttributes; use \
+             \"true\" to let several nodes mount the volume at once, or remove the attribute"
         ))),
         None => Ok(matches!(parts(capability)?.0, Mode::MultiNodeSingleWriter | Mode::MultiNodeMultiWriter)),
     }
 }
 
 fn parts(capability: Option<&VolumeCapability>) -> Result<(Mode, &MountVolume), Status> {
-    let missing = |what: &str| Status::invalid_argument(format!("the request does not say {what}"));
-    let capability = capability.ok_or_else(|| missing("how the volume is to be used (volume_capability)"))?;
+    let missing = |what: &str| Status::invalid_argument(format!("{what} is required"));
+    let capability = capability.ok_or_else(|| missing("volume_capability"))?;
     let mount = match &capability.access_type {
         Some(AccessType::Mount(mount)) => mount,
         Some(AccessType::Block(_)) => return Err(Status::invalid_argument(BLOCK)),
-        None => return Err(missing("whether the volume is to be mounted (access_type)")),
+        None => return Err(missing("access_type")),
     };
     let mode = capability.access_mode.as_ref().and_then(|mode| Mode::try_from(mode.mode).ok());
     match mode {
-        None | Some(Mode::Unknown) => {
-            Err(missing("which access mode the volume has (access_mode), or has an unknown one"))
-        }
+        None | Some(Mode::Unknown) => Err(missing("a known access_mode")),
         Some(mode) => Ok((mode, mount)),
     }
 }
@@ -117,7 +113,8 @@ fn parts(capability: Option<&VolumeCapability>) -> Result<(Mode, &MountVolume), 
 fn attributes(mount: &MountVolume) -> Result<MountAttrFlags, Status> {
     if !mount.fs_type.is_empty() {
         return Err(Status::invalid_argument(format!(
-            "Holdfast is a filesystem of its own and cannot be {:?}; leave fsType (csi.storage.k8s.io/fstype) out",
+            "fsType {:?} is not supported because Holdfast is itself a filesystem; remove fsType \
+             (csi.storage.k8s.io/fstype)",
             mount.fs_type
         )));
     }
@@ -138,8 +135,8 @@ fn attributes(mount: &MountVolume) -> Result<MountAttrFlags, Status> {
             "relatime" => is_atime(MountAttrFlags::MOUNT_ATTR_RELATIME),
             other => {
                 return Err(Status::invalid_argument(format!(
-                    "the mount option {other:?} is not supported; these are: ro, rw, noatime, relatime, nosuid, suid, nodev, \
-                     dev, noexec, exec"
+                    "mount option {other:?} is not supported; the supported options are ro, rw, noatime, \
+                     relatime, nosuid, suid, nodev, dev, noexec, exec"
                 )));
             }
         })

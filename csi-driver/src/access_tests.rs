@@ -59,7 +59,7 @@ fn every_mode_is_served_and_some_by_mounts_on_many_nodes() {
         assert_eq!((name_of(mode), is_of_many_nodes(mode)), (name, of_many_nodes));
     }
     for (bad, sentence) in
-        [(&[] as &[Mode], "how the volume is to be used"), (&[Unknown], "which access mode the volume has")]
+        [(&[] as &[Mode], "volume_capabilities is required"), (&[Unknown], "a known access_mode is required")]
     {
         let refused = all(bad).expect_err("refused");
         assert_eq!(refused.code(), Code::InvalidArgument);
@@ -93,7 +93,7 @@ fn the_persistent_volume_says_whether_a_mount_is_shared_and_not_its_first_mode()
     }
     let refused = of(Some("yes"), Mode::MultiNodeMultiWriter).expect_err("refused");
     assert_eq!(refused.code(), Code::InvalidArgument);
-    assert!(refused.message().contains("write \"true\""), "{refused}");
+    assert!(refused.message().contains("use \"true\""), "{refused}");
 }
 
 #[test]
@@ -102,11 +102,17 @@ fn what_is_no_mount_is_refused() {
     let typed = |access_type| VolumeCapability { access_type, ..good.clone() };
     let mount = |mount| typed(Some(AccessType::Mount(mount)));
     for (bad, sentence) in [
-        (typed(Some(AccessType::Block(BlockVolume {}))), "leave volumeMode: Block out"),
-        (typed(None), "whether the volume is to be mounted"),
-        (VolumeCapability { access_mode: None, ..good.clone() }, "which access mode the volume has"),
-        (mount(MountVolume { fs_type: "ext4".into(), ..MountVolume::default() }), "cannot be \"ext4\""),
-        (mount(MountVolume { volume_mount_group: "../7".into(), ..MountVolume::default() }), "not a number"),
+        (typed(Some(AccessType::Block(BlockVolume {}))), "remove volumeMode: Block from the claim"),
+        (typed(None), "access_type is required"),
+        (VolumeCapability { access_mode: None, ..good.clone() }, "a known access_mode is required"),
+        (
+            mount(MountVolume { fs_type: "ext4".into(), ..MountVolume::default() }),
+            "fsType \"ext4\" is not supported",
+        ),
+        (
+            mount(MountVolume { volume_mount_group: "../7".into(), ..MountVolume::default() }),
+            "not a numeric group ID",
+        ),
     ] {
         let refused = Access::parse(Some(&bad)).expect_err(sentence);
         assert_eq!(refused.code(), Code::InvalidArgument);

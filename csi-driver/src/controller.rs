@@ -46,14 +46,14 @@ impl Controller for Volumes {
     ) -> Result<Response<CreateVolumeResponse>, Status> {
         let request = request.into_inner();
         if request.name.is_empty() {
-            return Err(Status::invalid_argument("the request does not name the new volume (name)"));
+            return Err(Status::invalid_argument("name is required"));
         }
         let modes = Access::check_all(&request.volume_capabilities)?;
         let copies = copies(&request.parameters)?;
         check_parameters(&request.mutable_parameters)?;
         if request.volume_content_source.is_some() {
             return Err(Status::invalid_argument(
-                "this version makes empty volumes only: no copies of volumes, no snapshots; leave dataSource out of the claim",
+                "cloning volumes and restoring snapshots are not supported; remove dataSource from the claim",
             ));
         }
         let size = Size::parse(request.capacity_range.as_ref())?;
@@ -111,7 +111,7 @@ impl Controller for Volumes {
         let checked = Access::check_all(&request.volume_capabilities)
             .and_then(|modes| match modes.into_iter().find(|mode| is_of_many_nodes(*mode) && !is_shared) {
                 Some(mode) => Err(Status::invalid_argument(format!(
-                    "the volume was made for one node at a time, and not for {}",
+                    "the volume was created for one node at a time and does not support {}",
                     name_of(mode)
                 ))),
                 None => copies(&request.parameters).map(drop),
@@ -139,12 +139,14 @@ impl Controller for Volumes {
         let most = match usize::try_from(max_entries) {
             Ok(0) => LISTED_MAX,
             Ok(most) => most.min(LISTED_MAX),
-            Err(_) => return Err(Status::invalid_argument("max_entries is less than 0")),
+            Err(_) => return Err(Status::invalid_argument("max_entries must not be negative")),
         };
         let after = match starting_token.as_str() {
             "" => 0,
             token => token.parse().map_err(|_| {
-                Status::aborted(format!("starting_token {token:?} is not of this driver; begin without one"))
+                Status::aborted(format!(
+                    "invalid starting_token {token:?}; restart the listing without a token"
+                ))
             })?,
         };
         let engine = self.engine.clone();
@@ -177,7 +179,7 @@ impl Controller for Volumes {
         let request = request.into_inner();
         let handle = Handle::parse(&request.volume_id)?;
         if request.capacity_range.is_none() {
-            return Err(Status::invalid_argument("the request does not say how large the volume is to be"));
+            return Err(Status::invalid_argument("capacity_range is required"));
         }
         if request.volume_capability.is_some() {
             Access::parse(request.volume_capability.as_ref())?;
@@ -188,7 +190,7 @@ impl Controller for Volumes {
             let now = engine.find(handle)?.bytes;
             if now > size.most {
                 return Err(Status::out_of_range(format!(
-                    "a volume does not shrink: {handle} has {} and was to have {} at most",
+                    "cannot shrink volume {handle} from {} to the requested limit of {}",
                     ByteSize(now),
                     ByteSize(size.most)
                 )));
@@ -230,7 +232,7 @@ fn copies(parameters: &HashMap<String, String>) -> Result<Option<u8>, Status> {
     match types::copies(&redundancy) {
         Some(copies) => Ok(Some(copies)),
         None => Err(Status::invalid_argument(format!(
-            "redundancy is {redundancy:?}; write replica:1 to replica:{COPIES_MAX} in the StorageClass"
+            "invalid redundancy {redundancy:?}; use replica:1 to replica:{COPIES_MAX} in the StorageClass"
         ))),
     }
 }
@@ -242,7 +244,7 @@ fn check_parameters(parameters: &HashMap<String, String>) -> Result<(), Status> 
     match unknown.first() {
         None => Ok(()),
         Some(key) => Err(Status::invalid_argument(format!(
-            "the parameter {key:?} is not known; leave it out of the StorageClass, which can have {REDUNDANCY} only"
+            "unknown parameter {key:?}; remove it from the StorageClass (only {REDUNDANCY} is supported)"
         ))),
     }
 }

@@ -110,27 +110,27 @@ async fn what_cannot_be_made_is_refused_in_words_and_nothing_is_made() {
         ..mounted(Mode::SingleNodeWriter, &[])
     };
     for (bad, code, sentence) in [
-        (good(""), Code::InvalidArgument, "does not name the new volume"),
+        (good(""), Code::InvalidArgument, "name is required"),
         (
             CreateVolumeRequest { volume_capabilities: vec![], ..good("a") },
             Code::InvalidArgument,
-            "how the volume is to be used",
+            "volume_capabilities is required",
         ),
-        (with(block), Code::InvalidArgument, "leave volumeMode: Block out"),
+        (with(block), Code::InvalidArgument, "remove volumeMode: Block from the claim"),
         (with(mounted(Mode::SingleNodeWriter, &["sync"])), Code::InvalidArgument, "\"sync\""),
-        (sized(range(0)), Code::InvalidArgument, "cannot have 0 bytes"),
+        (sized(range(0)), Code::InvalidArgument, "size must not be 0"),
         (sized(range(-5)), Code::InvalidArgument, "capacity -5 is out of range"),
         (
             sized(Some(CapacityRange { required_bytes: 2 * MIB, limit_bytes: MIB })),
             Code::OutOfRange,
-            "2.0 MiB at least and 1.0 MiB at most",
+            "between 2.0 MiB and 1.0 MiB",
         ),
         (
             CreateVolumeRequest { parameters: parameters.clone(), ..good("a") },
             Code::InvalidArgument,
             "\"redundnacy\"",
         ),
-        (with_redundancy("replica:0"), Code::InvalidArgument, "write replica:1 to replica:8"),
+        (with_redundancy("replica:0"), Code::InvalidArgument, "use replica:1 to replica:8"),
         (with_redundancy("ec:4+2"), Code::InvalidArgument, "\"ec:4+2\""),
         (
             CreateVolumeRequest { mutable_parameters: parameters, ..good("a") },
@@ -140,7 +140,7 @@ async fn what_cannot_be_made_is_refused_in_words_and_nothing_is_made() {
         (
             CreateVolumeRequest { volume_content_source: Some(VolumeContentSource {}), ..good("a") },
             Code::InvalidArgument,
-            "leave dataSource out",
+            "remove dataSource",
         ),
     ] {
         let refused = create(&service, bad).await.expect_err(sentence);
@@ -171,13 +171,13 @@ async fn a_volume_grows_and_never_shrinks() {
             &handle,
             Some(CapacityRange { required_bytes: 0, limit_bytes: 4 * MIB }),
             Code::OutOfRange,
-            "does not shrink",
+            "cannot shrink",
         ),
-        (&handle, range(0), Code::InvalidArgument, "cannot have 0 bytes"),
-        (&handle, None, Code::InvalidArgument, "how large"),
+        (&handle, range(0), Code::InvalidArgument, "size must not be 0"),
+        (&handle, None, Code::InvalidArgument, "capacity_range is required"),
         (&handle.replace(".1", ".2"), range(9 * MIB), Code::NotFound, "no volume 2"),
         (&format!("{handle}/../2"), range(9 * MIB), Code::NotFound, "v1.CLUSTER.NUMBER"),
-        (&String::new(), range(9 * MIB), Code::InvalidArgument, "names no volume"),
+        (&String::new(), range(9 * MIB), Code::InvalidArgument, "volume_id is required"),
     ] {
         let refused = expand(volume, range).await.expect_err(sentence);
         assert_eq!(refused.code(), code, "{refused}");
@@ -255,7 +255,10 @@ async fn a_volume_is_told_and_what_it_is_good_for() {
     };
     assert!(validate(&handle, &[Mode::SingleNodeWriter]).await.expect("checked").confirmed.is_some());
     let refused = validate(&handle, &[Mode::MultiNodeMultiWriter]).await.expect("checked");
-    assert!(refused.confirmed.is_none() && refused.message.contains("not for ReadWriteMany"), "{refused:?}");
+    assert!(
+        refused.confirmed.is_none() && refused.message.contains("does not support ReadWriteMany"),
+        "{refused:?}"
+    );
     assert_eq!(validate(&handle, &[]).await.expect_err("nothing asked"), Code::InvalidArgument);
     assert_eq!(validate("../a", &[Mode::SingleNodeWriter]).await.expect_err("none"), Code::NotFound);
 }

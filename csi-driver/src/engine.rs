@@ -65,15 +65,15 @@ impl Engine {
             return Ok(());
         }
         Err(Status::failed_precondition(format!(
-            "volume {handle} belongs to another cluster than the one that this node serves ({cluster}); if that one is gone for \
-             good delete the PersistentVolume"
+            "volume {handle} belongs to another cluster (this node serves {cluster}); if the volume's \
+             cluster no longer exists, delete the PersistentVolume"
         )))
     }
 }
 
 /// The error for an answer whose type is not that of the order.
 pub fn unexpected(answer: &Answer) -> Status {
-    Status::internal(format!("the engine's answer has an unexpected type: {answer:?}"))
+    Status::internal(format!("unexpected response from the engine: {answer:?}"))
 }
 
 /// The gRPC status of a failed order, for the sidecars and kubelet.
@@ -81,7 +81,7 @@ pub fn status(error: AskError) -> Status {
     let refusal = match error {
         AskError::Refused(refusal) => refusal,
         AskError::Silent { .. } => {
-            return Status::unavailable(format!("{error}; look at the pod holdfast-client of this node"));
+            return Status::unavailable(format!("{error}; check the holdfast-client pod on this node"));
         }
     };
     let code = match refusal.kind {

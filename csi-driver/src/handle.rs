@@ -21,12 +21,12 @@ impl Handle {
     /// INVALID_ARGUMENT if it is empty, NOT_FOUND if it is not a handle of Holdfast.
     pub fn parse(text: &str) -> Result<Handle, Status> {
         if text.is_empty() {
-            return Err(Status::invalid_argument("the request names no volume (volume_id)"));
+            return Err(Status::invalid_argument("volume_id is required"));
         }
         read(text).filter(|handle| handle.to_string() == text).ok_or_else(|| {
             Status::not_found(format!(
-                "there is no volume {text:?}; those of Holdfast are called v1.CLUSTER.NUMBER, as the field \
-                 volumeHandle of their PersistentVolume has it"
+                "volume {text:?} does not exist; a Holdfast volume ID has the form v1.CLUSTER.NUMBER (see \
+                 volumeHandle in the PersistentVolume)"
             ))
         })
     }

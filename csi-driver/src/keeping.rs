@@ -33,12 +33,12 @@ impl Standby {
     /// Resolves when this process may end without loss: another process has the mounts, or the grace period is over.
     pub async fn let_go(&mut self) {
         if *self.0.borrow() == Stored::All {
-            tracing::warn!("no other process has the mounts: waiting for a holder before shutdown");
+            tracing::warn!("no other process holds the mounts; waiting for a holder before shutting down");
         }
         let is_free = self.0.wait_for(|keeps| *keeps != Stored::All);
         if tokio::time::timeout(GRACE, is_free).await.is_err() {
             tracing::error!(
-                "no holder took the mounts over: they are lost, and the pods that use them must be deleted"
+                "no holder took over the mounts; they are lost, so delete the pods that use them"
             );
         }
     }

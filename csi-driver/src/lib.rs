@@ -86,7 +86,9 @@ pub fn run(options: Options) -> anyhow::Result<()> {
         match (node, endpoint) {
             (Some(node), endpoint) => serve(&run, node, endpoint).await,
             (None, Some(endpoint)) => serve_volumes(&run, &endpoint).await,
-            (None, None) => bail!("give --endpoint, where the sidecars look for the driver"),
+            (None, None) => {
+                bail!("--endpoint is required; set it to the socket that the CSI sidecars connect to")
+            }
         }
     });
     // Threads that wait for an engine end with the process.
@@ -122,13 +124,13 @@ async fn serve_volumes(run: &Path, endpoint: &Path) -> anyhow::Result<()> {
 
 /// Runs the node plugin, with all services, and registers it with kubelet.
 async fn serve(run: &Path, node: Node, endpoint: Option<PathBuf>) -> anyhow::Result<()> {
-    ensure!(!node.name.is_empty(), "--node is empty; give the name that `kubectl get nodes` shows");
+    ensure!(!node.name.is_empty(), "--node is empty; set it to the name that `kubectl get nodes` shows");
     let end = told_to_end()?;
     let kubelet = KubeletDir::open(&node.kubelet)?;
     let endpoint = endpoint.unwrap_or_else(|| node.kubelet.join("plugins").join(NAME).join("csi.sock"));
     let registry = node.kubelet.join("plugins_registry");
     for dir in [endpoint.parent().unwrap_or(Path::new("/")), &registry] {
-        std::fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
+        std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
     }
     let mut standby = Standby::start(run)?;
     let engine = Engine::new(run);

@@ -69,7 +69,7 @@ impl Mounter {
         loop {
             let cleared = self.run(|parts| staged::clear_dead(&parts.kubelet)).await;
             if let Err(error) = cleared {
-                tracing::warn!(%error, "dead mounts could not be detached");
+                tracing::warn!(%error, "cannot detach stale mounts");
             }
             tokio::time::sleep(CLEAR_EVERY).await;
         }
@@ -191,7 +191,7 @@ impl Node for Mounter {
             }
         });
         tokio::time::timeout(STATS_WITHIN, asked).await.unwrap_or_else(|_| {
-            Err(Status::deadline_exceeded("the engine of this node does not answer in time"))
+            Err(Status::deadline_exceeded("timed out waiting for the engine on this node"))
         })
     }
 

@@ -306,7 +306,7 @@ async fn a_fenced_mount_is_told_and_ended_when_a_new_pod_comes() {
     kubelet.fake.state().volumes.get_mut(&1).expect("there").is_fenced = true;
     let refused = kubelet.publish(&volume, [&staged, &old], writer()).await.expect_err("it answers errors");
     assert_eq!(refused.code(), Code::FailedPrecondition);
-    assert!(refused.message().contains("did not reach the cluster"), "{refused}");
+    assert!(refused.message().contains("lost contact with the cluster"), "{refused}");
     kubelet.publish(&volume, [&staged, &new], writer()).await.expect("a new mount");
     assert!(fuse_mount::is_dead(Path::new(&old)) && !fuse_mount::is_dead(Path::new(&new)));
     for path in [&old, &new] {

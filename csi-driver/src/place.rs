@@ -50,7 +50,7 @@ impl KubeletDir {
     /// INVALID_ARGUMENT if it is not below this directory.
     pub fn place(&self, field: &str, path: &str) -> Result<KubeletPath<'_>, Status> {
         if path.is_empty() {
-            return Err(Status::invalid_argument(format!("the request names no directory ({field})")));
+            return Err(Status::invalid_argument(format!("{field} is required")));
         }
         let below = Path::new(path).strip_prefix(&self.named).ok();
         let is_plain = |below: &&Path| {
@@ -59,8 +59,8 @@ impl KubeletDir {
         };
         let below = below.filter(is_plain).ok_or_else(|| {
             Status::invalid_argument(format!(
-                "{field} {path:?} is not a directory below {}, written without ..; if kubelet has another --root-dir give it \
-                 to the driver too (--kubelet-dir)",
+                "{field} {path:?} must be a directory under {} and must not contain '..'; if kubelet uses \
+                 a different --root-dir, pass it to the driver as --kubelet-dir",
                 self.named.display()
             ))
         })?;
@@ -100,7 +100,7 @@ impl KubeletPath<'_> {
         }
         if let Err(error) = self.freeze(true) {
             // Not every filesystem supports the flag; the mode keeps out all but root.
-            tracing::debug!(dir = %self.path.display(), %error, "the directory below a mount is not immutable");
+            tracing::debug!(dir = %self.path.display(), %error, "cannot make the mount point directory immutable");
         }
         Ok(())
     }
@@ -147,7 +147,10 @@ mod tests {
         {
             let refused = kubelet.place("target_path", &bad).expect_err(&bad);
             assert_eq!(refused.code(), Code::InvalidArgument);
-            assert!(refused.message().contains("target_path") && refused.message().contains("without .."));
+            assert!(
+                refused.message().contains("target_path")
+                    && refused.message().contains("must not contain '..'")
+            );
         }
         let place = kubelet.place("target_path", &below("//a/./b/")).expect("a place");
         assert_eq!(place.path, dir.path().canonicalize().expect("there").join("a/b"));

@@ -16,12 +16,12 @@ use crate::place::KubeletPath;
 use crate::{group, table};
 
 /// The error that kubelet shows in an event of a pod whose node was away.
-const FENCED: &str = "this pod's mount of the volume answers errors: its node did not reach the cluster for so long that others got what \
-                      it had. Delete the pod; the next one gets a new mount, with all that was stored";
+const FENCED: &str = "this pod's mount of the volume was fenced and returns errors because its node lost contact with the \
+    cluster for too long. Delete the pod; its replacement gets a new mount with all stored data";
 
 /// The error that kubelet shows in an event of the pod.
-const LOST: &str = "this pod's mount of the volume is lost: every process that kept it ended at once. Delete the pod; the next one \
-                    gets a new mount, with all that was stored. What was written shortly before without fsync may be missing";
+const LOST: &str = "this pod's mount of the volume is lost because all processes that held it exited at once. Delete the \
+    pod; its replacement gets a new mount with all stored data. Recent writes without fsync may be missing";
 
 /// Whether the volume is published there already.
 ///
@@ -57,13 +57,13 @@ pub fn publish(
         && let Some(other) = table::elsewhere(row)?
     {
         return Err(Status::failed_precondition(format!(
-            "the claim is ReadWriteOncePod, and another pod has it, on {}; delete that one first",
+            "the claim is ReadWriteOncePod and another pod has it mounted on {}; delete that pod first",
             other.dir.display()
         )));
     }
     copy(staged, row, target, access).map_err(|error| {
         if let Err(error) = target.remove() {
-            tracing::warn!(dir = %target.path.display(), %error, "an unused mount point could not be removed");
+            tracing::warn!(dir = %target.path.display(), %error, "cannot remove an unused mount point");
         }
         Status::internal(format!("cannot mount the volume on {}: {error}", target.path.display()))
     })
@@ -73,7 +73,7 @@ fn copy(staged: &KubeletPath<'_>, row: &Row, target: &KubeletPath<'_>, access: A
     let from = staged.open()?;
     // Without this check the directory below would be published if the mount was lost meanwhile.
     if mount_of(from.as_fd())? != row.id {
-        return Err(io::Error::other("the volume was unmounted meanwhile"));
+        return Err(io::Error::other("the volume was unmounted in the meantime"));
     }
     if let Some(group) = access.group
         && !access.attributes.contains(MountAttrFlags::MOUNT_ATTR_RDONLY)

@@ -33,7 +33,7 @@ impl Registration for Registrar {
         if plugin_registered {
             tracing::info!("kubelet has registered the driver");
         } else {
-            tracing::error!(error, "kubelet did not register the driver; it retries");
+            tracing::error!(error, "kubelet failed to register the driver and will retry");
         }
         Ok(Response::new(RegistrationStatusResponse {}))
     }

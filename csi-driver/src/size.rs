@@ -30,7 +30,7 @@ impl Size {
         let (least, most) = (natural(range.required_bytes)?, natural(range.limit_bytes)?);
         let (bytes, most) = match (least, most) {
             (0, 0) => {
-                return Err(Status::invalid_argument("a volume cannot have 0 bytes; ask for 1Mi or more"));
+                return Err(Status::invalid_argument("the volume size must not be 0; request 1Mi or more"));
             }
             (0, most) => (DEFAULT.min(most / STEP * STEP).max(STEP), most),
             (least, 0) => (least.next_multiple_of(STEP), i64::MAX as u64),
@@ -38,7 +38,8 @@ impl Size {
         };
         if bytes > most {
             return Err(Status::out_of_range(format!(
-                "no volume has {} at least and {} at most: sizes are whole mebibytes; ask for {} with no lower limit",
+                "no valid size between {} and {}: volume sizes are multiples of 1 MiB; request {} and \
+                 raise or remove the limit",
                 ByteSize(least),
                 ByteSize(most),
                 ByteSize(bytes)

@@ -33,7 +33,7 @@ pub fn stage(
             return Ok(row);
         }
         // New pods get a new mount. Those that have the old one are told by their next NodePublishVolume.
-        tracing::warn!(volume = volume.name, dir = %place.path.display(), "a mount that was fenced is ended");
+        tracing::warn!(volume = volume.name, dir = %place.path.display(), "aborting a fenced mount");
         table::abort(&place.path)?;
     }
     place.open().map_err(|error| {
@@ -63,7 +63,12 @@ pub fn stage(
     }
     tracing::info!(volume = volume.name, dir = %place.path.display(), "mounted");
     let served = table::ours(&place.path)?;
-    served.ok_or_else(|| Status::unavailable(format!("{} was unmounted at once", place.path.display())))
+    served.ok_or_else(|| {
+        Status::unavailable(format!(
+            "{} was unmounted immediately after it was mounted",
+            place.path.display()
+        ))
+    })
 }
 
 /// Unmounts the volume. On return everything that was written to it is durable.
@@ -72,7 +77,7 @@ pub fn unstage(engine: &Engine, handle: Handle, place: &KubeletPath<'_>) -> Resu
         && let Some(other) = table::elsewhere(&row)?
     {
         return Err(Status::failed_precondition(format!(
-            "volume {handle} is still mounted on {}; that is unmounted first",
+            "volume {handle} is still mounted on {}; unpublish it first",
             other.dir.display()
         )));
     }
@@ -102,7 +107,7 @@ pub fn clear_dead(kubelet: &KubeletDir) -> Result<(), Status> {
         match place.detach() {
             Ok(()) => tracing::info!(dir = %row.dir.display(), "detached a mount that was never served"),
             Err(error) => {
-                tracing::warn!(dir = %row.dir.display(), %error, "a dead mount could not be detached")
+                tracing::warn!(dir = %row.dir.display(), %error, "cannot detach a stale mount")
             }
         }
     }

@@ -20,7 +20,7 @@ pub fn all() -> Result<Vec<Row>, Status> {
 pub fn ours(path: &Path) -> Result<Option<Row>, Status> {
     match all()?.into_iter().rfind(|row| row.dir == path) {
         Some(row) if !row.is_ours() => Err(Status::failed_precondition(format!(
-            "something else is mounted on {}: {} ({}); unmount it on the node",
+            "another filesystem is mounted on {}: {} ({}); unmount it on the node",
             path.display(),
             row.source,
             row.fstype
@@ -40,7 +40,7 @@ pub fn abort(path: &Path) -> Result<(), Status> {
     let place = fuse_mount::MountPoint { dir: row.dir, way: Way::Privileged, dev: row.dev, id: row.id };
     place
         .abort()
-        .map_err(|error| Status::internal(format!("cannot end the mount on {}: {error}", path.display())))
+        .map_err(|error| Status::internal(format!("cannot abort the mount on {}: {error}", path.display())))
 }
 
 /// Unmounts our mounts on `path` lazily, as umount -l. Idempotent. Files that are open there stay usable: the engine sees when the
@@ -53,5 +53,5 @@ pub fn take_away(path: &Path) -> Result<(), Status> {
             .unmount(true)
             .map_err(|error| Status::internal(format!("cannot unmount {}: {error}", path.display())))?;
     }
-    Err(Status::internal(format!("more than {STACKED_MAX} mounts lie on {}", path.display())))
+    Err(Status::internal(format!("more than {STACKED_MAX} mounts are stacked on {}", path.display())))
 }

@@ -14,7 +14,7 @@ pub async fn blocking<T: Send + 'static>(
     call: impl FnOnce() -> Result<T, Status> + Send + 'static,
 ) -> Result<T, Status> {
     let done = tokio::task::spawn_blocking(call).await;
-    done.unwrap_or_else(|error| Err(Status::internal(format!("the driver failed at this call: {error}"))))
+    done.unwrap_or_else(|error| Err(Status::internal(format!("internal error in the driver: {error}"))))
 }
 
 /// Locks of the volumes that are being changed on this node.
@@ -49,7 +49,7 @@ impl Turns {
         if busy.insert(volume) {
             return Ok(Turn { turns: self, volume });
         }
-        Err(Status::aborted(format!("an earlier call for volume {volume} is still being done; try again")))
+        Err(Status::aborted(format!("an operation on volume {volume} is still in progress; try again")))
     }
 }
 

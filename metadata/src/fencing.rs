@@ -41,7 +41,7 @@ struct Inner {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FenceError {
     /// It is there.
-    #[error("it was heard {} s ago, and is fenced after {} s of silence", .0.as_secs(), SILENT.as_secs())]
+    #[error("the node was last seen {} s ago and can be fenced only after {} s without contact", .0.as_secs(), SILENT.as_secs())]
     Heard(Duration),
     /// It is not known whether they are closed; ask again.
     #[error(transparent)]
@@ -78,7 +78,7 @@ impl Fencing {
         for SessionInfo { session, .. } in
             self.0.sessions(volume).await?.into_iter().filter(|info| info.node == node)
         {
-            tracing::warn!(%volume, %session, node = format!("{node:016x}"), ?silent, "fenced a silent node: its pods are moved");
+            tracing::warn!(%volume, %session, node = format!("{node:016x}"), ?silent, "fenced an unresponsive node so that its pods can move");
             self.0.close(volume, session).await?;
         }
         Ok(())
@@ -89,7 +89,7 @@ impl Fencing {
         loop {
             clock.sleep(LOOK).await;
             if let Err(error) = self.0.end_lost().await {
-                tracing::debug!(%error, "lost nodes are looked for again");
+                tracing::debug!(%error, "cannot check for lost nodes; retrying");
             }
         }
     }
@@ -112,7 +112,7 @@ impl Inner {
             if silent < SILENT {
                 return Ok(reply);
             }
-            tracing::warn!(%volume, %session, node = format!("{node:016x}"), ?silent, "fenced a silent node: another one gets its volume");
+            tracing::warn!(%volume, %session, node = format!("{node:016x}"), ?silent, "fenced an unresponsive node: another node requested its volume");
             self.close(volume, session).await?;
         }
     }
@@ -127,7 +127,7 @@ impl Inner {
             if silent < SILENT {
                 return Ok(answer);
             }
-            tracing::warn!(%volume, %session, node = format!("{node:016x}"), ?silent, "fenced a silent node: another one asks for its lock");
+            tracing::warn!(%volume, %session, node = format!("{node:016x}"), ?silent, "fenced an unresponsive node: another node requested its lock");
             self.close(volume, session).await?;
         }
     }
@@ -149,7 +149,7 @@ impl Inner {
             if silent < least || keepers && !self.keeps_files(volume, session).await? {
                 continue;
             }
-            tracing::warn!(%volume, %session, node = format!("{node:016x}"), ?silent, "fenced a silent node: others need what it keeps");
+            tracing::warn!(%volume, %session, node = format!("{node:016x}"), ?silent, "fenced an unresponsive node to release the space that it holds");
             self.close(volume, session).await?;
             ended += 1;
         }
@@ -226,7 +226,7 @@ impl Fencing {
             if matches!(reply, Reply::Failed(Errno::ENOSPC | Errno::EDQUOT))
                 && let Err(error) = inner.make_room(volume).await
             {
-                tracing::debug!(%volume, %error, "the space that silent nodes keep stays theirs for now");
+                tracing::debug!(%volume, %error, "cannot release the space that unresponsive nodes hold yet");
             }
             Ok(reply)
         })

@@ -95,7 +95,7 @@ impl fmt::Debug for Options {
 #[derive(Debug, thiserror::Error)]
 pub enum CreateError {
     /// There is one already.
-    #[error("{} exists already", .path.display())]
+    #[error("{} already exists", .path.display())]
     Exists {
         /// Its folder.
         path: PathBuf,
@@ -132,7 +132,7 @@ pub enum CreateError {
     #[error(transparent)]
     Rows(#[from] RowsOpenError),
     /// The system gives no random numbers.
-    #[error("no random numbers for an identity: {0}")]
+    #[error("cannot generate a random ID: {0}")]
     Random(getrandom::Error),
 }
 
@@ -146,13 +146,13 @@ pub enum OpenError {
         path: PathBuf,
     },
     /// The log's file is not one of ours, or both copies of its header are damaged.
-    #[error("{} is not a log of the metadata service, or its header is damaged", .path.display())]
+    #[error("{} is not a metadata log, or its header is damaged", .path.display())]
     Header {
         /// The file.
         path: PathBuf,
     },
     /// A later release wrote it.
-    #[error("{} has format {version}, and this release reads up to {VERSION}", .path.display())]
+    #[error("{} has format version {version}, but this release supports only up to {VERSION}; upgrade Holdfast", .path.display())]
     Newer {
         /// The file.
         path: PathBuf,
@@ -182,7 +182,7 @@ pub enum OpenError {
         source: LogError,
     },
     /// It has been open before, and nothing is left of it.
-    #[error("{} has lost all of its entries; restore {} from a backup, or begin with an empty directory if other replicas are left", .path.join("raft.log").display(), .path.display())]
+    #[error("{} has lost all its entries; restore {} from a backup or, if other replicas survive, start with an empty directory", .path.join("raft.log").display(), .path.display())]
     Empty {
         /// Its folder.
         path: PathBuf,
@@ -196,10 +196,10 @@ pub enum OpenError {
         source: meta_raft::OpenError,
     },
     /// The thread ended before it was ready.
-    #[error("the metadata service stopped while it started: {0}")]
+    #[error("the metadata service stopped during startup: {0}")]
     Stopped(Stopped),
     /// The system gives no thread.
-    #[error("no thread for the metadata service: {0}")]
+    #[error("cannot start the metadata service thread: {0}")]
     Thread(io::Error),
 }
 
@@ -282,7 +282,7 @@ impl Folder {
     pub(crate) fn mend_log(&self, disk: &FileDisk) -> Result<(), OpenError> {
         let path = self.log();
         if Header::read(disk, &path)?.mend(disk).map_err(|source| unread(&path, source))? {
-            tracing::warn!(path = %path.display(), "a damaged copy of the log's header was written anew");
+            tracing::warn!(path = %path.display(), "repaired a damaged copy of the log header");
         }
         Ok(())
     }

@@ -27,7 +27,7 @@ pub enum OfflineError {
         source: io::Error,
     },
     /// An entry of the log cannot be applied.
-    #[error("entry {index} of the log cannot be applied: {source}")]
+    #[error("cannot apply log entry {index}: {source}")]
     Apply {
         /// Which.
         index: u64,

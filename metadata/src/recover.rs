@@ -25,7 +25,7 @@ pub enum RecoverError {
     #[error(transparent)]
     Random(#[from] CreateError),
     /// It never belonged to a group.
-    #[error("{} is empty: take the directory of another replica", .path.display())]
+    #[error("{} is empty; use the directory of another replica", .path.display())]
     Blank {
         /// Its folder.
         path: PathBuf,

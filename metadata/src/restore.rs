@@ -24,7 +24,7 @@ pub enum RestoreError {
     #[error(transparent)]
     Read(#[from] ReadError),
     /// It holds rows that no backup holds.
-    #[error("the backup holds a row of table {table}, which no backup holds")]
+    #[error("the backup contains a row of unexpected table {table}")]
     Table {
         /// Which.
         table: u8,
@@ -53,10 +53,10 @@ pub enum RestoreError {
     #[error(transparent)]
     Sync(#[from] SyncError),
     /// The new log cannot be written.
-    #[error("the new log cannot be written: {0}")]
+    #[error("cannot write the new log: {0}")]
     Log(#[from] LogError),
     /// It was cut off between the old metadata and the new ones.
-    #[error("{}: {source}; there are no metadata now: restore again, or rename {} back", .to.display(), .replaced.display())]
+    #[error("{}: {source}; no metadata is in place now; run the restore again, or rename {} back", .to.display(), .replaced.display())]
     Between {
         /// What was to become the metadata.
         to: PathBuf,

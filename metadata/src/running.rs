@@ -174,7 +174,7 @@ impl Running {
             }
             Err(mpsc::RecvError) => {
                 let reason =
-                    thread.join().err().map_or("its thread ended".into(), |panic| panic_text(&*panic));
+                    thread.join().err().map_or("its thread exited".into(), |panic| panic_text(&*panic));
                 return Err(OpenError::Stopped(Stopped { reason: reason.into(), closed: false }));
             }
         };
@@ -260,5 +260,5 @@ async fn reclaim_when_leading(
 
 fn panic_text(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "no text".into())
+    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "no message".into())
 }

@@ -89,7 +89,7 @@ fn place_of(refusal: Refusal) -> usize {
 impl Inner {
     fn refuse(&self, caller: Caller, Refused(refusal, why): Refused) -> Vec<u8> {
         self.refused[place_of(refusal)].fetch_add(1, Ordering::Relaxed);
-        tracing::debug!(?caller, refusal = refusal.name(), why, "a request is refused");
+        tracing::debug!(?caller, refusal = refusal.name(), why, "refused a request");
         Response::Refused(refusal, why).to_bytes()
     }
 
@@ -111,7 +111,7 @@ impl Inner {
             match self.has_session(volume, caller.node).await {
                 Ok(true) => {}
                 Ok(false) => {
-                    let why = format!("node {:016x} has no session of volume {volume}", caller.node);
+                    let why = format!("node {:016x} has no session on volume {volume}", caller.node);
                     return Err(Refused(Refusal::NotYours, why));
                 }
                 Err(error) => return answer_none(error),
@@ -123,7 +123,7 @@ impl Inner {
         };
         match response.len() {
             len if len > MESSAGE_MAX => {
-                let why = format!("the answer has {len} bytes, of at most {MESSAGE_MAX}");
+                let why = format!("the response of {len} bytes exceeds the limit of {MESSAGE_MAX}");
                 Err(Refused(Refusal::TooMuch, why))
             }
             _ => Ok(response),
@@ -140,7 +140,7 @@ impl Inner {
             match Arc::clone(&self).owner(volume, session).await {
                 Ok(Some(node)) if node == caller.node => {}
                 Ok(Some(_)) => {
-                    let why = format!("session {session} of volume {volume} is another node's");
+                    let why = format!("session {session} of volume {volume} belongs to another node");
                     return Err(Refused(Refusal::NotYours, why));
                 }
                 // As the service would answer. It is not asked: before it is, another node can have this session.
@@ -160,7 +160,8 @@ impl Inner {
                 // Called under the lock, so that commands are logged in the order of their numbers.
                 let once =
                     self.late.lock().unwrap_or_else(PoisonError::into_inner).find(&caller, ticket, call);
-                let late = || Refused(Refusal::Late, "a later command of this client is here".into());
+                let late =
+                    || Refused(Refusal::Late, "a later command from this client has already arrived".into());
                 once.ok_or_else(late)?.reply(call).await
             }
             None => self.service.call_promised(envelope).await,
@@ -216,7 +217,7 @@ impl Inner {
     async fn sessions(&self, volume: VolumeId) -> Result<Vec<SessionInfo>, CallError> {
         match self.service.read(Query::Sessions { volume }).await? {
             Answer::Sessions(open) => Ok(open),
-            other => Err(CallError::Stopped(format!("a query for sessions was answered {other:?}"))),
+            other => Err(CallError::Stopped(format!("unexpected response to a session query: {other:?}"))),
         }
     }
 }

@@ -76,7 +76,7 @@ impl Service {
     pub fn volumes(&self) -> Result<Vec<VolumeInfo>, CallError> {
         match self.leading.look(&Query::Volumes)? {
             Answer::Volumes(volumes) => Ok(volumes),
-            other => Err(CallError::Stopped(format!("a query for volumes was answered {other:?}"))),
+            other => Err(CallError::Stopped(format!("unexpected response to a volume query: {other:?}"))),
         }
     }
 
@@ -123,10 +123,10 @@ impl Service {
         match frozen {
             Ok((applied, rows)) => match applied.position {
                 Some(position) => Ok(Backup::of_frozen(Head { cluster, position, made }, rows)),
-                None => Err(CallError::Stopped("its rows do not say how far they are".into())),
+                None => Err(CallError::Stopped("the metadata store records no log position".into())),
             },
             Err(error) => {
-                self.running.partition.fail(&format!("a backup met rows that cannot be read: {error}"));
+                self.running.partition.fail(&format!("cannot read the metadata store for a backup: {error}"));
                 Err(CallError::Stopped(error.to_string()))
             }
         }
@@ -138,7 +138,7 @@ impl Service {
     pub async fn close(&self) -> Stopped {
         match self.leading.term {
             None => self.running.close().await,
-            Some(_) => Stopped { reason: "its replica goes on".into(), closed: true },
+            Some(_) => Stopped { reason: "its replica is still running".into(), closed: true },
         }
     }
 }
@@ -196,7 +196,7 @@ impl Leading {
                 // Only a query that several syncs have overtaken meets this.
                 Err(_) if view.is_ended() => {}
                 Err(error) => {
-                    self.partition.fail(&format!("a query met rows that cannot be read: {error}"));
+                    self.partition.fail(&format!("cannot read the metadata store for a query: {error}"));
                 }
             }
         }

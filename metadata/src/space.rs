@@ -94,7 +94,7 @@ impl Watch {
             return;
         }
         let (path, free, below) = (self.path.display(), ByteSize(free), ByteSize(self.below));
-        let why = format!("the filesystem of {path} has {free} left and needs {below}: free some of it");
+        let why = format!("the filesystem of {path} has {free} free but needs {below}; free up space");
         tracing::warn!(%why, "metadata service is read-only");
         self.read_only.set(Some(why));
         self.release();
@@ -114,7 +114,7 @@ impl Watch {
             Ok(free) => free,
             Err(error) => {
                 let path = self.path.display();
-                self.read_only.set(Some(format!("the free space of {path} is unknown: {error}")));
+                self.read_only.set(Some(format!("cannot get the free space of {path}: {error}")));
                 return;
             }
         };
@@ -130,7 +130,7 @@ impl Watch {
             && free >= self.below.saturating_mul(2).saturating_add(self.missing())
             && self.restore()
         {
-            tracing::info!(path = %self.path.display(), "metadata service takes changes again");
+            tracing::info!(path = %self.path.display(), "metadata service is writable again");
             self.read_only.set(None);
         } else if !refusing && self.missing() > 0 && free >= self.below.saturating_add(self.missing()) {
             // An earlier process used it.
@@ -145,7 +145,7 @@ impl Watch {
     fn release(&self) {
         match std::fs::remove_file(&self.reserve) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(path = %self.reserve.display(), %error, "the reserve cannot be released");
+                tracing::warn!(path = %self.reserve.display(), %error, "cannot delete the space reserve file");
             }
             _ => {}
         }

@@ -33,7 +33,7 @@ pub enum FormatError {
     #[error(transparent)]
     Device(#[from] device::OpenError),
     /// It cannot hold the format.
-    #[error("{}: the disk was not formatted", .path.display())]
+    #[error("{}: cannot format the disk", .path.display())]
     Format {
         /// Which.
         path: PathBuf,
@@ -49,7 +49,7 @@ pub enum OpenError {
     #[error(transparent)]
     Device(#[from] device::OpenError),
     /// What is on it cannot be used.
-    #[error("{}: the disk cannot be opened", .path.display())]
+    #[error("{}: cannot open the disk", .path.display())]
     Store {
         /// Which.
         path: PathBuf,
@@ -57,7 +57,7 @@ pub enum OpenError {
         source: store::OpenError,
     },
     /// The system gives no thread for it.
-    #[error("{}: no thread for the disk", .path.display())]
+    #[error("{}: cannot start the disk's I/O thread", .path.display())]
     Thread {
         /// Which.
         path: PathBuf,
@@ -83,7 +83,7 @@ impl OpenError {
 
 /// Why disks were not closed in order. What was acknowledged is durable all the same.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{}: the disk was not closed in order", .path.display())]
+#[error("{}: the disk was not closed cleanly", .path.display())]
 pub struct CloseError {
     /// The first of them.
     pub path: PathBuf,
@@ -156,7 +156,7 @@ impl NodeAgent {
         for path in paths {
             if let Err(error) = agent.open_one(path.clone(), clock, options, paths.len()).await {
                 if let Err(also) = agent.close().await {
-                    tracing::warn!(error = %also, "another disk was not closed in order");
+                    tracing::warn!(error = %also, "another disk was not closed cleanly");
                 }
                 return Err(error);
             }

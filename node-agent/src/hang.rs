@@ -54,9 +54,11 @@ impl Watchdog {
                 let is_new = tell.send_if_modified(|now| std::mem::replace(now, is_hung) != is_hung);
                 match (is_new, is_hung) {
                     (true, true) => {
-                        tracing::error!(path = %path.display(), "the disk hangs and counts as failed")
+                        tracing::error!(path = %path.display(), "disk I/O is hung; treating the disk as failed")
                     }
-                    (true, false) => tracing::warn!(path = %path.display(), "the disk that hung goes on"),
+                    (true, false) => {
+                        tracing::warn!(path = %path.display(), "the hung disk is responding again")
+                    }
                     _ => {}
                 }
             }

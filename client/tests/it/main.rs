@@ -252,7 +252,7 @@ fn a_start_that_fails_says_why_and_leaves_the_volume_free() {
         error
     };
     let error = refused(&mut world, &|options| options.volume = "other".to_string(), || Ok(()));
-    assert_eq!(error.to_string(), "there is no volume named 'other'");
+    assert_eq!(error.to_string(), "volume 'other' does not exist");
     let error = refused(&mut world, &|options| options.arena_bytes = 1, || Ok(()));
     assert!(matches!(error, StartError::Arena(_)), "{error}");
     let error = refused(&mut world, &|_| {}, || Err(io::Error::other("no holder")));

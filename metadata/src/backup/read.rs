@@ -18,24 +18,25 @@ pub enum ReadError {
     #[error(transparent)]
     Io(#[from] io::Error),
     /// It does not begin as a backup does.
-    #[error("it is not a backup of metadata")]
+    #[error("the file is not a backup of Holdfast metadata")]
     Foreign,
     /// A later release wrote it.
     #[error(
-        "it was written by a newer release (its format is {version}, this one reads up to {VERSION}); use that release"
+        "the backup was written by a newer release (format {version}; this release supports up to \
+         {VERSION}); use that release"
     )]
     Newer {
         /// Its version.
         version: u32,
     },
     /// It ends before its end.
-    #[error("it is cut off: it ends at byte {at}, in the middle; use another backup")]
+    #[error("the backup is truncated at byte {at}; use another backup")]
     Short {
         /// Where.
         at: u64,
     },
     /// What is there is not what was written.
-    #[error("it is damaged in the part that begins at byte {at}: {what}; use another backup")]
+    #[error("the backup is damaged in the section that starts at byte {at}: {what}; use another backup")]
     Damaged {
         /// Where the head, the chunk or the end begins.
         at: u64,
@@ -73,7 +74,7 @@ impl<R: Read> Reader<R> {
         }
         let head = Head::decode(&bytes).map_err(|error| match error {
             HeadError::Foreign => ReadError::Foreign,
-            HeadError::Damaged => ReadError::Damaged { at: 0, what: "the checksum of its head is wrong" },
+            HeadError::Damaged => ReadError::Damaged { at: 0, what: "header checksum mismatch" },
             HeadError::Newer(version) => ReadError::Newer { version },
         })?;
         let mut sum = Xxh3::new();
@@ -107,21 +108,21 @@ impl<R: Read> Reader<R> {
         }
         let len = u32_at(&head, 20) as usize;
         if !head.starts_with(CHUNK) || len > CHUNK_MAX {
-            return Err(damaged("no chunk of rows begins there"));
+            return Err(damaged("invalid chunk header"));
         }
         let mut body = vec![0; len];
         self.take(&mut body)?;
         if chunk_crc(&head, &body) != u32_at(&head, 4) {
-            return Err(damaged("its checksum is wrong"));
+            return Err(damaged("checksum mismatch"));
         }
         if u64_at(&head, 8) != self.chunks {
-            return Err(damaged("another part belongs there"));
+            return Err(damaged("the chunk is out of sequence"));
         }
         let rows = rows(&body).filter(|rows| rows.len() == u32_at(&head, 16) as usize);
-        let rows = rows.ok_or(damaged("it does not hold the rows that it names"))?;
+        let rows = rows.ok_or(damaged("the rows do not match the chunk header"))?;
         for (key, _) in &rows {
             if *key <= self.last_key {
-                return Err(damaged("its rows are not in order"));
+                return Err(damaged("the rows are out of order"));
             }
             self.last_key.clone_from(key);
         }
@@ -136,9 +137,9 @@ impl<R: Read> Reader<R> {
         let damaged = |what| ReadError::Damaged { at: self.at - CHUNK_HEAD_BYTES as u64, what };
         let mut end = [0; END_BYTES];
         end[..CHUNK_HEAD_BYTES].copy_from_slice(head);
-        let wrong = damaged("the checksum of its end is wrong");
-        let incomplete = damaged("it does not hold all that its end names");
-        let behind = damaged("something follows its end");
+        let wrong = damaged("trailer checksum mismatch");
+        let incomplete = damaged("the contents do not match the totals in the trailer");
+        let behind = damaged("unexpected data after the trailer");
         self.take(&mut end[CHUNK_HEAD_BYTES..])?;
         if crc32c(&end[8..]) != u32_at(&end, 4) {
             return Err(wrong);

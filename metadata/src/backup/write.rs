@@ -17,7 +17,7 @@ pub enum BackupError {
     #[error(transparent)]
     Rows(#[from] RowsError),
     /// A row is larger than any can be.
-    #[error("a row of {bytes} bytes does not fit a backup")]
+    #[error("a row of {bytes} bytes is too large for a backup")]
     TooLarge {
         /// Bytes of its key and its value.
         bytes: usize,

@@ -113,24 +113,27 @@ pub(super) fn of_command(caller: &Caller, envelope: &Envelope) -> Result<Right, 
     if let Command::Journal { commands } = &envelope.command
         && commands.len() > JOURNAL_COMMANDS_MAX
     {
-        let why = format!("a journal has {} commands, of at most {JOURNAL_COMMANDS_MAX}", commands.len());
+        let why =
+            format!("a journal of {} commands exceeds the limit of {JOURNAL_COMMANDS_MAX}", commands.len());
         return Err(Refused(Refusal::TooMuch, why));
     }
     match (owner_of(&envelope.command), envelope.slot, caller.role) {
-        (Owner::Service, ..) => not_allowed("it cannot be repeated, so no other process may send it"),
-        (Owner::Mount, None, _) => not_allowed("a mount's command needs a slot"),
+        (Owner::Service, ..) => {
+            not_allowed("the command is not idempotent, so only the metadata service may issue it")
+        }
+        (Owner::Mount, None, _) => not_allowed("a command from a mount requires a slot"),
         (Owner::Mount, Some(_), Role::Operator) => Ok(Right::Granted),
         (Owner::Mount, Some(slot), Role::Client) => Ok(Right::OfSession(slot.volume, slot.session)),
-        (Owner::Mount, Some(_), Role::Agent) => not_allowed("agents mount nothing"),
+        (Owner::Mount, Some(_), Role::Agent) => not_allowed("agents may not send mount commands"),
         // It would be run all the same.
-        (_, Some(_), _) => not_allowed("it is no command of a mount, so it has no slot"),
+        (_, Some(_), _) => not_allowed("only mount commands may have a slot"),
         (_, None, Role::Operator) | (Owner::Agent, None, Role::Agent) => Ok(Right::Granted),
         (Owner::Node(node), None, Role::Client) if node == caller.node => Ok(Right::Granted),
         (Owner::Node(node), None, Role::Client) => {
-            Err(Refused(Refusal::NotYours, format!("it concerns node {node:016x}")))
+            Err(Refused(Refusal::NotYours, format!("the command applies to another node ({node:016x})")))
         }
         (Owner::Session(volume, session), None, Role::Client) => Ok(Right::OfSession(volume, session)),
-        (_, _, role) => not_allowed(&format!("the role {role:?} may not send it")),
+        (_, _, role) => not_allowed(&format!("role {role:?} may not send this command")),
     }
 }
 
@@ -200,6 +203,6 @@ pub(super) fn of_query(caller: &Caller, query: &Query) -> Result<Right, Refused>
         | (About::Mounting, Role::Client)
         | (About::Disks, Role::Agent) => Ok(Right::Granted),
         (About::Volume(volume), Role::Client) => Ok(Right::OfVolume(volume)),
-        (_, role) => Err(Refused(Refusal::NotAllowed, format!("the role {role:?} may not send it"))),
+        (_, role) => Err(Refused(Refusal::NotAllowed, format!("role {role:?} may not send this query"))),
     }
 }
