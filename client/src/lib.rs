@@ -1,12 +1,12 @@
-//! The engine of this node's mounts: connects session, arena, extents, filesystem semantics and the kernel.
+//! The engine that serves this node's mounts: it connects the session, arena, extents, filesystem semantics and kernel.
 //!
-//! [`open`] opens a volume for a mount whose device is held elsewhere, [`resume`] goes on when an engine died that
-//! served it (failover), and [`Opened::serve`] serves it. What was negotiated with the mount's kernel says whether the volume
-//! has other mounts too: then `through` serves it, else `vfs`. The [`Mount`] runs until it is unmounted, by
-//! [`Mount::unmount`] or umount(8), and [`Mount::stop`] then writes what is left and closes the session.
+//! [`open`] opens a volume for a mount whose device another process holds, [`resume`] takes over after the previous engine
+//! died (failover), and [`Opened::serve`] serves the mount. The parameters negotiated with the kernel determine whether the
+//! volume is shared: `through` serves shared volumes and `vfs` serves the others. A [`Mount`] runs until [`Mount::unmount`]
+//! or umount(8) unmounts it. [`Mount::stop`] then flushes the remaining data and closes the session.
 //!
-//! A process that serves needs a tokio runtime with its timer and at least two worker threads: requests that wait,
-//! the flusher and the heartbeat run there.
+//! A serving process needs a tokio runtime with a timer and at least two worker threads. Waiting requests, the flusher and
+//! the heartbeat run on it.
 //!
 //! | module | has |
 //! |---|---|

@@ -1,7 +1,7 @@
-//! The CSI driver `csi.holdfast.io`: provisions volumes for the sidecars, stages and publishes them for kubelet.
+//! The CSI driver `csi.holdfast.io`: provisions volumes for the sidecars, and stages and publishes them for kubelet.
 //!
-//! It mounts FUSE, and hands each mount's device to the engine of its node, which serves it: the driver may end at any time.
-//! [`run`] serves the Container Storage Interface on one socket, and registers the driver with kubelet.
+//! The driver creates each FUSE mount and passes its device to the node's engine, which serves it, so the driver can exit at
+//! any time. [`run`] serves the Container Storage Interface on one socket and registers the driver with kubelet.
 //!
 //! | module | has |
 //! |---|---|
@@ -9,8 +9,8 @@
 //! | `handle`, `access`, `size`, `place` | validation of requests: volume handles, capabilities, capacity ranges, paths |
 //! | `staged`, `published`, `table` | a volume's mount on the node, its bind mounts in pods, and the mount table |
 //! | `group` | fsGroup |
-//! | `engine`, `waiting` | the client of the engine; blocking calls, and one at a time for each volume |
-//! | `keeping` | the standby, which has copies of all mounts |
+//! | `engine`, `waiting` | the client of the engine; blocking calls, serialized per volume |
+//! | `keeping` | the standby, which holds copies of the descriptors of all mounts |
 //! | `socket`, `authority` | the driver's sockets, and the HTTP/2 header that kubelet sends there |
 //! | `proto` | generated messages and services |
 

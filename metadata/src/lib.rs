@@ -1,25 +1,25 @@
-//! The metadata service: a partition of the namespace, alone or replicated, over a folder of a filesystem.
+//! The metadata service: a partition of the namespace, standalone or replicated, stored in a directory.
 //!
-//! [`Service`] runs the partition on a thread of its own and answers [`meta_client::MetaService`]; of several
-//! [`Replica`]s the one that leads does. [`Served`] answers clients, agents and operators in other processes, each
-//! what its role may do, and [`Fencing`] closes the sessions of nodes that are gone. [`Offline`] reads the folder of
-//! a stopped service, without changing it. [`Backup`] writes the rows of either, and [`Reader`] reads them.
+//! [`Service`] runs the partition on its own thread and implements [`meta_client::MetaService`]. With several [`Replica`]s,
+//! only the leader serves. [`Served`] handles requests from clients, agents and operators in other processes and authorizes
+//! them by role. [`Fencing`] closes the sessions of failed nodes. [`Offline`] reads the directory of a stopped service
+//! without changing it. [`Backup`] writes the rows of a running or stopped service, and [`Reader`] reads them back.
 //!
 //! | module | has |
 //! |---|---|
 //! | `server` | the metadata process: startup, its RPC and HTTP handlers, and what runs only on the leader |
 //! | `backend` | the service together with the placement driver, repair and scrub; their part of the status document |
 //! | `service`, `running` | commands, linearizable reads; the thread of the partition with its background tasks |
-//! | `replica` | one of several replicas: when it leads, and leadership transfer |
-//! | `served` | the server for other processes: authorization by role, deduplication of commands that come twice |
-//! | `fencing` | fencing: other nodes get the volumes, space and locks of a node that is gone |
+//! | `replica` | one of several replicas: leadership and its transfer |
+//! | `served` | the server for other processes: authorization by role, deduplication of retried commands |
+//! | `fencing` | fencing: releases the volumes, space and locks of a failed node |
 //! | `reclaim` | garbage collection: deleted files and volumes, spent sessions |
-//! | `space` | read-only mode while the filesystem below is nearly full |
+//! | `space` | read-only mode while the underlying filesystem is nearly full |
 //! | `backup`, `restore`, `recover` | backups, restores, and recovery from the loss of a quorum |
 //! | `last_backup` | the record of the last backup |
 //! | `tuning` | options that tests override |
-//! | `folder` | the folder `meta/`: creation, the header of the log |
-//! | `offline`, `map` | a stopped service, read for fsck and dump; which bytes of its files are used |
+//! | `folder` | the `meta/` directory: its creation and the log header |
+//! | `offline`, `map` | reading a stopped service for fsck and dump; which bytes of its files are in use |
 //! | `figures` | metrics: latency of commands, log, rows |
 
 pub mod backend;

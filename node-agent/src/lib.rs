@@ -1,7 +1,7 @@
 //! The node agent: formats, opens, serves and closes the disks of this node.
 //!
 //! [`server::run`] is the agent process of a cluster. `holdfast up` uses a [`NodeAgent`] in its own process.
-//! The crate `placement` decides which placement groups a disk has, and which fragments are copied or freed.
+//! The `placement` crate decides which placement groups use a disk, and which fragments are copied or freed.
 //!
 //! | module | has |
 //! |---|---|

@@ -1,25 +1,25 @@
-//! Shared memory that holds a mount's accepted writes and commands.
+//! Shared memory that buffers a mount's accepted writes and commands.
 //!
-//! [`Arena::accept`] copies a write once into a memfd, as a record that survives the engine but not the node; the
-//! bytes stay visible through [`Arena::overlay`] until a commit has made them the file's ([`Arena::mapped`]).
-//! The [`CommandJournal`] beside them holds the commands that an exclusive mount has run itself, as bytes that only their owner
-//! reads. [`Arena::recover`] rebuilds everything from the memfd alone, after an engine that died at any point.
+//! [`Arena::accept`] copies a write once into a memfd, as a record that survives an engine crash but not a node crash.
+//! The data stays visible through [`Arena::overlay`] until a commit adds it to the file ([`Arena::mapped`]). The
+//! [`CommandJournal`] in the same memfd stores, as opaque bytes, the commands that an exclusive mount has run locally.
+//! [`Arena::recover`] rebuilds all state from the memfd alone, no matter when the engine died.
 //!
-//! The memfd is read and written by system calls, not through a mapping: running out of memory is then an error value
-//! and not a SIGBUS, freeing a chunk interrupts no other core, and nothing here is unsafe. It costs two system calls for
-//! each accepted write; a read-only mapping could serve reads of dirty data in the same format. The layout is drawn in
-//! docs/FORMATS/arena.md.
+//! The memfd is accessed through system calls instead of a mapping. Running out of memory is then an error instead of a
+//! SIGBUS, freeing a chunk does not interrupt other cores, and no unsafe code is needed. The cost is two system calls per
+//! accepted write; a read-only mapping could serve reads of dirty data without a format change. docs/FORMATS/arena.md
+//! describes the layout.
 //!
 //! | module | has |
 //! |---|---|
 //! | `arena` | accepted writes: append, read, free |
-//! | `index`, `pieces` | which records are live; which of them shows at each byte of a file |
+//! | `index`, `pieces` | the live records; which record is visible at each byte of a file |
 //! | `chunks`, `memory` | allocation; the memfd |
 //! | `journal`, `ring` | the journal of commands (write-back log); the ring of its entries |
-//! | `evidence` | idempotence after a failover: which writes were run already |
-//! | `late_errors` | write-back errors, until each open handle has returned them |
-//! | `recover`, `recover_journal` | recovery after the death of an engine: of writes, of commands |
-//! | `layout`, `entry` | the format of records, of journal entries |
+//! | `evidence` | idempotence after a failover: which writes were already applied |
+//! | `late_errors` | write-back errors, kept until each open handle has reported them |
+//! | `recover`, `recover_journal` | recovery of writes and of commands after an engine crash |
+//! | `layout`, `entry` | the formats of records and of journal entries |
 
 mod arena;
 mod chunks;

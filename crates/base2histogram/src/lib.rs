@@ -1,8 +1,8 @@
-//! Distributions of counts, as openraft keeps them of its batches.
+//! Histograms for openraft's batch statistics.
 //!
-//! This takes the place of the published crate of the same name, as far as openraft uses it: that one fills 26 MiB of
-//! tables at each start, which takes 48 ms, and applications wait for it when an engine has died. It can go when openraft
-//! no longer needs these.
+//! This crate replaces the parts of the published `base2histogram` that openraft uses. The published crate fills 26 MiB of
+//! tables at startup, which takes 48 ms and delays applications during an engine failover. Remove this crate when openraft
+//! no longer needs it.
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -1,18 +1,18 @@
-//! Measures a mount beside a plain directory of the same disk, and beside two trivial FUSE filesystems that show what
-//! FUSE itself allows.
+//! Benchmarks a mount against a plain directory on the same disk, and against two minimal FUSE filesystems (the floors)
+//! that show the overhead of FUSE itself.
 //!
-//! Rounds are interleaved: in each round every subject does the same work, and another one goes first. What is told of a
-//! subject is the median of its rounds, so a disturbance of the machine hits all of them or falls out.
+//! Rounds are interleaved: every subject does the same work in each round, and the order rotates. A subject's result is the
+//! median of its rounds, so noise on the machine either affects all subjects or is discarded.
 //!
 //! | module | has |
 //! |---|---|
-//! | `subject` | what is measured |
-//! | `row`, `rows` | the work, and the goal that each row has |
-//! | `floor` | the two trivial filesystems, each served by a process of its own |
-//! | `stage`, `child` | where the work is done: made, started, stopped, removed |
-//! | `space` | how much is written, and whether there is room for it |
+//! | `subject` | the filesystems under test |
+//! | `row`, `rows` | the workloads and their goals |
+//! | `floor` | the two minimal filesystems, each served by its own process |
+//! | `stage`, `child` | setup and teardown of directories and child processes |
+//! | `space` | space estimates and free-space checks |
 //! | `run` | the rounds |
-//! | `report`, `median`, `machine`, `error` | what comes out |
+//! | `report`, `median`, `machine`, `error` | results, the machine description, errors |
 
 mod child;
 mod error;

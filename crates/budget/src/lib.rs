@@ -1,9 +1,9 @@
-//! A memory budget that many users share: each has a guaranteed part, and the rest is shared by demand.
+//! A shared memory budget: each user has a guaranteed share, and the rest is divided on demand.
 //!
-//! How much of the rest one user may hold depends on how much is free (dynamic thresholds: Choudhury and Hahne,
-//! IEEE/ACM Transactions on Networking 6(2), 1998). So one alone gets most of it, several get equal parts, and
-//! however many never give anything back, some is left for the next one. No user ever waits for another one: a user
-//! that is refused holds more than its guaranteed part, and can go on once it has given back some of that.
+//! How much of the rest a user may hold depends on how much is free (dynamic thresholds: Choudhury and Hahne, IEEE/ACM
+//! Transactions on Networking 6(2), 1998). A single user gets most of it, several users get equal parts, and some always
+//! remains for a new user, even if the others never release anything. Users never wait for each other: a user is refused
+//! only when it exceeds its guaranteed share, and can continue after releasing some of its own memory.
 
 mod plan;
 

@@ -1,4 +1,4 @@
-//! Time as a dependency: the machine's, or a simulation's.
+//! A clock interface with real and simulated implementations.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -1,11 +1,11 @@
-//! Disks: io_uring, threads or a simulated one, behind one trait.
+//! Disk I/O through io_uring, threads or a simulator, behind one trait.
 //!
 //! | module | has |
 //! |---|---|
-//! | `file_disk`, `open` | a disk, and its end after a failed write; block devices and disk files: opened, created, grown |
-//! | `ring`, `threads`, `call` | operations by io_uring, by threads; the system calls of a thread |
-//! | `request`, `later`, `oneshot` | an operation in flight; a short write that its caller does; a result |
-//! | `hang` | operations that the kernel does not end |
+//! | `file_disk`, `open` | a disk, which fails permanently after a write error; opening, creating and growing devices and disk files |
+//! | `ring`, `threads`, `call` | the io_uring backend; the thread backend; its system calls |
+//! | `request`, `later`, `oneshot` | an operation in flight; a short write that the caller performs inline; a result |
+//! | `hang` | detection of hung operations |
 //! | `buf` | buffers aligned for O_DIRECT |
 //! | `room` | preallocation of disk files that grow |
 //! | `sim` | a simulated disk: power cuts, torn writes, bit rot, I/O errors |

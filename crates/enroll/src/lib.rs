@@ -1,10 +1,10 @@
-//! Certificate enrollment of pods: a process sends its ServiceAccount token and a public key, and gets a signed certificate.
+//! Certificate enrollment of pods: a process sends its ServiceAccount token and a public key, and receives a signed certificate.
 //!
-//! The operator [`serve`]s requests. The name in the certificate comes from the token alone, which the API server authenticates, never
-//! from the request itself. [`Enrollment`] keeps a valid certificate in a directory, and renews it.
+//! The operator [`serve`]s requests. The name in the certificate comes only from the token, which the API server authenticates, and
+//! never from the request itself. [`Enrollment`] keeps a valid certificate in a directory and renews it.
 //!
-//! On the wire, over TLS 1.3 in which the operator alone has a certificate: a [`Request`] as JSON and the end of the stream, then an
-//! [`Answer`] as JSON and the end of the stream. Neither has more than 64 KiB.
+//! The protocol runs over TLS 1.3 with a server certificate only. The client sends a [`Request`] as JSON and closes its side of the
+//! stream; the operator does the same with an [`Answer`]. Each message is limited to 64 KiB.
 
 mod client;
 mod server;

@@ -1,8 +1,8 @@
-//! Seals plaintext into extents on fragment stores and reads it back verified.
+//! Writes file data as extents to fragment stores and verifies it on read.
 //!
-//! [`Extents`] is one session's writer and reader: it hands out extent ids in order, makes an extent durable on every
-//! present slot of a group before a commit may name it, and keeps the *settled* mark below which no id is in flight.
-//! The groups come from a [`Placement`], which it tells of disks and copies that fail.
+//! [`Extents`] is the writer and reader of one session. It allocates extent IDs in order, makes an extent durable on every
+//! present slot of a placement group before a commit may refer to it, and tracks the *settled* mark, below which no ID is in
+//! flight. It gets the groups from a [`Placement`] and reports failed disks and bad copies to it.
 //! [`memory::MemoryStore`] is a store for tests.
 
 mod counters;

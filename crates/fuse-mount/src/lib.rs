@@ -1,22 +1,22 @@
-//! FUSE mounts without their requests: mounting, the FUSE_INIT negotiation, the mount table. One process may mount, and another one
-//! serve.
+//! FUSE mounting: mount points, the mount table and the FUSE_INIT negotiation. One process can create a mount and another can
+//! serve it.
 //!
-//! [`mount`] puts a mount in place and answers the device behind it; [`shake_hands`] answers the kernel's FUSE_INIT on
-//! it; [`begin`] does both. From then on each process with a copy of the device can serve the mount, with no more to
-//! know than the [`MountPoint`] and what was [`Agreed`].
+//! [`mount`] creates a mount and returns its device, [`shake_hands`] answers the kernel's FUSE_INIT, and [`begin`] does both.
+//! Any process with a copy of the device can then serve the mount. It needs only the [`MountPoint`] and the [`Agreed`]
+//! parameters.
 //!
 //! | module | has |
 //! |---|---|
 //! | `place` | mount and unmount |
-//! | `point` | the mount point: resolved, checked for dead mounts, cleared of them |
-//! | `privileged`, `fusermount` | mounting as root, and as a user |
+//! | `point` | resolving a mount point; detecting and detaching stale mounts |
+//! | `privileged`, `fusermount` | mounting as root; mounting as a regular user |
 //! | `table` | the mount table |
 //! | `init` | the FUSE_INIT negotiation |
 //! | `resend` | FUSE_NOTIFY_RESEND, for a failover |
-//! | `sync` | the ioctl that makes everything of a mount durable |
-//! | `apart` | system calls that may wait for replies of their own process |
-//! | `notifier` | the descriptor for notifications that may do so |
-//! | `copied` | bind mounts with options of their own |
+//! | `sync` | the ioctl that makes all data of a mount durable |
+//! | `apart` | system calls that may block on replies from the calling process |
+//! | `notifier` | the descriptor for notifications that may block in the same way |
+//! | `copied` | bind mounts with their own options |
 
 mod apart;
 mod copied;

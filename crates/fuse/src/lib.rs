@@ -1,18 +1,18 @@
-//! The kernel's FUSE protocol over the vfs: requests in, replies out, and the mounts that they belong to.
+//! The FUSE adapter: reads the kernel's requests, runs them as vfs operations and sends the replies.
 //!
-//! Nothing here knows what an operation means. [`vfs::Filesystem`] is the border: a request becomes a [`vfs::Op`], and the
-//! [`vfs::Outcome`] becomes its reply. A [`Session`] is one mount:
+//! This crate contains no filesystem semantics. A request becomes a [`vfs::Op`] for a [`vfs::Filesystem`], and the
+//! [`vfs::Outcome`] becomes the reply. A [`Session`] serves one mount.
 //!
 //! | module | has |
 //! |---|---|
-//! | `channel` | each request as an operation, read and answered |
-//! | `server` | how an operation is run |
-//! | `answer`, `listing`, `convert` | outcomes as replies |
-//! | `pages` | what the kernel remembers of files and does not see change |
+//! | `channel` | reading and parsing requests, sending replies |
+//! | `server` | execution of operations |
+//! | `answer`, `listing`, `convert` | conversion of outcomes to replies |
+//! | `pages` | page cache invalidation for changes that the kernel does not see |
 //! | `users` | the processes that keep a mount busy |
-//! | `session` | all of it together |
-//! | `resume`, `resent_requests`, `prefault` | serving a mount that another process keeps; requests that come again; memory that a kill finds ready |
-//! | `figures` | how often and how fast each operation was |
+//! | `session` | the lifecycle of a mount |
+//! | `resume`, `resent_requests`, `prefault` | serving a mount that another process holds; resent requests; prefaulted memory for failover |
+//! | `figures` | operation counts and latencies |
 
 mod answer;
 mod channel;

@@ -1,25 +1,24 @@
-//! The holder process: it keeps the descriptors of mounts while engines come and go (failover without unmounting).
+//! The holder process: it keeps the descriptors of mounts open across engine restarts, so that failover needs no unmount.
 //!
-//! A mount lives as long as its device is open in a process, and what its engine has accepted lives as long as its
-//! arena is. The holder keeps both open: it mounts, answers the kernel's first request, keeps every descriptor,
-//! starts the engine as its child, and starts another one when that dies. It never looks at file data, and knows
-//! neither a runtime nor the formats of what it keeps.
+//! A mount exists as long as some process has its device open, and buffered writes exist as long as their arena is open.
+//! The holder keeps both open. It mounts, answers the kernel's first request, stores every descriptor, starts the engine
+//! as its child, and restarts the engine when it dies. It never reads file data, has no async runtime, and does not know
+//! the formats of what it stores.
 //!
-//! An engine, a standby holder and a holder's successor all speak to it through a [`HolderClient`]; docs/FORMATS has the
-//! protocol.
+//! Engines, standby holders and successors all talk to it through a [`HolderClient`]. docs/FORMATS describes the protocol.
 //!
 //! | module | has |
 //! |---|---|
-//! | `begin` | how a holder begins: its socket, its mounts |
-//! | `holder`, `rules` | the event loop; what a message does |
+//! | `begin` | startup: the socket and the initial mounts |
+//! | `holder`, `rules` | the event loop; message handling |
 //! | `peer` | a connection, and the messages queued for it |
-//! | `engine` | the engine's process: started, watched, started again after a pause |
-//! | `replace` | a newer engine in the place of one that serves |
+//! | `engine` | starting and monitoring the engine, and restarting it with backoff |
+//! | `replace` | live upgrade of the engine |
 //! | `fd_store` | the descriptor store |
 //! | `standby` | a standby holder, in another container |
-//! | `client` | the client: for engines and standby holders |
-//! | `wire`, `socket` | messages as bytes, and their way with descriptors |
-//! | `oom` | the order in which the kernel ends processes when memory is short |
+//! | `client` | the client for engines and standby holders |
+//! | `wire`, `socket` | message encoding; sending and receiving messages with descriptors |
+//! | `oom` | OOM killer priorities |
 
 mod begin;
 mod client;

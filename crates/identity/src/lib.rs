@@ -1,8 +1,8 @@
-//! Identities of a cluster's processes: certificates, the authority that makes them, and TLS with them.
+//! Process identities: certificates, the cluster CA and mutual TLS.
 //!
-//! Each process has a [`Name`]: its cluster, its role, its node. It stands in the certificate that the cluster's
-//! [`Authority`] has [`Issued`], and [`Credentials`] are that certificate in use: both sides of a connection show one,
-//! and each takes only names of its own cluster. Host names and addresses mean nothing here.
+//! Each process has a [`Name`] that consists of its cluster, role and node. The name is in the certificate that the
+//! cluster's [`Authority`] has [`Issued`], and [`Credentials`] use that certificate for TLS. Both sides of a connection
+//! present a certificate and accept only names from their own cluster. Host names and addresses are not checked.
 
 mod authority;
 mod credentials;

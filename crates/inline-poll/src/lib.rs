@@ -1,13 +1,13 @@
-//! Work that a thread waits for, done by the thread that waits.
+//! Lets a waiting thread poll the tasks that it is waiting for.
 //!
-//! A short durable write passes through several tasks, each on a thread of its own: a disk's driver, a mount's
-//! sender, the log of its partition. When all of them sleep, waking one after the other takes longer than the disk.
-//! So a thread that has nothing to do until the write is durable may enter a [`Scope`]: what it wakes in there waits
-//! for it, and it polls that itself ([`Scope::help`]), unless another thread does. What it has not done when the
-//! scope ends is woken then, so a wake-up is never lost, and tasks go on by themselves without help.
+//! A short durable write passes through several tasks, each on its own thread: the disk's driver, the mount's sender and
+//! the partition's log. When all of them are asleep, waking them in turn takes longer than the disk I/O. A thread that is
+//! idle until the write is durable can therefore enter a [`Scope`]. Wake-ups inside the scope are deferred, and the thread
+//! polls those tasks itself ([`Scope::help`]) unless another thread already does. Any remaining tasks are woken when the
+//! scope ends, so no wake-up is lost and tasks also make progress without help.
 //!
-//! After [`wait_here`] short operations of real disks are done within the call that asks for them. In a scope a flush is
-//! too, and a short write when its future is first polled.
+//! After [`wait_here`], short operations on real disks run synchronously in the calling thread. Inside a scope, so does a
+//! flush, and a short write runs when its future is first polled.
 
 mod helped;
 

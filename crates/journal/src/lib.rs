@@ -1,12 +1,12 @@
 //! The checksummed, segmented batch log that the store and Raft share.
 //!
-//! A log is a region of a disk, cut in segments that are used in a ring. Records are appended in *batches*; each carries
-//! the place of the batch before it and the mark below which everything is durable. From these two a restart tells a
-//! torn tail, which was never acknowledged and is dropped, from damage, which is an error and never cut away.
-//! docs/FORMATS/log.md draws the bytes.
+//! A log is a region of a disk, divided into segments that are used as a ring. Records are appended in *batches*. Each
+//! batch stores the position of the previous batch and the mark below which everything is durable. Recovery uses these to
+//! distinguish a torn tail, which was never acknowledged and is dropped, from corruption, which is an error and is never
+//! truncated. docs/FORMATS/log.md describes the format.
 //!
-//! The log never flushes by itself after it is open: its user decides when one flush of the disk covers the batch and
-//! what else was written beside it (group commit), and then says so by [`Log::flushed`].
+//! An open log never flushes on its own. The caller decides when one disk flush covers the batch and any other writes
+//! (group commit), and then calls [`Log::flushed`].
 
 mod batch;
 mod chain;

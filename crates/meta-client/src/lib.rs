@@ -1,19 +1,20 @@
 //! The client of a volume's metadata partition: command slots, retries, reads, write-back.
 //!
-//! [`MetaService`] is the border to the service, in this process or on another node: [`Remote`] speaks to it over a
-//! [`Wire`], in the messages of [`protocol`]. [`Session`] is one mount's
-//! registration with it: every command of the mount goes through one of its 256 slots, so that it takes effect once,
-//! whatever is repeated. [`WriteBackClient`] is the write-back client of a mount that has its volume alone: it runs its
-//! commands itself, answers at once, and sends them in their order; what it ran is in an arena's journal, from which
-//! [`WriteBackClient::resume`] goes on after its death. [`SharedSession`] is what a mount uses that others change the volume beside.
-//! [`memory::MemoryService`] is a service for tests.
+//! [`MetaService`] is the interface to the service, whether it runs in this process or on another node. [`Remote`] reaches
+//! it over a [`Wire`] with the messages in [`protocol`]. A [`Session`] registers one mount with the service. Every command
+//! of the mount uses one of the session's 256 slots, so it takes effect exactly once, even when it is retried.
+//!
+//! [`WriteBackClient`] serves an exclusive mount. It runs commands locally, replies immediately, and sends the commands in
+//! order. They are recorded in the arena's journal, from which [`WriteBackClient::resume`] continues after a crash.
+//! [`SharedSession`] serves a mount of a volume that other mounts also change. [`memory::MemoryService`] is a service for
+//! tests.
 //!
 //! | module | has |
 //! |---|---|
 //! | `exclusive` | metadata write-back of an exclusive mount: cache, command log, batches, failover; `exclusive.rs` has a table of its modules |
 //! | `session`, `slots` | sessions, exclusive and shared; idempotence: a command slot applies each command once |
-//! | `service`, `protocol`, `remote` | the interface of the metadata service; its messages; the client of one in another process |
-//! | `retry`, `run_to_end` | retries with backoff; calls that finish though their caller was cancelled |
+//! | `service`, `protocol`, `remote` | the interface of the metadata service; its messages; the client for a service in another process |
+//! | `retry`, `run_to_end` | retries with backoff; calls that finish even if their caller is cancelled |
 //! | `memory` | a metadata service in memory, for tests |
 
 mod exclusive;

@@ -1,19 +1,19 @@
 //! A Raft group of the metadata service (a partition): openraft over a write-ahead log and an LSM tree of rows.
 //!
-//! Only this crate names openraft and lsm-tree. [`open`] runs a [`Partition`] on the [`Executor`] of a thread: a
-//! [`RowStore`] for the rows, a [`LogBackend`] for the log, a [`StateMachine`] for what the commands mean. It is alone, or a
-//! replica of a [`Group`] whose others it reaches by [`Peers`].
+//! Only this crate uses openraft and lsm-tree. [`open`] runs a [`Partition`] on a thread's [`Executor`], with a
+//! [`RowStore`] for the rows, a [`LogBackend`] for the log and a [`StateMachine`] that applies the commands. A partition
+//! runs standalone, or as a replica in a [`Group`] whose other members it reaches through [`Peers`].
 //!
 //! | module | has |
 //! |---|---|
-//! | `partition` | a replica at work: elections, leader lease, group commit, backpressure, membership changes, checkpoints; `partition.rs` has a table of its modules |
-//! | `log`, `record` | the write-ahead log: group commit, recovery, truncation, purge; its records as bytes |
+//! | `partition` | a running replica: elections, leader lease, group commit, backpressure, membership changes, checkpoints; `partition.rs` has a table of its modules |
+//! | `log`, `record` | the write-ahead log: group commit, recovery, truncation, purge; record encoding |
 //! | `machine` | the replicated state machine: log entries are applied as batches of rows |
 //! | `rows`, `lsm_rows` | the row store: its interface; the LSM tree on disk |
-//! | `snapshot`, `seed` | snapshots for replicas that lag far behind; logs that begin behind one: of a new replica, a restored backup, a lost quorum |
-//! | `network`, `message` | RPC between replicas: timeouts and retries; votes, entries and snapshots as bytes |
+//! | `snapshot`, `seed` | snapshots for lagging replicas; logs that start from a snapshot, for a new replica, a restore or quorum recovery |
+//! | `network`, `message` | RPC between replicas: timeouts and retries; encoding of votes, entries and snapshots |
 //! | `members` | voters and learners, with their addresses |
-//! | `stop` | the end of a partition, and its reason |
+//! | `stop` | partition shutdown and its reason |
 //! | `runtime` | the async runtime under openraft: one thread, deterministic in simulations |
 //! | `raft_types`, `reader` | conversion to and from the types of openraft; decoding of binary formats |
 //! | `sim_rows` | a row store that loses what was not synced, for crash simulations |

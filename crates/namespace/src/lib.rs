@@ -1,26 +1,26 @@
-//! The state machine of a volume's files and directories: rows in, rows out.
+//! The state machine for a volume's files and directories.
 //!
-//! Pure: no clock, no randomness, no I/O. Time and ids come in with the [`Entry`]; equal entries over equal rows
-//! give equal rows. [`apply`] changes rows, [`query`] reads them.
+//! The crate is pure: it uses no clock, randomness or I/O. Time and IDs arrive with the [`Entry`], so applying the same
+//! entries to the same rows always gives the same result. [`apply`] changes rows and [`query`] reads them.
 //!
 //! | module | has |
 //! |---|---|
-//! | `command`, `wanted`, `reply` | what can be changed, its parameters, and what is answered |
-//! | `apply`, `tx`, `overlay` | the entry's commands, one transaction each; a refused one is rolled back |
-//! | `slots`, `sessions`, `opened` | exactly-once commands; mounts that begin, end and are fenced; which of them are open |
+//! | `command`, `wanted`, `reply` | commands, their parameters and their replies |
+//! | `apply`, `tx`, `overlay` | applying an entry: one transaction per command, rolled back if the command is refused |
+//! | `slots`, `sessions`, `opened` | exactly-once commands; opening, closing and fencing sessions; the open sessions |
 //! | `names`, `remove`, `rename` | directories: lookup, create, link; unlink, rmdir; renameat2 |
 //! | `attrs`, `xattrs`, `acl` | attributes, extended attributes, access control lists |
-//! | `commit`, `write`, `map`, `truncate`, `fallocate`, `copy` | a file's data: written by an exclusive mount, by a shared one, mapped to extents, cut off, reserved, shared |
-//! | `rewrite`, `scattered` | compaction: its commit, and where it finds work |
+//! | `commit`, `write`, `map`, `truncate`, `fallocate`, `copy` | file data: writes of exclusive and shared mounts, the extent map, truncation, preallocation, range copies |
+//! | `rewrite`, `scattered` | compaction: committing it, and finding candidates |
 //! | `projects` | quotas |
-//! | `lock`, `locks` | advisory file locks: requests and infos; owners, and the queue of requests that wait |
-//! | `reclaim`, `leaving`, `deletion` | garbage collection: of files and extents, what it will give back, of volumes |
+//! | `lock`, `locks` | advisory file locks: request and info types; owners and the wait queue |
+//! | `reclaim`, `leaving`, `deletion` | garbage collection of files and extents; the space that it will free; volume deletion |
 //! | `cluster`, `groups` | nodes and volumes; disks and placement groups |
-//! | `journal` | commands that an exclusive mount runs itself: both sides of that |
-//! | `query`, `answer`, `bounds`, `limits`, `files` | reads; the most that one may ask for, and that files and names may have; which files use which extents |
-//! | `rows`, `row`, `keys`, `merged`, `memory` | the row store's border, the rows' formats and keys; changes over stored rows; a store for tests |
-//! | `encoding`, `wire` | commands, replies and queries as bytes |
-//! | `check`, `describe`, `restored` | fsck; rows as text; numbers after a restore |
+//! | `journal` | commands that an exclusive mount runs locally, on both the client and the service |
+//! | `query`, `answer`, `bounds`, `limits`, `files` | reads; limits of queries; limits of files and names; which files use which extents |
+//! | `rows`, `row`, `keys`, `merged`, `memory` | the row store interface; row formats and keys; changes layered over stored rows; a store for tests |
+//! | `encoding`, `wire` | encoding of commands, replies and queries |
+//! | `check`, `describe`, `restored` | fsck; rows as text; ID allocation after a restore |
 #![no_std]
 extern crate alloc;
 

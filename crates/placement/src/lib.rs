@@ -1,18 +1,18 @@
-//! Placement: which disk is in which placement group, and the background tasks that keep all copies complete and correct.
+//! Placement: assigns disks to placement groups, and runs the background tasks that keep all copies complete and correct.
 //!
 //! A [`Driver`] reconciles the groups when disks fail, return or are retired. It sees disks only as fragment stores, local or
-//! remote. [`Background`] runs the tasks over its groups, paced, and [`Scrubbing`] the scrub.
+//! remote. [`Background`] runs the rate-limited tasks on its groups, and [`Scrubbing`] runs the scrub.
 //!
-//! The metadata service decides what may be deleted, and is always asked after the listing.
+//! The metadata service decides what may be deleted. It is always consulted after the fragments have been listed.
 //!
 //! | module | has |
 //! |---|---|
-//! | `driver`, `plan` | the placement driver; the decisions: which disk takes over the slots of another |
-//! | `presence` | failure detection: which disks are away, and how long until others take over |
+//! | `driver`, `plan` | the placement driver; planning which disk takes over the slots of another |
+//! | `presence` | failure detection: which disks are absent, and how long until they are replaced |
 //! | `draw`, `providing` | the choice of disks on distinct nodes (failure domains); groups for the redundancy of new volumes |
 //! | `fill` | re-replication (rebuild) after the loss of a disk |
 //! | `scrub`, `repair` | scrub: every copy is read within a period, to find bit rot; bad copies are replaced by good ones |
-//! | `reclaim`, `sweep`, `strays` | garbage collection: dead extents; orphaned fragments, which no row names; fragments of slots that others took over |
+//! | `reclaim`, `sweep`, `strays` | garbage collection: dead extents; orphaned fragments; fragments of reassigned slots |
 //! | `background`, `figures` | the background tasks and their rate limits; their counters |
 //! | `verify`, `copies` | the offline check for fsck; a stored copy compared with its row |
 

@@ -1,7 +1,7 @@
-//! Bugs that tests plant on purpose, to see that they are caught.
+//! Deliberate bugs that prove the tests can catch them.
 //!
-//! A suite that has never failed proves little. With the feature `enabled` a run chooses one bug by [`plant`];
-//! without it [`is`] is a constant `false`, and nothing of this is left in the program.
+//! A test suite that has never failed proves little. With the `enabled` feature, a run selects one bug with [`plant`].
+//! Without the feature, [`is`] is the constant `false` and the bugs are compiled out.
 
 /// A mistake that one place in the code makes while it is planted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

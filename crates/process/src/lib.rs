@@ -1,8 +1,7 @@
-//! What a process sets for itself where neither std nor rustix has the call: signals, exec, scheduling, dirty-page
-//! throttling.
+//! Process settings that neither std nor rustix provides: signals, exec, scheduling, dirty-page throttling.
 //!
-//! A process that serves a mount depends on these: it must not wait for itself, nor for a processor, nor keep a file
-//! of its own mount open.
+//! A process that serves a mount needs these. It must not block on itself, wait for a CPU, or keep a file on its own
+//! mount open.
 
 mod dirty_throttling;
 mod exec;

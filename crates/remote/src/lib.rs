@@ -1,14 +1,14 @@
-//! Other nodes over RPC, behind the traits of local parts: a remote disk is a [`store::FragmentStore`], the cluster map an
-//! [`extents::Placement`], the metadata service a [`meta_client::MetaService`].
+//! Access to other nodes over RPC, through the same traits as local components: a remote disk is a [`store::FragmentStore`],
+//! the cluster map is an [`extents::Placement`], and the metadata service is a [`meta_client::MetaService`].
 //!
-//! An agent serves its disks ([`AgentServer`]) and sends the metadata service a heartbeat each second ([`announce`]).
-//! Beside that service [`Nodes`] has the membership: the live nodes, whose disks it gives to the placement driver. A client
-//! follows the cluster map ([`Map`]). docs/FORMATS/rpc.md has the messages.
+//! An agent serves its disks ([`AgentServer`]) and sends the metadata service a heartbeat every second ([`announce`]).
+//! In the metadata process, [`Nodes`] tracks the live nodes and passes their disks to the placement driver. A client
+//! follows the cluster map ([`Map`]). docs/FORMATS/rpc.md describes the messages.
 //!
 //! | module | has |
 //! |---|---|
 //! | `nodes`, `announce` | membership: which nodes are alive, by their heartbeats; the heartbeat of an agent |
-//! | `redirect`, `metadata_server` | the RPC server of the metadata service: redirects to the leader; calls of clients, agents and operators, each by its role |
+//! | `redirect`, `metadata_server` | the RPC server of the metadata service: redirects to the leader; calls from clients, agents and operators, authorized by role |
 //! | `map` | the cluster map on a client, by long polling: placement groups and disks |
 //! | `agent_server`, `others` | the RPC server of an agent's disks; its connections to other agents, for re-replication and repair |
 //! | `remote_store`, `failure` | a disk on another node, with its timeout; store errors on the wire |

@@ -1,10 +1,10 @@
 //! RPC between the processes of a cluster, over TCP with mutual TLS.
 //!
-//! One side keeps a [`Link`] to a peer and [`call`](Link::call)s it; the other one [`serve`]s. A call and its answer are
-//! a [`Message`] each. Many are on their way at once, and are answered in any order. docs/FORMATS/rpc.md draws the wire.
+//! A client keeps a [`Link`] to a peer and [`call`](Link::call)s it; the peer [`serve`]s. A request and its response are
+//! each a [`Message`]. Many calls can be in flight, and they complete in any order. docs/FORMATS/rpc.md describes the format.
 //!
-//! A link has two connections, one for small calls and one for large ones, so that a small one is never behind large ones
-//! that the server has no memory for. Of answers that wait on one connection, small ones go first.
+//! A link has two connections, one for small calls and one for large calls, so that a small call never queues behind large
+//! calls that are waiting for server memory. On each connection, small responses are sent first.
 //!
 //! | module | has |
 //! |---|---|
@@ -15,7 +15,7 @@
 //! | `limits`, `room` | limits of connections and calls; backpressure while the memory for messages is used up |
 //! | `liveness` | keepalive |
 //! | `rejected` | why a connection or a call was refused |
-//! | `frame`, `wire` | frames as bytes; reading and writing them, with deadlines |
+//! | `frame`, `wire` | frame encoding; reading and writing frames with deadlines |
 
 mod calls;
 mod connection;

@@ -1,24 +1,24 @@
-//! A disk's fragments: format, index, allocator, recovery.
+//! The fragment store of one disk: format, index, allocator, recovery.
 //!
-//! A disk is formatted once ([`format`]), then opened ([`open`]) by one process at a time. An open disk is a
-//! [`Store`], which callers share, and a [`Driver`], a future that has to be run: it puts what callers hand over into
-//! the journal, with one flush for all that came while the last one ran (group commit). docs/FORMATS/disk.md draws
-//! the bytes.
+//! A disk is formatted once ([`format`]) and then opened ([`open`]) by one process at a time. An open disk consists of a
+//! [`Store`], which callers share, and a [`Driver`], a future that must be run. The driver writes the callers' changes to
+//! the journal, with one flush for all changes that arrived during the previous flush (group commit). docs/FORMATS/disk.md
+//! describes the format.
 //!
-//! From pure to not: [`Superblock`], [`Header`] and [`Record`] are bytes; the index and the allocator are memory; reading
-//! verifies along the chain index → header → block checksums; the driver orders changes; recovery puts a crash right.
+//! [`Superblock`], [`Header`] and [`Record`] are pure encodings, and the index and allocator are in-memory structures. A read
+//! verifies the chain index → header → block checksums. The driver orders changes, and recovery replays them after a crash.
 //!
 //! | module | has |
 //! |---|---|
-//! | `fragments` | the border of every fragment store |
-//! | `disk`, `recovery` | a disk is formatted, opened and grown; replay after a crash |
-//! | `store`, `shared`, `error` | an open disk for its callers, and what they share with the driver |
+//! | `fragments` | the interface of every fragment store |
+//! | `disk`, `recovery` | formatting, opening and growing a disk; replay after a crash |
+//! | `store`, `shared`, `error` | the API of an open disk; the state shared with the driver; errors |
 //! | `commit`, `record` | the driver: group commit of the journal, and its records |
-//! | `read`, `header`, `headers`, `verify` | verified reads, a fragment's header, a cache of headers; everything is read for fsck |
-//! | `index`, `checkpoint`, `checkpointer` | which fragments there are; that on disk, and when |
-//! | `alloc`, `room`, `freshener`, `bad` | free blocks, room of a growing file, blocks written ahead, blocks out of use |
+//! | `read`, `header`, `headers`, `verify` | verified reads; the fragment header; the header cache; the full scan for fsck |
+//! | `index`, `checkpoint`, `checkpointer` | the fragment index; its on-disk checkpoint; checkpoint scheduling |
+//! | `alloc`, `room`, `freshener`, `bad` | block allocation; preallocation for a growing file; pre-written blocks; bad blocks |
 //! | `superblock`, `roots`, `layout`, `bytes` | the root of a disk, its four copies, the regions |
-//! | `fetch`, `survey`, `describe` | copies from another store; what a restore has to pass over; `dump` |
+//! | `fetch`, `survey`, `describe` | copying from another store; the IDs that a restore must skip; `dump` |
 
 mod alloc;
 mod bad;

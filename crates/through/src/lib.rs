@@ -1,8 +1,8 @@
-//! Shared mounts: several mounts of a volume, kept coherent. What a call has finished on one of them, the next call on any other sees.
+//! Shared mounts: keeps several mounts of a volume coherent. Once a call completes on one mount, every other mount sees its effect.
 //!
-//! [`Through`] caches nothing that other mounts can change, and neither does the kernel: each call reads names, attributes and maps
-//! from the metadata service, and data from the disks. Writes are write-through: durable when their call returns. So there is nothing
-//! to flush, and a failover needs no more than the session.
+//! Neither [`Through`] nor the kernel caches anything that other mounts can change. Each call reads names, attributes and extent maps
+//! from the metadata service, and data from the disks. Writes are write-through: they are durable when the call returns. There is
+//! therefore nothing to flush, and a failover only has to resume the session.
 //!
 //! | module | has |
 //! |---|---|
@@ -13,13 +13,13 @@
 //! | `claims` | renames of one file on two mounts at once |
 //! | `read`, `write`, `ranges` | data; seek, fallocate, copy_file_range |
 //! | `locks` | fcntl(2) and flock(2) |
-//! | `nodeid`, `references` | what the kernel calls inodes; its lookup counts and dentries, and directories that other mounts move |
+//! | `nodeid`, `references` | the kernel's node IDs; its lookup counts and dentries, and directories that other mounts move |
 //! | `orphans`, `in_flight` | the release of removed inodes, after the lookups that may have found them |
 //! | `resent` | requests that the kernel sends again after a failover |
 //! | `rollback` | the kernel's rollback of failed writes, which is refused |
-//! | `room` | waiting for space that removed files still take |
+//! | `room` | waiting for the space of removed files to be reclaimed |
 //! | `compact` | compaction of small writes |
-//! | `quota` | quotas of directories |
+//! | `quota` | directory quotas |
 
 mod attrs;
 mod claims;

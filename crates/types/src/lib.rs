@@ -1,6 +1,6 @@
-//! Names, numbers and errno values that every crate shares.
+//! Identifiers, sizes and errno values that every crate shares.
 //!
-//! Nothing here does I/O or knows a format: a type says what a number means, and a conversion says what may go wrong.
+//! This crate does no I/O and knows no formats. Its types give numbers a meaning, and its conversions report invalid values.
 #![no_std]
 extern crate alloc;
 

@@ -1,24 +1,24 @@
-//! What a system call on a mount means, without FUSE.
+//! Filesystem semantics of an exclusive mount, independent of FUSE.
 //!
-//! [`Vfs`] serves one mount that has its volume exclusively: whatever changes on the volume goes through it, so it may
-//! remember attributes and let the kernel remember them too. Written data is accepted into the arena, shows at once,
-//! and becomes the file's in the order of writing when it is flushed.
+//! [`Vfs`] serves the only mount of a volume. Every change to the volume passes through it, so both it and the kernel can
+//! cache attributes. Written data is buffered in the arena, is visible immediately, and is committed to the file in write
+//! order when it is flushed.
 //!
 //! | module | has |
 //! |---|---|
 //! | `filesystem` | the trait that protocol adapters call |
-//! | `op`, `vfs`, `volume` | the operations; which function serves each; the way to the volume's metadata and data |
-//! | `names`, `name_locks`, `dir`, `open`, `attr`, `xattr`, `caller` | names and attributes; what a caller may, where the kernel does not decide |
-//! | `write`, `flusher`, `flush`, `pending_commits` | accepted writes; when they are flushed, how, and what follows once that is durable |
+//! | `op`, `vfs`, `volume` | the operations; their dispatch; access to the volume's metadata and data |
+//! | `names`, `name_locks`, `dir`, `open`, `attr`, `xattr`, `caller` | names and attributes; permission checks that the kernel does not make |
+//! | `write`, `flusher`, `flush`, `pending_commits` | buffered writes; flush scheduling; flushing; commits that are not durable yet |
 //! | `layout`, `pack` | how dirty ranges become extents |
 //! | `read`, `read_ahead`, `seek`, `copy` | reads and read-ahead, holes, copy_file_range(2) |
-//! | `space`, `charge`, `quota`, `room`, `statfs` | reserved space: `ENOSPC` and `EDQUOT`; what is free |
+//! | `space`, `charge`, `quota`, `room`, `statfs` | space reservation: `ENOSPC` and `EDQUOT`; free space |
 //! | `memory` | the memory budget of all mounts |
 //! | `compact` | compaction |
 //! | `table`, `node`, `handle`, `orphans` | the inode cache, an inode, open files, removed inodes |
 //! | `interrupt` | changes whose callers were killed |
-//! | `resent`, `resume` | after a failover: requests that come again, writes that were accepted |
-//! | `errno` | errors of the parts below as errnos |
+//! | `resent`, `resume` | failover: resent requests; recovery of buffered writes |
+//! | `errno` | translation of lower-level errors to errno values |
 
 mod attr;
 mod caller;

@@ -1,9 +1,9 @@
-//! The control protocol between a CSI driver and the engine on its node: the engine makes volumes, and serves mounts
-//! that the driver has made.
+//! The control protocol between a CSI driver and the engine on its node. The engine creates volumes and serves the mounts
+//! that the driver has created.
 //!
-//! Each [`Order`] is one packet of JSON on a socket of unix(7) in the file system, a mount's device beside it, and
-//! has one [`Answer`]. The driver's [`Client`] retries while an engine is replaced; the engine listens with
-//! [`serve`]. docs/FORMATS/control-protocol.md draws it.
+//! Each [`Order`] is one JSON packet on a unix(7) socket, with a mount's device attached where needed, and receives one
+//! [`Answer`]. The driver's [`Client`] retries while an engine is being replaced; the engine listens with [`serve`].
+//! docs/FORMATS/control-protocol.md describes the protocol.
 
 mod client;
 mod order;
