@@ -156,8 +156,9 @@ fn fsck(up: &Up) -> anyhow::Result<Found> {
     };
     let mut damaged_files: Vec<String> = list("damaged_files")?.iter().map(|line| name(line)).collect();
     damaged_files.sort();
-    let (lacking, others): (Vec<String>, Vec<String>) =
-        list("problems")?.into_iter().partition(|text| text.contains("of a live extent cannot be read"));
+    let (lacking, others): (Vec<String>, Vec<String>) = list("problems")?
+        .into_iter()
+        .partition(|text| text.contains("cannot read fragment") && text.contains("of a live extent"));
     Ok(Found { damaged_files, lacking: lacking.len() as u64, others })
 }
 
@@ -208,7 +209,7 @@ fn refusals(up: &Up, scratch: &Path, good: &Path) -> anyhow::Result<()> {
         flipped[at] ^= 0x10;
         with(&flipped, &["damaged", "use another backup"])?;
     }
-    with(&whole[..whole.len() / 2], &["cut off"])?;
+    with(&whole[..whole.len() / 2], &["is truncated"])?;
     with(b"a thesis", &["not a backup"])?;
     let other = Up { data: scratch.join("other"), ..up.clone() };
     other.start()?.stop()?;

@@ -91,10 +91,7 @@ fn both_killed(scratch: &Path) -> anyhow::Result<()> {
     ensure!(is_mounted(&up.mount), "void: the mount went with its processes");
     let served = up.start()?;
     let log = said(&up)?;
-    ensure!(
-        log.contains("detached a mount whose process is gone"),
-        "it does not say that it cleaned up: {log}"
-    );
+    ensure!(log.contains("detached a stale mount"), "it does not say that it cleaned up: {log}");
     ensure!(
         fs::read(served.mount().join("synced")).context("read")? == b"kept",
         "what was synced is not there"

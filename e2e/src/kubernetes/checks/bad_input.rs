@@ -106,15 +106,11 @@ const CASES: &[Case] = &[
         Apply("{kind: Volume, metadata: {name: wrong}, spec: {capacity: 1Gi, volumeID: 4000000000}}"),
         "there is no volume with the id 4000000000",
     ),
-    Case(
-        "a misspelt parameter",
-        Claim("", "parameters: {replicaz: '3'}"),
-        "the parameter \"replicaz\" is not known",
-    ),
+    Case("a misspelt parameter", Claim("", "parameters: {replicaz: '3'}"), "unknown parameter \"replicaz\""),
     Case(
         "a parameter without its unit",
         Claim("", "parameters: {redundancy: '3'}"),
-        "write replica:1 to replica:8",
+        "use replica:1 to replica:8",
     ),
     Case(
         "a class with more copies than nodes",
@@ -124,9 +120,9 @@ const CASES: &[Case] = &[
     Case(
         "a mount option that there is not",
         Claim("", "mountOptions: [nolock]"),
-        "the mount option \"nolock\" is not supported",
+        "mount option \"nolock\" is not supported",
     ),
-    Case("a block device", Claim("volumeMode: Block", ""), "leave volumeMode: Block out of the claim"),
+    Case("a block device", Claim("volumeMode: Block", ""), "remove volumeMode: Block from the claim"),
     Case(
         "a claim larger than what is free",
         Site("a claim of 1000Ti", claims::too_large),

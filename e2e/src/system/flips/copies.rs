@@ -25,7 +25,7 @@ pub fn heals(up: &Up, files: &Files) -> anyhow::Result<Verdict> {
     let served = up.start().context("data keeps it from starting")?;
     let seen = files.read(served.mount())?;
     ensure!(seen.is_all_right(), "another copy is good, and these were refused: {seen:?}");
-    let was_met = said(up)?.contains("a copy is bad, another one served");
+    let was_met = said(up)?.contains("found a bad copy; read another copy instead");
     if was_met {
         wait_until_healed(&served)?;
     }
