@@ -9,7 +9,7 @@ use anyhow::{Context, bail};
 use daemon::data_dir::{admin_socket, must_be_ours};
 use daemon::runtime::on_this_thread;
 use daemon::{admin_client, routes};
-use status::quota::{Order, Page, What};
+use status::quota::{Page, QuotaRequest, What};
 use status::{QuotaReport, QuotaState};
 use tokio::runtime::Runtime;
 use types::ByteSize;
@@ -50,7 +50,7 @@ pub fn run(args: &QuotaArgs) -> anyhow::Result<ExitCode> {
         }
         QuotaWhat::Get { of, json } => {
             let place = find(&runtime, data, of.dir.as_deref())?;
-            let page = runtime.block_on(order(&place, What::List))?;
+            let page = runtime.block_on(send(&place, What::List))?;
             let found = of_dir(&page, &place);
             if found.is_empty() {
                 bail!("{} has no quota", place.name);
@@ -63,7 +63,7 @@ pub fn run(args: &QuotaArgs) -> anyhow::Result<ExitCode> {
         }
         QuotaWhat::List { dir, json } => {
             let place = find(&runtime, data, dir.as_deref())?;
-            let page = runtime.block_on(order(&place, What::List))?;
+            let page = runtime.block_on(send(&place, What::List))?;
             if *json {
                 print_line(serde_json::to_string(&page.quotas).context("print the quotas")?)?;
             } else {
@@ -111,10 +111,10 @@ fn for_people(quotas: &[QuotaReport]) -> String {
     table.to_string()
 }
 
-async fn order(place: &Target, what: What) -> anyhow::Result<Page> {
-    let order = Order { volume: place.volume.clone(), what };
-    let body = serde_json::to_string(&order).context("write the order")?;
-    let answer = admin_client::order(&place.socket, routes::QUOTA, body).await?;
+async fn send(place: &Target, what: What) -> anyhow::Result<Page> {
+    let request = QuotaRequest { volume: place.volume.clone(), what };
+    let body = serde_json::to_string(&request).context("write the order")?;
+    let answer = admin_client::post(&place.socket, routes::QUOTA, body).await?;
     serde_json::from_str(&answer).context("read the answer")
 }
 
@@ -122,7 +122,7 @@ async fn order(place: &Target, what: What) -> anyhow::Result<Page> {
 async fn change(place: &Target, wanted: What) -> anyhow::Result<Page> {
     let mut progress = Progress::new("counting");
     loop {
-        let page = order(place, wanted.clone()).await?;
+        let page = send(place, wanted.clone()).await?;
         match page.refused.as_deref() {
             None => break,
             // Another quota is being counted: one at a time.
@@ -139,7 +139,7 @@ async fn change(place: &Target, wanted: What) -> anyhow::Result<Page> {
 /// Waits until no quota is being counted.
 async fn wait(place: &Target, progress: &mut Progress) -> anyhow::Result<Page> {
     loop {
-        let page = order(place, What::List).await?;
+        let page = send(place, What::List).await?;
         if !page.counting {
             return Ok(page);
         }

@@ -36,7 +36,7 @@ pub fn run(what: &SessionWhat) -> anyhow::Result<ExitCode> {
                 bail!("nothing was done");
             }
             let page = format!("{EVICT}{id}");
-            runtime.block_on(admin_client::order(&socket, &page, String::new()))?;
+            runtime.block_on(admin_client::post(&socket, &page, String::new()))?;
             print_line(format_args!(
                 "{id}: ended; restart the `up` of {} to mount the volume there again",
                 session.node

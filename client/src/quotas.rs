@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use namespace::{Answer, Query, QuotaInfo};
-use status::quota::{Order, Page, What};
+use status::quota::{Page, QuotaRequest, What};
 use status::{QuotaReport, QuotaState};
 use types::{Errno, Ino, VolumeId};
 
@@ -11,9 +11,9 @@ use crate::mounts::Mounts;
 /// Quotas that one page lists: it, and a scrape, stay of a bounded size.
 const LISTED_MAX: u32 = 10_000;
 
-/// Does what is ordered, and tells what there is then.
-pub async fn obey(mounts: &Mounts, order: &Order) -> anyhow::Result<Page> {
-    let Order { volume, what } = order;
+/// Handles a quota request, and returns the volume's quotas after it.
+pub async fn handle(mounts: &Mounts, request: &QuotaRequest) -> anyhow::Result<Page> {
+    let QuotaRequest { volume, what } = request;
     let one = mounts.all().into_iter().find(|one| one.name == *volume);
     let one = one.with_context(|| format!("the volume {volume} is not mounted"))?;
     let done = match what {

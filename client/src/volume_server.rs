@@ -10,7 +10,7 @@ use fuse_mount::{Begun, MountPoint, Way};
 use tokio::runtime::Handle;
 use tokio::sync::RwLockReadGuard;
 use types::VolumeId;
-use volume_api::{Answer, Kind, Obey, Order, Refusal};
+use volume_api::{Answer, Handler, Kind, Refusal, Request};
 use volumes::{Busy, SOCKET, failed};
 
 use crate::mounted::Mounted;
@@ -28,50 +28,51 @@ pub trait Engine: Send + Sync + 'static {
 /// Access to the mounts that delays shutdown while it is held.
 pub type MountsGuard<'a> = RwLockReadGuard<'a, Arc<Mounts>>;
 
-/// Does orders that come by the socket in `run`, for as long as the process lives.
+/// Serves requests on the socket in `run` until the process exits.
 pub fn serve(run: &Path, engine: Arc<impl Engine>) -> anyhow::Result<()> {
     let socket = daemon::data_dir::reachable(run.join(SOCKET));
     let listener = volume_api::bind(&socket).with_context(|| format!("listen on {}", socket.display()))?;
-    let who = Orders { engine, runtime: Handle::current(), busy: Busy::default() };
-    volume_api::serve(listener, Arc::new(who)).context("start a thread")
+    let handler = VolumeHandler { engine, runtime: Handle::current(), busy: Busy::default() };
+    volume_api::serve(listener, Arc::new(handler)).context("start a thread")
 }
 
-struct Orders<E> {
+struct VolumeHandler<E> {
     engine: Arc<E>,
     runtime: Handle,
     busy: Busy,
 }
 
-impl<E: Engine> Obey for Orders<E> {
-    fn obey(&self, order: Order, device: Option<OwnedFd>) -> Result<Answer, Refusal> {
+impl<E: Engine> Handler for VolumeHandler<E> {
+    fn handle(&self, request: Request, device: Option<OwnedFd>) -> Result<Answer, Refusal> {
         self.runtime.block_on(async {
-            let _turn = self.busy.take(&order)?;
-            self.obey_in_turn(order, device).await
+            let _turn = self.busy.take(&request)?;
+            self.handle_in_turn(request, device).await
         })
     }
 }
 
-impl<E: Engine> Orders<E> {
-    async fn obey_in_turn(&self, order: Order, device: Option<OwnedFd>) -> Result<Answer, Refusal> {
+impl<E: Engine> VolumeHandler<E> {
+    async fn handle_in_turn(&self, request: Request, device: Option<OwnedFd>) -> Result<Answer, Refusal> {
         let guard = self.engine.mounts().await;
         let guard =
             guard.ok_or_else(|| Refusal::new(Kind::Later, "the engine stops; another one follows"))?;
-        let is_shared = matches!(order, Order::AttachShared { .. });
-        match order {
-            Order::Attach { volume, dir, dev, mount } | Order::AttachShared { volume, dir, dev, mount } => {
+        let is_shared = matches!(request, Request::AttachShared { .. });
+        match request {
+            Request::Attach { volume, dir, dev, mount }
+            | Request::AttachShared { volume, dir, dev, mount } => {
                 let device =
                     device.ok_or_else(|| Refusal::new(Kind::Invalid, "no device came beside the order"))?;
                 let place = MountPoint { dir, way: Way::Privileged, dev, id: mount };
                 attach(guard, VolumeId(volume), place, device, is_shared).await
             }
-            Order::Detach { volume } => detach(guard, VolumeId(volume)).await,
-            order => {
-                if let Order::Delete { volume } = &order
+            Request::Detach { volume } => detach(guard, VolumeId(volume)).await,
+            request => {
+                if let Request::Delete { volume } = &request
                     && let Some(one) = guard.of(VolumeId(*volume))
                 {
                     return Err(in_use(&one));
                 }
-                let mut done = guard.with_volumes(async |volumes| volumes.obey(&order).await).await?;
+                let mut done = guard.with_volumes(async |volumes| volumes.handle(&request).await).await?;
                 if let Some(Answer::Volume(volume)) = &mut done {
                     volume.is_fenced = guard.of(VolumeId(volume.id)).is_some_and(|one| one.mount.is_over());
                 }

@@ -6,7 +6,7 @@ use namespace::is_volume_name;
 use tonic::{Code, Request, Response, Status};
 use types::{ByteSize, COPIES_MAX};
 use uuid::Uuid;
-use volume_api::{Answer, Order, SHARED};
+use volume_api::{Answer, Request as VolumeRequest, SHARED};
 
 use crate::access::{Access, is_of_many_nodes, name_of};
 use crate::engine::{Engine, PATIENCE, unexpected};
@@ -32,7 +32,7 @@ const LISTED_MAX: usize = 1_000;
 /// The prefix of parameters that csi-provisioner adds itself: the names of claim, namespace and volume.
 const ADDED: &str = "csi.storage.k8s.io/";
 
-/// The Controller service; it sends each call to the engine as an order.
+/// The Controller service; it sends each call to the engine as a request.
 pub struct Volumes {
     /// The engine of this node, or the provisioner of the operator.
     pub engine: Engine,
@@ -62,8 +62,8 @@ impl Controller for Volumes {
             let cluster = engine.cluster()?;
             let (name, claim) = (volume_name(&request.name), claim(&request.parameters));
             let access_modes = modes.iter().map(|mode| name_of(*mode).to_owned()).collect();
-            let order = Order::Create { name, bytes: size.bytes, copies, claim, access_modes };
-            let mut made = csi_volume(cluster, &engine.ask_volume(&order)?);
+            let request = VolumeRequest::Create { name, bytes: size.bytes, copies, claim, access_modes };
+            let mut made = csi_volume(cluster, &engine.ask_volume(&request)?);
             // Kubelet passes this to each node, but only the first of the access modes.
             if modes.iter().any(|mode| is_of_many_nodes(*mode)) {
                 made.volume_context.insert(SHARED.to_owned(), true.to_string());
@@ -87,7 +87,7 @@ impl Controller for Volumes {
         let engine = self.engine.clone();
         blocking(move || {
             engine.check_cluster(handle)?;
-            match engine.ask(&Order::Delete { volume: handle.volume }, PATIENCE) {
+            match engine.ask(&VolumeRequest::Delete { volume: handle.volume }, PATIENCE) {
                 Err(refused) if refused.code() != Code::NotFound => Err(refused),
                 _ => Ok(()),
             }
@@ -198,7 +198,7 @@ impl Controller for Volumes {
             if now >= size.bytes {
                 return Ok(now); // as for a repeated request
             }
-            Ok(engine.ask_volume(&Order::Grow { volume: handle.volume, bytes: size.bytes })?.bytes)
+            Ok(engine.ask_volume(&VolumeRequest::Grow { volume: handle.volume, bytes: size.bytes })?.bytes)
         })
         .await?;
         let response =
@@ -276,8 +276,8 @@ fn list(engine: &Engine, mut after: u32, most: usize) -> Result<ListVolumesRespo
     let mut found: Vec<volume_api::Volume> = Vec::new();
     // One volume more than asked for: it shows whether there is a next page.
     while found.len() <= most {
-        let order = Order::Volumes { after, most: (most + 1 - found.len()) as u32 };
-        let volumes = match engine.ask(&order, PATIENCE)? {
+        let request = VolumeRequest::Volumes { after, most: (most + 1 - found.len()) as u32 };
+        let volumes = match engine.ask(&request, PATIENCE)? {
             Answer::Volumes { volumes } => volumes,
             other => return Err(unexpected(&other)),
         };

@@ -1,7 +1,7 @@
 use std::collections::HashMap;
 
 use tonic::{Code, Request, Status};
-use volume_api::Order;
+use volume_api::Request as VolumeRequest;
 
 use super::Volumes;
 use crate::access::tests::mounted;
@@ -85,10 +85,10 @@ async fn a_volume_of_many_nodes_says_so_to_each_node() {
             let made = create(&service, request.clone()).await.expect("made");
             assert_eq!(made.volume_context.get("shared").map(String::as_str), shared, "{name}");
         }
-        let Some(Order::Create { access_modes: ordered, .. }) = fake.state().orders.pop() else {
-            panic!("it is ordered")
+        let Some(VolumeRequest::Create { access_modes: requested, .. }) = fake.state().requests.pop() else {
+            panic!("no create request was sent")
         };
-        assert_eq!(ordered, access_modes);
+        assert_eq!(requested, access_modes);
     }
 }
 
@@ -147,7 +147,7 @@ async fn what_cannot_be_made_is_refused_in_words_and_nothing_is_made() {
         assert_eq!(refused.code(), code, "{refused}");
         assert!(refused.message().contains(sentence), "{refused}");
     }
-    assert!(fake.state().orders.is_empty());
+    assert!(fake.state().requests.is_empty());
 }
 
 #[tokio::test]
@@ -183,9 +183,9 @@ async fn a_volume_grows_and_never_shrinks() {
         assert_eq!(refused.code(), code, "{refused}");
         assert!(refused.message().contains(sentence), "{refused}");
     }
-    assert!(fake.state().orders.is_empty());
+    assert!(fake.state().requests.is_empty());
     assert_eq!(expand(&handle, range(8 * MIB + 1)).await.expect("grown"), 9 * MIB);
-    assert_eq!(fake.state().orders, [Order::Grow { volume: 1, bytes: 9 << 20 }]);
+    assert_eq!(fake.state().requests, [VolumeRequest::Grow { volume: 1, bytes: 9 << 20 }]);
 }
 
 #[tokio::test]

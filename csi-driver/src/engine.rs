@@ -1,15 +1,15 @@
-//! The client of the node's engine: sends orders, and translates refusals to gRPC status codes.
+//! The client of the node's engine: sends requests, and translates refusals to gRPC status codes.
 
 use std::path::Path;
 use std::time::Duration;
 
 use tonic::Status;
 use uuid::Uuid;
-use volume_api::{Answer, AskError, Client, Kind, Order, Volume};
+use volume_api::{Answer, AskError, Client, Kind, Request, Volume};
 
 use crate::handle::Handle;
 
-/// How long an order waits for an engine that is being replaced. The sidecars time out after 30 s, kubelet after two minutes.
+/// How long a request waits for an engine that is being replaced. The sidecars time out after 30 s, kubelet after two minutes.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
 /// The engine on this node, whichever serves now.
@@ -29,14 +29,14 @@ impl Engine {
         &self.client
     }
 
-    /// Sends an order and waits for its answer; blocks.
-    pub fn ask(&self, order: &Order, patience: Duration) -> Result<Answer, Status> {
-        self.client.ask(order, patience).map_err(status)
+    /// Sends a request and waits for its answer; blocks.
+    pub fn ask(&self, request: &Request, patience: Duration) -> Result<Answer, Status> {
+        self.client.ask(request, patience).map_err(status)
     }
 
-    /// As [`Engine::ask`], for an order whose answer is a volume.
-    pub fn ask_volume(&self, order: &Order) -> Result<Volume, Status> {
-        match self.ask(order, PATIENCE)? {
+    /// As [`Engine::ask`], for a request whose answer is a volume.
+    pub fn ask_volume(&self, request: &Request) -> Result<Volume, Status> {
+        match self.ask(request, PATIENCE)? {
             Answer::Volume(volume) => Ok(volume),
             other => Err(unexpected(&other)),
         }
@@ -44,7 +44,7 @@ impl Engine {
 
     /// The id of its cluster. Not cached: the node may serve another cluster later.
     pub fn cluster(&self) -> Result<Uuid, Status> {
-        match self.ask(&Order::Cluster, PATIENCE)? {
+        match self.ask(&Request::Cluster, PATIENCE)? {
             Answer::Cluster { id } => id
                 .parse()
                 .map_err(|_| Status::internal(format!("the engine's cluster id {id:?} is not a UUID"))),
@@ -55,7 +55,7 @@ impl Engine {
     /// A volume by its handle.
     pub fn find(&self, handle: Handle) -> Result<Volume, Status> {
         self.check_cluster(handle)?;
-        self.ask_volume(&Order::Volume { volume: handle.volume })
+        self.ask_volume(&Request::Volume { volume: handle.volume })
     }
 
     /// FAILED_PRECONDITION if the volume is one of another cluster: it may have the number of one that is here.
@@ -71,12 +71,12 @@ impl Engine {
     }
 }
 
-/// The error for an answer whose type is not that of the order.
+/// The error for an answer whose type is not that of the request.
 pub fn unexpected(answer: &Answer) -> Status {
     Status::internal(format!("unexpected response from the engine: {answer:?}"))
 }
 
-/// The gRPC status of a failed order, for the sidecars and kubelet.
+/// The gRPC status of a failed request, for the sidecars and kubelet.
 pub fn status(error: AskError) -> Status {
     let refusal = match error {
         AskError::Refused(refusal) => refusal,

@@ -5,7 +5,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use volume_api::{Answer, Kind, Obey, Order, Refusal, Volume};
+use volume_api::{Answer, Handler, Kind, Refusal, Request, Volume};
 
 use crate::engine::Engine;
 use crate::handle::Handle;
@@ -19,8 +19,8 @@ pub struct State {
     pub volumes: BTreeMap<u32, Volume>,
     /// The FUSE devices of attached mounts.
     pub devices: BTreeMap<u32, OwnedFd>,
-    /// The orders that change something, in their order.
-    pub orders: Vec<Order>,
+    /// The requests that change something, in their order.
+    pub requests: Vec<Request>,
     /// So many more times another node has whatever is to be attached.
     pub elsewhere: usize,
 }
@@ -45,9 +45,9 @@ impl Fake {
     /// Creates a volume, and returns its handle.
     pub fn volume(&self, name: &str, bytes: u64) -> String {
         let (name, access_modes) = (name.to_string(), Vec::new());
-        let order = Order::Create { name, bytes, copies: None, claim: None, access_modes };
-        let made = self.obey(order, None).expect("made");
-        self.state().orders.clear();
+        let request = Request::Create { name, bytes, copies: None, claim: None, access_modes };
+        let made = self.handle(request, None).expect("made");
+        self.state().requests.clear();
         let Answer::Volume(volume) = made else { panic!("{made:?}") };
         Handle { cluster: CLUSTER.parse().expect("an id"), volume: volume.id }.to_string()
     }
@@ -64,15 +64,15 @@ fn known(volumes: &mut BTreeMap<u32, Volume>, id: u32) -> Result<&mut Volume, Re
     volumes.get_mut(&id).ok_or_else(|| Refusal::new(Kind::NotFound, format!("there is no volume {id}")))
 }
 
-impl Obey for Fake {
-    fn obey(&self, order: Order, device: Option<OwnedFd>) -> Result<Answer, Refusal> {
-        let State { volumes, devices, orders, elsewhere } = &mut *self.state();
-        if !matches!(order, Order::Cluster | Order::Volume { .. } | Order::Volumes { .. }) {
-            orders.push(order.clone());
+impl Handler for Fake {
+    fn handle(&self, request: Request, device: Option<OwnedFd>) -> Result<Answer, Refusal> {
+        let State { volumes, devices, requests, elsewhere } = &mut *self.state();
+        if !matches!(request, Request::Cluster | Request::Volume { .. } | Request::Volumes { .. }) {
+            requests.push(request.clone());
         }
-        match order {
-            Order::Cluster => return Ok(Answer::Cluster { id: CLUSTER.to_string() }),
-            Order::Create { name, bytes, .. } => {
+        match request {
+            Request::Cluster => return Ok(Answer::Cluster { id: CLUSTER.to_string() }),
+            Request::Create { name, bytes, .. } => {
                 let id = volumes.keys().last().unwrap_or(&0) + 1;
                 let made = Volume {
                     id,
@@ -93,28 +93,28 @@ impl Obey for Fake {
                 volumes.insert(volume.id, volume.clone());
                 return Ok(Answer::Volume(volume));
             }
-            Order::Delete { volume } => {
+            Request::Delete { volume } => {
                 if known(volumes, volume)?.dir.is_some() {
                     return Err(Refusal::new(Kind::InUse, "it is mounted"));
                 }
                 volumes.remove(&volume);
             }
-            Order::Grow { volume, bytes } => {
+            Request::Grow { volume, bytes } => {
                 let volume = known(volumes, volume)?;
                 volume.bytes = bytes;
                 return Ok(Answer::Volume(volume.clone()));
             }
-            Order::Volume { volume } => return Ok(Answer::Volume(known(volumes, volume)?.clone())),
-            Order::Volumes { after, most } => {
+            Request::Volume { volume } => return Ok(Answer::Volume(known(volumes, volume)?.clone())),
+            Request::Volumes { after, most } => {
                 // Fewer than asked for, as an engine may.
                 let listed = volumes.range(after + 1..).take(most.min(2) as usize);
                 return Ok(Answer::Volumes { volumes: listed.map(|(_, volume)| volume.clone()).collect() });
             }
-            Order::Attach { .. } | Order::AttachShared { .. } if *elsewhere > 0 => {
+            Request::Attach { .. } | Request::AttachShared { .. } if *elsewhere > 0 => {
                 *elsewhere -= 1;
                 return Err(Refusal::new(Kind::InUse, "it is mounted on another node"));
             }
-            Order::Attach { volume, dir, .. } | Order::AttachShared { volume, dir, .. } => {
+            Request::Attach { volume, dir, .. } | Request::AttachShared { volume, dir, .. } => {
                 let device = device.ok_or_else(|| Refusal::new(Kind::Invalid, "no device"))?;
                 // What they agree on does not matter here: no request is answered.
                 fuse_mount::shake_hands(device.as_fd()).map_err(|error| Refusal::new(Kind::Failed, error))?;
@@ -122,11 +122,11 @@ impl Obey for Fake {
                 (served.dir, served.is_fenced) = (Some(dir), false);
                 devices.insert(volume, device);
             }
-            Order::Detach { volume } => {
+            Request::Detach { volume } => {
                 known(volumes, volume)?.dir = None;
                 devices.remove(&volume);
             }
-            Order::Fence { .. } => return Err(Refusal::new(Kind::Invalid, "there are no other nodes")),
+            Request::Fence { .. } => return Err(Refusal::new(Kind::Invalid, "there are no other nodes")),
         }
         Ok(Answer::Done)
     }

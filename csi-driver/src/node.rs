@@ -6,7 +6,7 @@ use std::time::Duration;
 use fuse_mount::Row;
 use rustix::mount::MountAttrFlags;
 use tonic::{Request, Response, Status};
-use volume_api::{Order, Volume};
+use volume_api::{Request as VolumeRequest, Volume};
 
 use crate::access::{Access, is_shared};
 use crate::engine::Engine;
@@ -183,7 +183,7 @@ impl Node for Mounter {
             }
             // A single thread for each volume waits for an engine that does not answer.
             let _turn = parts.asked.take_within(handle.volume, STATS_WITHIN)?;
-            match parts.engine.ask(&Order::Volume { volume: handle.volume }, STATS_WITHIN)? {
+            match parts.engine.ask(&VolumeRequest::Volume { volume: handle.volume }, STATS_WITHIN)? {
                 volume_api::Answer::Volume(volume) => {
                     Ok(NodeGetVolumeStatsResponse { usage: usage(&volume) })
                 }

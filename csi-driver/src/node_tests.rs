@@ -2,7 +2,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use tonic::{Code, Request, Status};
-use volume_api::Order;
+use volume_api::Request as VolumeRequest;
 
 use super::Mounter;
 use crate::access::tests::mounted;
@@ -179,7 +179,7 @@ async fn whatever_field_leaves_kubelets_directory_is_refused_and_nothing_happens
         assert_eq!(refused.expect_err("refused").code(), code);
     }
     assert_eq!(kubelet.all(), before);
-    assert!(kubelet.fake.state().orders.is_empty());
+    assert!(kubelet.fake.state().requests.is_empty());
 }
 
 fn can_mount() -> bool {
@@ -204,7 +204,7 @@ async fn a_volume_is_mounted_once_and_shown_in_each_pod_with_its_options() {
         kubelet.stage(&volume, &staged).await.expect("staged");
     }
     assert_eq!(dir_of(&kubelet.fake, &volume), Some(PathBuf::from(&staged)));
-    assert_eq!(kubelet.fake.state().orders.len(), 1);
+    assert_eq!(kubelet.fake.state().requests.len(), 1);
     kubelet.publish(&volume, [&staged, &a], writer()).await.expect("published");
     let read_only = mounted(Mode::SingleNodeWriter, &["ro", "noexec,noatime"]);
     kubelet.publish(&volume, [&staged, &b], read_only).await.expect("published");
@@ -245,8 +245,8 @@ async fn the_engine_hears_whether_other_nodes_may_have_the_volume() {
         let volume = kubelet.fake.volume(name, 1 << 20);
         let context = shared.map(|shared| ("shared".to_string(), shared.to_string())).into_iter().collect();
         kubelet.stage_as(&volume, &staged, &context).await.expect("staged");
-        let order = kubelet.fake.state().orders.pop().expect("an order");
-        assert_eq!(matches!(order, Order::AttachShared { .. }), shared.is_some(), "{order:?}");
+        let request = kubelet.fake.state().requests.pop().expect("a request");
+        assert_eq!(matches!(request, VolumeRequest::AttachShared { .. }), shared.is_some(), "{request:?}");
         kubelet.unstage(&volume, &staged).await.expect("unstaged");
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use fuse_mount::{Row, is_dead, mount_of};
 use rustix::mount::MountAttrFlags;
 use tonic::Status;
-use volume_api::{Answer, Order};
+use volume_api::{Answer, Request};
 
 use crate::access::Access;
 use crate::engine::Engine;
@@ -40,7 +40,7 @@ pub fn is_published(target: &KubeletPath<'_>) -> Result<bool, Status> {
 /// # Errors
 /// FAILED_PRECONDITION, with what to do.
 pub fn check_published(engine: &Engine, handle: Handle) -> Result<(), Status> {
-    match engine.ask(&Order::Volume { volume: handle.volume }, Duration::ZERO) {
+    match engine.ask(&Request::Volume { volume: handle.volume }, Duration::ZERO) {
         Ok(Answer::Volume(volume)) if volume.is_fenced => Err(Status::failed_precondition(FENCED)),
         _ => Ok(()),
     }

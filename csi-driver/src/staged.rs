@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use fuse_mount::{MountError, Row, Way, is_dead};
 use tonic::{Code, Status};
-use volume_api::{AskError, Kind, Order};
+use volume_api::{AskError, Kind, Request};
 
 use crate::engine::{Engine, status};
 use crate::handle::Handle;
@@ -45,11 +45,11 @@ pub fn stage(
         let mounted = fuse_mount::mount(&place.path, &source).map_err(|error| refused(&error))?;
         let (volume, dir) = (handle.volume, mounted.place.dir.clone());
         let (dev, mount) = (mounted.place.dev, mounted.place.id);
-        let order = match is_shared {
-            true => Order::AttachShared { volume, dir, dev, mount },
-            false => Order::Attach { volume, dir, dev, mount },
+        let request = match is_shared {
+            true => Request::AttachShared { volume, dir, dev, mount },
+            false => Request::Attach { volume, dir, dev, mount },
         };
-        match engine.client().attach(&order, mounted.device.as_fd()) {
+        match engine.client().attach(&request, mounted.device.as_fd()) {
             Ok(_) => break,
             Err(error) => {
                 mounted.place.give_up();
@@ -87,7 +87,7 @@ pub fn unstage(engine: &Engine, handle: Handle, place: &KubeletPath<'_>) -> Resu
         Err(refused) if refused.code() == Code::FailedPrecondition => return Ok(()),
         checked => checked?,
     }
-    match engine.ask(&Order::Detach { volume: handle.volume }, STORED_WITHIN) {
+    match engine.ask(&Request::Detach { volume: handle.volume }, STORED_WITHIN) {
         Err(refused) if refused.code() != Code::NotFound => Err(refused),
         _ => Ok(()),
     }

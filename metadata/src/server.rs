@@ -25,7 +25,7 @@ use daemon::tuning::Tuning;
 use identity::Role;
 use remote::{Redirect, node_number};
 use rpc::Limits;
-use status::quota::{Order, Page};
+use status::quota::{Page, QuotaRequest};
 use status::{DataReport, LockReport, MetadataReport, Report, SessionReport};
 use store::DiskId;
 use tokio::sync::RwLock;
@@ -34,7 +34,7 @@ use volumes::locks;
 use volumes::sessions::{self, NodeState};
 
 use crate::backend::{replicas, report as about};
-use crate::server::handlers::{Orders, obey};
+use crate::server::handlers::{VolumeHandler, serve_socket};
 use crate::server::leader::{Common, Leading};
 use crate::server::peers::Places;
 use crate::{Member, Replica, Service};
@@ -88,7 +88,8 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let gate =
         Redirect::new(Arc::new(peers::Asked { replica: replica.clone(), refusals: Arc::clone(&refusals) }));
     let serving = tokio::spawn(rpc::serve(listener, Arc::clone(&who), Limits::default(), gate.clone()));
-    let (orders, told) = (Arc::new(Orders::new(&name)), Arc::new(OnceLock::<Weak<dyn Pages>>::new()));
+    let (volume_handler, told) =
+        (Arc::new(VolumeHandler::new(&name)), Arc::new(OnceLock::<Weak<dyn Pages>>::new()));
     let common = Common {
         who,
         clock,
@@ -96,7 +97,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         scrub_days: options.scrub_days,
         since: began,
         refusals,
-        orders: Arc::clone(&orders),
+        volume_handler: Arc::clone(&volume_handler),
         pages: Arc::clone(&told),
     };
     let (dir, leading) = (RwLock::new(dir), RwLock::new(None));
@@ -106,7 +107,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let socket = reachable(admin_socket(&options.data));
     let servers = http::serve_all(&socket, metrics, pages.clone())?;
     if let Some(run) = &options.run {
-        obey(run, orders)?;
+        serve_socket(run, volume_handler)?;
     }
     let mut greeting = Some(format!("ready: metadata of cluster {cluster} on {at}"));
     let mut greet = || {
@@ -261,7 +262,10 @@ impl Pages for MetadataPages {
         })
     }
 
-    fn obey(&self, _: Order) -> Pin<Box<dyn Future<Output = Option<anyhow::Result<Page>>> + Send + '_>> {
+    fn handle_quota(
+        &self,
+        _: QuotaRequest,
+    ) -> Pin<Box<dyn Future<Output = Option<anyhow::Result<Page>>> + Send + '_>> {
         Box::pin(std::future::ready(Some(Err(anyhow!(QUOTAS_ELSEWHERE)))))
     }
 

@@ -21,7 +21,7 @@ use daemon::tuning::Tuning;
 use identity::Role;
 use remote::{AgentServer, announce};
 use rpc::Limits;
-use status::quota::{Order, Page};
+use status::quota::{Page, QuotaRequest};
 use status::{DiskState, Report, UpState};
 use tokio::sync::RwLock;
 use types::ByteSize;
@@ -169,7 +169,7 @@ impl Pages for AgentPages {
         })
     }
 
-    fn obey(&self, _: Order) -> Later<'_, Option<anyhow::Result<Page>>> {
+    fn handle_quota(&self, _: QuotaRequest) -> Later<'_, Option<anyhow::Result<Page>>> {
         Box::pin(std::future::ready(Some(Err(anyhow!(QUOTAS_ELSEWHERE)))))
     }
 

@@ -11,7 +11,7 @@ use identity::{Credentials, Role};
 use rpc::{CallError, Limits, Link, Message, Repeat};
 use tokio::sync::watch;
 use uuid::Uuid;
-use volume_api::{Answer, Order, Refusal, Volume};
+use volume_api::{Answer, Refusal, Request, Volume};
 
 use crate::cluster::Report;
 
@@ -84,9 +84,10 @@ impl MetadataClient {
     }
 
     /// Sends a volume request. The service may execute it twice.
-    pub async fn send(&self, request: &Order) -> Result<Answer, MetadataError> {
+    pub async fn send(&self, request: &Request) -> Result<Answer, MetadataError> {
         let document = serde_json::to_vec(request).expect("requests serialize to JSON");
-        let reply = self.call(message_kinds::ORDER, document).await.map_err(MetadataError::unavailable)?;
+        let reply =
+            self.call(message_kinds::VOLUME_REQUEST, document).await.map_err(MetadataError::unavailable)?;
         match serde_json::from_slice(&reply).map_err(MetadataError::unavailable)? {
             Answer::Refused(refusal) => Err(refusal.into()),
             answer => Ok(answer),
@@ -98,7 +99,7 @@ impl MetadataClient {
         let mut all: Vec<Volume> = Vec::new();
         loop {
             let after = all.last().map_or(0, |last| last.id);
-            match self.send(&Order::Volumes { after, most: u32::MAX }).await? {
+            match self.send(&Request::Volumes { after, most: u32::MAX }).await? {
                 Answer::Volumes { volumes } if volumes.is_empty() => return Ok(all),
                 Answer::Volumes { volumes } => all.extend(volumes),
                 _ => return Err(MetadataError::unexpected()),

@@ -16,7 +16,7 @@ use kube::runtime::wait::await_condition;
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 use tokio::runtime::Handle;
-use volume_api::{Answer, Kind, Obey, Order, Refusal};
+use volume_api::{Answer, Handler, Kind, Refusal, Request};
 
 use crate::api::reason;
 use crate::volume::NUMBER;
@@ -39,12 +39,12 @@ pub async fn serve(namespace: String, socket: &Path) -> anyhow::Result<()> {
     volume_api::serve(listener, Arc::new(provisioner)).context("cannot start the provisioner thread")
 }
 
-impl Obey for Provisioner {
-    fn obey(&self, order: Order, _: Option<OwnedFd>) -> Result<Answer, Refusal> {
+impl Handler for Provisioner {
+    fn handle(&self, request: Request, _: Option<OwnedFd>) -> Result<Answer, Refusal> {
         self.runtime.block_on(async {
-            match order {
-                Order::Cluster => Ok(Answer::Cluster { id: self.cluster().await? }),
-                Order::Create { name, bytes, copies, claim, access_modes } => {
+            match request {
+                Request::Cluster => Ok(Answer::Cluster { id: self.cluster().await? }),
+                Request::Create { name, bytes, copies, claim, access_modes } => {
                     let access_modes = modes(&access_modes)?;
                     let redundancy = copies.map(|copies| format!("replica:{copies}"));
                     let capacity = quantity(bytes);
@@ -52,17 +52,17 @@ impl Obey for Provisioner {
                         VolumeSpec { capacity, redundancy, access_modes, claim, ..VolumeSpec::default() };
                     self.create(&name, bytes, spec).await
                 }
-                Order::Delete { volume } => self.delete(volume).await,
-                Order::Grow { volume, bytes } => self.grow(volume, bytes).await,
-                Order::Volume { volume } => {
+                Request::Delete { volume } => self.delete(volume).await,
+                Request::Grow { volume, bytes } => self.grow(volume, bytes).await,
+                Request::Volume { volume } => {
                     let resource = self.find(volume).await?.ok_or_else(|| missing(volume))?;
                     Ok(Answer::Volume(api_volume(&resource)?))
                 }
-                Order::Volumes { after, most } => self.list(after, most).await,
-                Order::Attach { .. }
-                | Order::AttachShared { .. }
-                | Order::Detach { .. }
-                | Order::Fence { .. } => Err(Refusal::new(
+                Request::Volumes { after, most } => self.list(after, most).await,
+                Request::Attach { .. }
+                | Request::AttachShared { .. }
+                | Request::Detach { .. }
+                | Request::Fence { .. } => Err(Refusal::new(
                     Kind::Invalid,
                     "the provisioner cannot attach, detach or fence volumes; send this request to the client \
                      on the node",

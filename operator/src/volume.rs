@@ -11,7 +11,7 @@ use kube::runtime::{Controller, watcher};
 use kube::{Api, ResourceExt};
 use serde_json::json;
 use types::{ByteSize, copies};
-use volume_api::{Answer, Kind, Order, Refusal};
+use volume_api::{Answer, Kind, Refusal, Request};
 
 use crate::Operator;
 use crate::api::{ApiError, set, set_ready, set_status};
@@ -103,14 +103,14 @@ async fn provision(
         ))
     })?;
     let actual = match volume.number().and_then(|id| u32::try_from(id).ok()) {
-        Some(id) => volume_in(service.send(&Order::Volume { volume: id }).await?)?,
+        Some(id) => volume_in(service.send(&Request::Volume { volume: id }).await?)?,
         None => {
             let (name, redundancy) = (volume.name_any(), redundancy(volume, operator).await);
             let copies = redundancy.as_deref().and_then(copies);
             // Only the resource stores the claim and the access modes.
             let (claim, access_modes) = (None, Vec::new());
-            let order = Order::Create { name: name.clone(), bytes, copies, claim, access_modes };
-            match service.send(&order).await {
+            let request = Request::Create { name: name.clone(), bytes, copies, claim, access_modes };
+            match service.send(&request).await {
                 // A volume with this name outlived its resource, so adopt it.
                 Err(MetadataError::Refused(refusal)) if refusal.kind == Kind::Exists => {
                     find(service, &name).await?.ok_or(refusal)?
@@ -122,7 +122,7 @@ async fn provision(
     if actual.bytes >= bytes.next_multiple_of(types::BLOCK) {
         return Ok(actual);
     }
-    volume_in(service.send(&Order::Grow { volume: actual.id, bytes }).await?)
+    volume_in(service.send(&Request::Grow { volume: actual.id, bytes }).await?)
 }
 
 /// The redundancy from the Volume's spec, or else the cluster's default.
@@ -154,7 +154,7 @@ async fn erase(volume: &Volume, service: &MetadataClient) -> Result<(), Metadata
         None => find(service, &volume.name_any()).await?.map(|actual| actual.id),
     };
     let Some(volume) = id else { return Ok(()) };
-    match service.send(&Order::Delete { volume }).await {
+    match service.send(&Request::Delete { volume }).await {
         Err(MetadataError::Refused(refusal)) if refusal.kind == Kind::NotFound => Ok(()),
         done => done.map(drop),
     }

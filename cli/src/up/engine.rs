@@ -67,8 +67,8 @@ async fn checkpoint(socket: &Path) {
     if !admin_client::is_served(socket).await {
         return;
     }
-    let order = admin_client::order(socket, CHECKPOINT, String::new());
-    match tokio::time::timeout(SETTLED_WITHIN, order).await {
+    let request = admin_client::post(socket, CHECKPOINT, String::new());
+    match tokio::time::timeout(SETTLED_WITHIN, request).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => tracing::warn!(error = format!("{error:#}"), "the pause may be longer"),
         Err(_) => tracing::warn!("the engine that serves does not answer: the pause may be longer"),
@@ -90,8 +90,8 @@ async fn serve_until_the_end(args: &UpArgs, tuning: Tuning, link: &Arc<Link>) ->
     };
     let metrics = link.item(NO_MOUNT, Name::of_metrics()).map(TcpListener::from);
     let pages = Arc::new(LivePages::new(parts, Arc::clone(link)));
-    let ordered = args.run.as_deref().map_or(Ok(()), |run| volume_server::serve(run, Arc::clone(&pages)));
-    let served = match ordered.and_then(|()| http::serve_all(&socket, metrics, pages.clone())) {
+    let listening = args.run.as_deref().map_or(Ok(()), |run| volume_server::serve(run, Arc::clone(&pages)));
+    let served = match listening.and_then(|()| http::serve_all(&socket, metrics, pages.clone())) {
         Ok(servers) => {
             let served = until_the_end(&pages, link, &mut signals, started).await;
             servers.iter().for_each(JoinHandle::abort);

@@ -12,7 +12,7 @@ use client::{OpFigures, mount_report, quotas};
 use daemon::http::{Live, Pages};
 use daemon::stream::Streamed;
 use metadata::backend::report as about;
-use status::quota::{Order, Page};
+use status::quota::{Page, QuotaRequest};
 use status::{LockReport, Report, SessionReport, UpState};
 use tokio::sync::{RwLock, RwLockReadGuard};
 use types::VolumeId;
@@ -72,10 +72,13 @@ impl Pages for LivePages {
         })
     }
 
-    fn obey(&self, order: Order) -> Pin<Box<dyn Future<Output = Option<anyhow::Result<Page>>> + Send + '_>> {
+    fn handle_quota(
+        &self,
+        request: QuotaRequest,
+    ) -> Pin<Box<dyn Future<Output = Option<anyhow::Result<Page>>> + Send + '_>> {
         Box::pin(async move {
             let parts = self.parts().await?;
-            Some(quotas::obey(&parts.mounts, &order).await)
+            Some(quotas::handle(&parts.mounts, &request).await)
         })
     }
 

@@ -28,19 +28,19 @@ pub async fn ask(path: &Path, page: &str) -> anyhow::Result<String> {
     send(path, request(Method::GET, page, String::new())?).await
 }
 
-/// Sends an order to a page of the admin socket at `path`.
-pub async fn order(path: &Path, page: &str, order: String) -> anyhow::Result<String> {
-    send(path, request(Method::POST, page, order)?).await
+/// Posts `body` to a route of the admin socket at `path`.
+pub async fn post(path: &Path, page: &str, body: String) -> anyhow::Result<String> {
+    send(path, request(Method::POST, page, body)?).await
 }
 
 /// Tells the `up` behind the admin socket at `path` to give a disk up.
 pub async fn fail_disk(path: &Path, disk: Uuid) -> anyhow::Result<()> {
-    order(path, &format!("{FAIL_DISK}{disk}"), String::new()).await.map(drop)
+    post(path, &format!("{FAIL_DISK}{disk}"), String::new()).await.map(drop)
 }
 
 /// Tells the replica behind the admin socket at `path` to have others, or itself, taken out of their group.
 pub async fn leave(path: &Path, replicas: &[String]) -> anyhow::Result<()> {
-    order(path, &format!("{LEAVE}{}", replicas.join(",")), String::new()).await.map(drop)
+    post(path, &format!("{LEAVE}{}", replicas.join(",")), String::new()).await.map(drop)
 }
 
 fn request(method: Method, page: &str, body: String) -> anyhow::Result<Request<Full<Bytes>>> {

@@ -13,7 +13,7 @@ use http_body_util::{BodyExt, Either, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use status::quota::{Order, Page};
+use status::quota::{Page, QuotaRequest};
 use status::{LockReport, Report, SessionReport, UpState};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
@@ -47,8 +47,11 @@ pub trait Pages: Send + Sync + 'static {
     /// What they show now; `None` while everything stops.
     fn gather(&self) -> Pin<Box<dyn Future<Output = Option<Live>> + Send + '_>>;
 
-    /// Does what is ordered of quotas; `None` while everything stops.
-    fn obey(&self, order: Order) -> Pin<Box<dyn Future<Output = Option<anyhow::Result<Page>>> + Send + '_>>;
+    /// Handles a quota request; `None` while everything stops.
+    fn handle_quota(
+        &self,
+        request: QuotaRequest,
+    ) -> Pin<Box<dyn Future<Output = Option<anyhow::Result<Page>>> + Send + '_>>;
 
     /// Gives a disk up for ever. An error says why not, in a sentence.
     fn fail_disk(&self, disk: Uuid) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>>;
@@ -186,9 +189,9 @@ async fn answer(request: Request<Incoming>, pages: &dyn Pages, admin: bool) -> A
                 Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, text, format!("{error}\n")),
             },
         },
-        (&Method::POST, QUOTA) if admin => match read_order(request.into_body()).await {
+        (&Method::POST, QUOTA) if admin => match read_quota_request(request.into_body()).await {
             Err(error) => (StatusCode::BAD_REQUEST, text, format!("{error:#}\n")),
-            Ok(order) => match pages.obey(order).await {
+            Ok(request) => match pages.handle_quota(request).await {
                 None => stopping,
                 Some(done) => match done.and_then(|page| Ok(serde_json::to_string(&page)?)) {
                     Ok(body) => (StatusCode::OK, "application/json", body),
@@ -252,10 +255,10 @@ async fn answer(request: Request<Incoming>, pages: &dyn Pages, admin: bool) -> A
     response
 }
 
-/// An order of at most 4 KiB.
-async fn read_order(body: Incoming) -> anyhow::Result<Order> {
-    const ORDER_MAX: usize = 4096;
-    let body = http_body_util::Limited::new(body, ORDER_MAX).collect().await;
+/// A request of at most 4 KiB.
+async fn read_quota_request(body: Incoming) -> anyhow::Result<QuotaRequest> {
+    const BODY_MAX: usize = 4096;
+    let body = http_body_util::Limited::new(body, BODY_MAX).collect().await;
     let body = body.map_err(|error| anyhow::anyhow!("read the order: {error}"))?.to_bytes();
     serde_json::from_slice(&body).context("understand the order")
 }
@@ -266,7 +269,7 @@ pub const QUOTAS_ELSEWHERE: &str =
 
 #[cfg(test)]
 mod tests {
-    use super::{Live, Order, Page, Pages, Report, Streamed, UpState, bind_admin, serve_admin};
+    use super::{Live, Page, Pages, QuotaRequest, Report, Streamed, UpState, bind_admin, serve_admin};
     use crate::admin_client::{self, fail_disk, is_served};
     use crate::fixtures::blank_report;
     use crate::stream::streamed;
@@ -288,11 +291,11 @@ mod tests {
             Box::pin(std::future::ready(Some(Live { report, operations: Vec::new() })))
         }
 
-        fn obey(
+        fn handle_quota(
             &self,
-            order: Order,
+            request: QuotaRequest,
         ) -> Pin<Box<dyn Future<Output = Option<anyhow::Result<Page>>> + Send + '_>> {
-            assert_eq!(order.what, What::List);
+            assert_eq!(request.what, What::List);
             let page = Page { refused: None, counting: false, inodes: 3, quotas: Vec::new() };
             Box::pin(std::future::ready(Some(Ok(page))))
         }
@@ -336,11 +339,11 @@ mod tests {
         let why = format!("{:#}", admin_client::ask(&path, "/readyz").await.expect_err("not ready"));
         assert!(why.contains("nearly full"), "{why}");
         assert!(admin_client::ask(&path, "/else").await.is_err());
-        let page = admin_client::order(&path, "/quota", r#"{"volume":"v","order":"list"}"#.into())
+        let page = admin_client::post(&path, "/quota", r#"{"volume":"v","order":"list"}"#.into())
             .await
             .expect("answered");
         assert!(page.contains("\"inodes\":3"), "{page}");
-        let why = admin_client::order(&path, "/quota", "{}".into()).await.expect_err("no order");
+        let why = admin_client::post(&path, "/quota", "{}".into()).await.expect_err("no order");
         assert!(format!("{why:#}").contains("understand"), "{why:#}");
         fail_disk(&path, Uuid::nil()).await.expect("given up");
         let why = format!("{:#}", fail_disk(&path, Uuid::max()).await.expect_err("refused"));

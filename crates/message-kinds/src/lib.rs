@@ -12,8 +12,8 @@ pub const MAP: u16 = 3;
 pub const LOST: u16 = 4;
 /// A client reports a bad copy, after another copy served the read.
 pub const BAD_COPY: u16 = 5;
-/// An operator's order about volumes.
-pub const ORDER: u16 = 6;
+/// An operator's request of the volume API.
+pub const VOLUME_REQUEST: u16 = 6;
 /// An operator's request for the status report.
 pub const REPORT: u16 = 7;
 

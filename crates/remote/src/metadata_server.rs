@@ -1,4 +1,4 @@
-//! The RPC server of the metadata service: metadata, heartbeats, the cluster map, and orders of operators.
+//! The RPC server of the metadata service: metadata, heartbeats, the cluster map, and volume requests of operators.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +26,8 @@ pub trait Metadata: Send + Sync + 'static {
     /// Answers an encoded command or query.
     fn answer(&self, peer: &Arc<Name>, request: Vec<u8>) -> Later<Vec<u8>>;
 
-    /// Runs an operator's order: a document of `control`, and its answer.
-    fn order(&self, document: Vec<u8>) -> Later<Vec<u8>>;
+    /// Handles an operator's request. Request and answer are JSON documents of the crate `volume-api`.
+    fn volume_request(&self, document: Vec<u8>) -> Later<Vec<u8>>;
 
     /// The status report: the document of `holdfast status --json`.
     fn report(&self) -> Later<Vec<u8>>;
@@ -97,8 +97,8 @@ impl MetadataServer {
                 nodes.bad_copy(bad_copy(decode(&head)?)?);
                 Box::pin(std::future::ready(Ok(Vec::new())))
             }
-            kind::ORDER => {
-                let done = self.metadata.order(head);
+            kind::VOLUME_REQUEST => {
+                let done = self.metadata.volume_request(head);
                 Box::pin(async move { Ok(done.await) })
             }
             kind::REPORT => {

@@ -60,7 +60,7 @@ impl Metadata for Counts {
         Box::pin(std::future::ready(request))
     }
 
-    fn order(&self, document: Vec<u8>) -> Later<Vec<u8>> {
+    fn volume_request(&self, document: Vec<u8>) -> Later<Vec<u8>> {
         Box::pin(std::future::ready(document))
     }
 

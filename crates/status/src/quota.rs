@@ -6,7 +6,7 @@ use crate::report::QuotaReport;
 
 /// What is asked of the running `up`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Order {
+pub struct QuotaRequest {
     /// Of which mounted volume.
     pub volume: String,
     /// What to do.
@@ -39,7 +39,7 @@ pub enum What {
 /// What the running `up` answers.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Page {
-    /// Why the order was refused: the name of an errno.
+    /// Why the request was refused: the name of an errno.
     pub refused: Option<String>,
     /// A quota is being counted.
     pub counting: bool,
@@ -51,17 +51,17 @@ pub struct Page {
 
 #[cfg(test)]
 mod tests {
-    use super::{Order, What};
+    use super::{QuotaRequest, What};
 
     #[test]
-    fn an_order_is_what_it_was() {
+    fn a_request_keeps_its_released_form() {
         let what = What::Set { dir: 7, bytes: Some(u64::MAX), inodes: None };
-        let order = Order { volume: "v".into(), what };
-        let text = serde_json::to_string(&order).expect("text");
+        let request = QuotaRequest { volume: "v".into(), what };
+        let text = serde_json::to_string(&request).expect("text");
         assert_eq!(
             text,
             r#"{"volume":"v","order":"set","dir":7,"bytes":18446744073709551615,"inodes":null}"#
         );
-        assert_eq!(serde_json::from_str::<Order>(&text).expect("an order"), order);
+        assert_eq!(serde_json::from_str::<QuotaRequest>(&text).expect("a request"), request);
     }
 }

@@ -1,4 +1,4 @@
-//! The client of the control protocol: the CSI driver sends orders to the engine on its node.
+//! The client of the control protocol: the CSI driver sends requests to the engine on its node.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, socket_with};
 
-use crate::order::{Answer, Order, Refusal};
 use crate::packet::{receive, send};
+use crate::request::{Answer, Refusal, Request};
 
 /// The interval between attempts to connect while no engine listens.
 const LOOK: Duration = Duration::from_millis(50);
@@ -19,13 +19,13 @@ pub struct Client {
     socket: PathBuf,
 }
 
-/// Why an order failed.
+/// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
-    /// The engine refused the order.
+    /// The engine refused the request.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// No engine answered in time. The order may have been carried out.
+    /// No engine answered in time. The request may have been carried out.
     #[error("no response from the engine at {}: {why}", .socket.display())]
     Silent {
         /// The socket that was tried.
@@ -41,12 +41,12 @@ impl Client {
         Client { socket: socket.to_path_buf() }
     }
 
-    /// Sends an order and waits for its answer; blocks. While no engine listens, or when one dies meanwhile, the
-    /// order is sent again until `patience` is over. Once an engine has taken the order its answer is waited for.
-    pub fn ask(&self, order: &Order, patience: Duration) -> Result<Answer, AskError> {
+    /// Sends a request and waits for its answer; blocks. While no engine listens, or when one dies meanwhile, the
+    /// request is sent again until `patience` is over. Once an engine has taken the request its answer is waited for.
+    pub fn ask(&self, request: &Request, patience: Duration) -> Result<Answer, AskError> {
         let until = Instant::now() + patience;
         loop {
-            let why = match self.ask_once(order, None) {
+            let why = match self.ask_once(request, None) {
                 Ok(answer) => return answer,
                 Err(why) => why,
             };
@@ -57,20 +57,20 @@ impl Client {
         }
     }
 
-    /// Sends an order with a mount's `device` beside it; blocks. Never retried: an engine that dies may have read
+    /// Sends a request with a mount's `device` beside it; blocks. Never retried: an engine that dies may have read
     /// from the device, so after an error the mount is taken away and made anew.
-    pub fn attach(&self, order: &Order, device: BorrowedFd<'_>) -> Result<Answer, AskError> {
-        let asked = self.ask_once(order, Some(device));
+    pub fn attach(&self, request: &Request, device: BorrowedFd<'_>) -> Result<Answer, AskError> {
+        let asked = self.ask_once(request, Some(device));
         asked.unwrap_or_else(|why| Err(AskError::Silent { socket: self.socket.clone(), why }))
     }
 
     fn ask_once(
         &self,
-        order: &Order,
+        request: &Request,
         beside: Option<BorrowedFd<'_>>,
     ) -> io::Result<Result<Answer, AskError>> {
         let socket = self.connect()?;
-        send(socket.as_fd(), order, beside)?;
+        send(socket.as_fd(), request, beside)?;
         match receive(&socket)? {
             Some((Answer::Refused(refusal), _)) => Ok(Err(refusal.into())),
             Some((answer, _)) => Ok(Ok(answer)),

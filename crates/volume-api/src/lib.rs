@@ -1,18 +1,18 @@
 //! The control protocol between a CSI driver and the engine on its node. The engine creates volumes and serves the mounts
 //! that the driver has created.
 //!
-//! Each [`Order`] is one JSON packet on a unix(7) socket, with a mount's device attached where needed, and receives one
+//! Each [`Request`] is one JSON packet on a unix(7) socket, with a mount's device attached where needed, and receives one
 //! [`Answer`]. The driver's [`Client`] retries while an engine is being replaced; the engine listens with [`serve`].
 //! docs/FORMATS/control-protocol.md describes the protocol.
 
 mod client;
-mod order;
 mod packet;
+mod request;
 mod server;
 
 pub use client::{AskError, Client};
-pub use order::{Answer, Kind, Order, Refusal, Volume};
-pub use server::{Obey, bind, serve};
+pub use request::{Answer, Kind, Refusal, Request, Volume};
+pub use server::{Handler, bind, serve};
 
 /// The attribute of a PersistentVolume (`volumeAttributes`) that is `true` if several nodes may have the volume mounted at
 /// once. What is agreed with the kernel depends on it, so it is the same on each node for as long as the volume is there.

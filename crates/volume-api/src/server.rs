@@ -1,4 +1,4 @@
-//! The server of the control protocol: the engine carries out the orders of the CSI driver.
+//! The server of the control protocol: the engine carries out the requests of the CSI driver.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -10,19 +10,19 @@ use std::time::Duration;
 
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, socket_with};
 
-use crate::order::{Answer, Kind, Order, Refusal};
 use crate::packet::{receive, send};
+use crate::request::{Answer, Kind, Refusal, Request};
 
-/// Orders in flight, at most. More wait to be accepted (backpressure).
-const ORDERS_MAX: usize = 64;
+/// Requests in flight, at most. More wait to be accepted (backpressure).
+const REQUESTS_MAX: usize = 64;
 
 /// The pause in accepting while that many are in flight, or when descriptors have run out.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Carries out orders.
-pub trait Obey: Send + Sync + 'static {
-    /// Carries out one order; may block.
-    fn obey(&self, order: Order, device: Option<OwnedFd>) -> Result<Answer, Refusal>;
+/// Carries out requests.
+pub trait Handler: Send + Sync + 'static {
+    /// Carries out one request; may block.
+    fn handle(&self, request: Request, device: Option<OwnedFd>) -> Result<Answer, Refusal>;
 }
 
 /// A socket at `path`, in the place of one that a dead engine left. Only its owner and root may use it.
@@ -35,15 +35,15 @@ pub fn bind(path: &Path) -> io::Result<OwnedFd> {
     rustix::net::bind(&socket, &SocketAddrUnix::new(path)?)?;
     // Before listen(2): until then no process can connect.
     std::fs::set_permissions(path, PermissionsExt::from_mode(0o600))?;
-    rustix::net::listen(&socket, ORDERS_MAX as i32)?;
+    rustix::net::listen(&socket, REQUESTS_MAX as i32)?;
     Ok(socket)
 }
 
-/// Accepts orders on `listener` for as long as the process lives. `who` carries out each on a thread of its own.
-pub fn serve(listener: OwnedFd, who: Arc<dyn Obey>) -> io::Result<()> {
+/// Accepts requests on `listener` for as long as the process lives. `handler` carries out each on a thread of its own.
+pub fn serve(listener: OwnedFd, handler: Arc<dyn Handler>) -> io::Result<()> {
     let running = Arc::new(AtomicUsize::new(0));
     let accept = move || loop {
-        if running.load(Ordering::Relaxed) >= ORDERS_MAX {
+        if running.load(Ordering::Relaxed) >= REQUESTS_MAX {
             std::thread::sleep(PAUSE);
             continue;
         }
@@ -55,28 +55,28 @@ pub fn serve(listener: OwnedFd, who: Arc<dyn Obey>) -> io::Result<()> {
             continue;
         };
         running.fetch_add(1, Ordering::Relaxed);
-        let (who, done) = (Arc::clone(&who), Arc::clone(&running));
+        let (handler, done) = (Arc::clone(&handler), Arc::clone(&running));
         let one = move || {
-            answer(&socket, who.as_ref());
+            answer(&socket, handler.as_ref());
             done.fetch_sub(1, Ordering::Relaxed);
         };
-        if let Err(error) = std::thread::Builder::new().name("order".into()).spawn(one) {
+        if let Err(error) = std::thread::Builder::new().name("request".into()).spawn(one) {
             tracing::warn!(%error, "cannot start a thread for a volume request");
             running.fetch_sub(1, Ordering::Relaxed);
         }
     };
-    std::thread::Builder::new().name("orders".into()).spawn(accept).map(drop)
+    std::thread::Builder::new().name("requests".into()).spawn(accept).map(drop)
 }
 
-fn answer(socket: &OwnedFd, who: &dyn Obey) {
+fn answer(socket: &OwnedFd, handler: &dyn Handler) {
     let answer = match receive(socket) {
         Ok(None) => return,
-        Ok(Some((order, device))) => who.obey(order, device).unwrap_or_else(Answer::Refused),
+        Ok(Some((request, device))) => handler.handle(request, device).unwrap_or_else(Answer::Refused),
         Err(error) => {
             Answer::Refused(Refusal::new(Kind::Invalid, format!("cannot read the request: {error}")))
         }
     };
-    // A driver that does not wait for the answer sends the order again.
+    // A driver that does not wait for the answer sends the request again.
     if let Err(error) = send(socket.as_fd(), &answer, None) {
         tracing::debug!(%error, "cannot send a response");
     }

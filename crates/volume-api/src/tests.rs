@@ -8,22 +8,24 @@ use std::time::Duration;
 
 use rustix::net::SendFlags;
 
-use super::{Obey, bind, serve};
+use super::{Handler, bind, serve};
 use crate::packet::{PACKET_MAX, receive};
-use crate::{Answer, AskError, Client, Kind, Order, Refusal};
+use crate::{Answer, AskError, Client, Kind, Refusal, Request};
 
 /// Answers with what it was given.
 struct Echo;
 
-impl Obey for Echo {
-    fn obey(&self, order: Order, device: Option<OwnedFd>) -> Result<Answer, Refusal> {
+impl Handler for Echo {
+    fn handle(&self, request: Request, device: Option<OwnedFd>) -> Result<Answer, Refusal> {
         let mut text = String::new();
         if let Some(device) = device {
             File::from(device).read_to_string(&mut text).expect("read");
         }
-        match order {
-            Order::Delete { volume } => Err(Refusal::new(Kind::InUse, format!("volume {volume} is mounted"))),
-            order => Ok(Answer::Cluster { id: format!("{order:?}{text}") }),
+        match request {
+            Request::Delete { volume } => {
+                Err(Refusal::new(Kind::InUse, format!("volume {volume} is mounted")))
+            }
+            request => Ok(Answer::Cluster { id: format!("{request:?}{text}") }),
         }
     }
 }
@@ -35,18 +37,18 @@ fn served(dir: &Path) -> Client {
 }
 
 #[test]
-fn orders_are_done_and_a_device_travels_beside_them() {
+fn requests_are_handled_and_a_device_travels_beside_them() {
     let dir = tempfile::tempdir().expect("a folder");
     let client = served(dir.path());
     let mode = std::fs::metadata(dir.path().join("client.sock")).expect("there").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
     let file = dir.path().join("device");
     std::fs::write(&file, "!").expect("written");
-    let order = Order::Attach { volume: 7, dir: "/m".into(), dev: (0, 9), mount: 8 };
+    let request = Request::Attach { volume: 7, dir: "/m".into(), dev: (0, 9), mount: 8 };
     let device = File::open(&file).expect("opened");
-    let answer = client.attach(&order, device.as_fd()).expect("answered");
-    assert_eq!(answer, Answer::Cluster { id: format!("{order:?}!") });
-    let refused = client.ask(&Order::Delete { volume: 3 }, Duration::ZERO);
+    let answer = client.attach(&request, device.as_fd()).expect("answered");
+    assert_eq!(answer, Answer::Cluster { id: format!("{request:?}!") });
+    let refused = client.ask(&Request::Delete { volume: 3 }, Duration::ZERO);
     let Err(AskError::Refused(Refusal { kind: Kind::InUse, why })) = refused else { panic!("{refused:?}") };
     assert_eq!(why, "volume 3 is mounted");
 }
@@ -55,9 +57,9 @@ fn orders_are_done_and_a_device_travels_beside_them() {
 fn an_engine_that_comes_late_is_waited_for_and_one_that_does_not_is_told() {
     let dir = tempfile::tempdir().expect("a folder");
     let client = Client::new(&dir.path().join("client.sock"));
-    let silent = client.ask(&Order::Cluster, Duration::ZERO);
+    let silent = client.ask(&Request::Cluster, Duration::ZERO);
     assert!(matches!(silent, Err(AskError::Silent { .. })), "{silent:?}");
-    let asked = std::thread::spawn(move || client.ask(&Order::Cluster, Duration::from_secs(60)));
+    let asked = std::thread::spawn(move || client.ask(&Request::Cluster, Duration::from_secs(60)));
     served(dir.path());
     asked.join().expect("no panic").expect("answered");
 }
@@ -72,7 +74,7 @@ fn noise_is_refused_in_words_and_others_are_served_on() {
         let (answer, _) = receive::<Answer>(&socket).expect("received").expect("an answer");
         assert!(matches!(answer, Answer::Refused(Refusal { kind: Kind::Invalid, .. })), "{answer:?}");
     }
-    client.ask(&Order::Cluster, Duration::ZERO).expect("answered");
+    client.ask(&Request::Cluster, Duration::ZERO).expect("answered");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
 use types::VolumeId;
-use volume_api::{Kind, Order, Refusal};
+use volume_api::{Kind, Refusal, Request};
 
 /// Volumes that are being attached, detached or deleted.
 #[derive(Default)]
@@ -14,13 +14,13 @@ pub struct Busy(Mutex<BTreeSet<VolumeId>>);
 pub struct Turn<'a>(&'a Busy, VolumeId);
 
 impl Busy {
-    /// The turn of an order, if it needs one; refused while another one has it.
-    pub fn take(&self, order: &Order) -> Result<Option<Turn<'_>>, Refusal> {
-        let volume = match order {
-            Order::Attach { volume, .. }
-            | Order::AttachShared { volume, .. }
-            | Order::Detach { volume }
-            | Order::Delete { volume } => VolumeId(*volume),
+    /// The turn of a request, if it needs one; refused while another one has it.
+    pub fn take(&self, request: &Request) -> Result<Option<Turn<'_>>, Refusal> {
+        let volume = match request {
+            Request::Attach { volume, .. }
+            | Request::AttachShared { volume, .. }
+            | Request::Detach { volume }
+            | Request::Delete { volume } => VolumeId(*volume),
             _ => return Ok(None),
         };
         match self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(volume) {

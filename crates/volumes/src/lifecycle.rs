@@ -7,7 +7,7 @@ use meta_client::MetaService;
 use namespace::{Command, Envelope, Query, Reply, VolumeInfo, is_volume_name};
 use placement::Driver;
 use types::{ByteSize, Errno, VolumeId};
-use volume_api::{Answer, Kind, Order, Refusal, Volume};
+use volume_api::{Answer, Kind, Refusal, Request, Volume};
 
 use crate::calls::{disk_rows, done};
 use crate::create::make_volume;
@@ -31,14 +31,14 @@ pub struct Volumes<'a> {
 }
 
 impl Volumes<'_> {
-    /// Does what is ordered of volumes; `None` if it is of mounts.
-    pub async fn obey(&self, order: &Order) -> Result<Option<Answer>, Refusal> {
-        Ok(Some(match order {
-            Order::Cluster => Answer::Cluster { id: self.cluster.clone() },
-            Order::Create { name, bytes, copies, .. } => self.create(name, size(*bytes)?, *copies).await?,
-            Order::Grow { volume, bytes } => self.grow(VolumeId(*volume), size(*bytes)?).await?,
-            Order::Volume { volume } => Answer::Volume(self.tell(&self.find(VolumeId(*volume)).await?)),
-            Order::Volumes { after, most } => {
+    /// Handles a request. Returns `None` for requests that concern a mount.
+    pub async fn handle(&self, request: &Request) -> Result<Option<Answer>, Refusal> {
+        Ok(Some(match request {
+            Request::Cluster => Answer::Cluster { id: self.cluster.clone() },
+            Request::Create { name, bytes, copies, .. } => self.create(name, size(*bytes)?, *copies).await?,
+            Request::Grow { volume, bytes } => self.grow(VolumeId(*volume), size(*bytes)?).await?,
+            Request::Volume { volume } => Answer::Volume(self.tell(&self.find(VolumeId(*volume)).await?)),
+            Request::Volumes { after, most } => {
                 let most = (*most).clamp(1, LISTED_MAX) as usize;
                 let mut all = match self.service.read(Query::Volumes).await.map_err(failed)? {
                     namespace::Answer::Volumes(all) => all,
@@ -51,7 +51,7 @@ impl Volumes<'_> {
                     all.iter().filter(|volume| !volume.is_deleted() && volume.id.0 > *after).take(most);
                 Answer::Volumes { volumes: later.map(|volume| self.tell(volume)).collect() }
             }
-            Order::Delete { volume } => self.delete(VolumeId(*volume)).await?,
+            Request::Delete { volume } => self.delete(VolumeId(*volume)).await?,
             _ => return Ok(None),
         }))
     }
@@ -146,7 +146,7 @@ fn size(bytes: u64) -> Result<u64, Refusal> {
     }
 }
 
-/// An order that failed for another reason than what was ordered.
+/// The refusal for a valid request that failed.
 pub fn failed(error: impl Into<anyhow::Error>) -> Refusal {
     Refusal::new(Kind::Failed, format!("{:#}", error.into()))
 }

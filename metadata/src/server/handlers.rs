@@ -1,4 +1,4 @@
-//! The server of the metadata process: commands of clients, orders of drivers and operators.
+//! The server of the metadata process: commands of clients, volume requests of CSI drivers and operators.
 
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
@@ -16,16 +16,16 @@ use remote::{Metadata, node_number};
 use rpc::{Later, Rejection};
 use tokio::runtime::Handle;
 use types::VolumeId;
-use volume_api::{Answer, Kind, Obey, Order, Refusal};
+use volume_api::{Answer, Handler, Kind, Refusal, Request};
 use volumes::{Busy, SOCKET, Volumes, failed};
 
 use crate::{Caller, FenceError, Fencing, Served};
 
 /// Makes volumes for the driver that finds the socket in `run`, for as long as the process lives.
-pub fn obey(run: &Path, orders: Arc<Orders>) -> anyhow::Result<()> {
+pub fn serve_socket(run: &Path, volume_handler: Arc<VolumeHandler>) -> anyhow::Result<()> {
     let socket = reachable(run.join(SOCKET));
     let listener = volume_api::bind(&socket).with_context(|| format!("listen on {}", socket.display()))?;
-    volume_api::serve(listener, orders).context("start a thread")
+    volume_api::serve(listener, volume_handler).context("start a thread")
 }
 
 /// What the leading replica has.
@@ -39,8 +39,8 @@ pub struct Led {
     pub fencing: Arc<Fencing>,
 }
 
-/// Does what is ordered of volumes, by a driver beside this process or by an operator elsewhere.
-pub struct Orders {
+/// Handles the volume requests of a local CSI driver or a remote operator.
+pub struct VolumeHandler {
     /// While its replica leads.
     leading: Mutex<Option<Led>>,
     name: Name,
@@ -48,11 +48,11 @@ pub struct Orders {
     busy: Busy,
 }
 
-impl Orders {
+impl VolumeHandler {
     /// As the process of this name. In a tokio runtime.
-    pub fn new(name: &Name) -> Orders {
+    pub fn new(name: &Name) -> VolumeHandler {
         let (name, runtime) = (name.clone(), Handle::current());
-        Orders { leading: Mutex::default(), name, runtime, busy: Busy::default() }
+        VolumeHandler { leading: Mutex::default(), name, runtime, busy: Busy::default() }
     }
 
     /// From now on they are for these; without them they have to wait.
@@ -72,19 +72,19 @@ impl Orders {
     }
 }
 
-impl Obey for Orders {
-    fn obey(&self, order: Order, _: Option<OwnedFd>) -> Result<Answer, Refusal> {
-        let _turn = self.busy.take(&order)?;
+impl Handler for VolumeHandler {
+    fn handle(&self, request: Request, _: Option<OwnedFd>) -> Result<Answer, Refusal> {
+        let _turn = self.busy.take(&request)?;
         let leading = self.leading.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let Led { service, driver, fencing } =
             leading.ok_or_else(|| Refusal::new(Kind::Later, "another replica of the metadata leads"))?;
-        if let Order::Fence { volume, node } = &order {
+        if let Request::Fence { volume, node } = &request {
             return self.fence(*volume, node, &fencing);
         }
         let (service, driver) = (service.as_ref(), Some(driver.as_ref()));
         let (node, cluster) = (node_number(&self.name), self.name.cluster.to_string());
         let volumes = Volumes { service, node, cluster, dir_of: &|_| None, driver };
-        let done = self.runtime.block_on(volumes.obey(&order))?;
+        let done = self.runtime.block_on(volumes.handle(&request))?;
         done.ok_or_else(|| {
             Refusal::new(Kind::Invalid, "volumes are mounted by the `up` of their node, not here")
         })
@@ -96,7 +96,7 @@ pub struct Asked {
     /// Answers clients.
     pub served: Served,
     /// Answers operators.
-    pub orders: Arc<Orders>,
+    pub volume_handler: Arc<VolumeHandler>,
     /// Tells operators how the cluster does, once it is there.
     pub pages: Arc<OnceLock<Weak<dyn Pages>>>,
     /// Counts peers that are turned away.
@@ -120,11 +120,11 @@ impl Metadata for Asked {
         Box::pin(self.served.answer(&Caller { role, node: node_number(peer) }, &request))
     }
 
-    fn order(&self, document: Vec<u8>) -> Later<Vec<u8>> {
-        let orders = Arc::clone(&self.orders);
+    fn volume_request(&self, document: Vec<u8>) -> Later<Vec<u8>> {
+        let volume_handler = Arc::clone(&self.volume_handler);
         // It waits for the metadata service on a thread that may block.
         let done = tokio::task::spawn_blocking(move || match serde_json::from_slice(&document) {
-            Ok(order) => orders.obey(order, None).unwrap_or_else(Answer::Refused),
+            Ok(request) => volume_handler.handle(request, None).unwrap_or_else(Answer::Refused),
             Err(error) => Answer::Refused(Refusal::new(Kind::Invalid, format!("no order: {error}"))),
         });
         Box::pin(async move {

@@ -18,7 +18,7 @@ use rpc::Limits;
 use tokio::task::JoinHandle;
 
 use crate::backend::Backend;
-use crate::server::handlers::{Asked, Led, Orders};
+use crate::server::handlers::{Asked, Led, VolumeHandler};
 use crate::{Fencing, Served, Service};
 
 /// All of it, from the moment at which a replica leads until it does not any more.
@@ -50,8 +50,8 @@ pub struct Common {
     pub since: Instant,
     /// Counts the callers that are turned away.
     pub refusals: Arc<Refusals>,
-    /// What a driver beside this process orders.
-    pub orders: Arc<Orders>,
+    /// Handles volume requests.
+    pub volume_handler: Arc<VolumeHandler>,
     /// Tells operators how the cluster does, once it is there.
     pub pages: Arc<OnceLock<Weak<dyn Pages>>>,
 }
@@ -64,7 +64,7 @@ impl Leading {
         service: Arc<Service>,
         is_failover: bool,
     ) -> anyhow::Result<Leading> {
-        let Common { who, clock, tuning, scrub_days, since, refusals, orders, pages } = common;
+        let Common { who, clock, tuning, scrub_days, since, refusals, volume_handler, pages } = common;
         end_one_machine(dir, service.as_ref(), who.name()).await?;
         let copies = usize::from(dir.identity().copies);
         let mut patience = tuning.patience();
@@ -83,16 +83,17 @@ impl Leading {
         let watching = tokio::spawn(async move { watched.watch(clock).await });
         let served = Served::new(fencing.clone());
         let service: Arc<dyn MetaService> = fencing.clone();
-        orders.serve(Some(Led { service, driver: backend.driver.clone(), fencing: fencing.clone() }));
-        let (orders, pages, refusals) = (Arc::clone(orders), Arc::clone(pages), Arc::clone(refusals));
-        let answers = Arc::new(Asked { served, orders, pages, refusals });
+        volume_handler.serve(Some(Led { service, driver: backend.driver.clone(), fencing: fencing.clone() }));
+        let (volume_handler, pages, refusals) =
+            (Arc::clone(volume_handler), Arc::clone(pages), Arc::clone(refusals));
+        let answers = Arc::new(Asked { served, volume_handler, pages, refusals });
         let door = MetadataServer::new(answers.clone(), Arc::clone(&nodes));
         Ok(Leading { backend, nodes, answers, door, fencing, watching })
     }
 
     /// Ends all of it. No connection comes in any more.
     pub async fn end(self, common: &Common) -> anyhow::Result<()> {
-        common.orders.serve(None);
+        common.volume_handler.serve(None);
         self.watching.abort();
         self.backend.stop().await
     }

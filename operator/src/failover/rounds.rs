@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kube::api::{DeleteParams, ListParams, Preconditions};
 use kube::{Api, ResourceExt};
-use volume_api::{Kind, Order};
+use volume_api::{Kind, Request};
 
 use super::pods::{self, SkipReason};
 use super::{INTERVAL, events, taint};
@@ -144,7 +144,7 @@ impl Rounds {
         service: &MetadataClient,
     ) -> Result<bool, MetadataError> {
         for volume in volumes {
-            match service.send(&Order::Fence { volume, node: node.to_owned() }).await {
+            match service.send(&Request::Fence { volume, node: node.to_owned() }).await {
                 Err(MetadataError::Refused(refusal)) if refusal.kind == Kind::InUse => {
                     if self.reported.insert(node.to_owned()) {
                         tracing::warn!(node, %refusal, "a node does not renew its Lease, but its mounts work: its pods stay");

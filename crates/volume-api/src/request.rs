@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// A request to the engine. Each is idempotent: what is done already stays done.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(tag = "order", rename_all = "kebab-case")]
-pub enum Order {
+pub enum Request {
     /// Returns the cluster's id: [`Answer::Cluster`].
     Cluster,
     /// Makes a volume: [`Answer::Volume`]. [`Kind::Exists`] if there is one of that name and another size.
@@ -62,7 +62,7 @@ pub enum Order {
         /// The mount's number in the driver's mount table.
         mount: u64,
     },
-    /// As [`Order::Attach`], of a volume that other nodes may have mounted too. Not a field there: an engine that does not
+    /// As [`Request::Attach`], of a volume that other nodes may have mounted too. Not a field there: an engine that does not
     /// know it would keep the volume from them.
     AttachShared {
         /// Its id.
@@ -89,7 +89,7 @@ pub enum Order {
     },
 }
 
-/// The response to an order.
+/// The response to a request.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(tag = "answer", rename_all = "kebab-case")]
 pub enum Answer {
@@ -155,11 +155,11 @@ pub enum Kind {
     Exists,
     /// It is mounted.
     InUse,
-    /// A value in the order is not valid.
+    /// A value in the request is not valid.
     Invalid,
     /// There is no room.
     Full,
-    /// Not now; the same order may succeed later.
+    /// Not now; the same request may succeed later.
     Later,
     /// It was tried and failed. Kinds that only a newer engine knows count as this one.
     #[serde(other)]
