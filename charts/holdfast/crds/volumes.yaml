@@ -39,15 +39,15 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A filesystem of its own in a Cluster. Claims make them; one made by hand is mounted by a PersistentVolume.
+        description: An independent filesystem in a Holdfast cluster. Holdfast creates a Volume for each PersistentVolumeClaim. To mount a manually created Volume, generate its PersistentVolume with `holdfast operator pv`.
         properties:
           spec:
             description: The desired state of a volume.
             properties:
               accessModes:
-                description: 'What its PersistentVolume offers, as `holdfast operator pv` prints it. With ReadWriteMany or ReadOnlyMany several nodes can have it mounted at once. Default: ReadWriteOnce.'
+                description: 'Access modes of the PersistentVolume that `holdfast operator pv` prints. `ReadWriteMany` and `ReadOnlyMany` let several nodes mount the volume at once. Default: `ReadWriteOnce`.'
                 items:
-                  description: Which pods may use a volume at once.
+                  description: A Kubernetes access mode.
                   enum:
                   - ReadWriteOnce
                   - ReadWriteOncePod
@@ -56,23 +56,23 @@ spec:
                   type: string
                 type: array
               capacity:
-                description: The capacity for files, for example 10Gi; it can be expanded.
+                description: Maximum size of the volume's contents, for example `10Gi`. Can be increased but not decreased.
                 maxLength: 64
                 x-kubernetes-int-or-string: true
               claim:
-                description: The PersistentVolumeClaim that it was provisioned for, as namespace/name.
+                description: The PersistentVolumeClaim for which the volume was provisioned, as `namespace/name`.
                 nullable: true
                 type: string
               erase:
-                description: Delete the volume with all that is in it, and then this resource. There is no way back. Without it the data outlive the resource.
+                description: Set to true to delete the volume's data and then this resource. This cannot be undone. Deleting only the resource keeps the data.
                 type: boolean
               redundancy:
-                description: 'Redundancy of its data: replica:1 to replica:8, with each copy on another node. Default: that in the Cluster''s status.'
+                description: 'Number of data copies, each on a different node: `replica:1` to `replica:8`. Immutable. Default: the Cluster''s `status.redundancy`.'
                 nullable: true
                 pattern: ^replica:[1-8]$
                 type: string
               volumeID:
-                description: Adopt an existing volume, by its number.
+                description: ID of an existing volume to adopt. Immutable.
                 format: int64
                 maximum: 4294967295.0
                 minimum: 1.0
@@ -82,41 +82,46 @@ spec:
             - capacity
             type: object
             x-kubernetes-validations:
-            - message: 'volumeID cannot be changed: it says which data this is about'
+            - message: 'volumeID cannot be changed: it identifies the data of this Volume'
               rule: has(self.volumeID) == has(oldSelf.volumeID) && (!has(self.volumeID) || self.volumeID == oldSelf.volumeID)
-            - message: 'redundancy cannot be changed yet: make another Volume, and copy the files'
+            - message: redundancy cannot be changed; create a new Volume and copy the files to it
               rule: has(self.redundancy) == has(oldSelf.redundancy) && (!has(self.redundancy) || self.redundancy == oldSelf.redundancy)
-            - message: 'a volume does not shrink: capacity can only become larger'
+            - message: 'capacity cannot be decreased: volumes can only be expanded'
               rule: quantity(string(self.capacity)).compareTo(quantity(string(oldSelf.capacity))) >= 0
-            - message: capacity has to be a size above 0, for example 10Gi
+            - message: capacity must be a size greater than 0, for example 10Gi
               rule: isQuantity(string(self.capacity)) && quantity(string(self.capacity)).isGreaterThan(quantity('0'))
           status:
             description: The observed state of a volume.
             nullable: true
             properties:
               capacityBytes:
-                description: Capacity for files, in bytes.
+                description: Current capacity, in bytes.
                 format: int64
                 nullable: true
                 type: integer
               conditions:
-                description: Conditions, for kubectl wait and other programs.
+                description: Conditions for `kubectl wait` and other tools. `Ready` is true if the volume can be mounted. `CapacityOK` is false if the disks may fill up before the volume does.
                 items:
                   properties:
                     lastTransitionTime:
+                      description: Time when the status last changed.
                       format: date-time
                       type: string
                     message:
+                      description: Human-readable explanation of the status.
                       type: string
                     reason:
+                      description: Cause of the status, as a CamelCase identifier.
                       type: string
                     status:
+                      description: Whether the condition holds.
                       enum:
                       - 'True'
                       - 'False'
                       - Unknown
                       type: string
                     type:
+                      description: Type of the condition, for example `Ready`.
                       type: string
                   required:
                   - lastTransitionTime
@@ -130,40 +135,40 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               message:
-                description: What is wrong, in a sentence.
+                description: Human-readable description of a problem. Absent if there is none.
                 nullable: true
                 type: string
               nextAction:
-                description: What to do about it.
+                description: What to do about the problem.
                 nullable: true
                 type: string
               observedGeneration:
-                description: The generation of the spec that this status is for.
+                description: The `metadata.generation` that this status describes.
                 format: int64
                 nullable: true
                 type: integer
               phase:
                 default: Pending
-                description: The state in a word.
+                description: 'Summary of the state: not created yet (`Pending`), mountable (`Ready`), or being erased (`Deleting`).'
                 enum:
                 - Pending
                 - Ready
                 - Deleting
                 type: string
               redundancy:
-                description: Redundancy of its data.
+                description: Number of data copies, as `replica:N`.
                 nullable: true
                 type: string
               used:
-                description: Used space.
+                description: Space that the volume's contents use, before replication.
                 nullable: true
                 type: string
               volumeHandle:
-                description: The volumeHandle of its PersistentVolume.
+                description: Value for `csi.volumeHandle` in the volume's PersistentVolume.
                 nullable: true
                 type: string
               volumeID:
-                description: Its number in the cluster.
+                description: Numeric ID of the volume in the cluster.
                 format: int64
                 nullable: true
                 type: integer
@@ -173,7 +178,7 @@ spec:
         title: Volume
         type: object
         x-kubernetes-validations:
-        - message: the name of a Volume has at most 63 characters
+        - message: the name of a Volume must be at most 63 characters long
           rule: self.metadata.name.size() <= 63
     served: true
     storage: true

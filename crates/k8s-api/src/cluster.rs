@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::condition::{Condition, condition_list};
 use crate::{Quantity, Resources, Toleration};
 
-/// The desired state of a cluster. Every field may be left out.
+/// The desired state of a cluster. All fields are optional.
 #[derive(CustomResource, KubeSchema, Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
 #[kube(
     group = "holdfast.io",
@@ -20,8 +20,8 @@ use crate::{Quantity, Resources, Toleration};
     category = "holdfast",
     derive = "PartialEq",
     derive = "Default",
-    doc = "Storage of Holdfast on the nodes of this Kubernetes cluster.",
-    validation = Rule::new("self.metadata.name.size() <= 40").message("the name of a Cluster has at most 40 characters"),
+    doc = "A Holdfast storage cluster: the metadata service, the storage agents and the clients on the nodes of this Kubernetes cluster.",
+    validation = Rule::new("self.metadata.name.size() <= 40").message("the name of a Cluster must be at most 40 characters long"),
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase"),
     printcolumn(name = "Version", type_ = "string", json_path = ".status.version"),
     printcolumn(name = "Nodes", type_ = "string", json_path = ".status.nodes"),
@@ -33,123 +33,124 @@ use crate::{Quantity, Resources, Toleration};
 )]
 #[x_kube(
     validation = Rule::new("has(self.clusterID) == has(oldSelf.clusterID) && (!has(self.clusterID) || self.clusterID == oldSelf.clusterID)")
-        .message("clusterID cannot be changed: it says whose data the nodes keep"),
+        .message("clusterID cannot be changed: it identifies the data that is stored on the nodes"),
     validation = Rule::new("!has(self.storage) || !has(self.storage.directory) || !has(self.storage.directory.size) || isQuantity(string(self.storage.directory.size)) && quantity(string(self.storage.directory.size)).isGreaterThan(quantity('0'))")
-        .message("storage.directory.size has to be a size above 0, for example 100Gi"),
+        .message("storage.directory.size must be a size greater than 0, for example 100Gi"),
     validation = Rule::new("!has(self.metadata) || !has(self.metadata.replicas) || self.metadata.replicas in [1, 3, 5]")
-        .message("metadata.replicas has to be 1, 3 or 5"),
+        .message("metadata.replicas must be 1, 3 or 5"),
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterSpec {
-    /// The image of metadata, agents and clients. Default: the operator's own.
+    /// Container image of the metadata, agent and client pods. Default: the operator's image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
 
-    /// Redundancy of volumes that do not set their own: replica:1 to replica:8, with each copy on another node. Default: a copy for
-    /// each storage node, at most 3, fixed with the first volume.
+    /// Number of data copies, each on a different node, for volumes that set none: `replica:1` to
+    /// `replica:8`. Default: one copy per storage node, up to 3, fixed when the first volume is created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = "^replica:[1-8]$"))]
     pub redundancy: Option<String>,
 
-    /// Adopt the data of an earlier cluster, by the clusterID that its status had. Default: that of the only one that left its
-    /// metadata here, or else a new one.
+    /// The `status.clusterID` of a previous cluster whose data to adopt. Immutable. Default: the previous
+    /// cluster if exactly one left data, or a new ID if none did.
     #[serde(rename = "clusterID", default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = "^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$"))]
     pub cluster_id: Option<String>,
 
-    /// The metadata service.
+    /// Settings of the metadata service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<Metadata>,
 
-    /// The nodes that keep data, and where.
+    /// Settings of the storage nodes and their agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
 
-    /// The clients, which serve the mounts of each node.
+    /// Settings of the clients. One client serves all mounts on its node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<Client>,
 
-    /// Erase all data of this cluster: the clusterID of the status, as a confirmation. There is no way back. Without it the data
-    /// outlive the resource, the release and the namespace.
+    /// Set to `status.clusterID` to erase all data of this cluster. This cannot be undone. Deleting the
+    /// Cluster, the Helm release or the namespace does not erase data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub erase: Option<String>,
 }
 
-/// The metadata service.
+/// Settings of the metadata service.
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Metadata {
-    /// The number of replicas, each on a node of its own: 1, 3 or 5. Of 3 any one may be away, of 5 any two. Default: 3 where three
-    /// nodes can have them, else 1.
+    /// Number of replicas, each on a different node: 1, 3 or 5. Three tolerate one node failure, and five
+    /// tolerate two. Default: 3 if three nodes are eligible, otherwise 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<i64>,
-    /// Labels of the nodes that may get a replica, when it is created. Default: any node.
+    /// Labels of the nodes on which new replicas can be placed. Default: all nodes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,
-    /// Tolerations of its pods. Default: all taints are tolerated.
+    /// Tolerations of the metadata pods. Default: tolerate all taints.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub tolerations: Option<Vec<Toleration>>,
-    /// Default: system-cluster-critical.
+    /// Priority class of the metadata pods. Default: `system-cluster-critical`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority_class_name: Option<String>,
-    /// Requests and limits of the container.
+    /// Resource requests and limits of each replica. Default: requests of 100m CPU and 256Mi of memory.
     #[serde(default, skip_serializing_if = "Resources::is_default")]
     pub resources: Resources,
 }
 
-/// The nodes that keep data.
+/// Settings of the storage nodes.
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Storage {
-    /// Labels of the nodes that keep data. Default: all nodes.
+    /// Labels of the nodes that store data. Default: all nodes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,
-    /// Block devices by their paths, best below /dev/disk/by-id: each node uses those that it has and that are empty. A device that
-    /// holds anything is left alone, and named in the status.
+    /// Paths of block devices, preferably under `/dev/disk/by-id`. Each node uses the listed devices that it
+    /// has and that are blank. Devices with other data are skipped and reported in the status.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     #[schemars(inner(regex(pattern = "^/dev/.+$")))]
     pub devices: Vec<String>,
-    /// Without devices, the data lie in a file of each node.
+    /// The disk file under `/var/lib/holdfast` on each storage node. It is used when `devices` is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory: Option<Directory>,
-    /// Tolerations of its pods. Default: all taints are tolerated.
+    /// Tolerations of the agent pods. Default: tolerate all taints.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub tolerations: Option<Vec<Toleration>>,
-    /// Default: system-node-critical.
+    /// Priority class of the agent pods. Default: `system-node-critical`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority_class_name: Option<String>,
-    /// Requests and limits of the container.
+    /// Resource requests and limits of each agent. Default: requests of 100m CPU and 128Mi of memory.
     #[serde(default, skip_serializing_if = "Resources::is_default")]
     pub resources: Resources,
 }
 
-/// The file below /var/lib/holdfast of each node.
+/// The disk file under `/var/lib/holdfast` on each storage node.
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Directory {
-    /// Its size, taken from the node's disk at once. Default: it grows with the data, up to half of what was free.
+    /// Size of the file, for example `100Gi`; allocated immediately. Default: grow on demand, up to half of
+    /// the space that was free when the file was created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<Quantity>,
 }
 
-/// The clients, which serve mounts.
+/// Settings of the clients, which serve mounts.
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Client {
-    /// Labels of the nodes whose pods can have volumes. Default: all nodes.
+    /// Labels of the nodes that can mount volumes. Default: all nodes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,
-    /// Tolerations of its pods. Default: all taints are tolerated.
+    /// Tolerations of the client pods. Default: tolerate all taints.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub tolerations: Option<Vec<Toleration>>,
-    /// Default: system-node-critical.
+    /// Priority class of the client pods. Default: `system-node-critical`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority_class_name: Option<String>,
-    /// Requests and limits of the container.
+    /// Resource requests and limits of each client. Default: requests of 100m CPU and 256Mi of memory.
     #[serde(default, skip_serializing_if = "Resources::is_default")]
     pub resources: Resources,
 }
@@ -158,66 +159,70 @@ pub struct Client {
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterStatus {
-    /// The generation of the spec that this status is for.
+    /// The `metadata.generation` that this status describes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// The state in a word.
+    /// Summary of the state. `Pending` needs your action, `Creating` is the first start, `Degraded` still
+    /// serves but has a problem, and `Updating` means that pods are being replaced.
     #[serde(default)]
     pub phase: ClusterPhase,
-    /// The state in a sentence.
+    /// Human-readable description of the state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// What to do about it; nothing if this is missing.
+    /// What to do about the state. Absent if no action is needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_action: Option<String>,
-    /// The id of the cluster whose data the nodes keep.
+    /// Unique ID of the cluster, which is also recorded with its data on the nodes.
     #[serde(rename = "clusterID", default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
-    /// The version of the metadata service.
+    /// Holdfast version of the metadata service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// Redundancy of volumes that do not set their own.
+    /// Redundancy of new volumes that set none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redundancy: Option<String>,
-    /// Replicas of the metadata that serve, of the desired number.
+    /// Serving and desired metadata replicas, for example `3/3`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<String>,
-    /// The replicas of the metadata.
+    /// State of each metadata replica.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub metadata_replicas: Vec<ReplicaStatus>,
-    /// The node of the replica that leads.
+    /// Node of the metadata leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata_node: Option<String>,
-    /// Storage nodes that work, of the desired number.
+    /// Working and desired storage nodes, for example `3/3`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<String>,
-    /// Capacity of all disks, with all copies counted.
+    /// Raw capacity of all disks, before replication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capacity: Option<String>,
-    /// Used space of all disks, with all copies counted.
+    /// Raw space in use on all disks, including all copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used: Option<String>,
-    /// Volumes without a Volume resource, the first 20 of them. Their data stay; a new resource of the same name adopts them.
+    /// Names of up to 20 volumes that have no Volume resource. Their data is kept; create a Volume with the
+    /// same name to adopt it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unmanaged_volumes: Vec<String>,
-    /// Conditions, for kubectl wait and other programs.
+    /// Conditions for `kubectl wait` and other tools. `Ready` is true while the cluster serves, including in
+    /// the `Degraded` and `Updating` phases.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "condition_list")]
     pub conditions: Vec<Condition>,
 }
 
-/// The observed state of a replica of the metadata.
+/// The observed state of a metadata replica.
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplicaStatus {
-    /// Its pod.
+    /// Name of the replica's pod.
     pub pod: String,
-    /// The node with its data; missing while no node is free for it.
+    /// Node that stores the replica's data. Absent while no node is available.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// leads: it serves. follows: it has a vote. learns: it gets all rows, and a vote later. away: the leader does not hear it.
+    /// `leads` (leader), `follows` (voting follower), `learns` (catching up, no vote yet) or `away`
+    /// (unreachable from the leader).
     pub state: String,
-    /// Log entries that it lacks, if that are many.
+    /// Number of log entries by which the replica lags. Absent if the lag is small.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub behind: Option<i64>,
 }
@@ -225,20 +230,20 @@ pub struct ReplicaStatus {
 /// The phase of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum ClusterPhase {
-    /// Something is missing that the operator cannot make.
+    /// A prerequisite is missing that the operator cannot create.
     #[default]
     Pending,
-    /// Its parts are being started for the first time.
+    /// The components are starting for the first time.
     Creating,
-    /// It serves, and nothing is missing.
+    /// The cluster serves and is healthy.
     Ready,
-    /// It serves, with less than it should have.
+    /// The cluster serves, but has a problem.
     Degraded,
-    /// Its parts are being replaced one by one.
+    /// Pods are being replaced one at a time.
     Updating,
-    /// Its data are being erased.
+    /// The data is being erased.
     Erasing,
-    /// Its data are gone.
+    /// The data has been erased.
     Erased,
 }
 

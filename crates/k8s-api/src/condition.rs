@@ -11,30 +11,37 @@ pub struct Condition {
     pub r#type: String,
     /// `True`, `False` or `Unknown`.
     pub status: String,
-    /// Why, in one word.
+    /// The cause of the status, as a CamelCase identifier.
     pub reason: String,
-    /// Why, in a sentence.
+    /// A human-readable explanation of the status.
     pub message: String,
-    /// When the status changed last, RFC 3339.
+    /// When the status last changed, in RFC 3339 format.
     pub last_transition_time: String,
 }
 
-/// A list of conditions, of which there is one of each type.
+/// The schema of a list of conditions, keyed by type.
 pub(crate) fn condition_list(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "array",
-        "description": "Conditions, for kubectl wait and other programs.",
         "x-kubernetes-list-type": "map",
         "x-kubernetes-list-map-keys": ["type"],
         "items": {
             "type": "object",
             "required": ["type", "status", "reason", "message", "lastTransitionTime"],
             "properties": {
-                "type": {"type": "string"},
-                "status": {"type": "string", "enum": ["True", "False", "Unknown"]},
-                "reason": {"type": "string"},
-                "message": {"type": "string"},
-                "lastTransitionTime": {"type": "string", "format": "date-time"},
+                "type": {"type": "string", "description": "Type of the condition, for example `Ready`."},
+                "status": {
+                    "type": "string",
+                    "enum": ["True", "False", "Unknown"],
+                    "description": "Whether the condition holds.",
+                },
+                "reason": {"type": "string", "description": "Cause of the status, as a CamelCase identifier."},
+                "message": {"type": "string", "description": "Human-readable explanation of the status."},
+                "lastTransitionTime": {
+                    "type": "string",
+                    "format": "date-time",
+                    "description": "Time when the status last changed.",
+                },
             },
         },
     })

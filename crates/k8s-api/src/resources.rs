@@ -115,10 +115,10 @@ impl JsonSchema for Quantity {
 /// Resource requests and limits of a container: `cpu`, `memory` and any other resource of the nodes.
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Resources {
-    /// What is reserved for the container.
+    /// Resources reserved for the container, for example `cpu` and `memory`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub requests: BTreeMap<String, Quantity>,
-    /// What the container may use at most.
+    /// Maximum resources that the container can use.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub limits: BTreeMap<String, Quantity>,
 }

@@ -1,4 +1,4 @@
-//! The custom resource `Volume`: a filesystem of its own in a cluster.
+//! The custom resource `Volume`: an independent filesystem in a cluster.
 
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
@@ -18,8 +18,8 @@ use crate::condition::{Condition, condition_list};
     category = "holdfast",
     derive = "PartialEq",
     derive = "Default",
-    doc = "A filesystem of its own in a Cluster. Claims make them; one made by hand is mounted by a PersistentVolume.",
-    validation = Rule::new("self.metadata.name.size() <= 63").message("the name of a Volume has at most 63 characters"),
+    doc = "An independent filesystem in a Holdfast cluster. Holdfast creates a Volume for each PersistentVolumeClaim. To mount a manually created Volume, generate its PersistentVolume with `holdfast operator pv`.",
+    validation = Rule::new("self.metadata.name.size() <= 63").message("the name of a Volume must be at most 63 characters long"),
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase"),
     printcolumn(name = "Capacity", type_ = "string", json_path = ".spec.capacity"),
     printcolumn(name = "Used", type_ = "string", json_path = ".status.used"),
@@ -30,54 +30,55 @@ use crate::condition::{Condition, condition_list};
 )]
 #[x_kube(
     validation = Rule::new("has(self.volumeID) == has(oldSelf.volumeID) && (!has(self.volumeID) || self.volumeID == oldSelf.volumeID)")
-        .message("volumeID cannot be changed: it says which data this is about"),
+        .message("volumeID cannot be changed: it identifies the data of this Volume"),
     validation = Rule::new("has(self.redundancy) == has(oldSelf.redundancy) && (!has(self.redundancy) || self.redundancy == oldSelf.redundancy)")
-        .message("redundancy cannot be changed yet: make another Volume, and copy the files"),
+        .message("redundancy cannot be changed; create a new Volume and copy the files to it"),
     validation = Rule::new("quantity(string(self.capacity)).compareTo(quantity(string(oldSelf.capacity))) >= 0")
-        .message("a volume does not shrink: capacity can only become larger"),
+        .message("capacity cannot be decreased: volumes can only be expanded"),
     validation = Rule::new("isQuantity(string(self.capacity)) && quantity(string(self.capacity)).isGreaterThan(quantity('0'))")
-        .message("capacity has to be a size above 0, for example 10Gi"),
+        .message("capacity must be a size greater than 0, for example 10Gi"),
 )]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeSpec {
-    /// The capacity for files, for example 10Gi; it can be expanded.
+    /// Maximum size of the volume's contents, for example `10Gi`. Can be increased but not decreased.
     pub capacity: Quantity,
 
-    /// Redundancy of its data: replica:1 to replica:8, with each copy on another node. Default: that in the Cluster's status.
+    /// Number of data copies, each on a different node: `replica:1` to `replica:8`. Immutable. Default: the
+    /// Cluster's `status.redundancy`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = "^replica:[1-8]$"))]
     pub redundancy: Option<String>,
 
-    /// What its PersistentVolume offers, as `holdfast operator pv` prints it. With ReadWriteMany or ReadOnlyMany several nodes
-    /// can have it mounted at once. Default: ReadWriteOnce.
+    /// Access modes of the PersistentVolume that `holdfast operator pv` prints. `ReadWriteMany` and
+    /// `ReadOnlyMany` let several nodes mount the volume at once. Default: `ReadWriteOnce`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub access_modes: Vec<AccessMode>,
 
-    /// The PersistentVolumeClaim that it was provisioned for, as namespace/name.
+    /// The PersistentVolumeClaim for which the volume was provisioned, as `namespace/name`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<String>,
 
-    /// Adopt an existing volume, by its number.
+    /// ID of an existing volume to adopt. Immutable.
     #[serde(rename = "volumeID", default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 4_294_967_295_i64))]
     pub volume_id: Option<i64>,
 
-    /// Delete the volume with all that is in it, and then this resource. There is no way back. Without it the data outlive the
-    /// resource.
+    /// Set to true to delete the volume's data and then this resource. This cannot be undone. Deleting only
+    /// the resource keeps the data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub erase: bool,
 }
 
-/// Which pods may use a volume at once.
+/// A Kubernetes access mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum AccessMode {
-    /// Those of one node.
+    /// Pods on one node can use the volume.
     ReadWriteOnce,
-    /// One.
+    /// One pod can use the volume.
     ReadWriteOncePod,
-    /// Those of many nodes; which of them only read is for the pods to say.
+    /// Pods on several nodes can use the volume. Each pod decides whether it mounts read-only.
     ReadOnlyMany,
-    /// Those of many nodes.
+    /// Pods on several nodes can use the volume.
     ReadWriteMany,
 }
 
@@ -89,7 +90,7 @@ impl AccessMode {
 }
 
 impl Volume {
-    /// Its number in the cluster, once it has one.
+    /// The volume's ID in the cluster, once it is known.
     pub fn number(&self) -> Option<i64> {
         self.status.as_ref().and_then(|status| status.volume_id).or(self.spec.volume_id)
     }
@@ -99,34 +100,35 @@ impl Volume {
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeStatus {
-    /// The generation of the spec that this status is for.
+    /// The `metadata.generation` that this status describes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// The state in a word.
+    /// Summary of the state: not created yet (`Pending`), mountable (`Ready`), or being erased (`Deleting`).
     #[serde(default)]
     pub phase: VolumePhase,
-    /// What is wrong, in a sentence.
+    /// Human-readable description of a problem. Absent if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// What to do about it.
+    /// What to do about the problem.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_action: Option<String>,
-    /// Its number in the cluster.
+    /// Numeric ID of the volume in the cluster.
     #[serde(rename = "volumeID", default, skip_serializing_if = "Option::is_none")]
     pub volume_id: Option<i64>,
-    /// The volumeHandle of its PersistentVolume.
+    /// Value for `csi.volumeHandle` in the volume's PersistentVolume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume_handle: Option<String>,
-    /// Capacity for files, in bytes.
+    /// Current capacity, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capacity_bytes: Option<i64>,
-    /// Used space.
+    /// Space that the volume's contents use, before replication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used: Option<String>,
-    /// Redundancy of its data.
+    /// Number of data copies, as `replica:N`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redundancy: Option<String>,
-    /// Conditions, for kubectl wait and other programs.
+    /// Conditions for `kubectl wait` and other tools. `Ready` is true if the volume can be mounted.
+    /// `CapacityOK` is false if the disks may fill up before the volume does.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "condition_list")]
     pub conditions: Vec<Condition>,
@@ -135,11 +137,11 @@ pub struct VolumeStatus {
 /// The phase of a volume.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum VolumePhase {
-    /// It does not exist yet.
+    /// The volume has not been created yet.
     #[default]
     Pending,
-    /// It can be mounted.
+    /// The volume can be mounted.
     Ready,
-    /// It is being deleted with its data.
+    /// The volume and its data are being deleted.
     Deleting,
 }

@@ -57,7 +57,7 @@ const CASES: &[Case] = &[
     Case(
         "no size",
         Apply("{kind: Cluster, metadata: {name: wrong}, spec: {storage: {directory: {size: 100 GB}}}}"),
-        "storage.directory.size has to be a size above 0, for example 100Gi",
+        "storage.directory.size must be a size greater than 0, for example 100Gi",
     ),
     Case(
         "a Cluster in another namespace",
@@ -94,7 +94,7 @@ const CASES: &[Case] = &[
     Case(
         "a Volume without a size",
         Apply("{kind: Volume, metadata: {name: wrong}, spec: {capacity: ten}}"),
-        "capacity has to be a size above 0, for example 10Gi",
+        "capacity must be a size greater than 0, for example 10Gi",
     ),
     Case(
         "a Volume with more copies than nodes",
