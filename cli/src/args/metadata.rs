@@ -133,7 +133,7 @@ pub struct BackupArgs {
     /// Store it on a different disk from the data directory.
     pub file: PathBuf,
 
-    /// Data directory of a standalone `holdfast up` or of `holdfast metadata serve`.
+    /// Data directory of a standalone `holdfast up`, of the metadata leader, or of a stopped replica.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
 }
