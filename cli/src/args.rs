@@ -1,6 +1,7 @@
 //! The command line: the list of commands, with one module for the arguments of each group.
 //!
 //! Doc comments on commands and flags are the help texts. `-h` shows the first paragraph, and `--help` shows all of them.
+//! `cargo xtask docs` generates `docs/reference/commands.md` from them.
 
 use clap::{Parser, Subcommand};
 
@@ -15,6 +16,8 @@ mod offline;
 mod operator;
 mod parse;
 mod quota;
+#[cfg(test)]
+mod reference;
 mod session;
 mod up;
 

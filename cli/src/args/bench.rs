@@ -66,3 +66,19 @@ pub struct BenchCommitsArgs {
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub seconds: u32,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::BenchArgs;
+    use clap::CommandFactory;
+
+    #[test]
+    fn the_help_of_only_lists_every_benchmark() {
+        let command = BenchArgs::command();
+        let only = command.get_arguments().find(|arg| arg.get_id() == "only").expect("--only");
+        let help = only.get_long_help().expect("a long help").to_string();
+        for row in ::bench::rows() {
+            assert!(help.split([' ', ',', '.']).any(|word| word == row.name), "{} is missing", row.name);
+        }
+    }
+}

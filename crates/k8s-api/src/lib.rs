@@ -40,7 +40,7 @@ pub fn files() -> [(String, String); 2] {
     })
 }
 
-/// Joins the lines of descriptions, which are broken as in this source.
+/// Removes the line breaks that descriptions inherit from their doc comments.
 fn join_lines(document: &mut serde_json::Value) {
     match document {
         serde_json::Value::Object(fields) => fields.iter_mut().for_each(|(name, value)| match value {
@@ -52,5 +52,7 @@ fn join_lines(document: &mut serde_json::Value) {
     }
 }
 
+#[cfg(test)]
+mod generated;
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,4 @@
-use std::path::Path;
-
-use super::{Condition, Quantity, definitions, files, set_condition};
+use super::{Condition, Quantity, definitions, set_condition};
 
 #[test]
 fn a_size_is_read_as_kubernetes_reads_it() {
@@ -60,21 +58,5 @@ fn the_definitions_can_be_applied_with_kubectl() {
         assert!(!text.contains(",null") && !text.contains("[null"), "{text}");
         // They are paragraphs for `kubectl explain`, which breaks lines itself.
         assert!(!text.contains("\\n"), "{text}");
-    }
-}
-
-#[test]
-fn the_files_in_crds_are_these_types() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crds");
-    for (name, text) in files() {
-        let file = folder.join(&name);
-        if std::env::var_os("WRITE_CRDS").is_some() {
-            std::fs::write(&file, &text).expect("written");
-        }
-        let there = std::fs::read_to_string(&file).unwrap_or_default();
-        assert!(
-            there == text,
-            "crds/{name} is outdated: `WRITE_CRDS=1 cargo test -p k8s-api` and `cargo xtask manifests` write it anew"
-        );
     }
 }
