@@ -50,14 +50,14 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
                 progress.at(got, got);
                 out.write_all(&part)
             });
-            written.map(|_| ()).context("write the backup")
+            written.map(|_| ()).context("cannot write the backup")
         })
     }?;
     drop(progress);
     let (head, totals) = target.finish()?;
     last_backup::write(&args.data, &head, &target.file)?;
     print_line(format_args!(
-        "{}: {} rows up to entry {} of the log, {}",
+        "{}: backed up {} rows up to log entry {}, {}",
         args.file.display(),
         totals.rows,
         head.position.index,
@@ -67,16 +67,21 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn of_stopped(dir: &DataDir) -> anyhow::Result<Backup> {
-    let offline = Offline::open(dir.path()).context("read the metadata")?;
+    let offline = Offline::open(dir.path()).context("cannot read the metadata")?;
     let backup = Backup::of_stopped(offline, *dir.identity().cluster.as_bytes(), SystemClock::new().now());
-    backup.with_context(|| format!("{} has lost all of its entries", dir.meta().display()))
+    backup.with_context(|| {
+        format!(
+            "the metadata log in {} has lost all of its entries; restore it from a backup",
+            dir.meta().display()
+        )
+    })
 }
 
 /// Reads a whole backup and compares it with its checksums.
 pub fn verify(path: &Path) -> anyhow::Result<(Head, Totals)> {
     let read = |path: &Path| -> Result<(Head, Totals), ReadError> {
         let mut reader = Reader::open(BufReader::with_capacity(1 << 20, File::open(path)?))?;
-        let mut progress = Progress::new("bytes compared");
+        let mut progress = Progress::new("bytes verified");
         let all = fs::metadata(path)?.len();
         while reader.chunk()?.is_some() {
             progress.at(reader.totals().bytes, all);
@@ -97,24 +102,25 @@ struct Target {
 impl Target {
     /// Checks that a backup can be put there. What is there and is no backup stays.
     fn check(file: &Path) -> anyhow::Result<Target> {
-        let full = std::path::absolute(file).with_context(|| format!("find {}", file.display()))?;
+        let full = std::path::absolute(file)
+            .with_context(|| format!("cannot resolve the path {}", file.display()))?;
         let (Some(parent), Some(name)) = (full.parent(), full.file_name()) else {
-            bail!("{} is not the name of a file; give the backup a name", file.display());
+            bail!("{} is not a file name; specify a file for the backup", file.display());
         };
         ensure!(
             parent.is_dir(),
-            "{} cannot be made: its directory does not exist; make it first",
+            "cannot create {}: its directory does not exist; create the directory first",
             file.display()
         );
         match fs::metadata(&full) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error).with_context(|| format!("look at {}", file.display())),
+            Err(error) => return Err(error).with_context(|| format!("cannot access {}", file.display())),
             Ok(found) if found.is_dir() => {
-                bail!("{} is a directory; give the backup a name in it", file.display())
+                bail!("{} is a directory; specify a file name for the backup", file.display())
             }
             Ok(found) => ensure!(
                 found.is_file() && is_backup(&full)?,
-                "{} is there and is not a backup; it stays as it is: choose another name",
+                "{} exists and is not a backup, so it was not overwritten; choose another name",
                 file.display()
             ),
         }
@@ -126,7 +132,8 @@ impl Target {
     fn not_within(&self, report: &Report) -> anyhow::Result<()> {
         match report.mounts.iter().find(|mount| self.file.starts_with(&mount.dir)) {
             Some(mount) => bail!(
-                "{} lies in {}, whose metadata it would be: choose a place on another disk",
+                "{} is inside {}, which is part of the filesystem being backed up; choose a location on \
+                 another disk",
                 self.file.display(),
                 mount.dir.display()
             ),
@@ -138,16 +145,17 @@ impl Target {
     fn write(&self, write: impl FnOnce(&mut File) -> anyhow::Result<()>) -> anyhow::Result<()> {
         // It tells the names of all files, and what is in small ones.
         let open = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&self.partial);
-        let mut file = open.with_context(|| format!("make {}", self.partial.display()))?;
+        let mut file = open.with_context(|| format!("cannot create {}", self.partial.display()))?;
         write(&mut file)?;
-        file.sync_all().with_context(|| format!("sync {}", self.partial.display()))
+        file.sync_all().with_context(|| format!("cannot sync {}", self.partial.display()))
     }
 
     /// Compares what was written with its checksums and gives it its name, durably.
     fn finish(&self) -> anyhow::Result<(Head, Totals)> {
         let found = verify(&self.partial)?;
-        fs::rename(&self.partial, &self.file).with_context(|| format!("name it {}", self.file.display()))?;
-        sync_dir(self.file.parent().context("it has a directory")?)?;
+        fs::rename(&self.partial, &self.file)
+            .with_context(|| format!("cannot rename the backup to {}", self.file.display()))?;
+        sync_dir(self.file.parent().context("the backup path has no parent directory")?)?;
         Ok(found)
     }
 }
@@ -160,9 +168,9 @@ impl Drop for Target {
 }
 
 fn is_backup(path: &Path) -> anyhow::Result<bool> {
-    let file = File::open(path).with_context(|| format!("read {}", path.display()))?;
+    let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
     let mut begin = Vec::new();
-    file.take(4096).read_to_end(&mut begin).with_context(|| format!("read {}", path.display()))?;
+    file.take(4096).read_to_end(&mut begin).with_context(|| format!("cannot read {}", path.display()))?;
     // An empty file is what mktemp makes.
     Ok(begin.is_empty() || !matches!(Reader::open(begin.as_slice()), Err(ReadError::Foreign)))
 }

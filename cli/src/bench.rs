@@ -19,9 +19,10 @@ use crate::table::Table;
 pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
-        signal_hook::flag::register(signal, Arc::clone(&stop)).context("take over SIGINT and SIGTERM")?;
+        signal_hook::flag::register(signal, Arc::clone(&stop))
+            .context("cannot install handlers for SIGINT and SIGTERM")?;
     }
-    let program = std::env::current_exe().context("find this program")?;
+    let program = std::env::current_exe().context("cannot locate the holdfast binary")?;
     let BenchArgs { dir, mount, against, only, quick, json } = args;
     let options = Options { program, dir, mount, against, only, quick };
     let plan = Plan::make(options)?;
@@ -30,7 +31,7 @@ pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
     let report = plan.run(&stop, &mut |step| progress.at(step.done, step.all))?;
     drop(progress);
     if json {
-        print_line(serde_json::to_string(&report).context("print the figures")?)?;
+        print_line(serde_json::to_string(&report).context("cannot encode the results")?)?;
     } else {
         print(for_people(&report))?;
     }
@@ -66,7 +67,7 @@ fn for_people(report: &Report) -> String {
     let machine = &report.machine;
     let mut text = table.to_string();
     for LeftOut { row, why } in &report.left_out {
-        text.push_str(&format!("left out: {row}: {why}\n"));
+        text.push_str(&format!("skipped: {row}: {why}\n"));
     }
     text.push_str(&format!(
         "medians of {} interleaved rounds; a ratio above 1 means that the mount is faster\n\
@@ -80,7 +81,7 @@ fn for_people(report: &Report) -> String {
         machine.filesystem
     ));
     if report.quick {
-        text.push_str("--quick: the figures show only that everything works\n");
+        text.push_str("--quick: these results only show that the benchmarks run\n");
     }
     text
 }
@@ -126,6 +127,6 @@ mod tests {
         let text = for_people(&report);
         let cells: Vec<&str> = text.lines().nth(1).expect("a row").split_whitespace().collect();
         assert_eq!(cells, ["overwrite", "µs", "400", "200", "0.50", "NO", "at", "most", "350"]);
-        assert!(text.contains("left out: sqlite: it is not installed") && text.contains("--quick"), "{text}");
+        assert!(text.contains("skipped: sqlite: it is not installed") && text.contains("--quick"), "{text}");
     }
 }

@@ -19,28 +19,32 @@ pub fn run(what: &CertWhat) -> anyhow::Result<ExitCode> {
         CertWhat::CreateCa { dir, cluster } => {
             if dir.join("ca.key").exists() {
                 bail!(
-                    "{} holds an authority already; its certificates would be worth nothing",
+                    "cannot create a CA: {} already contains one; choose an empty directory",
                     dir.display()
                 );
             }
             let cluster = cluster.unwrap_or_else(Uuid::new_v4);
-            let authority = Authority::new(cluster).context("make the authority")?;
+            let authority = Authority::new(cluster).context("cannot create the CA")?;
             make(dir)?;
-            authority.save(dir).with_context(|| format!("write the authority to {}", dir.display()))?;
+            authority.save(dir).with_context(|| format!("cannot write the CA to {}", dir.display()))?;
             print_line(format_args!(
-                "cluster {cluster}; keep {} safe: its key makes members",
+                "created the CA of cluster {cluster}; keep {} safe: its key can issue certificates for \
+                 the cluster",
                 dir.display()
             ))?;
         }
         CertWhat::Create { dir, ca, role, node, days } => {
             let authority =
-                Authority::load(ca).with_context(|| format!("use the authority in {}", ca.display()))?;
+                Authority::load(ca).with_context(|| format!("cannot load the CA from {}", ca.display()))?;
             let name = Name { cluster: authority.cluster(), role: (*role).into(), node: node.clone() };
             let valid = Duration::from_secs(u64::from(*days) * 86_400);
-            let issued = authority.issue(&name, valid).context("make the certificate")?;
+            let issued = authority.issue(&name, valid).context("cannot issue the certificate")?;
             make(dir)?;
-            issued.save(dir).with_context(|| format!("write the certificate to {}", dir.display()))?;
-            print_line(format_args!("{name} for {days} days, in {}", dir.display()))?;
+            issued.save(dir).with_context(|| format!("cannot write the certificate to {}", dir.display()))?;
+            print_line(format_args!(
+                "issued a certificate for {name}, valid for {days} days, in {}",
+                dir.display()
+            ))?;
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -49,7 +53,7 @@ pub fn run(what: &CertWhat) -> anyhow::Result<ExitCode> {
 /// Its owner's alone: keys lie in it.
 fn make(dir: &Path) -> anyhow::Result<()> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    made.with_context(|| format!("make {}", dir.display()))
+    made.with_context(|| format!("cannot create {}", dir.display()))
 }
 
 impl From<RoleArg> for Role {

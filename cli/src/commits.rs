@@ -40,7 +40,7 @@ pub fn run(args: &BenchCommitsArgs) -> anyhow::Result<ExitCode> {
         p50_us: place(50),
         p99_us: place(99),
     };
-    print_line(serde_json::to_string(&figures).context("print the figures")?)?;
+    print_line(serde_json::to_string(&figures).context("cannot encode the results")?)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -51,10 +51,13 @@ async fn measure(args: &BenchCommitsArgs) -> anyhow::Result<Vec<Duration>> {
     let service = member.service();
     let volume = make_volume(service.as_ref(), "bench-commits", 1 << 30, None).await?;
     let (node, since) = (member.node(), SystemTime::now().duration_since(UNIX_EPOCH));
-    let incarnation = since.context("read the clock")?.as_millis() as u64;
+    let incarnation = since.context("cannot read the clock")?.as_millis() as u64;
     let register = Envelope { slot: None, command: Command::RegisterNode { node, incarnation } };
-    let registered = service.call(register).await.context("register this node")?;
-    ensure!(registered == Reply::Done, "register this node: the metadata service answered {registered:?}");
+    let registered = service.call(register).await.context("cannot register this node")?;
+    ensure!(
+        registered == Reply::Done,
+        "cannot register this node: unexpected response from the metadata service: {registered:?}"
+    );
     let session = Arc::new(Session::open(service, volume, node, incarnation).await?);
     let until = Instant::now() + Duration::from_secs(args.seconds.into());
     let clients: Vec<_> =
@@ -79,7 +82,7 @@ async fn client(session: Arc<Session>, number: u16, until: Instant) -> anyhow::R
         let reply = session.call(set).await?;
         ensure!(
             !matches!(reply, Reply::Failed(_)),
-            "set an attribute: the metadata service answered {reply:?}"
+            "cannot set an extended attribute: unexpected response from the metadata service: {reply:?}"
         );
         let now = Instant::now();
         all.push(now - began);

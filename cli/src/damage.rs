@@ -38,12 +38,12 @@ pub fn files(
         }
         true
     })
-    .context("read the maps of files")?;
+    .context("cannot read the extent maps of files")?;
     let mut files = Vec::new();
     for (ino, bytes) in lacking {
         // Without a path it was deleted: it cannot be read any more.
         if let Answer::Bytes(path) =
-            query(rows, &Query::Path { volume, ino }).context("read the names of files")?
+            query(rows, &Query::Path { volume, ino }).context("cannot read file names")?
         {
             files.push(Damaged { path: String::from_utf8_lossy(&path).into_owned(), bytes });
         }

@@ -20,14 +20,14 @@ pub fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
         let report = ask(&args.data).await?;
         match &args.what {
             DiskWhat::List { json: true } => {
-                print_line(serde_json::to_string(&report.disks).context("print the disks")?)?;
+                print_line(serde_json::to_string(&report.disks).context("cannot encode the disk list")?)?;
             }
             DiskWhat::List { json: false } => print(disk_table(&report.disks))?,
             DiskWhat::Fail { disk } => {
                 let disk = find(&report.disks, disk)?;
                 fail_disk(&admin_socket(&args.data), disk.uuid).await?;
-                let next = "`holdfast status` shows how its data is copied to others";
-                print_line(format_args!("{}: given up; {next}", disk.uuid))?;
+                let next = "`holdfast status` shows the progress of the rebuild";
+                print_line(format_args!("{}: retired; {next}", disk.uuid))?;
             }
         }
         Ok(ExitCode::SUCCESS)
@@ -36,11 +36,11 @@ pub fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
 
 /// The disk that is meant: by its id, or by its path.
 fn find<'a>(disks: &'a [DiskReport], meant: &str) -> anyhow::Result<&'a DiskReport> {
-    let path = std::path::absolute(meant).context("find the path of the disk")?;
+    let path = std::path::absolute(meant).context("cannot resolve the disk path")?;
     let is_it = |disk: &&DiskReport| disk.uuid.to_string() == meant || same_path(&disk.path, &path);
     match disks.iter().find(is_it) {
         Some(disk) => Ok(disk),
-        None => bail!("there is no disk {meant}; `holdfast disk list` shows those that are used"),
+        None => bail!("disk {meant} not found; `holdfast disk list` shows the disks in use"),
     }
 }
 
@@ -71,6 +71,6 @@ mod tests {
         assert_eq!(find(&disks, "/a/two").expect("by path").uuid, Uuid::from_u128(2));
         assert_eq!(find(&disks, &Uuid::from_u128(1).to_string()).expect("by id").path, disks[0].path);
         let text = format!("{:#}", find(&disks, "three").expect_err("there is none"));
-        assert!(text.contains("no disk three"), "{text}");
+        assert!(text.contains("disk three not found"), "{text}");
     }
 }

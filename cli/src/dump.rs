@@ -24,7 +24,7 @@ use crate::output::{print_line, write};
 pub fn run(args: &DumpArgs) -> anyhow::Result<ExitCode> {
     let tuning = Tuning::from_env()?;
     if args.map == args.what.is_some() {
-        bail!("name one format, or --map, to dump; `holdfast dump --help` lists the formats");
+        bail!("specify either one format or --map; `holdfast dump --help` lists the formats");
     }
     if let Some(DumpWhat::Cluster) = args.what {
         print_line(serde_json::to_string_pretty(DataDir::open(&args.data)?.identity())?)?;
@@ -47,7 +47,8 @@ pub fn run(args: &DumpArgs) -> anyhow::Result<ExitCode> {
 fn disks(dir: &DataDir, tuning: &Tuning) -> anyhow::Result<Vec<(String, FileDisk)>> {
     let open = |record| {
         let path = dir.disk_path(record);
-        let disk = open_disk(&path, tuning.device()).with_context(|| format!("open {}", path.display()))?;
+        let disk =
+            open_disk(&path, tuning.device()).with_context(|| format!("cannot open {}", path.display()))?;
         Ok((path.display().to_string(), disk))
     };
     dir.identity().disks.iter().map(open).collect()
@@ -109,7 +110,7 @@ fn entry_text(entry: &Entry) -> String {
 async fn journal(dir: &DataDir, tuning: &Tuning, out: &mut impl Write) -> anyhow::Result<()> {
     for (path, disk) in disks(dir, tuning)? {
         writeln!(out, "{path}")?;
-        let superblock = store::describe::superblocks(&disk).await.1.context("read the superblock")?;
+        let superblock = store::describe::superblocks(&disk).await.1.context("cannot read the superblock")?;
         let mut lines = Vec::new();
         let read = store::describe::journal(Arc::new(disk), &superblock, |found| {
             let durable = if found.durable { "durable" } else { "unsure" };
@@ -127,7 +128,7 @@ async fn journal(dir: &DataDir, tuning: &Tuning, out: &mut impl Write) -> anyhow
         for line in lines {
             writeln!(out, "{line}")?;
         }
-        read.context("read the journal")?;
+        read.context("cannot read the journal")?;
     }
     Ok(())
 }
@@ -135,7 +136,7 @@ async fn journal(dir: &DataDir, tuning: &Tuning, out: &mut impl Write) -> anyhow
 async fn checkpoint(dir: &DataDir, tuning: &Tuning, out: &mut impl Write) -> anyhow::Result<()> {
     for (path, disk) in disks(dir, tuning)? {
         writeln!(out, "{path}")?;
-        let superblock = store::describe::superblocks(&disk).await.1.context("read the superblock")?;
+        let superblock = store::describe::superblocks(&disk).await.1.context("cannot read the superblock")?;
         let mut fragments = Vec::new();
         let mut lines = Vec::new();
         let read = store::describe::checkpoint(&disk, &superblock, |found| match found {
@@ -152,16 +153,16 @@ async fn checkpoint(dir: &DataDir, tuning: &Tuning, out: &mut impl Write) -> any
         for line in lines {
             writeln!(out, "{line}")?;
         }
-        read.context("read the checkpoint")?;
+        read.context("cannot read the checkpoint")?;
     }
     Ok(())
 }
 
 fn log(dir: &DataDir, out: &mut impl Write) -> anyhow::Result<()> {
-    for LogRecord { lsn, record } in Offline::log(dir.path()).context("read the log")? {
+    for LogRecord { lsn, record } in Offline::log(dir.path()).context("cannot read the log")? {
         match record {
             Ok((group, Record::Entry { position, payload: Payload::Commands(bytes) })) => {
-                let entry = namespace::decode_entry(&bytes).context("decode an entry")?;
+                let entry = namespace::decode_entry(&bytes).context("cannot decode a log entry")?;
                 let Position { term, index } = position;
                 writeln!(out, "{lsn:#x} group {group} entry {index} of term {term} at {:?}", entry.time)?;
                 for command in entry.commands {
@@ -183,12 +184,12 @@ fn log(dir: &DataDir, out: &mut impl Write) -> anyhow::Result<()> {
 }
 
 fn rows(dir: &DataDir, out: &mut impl Write) -> anyhow::Result<()> {
-    let offline = Offline::open(dir.path()).context("read the metadata")?;
+    let offline = Offline::open(dir.path()).context("cannot read the metadata")?;
     let mut written = Ok(());
     let scanned = offline.scan(&[NAMESPACE_TABLE], &[NAMESPACE_TABLE + 1], false, &mut |key, value| {
         written = writeln!(out, "{}", describe(key, value));
         written.is_ok()
     });
-    scanned.context("read the rows")?;
+    scanned.context("cannot read the rows")?;
     Ok(written?)
 }

@@ -49,9 +49,9 @@ pub fn run(args: &FsckArgs) -> anyhow::Result<ExitCode> {
     let tuning = Tuning::from_env()?;
     let dir = DataDir::open(&args.data)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let findings = runtime.context("start a runtime")?.block_on(check(&dir, &tuning))?;
+    let findings = runtime.context("cannot start a runtime")?.block_on(check(&dir, &tuning))?;
     if args.json {
-        print_line(serde_json::to_string(&findings).context("print the findings")?)?;
+        print_line(serde_json::to_string(&findings).context("cannot encode the results")?)?;
     } else {
         print(for_people(&findings))?;
     }
@@ -67,7 +67,7 @@ fn for_people(findings: &Findings) -> String {
         text.push_str(&format!("damaged: {file}\n"));
     }
     text.push_str(&format!(
-        "volumes {}, extents {}, fragments {}, {} read; fragments that no file uses and that will be freed: {} ({})\n",
+        "volumes {}, extents {}, fragments {}, {} read; unreferenced fragments to be freed: {} ({})\n",
         findings.volumes,
         findings.extents,
         findings.fragments,
@@ -89,22 +89,24 @@ async fn check(dir: &DataDir, tuning: &Tuning) -> anyhow::Result<Findings> {
         // Its first start was cut off: nothing was ever served from it.
         return Ok(findings);
     }
-    let offline = Offline::open(dir.path()).context("read the metadata")?;
+    let offline = Offline::open(dir.path()).context("cannot read the metadata")?;
     if offline.report().last.is_none() && offline.report().synced.is_none() {
         let log = dir.meta().join("raft.log");
-        findings.problems.push(format!("{} has lost all of its entries", log.display()));
+        findings.problems.push(format!("the metadata log {} has lost all of its entries", log.display()));
     }
     let rows: &dyn Rows = &offline;
     check_rows(rows, &mut findings)?;
 
     let agent = open_disks(rows, dir, tuning, &mut findings).await?;
     check_disks(&agent, &mut findings).await?;
-    let Answer::Groups(group_rows) = query(rows, &Query::Groups).context("read the groups")? else {
-        anyhow::bail!("the rows do not tell the placement groups");
+    let Answer::Groups(group_rows) =
+        query(rows, &Query::Groups).context("cannot read the placement groups")?
+    else {
+        anyhow::bail!("unexpected result of the placement group query");
     };
     let groups = agent.groups(group_rows);
     check_extents(rows, &groups, &mut findings).await?;
-    agent.close().await.context("close the disks")?;
+    agent.close().await.context("cannot close the disks")?;
     Ok(findings)
 }
 
@@ -115,8 +117,8 @@ async fn open_disks(
     tuning: &Tuning,
     findings: &mut Findings,
 ) -> anyhow::Result<NodeAgent> {
-    let Answer::Disks(disks) = query(rows, &Query::Disks).context("read the disks")? else {
-        anyhow::bail!("the rows do not tell the disks");
+    let Answer::Disks(disks) = query(rows, &Query::Disks).context("cannot read the disk list")? else {
+        anyhow::bail!("unexpected result of the disk query");
     };
     let retired = |uuid: &[u8; 16]| disks.iter().any(|row| row.retired && row.disk == *uuid);
     let in_use = |record: &DiskRecord| !retired(record.uuid.as_bytes());
@@ -126,16 +128,16 @@ async fn open_disks(
         in_use,
         |_| true,
         |record, why| {
-            findings.problems.push(format!("disk {} is away: {why}", record.uuid));
+            findings.problems.push(format!("disk {} is unavailable: {why}", record.uuid));
         },
     )
     .await
 }
 
 fn volumes(rows: &dyn Rows) -> anyhow::Result<Vec<VolumeId>> {
-    match query(rows, &Query::Volumes).context("read the volumes")? {
+    match query(rows, &Query::Volumes).context("cannot read the volumes")? {
         Answer::Volumes(volumes) => Ok(volumes.into_iter().map(|volume| volume.id).collect()),
-        _ => anyhow::bail!("the rows do not tell the volumes"),
+        _ => anyhow::bail!("unexpected result of the volume query"),
     }
 }
 
@@ -143,8 +145,8 @@ fn check_rows(rows: &dyn Rows, findings: &mut Findings) -> anyhow::Result<()> {
     // 0 are the rows of the cluster itself.
     for volume in std::iter::once(VolumeId(0)).chain(volumes(rows)?) {
         let mut progress = Progress::new("rows");
-        let problems =
-            namespace::check(rows, volume, &mut |done| progress.at(done, done)).context("check the rows")?;
+        let problems = namespace::check(rows, volume, &mut |done| progress.at(done, done))
+            .context("cannot check the metadata rows")?;
         findings.problems.extend(problems.iter().map(|problem| format!("volume {volume}: {problem}")));
     }
     findings.volumes = volumes(rows)?.len() as u64;
@@ -155,19 +157,20 @@ async fn check_disks(agent: &NodeAgent, findings: &mut Findings) -> anyhow::Resu
     for disk in agent.disks() {
         let mut progress = Progress::new("fragments");
         let report = disk.store().verify(|done| progress.at(done.fragments, done.fragments_total)).await;
-        let report = report.with_context(|| format!("read {}", disk.path().display()))?;
+        let report = report.with_context(|| format!("cannot read {}", disk.path().display()))?;
         let at = disk.path().display();
         let damaged = report.damaged.iter().map(|(id, why)| format!("{at}: fragment {id}: {why}"));
         findings.problems.extend(damaged);
         let taken = report
             .not_allocated
             .iter()
-            .map(|id| format!("{at}: fragment {id} lies in blocks that count as free"));
+            .map(|id| format!("{at}: fragment {id} occupies blocks that are marked free"));
         findings.problems.extend(taken);
         if report.blocks_leaked > 0 {
-            findings
-                .problems
-                .push(format!("{at}: {} blocks are in use by no fragment", report.blocks_leaked));
+            findings.problems.push(format!(
+                "{at}: {} blocks are allocated but belong to no fragment",
+                report.blocks_leaked
+            ));
         }
         findings.fragments += report.fragments;
         findings.bytes += report.bytes;
@@ -187,7 +190,7 @@ async fn check_extents(rows: &dyn Rows, groups: &[Group], findings: &mut Finding
             }
             true
         })
-        .context("read the extents")?;
+        .context("cannot read the extents")?;
         for (done, row) in live.iter().enumerate() {
             progress.at(done as u64, live.len() as u64);
             let problems = placement::verify::extent(groups, row).await;
@@ -209,20 +212,23 @@ async fn check_extents(rows: &dyn Rows, groups: &[Group], findings: &mut Finding
         let damaged = damage::files(rows, volume, &lost)?;
         findings.damaged_files.extend(damaged.iter().map(ToString::to_string));
     }
-    let lacks = |(disk, count): (&DiskId, &u64)| format!("disk {disk} lacks the copies of {count} extents");
+    let lacks =
+        |(disk, count): (&DiskId, &u64)| format!("disk {disk} is missing its copies of {count} extents");
     findings.problems.extend(lacking.iter().map(lacks));
-    let away = |(disk, count): (&DiskId, &u64)| format!("disk {disk} is away with copies of {count} extents");
+    let away = |(disk, count): (&DiskId, &u64)| {
+        format!("disk {disk} is unavailable and holds copies of {count} extents")
+    };
     findings.problems.extend(out_of_reach.iter().map(away));
     let garbage = placement::verify::garbage(groups, |ids| live_rows(rows, ids)).await;
-    let garbage = garbage.context("list the fragments")?;
+    let garbage = garbage.context("cannot list the fragments")?;
     findings.garbage_fragments = garbage.fragments;
     findings.garbage_bytes = garbage.bytes;
     Ok(())
 }
 
 fn live_rows(rows: &dyn Rows, ids: Vec<ExtentId>) -> anyhow::Result<Vec<ExtentRow>> {
-    match query(rows, &Query::ExtentRows { ids }).context("read the extents")? {
+    match query(rows, &Query::ExtentRows { ids }).context("cannot read the extents")? {
         Answer::Extents(rows) => Ok(rows),
-        _ => anyhow::bail!("the rows do not tell the extents"),
+        _ => anyhow::bail!("unexpected result of the extent query"),
     }
 }

@@ -17,10 +17,10 @@ use crate::table::Table;
 pub fn run(args: &LockArgs) -> anyhow::Result<ExitCode> {
     must_be_ours(&args.data)?;
     let text = on_this_thread()?.block_on(admin_client::ask(&admin_socket(&args.data), routes::LOCKS))?;
-    let locks: Vec<LockReport> = serde_json::from_str(&text).context("read the answer")?;
+    let locks: Vec<LockReport> = serde_json::from_str(&text).context("cannot parse the lock list")?;
     match args.what {
         LockWhat::List { json: true } => {
-            print_line(serde_json::to_string(&locks).context("print the locks")?)?;
+            print_line(serde_json::to_string(&locks).context("cannot encode the lock list")?)?;
         }
         LockWhat::List { json: false } => print(for_people(&locks))?,
     }
@@ -32,7 +32,7 @@ fn for_people(locks: &[LockReport]) -> String {
     for lock in locks {
         table.row([
             lock.volume.clone(),
-            lock.file.clone().unwrap_or_else(|| format!("(removed, inode {})", lock.ino)),
+            lock.file.clone().unwrap_or_else(|| format!("(deleted, inode {})", lock.ino)),
             lock.kind.clone(),
             if lock.exclusive { "exclusive" } else { "shared" }.to_string(),
             if lock.waits { "waits" } else { "held" }.to_string(),

@@ -40,7 +40,7 @@ pub fn run(what: &OperatorWhat) -> anyhow::Result<ExitCode> {
 
 fn namespace() -> anyhow::Result<String> {
     std::env::var("POD_NAMESPACE")
-        .context("POD_NAMESPACE is not set: run this by `kubectl exec` in the operator's pod")
+        .context("POD_NAMESPACE is not set; run this command in the operator's pod with `kubectl exec`")
 }
 
 /// A driver whose engine is the API server.
@@ -56,14 +56,18 @@ fn erase(cluster: Uuid, dir: &Path) -> anyhow::Result<()> {
         let path = dir.join(&name);
         match inspect(&path)? {
             Found::Ours(identity) if identity.cluster != cluster => {
-                print_line(format_args!("{} stays: it is of cluster {}", path.display(), identity.cluster))?;
+                print_line(format_args!(
+                    "kept {}: it belongs to cluster {}",
+                    path.display(),
+                    identity.cluster
+                ))?;
                 continue;
             }
             Found::Ours(_) => remove(&path)?,
             Found::Blank => {}
         }
         remove(&dir.join("certs").join(&name))?;
-        print_line(format_args!("{} is erased", path.display()))?;
+        print_line(format_args!("erased {}", path.display()))?;
     }
     Ok(())
 }
@@ -71,8 +75,8 @@ fn erase(cluster: Uuid, dir: &Path) -> anyhow::Result<()> {
 /// The directories of processes in `dir`, those of replicas of the metadata that were replaced among them.
 fn directories(dir: &Path) -> anyhow::Result<Vec<String>> {
     let mut names = OF_CLUSTER.map(str::to_owned).to_vec();
-    for entry in std::fs::read_dir(dir).with_context(|| format!("read {}", dir.display()))? {
-        let name = entry.with_context(|| format!("read {}", dir.display()))?.file_name();
+    for entry in std::fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
+        let name = entry.with_context(|| format!("cannot read {}", dir.display()))?.file_name();
         names.extend(name.into_string().ok().filter(|name| name.starts_with("metadata-")));
     }
     Ok(names)
@@ -82,7 +86,7 @@ fn directories(dir: &Path) -> anyhow::Result<Vec<String>> {
 fn remove(path: &Path) -> anyhow::Result<()> {
     match std::fs::remove_dir_all(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("remove {}", path.display()))
+            Err(error).with_context(|| format!("cannot remove {}", path.display()))
         }
         _ => Ok(()),
     }

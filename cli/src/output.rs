@@ -9,7 +9,7 @@ use anyhow::Context;
 
 /// Prints `text` as it is. A reader that has gone away, as `head` does, has read enough: that is no failure.
 pub fn print(text: impl Display) -> anyhow::Result<()> {
-    write(|out| write!(out, "{text}").context("write to standard output"))
+    write(|out| write!(out, "{text}").context("cannot write to standard output"))
 }
 
 /// [`print`] with the end of a line.
@@ -20,7 +20,7 @@ pub fn print_line(text: impl Display) -> anyhow::Result<()> {
 /// Has `write` write an answer that is too long to be held; it is cut short when its reader goes away.
 pub fn write(write: impl FnOnce(&mut BufWriter<StdoutLock<'_>>) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let mut out = BufWriter::new(io::stdout().lock());
-    let done = write(&mut out).and_then(|()| out.flush().context("write to standard output"));
+    let done = write(&mut out).and_then(|()| out.flush().context("cannot write to standard output"));
     match done {
         Err(error) if with_a_closed_pipe(&error) => Ok(()),
         done => done,

@@ -18,7 +18,7 @@ impl Progress {
     pub fn new(what: &'static str) -> Progress {
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
         let style = ProgressStyle::with_template("{msg} {wide_bar} {human_pos}/{human_len} {eta}");
-        bar.set_style(style.expect("the template is ours and valid"));
+        bar.set_style(style.expect("the template is valid"));
         bar.set_message(what);
         Progress { bar, start: Instant::now(), shown: false, may_show: std::io::stderr().is_terminal() }
     }

@@ -56,7 +56,7 @@ pub fn run(args: &QuotaArgs) -> anyhow::Result<ExitCode> {
                 bail!("{} has no quota", place.name);
             }
             if *json {
-                print_line(serde_json::to_string(&found[0]).context("print the quota")?)?;
+                print_line(serde_json::to_string(&found[0]).context("cannot encode the quota")?)?;
             } else {
                 print(for_people(found))?;
             }
@@ -65,7 +65,7 @@ pub fn run(args: &QuotaArgs) -> anyhow::Result<ExitCode> {
             let place = find(&runtime, data, dir.as_deref())?;
             let page = runtime.block_on(send(&place, What::List))?;
             if *json {
-                print_line(serde_json::to_string(&page.quotas).context("print the quotas")?)?;
+                print_line(serde_json::to_string(&page.quotas).context("cannot encode the quota list")?)?;
             } else {
                 print(for_people(&page.quotas))?;
             }
@@ -113,9 +113,9 @@ fn for_people(quotas: &[QuotaReport]) -> String {
 
 async fn send(place: &Target, what: What) -> anyhow::Result<Page> {
     let request = QuotaRequest { volume: place.volume.clone(), what };
-    let body = serde_json::to_string(&request).context("write the order")?;
+    let body = serde_json::to_string(&request).context("cannot encode the request")?;
     let answer = admin_client::post(&place.socket, routes::QUOTA, body).await?;
-    serde_json::from_str(&answer).context("read the answer")
+    serde_json::from_str(&answer).context("cannot parse the response")
 }
 
 /// Changes a quota, and waits until everything is counted.
@@ -128,9 +128,9 @@ async fn change(place: &Target, wanted: What) -> anyhow::Result<Page> {
             // Another quota is being counted: one at a time.
             Some("EBUSY") => wait(place, &mut progress).await?,
             Some("ENODATA") => bail!("{} has no quota", place.name),
-            Some("ENOTDIR") => bail!("{} is not a directory; a quota is for a directory", place.name),
+            Some("ENOTDIR") => bail!("{} is not a directory; quotas apply only to directories", place.name),
             Some("ESTALE" | "ENOENT") => bail!("{} was removed", place.name),
-            Some(errno) => bail!("the quota of {} was not changed: {errno}", place.name),
+            Some(errno) => bail!("cannot change the quota of {}: {errno}", place.name),
         };
     }
     wait(place, &mut progress).await
@@ -159,9 +159,9 @@ fn find(runtime: &Runtime, data: Option<&Path>, dir: Option<&Path>) -> anyhow::R
         None => ("the volume".to_string(), None),
         Some(dir) => {
             let name = dir.display().to_string();
-            let found = std::fs::metadata(dir).with_context(|| format!("look at {name}"))?;
+            let found = std::fs::metadata(dir).with_context(|| format!("cannot access {name}"))?;
             if !found.is_dir() {
-                bail!("{name} is not a directory; a quota is for a directory");
+                bail!("{name} is not a directory; quotas apply only to directories");
             }
             (name, Some((found.dev(), found.ino())))
         }
@@ -171,7 +171,7 @@ fn find(runtime: &Runtime, data: Option<&Path>, dir: Option<&Path>) -> anyhow::R
             must_be_ours(data)?;
             vec![admin_socket(data)]
         }
-        None => running().context("look for a running `holdfast up`")?,
+        None => running().context("cannot search for a running `holdfast up`")?,
     };
     let mut answered = Vec::new();
     let mut failed = None;
@@ -185,7 +185,7 @@ fn find(runtime: &Runtime, data: Option<&Path>, dir: Option<&Path>) -> anyhow::R
     if let (Some(data), Some((_, error)), true) = (data, failed, answered.is_empty()) {
         let data = data.display();
         return Err(error.context(format!(
-            "no `holdfast up` answers on {data}; start it with `holdfast up --data {data}`"
+            "no `holdfast up` is responding on {data}; start it with `holdfast up --data {data}`"
         )));
     }
     let Some((dev, ino)) = wanted else {
@@ -194,10 +194,12 @@ fn find(runtime: &Runtime, data: Option<&Path>, dir: Option<&Path>) -> anyhow::R
         });
         return match (all.next(), all.next()) {
             (Some((socket, volume)), None) => Ok(Target { socket, volume, dir: ROOT, name }),
-            (None, _) => bail!("no `holdfast up` of yours runs here; name its data directory with --data"),
-            _ if data.is_some() => bail!("more than one volume is mounted; name the mount point of one"),
+            (None, _) => bail!(
+                "no running `holdfast up` is accessible to this user; specify its data directory with --data"
+            ),
+            _ if data.is_some() => bail!("more than one volume is mounted; specify a mount point"),
             _ => bail!(
-                "more than one volume is mounted; name the mount point of one, or a data directory with --data"
+                "more than one volume is mounted; specify a mount point, or a data directory with --data"
             ),
         };
     };
@@ -208,8 +210,8 @@ fn find(runtime: &Runtime, data: Option<&Path>, dir: Option<&Path>) -> anyhow::R
         }
     }
     match data {
-        Some(_) => bail!("{name} is not in a mount of that `holdfast up`"),
-        None => bail!("{name} is not in a Holdfast mount whose `holdfast up` you may ask"),
+        Some(_) => bail!("{name} is not in a mount served by that `holdfast up`"),
+        None => bail!("{name} is not in a Holdfast mount whose `holdfast up` is accessible to this user"),
     }
 }
 

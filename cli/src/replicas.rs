@@ -14,11 +14,13 @@ use crate::status::{ask, replica_table};
 /// Shows the replicas, as the one in `data` knows them.
 pub fn list(data: &Path, json: bool) -> anyhow::Result<ExitCode> {
     let report = on_this_thread()?.block_on(ask(data))?;
-    let metadata = report
-        .metadata
-        .context("this process has no metadata; ask with the --data of `holdfast metadata serve`")?;
+    let metadata = report.metadata.context(
+        "this process does not store metadata; use the --data directory of `holdfast metadata serve`",
+    )?;
     match json {
-        true => print_line(serde_json::to_string(&metadata.replicas).context("print the replicas")?)?,
+        true => {
+            print_line(serde_json::to_string(&metadata.replicas).context("cannot encode the replica list")?)?
+        }
         false => print(replica_table(&metadata.replicas))?,
     }
     Ok(ExitCode::SUCCESS)
@@ -27,19 +29,25 @@ pub fn list(data: &Path, json: bool) -> anyhow::Result<ExitCode> {
 /// Takes replicas out of their group.
 pub fn remove(data: &Path, replicas: &[String]) -> anyhow::Result<ExitCode> {
     on_this_thread()?.block_on(leave(&admin_socket(data), replicas))?;
-    print_line(format_args!("{}: taken out; stop them, and remove their directories", replicas.join(", ")))?;
+    print_line(format_args!(
+        "{}: removed from the group; stop the removed replicas and delete their data directories",
+        replicas.join(", ")
+    ))?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Makes the replica in a stopped data directory the only one.
 pub fn recover(data: &Path) -> anyhow::Result<ExitCode> {
     let dir = DataDir::open_whole(data)?;
-    let last = metadata::recover(dir.path()).context("make this replica the only one")?;
+    let last = metadata::recover(dir.path()).context("cannot recover the metadata from this replica")?;
     print_line(format_args!(
-        "{} is the only replica now, with all up to entry {} of the log",
+        "{} is now the only replica, with the log up to entry {}",
         data.display(),
         last.index
     ))?;
-    print_line("start it as before; remove the directories of the others, and start them too: they join it")?;
+    print_line(
+        "start it as before; then delete the data directories of the other replicas and start them, so \
+         that they rejoin",
+    )?;
     Ok(ExitCode::SUCCESS)
 }

@@ -41,17 +41,19 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let (of, into) = (Uuid::from_bytes(head.cluster), dir.identity().cluster);
     ensure!(
         of == into,
-        "{} is a backup of the cluster {of}, and {} carries the cluster {into}; take a backup of that one",
+        "{} is a backup of cluster {of}, but {} belongs to cluster {into}; use a backup of that cluster",
         args.file.display(),
         args.data.display()
     );
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let damaged = runtime.context("start a runtime")?.block_on(restore(&dir, &args.file, head, &tuning))?;
+    let damaged =
+        runtime.context("cannot start a runtime")?.block_on(restore(&dir, &args.file, head, &tuning))?;
     write(|out| {
-        writeln!(out, "restored {} rows up to entry {} of the log", totals.rows, head.position.index)?;
+        writeln!(out, "restored {} rows up to log entry {}", totals.rows, head.position.index)?;
         writeln!(
             out,
-            "what was written since the backup stays on the disks for {} hours, in case another backup is the right one",
+            "data written since the backup stays on the disks for {} hours, in case you need to restore \
+             another backup",
             KEEP.as_secs() / 3600
         )?;
         for file in &damaged {
@@ -64,9 +66,9 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
 
 fn summary(damaged: usize) -> String {
     match damaged {
-        0 => "every file has its data".to_string(),
-        1 => "1 file lacks data that was freed since the backup".to_string(),
-        files => format!("{files} files lack data that was freed since the backup"),
+        0 => "no file is missing data".to_string(),
+        1 => "1 file is missing data that was freed since the backup".to_string(),
+        files => format!("{files} files are missing data that was freed since the backup"),
     }
 }
 
@@ -78,7 +80,7 @@ async fn restore(dir: &DataDir, file: &Path, head: Head, tuning: &Tuning) -> any
         |_| true,
         OpenError::is_broken,
         |record, error| {
-            tracing::warn!(error, disk = %record.uuid, "a disk is away: what is only on it is not looked at");
+            tracing::warn!(error, disk = %record.uuid, "a disk is unavailable; data stored only on that disk is not checked");
         },
     )
     .await?;
@@ -88,29 +90,33 @@ async fn restore(dir: &DataDir, file: &Path, head: Head, tuning: &Tuning) -> any
     options.reclaim = false;
     let (data, backup) = (dir.path().to_path_buf(), file.to_path_buf());
     let made = tokio::task::spawn_blocking(move || -> anyhow::Result<(Restored, Service)> {
-        let read = File::open(&backup).with_context(|| format!("read {}", backup.display()))?;
-        let all = read.metadata().with_context(|| format!("read {}", backup.display()))?.len();
+        let read = File::open(&backup).with_context(|| format!("cannot read {}", backup.display()))?;
+        let all = read.metadata().with_context(|| format!("cannot read {}", backup.display()))?.len();
         let reader = Reader::open(BufReader::with_capacity(1 << 20, read));
         let reader = reader.with_context(|| backup.display().to_string())?;
         // It was verified, but it may have been replaced since.
-        ensure!(*reader.head() == head, "{} has changed meanwhile; begin again", backup.display());
+        ensure!(
+            *reader.head() == head,
+            "{} changed during the restore; run the restore again",
+            backup.display()
+        );
         let mut progress = Progress::new("bytes restored");
         let restored = Restored::build(&data, &options, reader, &mut |done| progress.at(done, all));
-        let restored = restored.context("restore the backup")?;
-        let service = Service::open(restored.path(), options).context("open the restored metadata")?;
+        let restored = restored.context("cannot restore the backup")?;
+        let service = Service::open(restored.path(), options).context("cannot open the restored metadata")?;
         Ok((restored, service))
     });
-    let (restored, service) = made.await.context("restore the backup")??;
+    let (restored, service) = made.await.context("cannot restore the backup")??;
     pass_over(&service, seen, clock.now()).await?;
     let stopped = service.close().await;
-    ensure!(stopped.closed, "the restored metadata had to be given up: {stopped}");
+    ensure!(stopped.closed, "the restored metadata service failed: {stopped}");
     drop(service);
-    let offline = Offline::open(restored.path()).context("read the restored metadata")?;
+    let offline = Offline::open(restored.path()).context("cannot read the restored metadata")?;
     let damaged = compare(&offline, &agent)?;
     drop(offline);
-    agent.close().await.context("close the disks")?;
+    agent.close().await.context("cannot close the disks")?;
     if let Some(replaced) = restored.install()? {
-        print_line(format_args!("the metadata that were there are kept in {}", replaced.display()))?;
+        print_line(format_args!("the previous metadata is kept in {}", replaced.display()))?;
     }
     Ok(damaged)
 }
@@ -139,29 +145,29 @@ fn survey(agent: &NodeAgent) -> Seen {
 /// Has the restored metadata go on above what was seen.
 async fn pass_over(service: &Service, seen: Seen, now: Nanos) -> anyhow::Result<()> {
     let Seen { sessions, epoch } = seen;
-    let cannot = "ask for the time of the last change";
+    let cannot = "cannot read the time of the last change";
     // The metadata's time never runs back: it is ahead of this machine's if that, or the one of the backup, was set.
     let now = match service.read(Query::Time).await.context(cannot)? {
         Answer::Time(last) => now.max(last),
-        other => bail!("{cannot}: the metadata service answered {other:?}"),
+        other => bail!("{cannot}: unexpected response from the metadata service: {other:?}"),
     };
     let keep_until = Nanos(now.0.saturating_add(KEEP.as_nanos() as i64));
     let command = Command::Restored { epoch, sessions: sessions.into_iter().collect(), keep_until };
-    let passed = "pass over what was given out since the backup";
+    let passed = "cannot skip the session IDs and epochs used since the backup";
     match service.call(Envelope { slot: None, command }).await.context(passed)? {
         Reply::Done => {}
-        other => bail!("{passed}: the metadata service answered {other:?}"),
+        other => bail!("{passed}: unexpected response from the metadata service: {other:?}"),
     }
     // What had been deleted before the backup may have gone from the disks since: it goes from the rows too, or it
     // would count as lost.
-    let cleared = "clear what was deleted before the backup";
+    let cleared = "cannot reclaim files deleted before the backup";
     for volume in service.volumes().context(cleared)? {
         loop {
             let command = Command::Reclaim { volume: volume.id, steps: 1000 };
             match service.call(Envelope { slot: None, command }).await.context(cleared)? {
                 Reply::Left(0) => break,
                 Reply::Left(_) => {}
-                other => bail!("{cleared}: the metadata service answered {other:?}"),
+                other => bail!("{cleared}: unexpected response from the metadata service: {other:?}"),
             }
         }
     }
@@ -170,15 +176,16 @@ async fn pass_over(service: &Service, seen: Seen, now: Nanos) -> anyhow::Result<
 
 /// The files of which the disks have lost bytes.
 fn compare(rows: &dyn Rows, agent: &NodeAgent) -> anyhow::Result<Vec<Damaged>> {
-    let Answer::Groups(groups) = query(rows, &Query::Groups).context("read the groups")? else {
-        bail!("the rows do not tell the placement groups");
+    let Answer::Groups(groups) = query(rows, &Query::Groups).context("cannot read the placement groups")?
+    else {
+        bail!("unexpected result of the placement group query");
     };
     let groups = agent.groups(groups);
-    let Answer::Volumes(volumes) = query(rows, &Query::Volumes).context("read the volumes")? else {
-        bail!("the rows do not tell the volumes");
+    let Answer::Volumes(volumes) = query(rows, &Query::Volumes).context("cannot read the volumes")? else {
+        bail!("unexpected result of the volume query");
     };
     let mut damaged = Vec::new();
-    let mut progress = Progress::new("extents compared");
+    let mut progress = Progress::new("extents checked");
     let mut done = 0;
     for volume in volumes {
         let mut lost: BTreeSet<ExtentId> = BTreeSet::new();
@@ -190,7 +197,7 @@ fn compare(rows: &dyn Rows, agent: &NodeAgent) -> anyhow::Result<Vec<Damaged>> {
             progress.at(done, done);
             true
         })
-        .context("read the extents")?;
+        .context("cannot read the extents")?;
         damaged.extend(damage::files(rows, volume.id, &lost)?);
     }
     Ok(damaged)

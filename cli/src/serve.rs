@@ -77,7 +77,8 @@ fn enroll_options(args: EnrollArgs) -> Option<EnrollOptions> {
 fn must_have_no_metadata(data: &Path) -> anyhow::Result<()> {
     ensure!(
         !metadata::Service::exists(data),
-        "{} holds metadata, which `holdfast metadata serve` takes; give --data another directory, and each disk with --disk (`up` keeps its own in {})",
+        "{} contains metadata, so it is for `holdfast metadata serve`; give the agent another --data \
+         directory and pass each disk with --disk (the default disk of `up` is {})",
         data.display(),
         data.join("disks/disk-0").display()
     );

@@ -22,23 +22,24 @@ pub fn run(what: &SessionWhat) -> anyhow::Result<ExitCode> {
     };
     must_be_ours(data)?;
     let socket = admin_socket(data);
-    let text = runtime.block_on(admin_client::ask(&socket, SESSIONS)).context("ask for the sessions")?;
-    let sessions: Vec<SessionReport> = serde_json::from_str(&text).context("read the sessions")?;
+    let text = runtime.block_on(admin_client::ask(&socket, SESSIONS)).context("cannot list the sessions")?;
+    let sessions: Vec<SessionReport> =
+        serde_json::from_str(&text).context("cannot parse the session list")?;
     match what {
         // As it came: a newer process may tell more than is known here.
         SessionWhat::List { json: true, .. } => print_line(text)?,
         SessionWhat::List { .. } => print(table(&sessions))?,
         SessionWhat::Evict { id, yes, .. } => {
             let Some(session) = sessions.iter().find(|session| session.id == *id) else {
-                bail!("there is no session {id}; `holdfast session list` shows those that are open");
+                bail!("session {id} not found; `holdfast session list` shows the open sessions");
             };
             if !yes && !is_confirmed(session)? {
-                bail!("nothing was done");
+                bail!("canceled; the session was not evicted");
             }
             let page = format!("{EVICT}{id}");
             runtime.block_on(admin_client::post(&socket, &page, String::new()))?;
             print_line(format_args!(
-                "{id}: ended; restart the `up` of {} to mount the volume there again",
+                "{id}: evicted; restart `holdfast up` on {} to mount the volume there again",
                 session.node
             ))?;
         }
@@ -47,7 +48,7 @@ pub fn run(what: &SessionWhat) -> anyhow::Result<ExitCode> {
 }
 
 fn table(sessions: &[SessionReport]) -> Table {
-    let mut table = Table::new(&["SESSION", "VOLUME", "NODE", "SHARED", "LAST HEARD"]);
+    let mut table = Table::new(&["SESSION", "VOLUME", "NODE", "SHARED", "LAST SEEN"]);
     for session in sessions {
         table.row([
             session.id.clone(),
@@ -63,14 +64,16 @@ fn table(sessions: &[SessionReport]) -> Table {
 /// Asks on the terminal. Without one there must be `--yes`.
 fn is_confirmed(session: &SessionReport) -> anyhow::Result<bool> {
     if !stdin().is_terminal() {
-        bail!("no terminal to ask on; add --yes to end session {} all the same", session.id);
+        bail!("cannot ask for confirmation without a terminal; add --yes to evict session {}", session.id);
     }
-    let heard = session.silent_seconds.map_or(String::new(), |seconds| format!(", heard {seconds} s ago"));
+    let heard =
+        session.silent_seconds.map_or(String::new(), |seconds| format!(" (last seen {seconds} s ago)"));
     let SessionReport { volume, node, .. } = session;
     print(format_args!(
-        "Take volume {volume} from {node}{heard}? Applications there get errors, and what they have not synced is lost. [y/N] "
+        "Evict {node}{heard} from volume {volume}? Applications on that node will get errors and lose \
+         unsynced writes. [y/N] "
     ))?;
     let mut line = String::new();
-    stdin().read_line(&mut line).context("read the answer")?;
+    stdin().read_line(&mut line).context("cannot read the answer")?;
     Ok(["y", "yes"].contains(&line.trim().to_lowercase().as_str()))
 }

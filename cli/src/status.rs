@@ -35,7 +35,10 @@ pub async fn ask(data: &Path) -> anyhow::Result<Report> {
 async fn ask_text(data: &Path) -> anyhow::Result<String> {
     must_be_ours(data)?;
     admin_client::ask(&admin_socket(data), routes::STATUS).await.with_context(|| {
-        format!("no `holdfast up` answers on {}; start it with `holdfast up --data {0}`", data.display())
+        format!(
+            "no `holdfast up` is responding on {}; start it with `holdfast up --data {0}`",
+            data.display()
+        )
     })
 }
 
@@ -43,7 +46,7 @@ async fn ask_text(data: &Path) -> anyhow::Result<String> {
 pub fn disk_table(disks: &[DiskReport]) -> Table {
     let has_nodes = disks.iter().any(|disk| disk.node.is_some());
     let last = if has_nodes { "NODE" } else { "PATH" };
-    let mut table = Table::new(&["DISK", "STATE", "DATA", "FREE", "OUT OF USE", "FRAGMENTS", last]);
+    let mut table = Table::new(&["DISK", "STATE", "DATA", "FREE", "WITHHELD", "FRAGMENTS", last]);
     for disk in disks {
         table.row([
             disk.uuid.to_string(),
@@ -87,7 +90,7 @@ fn ago(seconds: u64) -> String {
 
 fn for_people(report: &Report) -> String {
     let mut text = format!(
-        "holdfast {} (process {}), {} for {} s, start number {}\n",
+        "holdfast {} (process {}), {}, up for {} s, start number {}\n",
         report.version, report.pid, report.state, report.uptime_seconds, report.starts
     );
     if let Some(why) = &report.why {
@@ -95,10 +98,11 @@ fn for_people(report: &Report) -> String {
     }
     if !report.held {
         text.push_str(
-            "the process that keeps the mounts is gone: start the same `holdfast up` again, or they die with this one\n",
+            "the holder process is not running, so the mounts would not survive an engine failure; run \
+             the same `holdfast up` command again\n",
         );
     }
-    let mut mounts = Table::new(&["VOLUME", "MOUNT", "SIZE", "USED", "INODES", "NOT YET ON DISK"]);
+    let mut mounts = Table::new(&["VOLUME", "MOUNT", "SIZE", "USED", "INODES", "UNFLUSHED"]);
     for mount in &report.mounts {
         mounts.row([
             mount.volume.clone(),
@@ -111,7 +115,7 @@ fn for_people(report: &Report) -> String {
     }
     let DataReport { copies, copies_now, groups, slots_filling, bad_copies, repaired, .. } = &report.data;
     let mut data =
-        Table::new(&["DATA", "NOW AT LEAST", "GROUPS", "FILLING", "COPIED", "BAD COPIES", "REPLACED"]);
+        Table::new(&["DATA", "MIN COPIES", "GROUPS", "FILLING", "COPIED", "BAD COPIES", "REPLACED"]);
     data.row([
         copies_text(*copies),
         copies_now.to_string(),
@@ -130,8 +134,7 @@ fn for_people(report: &Report) -> String {
     ]);
     let disks = disk_table(&report.disks);
     let scrub = report.scrub.clone().unwrap_or_default();
-    let mut space =
-        Table::new(&["COMPACTED", "WAITS FOR RECLAIM", "SCRUB PASSES", "THIS PASS", "BAD IN PASS"]);
+    let mut space = Table::new(&["COMPACTED", "PENDING RECLAIM", "SCRUB PASSES", "THIS PASS", "BAD IN PASS"]);
     let sum = |of: fn(&MountReport) -> u64| ByteSize(report.mounts.iter().map(of).sum()).to_string();
     space.row([
         sum(|mount| mount.compacted_bytes),

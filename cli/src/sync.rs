@@ -13,12 +13,12 @@ const ENOTTY: i32 = 25;
 /// Returns when everything is durable that was written to the mount before.
 pub fn run(args: &SyncArgs) -> anyhow::Result<ExitCode> {
     let name = args.dir.display();
-    let dir = File::open(&args.dir).with_context(|| format!("open {name}"))?;
+    let dir = File::open(&args.dir).with_context(|| format!("cannot open {name}"))?;
     client::sync(&dir).map_err(|error| match error.raw_os_error() {
         Some(ENOTTY) => {
-            anyhow::anyhow!("{name} is in no Holdfast mount; for other filesystems there is sync(1)")
+            anyhow::anyhow!("{name} is not in a Holdfast mount; use sync(1) for other filesystems")
         }
-        _ => anyhow::Error::new(error).context(format!("some of {name} could not be stored")),
+        _ => anyhow::Error::new(error).context(format!("cannot flush all data of {name}")),
     })?;
     Ok(ExitCode::SUCCESS)
 }

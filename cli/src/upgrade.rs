@@ -20,28 +20,31 @@ pub fn run(what: &ClientWhat) -> anyhow::Result<ExitCode> {
     let client = HolderClient::connect(&reachable(holder_socket(data)), Role::Standby);
     let mut client = client.with_context(|| {
         format!(
-            "no `holdfast up` keeps the mounts of {}; start it with `holdfast up --data {0}`",
+            "no `holdfast up` is holding the mounts of {}; start it with `holdfast up --data {0}`",
             data.display()
         )
     })?;
     match client.replace(&program) {
         Ok(()) => {}
-        Err(HolderClientError::Refused(why)) => bail!("{} does not take over: {why}", program.display()),
-        Err(error) => return Err(error).context("ask the holder"),
+        Err(HolderClientError::Refused(why)) => bail!("cannot upgrade to {}: {why}", program.display()),
+        Err(error) => return Err(error).context("cannot request the upgrade from the holder"),
     }
     let took = began.elapsed().as_secs_f64();
-    print_line(format_args!("upgraded: {} serves (after {took:.2} s)", program.display()))?;
+    print_line(format_args!("upgraded: {} is serving (took {took:.2} s)", program.display()))?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// The program's path from the root on: the holder may have another working directory.
 fn find(binary: Option<&Path>) -> anyhow::Result<PathBuf> {
     let path = match binary {
-        Some(path) => std::path::absolute(path).context("find the program")?,
-        None => std::env::current_exe().context("find this program")?,
+        Some(path) => std::path::absolute(path).context("cannot resolve the path of --binary")?,
+        None => std::env::current_exe().context("cannot locate the holdfast binary")?,
     };
     if !path.is_file() {
-        bail!("there is no program {}; give --binary the path of a `holdfast`", path.display());
+        bail!(
+            "{} does not exist or is not a file; set --binary to the path of a `holdfast` binary",
+            path.display()
+        );
     }
     Ok(path)
 }

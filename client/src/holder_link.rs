@@ -79,8 +79,9 @@ struct State {
 impl Link {
     /// To the holder that started this process. In the place of an engine that serves it waits until that is dead.
     pub fn to_holder(socket: &Path, is_driven: bool) -> anyhow::Result<Arc<Link>> {
-        let mut client = HolderClient::inherited().context("greet the holder (`holdfast up` starts this)")?;
-        let kept = client.take().context("fetch what is kept")?;
+        let mut client = HolderClient::inherited()
+            .context("cannot connect to the holder (this command is started by `holdfast up`)")?;
+        let kept = client.take().context("cannot get the file descriptors from the holder")?;
         let was_used = kept.mounts().any(|mount| kept.find(mount.number, Name::of_arena()).is_some());
         let state = State { client: Some(client), kept, is_final: !was_used, was_used, has_stored: false };
         let state = Mutex::new(state);
@@ -111,12 +112,12 @@ impl Link {
         let device = self.item(number, holder::Name::device());
         let mount = self.state().kept.mounts().find(|mount| mount.number == number).cloned();
         let (Some(device), Some(StoredMount { place, agreed, .. })) = (device, mount) else {
-            bail!("the holder keeps no mount {number}")
+            bail!("the holder has no mount {number}")
         };
         let requests = match self.item(number, holder::Name::requests()) {
             // Of one that was served without that, what its engine had read comes again only by the kernel.
             None if must_be || !agreed.resends() || !was_served && !agreed.resends_soundly() => {
-                Some(self.keep_requests(number).context("keep requests")?)
+                Some(self.keep_requests(number).context("cannot set up the memory for in-flight requests")?)
             }
             kept => kept,
         };
@@ -189,7 +190,7 @@ impl Link {
         if let Some(client) = &mut state.client
             && let Err(error) = client.drop_mount(number)
         {
-            tracing::debug!(%error, number, "the holder does not let a mount go");
+            tracing::debug!(%error, number, "cannot remove a mount from the holder");
         }
         let _ = state.kept.drop_mount(number); // it is known: the holder was asked for it
     }
@@ -201,12 +202,12 @@ impl Link {
         if let Some(client) = &mut state.client
             && let Err(error) = client.ready()
         {
-            tracing::debug!(%error, "the holder does not hear that the mount is served");
+            tracing::debug!(%error, "cannot notify the holder that the mounts are being served");
         }
         drop(state);
         let link = Arc::clone(self);
         let thread = std::thread::Builder::new().name("holder".into());
-        thread.spawn(move || link.follow()).context("start a thread")?;
+        thread.spawn(move || link.follow()).context("cannot start a thread")?;
         Ok(())
     }
 
@@ -217,8 +218,11 @@ impl Link {
 
     /// It was told.
     pub fn greeted(&self) -> anyhow::Result<()> {
-        let mark = self.item(NO_MOUNT, Name::of_lock()).context("the holder keeps no lock")?;
-        self.keep(NO_MOUNT, Name::of_greeting(), mark.as_fd()).context("tell the holder")
+        let mark = self
+            .item(NO_MOUNT, Name::of_lock())
+            .context("the holder does not have the lock of the data directory")?;
+        self.keep(NO_MOUNT, Name::of_greeting(), mark.as_fd())
+            .context("cannot record the completed startup with the holder")
     }
 
     /// The metadata's log cannot be written: what was accepted cannot be stored here any more. With a holder this
@@ -228,7 +232,7 @@ impl Link {
         // Another holder may be about to come.
         while self.has_work() && began.elapsed() < HOLDER_WITHIN {
             if self.is_held() {
-                tracing::error!(%why, "the metadata's log cannot be written; applications wait for the next engine");
+                tracing::error!(%why, "cannot write the metadata log; exiting, and applications will wait for the next engine");
                 std::process::exit(1);
             }
             std::thread::sleep(LOOK);
@@ -267,7 +271,10 @@ impl Link {
             let life = self.state().client.as_ref().and_then(|client| client.life().ok());
             if let Some(life) = life {
                 while poll(&mut [PollFd::new(&life, PollFlags::empty())], None).is_err() {}
-                tracing::warn!("the holder is gone: serving on without it");
+                tracing::warn!(
+                    "the connection to the holder closed (expected during an upgrade); still serving, and \
+                     waiting for a new holder"
+                );
                 self.state().client = None;
             }
             while !self.is_held() {
@@ -276,10 +283,12 @@ impl Link {
                 let mut state = self.state();
                 match next.give(&state.kept) {
                     Ok(()) => state.client = Some(next),
-                    Err(error) => tracing::warn!(%error, "the next holder does not take what is kept"),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot hand the file descriptors to the new holder")
+                    }
                 }
             }
-            tracing::info!("another holder keeps the mount");
+            tracing::info!("connected to a new holder");
         }
     }
 
@@ -307,7 +316,7 @@ impl Link {
         if let Some(client) = state.client.take()
             && let Err(error) = client.bye(failed)
         {
-            tracing::debug!(%error, "the holder does not hear the end");
+            tracing::debug!(%error, "cannot notify the holder of the shutdown");
         }
     }
 }

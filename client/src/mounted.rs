@@ -22,18 +22,26 @@ pub struct Mounted {
 impl Mounted {
     /// The volume's figures now.
     pub async fn volume(&self, service: &dyn MetaService) -> anyhow::Result<VolumeInfo> {
-        match service.read(Query::Volume { volume: self.volume }).await.context("ask for the volume")? {
+        match service
+            .read(Query::Volume { volume: self.volume })
+            .await
+            .context("cannot look up the volume")?
+        {
             Answer::Volume(volume) => Ok(volume),
-            other => bail!("the metadata service does not know the mounted volume: {other:?}"),
+            other => bail!(
+                "cannot look up the mounted volume: unexpected response from the metadata service: {other:?}"
+            ),
         }
     }
 
     /// Stored bytes of extents that nothing names any more and that are not freed yet, of the first 10,000.
     pub async fn dead_bytes(&self, service: &dyn MetaService) -> anyhow::Result<u64> {
         let query = Query::DeadExtents { volume: self.volume, max: 10_000 };
-        match service.read(query).await.context("ask for dead extents")? {
+        match service.read(query).await.context("cannot list unreferenced extents")? {
             Answer::Extents(dead) => Ok(dead.iter().map(|row| u64::from(row.stored_len)).sum()),
-            other => bail!("the metadata service does not list dead extents: {other:?}"),
+            other => bail!(
+                "cannot list unreferenced extents: unexpected response from the metadata service: {other:?}"
+            ),
         }
     }
 }

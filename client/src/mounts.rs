@@ -155,7 +155,7 @@ impl Mounts {
             failed.sort_by_key(|(_, _, error)| !is_over(error));
             let (first, other) = (failed.pop(), closed.pop());
             if let Some((_, name, error)) = first {
-                return Err(error.context(format!("open volume {name}")));
+                return Err(error.context(format!("cannot open volume {name}")));
             }
             if let Some((_, _, error)) = other {
                 return Err(error);
@@ -166,19 +166,22 @@ impl Mounts {
         }
         for (number, name, error) in failed {
             if !is_its_own(&error) {
-                return Err(error.context(format!("open volume {name}")));
+                return Err(error.context(format!("cannot open volume {name}")));
             }
             let error = format!("{error:#}");
             tracing::error!(
                 volume = name,
                 error,
-                "this mount cannot go on and answers errors from now on; others do"
+                "cannot resume this mount, so it will return errors; other mounts are not affected"
             );
             mounts.common.link.let_go(number);
         }
         // Only now: until all that are new have an arena a death leaves nothing to go on with, and nothing may be accepted.
         for (number, name, volume, one) in opened {
-            mounts.serve(number, &name, volume, one).await.with_context(|| format!("serve volume {name}"))?;
+            mounts
+                .serve(number, &name, volume, one)
+                .await
+                .with_context(|| format!("cannot serve volume {name}"))?;
         }
         Ok(mounts)
     }
@@ -192,7 +195,7 @@ impl Mounts {
     ) -> anyhow::Result<(VolumeId, Opened)> {
         let Common { link, service, copies, is_alone, node, .. } = &self.common;
         let left = match left {
-            Some(left) => Some(left.await.context("find what was accepted")??),
+            Some(left) => Some(left.await.context("cannot recover the previous engine's buffered writes")??),
             None => None,
         };
         let volume = match left {
@@ -229,9 +232,11 @@ impl Mounts {
         };
         let node = name.unwrap_or_else(|| format!("node {node:016x}"));
         let what_to_do = match (self.common.link.is_driven(), is_shared) {
-            (true, _) => ", by pods of that node: when they have ended it is free",
-            (false, true) => ", which does not share it: stop its `up` there, or start it with --shared too",
-            (false, false) => ": stop its `up` there, or start both with --shared",
+            (true, _) => "; it becomes available when the pods that use it on that node have stopped",
+            (false, true) => {
+                ", which does not share it; stop `holdfast up` there, or restart it with --shared"
+            }
+            (false, false) => "; stop `holdfast up` there, or start both with --shared",
         };
         MountedElsewhere(format!("volume {volume} is mounted on {node}{what_to_do}"))
     }
@@ -292,8 +297,9 @@ impl Mounts {
         begun: fuse_mount::Begun,
     ) -> anyhow::Result<()> {
         let link = &self.common.link;
-        let number =
-            link.add(name, begun.place, begun.agreed, begun.device.as_fd()).context("have the mount kept")?;
+        let number = link
+            .add(name, begun.place, begun.agreed, begun.device.as_fd())
+            .context("cannot register the mount with the holder")?;
         let served = async {
             let (_, opened) = self.open(number, name, None).await?;
             self.serve(number, name, volume, opened).await
@@ -338,7 +344,7 @@ impl Mounts {
     /// Cancel safe.
     pub async fn ended(&self) -> (u32, bool) {
         let number = self.hear_ended.lock().await.recv().await;
-        let number = number.expect("this holds a sender itself");
+        let number = number.expect("self owns a sender");
         let mut ended = locked(&self.ended);
         ended.insert(number);
         let is_last = locked(&self.served).keys().all(|number| ended.contains(number));
@@ -364,23 +370,19 @@ impl Mounts {
                 break;
             }
             let error = format!("{:#}", anyhow::Error::new(error));
-            tracing::warn!(
-                volume = one.name,
-                error,
-                "its mount was taken away, and waits until all is stored"
-            );
+            tracing::warn!(volume = one.name, error, "cannot flush an unmounted volume; retrying");
             tokio::time::sleep(RETRY).await;
         }
         match one.mount.stop().await {
             Ok(()) => {
-                tracing::info!(volume = one.name, "its mount was taken away; the others go on");
+                tracing::info!(volume = one.name, "volume unmounted; other mounts are not affected");
                 self.common.link.let_go(number);
             }
             // Its applications have been told. Kept, it would be in the way of the volume's next mount here.
             Err(_) if one.mount.is_over() => {
                 tracing::error!(
                     volume = one.name,
-                    "its mount was taken away; the volume is elsewhere, and what was not stored is lost"
+                    "volume unmounted after this node lost its session; unflushed writes are lost"
                 );
                 self.common.link.let_go(number);
             }
@@ -389,7 +391,7 @@ impl Mounts {
                 tracing::error!(
                     volume = one.name,
                     error,
-                    "the next start stores what its mount has accepted"
+                    "cannot stop an unmounted volume cleanly; the next engine will flush its buffered writes"
                 );
             }
         }
@@ -407,7 +409,7 @@ impl Mounts {
                 tracing::warn!(
                     volume = one.name,
                     error,
-                    "the next engine stores what this mount has accepted"
+                    "cannot flush a mount; the next engine will flush its buffered writes"
                 );
             }
         }

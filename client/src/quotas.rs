@@ -15,7 +15,7 @@ const LISTED_MAX: u32 = 10_000;
 pub async fn handle(mounts: &Mounts, request: &QuotaRequest) -> anyhow::Result<Page> {
     let QuotaRequest { volume, what } = request;
     let one = mounts.all().into_iter().find(|one| one.name == *volume);
-    let one = one.with_context(|| format!("the volume {volume} is not mounted"))?;
+    let one = one.with_context(|| format!("volume {volume} is not mounted"))?;
     let done = match what {
         What::Set { dir, bytes, inodes } => one.mount.set_quota(Ino(*dir), *bytes, *inodes).await,
         What::Remove { dir } => one.mount.remove_quota(Ino(*dir)).await,
@@ -44,7 +44,9 @@ pub async fn handle(mounts: &Mounts, request: &QuotaRequest) -> anyhow::Result<P
 pub async fn of_directories(mounts: &Mounts, volume: VolumeId) -> anyhow::Result<Vec<QuotaReport>> {
     let quotas = match ask(mounts, Query::Quotas { volume, after: Ino(0), max: LISTED_MAX }).await? {
         Answer::Quotas(quotas) => quotas,
-        other => anyhow::bail!("the metadata service does not tell the quotas: {other:?}"),
+        other => {
+            anyhow::bail!("cannot list the quotas: unexpected response from the metadata service: {other:?}")
+        }
     };
     let mut reports = Vec::with_capacity(quotas.len());
     for quota in quotas {
@@ -57,7 +59,7 @@ pub async fn of_directories(mounts: &Mounts, volume: VolumeId) -> anyhow::Result
 }
 
 async fn ask(mounts: &Mounts, query: Query) -> anyhow::Result<Answer> {
-    mounts.service().read(query).await.context("ask the metadata service")
+    mounts.service().read(query).await.context("cannot query the metadata service")
 }
 
 fn report(quota: &QuotaInfo, path: &[u8]) -> QuotaReport {

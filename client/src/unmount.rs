@@ -21,8 +21,8 @@ const RETRY: Duration = Duration::from_millis(100);
 /// detaches the mount.
 pub async fn unmount(mount: &Mount, signals: &mut Signals, deadline: Instant) -> anyhow::Result<()> {
     let Err(busy) = mount.unmount().await else { return ended(mount, deadline).await };
-    let UnmountError::Busy { .. } = &busy else { return Err(busy).context("unmount") };
-    tracing::warn!("{busy}; waiting {} s at most for that to end", PATIENCE.as_secs());
+    let UnmountError::Busy { .. } = &busy else { return Err(busy).context("cannot unmount") };
+    tracing::warn!("{busy}; waiting up to {} s for it to be released", PATIENCE.as_secs());
     let began = Instant::now();
     while Instant::now() < deadline {
         // Dropping the sleep or the wait for a signal loses nothing: both begin anew.
@@ -34,11 +34,14 @@ pub async fn unmount(mount: &Mount, signals: &mut Signals, deadline: Instant) ->
         match mount.unmount().await {
             Ok(()) => return ended(mount, deadline).await,
             Err(UnmountError::Busy { .. }) => {}
-            Err(error) => return Err(error).context("unmount"),
+            Err(error) => return Err(error).context("cannot unmount"),
         }
     }
-    tracing::warn!("still in use: writing what was accepted, and detaching {}", mount.dir().display());
-    mount.detach().await.context("detach")
+    tracing::warn!(
+        "{} is still in use; flushing its buffered writes and detaching it",
+        mount.dir().display()
+    );
+    mount.detach().await.context("cannot detach the mount")
 }
 
 /// The last requests may still be on their way when a mount is gone from the table, and one that was detached may
@@ -49,7 +52,7 @@ async fn ended(mount: &Mount, deadline: Instant) -> anyhow::Result<()> {
         Ok(Ended::Failed(why)) => anyhow::bail!("the mount ended with an error: {why}"),
         Err(_) => {
             tracing::warn!(
-                "{} was detached and is still in use: writing what was accepted",
+                "{} was detached but is still in use; flushing its buffered writes",
                 mount.dir().display()
             );
             Ok(())

@@ -31,9 +31,10 @@ pub type MountsGuard<'a> = RwLockReadGuard<'a, Arc<Mounts>>;
 /// Serves requests on the socket in `run` until the process exits.
 pub fn serve(run: &Path, engine: Arc<impl Engine>) -> anyhow::Result<()> {
     let socket = daemon::data_dir::reachable(run.join(SOCKET));
-    let listener = volume_api::bind(&socket).with_context(|| format!("listen on {}", socket.display()))?;
+    let listener =
+        volume_api::bind(&socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
     let handler = VolumeHandler { engine, runtime: Handle::current(), busy: Busy::default() };
-    volume_api::serve(listener, Arc::new(handler)).context("start a thread")
+    volume_api::serve(listener, Arc::new(handler)).context("cannot start a thread")
 }
 
 struct VolumeHandler<E> {
@@ -54,14 +55,19 @@ impl<E: Engine> Handler for VolumeHandler<E> {
 impl<E: Engine> VolumeHandler<E> {
     async fn handle_in_turn(&self, request: Request, device: Option<OwnedFd>) -> Result<Answer, Refusal> {
         let guard = self.engine.mounts().await;
-        let guard =
-            guard.ok_or_else(|| Refusal::new(Kind::Later, "the engine stops; another one follows"))?;
+        let guard = guard.ok_or_else(|| {
+            Refusal::new(
+                Kind::Later,
+                "the engine is shutting down; try again when the next engine has started",
+            )
+        })?;
         let is_shared = matches!(request, Request::AttachShared { .. });
         match request {
             Request::Attach { volume, dir, dev, mount }
             | Request::AttachShared { volume, dir, dev, mount } => {
-                let device =
-                    device.ok_or_else(|| Refusal::new(Kind::Invalid, "no device came beside the order"))?;
+                let device = device.ok_or_else(|| {
+                    Refusal::new(Kind::Invalid, "the attach request did not include a FUSE file descriptor")
+                })?;
                 let place = MountPoint { dir, way: Way::Privileged, dev, id: mount };
                 attach(guard, VolumeId(volume), place, device, is_shared).await
             }
@@ -76,7 +82,7 @@ impl<E: Engine> VolumeHandler<E> {
                 if let Some(Answer::Volume(volume)) = &mut done {
                     volume.is_fenced = guard.of(VolumeId(volume.id)).is_some_and(|one| one.mount.is_over());
                 }
-                done.ok_or_else(|| Refusal::new(Kind::Invalid, "this engine does not know that order"))
+                done.ok_or_else(|| Refusal::new(Kind::Invalid, "this engine does not support the request"))
             }
         }
     }
@@ -120,7 +126,7 @@ async fn detach(guard: MountsGuard<'_>, volume: VolumeId) -> Result<Answer, Refu
     drop(guard);
     let Some(one) = mounts.of(volume) else { return Ok(Answer::Done) };
     if tokio::time::timeout(END_WITHIN, one.mount.ended()).await.is_err() {
-        let why = format!("the mount of volume {} is still in use; stop what uses it", one.name);
+        let why = format!("the mount of volume {} is still in use; stop the processes that use it", one.name);
         return Err(Refusal::new(Kind::InUse, why));
     }
     mounts.gone(one.number).await;

@@ -54,7 +54,7 @@ impl Backend {
 
     /// The metadata service as mounts and drivers ask it: a volume that wants copies of its own gets groups for them.
     pub async fn service_for_mounts(&self) -> anyhow::Result<Arc<dyn MetaService>> {
-        let volumes = self.service.volumes().context("list the volumes")?;
+        let volumes = self.service.volumes().context("cannot list the volumes")?;
         let (service, driver) = (self.service.clone(), self.driver.clone());
         Ok(Providing::start(service, driver, &volumes).await)
     }
@@ -64,7 +64,11 @@ impl Backend {
         self.background.stop().await;
         self.scrub.stop().await;
         let stopped = self.service.close().await;
-        if stopped.closed { Ok(()) } else { Err(anyhow!("the metadata service had stopped: {stopped}")) }
+        if stopped.closed {
+            Ok(())
+        } else {
+            Err(anyhow!("the metadata service failed before shutdown: {stopped}"))
+        }
     }
 
     /// Gives a disk up for ever. An error says why not, in a sentence.
@@ -75,7 +79,7 @@ impl Backend {
 
     /// The turn of one backup: the next one waits until it is dropped.
     pub fn take_turn(&self) -> Result<OwnedSemaphorePermit, String> {
-        let busy = "another backup is being made; wait for its end";
+        let busy = "another backup is in progress; wait for it to finish";
         Arc::clone(&self.backups).try_acquire_owned().map_err(|_| busy.to_string())
     }
 
@@ -96,7 +100,7 @@ fn send(backup: Backup, parts: BodyParts, _turn: OwnedSemaphorePermit) {
     let runtime = tokio::runtime::Handle::current();
     if let Err(error) = backup.write(&mut |part| runtime.block_on(parts.send(part))) {
         let error = anyhow::Error::new(error);
-        tracing::warn!(error = format!("{error:#}"), "a backup of the metadata broke off");
+        tracing::warn!(error = format!("{error:#}"), "a metadata backup was interrupted");
         runtime.block_on(parts.fail(std::io::Error::other(format!("{error:#}"))));
     }
 }
@@ -110,9 +114,12 @@ pub async fn make_service(
 ) -> anyhow::Result<Service> {
     let (path, options) = (dir.path().to_path_buf(), Options::tuned(tuning, clock.clone())?);
     let making = tokio::task::spawn_blocking(move || Service::create(&path, &options));
-    making.await.context("make the metadata service")?.context("make the metadata service")?;
+    making
+        .await
+        .context("cannot create the metadata service")?
+        .context("cannot create the metadata service")?;
     let opening = open_service(dir.path(), clock, tuning, on_failure, false)?;
-    let service = opening.await.context("open the metadata service")??;
+    let service = opening.await.context("cannot open the metadata service")??;
     dir.update(|identity| identity.state = SetupState::Ready)?;
     Ok(service)
 }
@@ -132,6 +139,6 @@ pub fn open_service(
     let options = Options { used, on_failure, ..Options::tuned(tuning, clock)? };
     // It reads and writes files by plain system calls.
     Ok(tokio::task::spawn_blocking(move || {
-        Service::open(&path, options).context("open the metadata service")
+        Service::open(&path, options).context("cannot open the metadata service")
     }))
 }

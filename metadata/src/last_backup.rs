@@ -33,9 +33,9 @@ pub fn write(data: &Path, head: &Head, file: &Path) -> anyhow::Result<()> {
     let note =
         Note { made: head.made.0 / 1_000_000_000, entry: head.position.index, file: file.to_path_buf() };
     let (path, new) = (data.join(NOTE), data.join(format!("{NOTE}.new")));
-    let text = serde_json::to_vec(&note).context("encode the note of the backup")?;
+    let text = serde_json::to_vec(&note).context("cannot encode the backup record")?;
     let noted = fs::write(&new, text).and_then(|()| fs::rename(&new, &path));
-    noted.with_context(|| format!("note the backup in {}", path.display()))
+    noted.with_context(|| format!("cannot record the backup in {}", path.display()))
 }
 
 /// Seconds from the backup to `now`.

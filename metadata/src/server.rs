@@ -136,8 +136,11 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     serving.abort();
     // It may never have been made.
     let _ = std::fs::remove_file(&socket);
-    let closed =
-        if stopped.closed { Ok(()) } else { Err(anyhow!("the metadata service had stopped: {stopped}")) };
+    let closed = if stopped.closed {
+        Ok(())
+    } else {
+        Err(anyhow!("the metadata service failed before shutdown: {stopped}"))
+    };
     ended.and(led).and(closed)
 }
 
@@ -165,7 +168,7 @@ impl MetadataPages {
                 return anyhow!("the metadata service has stopped: {}", self.replica.stopped().await);
             };
             let service = Arc::new(service);
-            tracing::info!("this replica leads");
+            tracing::info!("this replica is now the leader");
             match self.lead(Arc::clone(&service), gate, is_failover).await {
                 Ok(()) => {
                     greet();
@@ -173,13 +176,16 @@ impl MetadataPages {
                 }
                 Err(error) if service.is_ready() => return error,
                 Err(error) => {
-                    tracing::info!(error = format!("{error:#}"), "this replica did not lead for long")
+                    tracing::info!(
+                        error = format!("{error:#}"),
+                        "this replica lost leadership before it could serve"
+                    )
                 }
             }
             gate.set_door(None);
-            tracing::info!("this replica does not lead any more");
+            tracing::info!("this replica is no longer the leader");
             if let Err(error) = self.step_aside().await {
-                tracing::warn!(error = format!("{error:#}"), "what the leader has did not end in order");
+                tracing::warn!(error = format!("{error:#}"), "the leader's tasks did not shut down cleanly");
             }
         }
     }
@@ -205,7 +211,9 @@ impl MetadataPages {
     /// Why something cannot be done here.
     fn elsewhere(&self) -> String {
         match self.replica.standing().borrow().leader.as_deref() {
-            Some(leader) => format!("another replica leads, at {leader}: ask there"),
+            Some(leader) => {
+                format!("this replica is not the leader; run the command on the leader at {leader}")
+            }
             None => replicas::NO_LEADER.to_string(),
         }
     }
@@ -239,6 +247,8 @@ impl Pages for MetadataPages {
             let slots_stuck = backend.driver.stuck_slots() as u64;
             let data = DataReport { slots_stuck, ..about::data(&groups, copies, &counts) };
             let (state, why) = about::state(backend, &[], &data);
+            // Operators of every release look for " is not taken: " in `why` (`about_disks` in the operator's
+            // `cluster/advice.rs`). Do not reword that fragment.
             let refused = agents.iter().flat_map(|agent| {
                 agent.refused.iter().map(|why| format!("a disk of {} is not taken: {why}", agent.name))
             });
@@ -326,7 +336,9 @@ impl Pages for MetadataPages {
             let find = |meant: &String| {
                 let is_it = |one: &&Member| replicas::is_meant(one, meant);
                 let found = all.iter().find(is_it).map(|one| one.id);
-                found.ok_or_else(|| format!("there is no replica {meant}"))
+                found.ok_or_else(|| {
+                    format!("replica {meant} not found; `holdfast metadata replicas` lists the replicas")
+                })
             };
             let ids = gone.iter().map(find).collect::<Result<Vec<u64>, String>>()?;
             self.replica.leave(ids).await.map_err(|error| error.to_string())

@@ -30,7 +30,7 @@ pub async fn choose(
             Ok(()) => taken.push(device.clone()),
             Err(why) => {
                 let why = format!("{why:#}");
-                tracing::warn!(device = %device.display(), why, "a device is not taken");
+                tracing::warn!(device = %device.display(), why, "skipping a device that cannot be used");
                 refused.push(why);
             }
         }
@@ -43,10 +43,10 @@ pub async fn choose(
 /// One that is too small is left out before it is formatted, which would fail, and with it the start.
 fn large_enough(device: &Path) -> anyhow::Result<()> {
     let end = File::open(device).and_then(|mut file| file.seek(SeekFrom::End(0)));
-    let bytes = ByteSize(end.with_context(|| format!("ask for the size of {}", device.display()))?);
+    let bytes = ByteSize(end.with_context(|| format!("cannot get the size of {}", device.display()))?);
     ensure!(
         bytes >= CAPACITY_MIN,
-        "{} is too small ({bytes}); a disk has at least {CAPACITY_MIN}",
+        "{} is too small ({bytes}); a disk must be at least {CAPACITY_MIN}",
         device.display()
     );
     Ok(())

@@ -28,7 +28,7 @@ pub async fn look(plans: &[DiskPlan], tuning: &Tuning) -> anyhow::Result<()> {
         let options = crate::Options { cluster, read_only: true, device: tuning.device() };
         match NodeAgent::open(std::slice::from_ref(path), &clock, options).await {
             Ok(agent) => {
-                agent.close().await.context("close the disk")?;
+                agent.close().await.context("cannot close the disk")?;
                 bail!("{} belongs to another data directory", path.display());
             }
             Err(error) => unless_blank(path, error)?,
@@ -46,9 +46,9 @@ pub async fn check(dir: &DataDir, plans: &[DiskPlan], tuning: &Tuning) -> anyhow
             continue;
         };
         let disk = device::open_disk(path, tuning.device());
-        let disk = disk.with_context(|| format!("open the disk {}", path.display()))?;
+        let disk = disk.with_context(|| format!("cannot open the disk {}", path.display()))?;
         let found = store::describe::superblocks(&disk).await.1;
-        let found = found.with_context(|| format!("open the disk {}", path.display()))?;
+        let found = found.with_context(|| format!("cannot open the disk {}", path.display()))?;
         record.must_be(path, found.disk)?;
     }
     Ok(())
@@ -60,7 +60,7 @@ pub async fn can_be_taken(path: &Path, dir: &DataDir, tuning: &Tuning) -> anyhow
     let cluster = ClusterId(*dir.identity().cluster.as_bytes());
     let options = crate::Options { cluster, read_only: true, device: tuning.device() };
     match NodeAgent::open(&[path.to_path_buf()], &clock, options).await {
-        Ok(agent) => agent.close().await.context("close the disk"),
+        Ok(agent) => agent.close().await.context("cannot close the disk"),
         Err(error) => unless_blank(path, error),
     }
 }
@@ -78,7 +78,7 @@ fn unless_blank(path: &Path, error: crate::OpenError) -> anyhow::Result<()> {
                 path.display()
             )
         }
-        error => Err(error).context("look at the disk"),
+        error => Err(error).context("cannot inspect the disk"),
     }
 }
 
@@ -112,18 +112,19 @@ pub async fn open(
             DiskPlan::File(path, grow) => (path.clone(), *grow),
             DiskPlan::Device(path) => (path.clone(), None),
             DiskPlan::Away(path) => {
-                tracing::warn!(path = %path.display(), "the disk is not in its place: going on without it");
+                tracing::warn!(path = %path.display(), "a disk is missing; continuing without it");
                 continue;
             }
         };
-        let path = std::path::absolute(&path).with_context(|| format!("find the disk {}", path.display()))?;
+        let path = std::path::absolute(&path)
+            .with_context(|| format!("cannot resolve the disk path {}", path.display()))?;
         let known = dir.identity().state == SetupState::Ready
             && dir.identity().disks.iter().any(|record| same_place(dir, record, &path));
         if let (Some(bytes), true) = (resize, known) {
             match grow(&path, bytes.0, device).await {
                 // What is wrong with it shows again when it is opened.
                 Err(error) if copies > 1 => {
-                    tracing::warn!(error = format!("{error:#}"), "a disk did not grow")
+                    tracing::warn!(error = format!("{error:#}"), "cannot grow a disk")
                 }
                 grown => grown?,
             }
@@ -143,9 +144,9 @@ pub async fn open(
             // Its data is on others; that it is enough is checked when the groups are known.
             Err(error) if copies > 1 && error.is_broken() => {
                 let error = format!("{:#}", anyhow::Error::new(error));
-                tracing::warn!(%error, "a disk cannot be opened: going on without it");
+                tracing::warn!(%error, "cannot open a disk; continuing without it");
             }
-            Err(error) => return Err(error).context("open the disks"),
+            Err(error) => return Err(error).context("cannot open the disks"),
         }
     }
     for disk in agent.disks() {
@@ -171,11 +172,12 @@ pub async fn forget(
     if dir.identity().disks.iter().any(|record| is_retired(&record.uuid)) {
         dir.update(|identity| identity.disks.retain(|record| !is_retired(&record.uuid)))?;
     }
-    agent.close_some(retired).await.context("close a disk that was given up")?;
+    agent.close_some(retired).await.context("cannot close a retired disk")?;
     match given {
         None => Ok(()),
         Some(path) => bail!(
-            "the disk {} was given up and others hold its data; leave it out, or erase it to use it as a new one (wipefs --all, or a new file)",
+            "disk {} was retired and its data is on other disks; omit it, or erase it to use it as a new \
+             disk (wipefs --all, or a new file)",
             path.display()
         ),
     }
@@ -190,12 +192,12 @@ fn make_file(
     path: &Path,
     create: impl FnOnce(&Path) -> Result<(), device::CreateError>,
 ) -> anyhow::Result<()> {
-    let parent = path.parent().context("a disk file lies in a directory")?;
+    let parent = path.parent().context("the disk path has no parent directory")?;
     if parent == dir.disks() && !parent.exists() {
-        std::fs::create_dir(parent).with_context(|| format!("make {}", parent.display()))?;
+        std::fs::create_dir(parent).with_context(|| format!("cannot create {}", parent.display()))?;
         sync_dir(dir.path())?;
     }
-    create(path).with_context(|| format!("make the disk {}", path.display()))?;
+    create(path).with_context(|| format!("cannot create the disk {}", path.display()))?;
     sync_dir(parent)
 }
 
@@ -212,7 +214,7 @@ async fn take_new(
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let options = crate::Options { cluster, read_only: true, device };
     let make_larger = |bytes: ByteSize| {
-        device::grow_disk_file(path, bytes.0).with_context(|| format!("grow {}", path.display()))
+        device::grow_disk_file(path, bytes.0).with_context(|| format!("cannot grow {}", path.display()))
     };
     if let (Some(bytes), true) = (resize, is_empty(path)) {
         make_larger(bytes)?;
@@ -223,11 +225,12 @@ async fn take_new(
         Ok(agent) => {
             let disk = agent.disks()[0].store().disk();
             let uuid = Uuid::from_bytes(disk.0);
-            agent.close().await.context("close the disk")?;
+            agent.close().await.context("cannot close the disk")?;
             let is_known = dir.identity().disks.iter().any(|record| record.uuid == uuid);
             if is_known && dir.identity().state == SetupState::Ready {
                 bail!(
-                    "{} is the disk {uuid} of this data directory, in another place; put it back in its place",
+                    "{} is disk {uuid} of this data directory, but at a different path; move it back to \
+                     its original path",
                     path.display()
                 );
             }
@@ -247,27 +250,27 @@ async fn take_new(
     if let Some(bytes) = tuning.segment_bytes {
         format.segment_bytes = u32::try_from(bytes).context("segment_bytes is too large")?;
     }
-    crate::format(path, &format, device).await.context("format the disk")?;
+    crate::format(path, &format, device).await.context("cannot format the disk")?;
     Ok(uuid)
 }
 
 async fn grow(path: &Path, bytes: u64, device: OpenOptions) -> anyhow::Result<()> {
     // A file that has lost its end must not be given a new one that is blank.
-    let disk = device::open_disk(path, device).with_context(|| format!("open {}", path.display()))?;
+    let disk = device::open_disk(path, device).with_context(|| format!("cannot open {}", path.display()))?;
     let whole = store::describe::superblocks(&disk).await.1.with_context(|| path.display().to_string())?;
     drop(disk);
-    device::grow_disk_file(path, bytes).with_context(|| format!("grow {}", path.display()))?;
-    let disk = device::open_disk(path, device).with_context(|| format!("open {}", path.display()))?;
-    store::grow(&disk, bytes).await.with_context(|| format!("grow {}", path.display()))?;
+    device::grow_disk_file(path, bytes).with_context(|| format!("cannot grow {}", path.display()))?;
+    let disk = device::open_disk(path, device).with_context(|| format!("cannot open {}", path.display()))?;
+    store::grow(&disk, bytes).await.with_context(|| format!("cannot grow {}", path.display()))?;
     if whole.disk_bytes < bytes {
-        tracing::info!(path = %path.display(), bytes, "the disk has grown");
+        tracing::info!(path = %path.display(), bytes, "expanded the disk");
     }
     Ok(())
 }
 
 /// Writes the disks into the identity: paths inside the data directory relative to it, so that it can be moved.
 fn note(dir: &mut DataDir, copies: u8, disks: &[(PathBuf, Option<Uuid>)]) -> anyhow::Result<()> {
-    let root = std::path::absolute(dir.path()).context("find the data directory")?;
+    let root = std::path::absolute(dir.path()).context("cannot resolve the path of the data directory")?;
     let mut records = dir.identity().disks.clone();
     if dir.identity().state == SetupState::Creating {
         records.clear();

@@ -30,7 +30,7 @@ pub async fn open_disks(
                 away(record, format!("{:#}", anyhow::Error::new(error)));
                 continue;
             }
-            Err(error) => return Err(error).context("open the disks"),
+            Err(error) => return Err(error).context("cannot open the disks"),
         }
         if let Some(disk) = agent.disks().last() {
             record.must_be(disk.path(), disk.store().disk())?;

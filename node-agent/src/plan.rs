@@ -67,7 +67,8 @@ pub fn agent_disks(options: &DiskOptions, dir: &DataDir) -> anyhow::Result<Vec<D
 pub fn full_paths(options: &DiskOptions) -> anyhow::Result<Vec<PathBuf>> {
     let mut full: Vec<PathBuf> = Vec::new();
     for path in &options.disks {
-        let this = std::path::absolute(path).with_context(|| format!("find --disk {}", path.display()))?;
+        let this =
+            std::path::absolute(path).with_context(|| format!("cannot resolve --disk {}", path.display()))?;
         if full.iter().any(|other| is_same(other, &this)) {
             bail!("--disk {} is given twice", path.display());
         }
@@ -93,7 +94,8 @@ pub fn capacity_is_of_files(disks: &[DiskPlan], capacity: Option<ByteSize>) -> a
         && disks.iter().all(|disk| matches!(disk, DiskPlan::Device(_)))
     {
         bail!(
-            "--capacity {capacity} is for disk files, and every disk here is a block device, which is used whole; leave it out"
+            "--capacity {capacity} applies only to disk files, but all disks are block devices, which are \
+             used in full; omit --capacity"
         );
     }
     Ok(())
@@ -104,7 +106,8 @@ pub fn new_disks(options: &DiskOptions) -> anyhow::Result<Vec<DiskPlan>> {
     let (copies, disks) = (usize::from(options.redundancy.unwrap_or(1)), options.disks.len().max(1));
     if disks < copies {
         bail!(
-            "--redundancy replica:{copies} needs {copies} disks, each for another copy, and there is {disks}; give more with --disk"
+            "--redundancy replica:{copies} needs {copies} disks, one for each copy, but got {disks}; add \
+             more with --disk"
         );
     }
     if options.disks.is_empty() {
@@ -123,11 +126,12 @@ pub fn new_disks(options: &DiskOptions) -> anyhow::Result<Vec<DiskPlan>> {
 
 /// A file that is there and new to us has to be a disk's size, or to become it.
 fn large_enough(path: &Path, grown: Option<ByteSize>) -> anyhow::Result<()> {
-    let found = std::fs::metadata(path).with_context(|| format!("look at --disk {}", path.display()))?;
+    let found =
+        std::fs::metadata(path).with_context(|| format!("cannot access --disk {}", path.display()))?;
     let bytes = grown.unwrap_or(ByteSize(found.len()));
     if bytes < CAPACITY_MIN {
         bail!(
-            "--disk {} is too small ({bytes}); let it grow with --capacity, to at least {CAPACITY_MIN}",
+            "--disk {} is too small ({bytes}); grow it with --capacity to at least {CAPACITY_MIN}",
             path.display()
         );
     }
@@ -142,7 +146,8 @@ fn disk(path: &Path, capacity: Option<ByteSize>) -> anyhow::Result<DiskPlan> {
             let now = ByteSize(found.len());
             match capacity {
                 Some(capacity) if capacity < now => bail!(
-                    "--capacity {capacity} is smaller than the disk {} ({now}), and disks do not shrink; leave --capacity out or give at least {}",
+                    "--capacity {capacity} is smaller than disk {} ({now}), and disks cannot shrink; omit \
+                     --capacity or specify at least {}",
                     path.display(),
                     now.0
                 ),
@@ -162,13 +167,13 @@ fn disk(path: &Path, capacity: Option<ByteSize>) -> anyhow::Result<DiskPlan> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             if !path.parent().is_some_and(Path::is_dir) {
                 bail!(
-                    "--disk {} cannot be made: its directory does not exist; make it first",
+                    "cannot create --disk {}: its directory does not exist; create the directory first",
                     path.display()
                 );
             }
             new_file(path.to_path_buf(), path, capacity)
         }
-        Err(error) => Err(error).with_context(|| format!("look at --disk {}", path.display())),
+        Err(error) => Err(error).with_context(|| format!("cannot access --disk {}", path.display())),
     }
 }
 
@@ -178,7 +183,8 @@ pub fn known_disks(dir: &DataDir, options: &DiskOptions) -> anyhow::Result<Vec<D
     let copies = dir.identity().copies;
     if let Some(asked) = options.redundancy.filter(|asked| *asked != copies) {
         bail!(
-            "--redundancy replica:{asked} is not what this data directory was made with (replica:{copies}), and it cannot be changed; leave it out"
+            "--redundancy replica:{asked} differs from the setting of this data directory \
+             (replica:{copies}), which cannot be changed; omit --redundancy"
         );
     }
     let named = full_paths(options)?;
@@ -192,7 +198,8 @@ pub fn known_disks(dir: &DataDir, options: &DiskOptions) -> anyhow::Result<Vec<D
             true => plans.push(disk(path, options.capacity)?),
             false if copies > 1 => plans.push(DiskPlan::Away(path.clone())),
             false => bail!(
-                "the disk {} of this data directory is missing; put it back in its place (files may be on it that are nowhere else)",
+                "disk {} of this data directory is missing; put it back at that path (it may hold the \
+                 only copy of some files)",
                 path.display()
             ),
         }
@@ -213,7 +220,7 @@ fn new_file(path: PathBuf, near: &Path, capacity: Option<ByteSize>) -> anyhow::R
         return Ok(DiskPlan::MakeGrowing(path, whole(most)));
     };
     if bytes < CAPACITY_MIN {
-        bail!("--capacity {bytes} is too small; give at least {CAPACITY_MIN}");
+        bail!("--capacity {bytes} is too small; the minimum is {CAPACITY_MIN}");
     }
     room_for(near, bytes)?;
     Ok(DiskPlan::Make(path, whole(bytes)))
@@ -223,7 +230,8 @@ fn room_for(path: &Path, bytes: ByteSize) -> anyhow::Result<()> {
     let free = free_bytes(path)?;
     if bytes.0.saturating_add(BESIDE) > free.0 {
         bail!(
-            "there is no room for {bytes} at {}: its filesystem has {free} free, of which {} stay for metadata; give a smaller --capacity or free some space",
+            "not enough space for {bytes} at {}: its filesystem has {free} free, of which {} is reserved \
+             for metadata; specify a smaller --capacity or free some space",
             path.display(),
             ByteSize(BESIDE)
         );
@@ -233,10 +241,11 @@ fn room_for(path: &Path, bytes: ByteSize) -> anyhow::Result<()> {
 
 /// What a user may still write on the filesystem where `path` is or will be.
 fn free_bytes(path: &Path) -> anyhow::Result<ByteSize> {
-    let full = std::path::absolute(path).with_context(|| format!("find {}", path.display()))?;
+    let full =
+        std::path::absolute(path).with_context(|| format!("cannot resolve the path {}", path.display()))?;
     let there = full.ancestors().find(|part| part.exists()).unwrap_or(Path::new("/"));
-    let stat =
-        rustix::fs::statvfs(there).with_context(|| format!("ask how much is free at {}", there.display()))?;
+    let stat = rustix::fs::statvfs(there)
+        .with_context(|| format!("cannot get the free space at {}", there.display()))?;
     Ok(ByteSize(stat.f_bavail.saturating_mul(stat.f_frsize)))
 }
 

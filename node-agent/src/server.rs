@@ -105,7 +105,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         task.abort();
     }
     let closed = match pages.agent.write().await.take() {
-        Some(agent) => agent.close().await.context("close the disks"),
+        Some(agent) => agent.close().await.context("cannot close the disks"),
         None => Ok(()),
     };
     // It may never have been made.
@@ -149,7 +149,7 @@ type Later<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// What can only be asked of the process that has the metadata.
 fn elsewhere<T>() -> Result<T, String> {
-    Err("this process has disks only; ask with the --data of `holdfast metadata serve`".to_string())
+    Err("this process only serves disks; use the --data directory of `holdfast metadata serve`".to_string())
 }
 
 impl Pages for AgentPages {
@@ -160,7 +160,7 @@ impl Pages for AgentPages {
             let failed = disks.iter().find(|disk| disk.state == DiskState::Failed);
             let report = Report {
                 state: if failed.is_some() { UpState::Failed } else { UpState::Ready },
-                why: failed.map(|disk| format!("the disk {} failed", disk.path.display())),
+                why: failed.map(|disk| format!("disk {} failed", disk.path.display())),
                 disks,
                 refused: self.refusals.counts(),
                 ..Report::of_process(self.cluster, self.starts, self.since)

@@ -21,6 +21,6 @@ fn only_a_whole_backup_gets_its_name_and_nothing_else_is_replaced() {
     };
     assert!(refused(&file).contains("is not a backup"));
     assert!(refused(tmp.path()).contains("is a directory"));
-    assert!(refused(&tmp.path().join("no/where")).contains("make it first"));
+    assert!(refused(&tmp.path().join("no/where")).contains("create the directory first"));
     assert_eq!(fs::read(&file).expect("there"), b"a thesis");
 }

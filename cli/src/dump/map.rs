@@ -49,16 +49,16 @@ impl Range {
 /// Reads the map. Nothing is changed.
 pub async fn read(dir: &DataDir, tuning: &Tuning) -> anyhow::Result<Vec<Range>> {
     let cluster = dir.path().join("cluster.json");
-    let len = std::fs::metadata(&cluster).context("read the length of cluster.json")?.len();
+    let len = std::fs::metadata(&cluster).context("cannot read the size of cluster.json")?.len();
     let mut map = vec![Range::new(dir, &cluster, (0, len), "identity")];
-    for used in Offline::used(dir.path()).context("read the metadata")? {
+    for used in Offline::used(dir.path()).context("cannot read the metadata")? {
         map.push(Range::new(dir, &used.path, (used.at, used.len), metadata_kind(used.kind)));
     }
     for (path, disk) in super::disks(dir, tuning)? {
         let superblock = store::describe::superblocks(&disk).await.1;
-        let superblock = superblock.with_context(|| format!("read the superblock of {path}"))?;
+        let superblock = superblock.with_context(|| format!("cannot read the superblock of {path}"))?;
         let used = store::describe::used(Arc::new(disk), &superblock).await;
-        for used in used.with_context(|| format!("read the index of {path}"))? {
+        for used in used.with_context(|| format!("cannot read the index of {path}"))? {
             let range = Range::new(dir, Path::new(&path), (used.at, used.len), disk_kind(used.kind));
             map.push(range.part_of(used.fragment, used.durable));
         }
@@ -89,7 +89,7 @@ fn disk_kind(kind: store::describe::UsedKind) -> &'static str {
 /// Writes a line per range, or a JSON array.
 pub fn write(map: &[Range], json: bool, out: &mut impl Write) -> anyhow::Result<()> {
     if json {
-        serde_json::to_writer(&mut *out, map).context("print the map")?;
+        serde_json::to_writer(&mut *out, map).context("cannot print the map")?;
         writeln!(out)?;
         return Ok(());
     }

@@ -44,14 +44,15 @@ pub fn serve(args: &UpArgs) -> anyhow::Result<ExitCode> {
         Err(error) if is_closed(&error) && !link.has_mounts() => {
             link.has_stored();
             link.closes();
-            tracing::info!("everything was stored before the last engine died: stopping");
+            tracing::info!("the previous engine flushed all data before it died; stopping");
             Ok(())
         }
         // Unmounted, it would show the directory below, and applications would write there.
         Err(error) if is_over(&error) => {
             link.closes();
             Err(error.context(
-                "the volume was taken from this node, and its mount answers errors; start `up` again to mount it anew",
+                "this node has lost its session on the volume, and the mount returns errors; restart \
+                 `holdfast up` to mount it again",
             ))
         }
         done => done,
@@ -70,8 +71,11 @@ async fn checkpoint(socket: &Path) {
     let request = admin_client::post(socket, CHECKPOINT, String::new());
     match tokio::time::timeout(SETTLED_WITHIN, request).await {
         Ok(Ok(_)) => {}
-        Ok(Err(error)) => tracing::warn!(error = format!("{error:#}"), "the pause may be longer"),
-        Err(_) => tracing::warn!("the engine that serves does not answer: the pause may be longer"),
+        Ok(Err(error)) => tracing::warn!(
+            error = format!("{error:#}"),
+            "cannot checkpoint the running engine; the failover may take longer"
+        ),
+        Err(_) => tracing::warn!("the running engine is not responding; the failover may take longer"),
     }
 }
 
@@ -133,13 +137,13 @@ async fn until_the_end(
             ended = parts.mounts.ended() => ended,
             why = parts.failed() => {
                 // Unmounted, they would show the directories below: empty ones that applications take for their data.
-                tracing::error!("{why}; the mounts stay and answer errors until they are served again");
+                tracing::error!("{why}; the mounts stay in place and return errors until they are served again");
                 return Err(anyhow!(why));
             }
         };
         let ((number, is_last), mounts) = (ended, Arc::clone(&parts.mounts));
         if is_last && !link.is_driven() {
-            tracing::info!("the mount was taken away, stopping");
+            tracing::info!("the last mount was unmounted; stopping");
             return Ok(());
         }
         tokio::spawn(async move { mounts.let_go(number).await });
@@ -157,9 +161,9 @@ async fn hand_over(pages: &LivePages) -> anyhow::Result<()> {
     if let Some(backend) = &parts.backend
         && let Err(error) = backend.service.sync().await
     {
-        tracing::warn!(%error, "the next engine may take longer to begin");
+        tracing::warn!(%error, "cannot sync the metadata; the next engine may take longer to start");
     }
-    tracing::info!("everything is stored: the mounts wait for the next engine");
+    tracing::info!("flush finished; leaving the mounts for the next engine");
     std::process::exit(0);
 }
 
@@ -173,5 +177,5 @@ async fn until_unmounted(pages: &LivePages, signals: &mut Signals) -> anyhow::Re
 }
 
 async fn running(pages: &LivePages) -> anyhow::Result<RwLockReadGuard<'_, Parts>> {
-    pages.parts().await.context("it is not stopped yet")
+    pages.parts().await.context("the engine is shutting down")
 }

@@ -15,7 +15,8 @@ use crate::up::words;
 /// Ends when a holder has ended by itself.
 pub fn run() -> anyhow::Result<ExitCode> {
     process::close_files_on_exec();
-    let mut signals = Signals::new([SIGCHLD, SIGHUP, SIGINT, SIGTERM]).context("take over signals")?;
+    let mut signals =
+        Signals::new([SIGCHLD, SIGHUP, SIGINT, SIGTERM]).context("cannot install signal handlers")?;
     // An engine whose holder was killed becomes a child of this process.
     let _ = set_child_subreaper(Pid::from_raw(1)); // without it another process reaps them
     let mut holder = start()?;
@@ -34,7 +35,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
             tracing::warn!(
                 pid = holder.id(),
                 signal = status.terminating_signal(),
-                "the holder was killed; another one is started"
+                "the holder was killed; starting a new one"
             );
             holder = start()?;
         }
@@ -43,9 +44,9 @@ pub fn run() -> anyhow::Result<ExitCode> {
 }
 
 fn start() -> anyhow::Result<Child> {
-    let program = std::env::current_exe().context("find this program")?;
+    let program = std::env::current_exe().context("cannot locate the holdfast binary")?;
     let words = ["holder", "--begin=join"].map(OsString::from).into_iter().chain(words());
-    Command::new(program).args(words).spawn().context("start the holder")
+    Command::new(program).args(words).spawn().context("cannot start the holder")
 }
 
 /// One that is dead already is started again, and not told.

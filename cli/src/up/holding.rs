@@ -38,10 +38,15 @@ pub fn hold(args: &HolderArgs) -> anyhow::Result<ExitCode> {
     let (mut start, mut items) = match args.begin {
         Begin::Mount => first(args)?,
         Begin::Adopt => (Start::Adopt(PATIENCE), Vec::new()),
-        Begin::Left => (Start::Resume(HolderClient::left().context("find what is kept")?), Vec::new()),
+        Begin::Left => (
+            Start::Resume(
+                HolderClient::left().context("cannot recover the previous holder's file descriptors")?,
+            ),
+            Vec::new(),
+        ),
         Begin::Join => join(args)?,
     };
-    let mut program = std::env::current_exe().context("find this program")?;
+    let mut program = std::env::current_exe().context("cannot locate the holdfast binary")?;
     loop {
         let mut arguments = vec!["engine".into()];
         arguments.extend(words());
@@ -54,14 +59,14 @@ pub fn hold(args: &HolderArgs) -> anyhow::Result<ExitCode> {
             hands_over: args.up.run.is_some(),
             renews: true,
             upgrade: Arc::clone(&upgrade),
-            adopted: || notify("ready: the engine that serves has a holder again"),
+            adopted: || notify("ready: a new holder has adopted the running engine"),
         };
-        match holder::hold(options, stopped.as_fd()).context("keep the mount")? {
+        match holder::hold(options, stopped.as_fd()).context("cannot hold the mounts")? {
             Ended::Done | Ended::Succeeded | Ended::HandedOver => return Ok(ExitCode::SUCCESS),
             // The engine has said why.
             Ended::Failed(_) => return Ok(ExitCode::FAILURE),
             Ended::GivenUp => {
-                bail!("stopped before an engine served: what was accepted and not stored is lost")
+                bail!("stopped while no engine was serving; unflushed writes are lost")
             }
             Ended::Renews(newer, kept) => {
                 // This process stays: its parent watches it.
@@ -69,7 +74,7 @@ pub fn hold(args: &HolderArgs) -> anyhow::Result<ExitCode> {
                 // One that came before has to be heard by this program.
                 if !is_told(&stopped) {
                     let error = renew(&newer, &kept);
-                    tracing::error!(program = %newer.display(), %error, "the holder stays the old program");
+                    tracing::error!(program = %newer.display(), %error, "cannot upgrade the holder; it continues with the old binary");
                 }
                 process::unblock_signals();
                 (program, start, items) = (newer, Start::Resume(kept), Vec::new());
@@ -110,7 +115,7 @@ fn join(args: &HolderArgs) -> anyhow::Result<(Start, Vec<(holder::Name, OwnedFd)
                 return Ok((Start::Resume(kept), metrics.map(of_metrics).into_iter().collect()));
             }
             Err(_) if !is_in_use(data) => return first(args),
-            Err(why) => tracing::debug!(%why, "no process hands the mounts over yet"),
+            Err(why) => tracing::debug!(%why, "no process is offering the mounts yet"),
         }
         // A standby is quicker than this.
         if began.elapsed() > SECOND_WITHIN && UnixStream::connect(reachable(admin_socket(data))).is_ok() {
@@ -118,7 +123,7 @@ fn join(args: &HolderArgs) -> anyhow::Result<(Start, Vec<(holder::Name, OwnedFd)
         }
         if began.elapsed() > PATIENCE {
             bail!(
-                "{} is in use, and the process that uses it does not hand it over; stop that first",
+                "{} is in use by a process that does not hand it over; stop that process first",
                 data.display()
             );
         }
@@ -143,7 +148,8 @@ fn lead_to(socket: &Path, data: &Path) -> anyhow::Result<()> {
     // A directory that is not ours yet has to be empty.
     if is_ours(data) && link != socket {
         let _ = std::fs::remove_file(&link); // there may be none
-        std::os::unix::fs::symlink(socket, &link).with_context(|| format!("make {}", link.display()))?;
+        std::os::unix::fs::symlink(socket, &link)
+            .with_context(|| format!("cannot create {}", link.display()))?;
     }
     Ok(())
 }
@@ -170,13 +176,14 @@ fn first(args: &HolderArgs) -> anyhow::Result<(Start, Vec<(holder::Name, OwnedFd
 
 /// Whatever can be read tells of a signal: to stop, or if the flag is set, to upgrade.
 fn signals() -> anyhow::Result<(UnixStream, Arc<AtomicBool>)> {
-    let (stopped, told) = UnixStream::pair().context("make sockets")?;
-    stopped.set_nonblocking(true).context("make sockets")?;
+    let (stopped, told) = UnixStream::pair().context("cannot create a socket pair")?;
+    stopped.set_nonblocking(true).context("cannot make the signal socket non-blocking")?;
     let upgrade = Arc::new(AtomicBool::new(false));
-    signal_hook::flag::register(SIGHUP, Arc::clone(&upgrade)).context("take over SIGHUP")?;
+    signal_hook::flag::register(SIGHUP, Arc::clone(&upgrade))
+        .context("cannot install a handler for SIGHUP")?;
     for signal in [SIGHUP, SIGINT, SIGTERM] {
-        let told = told.try_clone().context("make sockets")?;
-        signal_hook::low_level::pipe::register(signal, told).context("take over signals")?;
+        let told = told.try_clone().context("cannot duplicate the signal socket")?;
+        signal_hook::low_level::pipe::register(signal, told).context("cannot install signal handlers")?;
     }
     process::unblock_signals();
     Ok((stopped, upgrade))
@@ -184,6 +191,6 @@ fn signals() -> anyhow::Result<(UnixStream, Arc<AtomicBool>)> {
 
 fn new_node() -> anyhow::Result<u64> {
     let mut bytes = [0; 8];
-    getrandom::fill(&mut bytes).context("draw a random number")?;
+    getrandom::fill(&mut bytes).context("cannot generate a random node ID")?;
     Ok(u64::from_le_bytes(bytes))
 }

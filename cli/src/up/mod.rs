@@ -44,10 +44,10 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
         }
     };
     process::close_files_on_exec();
-    let program = std::env::current_exe().context("find this program")?;
+    let program = std::env::current_exe().context("cannot locate the holdfast binary")?;
     // A process that has done nothing yet is small, and this one runs for as long as the mounts do.
     let error = Command::new(program).arg("holder").args(begin).args(words()).exec();
-    Err(error).context("start the holder")
+    Err(error).context("cannot start the holder")
 }
 
 /// The arguments of `up`, as they were given to it or to what it became.
@@ -81,7 +81,8 @@ fn is_mounted_there(args: &UpArgs) -> anyhow::Result<()> {
     let report = on_this_thread()?.block_on(status::ask(&args.data))?;
     if report.mounts.is_empty() {
         bail!(
-            "{} is in use by process {}, which serves a cluster from it; give --data another directory, or stop that first",
+            "{} is in use by process {}, which serves a cluster from it; choose another --data directory, \
+             or stop that process first",
             args.data.display(),
             report.pid
         );
@@ -89,14 +90,14 @@ fn is_mounted_there(args: &UpArgs) -> anyhow::Result<()> {
     let mut asked = Vec::new();
     for MountArg { volume, dir } in &args.mounts {
         // It answers: the engine serves.
-        asked.push((volume.clone(), dir.canonicalize().context("find the mount point")?));
+        asked.push((volume.clone(), dir.canonicalize().context("cannot resolve the mount point")?));
     }
     let there: Vec<_> = report.mounts.into_iter().map(|mount| (mount.volume, mount.dir)).collect();
     // One that was unmounted meanwhile comes back at the next start.
     if there.iter().any(|mount| !asked.contains(mount)) {
         let there = there.iter().map(|(volume, dir)| format!("--mount {volume}={}", dir.display()));
         bail!(
-            "{} is in use by process {}; give {} to go on with what it serves, or stop it first",
+            "{} is in use by process {}; pass {} to keep serving its mounts, or stop it first",
             args.data.display(),
             report.pid,
             there.collect::<Vec<_>>().join(" ")

@@ -137,7 +137,11 @@ impl Pages for LivePages {
                 if let Err(error) = one.mount.flush().await.map_err(anyhow::Error::new) {
                     let error = format!("{error:#}");
                     // What is in the rows is worth a backup now more than ever.
-                    tracing::warn!(volume = one.name, error, "the backup lacks what could not be stored");
+                    tracing::warn!(
+                        volume = one.name,
+                        error,
+                        "cannot flush a mount; the backup will not include its unflushed changes"
+                    );
                 }
             }
             backend.backup(&parts.dir, turn)
@@ -146,8 +150,7 @@ impl Pages for LivePages {
 }
 
 /// What can only be asked of the process that has the metadata.
-const ELSEWHERE: &str =
-    "the metadata and the disks are those of a cluster; ask with the --data of its `holdfast metadata serve`";
+const ELSEWHERE: &str = "this process is a client of a cluster; use the --data directory of the cluster's `holdfast metadata serve`";
 
 async fn report(parts: &Parts, since: Instant) -> Report {
     let (mut mounts, mut failure) = (Vec::new(), None);

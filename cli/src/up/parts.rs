@@ -63,7 +63,7 @@ impl Parts {
         let began = Instant::now();
         let lock = link
             .item(NO_MOUNT, Name::of_lock())
-            .context("the holder does not keep the data directory's lock")?;
+            .context("the holder does not have the lock of the data directory")?;
         let dir = DataDir::held(&args.data, lock)?;
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let start = Start { args, tuning, link, clock, dir, left: Found::new(), metadata: None, began };
@@ -83,7 +83,7 @@ impl Parts {
             each.push(format!("volume {} on {dir}, {used} of {limit} used", one.name));
         }
         if each.is_empty() {
-            each.push("volumes are mounted as a driver asks for them".to_string());
+            each.push("waiting for mount requests from the CSI driver".to_string());
         }
         Ok(format!("ready: {} (started in {:.1} s)", each.join("; "), took.as_secs_f64()))
     }
@@ -103,7 +103,7 @@ impl Parts {
         let mut flushed = Ok(());
         for one in self.mounts.all() {
             let stopped = one.mount.stop().await;
-            let stopped = stopped.with_context(|| format!("write what volume {} has accepted", one.name));
+            let stopped = stopped.with_context(|| format!("cannot flush volume {}", one.name));
             flushed = flushed.and(stopped);
         }
         if flushed.is_ok() {
@@ -149,7 +149,7 @@ impl Start<'_> {
         let agent = disks::open(dir, copies, &plans, &clock, &tuning).await;
         let disks_open = began.elapsed();
         let service = match opening {
-            Some(opening) => opening.await.context("open the metadata service")??,
+            Some(opening) => opening.await.context("cannot open the metadata service")??,
             None => make_service(dir, clock.clone(), &tuning, on_failure).await?,
         };
         let (mut agent, service) = (agent?, Arc::new(service));
@@ -160,7 +160,7 @@ impl Start<'_> {
             register(dir, service.as_ref()).await?;
         }
         let started = Driver::start(service.clone(), agent.stores(), usize::from(copies)).await;
-        let driver = started.context("use the disks")?;
+        let driver = started.context("cannot start data placement on the disks")?;
         let placement = driver.0.clone();
         let backend = Backend::start(dir, service.clone(), driver, &clock, args.scrub_days);
         let service = backend.service_for_mounts().await?;
@@ -236,8 +236,8 @@ async fn close_disks(driver: &Driver, mut agent: NodeAgent) -> anyhow::Result<()
         let failed: Vec<DiskId> = failed.map(|disk| disk.store().disk()).collect();
         if let Err(error) = agent.close_some(&failed).await {
             let error = format!("{:#}", anyhow::Error::new(error));
-            tracing::warn!(%error, "a disk that failed; others hold what is on it");
+            tracing::warn!(%error, "cannot close a failed disk; other disks have copies of its data");
         }
     }
-    agent.close().await.context("close the disks")
+    agent.close().await.context("cannot close the disks")
 }

@@ -60,7 +60,7 @@ fn mounts(asked: &[MountArg], data: &Path, are_shared: bool) -> anyhow::Result<V
             plans.iter().find(|other| dir.starts_with(&other.dir) || other.dir.starts_with(&dir))
         {
             bail!(
-                "--mount {} and --mount {} lie in one another; choose separate directories",
+                "--mount {} and --mount {} overlap; choose separate directories, neither inside the other",
                 other.dir.display(),
                 dir.display()
             );
@@ -87,20 +87,22 @@ pub fn disks(args: &UpArgs, dir: Option<&DataDir>) -> anyhow::Result<Disks> {
         Some(dir) => {
             if metadata::Service::was_cut_off(dir.path()) {
                 bail!(
-                    "a restore of the metadata of {} was cut off; do it again with `holdfast metadata restore` (the metadata that were there are kept in {})",
+                    "a restore of the metadata in {} was interrupted; run `holdfast metadata restore` \
+                     again (the previous metadata is kept in {})",
                     args.data.display(),
-                    dir.path().join("meta.replaced-N, the highest N").display()
+                    dir.path().join("meta.replaced-N with the highest N").display()
                 );
             }
             if dir.identity().disks.is_empty() && !metadata::Service::exists(dir.path()) {
                 bail!(
-                    "{} is the directory of a client of a cluster; give --metadata and --certs too, or another directory",
+                    "{} is the data directory of a cluster client; add --metadata and --certs, or choose \
+                     another directory",
                     args.data.display()
                 );
             }
             if let Some(part) = metadata::Service::missing(dir.path()) {
                 bail!(
-                    "{} is missing: it tells which files there are and where their data lie; restore {} from a backup",
+                    "{} is missing, and files cannot be located without it; restore {} from a backup",
                     part.display(),
                     dir.meta().display()
                 );
@@ -118,13 +120,15 @@ pub fn disks(args: &UpArgs, dir: Option<&DataDir>) -> anyhow::Result<Disks> {
 fn none(args: &UpArgs, dir: Option<&DataDir>) -> anyhow::Result<Disks> {
     if dir.is_some_and(|dir| metadata::Service::exists(dir.path())) {
         bail!(
-            "{} holds files of its own; give --data another directory to serve volumes of a cluster, or leave --metadata out",
+            "{} contains a single-machine filesystem; choose another --data directory to mount volumes of \
+             a cluster, or omit --metadata",
             args.data.display()
         );
     }
     if !args.disks.is_empty() || args.capacity.is_some() {
         bail!(
-            "--disk and --capacity are for disks of this process, and the cluster has its own; leave them out"
+            "--disk and --capacity cannot be used with --metadata, because the cluster's agents provide \
+             the disks; omit them"
         );
     }
     Ok(Disks { copies: 0, plans: Vec::new(), named: Vec::new() })
@@ -132,10 +136,10 @@ fn none(args: &UpArgs, dir: Option<&DataDir>) -> anyhow::Result<Disks> {
 
 /// Files of ours below our own mount would wait for themselves.
 fn not_within(mount: &Path, data: &Path) -> anyhow::Result<()> {
-    let data = std::path::absolute(data).context("find the data directory")?;
+    let data = std::path::absolute(data).context("cannot resolve the path of the data directory")?;
     if mount.starts_with(&data) || data.starts_with(mount) {
         bail!(
-            "--mount {} and --data {} lie in one another; choose separate directories",
+            "--mount {} and --data {} overlap; choose separate directories, neither inside the other",
             mount.display(),
             data.display()
         );
@@ -178,6 +182,6 @@ mod tests {
             assert_eq!(plans.iter().map(|plan| plan.is_shared).collect::<Vec<_>>(), expected);
         }
         let twice = [asked[0].clone(), asked[0].clone()];
-        refusal(mounts(&twice, Path::new("/nowhere"), false), "lie in one another");
+        refusal(mounts(&twice, Path::new("/nowhere"), false), "overlap; choose separate directories");
     }
 }

@@ -20,7 +20,7 @@ pub async fn status(path: &Path) -> anyhow::Result<Report> {
 
 /// What the page [`STATUS`] says.
 pub fn read_report(text: &str) -> anyhow::Result<Report> {
-    serde_json::from_str(text).context("read the status")
+    serde_json::from_str(text).context("cannot parse the status report")
 }
 
 /// Asks the admin socket at `path` for a page.
@@ -60,7 +60,7 @@ async fn send(path: &Path, request: Request<Full<Bytes>>) -> anyhow::Result<Stri
         Ok(())
     })
     .await?;
-    String::from_utf8(body).context("read the answer")
+    String::from_utf8(body).context("the response is not valid UTF-8")
 }
 
 /// Asks the admin socket at `path` for a page that may be long: gives its parts to `take` as they come.
@@ -77,23 +77,24 @@ async fn receive(
     request: Request<Full<Bytes>>,
     take: &mut dyn FnMut(&[u8]) -> std::io::Result<()>,
 ) -> anyhow::Result<()> {
-    let stream = UnixStream::connect(path).await.with_context(|| format!("connect to {}", path.display()))?;
+    let stream =
+        UnixStream::connect(path).await.with_context(|| format!("cannot connect to {}", path.display()))?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let driver = tokio::spawn(connection);
-    let response = sender.send_request(request).await.context("ask the running `up`")?;
+    let response = sender.send_request(request).await.context("cannot send the request to the server")?;
     let status = response.status();
     let mut body = response.into_body();
     if status != StatusCode::OK {
-        let why = body.collect().await.context("read the answer")?.to_bytes();
+        let why = body.collect().await.context("cannot read the response")?.to_bytes();
         let why = String::from_utf8_lossy(&why);
         if status == StatusCode::CONFLICT {
             bail!("{}", why.trim());
         }
-        bail!("the running `up` answered {status}: {}", why.trim());
+        bail!("the server returned {status}: {}", why.trim());
     }
     while let Some(frame) = body.frame().await {
-        if let Ok(part) = frame.context("the running `up` broke off")?.into_data() {
-            take(&part).context("write the answer")?;
+        if let Ok(part) = frame.context("the server's response was interrupted")?.into_data() {
+            take(&part).context("cannot write the response")?;
         }
     }
     drop(sender);

@@ -47,7 +47,7 @@ impl DiskRecord {
     pub fn must_be(&self, path: &Path, found: DiskId) -> anyhow::Result<()> {
         ensure!(
             found.0 == *self.uuid.as_bytes(),
-            "{} is disk {found}, not {} as this data directory knows it; put the right one in its place",
+            "{} is disk {found}, but this data directory expects disk {}; put the correct disk at that path",
             path.display(),
             self.uuid
         );
@@ -85,14 +85,18 @@ struct Sealed {
 
 impl Sealed {
     fn new(identity: Identity) -> anyhow::Result<Sealed> {
-        let text = serde_json::to_vec(&identity).context("encode the identity")?;
+        let text = serde_json::to_vec(&identity).context("cannot encode the identity")?;
         Ok(Sealed { identity, checksum: format!("{:08x}", checksum::crc32c(&text)) })
     }
 
     /// The identity, if it is the one that was sealed.
     fn open(self) -> anyhow::Result<Identity> {
         let wanted = Sealed::new(self.identity)?;
-        ensure!(self.checksum == wanted.checksum, "its checksum is {}", wanted.checksum);
+        ensure!(
+            self.checksum == wanted.checksum,
+            "checksum mismatch: the contents have checksum {}",
+            wanted.checksum
+        );
         Ok(wanted.identity)
     }
 }
@@ -123,7 +127,7 @@ pub fn inspect(path: &Path) -> anyhow::Result<Found> {
             let parent = parent_of(path);
             if !parent.is_dir() {
                 bail!(
-                    "the data directory {} cannot be made: {} does not exist; make it first",
+                    "cannot create the data directory {}: {} does not exist; create it first",
                     path.display(),
                     parent.display()
                 );
@@ -132,17 +136,18 @@ pub fn inspect(path: &Path) -> anyhow::Result<Found> {
         }
         Err(error) if error.kind() == std::io::ErrorKind::NotADirectory => {
             bail!(
-                "{} is not a directory; give --data a directory, or a path where one can be made",
+                "{} is not a directory; set --data to a directory, or to a path where one can be created",
                 path.display()
             )
         }
         Err(error) => {
-            return Err(error).with_context(|| format!("read the data directory {}", path.display()));
+            return Err(error).with_context(|| format!("cannot read the data directory {}", path.display()));
         }
     };
     let mut others = Vec::new();
     for entry in entries {
-        let name = entry.with_context(|| format!("read the data directory {}", path.display()))?.file_name();
+        let name =
+            entry.with_context(|| format!("cannot read the data directory {}", path.display()))?.file_name();
         match name.to_string_lossy().as_ref() {
             IDENTITY => return read_identity(path).map(Found::Ours),
             // What a first start leaves before it has an identity, and what a fresh filesystem holds.
@@ -153,7 +158,8 @@ pub fn inspect(path: &Path) -> anyhow::Result<Found> {
     match others.first() {
         None => Ok(Found::Blank),
         Some(other) => bail!(
-            "{} is not empty and not a Holdfast data directory (it holds '{other}' and no {IDENTITY}); give --data an empty or a new directory",
+            "{} is not empty and not a Holdfast data directory (it contains '{other}' but no {IDENTITY}); \
+             set --data to an empty or new directory",
             path.display()
         ),
     }
@@ -172,12 +178,13 @@ fn read_identity(path: &Path) -> anyhow::Result<Identity> {
         format: u32,
     }
     let file = path.join(IDENTITY);
-    let text = fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?;
+    let text = fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
     let damaged = || format!("{} is damaged; restore it from a backup of the data directory", file.display());
     let Version { format } = serde_json::from_str(&text).with_context(damaged)?;
     if format > FORMAT {
         bail!(
-            "{} was written by a newer release (its format is {format}, this one reads up to {FORMAT}); start that release",
+            "{} was written by a newer release (format {format}; this release supports up to {FORMAT}); \
+             use the newer release",
             path.display()
         );
     }
@@ -200,7 +207,7 @@ impl DataDir {
         let dir = DataDir::open(path)?;
         ensure!(
             dir.identity.state == SetupState::Ready,
-            "the first start of {} was cut off: there is nothing in it yet; start it again",
+            "the first start of {} was interrupted, so it contains no data yet; start it again",
             path.display()
         );
         Ok(dir)
@@ -212,7 +219,7 @@ impl DataDir {
             fs::DirBuilder::new()
                 .mode(0o700)
                 .create(path)
-                .with_context(|| format!("make {}", path.display()))?;
+                .with_context(|| format!("cannot create {}", path.display()))?;
             sync_dir(parent_of(path))?;
         }
         let lock = lock(path)?;
@@ -253,8 +260,8 @@ impl DataDir {
     pub fn update(&mut self, change: impl FnOnce(&mut Identity)) -> anyhow::Result<()> {
         let mut identity = self.identity.clone();
         change(&mut identity);
-        let mut text =
-            serde_json::to_vec_pretty(&Sealed::new(identity.clone())?).context("encode the identity")?;
+        let mut text = serde_json::to_vec_pretty(&Sealed::new(identity.clone())?)
+            .context("cannot encode the identity")?;
         text.push(b'\n');
         let (new, now) = (self.path.join(IDENTITY_NEW), self.path.join(IDENTITY));
         let write = || -> std::io::Result<()> {
@@ -263,7 +270,7 @@ impl DataDir {
             file.sync_all()?;
             fs::rename(&new, &now)
         };
-        write().with_context(|| format!("write {}", now.display()))?;
+        write().with_context(|| format!("cannot write {}", now.display()))?;
         sync_dir(&self.path)?;
         self.identity = identity;
         Ok(())
@@ -275,7 +282,8 @@ impl DataDir {
         for part in [self.meta(), self.disks()] {
             match fs::remove_dir_all(&part) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    return Err(error).with_context(|| format!("remove the unfinished {}", part.display()));
+                    return Err(error)
+                        .with_context(|| format!("cannot remove the incomplete {}", part.display()));
                 }
                 _ => {}
             }
@@ -329,7 +337,7 @@ pub fn must_be_ours(path: &Path) -> anyhow::Result<()> {
     match inspect(path)? {
         Found::Ours(_) => Ok(()),
         Found::Blank => {
-            bail!("{} is not a Holdfast data directory: there is no {IDENTITY} in it", path.display())
+            bail!("{} is not a Holdfast data directory: it contains no {IDENTITY}", path.display())
         }
     }
 }
@@ -347,13 +355,13 @@ pub fn is_in_use(path: &Path) -> bool {
 
 /// Makes the names in `dir` durable.
 pub fn sync_dir(dir: &Path) -> anyhow::Result<()> {
-    File::open(dir).and_then(|dir| dir.sync_all()).with_context(|| format!("sync {}", dir.display()))
+    File::open(dir).and_then(|dir| dir.sync_all()).with_context(|| format!("cannot sync {}", dir.display()))
 }
 
 fn lock(path: &Path) -> anyhow::Result<File> {
     let name = path.join(LOCK);
     let open = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(&name);
-    let mut file = open.with_context(|| format!("open {}", name.display()))?;
+    let mut file = open.with_context(|| format!("cannot open {}", name.display()))?;
     if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
         let mut holder = String::new();
         let _ = file.read_to_string(&mut holder);
@@ -361,10 +369,13 @@ fn lock(path: &Path) -> anyhow::Result<File> {
             "" => "another process".to_string(),
             pid => format!("process {pid}"),
         };
-        bail!("{} is in use by {holder}; stop that first, or ask it with `holdfast status`", path.display());
+        bail!(
+            "{} is in use by {holder}; stop that process first, or inspect it with `holdfast status`",
+            path.display()
+        );
     }
     let write = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
-    write.with_context(|| format!("write {}", name.display()))?;
+    write.with_context(|| format!("cannot write {}", name.display()))?;
     Ok(file)
 }
 
@@ -416,7 +427,7 @@ mod tests {
     #[test]
     fn what_is_not_ours_is_refused_and_left_alone() {
         let tmp = tempfile::tempdir().expect("a folder");
-        assert!(refusal(&tmp.path().join("a/b")).contains("make it first"));
+        assert!(refusal(&tmp.path().join("a/b")).contains("create it first"));
         let file = tmp.path().join("file");
         fs::write(&file, "x").expect("written");
         assert!(refusal(&file).contains("not a directory"));

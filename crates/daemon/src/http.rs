@@ -31,8 +31,7 @@ use crate::stream::Streamed;
 const CONNECTIONS_MAX: usize = 64;
 
 /// Why a process does not know the sessions.
-const NO_METADATA: &str =
-    "this process has no metadata; ask with the --data of the cluster's `holdfast metadata serve`";
+const NO_METADATA: &str = "this process does not store metadata; use the --data directory of the cluster's `holdfast metadata serve`";
 
 /// What the pages show at one moment.
 pub struct Live {
@@ -64,7 +63,8 @@ pub trait Pages: Send + Sync + 'static {
 
     /// The locks of programs on files. An error says why they are not known, in a sentence.
     fn locks(&self) -> Pin<Box<dyn Future<Output = Result<Vec<LockReport>, String>> + Send + '_>> {
-        let why = "this process knows no locks; ask with the --data of an `up`, or of a `metadata serve`";
+        let why = "this process does not track locks; use the --data directory of `holdfast up` or `holdfast \
+             metadata serve`";
         Box::pin(std::future::ready(Err(why.to_string())))
     }
 
@@ -80,7 +80,8 @@ pub trait Pages: Send + Sync + 'static {
 
     /// Takes replicas out of the metadata's group. An error says why not, in a sentence.
     fn leave(&self, _replicas: Vec<String>) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
-        let why = "this process is no replica of a cluster's metadata; ask with the --data of `holdfast metadata serve`";
+        let why = "this process is not a metadata replica of a cluster; use the --data directory of `holdfast \
+             metadata serve`";
         Box::pin(std::future::ready(Err(why.to_string())))
     }
 }
@@ -93,7 +94,7 @@ pub fn serve_all(
 ) -> anyhow::Result<Vec<JoinHandle<()>>> {
     let mut servers = vec![tokio::spawn(serve_admin(bind_admin(socket)?, pages.clone()))];
     if let Some(listener) = metrics {
-        let listener = TcpListener::from_std(listener).context("use the metrics socket")?;
+        let listener = TcpListener::from_std(listener).context("cannot use the metrics socket")?;
         servers.push(tokio::spawn(serve_tcp(listener, pages)));
     }
     Ok(servers)
@@ -114,14 +115,15 @@ pub async fn serve_tcp(listener: TcpListener, pages: Arc<dyn Pages>) {
 pub fn bind_admin(path: &Path) -> anyhow::Result<UnixListener> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(error).with_context(|| format!("remove the old {}", path.display()));
+            return Err(error).with_context(|| format!("cannot remove the stale socket {}", path.display()));
         }
         _ => {}
     }
-    let listener = UnixListener::bind(path).with_context(|| format!("listen on {}", path.display()))?;
+    let listener =
+        UnixListener::bind(path).with_context(|| format!("cannot listen on {}", path.display()))?;
     // The data directory is 0700 when `up` made it; where it was there before, the socket still is its owner's alone.
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))
-        .with_context(|| format!("protect {}", path.display()))?;
+        .with_context(|| format!("cannot set the permissions of {}", path.display()))?;
     Ok(listener)
 }
 
@@ -237,17 +239,19 @@ async fn answer(request: Request<Incoming>, pages: &dyn Pages, admin: bool) -> A
         (&Method::POST, path) if admin && path.starts_with(FAIL_DISK) => {
             let failed = match path[FAIL_DISK.len()..].parse() {
                 Ok(disk) => pages.fail_disk(disk).await,
-                Err(_) => Err("this is not the id of a disk".to_string()),
+                Err(_) => Err("invalid disk ID: expected a UUID".to_string()),
             };
             match failed {
                 Ok(()) => (StatusCode::OK, text, String::new()),
                 Err(why) => (StatusCode::CONFLICT, text, format!("{why}\n")),
             }
         }
-        (&Method::GET, _) => {
-            (StatusCode::NOT_FOUND, text, format!("there are {METRICS}, {HEALTHZ} and {READYZ}\n"))
-        }
-        _ => (StatusCode::METHOD_NOT_ALLOWED, text, "only GET is served\n".to_string()),
+        (&Method::GET, _) => (
+            StatusCode::NOT_FOUND,
+            text,
+            format!("not found; available paths: {METRICS}, {HEALTHZ}, {READYZ}\n"),
+        ),
+        _ => (StatusCode::METHOD_NOT_ALLOWED, text, "method not allowed; use GET\n".to_string()),
     };
     let mut response = Response::new(Either::Left(Full::new(Bytes::from(body))));
     *response.status_mut() = status;
@@ -259,13 +263,13 @@ async fn answer(request: Request<Incoming>, pages: &dyn Pages, admin: bool) -> A
 async fn read_quota_request(body: Incoming) -> anyhow::Result<QuotaRequest> {
     const BODY_MAX: usize = 4096;
     let body = http_body_util::Limited::new(body, BODY_MAX).collect().await;
-    let body = body.map_err(|error| anyhow::anyhow!("read the order: {error}"))?.to_bytes();
-    serde_json::from_slice(&body).context("understand the order")
+    let body = body.map_err(|error| anyhow::anyhow!("cannot read the request: {error}"))?.to_bytes();
+    serde_json::from_slice(&body).context("cannot parse the request")
 }
 
 /// Why a process without mounts sets no quota.
 pub const QUOTAS_ELSEWHERE: &str =
-    "quotas are set where the volume is mounted: ask with the --data of that `up`";
+    "quotas are managed where the volume is mounted; use the --data directory of that `holdfast up`";
 
 #[cfg(test)]
 mod tests {
@@ -344,7 +348,7 @@ mod tests {
             .expect("answered");
         assert!(page.contains("\"inodes\":3"), "{page}");
         let why = admin_client::post(&path, "/quota", "{}".into()).await.expect_err("no order");
-        assert!(format!("{why:#}").contains("understand"), "{why:#}");
+        assert!(format!("{why:#}").contains("cannot parse the request"), "{why:#}");
         fail_disk(&path, Uuid::nil()).await.expect("given up");
         let why = format!("{:#}", fail_disk(&path, Uuid::max()).await.expect_err("refused"));
         assert_eq!(why, "files are whole nowhere else");
@@ -366,7 +370,7 @@ mod tests {
         };
         admin_client::read(&path, "/backup", &mut take).await.expect("whole");
         let why = admin_client::read(&path, "/backup", &mut take).await.expect_err("broken off");
-        assert!(format!("{why:#}").contains("broke off"), "{why:#}");
+        assert!(format!("{why:#}").contains("response was interrupted"), "{why:#}");
         let why = admin_client::read(&path, "/backup", &mut take).await.expect_err("refused");
         assert_eq!(format!("{why:#}"), "another one");
         let whole: Vec<u8> = (0..50u8).flat_map(|n| vec![n; 100_000]).collect();

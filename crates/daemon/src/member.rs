@@ -85,7 +85,7 @@ impl Member {
         must_be_of_cluster(name, dir)?;
         ensure!(
             identity.node == self.node(),
-            "{} was made by another node than {}; give --data a directory of this one",
+            "{} was created by another node, not by {}; set --data to a directory of this node",
             dir.path().display(),
             name.node
         );
@@ -95,7 +95,7 @@ impl Member {
     /// Waits until the metadata service is there. An error if one side does not take the other's certificate.
     pub async fn meet(&self) -> anyhow::Result<()> {
         let met = self.metadata.meet().await;
-        met.map_err(|why| anyhow!("the metadata service and {} do not go together: {why}", self.name()))
+        met.map_err(|why| anyhow!("cannot connect to the metadata service as {}: {why}", self.name()))
     }
 
     /// The metadata service. Whatever becomes of it, calls wait for it.
@@ -107,7 +107,7 @@ impl Member {
     /// The disks of the cluster, once the metadata service has told of them.
     pub async fn placement(&self) -> anyhow::Result<Arc<dyn Placement>> {
         let map = Map::follow(Arc::clone(&self.metadata), Arc::clone(&self.who), Limits::default()).await;
-        Ok(map.context("ask the metadata service for the disks")?)
+        Ok(map.context("cannot get the disk map from the metadata service")?)
     }
 }
 
@@ -121,7 +121,7 @@ pub async fn enroll(options: Option<&EnrollOptions>, certs: &Path) {
 
 /// The certificate in a directory.
 pub fn credentials(certs: &Path) -> anyhow::Result<Arc<Credentials>> {
-    Credentials::load(certs).with_context(|| format!("use the certificate in {}", certs.display()))
+    Credentials::load(certs).with_context(|| format!("cannot load the certificate from {}", certs.display()))
 }
 
 /// Refuses a data directory of another cluster.
@@ -129,7 +129,8 @@ pub fn must_be_of_cluster(name: &Name, dir: &DataDir) -> anyhow::Result<()> {
     let cluster = dir.identity().cluster;
     ensure!(
         cluster == name.cluster,
-        "{} is of cluster {cluster}, and the certificate of cluster {}; give a certificate of the first (`holdfast cert create-ca --cluster {cluster}` begins one)",
+        "{} belongs to cluster {cluster}, but the certificate is for cluster {}; use a certificate for \
+         the directory's cluster (`holdfast cert create-ca --cluster {cluster}` creates a CA for it)",
         dir.path().display(),
         name.cluster
     );

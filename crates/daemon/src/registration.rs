@@ -9,7 +9,7 @@ use crate::data_dir::DataDir;
 
 /// Registers a new incarnation of this node, which closes the sessions of earlier ones.
 pub async fn register(dir: &mut DataDir, service: &dyn MetaService) -> anyhow::Result<()> {
-    const WHAT: &str = "register this node";
+    const WHAT: &str = "cannot register this node";
     loop {
         // Below this the incarnation is used, so it must never be used again.
         dir.update(|identity| identity.starts += 1)?;
@@ -21,7 +21,7 @@ pub async fn register(dir: &mut DataDir, service: &dyn MetaService) -> anyhow::R
             Reply::Failed(Errno::ESTALE) if incarnation < u64::MAX / 4 => {
                 dir.update(|identity| identity.starts *= 2)?;
             }
-            other => bail!("{WHAT}: the metadata service answered {other:?}"),
+            other => bail!("{WHAT}: unexpected response from the metadata service: {other:?}"),
         }
     }
 }

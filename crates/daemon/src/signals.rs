@@ -12,7 +12,7 @@ pub struct Signals {
 impl Signals {
     /// Takes the signals over.
     pub fn take() -> anyhow::Result<Signals> {
-        let take = |kind| signal(kind).context("take over SIGINT and SIGTERM");
+        let take = |kind| signal(kind).context("cannot install handlers for SIGINT and SIGTERM");
         Ok(Signals { interrupt: take(SignalKind::interrupt())?, terminate: take(SignalKind::terminate())? })
     }
 

@@ -24,8 +24,8 @@ pub fn run(serve: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()
 
 /// A socket at the address of --listen, and where it is: the port may be given by the system.
 pub async fn listen(at: SocketAddr) -> anyhow::Result<(TcpListener, SocketAddr)> {
-    let listener = TcpListener::bind(at).await.with_context(|| format!("listen on --listen {at}"))?;
-    let at = listener.local_addr().context("ask for the port")?;
+    let listener = TcpListener::bind(at).await.with_context(|| format!("cannot listen on --listen {at}"))?;
+    let at = listener.local_addr().context("cannot get the listening address")?;
     Ok((listener, at))
 }
 
@@ -33,7 +33,7 @@ pub async fn listen(at: SocketAddr) -> anyhow::Result<(TcpListener, SocketAddr)>
 pub fn must_have_role(name: &Name, role: Role) -> anyhow::Result<()> {
     anyhow::ensure!(
         name.role == role,
-        "the certificate is of {name}; this needs one that was made with --role {role}"
+        "the certificate is for {name}, but this command needs one created with --role {role}"
     );
     Ok(())
 }
@@ -58,7 +58,7 @@ pub fn bind_metrics(at: SocketAddr) -> anyhow::Result<std::net::TcpListener> {
     let bound = std::net::TcpListener::bind(at)
         .and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
     bound.with_context(|| {
-        format!("--metrics {at} cannot be used; choose another port, or stop what listens there")
+        format!("cannot listen on --metrics {at}; choose another port, or stop the process that uses it")
     })
 }
 
@@ -73,6 +73,6 @@ mod tests {
         let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
         let at = taken.local_addr().expect("its address");
         let text = format!("{:#}", bind_metrics(at).expect_err("must be refused"));
-        assert!(text.contains(&format!("--metrics {at} cannot be used; choose another port")), "{text}");
+        assert!(text.contains(&format!("cannot listen on --metrics {at}; choose another port")), "{text}");
     }
 }

@@ -9,6 +9,6 @@ pub fn notify(line: &str) {
     if let Err(error) = printed
         && error.kind() != ErrorKind::BrokenPipe
     {
-        tracing::warn!("write to standard output: {error}");
+        tracing::warn!("cannot write to standard output: {error}");
     }
 }

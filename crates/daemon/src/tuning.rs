@@ -39,7 +39,7 @@ impl Tuning {
     /// The tuning that the environment asks for.
     pub fn from_env() -> anyhow::Result<Tuning> {
         match std::env::var("HOLDFAST_TEST_TUNING") {
-            Ok(text) => Tuning::parse(&text).context("read HOLDFAST_TEST_TUNING"),
+            Ok(text) => Tuning::parse(&text).context("invalid HOLDFAST_TEST_TUNING"),
             Err(_) => Ok(Tuning::default()),
         }
     }
@@ -63,8 +63,8 @@ impl Tuning {
     fn parse(text: &str) -> anyhow::Result<Tuning> {
         let mut tuning = Tuning::default();
         for pair in text.split(',').filter(|pair| !pair.is_empty()) {
-            let (key, value) = pair.split_once('=').context("each part is KEY=NUMBER")?;
-            let value = value.parse().with_context(|| format!("the value of {key} is a number"))?;
+            let (key, value) = pair.split_once('=').context("expected KEY=NUMBER")?;
+            let value = value.parse().with_context(|| format!("the value of {key} is not a number"))?;
             let field = match key {
                 "beat_commands" => &mut tuning.beat_commands,
                 "beat_ms" => &mut tuning.beat_ms,
@@ -77,7 +77,7 @@ impl Tuning {
                 "readers" => &mut tuning.readers,
                 "cold_ms" => &mut tuning.cold_ms,
                 "away_ms" => &mut tuning.away_ms,
-                _ => bail!("there is no {key}"),
+                _ => bail!("unknown key {key}"),
             };
             *field = Some(value);
         }

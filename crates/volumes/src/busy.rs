@@ -27,7 +27,7 @@ impl Busy {
             true => Ok(Some(Turn(self, volume))),
             false => Err(Refusal::new(
                 Kind::Later,
-                format!("volume {volume} is busy with another order; try again"),
+                format!("volume {volume} is busy with another request; try again"),
             )),
         }
     }

@@ -6,9 +6,9 @@ use namespace::{Answer, Command, DiskRow, Envelope, Query, Reply};
 
 /// Every disk that the rows know.
 pub async fn disk_rows(service: &dyn MetaService) -> anyhow::Result<Vec<DiskRow>> {
-    match service.read(Query::Disks).await.context("ask for the disks")? {
+    match service.read(Query::Disks).await.context("cannot list the disks")? {
         Answer::Disks(rows) => Ok(rows),
-        other => bail!("ask for the disks: the metadata service answered {other:?}"),
+        other => bail!("cannot list the disks: unexpected response from the metadata service: {other:?}"),
     }
 }
 

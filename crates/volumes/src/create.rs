@@ -18,9 +18,11 @@ const LOOK: Duration = Duration::from_millis(100);
 /// The volume that an earlier engine has opened.
 pub async fn find_volume(service: &dyn MetaService, name: &str) -> anyhow::Result<VolumeId> {
     let query = Query::VolumeByName { name: name.as_bytes().to_vec() };
-    match service.read(query).await.context("ask for the volume")? {
+    match service.read(query).await.context("cannot look up the volume")? {
         Answer::Volume(volume) => Ok(volume.id),
-        other => bail!("the metadata service does not know the mounted volume {name}: {other:?}"),
+        other => bail!(
+            "cannot look up mounted volume {name}: unexpected response from the metadata service: {other:?}"
+        ),
     }
 }
 
@@ -36,14 +38,18 @@ pub async fn open_volume(
     let own_copies = (!is_alone && copies > 0).then_some(copies);
     if !is_alone {
         let query = Query::VolumeByName { name: name.as_bytes().to_vec() };
-        if let Answer::Volume(volume) = service.read(query).await.context("ask for the volume")? {
+        if let Answer::Volume(volume) = service.read(query).await.context("cannot look up the volume")? {
             return Ok(volume.id);
         }
     }
     let mut limit = size_for(service, copies).await?;
     // The agents of a new cluster may come later than its clients, and a volume keeps the size that it is made with.
     if limit == 0 && !is_alone {
-        tracing::warn!(volume = name, copies, "waiting: the cluster has too few disks for so many copies");
+        tracing::warn!(
+            volume = name,
+            copies,
+            "waiting for disks: the cluster has too few for the requested number of copies"
+        );
     }
     while limit == 0 && !is_alone {
         tokio::time::sleep(LOOK).await;
@@ -51,7 +57,7 @@ pub async fn open_volume(
     }
     let volume = make_volume(service, name, limit, own_copies).await?;
     if is_alone {
-        done(service, Command::SetLimit { volume, limit }, "set the volume's size").await?;
+        done(service, Command::SetLimit { volume, limit }, "cannot set the volume size").await?;
     }
     Ok(volume)
 }
@@ -71,16 +77,16 @@ pub async fn make_volume(
     copies: Option<u8>,
 ) -> anyhow::Result<VolumeId> {
     let mut hash_key = [0; 16];
-    getrandom::fill(&mut hash_key).context("draw a random key")?;
+    getrandom::fill(&mut hash_key).context("cannot generate a random key")?;
     let cred = Cred { uid: rustix::process::geteuid().as_raw(), gid: rustix::process::getegid().as_raw() };
     let (name, mode) = (name.as_bytes().to_vec(), 0o755);
     let command = match copies {
         None => Command::CreateVolume { name, limit, hash_key, mode, cred },
         Some(copies) => Command::CreateReplicated { copies, name, limit, hash_key, mode, cred },
     };
-    match call(service, command, "make the volume").await? {
+    match call(service, command, "cannot create the volume").await? {
         Reply::Volume(volume) => Ok(volume),
-        other => bail!("make the volume: the metadata service answered {other:?}"),
+        other => bail!("cannot create the volume: unexpected response from the metadata service: {other:?}"),
     }
 }
 

@@ -43,7 +43,9 @@ impl Volumes<'_> {
                 let mut all = match self.service.read(Query::Volumes).await.map_err(failed)? {
                     namespace::Answer::Volumes(all) => all,
                     other => {
-                        return Err(failed(anyhow!("the metadata service does not list volumes: {other:?}")));
+                        return Err(failed(anyhow!(
+                            "cannot list the volumes: unexpected response from the metadata service: {other:?}"
+                        )));
                     }
                 };
                 all.sort_by_key(|volume| volume.id); // they come by name
@@ -58,12 +60,13 @@ impl Volumes<'_> {
 
     async fn create(&self, name: &str, bytes: u64, copies: Option<u8>) -> Result<Answer, Refusal> {
         if !is_volume_name(name.as_bytes()) {
-            return Err(Refusal::new(Kind::Invalid, format!("{name:?} cannot be a volume's name")));
+            return Err(Refusal::new(Kind::Invalid, format!("{name:?} is not a valid volume name")));
         }
         let room = self.room_for_copies().await.map_err(failed)?;
         if let Some(copies) = copies.filter(|copies| usize::from(*copies) > room) {
             let why = format!(
-                "{copies} copies need as many nodes with disks, one for each copy, and there are {room}"
+                "{copies} copies need {copies} nodes with disks, but the cluster has {room}; add nodes or \
+                 request fewer copies"
             );
             return Err(Refusal::new(Kind::Full, why));
         }
@@ -71,7 +74,7 @@ impl Volumes<'_> {
         let there = self.find(volume).await?;
         if there.limit != bytes {
             let (has, wanted) = (ByteSize(there.limit), ByteSize(bytes));
-            let why = format!("there is a volume {name} already, of {has} and not of {wanted}");
+            let why = format!("volume {name} already exists with size {has}, not the requested {wanted}");
             return Err(Refusal::new(Kind::Exists, why));
         }
         Ok(Answer::Volume(self.tell(&there)))
@@ -89,11 +92,12 @@ impl Volumes<'_> {
     async fn grow(&self, volume: VolumeId, bytes: u64) -> Result<Answer, Refusal> {
         let there = self.find(volume).await?;
         if bytes < there.limit {
-            let why = format!("a volume does not shrink: this one has {}", ByteSize(there.limit));
+            let why = format!("cannot shrink a volume: its current size is {}", ByteSize(there.limit));
             return Err(Refusal::new(Kind::Invalid, why));
         }
         let grown =
-            done(self.service, Command::SetLimit { volume, limit: bytes }, "set the volume's size").await;
+            done(self.service, Command::SetLimit { volume, limit: bytes }, "cannot set the volume size")
+                .await;
         grown.map_err(failed)?;
         Ok(Answer::Volume(self.tell(&self.find(volume).await?)))
     }
@@ -105,10 +109,13 @@ impl Volumes<'_> {
         match self.service.call(Envelope { slot: None, command }).await.map_err(failed)? {
             // One that never was is as good as gone.
             Reply::Done | Reply::Gone | Reply::Failed(Errno::ENOENT) => Ok(Answer::Done),
-            Reply::Failed(Errno::EBUSY) => {
-                Err(Refusal::new(Kind::InUse, format!("volume {volume} is open elsewhere")))
-            }
-            other => Err(failed(anyhow!("the metadata service does not delete a volume: {other:?}"))),
+            Reply::Failed(Errno::EBUSY) => Err(Refusal::new(
+                Kind::InUse,
+                format!("volume {volume} is in use on another node; unmount it there first"),
+            )),
+            other => Err(failed(anyhow!(
+                "cannot delete the volume: unexpected response from the metadata service: {other:?}"
+            ))),
         }
     }
 
@@ -117,9 +124,11 @@ impl Volumes<'_> {
         match self.service.read(Query::Volume { volume }).await.map_err(failed)? {
             namespace::Answer::Volume(volume) if !volume.is_deleted() => Ok(volume),
             namespace::Answer::Volume(_) | namespace::Answer::Failed(Errno::ENOENT) => {
-                Err(Refusal::new(Kind::NotFound, format!("there is no volume with the id {volume}")))
+                Err(Refusal::new(Kind::NotFound, format!("volume with ID {volume} does not exist")))
             }
-            other => Err(failed(anyhow!("the metadata service does not tell of a volume: {other:?}"))),
+            other => Err(failed(anyhow!(
+                "cannot look up the volume: unexpected response from the metadata service: {other:?}"
+            ))),
         }
     }
 
@@ -142,7 +151,10 @@ impl Volumes<'_> {
 fn size(bytes: u64) -> Result<u64, Refusal> {
     match bytes.checked_next_multiple_of(types::BLOCK) {
         Some(bytes) if bytes > 0 && bytes <= i64::MAX as u64 => Ok(bytes),
-        _ => Err(Refusal::new(Kind::Invalid, format!("a volume cannot have {bytes} bytes"))),
+        _ => Err(Refusal::new(
+            Kind::Invalid,
+            format!("volume size {bytes} is out of range (at least 1 byte and less than 8 EiB)"),
+        )),
     }
 }
 

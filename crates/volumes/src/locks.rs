@@ -19,9 +19,11 @@ pub async fn of_volumes(
         let mut after = Ino(0);
         loop {
             let query = Query::Locks { volume, after, max: AT_ONCE };
-            let locks = match service.read(query).await.context("ask for locks")? {
+            let locks = match service.read(query).await.context("cannot list the locks")? {
                 Answer::Locks(locks) => locks,
-                other => bail!("the metadata service does not list locks: {other:?}"),
+                other => {
+                    bail!("cannot list the locks: unexpected response from the metadata service: {other:?}")
+                }
             };
             let Some(last) = locks.last().map(|lock| lock.ino) else { break };
             let (mut path, mut of) = (None, after);
@@ -39,10 +41,10 @@ pub async fn of_volumes(
 }
 
 async fn path_of(service: &dyn MetaService, volume: VolumeId, ino: Ino) -> anyhow::Result<Option<String>> {
-    match service.read(Query::Path { volume, ino }).await.context("ask for a path")? {
+    match service.read(Query::Path { volume, ino }).await.context("cannot look up a path")? {
         Answer::Bytes(path) => Ok(Some(String::from_utf8_lossy(&path).into_owned())),
         Answer::Failed(_) => Ok(None),
-        other => bail!("the metadata service does not tell a path: {other:?}"),
+        other => bail!("cannot look up a path: unexpected response from the metadata service: {other:?}"),
     }
 }
 

@@ -27,11 +27,12 @@ pub async fn list(
 ) -> anyhow::Result<Vec<SessionReport>> {
     let mut reports = Vec::new();
     for VolumeInfo { id, name, .. } in volumes(service).await? {
-        let Answer::Rows(rows) = service.read(sessions_of(id)).await.context("ask for sessions")? else {
-            bail!("the metadata service does not list sessions");
+        let Answer::Rows(rows) = service.read(sessions_of(id)).await.context("cannot list the sessions")?
+        else {
+            bail!("cannot list the sessions: unexpected response from the metadata service");
         };
         let volume = String::from_utf8_lossy(&name).into_owned();
-        for open in open_sessions(id, &rows).context("read the sessions")? {
+        for open in open_sessions(id, &rows).context("cannot decode the sessions")? {
             let NodeState { name, silent } = state_of(open.info.node);
             reports.push(SessionReport {
                 id: format!("{volume}/{}", open.info.session.0),
@@ -46,20 +47,20 @@ pub async fn list(
 }
 
 async fn volumes(service: &dyn MetaService) -> anyhow::Result<Vec<VolumeInfo>> {
-    match service.read(Query::Volumes).await.context("ask for the volumes")? {
+    match service.read(Query::Volumes).await.context("cannot list the volumes")? {
         Answer::Volumes(all) => Ok(all.into_iter().filter(|volume| !volume.is_deleted()).collect()),
-        other => bail!("the metadata service does not list volumes: {other:?}"),
+        other => bail!("cannot list the volumes: unexpected response from the metadata service: {other:?}"),
     }
 }
 
 /// The session with this id.
 pub async fn find(service: &dyn MetaService, id: &str) -> anyhow::Result<(VolumeId, SessionId)> {
-    let unknown = || anyhow!("there is no session {id}");
+    let unknown = || anyhow!("session {id} not found");
     let (name, number) = id.split_once('/').with_context(unknown)?;
     let volume = volumes(service).await?.into_iter().find(|volume| volume.name == name.as_bytes());
     let (volume, session) =
         (volume.with_context(unknown)?.id, SessionId(number.parse().with_context(unknown)?));
-    match service.read(Query::Sessions { volume }).await.context("ask for sessions")? {
+    match service.read(Query::Sessions { volume }).await.context("cannot list the sessions")? {
         Answer::Sessions(open) if open.iter().any(|info| info.session == session) => Ok((volume, session)),
         _ => Err(unknown()),
     }
@@ -69,9 +70,9 @@ pub async fn find(service: &dyn MetaService, id: &str) -> anyhow::Result<(Volume
 pub async fn evict(service: &dyn MetaService, id: &str) -> anyhow::Result<()> {
     let (volume, session) = find(service, id).await?;
     let command = Command::CloseSession { volume, session };
-    match service.call(Envelope { slot: None, command }).await.context("close the session")? {
+    match service.call(Envelope { slot: None, command }).await.context("cannot close the session")? {
         Reply::Done => Ok(()),
-        other => bail!("the metadata service does not close a session: {other:?}"),
+        other => bail!("cannot close the session: unexpected response from the metadata service: {other:?}"),
     }
 }
 
@@ -82,15 +83,15 @@ pub async fn close_left(
     node: u64,
     ours: &[(VolumeId, SessionId)],
 ) -> anyhow::Result<()> {
-    let sessions = match service.read(Query::Sessions { volume }).await.context("ask for sessions")? {
+    let sessions = match service.read(Query::Sessions { volume }).await.context("cannot list the sessions")? {
         Answer::Sessions(sessions) => sessions,
-        other => bail!("the metadata service does not list sessions: {other:?}"),
+        other => bail!("cannot list the sessions: unexpected response from the metadata service: {other:?}"),
     };
     let is_left = |info: &SessionInfo| info.node == node && !ours.contains(&(info.volume, info.session));
     for left in sessions.into_iter().filter(is_left) {
-        tracing::warn!(%volume, session = %left.session, "a session that a dead engine left open is closed");
+        tracing::warn!(%volume, session = %left.session, "closing a stale session of a previous engine");
         let command = Command::CloseSession { volume, session: left.session };
-        done(service, command, "close a session that was left open").await?;
+        done(service, command, "cannot close a stale session").await?;
     }
     Ok(())
 }

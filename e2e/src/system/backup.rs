@@ -124,7 +124,7 @@ fn backup(up: &Up, file: &Path) -> anyhow::Result<()> {
 fn restore(up: &Up, file: &Path) -> anyhow::Result<Vec<String>> {
     let mut command = Command::new(tree::holdfast());
     let text = shell::read(command.args(["metadata", "restore"]).arg(file).arg("--data").arg(&up.data))?;
-    let kept = text.lines().find_map(|line| line.split_once("are kept in ")).context("nothing is kept")?.1;
+    let kept = text.lines().find_map(|line| line.split_once("is kept in ")).context("nothing is kept")?.1;
     ensure!(Path::new(kept).join("raft.log").is_file(), "the replaced metadata are not in {kept}");
     let mut named: Vec<String> =
         text.lines().filter_map(|line| line.strip_prefix("damaged: ")).map(name).collect();
@@ -213,7 +213,7 @@ fn refusals(up: &Up, scratch: &Path, good: &Path) -> anyhow::Result<()> {
     with(b"a thesis", &["not a backup"])?;
     let other = Up { data: scratch.join("other"), ..up.clone() };
     other.start()?.stop()?;
-    refused(&other, good, &["backup of the cluster"])?;
+    refused(&other, good, &["is a backup of cluster"])?;
     fs::remove_dir_all(&other.data).context("remove the other data directory")?;
     refused(up, &scratch.join("none"), &["none"])
 }

@@ -69,7 +69,7 @@ fn holder_killed(scratch: &Path) -> anyhow::Result<()> {
     workload.makes_progress()?;
     let mut status = Command::new(tree::holdfast());
     let told = shell::read(status.args(["status", "--data"]).arg(&up.data))?;
-    ensure!(told.contains("the process that keeps the mounts is gone"), "status does not say so: {told}");
+    ensure!(told.contains("the holder process is not running"), "status does not say so: {told}");
     let served = up.start().context("start another one")?;
     ensure!(served.engine()?.pid == engine, "the engine did not live on");
     workload.makes_progress()?;

@@ -118,7 +118,7 @@ fn at_risk(served: &Served) -> anyhow::Result<()> {
 fn healed(served: &Served) -> anyhow::Result<()> {
     let progress = Cell::new(false);
     let status = shows(served, "healed", |status| {
-        let says = status["why"].as_str().is_some_and(|why| why.contains("slots are being filled"));
+        let says = status["why"].as_str().is_some_and(|why| why.contains("copies; rebuilding "));
         progress.set(progress.get() || says && status["data"]["slots_filling"].as_u64() > Some(0));
         status["data"]["at_risk"] == false
     })?;

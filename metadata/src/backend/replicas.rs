@@ -10,7 +10,8 @@ use crate::{Member, Replica};
 const SILENT: Duration = Duration::from_secs(3);
 
 /// Why nothing can be done.
-pub const NO_LEADER: &str = "no replica of the metadata leads: a majority of them has to run; if that is lost for good, see `holdfast metadata recover`";
+pub const NO_LEADER: &str = "the metadata has no leader: a majority of its replicas must be running; if the majority is \
+     permanently lost, see `holdfast metadata recover`";
 
 /// Its number as shown to users.
 fn id(one: &Member) -> String {
@@ -47,23 +48,24 @@ pub fn lacking(replicas: &[ReplicaReport]) -> Option<String> {
         .filter(|one| one.state == ReplicaState::Away)
         .map(|one| if one.address.is_empty() { one.id.as_str() } else { one.address.as_str() })
         .collect();
-    let say = "start it again, or an empty one at the same address";
+    let say = "restart it, or start an empty replica at the same address";
     (!away.is_empty())
-        .then(|| format!("metadata: no answer from the replica at {}; {say}", away.join(" and ")))
+        .then(|| format!("metadata: no response from the replica at {}; {say}", away.join(" and ")))
 }
 
 /// How a replica does that does not lead.
 pub fn state_of_follower(replica: &Replica) -> (UpState, Option<String>) {
     let (members, _) = replica.replicas();
     match replica.standing().borrow().leader.as_deref() {
-        Some(leader) => (UpState::Ready, Some(format!("this replica follows the one at {leader}"))),
+        Some(leader) => (UpState::Ready, Some(format!("this replica follows the leader at {leader}"))),
         None if members.configs.is_empty() => {
-            let why =
-                "this replica is empty, and waits for the others: all of them have to run to begin a cluster";
+            let why = "this replica is empty and is waiting for the others; all replicas must be running to \
+                 initialize a cluster";
             (UpState::Failed, Some(why.to_string()))
         }
         None if !members.nodes.contains_key(&replica.id()) => {
-            let why = "this replica was taken out of its group; it can be stopped, and its directory removed";
+            let why =
+                "this replica was removed from its group; you can stop it and delete its data directory";
             (UpState::Failed, Some(why.to_string()))
         }
         None => (UpState::Failed, Some(NO_LEADER.to_string())),
@@ -87,6 +89,6 @@ mod tests {
         assert_eq!(lacking(&all), None);
         all.push(one("c:1", ReplicaState::Away));
         let told = lacking(&all).expect("one is away");
-        assert!(told.contains("replica at c:1; start it again"), "{told}");
+        assert!(told.contains("replica at c:1; restart it"), "{told}");
     }
 }

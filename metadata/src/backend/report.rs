@@ -23,9 +23,9 @@ pub fn state(backend: &Backend, local: &[DiskReport], data: &DataReport) -> (UpS
         let failed = local.iter().find(|disk| disk.state == DiskState::Failed);
         let why = match failed {
             Some(disk) => {
-                format!("the disk {} failed, and files are on it that are nowhere else", disk.path.display())
+                format!("disk {} failed and holds the only copy of some files", disk.path.display())
             }
-            None => "files are on disks that cannot be reached now, and nowhere else".to_string(),
+            None => "all copies of some files are on unreachable disks".to_string(),
         };
         return (UpState::Failed, Some(why));
     }
@@ -39,14 +39,14 @@ pub fn state(backend: &Backend, local: &[DiskReport], data: &DataReport) -> (UpS
 pub fn at_risk(data: &DataReport) -> Option<String> {
     let DataReport { copies, copies_now, slots_stuck, slots_filling, .. } = data;
     let say = match (slots_filling, slots_stuck) {
-        (0, 0) => "give a new disk, or say `holdfast disk fail` of the one that is away".to_string(),
+        (0, 0) => "add a disk, or retire the unavailable disk with `holdfast disk fail`".to_string(),
         (0, _) => {
-            "no other node can take over: give one more node a disk, or bring back the one that is away"
+            "no other node can take over: add a disk on another node, or bring back the unavailable disk"
                 .to_string()
         }
         _ => {
             let (done, total) = (ByteSize(data.fill_done_bytes), ByteSize(data.fill_total_bytes));
-            format!("{slots_filling} slots are being filled, {done} of {total} of the first one copied")
+            format!("rebuilding {slots_filling} slots, {done} of {total} copied for the current one")
         }
     };
     data.at_risk.then(|| format!("data is at risk: some files have {copies_now} of {copies} copies; {say}"))

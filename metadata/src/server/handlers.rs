@@ -24,8 +24,9 @@ use crate::{Caller, FenceError, Fencing, Served};
 /// Makes volumes for the driver that finds the socket in `run`, for as long as the process lives.
 pub fn serve_socket(run: &Path, volume_handler: Arc<VolumeHandler>) -> anyhow::Result<()> {
     let socket = reachable(run.join(SOCKET));
-    let listener = volume_api::bind(&socket).with_context(|| format!("listen on {}", socket.display()))?;
-    volume_api::serve(listener, volume_handler).context("start a thread")
+    let listener =
+        volume_api::bind(&socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
+    volume_api::serve(listener, volume_handler).context("cannot start a thread")
 }
 
 /// What the leading replica has.
@@ -65,7 +66,7 @@ impl VolumeHandler {
         match self.runtime.block_on(fencing.fence(VolumeId(volume), number)) {
             Ok(()) => Ok(Answer::Done),
             Err(error @ FenceError::Heard(_)) => {
-                Err(Refusal::new(Kind::InUse, format!("{node} is there: {error}")))
+                Err(Refusal::new(Kind::InUse, format!("cannot fence {node}: {error}")))
             }
             Err(error) => Err(failed(error)),
         }
@@ -77,7 +78,7 @@ impl Handler for VolumeHandler {
         let _turn = self.busy.take(&request)?;
         let leading = self.leading.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let Led { service, driver, fencing } =
-            leading.ok_or_else(|| Refusal::new(Kind::Later, "another replica of the metadata leads"))?;
+            leading.ok_or_else(|| Refusal::new(Kind::Later, "this metadata replica is not the leader"))?;
         if let Request::Fence { volume, node } = &request {
             return self.fence(*volume, node, &fencing);
         }
@@ -86,7 +87,10 @@ impl Handler for VolumeHandler {
         let volumes = Volumes { service, node, cluster, dir_of: &|_| None, driver };
         let done = self.runtime.block_on(volumes.handle(&request))?;
         done.ok_or_else(|| {
-            Refusal::new(Kind::Invalid, "volumes are mounted by the `up` of their node, not here")
+            Refusal::new(
+                Kind::Invalid,
+                "the metadata server does not mount volumes; send the request to `holdfast up` on the node",
+            )
         })
     }
 }
@@ -125,11 +129,11 @@ impl Metadata for Asked {
         // It waits for the metadata service on a thread that may block.
         let done = tokio::task::spawn_blocking(move || match serde_json::from_slice(&document) {
             Ok(request) => volume_handler.handle(request, None).unwrap_or_else(Answer::Refused),
-            Err(error) => Answer::Refused(Refusal::new(Kind::Invalid, format!("no order: {error}"))),
+            Err(error) => Answer::Refused(Refusal::new(Kind::Invalid, format!("invalid request: {error}"))),
         });
         Box::pin(async move {
             let answer = done.await.unwrap_or_else(|error| Answer::Refused(Refusal::new(Kind::Later, error)));
-            serde_json::to_vec(&answer).expect("answers are documents")
+            serde_json::to_vec(&answer).expect("a response serializes to JSON")
         })
     }
 
@@ -140,7 +144,7 @@ impl Metadata for Asked {
                 Some(pages) => pages.gather().await,
                 None => None,
             };
-            serde_json::to_vec(&live.map(|live| live.report)).expect("a report is a document")
+            serde_json::to_vec(&live.map(|live| live.report)).expect("a report serializes to JSON")
         })
     }
 

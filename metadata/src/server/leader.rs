@@ -73,9 +73,9 @@ impl Leading {
         patience.cold =
             if is_failover { Duration::ZERO } else { patience.cold.saturating_sub(since.elapsed()) };
         let driver = Driver::without_disks(service.clone(), clock.clone(), patience, copies).await;
-        let driver = driver.context("read the placement groups")?;
+        let driver = driver.context("cannot read the placement groups")?;
         let nodes = Nodes::start(driver.0.clone(), Arc::clone(who), Limits::default());
-        let nodes = nodes.context("draw a number")?;
+        let nodes = nodes.context("cannot generate a random number")?;
         let backend = Backend::start(dir, service, driver, clock, *scrub_days);
         let (silent, asked) = (Arc::clone(&nodes), backend.service_for_mounts().await?);
         let fencing = Fencing::new(asked, move |node| silent.silent(node));

@@ -32,7 +32,7 @@ impl Places {
             (None, Some(number)) => {
                 options.replicas.get(usize::from(number)).cloned().with_context(|| {
                     format!(
-                        "--replica is {number}, and --replicas names {}, counted from 0",
+                        "--replica {number} is out of range: --replicas lists {} addresses, numbered from 0",
                         options.replicas.len()
                     )
                 })?
@@ -43,8 +43,9 @@ impl Places {
         let others: Vec<String> = options.replicas.iter().filter(|place| **place != own).cloned().collect();
         ensure!(
             options.replicas.len() != others.len() || others.is_empty(),
-            "none of --replicas is this one ({}); name all of them, and say with --advertise which of them it is",
-            if own.is_empty() { "its address is not known" } else { &own }
+            "--replicas does not include this replica ({}); list all replicas, and identify this one with \
+             --advertise",
+            if own.is_empty() { "its address is unknown" } else { &own }
         );
         Ok(Places { own, others })
     }
@@ -62,7 +63,7 @@ pub async fn open(
 ) -> anyhow::Result<Replica> {
     // The supervisor of this process starts it again, and clients wait until then, or goes on with the others.
     let on_failure: OnFailure = Arc::new(|why| {
-        tracing::error!(%why, "the metadata's log cannot be written: stopping");
+        tracing::error!(%why, "cannot write the metadata log; stopping");
         std::process::exit(1);
     });
     let mut options = Options::tuned(tuning, clock)?;
@@ -70,19 +71,27 @@ pub async fn open(
     let path = dir.path().to_path_buf();
     match dir.identity().state {
         SetupState::Creating if has_begun && places.others.is_empty() => bail!(
-            "{} holds no metadata, but cluster {} has some: put its directory back, or restore a backup there (`holdfast metadata restore`)",
+            "{} contains no metadata, but cluster {} is already initialized; put its data directory back, \
+             or restore a backup there with `holdfast metadata restore`",
             path.display(),
             dir.identity().cluster
         ),
         SetupState::Creating => {
             let (path, options) = (path.clone(), options.clone());
             let making = tokio::task::spawn_blocking(move || Replica::create(&path, &options));
-            making.await.context("make the metadata service")?.context("make the metadata service")?;
+            making
+                .await
+                .context("cannot create the metadata service")?
+                .context("cannot create the metadata service")?;
             // Before its first message: with another number it would not know its own votes.
             dir.update(|identity| identity.state = SetupState::Ready)?;
         }
         SetupState::Ready if !Service::exists(&path) => {
-            bail!("{} holds no metadata: it is the directory of another process of a cluster", path.display())
+            bail!(
+                "{} contains no metadata: it is the data directory of an agent or a client; choose \
+                 another --data directory",
+                path.display()
+            )
         }
         SetupState::Ready => {}
     }
@@ -94,7 +103,7 @@ pub async fn open(
     };
     // It reads and writes files by plain system calls.
     let opening = tokio::task::spawn_blocking(move || Replica::open(&path, options, group));
-    opening.await.context("open the metadata service")?.context("open the metadata service")
+    opening.await.context("cannot open the metadata service")?.context("cannot open the metadata service")
 }
 
 /// What other processes ask of the replica itself.
@@ -156,7 +165,7 @@ mod tests {
         );
         assert_eq!(places(&["a:7"], None, Some(0), "0.0.0.0:7").ok(), is("a:7", ""));
         let refused = places(&three, None, Some(3), "0.0.0.0:7").expect_err("there are three").to_string();
-        assert!(refused.contains("names 3, counted from 0"), "{refused}");
+        assert!(refused.contains("lists 3 addresses, numbered from 0"), "{refused}");
         for at in ["0.0.0.0:7", "10.0.0.4:7"] {
             let refused = places(&three, None, None, at).expect_err("it is none of them").to_string();
             assert!(refused.contains("--advertise"), "{refused}");

@@ -56,10 +56,10 @@ fn a_first_start_makes_a_file_of_whole_blocks() {
     let smallest = vec![DiskPlan::Make(PathBuf::from("disks/disk-0"), CAPACITY_MIN)];
     assert_eq!(made(CAPACITY_MIN.0).expect("the smallest"), smallest);
     assert_eq!(made(CAPACITY_MIN.0 + 4095).expect("whole blocks"), smallest);
-    refusal(made(CAPACITY_MIN.0 - 1), "too small; give at least 256 MiB");
-    refusal(made(u64::MAX), "there is no room for");
+    refusal(made(CAPACITY_MIN.0 - 1), "too small; the minimum is 256 MiB");
+    refusal(made(u64::MAX), "not enough space for");
     let free = free_bytes(&data).expect("the space").0;
-    refusal(made(free - BESIDE / 2), "stay for metadata");
+    refusal(made(free - BESIDE / 2), "is reserved for metadata");
     let grows = new_disks(&options(&data, None, &[])).expect("as much as may be");
     let [DiskPlan::MakeGrowing(path, most)] = &grows[..] else { panic!("{grows:?}") };
     assert_eq!(path, Path::new("disks/disk-0"));
@@ -79,9 +79,9 @@ fn disks_of_a_first_start_are_told_apart_by_what_is_there() {
         DiskPlan::Make(new.clone(), ByteSize(400 * MIB)),
     );
     assert_eq!(plan(Some(400 * MIB), &[&old, &new]).expect("both"), [grown, made]);
-    refusal(plan(Some(280 * MIB), &[&old]), "disks do not shrink");
+    refusal(plan(Some(280 * MIB), &[&old]), "disks cannot shrink");
     refusal(plan(Some(300 * MIB), &[&old, &new, &old]), "given twice");
-    refusal(plan(None, &[&tmp.path().join("no/where")]), "make it first");
+    refusal(plan(None, &[&tmp.path().join("no/where")]), "create the directory first");
     refusal(plan(None, &[tmp.path()]), "neither a file nor a block device");
     refusal(plan(None, &[Path::new("/dev/null")]), "neither a file nor a block device");
     assert!(!new.exists(), "a plan changes nothing");
@@ -92,7 +92,7 @@ fn an_empty_file_becomes_a_disk_only_with_a_capacity() {
     let tmp = tempfile::tempdir().expect("a folder");
     let (data, empty) = (tmp.path().join("data"), tmp.path().join("empty"));
     file(&empty, 0);
-    refusal(new_disks(&options(&data, None, &[&empty])), "too small (0 B); let it grow with --capacity");
+    refusal(new_disks(&options(&data, None, &[&empty])), "too small (0 B); grow it with --capacity");
     refusal(new_disks(&options(&data, Some(MIB), &[&empty])), "too small (1.0 MiB)");
     let grown = new_disks(&options(&data, Some(CAPACITY_MIN.0), &[&empty])).expect("large enough");
     assert_eq!(grown, [DiskPlan::File(empty, Some(CAPACITY_MIN))]);
@@ -114,7 +114,7 @@ fn a_whole_directory_keeps_its_disks_and_only_grows_them() {
     assert_eq!(named, [grow(&inside, same), grow(&beside, same)]);
     let larger = Some(ByteSize(310 * MIB));
     assert_eq!(plan(Some(310 * MIB), &[]).expect("grows"), [grow(&inside, larger), grow(&beside, larger)]);
-    refusal(plan(Some(299 * MIB), &[]), "disks do not shrink");
+    refusal(plan(Some(299 * MIB), &[]), "disks cannot shrink");
     let another = tmp.path().join("another");
     let added = plan(Some(310 * MIB), &[&another]).expect("one more");
     assert_eq!(added[2], DiskPlan::Make(another, ByteSize(310 * MIB)));
@@ -141,7 +141,7 @@ fn a_disk_that_is_asked_to_have_its_files_size_is_grown_to_it() {
 fn a_size_for_block_devices_alone_is_refused() {
     let device = || DiskPlan::Device(PathBuf::from("/dev/one"));
     let size = Some(ByteSize(1 << 30));
-    refusal(capacity_is_of_files(&[device()], size), "leave it out");
+    refusal(capacity_is_of_files(&[device()], size), "omit --capacity");
     assert!(capacity_is_of_files(&[device()], None).is_ok());
     let mixed = [device(), DiskPlan::File(PathBuf::from("two"), size)];
     assert!(capacity_is_of_files(&mixed, size).is_ok());

@@ -68,7 +68,7 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     let volume = "--output=jsonpath={.spec.volumeName}";
     let volume = cluster.ask(&["get", "pvc", "--namespace", &namespace_of("arenas"), &failed, volume])?;
     let log = ours::log(cluster, Part::Client)?;
-    let is_told = log.lines().any(|line| line.contains("this mount cannot go on") && line.contains(&volume));
+    let is_told = log.lines().any(|line| line.contains("cannot resume this mount") && line.contains(&volume));
     ensure!(is_told, "the log does not name the volume {volume} of {failed}");
     let mib = memory_mib(cluster)?;
     println!("arenas: {failed} has errors, {others} go on; the client has {mib} MiB in use");

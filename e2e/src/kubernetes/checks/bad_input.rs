@@ -99,12 +99,12 @@ const CASES: &[Case] = &[
     Case(
         "a Volume with more copies than nodes",
         Apply("{kind: Volume, metadata: {name: wrong}, spec: {capacity: 1Gi, redundancy: 'replica:8'}}"),
-        "8 copies need as many nodes with disks",
+        "8 copies need 8 nodes with disks",
     ),
     Case(
         "a Volume of a number that there is not",
         Apply("{kind: Volume, metadata: {name: wrong}, spec: {capacity: 1Gi, volumeID: 4000000000}}"),
-        "there is no volume with the id 4000000000",
+        "volume with ID 4000000000 does not exist",
     ),
     Case("a misspelt parameter", Claim("", "parameters: {replicaz: '3'}"), "unknown parameter \"replicaz\""),
     Case(
@@ -115,7 +115,7 @@ const CASES: &[Case] = &[
     Case(
         "a class with more copies than nodes",
         Claim("", "parameters: {redundancy: 'replica:8'}"),
-        "8 copies need as many nodes with disks",
+        "8 copies need 8 nodes with disks",
     ),
     Case(
         "a mount option that there is not",

@@ -87,9 +87,9 @@ fn odd_mounts(bench: &Bench) -> anyhow::Result<()> {
     let (mount, below) = (up.mount.display(), up.mount.join("below"));
     fs::create_dir(&below).context("make a folder in it")?;
     for (other, usage, says) in [
-        (format!("default={mount}"), false, &[&["lie in one another"][..]][..]),
-        (format!("other={mount}"), false, &[&["lie in one another"]]),
-        (format!("other={}", below.display()), false, &[&["lie in one another"]]),
+        (format!("default={mount}"), false, &[&["overlap; choose separate"][..]][..]),
+        (format!("other={mount}"), false, &[&["overlap; choose separate"]]),
+        (format!("other={}", below.display()), false, &[&["overlap; choose separate"]]),
         (format!("Other={mount}"), true, &[&["a to z"]]),
     ] {
         let mut command = up.command();

@@ -25,7 +25,7 @@ pub fn taken(scratch: &Path) -> anyhow::Result<()> {
     served.engine()?.kill(WITHIN)?;
     let ended = served.wait_end(WITHIN)?.context("it goes on without a volume")?;
     ensure!(!ended.success(), "it says nothing of a volume that was taken from it");
-    ensure!(served.last_words().contains("was taken from this node"), "{}", served.last_words());
+    ensure!(served.last_words().contains("this node has lost its session"), "{}", served.last_words());
     answers_errors(&up.mount)?;
     drop(served);
     ensure!(fs::read_dir(&up.mount).context("list")?.next().is_none(), "files lie below the mount");
