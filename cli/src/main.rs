@@ -4,10 +4,23 @@ use std::process::ExitCode;
 
 use tikv_jemallocator::Jemalloc;
 
-/// What one thread allocates another one frees, at each request: glibc's lets them wait for each other.
+/// Each request is allocated on one thread and freed on another, which causes lock contention in glibc's allocator.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
 fn main() -> ExitCode {
+    if cfg!(panic = "unwind") {
+        abort_on_panic();
+    }
     cli::run()
+}
+
+/// Makes a panic abort the process, as it does in the release profile. With unwinding, only the panicking thread or task
+/// would end: the holder would not start a new engine, and applications would wait forever for their replies.
+fn abort_on_panic() {
+    let default_hook = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        default_hook(info);
+        std::process::abort();
+    }));
 }
