@@ -167,14 +167,32 @@ fn first(args: &HolderArgs) -> anyhow::Result<(Start, Vec<(holder::Name, OwnedFd
     };
     let metrics = plan.metrics.map(of_metrics);
     let lock = dir.into_lock();
-    let has_dead = plan.mounts.iter().any(|mount| fuse_mount::is_dead(&mount.dir));
+    let mut has_dead = false;
+    for mount in &plan.mounts {
+        // Validation has rejected every mount except a dead one of ours, so listing any other directory cannot block on FUSE.
+        if fuse_mount::is_dead(&mount.dir) {
+            has_dead = true;
+        } else {
+            warn_if_not_empty(&mount.dir);
+        }
+    }
     let replaced =
         has_dead.then(|| Ok::<_, io::Error>((Name::of_replaced(), lock.try_clone()?))).transpose()?;
     let items = [(Name::of_lock(), lock)].into_iter().chain(metrics).chain(replaced).collect();
     Ok((Start::Mount(plan.mounts), items))
 }
 
-/// Whatever can be read tells of a signal: to stop, or if the flag is set, to upgrade.
+/// Warns that a mount will hide the contents of `dir`. A directory that cannot be listed causes no warning.
+fn warn_if_not_empty(dir: &Path) {
+    if std::fs::read_dir(dir).is_ok_and(|mut entries| matches!(entries.next(), Some(Ok(_)))) {
+        tracing::warn!(
+            dir = %dir.display(),
+            "the mount directory is not empty; its contents will be hidden while the volume is mounted"
+        );
+    }
+}
+
+/// Returns a socket that becomes readable on a signal, and a flag that is set if the signal requests an upgrade, not a stop.
 fn signals() -> anyhow::Result<(UnixStream, Arc<AtomicBool>)> {
     let (stopped, told) = UnixStream::pair().context("cannot create a socket pair")?;
     stopped.set_nonblocking(true).context("cannot make the signal socket non-blocking")?;

@@ -1,5 +1,6 @@
 //! Process failures below a mount in use: a holder or an engine dies, is starved or does not start.
 
+mod hidden;
 mod memory;
 mod taken;
 mod workload;
@@ -31,6 +32,7 @@ const LIVES: &[Life] = &[
     ("a caller that is killed while its request waits is gone at once", killed_callers),
     ("two volumes have a mount each, and one of them goes", two_volumes),
     ("a volume that is taken from its node leaves its mount there", taken::taken),
+    ("up warns once about a mount directory that is not empty", hidden::warns_once),
     ("the pipe that up prints to is closed", unheard),
     ("the engine is ended for want of memory", memory::short),
 ];
