@@ -1,8 +1,8 @@
-//! `holdfast metadata backup`: all metadata of one moment in one file.
+//! `holdfast metadata backup`: writes a point-in-time copy of all metadata to one file.
 //!
-//! A running `up` streams it over the admin socket; of a stopped one the rows are read here. Either way it is written
-//! under another name, synced, read back and compared with its checksums, and only then gets its name: a backup that is
-//! there is whole.
+//! A running server streams it over the admin socket; for a stopped one, the rows are read here. The backup is written
+//! under a temporary name, synced, verified against its checksums, and then renamed, so a file with the final name is
+//! complete.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufReader, Read, Write};
@@ -24,7 +24,7 @@ use crate::args::BackupArgs;
 use crate::output::print_line;
 use crate::progress::Progress;
 
-/// Makes a backup of a data directory, whether it is served or not.
+/// Backs up the metadata of a running or stopped data directory.
 pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
     let target = Target::check(&args.file)?;
     let runtime = on_this_thread()?;
@@ -77,7 +77,7 @@ fn of_stopped(dir: &DataDir) -> anyhow::Result<Backup> {
     })
 }
 
-/// Reads a whole backup and compares it with its checksums.
+/// Reads a whole backup and verifies its checksums.
 pub fn verify(path: &Path) -> anyhow::Result<(Head, Totals)> {
     let read = |path: &Path| -> Result<(Head, Totals), ReadError> {
         let mut reader = Reader::open(BufReader::with_capacity(1 << 20, File::open(path)?))?;
@@ -95,12 +95,12 @@ pub fn verify(path: &Path) -> anyhow::Result<(Head, Totals)> {
 struct Target {
     /// The full path.
     file: PathBuf,
-    /// Its name until it is whole. Dropped, what has this name goes.
+    /// The temporary name, which is removed on drop.
     partial: PathBuf,
 }
 
 impl Target {
-    /// Checks that a backup can be put there. What is there and is no backup stays.
+    /// Checks that a backup can be written to `file`. An existing file is overwritten only if it is empty or a backup.
     fn check(file: &Path) -> anyhow::Result<Target> {
         let full = std::path::absolute(file)
             .with_context(|| format!("cannot resolve the path {}", file.display()))?;
@@ -128,7 +128,7 @@ impl Target {
         Ok(Target { partial: parent.join(partial), file: full })
     }
 
-    /// A backup in the filesystem that it is of would be lost with it.
+    /// Rejects a location inside the filesystem being backed up, where the backup would be lost with it.
     fn not_within(&self, report: &Report) -> anyhow::Result<()> {
         match report.mounts.iter().find(|mount| self.file.starts_with(&mount.dir)) {
             Some(mount) => bail!(
@@ -141,16 +141,16 @@ impl Target {
         }
     }
 
-    /// Has the backup written under its first name, and makes it durable.
+    /// Writes the backup under the temporary name and syncs it.
     fn write(&self, write: impl FnOnce(&mut File) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        // It tells the names of all files, and what is in small ones.
+        // Owner only: a backup contains all file names and the contents of small files.
         let open = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&self.partial);
         let mut file = open.with_context(|| format!("cannot create {}", self.partial.display()))?;
         write(&mut file)?;
         file.sync_all().with_context(|| format!("cannot sync {}", self.partial.display()))
     }
 
-    /// Compares what was written with its checksums and gives it its name, durably.
+    /// Verifies the backup and durably renames it to its final name.
     fn finish(&self) -> anyhow::Result<(Head, Totals)> {
         let found = verify(&self.partial)?;
         fs::rename(&self.partial, &self.file)
@@ -162,7 +162,7 @@ impl Target {
 
 impl Drop for Target {
     fn drop(&mut self) {
-        // Once it has its name nothing is there under the other.
+        // After a successful rename, the temporary file no longer exists.
         let _ = fs::remove_file(&self.partial);
     }
 }

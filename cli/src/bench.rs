@@ -15,7 +15,8 @@ use crate::output::{note, print, print_line};
 use crate::progress::Progress;
 use crate::table::Table;
 
-/// Measures and prints; the exit code is 0 whether the goals hold or not, for they depend on the machine.
+/// Runs the benchmarks and prints the results. Missed goals do not affect the exit code, because they depend on the
+/// machine.
 pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {

@@ -1,4 +1,4 @@
-//! `holdfast cert`: the certificates by which the processes of a cluster know each other.
+//! `holdfast cert`: the certificates with which the processes of a cluster authenticate each other.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
@@ -13,7 +13,7 @@ use uuid::Uuid;
 use crate::args::{CertWhat, RoleArg};
 use crate::output::print_line;
 
-/// Makes an authority, or a certificate.
+/// Creates a CA or issues a certificate.
 pub fn run(what: &CertWhat) -> anyhow::Result<ExitCode> {
     match what {
         CertWhat::CreateCa { dir, cluster } => {
@@ -50,7 +50,7 @@ pub fn run(what: &CertWhat) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Its owner's alone: keys lie in it.
+/// Creates a directory that only its owner can access, because it contains private keys.
 fn make(dir: &Path) -> anyhow::Result<()> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     made.with_context(|| format!("cannot create {}", dir.display()))

@@ -25,9 +25,9 @@ const VALUE: usize = 256;
 struct Figures {
     /// Commands a second, all clients together.
     per_second: f64,
-    /// The median of a command, in µs.
+    /// The median latency, in µs.
     p50_us: f64,
-    /// One in a hundred took longer, in µs.
+    /// The 99th percentile latency, in µs.
     p99_us: f64,
 }
 
@@ -71,7 +71,7 @@ async fn measure(args: &BenchCommitsArgs) -> anyhow::Result<Vec<Duration>> {
     Ok(all)
 }
 
-/// Sets one attribute again and again, each time when the last one is durable.
+/// Sets one extended attribute repeatedly, waiting each time until the change is durable.
 async fn client(session: Arc<Session>, number: u16, until: Instant) -> anyhow::Result<Vec<Duration>> {
     let (name, cred) = (format!("user.{number}").into_bytes(), Cred { uid: 0, gid: 0 });
     let mut all = Vec::new();

@@ -21,8 +21,7 @@ impl std::fmt::Display for Damaged {
     }
 }
 
-/// The files of a volume whose map names one of these extents. Those that were deleted and wait for reclaim are not among
-/// them.
+/// The files of a volume that reference any of `extents`, excluding deleted files that await reclaim.
 pub fn files(
     rows: &dyn Rows,
     volume: VolumeId,

@@ -1,4 +1,4 @@
-//! `holdfast disk`: the disks of a running `up`, and giving one up.
+//! `holdfast disk`: lists and retires the disks of a running server.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -13,7 +13,7 @@ use crate::args::{DiskArgs, DiskWhat};
 use crate::output::{print, print_line};
 use crate::status::{ask, disk_table};
 
-/// Lists the disks, or gives one up.
+/// Lists the disks, or retires one.
 pub fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
     let runtime = on_this_thread()?;
     runtime.block_on(async {
@@ -34,7 +34,7 @@ pub fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// The disk that is meant: by its id, or by its path.
+/// Finds a disk by its ID or its path.
 fn find<'a>(disks: &'a [DiskReport], meant: &str) -> anyhow::Result<&'a DiskReport> {
     let path = std::path::absolute(meant).context("cannot resolve the disk path")?;
     let is_it = |disk: &&DiskReport| disk.uuid.to_string() == meant || same_path(&disk.path, &path);

@@ -1,4 +1,4 @@
-//! `holdfast dump`: each format of a stopped data directory, a line per thing. Nothing is changed.
+//! `holdfast dump`: prints the stored formats of a stopped data directory, one record per line. It changes nothing.
 
 mod map;
 
@@ -147,7 +147,7 @@ async fn checkpoint(dir: &DataDir, tuning: &Tuning, out: &mut impl Write) -> any
             CheckpointRecord::Bad(run) => lines.push(format!("out of use: {run:?}")),
         });
         let read = read.await;
-        // They lie in the order of a hash; by name they can be found and compared.
+        // They are stored in hash order; sorting by ID makes them easy to find and compare.
         fragments.sort_unstable_by_key(|(id, _)| *id);
         lines.extend(fragments.iter().map(|(id, entry)| format!("{id} {}", entry_text(entry))));
         for line in lines {

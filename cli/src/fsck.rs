@@ -1,4 +1,4 @@
-//! `holdfast fsck`: every row against every other, every row against the disks, every stored byte against its checksums.
+//! `holdfast fsck`: checks the metadata rows against each other and against the disks, and verifies all checksums.
 //!
 //! It reads a stopped data directory as the next start would find it, with the log's tail applied in memory and the
 //! disks' journals replayed in memory, and changes nothing.
@@ -26,9 +26,9 @@ use crate::progress::Progress;
 /// What a check found.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Findings {
-    /// Each in a sentence; empty if all is well.
+    /// One sentence per problem; empty if there are none.
     pub problems: Vec<String>,
-    /// Files of which some bytes are whole on no disk, each in a sentence that begins with its path.
+    /// Files with data that has no intact copy. Each entry begins with the path.
     pub damaged_files: Vec<String>,
     /// Volumes whose rows were checked.
     pub volumes: u64,
@@ -86,7 +86,7 @@ fn for_people(findings: &Findings) -> String {
 async fn check(dir: &DataDir, tuning: &Tuning) -> anyhow::Result<Findings> {
     let mut findings = Findings::default();
     if dir.identity().state == SetupState::Creating {
-        // Its first start was cut off: nothing was ever served from it.
+        // The first start was interrupted, so the directory never held data.
         return Ok(findings);
     }
     let offline = Offline::open(dir.path()).context("cannot read the metadata")?;
@@ -110,7 +110,7 @@ async fn check(dir: &DataDir, tuning: &Tuning) -> anyhow::Result<Findings> {
     Ok(findings)
 }
 
-/// Opens the disks that are in use; one that is away is a finding.
+/// Opens the disks that are in use, and reports unavailable ones as problems.
 async fn open_disks(
     rows: &dyn Rows,
     dir: &DataDir,
@@ -142,7 +142,7 @@ fn volumes(rows: &dyn Rows) -> anyhow::Result<Vec<VolumeId>> {
 }
 
 fn check_rows(rows: &dyn Rows, findings: &mut Findings) -> anyhow::Result<()> {
-    // 0 are the rows of the cluster itself.
+    // Volume 0 holds the cluster's own rows.
     for volume in std::iter::once(VolumeId(0)).chain(volumes(rows)?) {
         let mut progress = Progress::new("rows");
         let problems = namespace::check(rows, volume, &mut |done| progress.at(done, done))
@@ -201,7 +201,7 @@ async fn check_extents(rows: &dyn Rows, groups: &[Group], findings: &mut Finding
             }
             for problem in problems {
                 match problem {
-                    // One line for each disk says it better than one for each extent.
+                    // Report these once per disk instead of once per extent.
                     Problem::Lacks { disk, .. } => *lacking.entry(disk).or_default() += 1,
                     Problem::Away { disk, .. } => *out_of_reach.entry(disk).or_default() += 1,
                     problem => findings.problems.push(format!("{:#}", anyhow::Error::new(problem))),

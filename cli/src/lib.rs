@@ -48,7 +48,8 @@ use clap::Parser;
 
 use crate::args::{Args, Command, CsiDriverArgs, MetadataWhat};
 
-/// Runs the command line of this process and answers its exit code: 0 done, 1 failed or found problems, 2 misuse.
+/// Runs the command line and returns the exit code: 0 for success, 1 for a failure or problems found, 2 for a usage
+/// error.
 pub fn run() -> ExitCode {
     let args = Args::parse();
     logging::start();
@@ -87,14 +88,14 @@ pub fn run() -> ExitCode {
     match done {
         Ok(code) => code,
         Err(error) => {
-            // Nothing above this consumes an error, so this is the one line that tells of it.
+            // This is the only place that prints a command's error.
             output::note(sentence(&error));
             ExitCode::FAILURE
         }
     }
 }
 
-/// An error and its causes in one line. A cause that the text before it tells already is not told again.
+/// Formats an error and its causes as one line, omitting causes that the text already contains.
 fn sentence(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain().map(ToString::to_string) {

@@ -1,4 +1,4 @@
-//! `holdfast lock`: locks of volumes that have several mounts. Those of the only mount of a volume are the kernel's: see
+//! `holdfast lock`: lists the file locks of shared volumes. The kernel manages the locks of exclusive volumes: see
 //! `/proc/locks`.
 
 use std::process::ExitCode;

@@ -1,10 +1,10 @@
-//! Logs: for people on a terminal, JSON lines otherwise. Both on standard error.
+//! Logging to standard error: human-readable on a terminal, JSON lines otherwise.
 
 use std::io::IsTerminal;
 
 use tracing_subscriber::EnvFilter;
 
-/// What is shown unless something else is asked for: what openraft tells of its ordinary life helps only its developers.
+/// The default filter. openraft's info messages are useful only to its developers.
 const DEFAULT: &str = "info,openraft=warn";
 
 /// Starts logging for this process. `HOLDFAST_LOG` chooses what is shown, as `info` or `vfs=debug,info`.

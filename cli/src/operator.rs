@@ -1,4 +1,4 @@
-//! `holdfast operator`: what runs in the pods that know the API server.
+//! `holdfast operator`: the commands of the pods that talk to the Kubernetes API server.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -43,14 +43,14 @@ fn namespace() -> anyhow::Result<String> {
         .context("POD_NAMESPACE is not set; run this command in the operator's pod with `kubectl exec`")
 }
 
-/// A driver whose engine is the API server.
+/// Runs a CSI controller that provisions volumes through the Kubernetes API server.
 fn serve_claims(endpoint: &Path) -> anyhow::Result<()> {
     let (run, runtime) = (std::env::temp_dir(), on_workers()?);
     runtime.block_on(provisioner::serve(namespace()?, &run.join("client.sock")))?;
     csi_driver::run(csi_driver::Options { run, node: None, endpoint: Some(endpoint.to_owned()) })
 }
 
-/// Removes what processes of the cluster have in `dir`, and what is of no other.
+/// Removes the cluster's data directories and certificates from `dir`, but not those of other clusters.
 fn erase(cluster: Uuid, dir: &Path) -> anyhow::Result<()> {
     for name in directories(dir)? {
         let path = dir.join(&name);
@@ -72,7 +72,7 @@ fn erase(cluster: Uuid, dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The directories of processes in `dir`, those of replicas of the metadata that were replaced among them.
+/// The names of the data directories in `dir`, including those of replaced metadata replicas.
 fn directories(dir: &Path) -> anyhow::Result<Vec<String>> {
     let mut names = OF_CLUSTER.map(str::to_owned).to_vec();
     for entry in std::fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
@@ -82,7 +82,7 @@ fn directories(dir: &Path) -> anyhow::Result<Vec<String>> {
     Ok(names)
 }
 
-/// A directory that may not be there.
+/// Removes a directory if it exists.
 fn remove(path: &Path) -> anyhow::Result<()> {
     match std::fs::remove_dir_all(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

@@ -7,17 +7,17 @@ use std::io::{self, BufWriter, StdoutLock, Write};
 
 use anyhow::Context;
 
-/// Prints `text` as it is. A reader that has gone away, as `head` does, has read enough: that is no failure.
+/// Prints `text` unchanged. A closed pipe, as with `head`, is not an error.
 pub fn print(text: impl Display) -> anyhow::Result<()> {
     write(|out| write!(out, "{text}").context("cannot write to standard output"))
 }
 
-/// [`print`] with the end of a line.
+/// [`print`] with a newline.
 pub fn print_line(text: impl Display) -> anyhow::Result<()> {
     print(format_args!("{text}\n"))
 }
 
-/// Has `write` write an answer that is too long to be held; it is cut short when its reader goes away.
+/// Streams output that is too large to buffer. Stops without an error if the pipe is closed.
 pub fn write(write: impl FnOnce(&mut BufWriter<StdoutLock<'_>>) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let mut out = BufWriter::new(io::stdout().lock());
     let done = write(&mut out).and_then(|()| out.flush().context("cannot write to standard output"));
@@ -27,7 +27,7 @@ pub fn write(write: impl FnOnce(&mut BufWriter<StdoutLock<'_>>) -> anyhow::Resul
     }
 }
 
-/// Tells something by the way, on standard error; if it cannot be told, the work goes on.
+/// Prints a note on standard error, ignoring write errors.
 pub fn note(text: impl Display) {
     let _ = writeln!(io::stderr(), "holdfast: {text}");
 }

@@ -1,4 +1,4 @@
-//! Progress bars on what takes longer than a second; nothing where standard error is no terminal.
+//! Progress bars for work that takes longer than a second. They appear only if standard error is a terminal.
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};

@@ -19,7 +19,7 @@ use crate::output::{print, print_line};
 use crate::progress::Progress;
 use crate::table::Table;
 
-/// How often a quota that is being counted is looked at.
+/// The polling interval while a quota's usage is being counted.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// The inode number of the volume's root directory.
@@ -30,7 +30,7 @@ struct Target {
     socket: PathBuf,
     volume: String,
     dir: u64,
-    /// As the user called it.
+    /// The directory's name as the user gave it.
     name: String,
 }
 
@@ -153,7 +153,8 @@ async fn wait(place: &Target, progress: &mut Progress) -> anyhow::Result<Page> {
     }
 }
 
-/// The `up` on the data directory `data`, or the one whose mount holds `dir`, or the only one; without `dir` the volume.
+/// Finds the `up` that runs on `data`, or else the one whose mount contains `dir`, or else the only one. Without `dir`,
+/// the target is the whole volume.
 fn find(runtime: &Runtime, data: Option<&Path>, dir: Option<&Path>) -> anyhow::Result<Target> {
     let (name, wanted) = match dir {
         None => ("the volume".to_string(), None),
@@ -178,7 +179,7 @@ fn find(runtime: &Runtime, data: Option<&Path>, dir: Option<&Path>) -> anyhow::R
     for socket in sockets {
         match runtime.block_on(admin_client::status(&socket)) {
             Ok(report) => answered.push((socket, report)),
-            // It may be another user's, of another release, or none of ours.
+            // The socket may belong to another user, another release or another program.
             Err(error) => failed = Some((socket, error)),
         }
     }

@@ -26,7 +26,7 @@ pub fn list(data: &Path, json: bool) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Takes replicas out of their group.
+/// Removes replicas from their Raft group.
 pub fn remove(data: &Path, replicas: &[String]) -> anyhow::Result<ExitCode> {
     on_this_thread()?.block_on(leave(&admin_socket(data), replicas))?;
     print_line(format_args!(

@@ -1,7 +1,8 @@
-//! `holdfast metadata restore`: a backup becomes the metadata of a stopped data directory, over the disks as they are.
+//! `holdfast metadata restore`: replaces the metadata of a stopped data directory with a backup. The disks are not
+//! changed.
 //!
-//! The new metadata are made beside the old ones, told of every number that the disks show to have been used since the
-//! backup, compared with the disks, and only then put in their place. The old ones are kept.
+//! The new metadata is built next to the old, advanced past every session ID and epoch found on the disks, checked
+//! against the disks, and only then installed. The old metadata is kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -29,8 +30,7 @@ use crate::damage::{self, Damaged};
 use crate::output::{print_line, write};
 use crate::progress::Progress;
 
-/// How long what was written since the backup stays on the disks: long enough to notice that another backup would have
-/// been the right one.
+/// How long data written since the backup stays on the disks: long enough to notice that the wrong backup was restored.
 const KEEP: Duration = Duration::from_secs(24 * 3600);
 
 /// Restores a backup into a data directory that is not running.
@@ -121,7 +121,7 @@ async fn restore(dir: &DataDir, file: &Path, head: Head, tuning: &Tuning) -> any
     Ok(damaged)
 }
 
-/// What the disks show to have been given out.
+/// The highest session IDs and epoch found on the disks.
 struct Seen {
     /// The newest session of each volume.
     sessions: BTreeMap<VolumeId, SessionId>,
@@ -142,11 +142,11 @@ fn survey(agent: &NodeAgent) -> Seen {
     seen
 }
 
-/// Has the restored metadata go on above what was seen.
+/// Advances the restored metadata past the IDs in `seen`, so that none is reused.
 async fn pass_over(service: &Service, seen: Seen, now: Nanos) -> anyhow::Result<()> {
     let Seen { sessions, epoch } = seen;
     let cannot = "cannot read the time of the last change";
-    // The metadata's time never runs back: it is ahead of this machine's if that, or the one of the backup, was set.
+    // Metadata time is monotonic, so it can be ahead of this machine's clock if either clock was adjusted.
     let now = match service.read(Query::Time).await.context(cannot)? {
         Answer::Time(last) => now.max(last),
         other => bail!("{cannot}: unexpected response from the metadata service: {other:?}"),
@@ -158,8 +158,7 @@ async fn pass_over(service: &Service, seen: Seen, now: Nanos) -> anyhow::Result<
         Reply::Done => {}
         other => bail!("{passed}: unexpected response from the metadata service: {other:?}"),
     }
-    // What had been deleted before the backup may have gone from the disks since: it goes from the rows too, or it
-    // would count as lost.
+    // Data deleted before the backup may have been freed since. Reclaim its rows too, or it would be reported as lost.
     let cleared = "cannot reclaim files deleted before the backup";
     for volume in service.volumes().context(cleared)? {
         loop {
@@ -174,7 +173,7 @@ async fn pass_over(service: &Service, seen: Seen, now: Nanos) -> anyhow::Result<
     Ok(())
 }
 
-/// The files of which the disks have lost bytes.
+/// The files whose data is missing from the disks.
 fn compare(rows: &dyn Rows, agent: &NodeAgent) -> anyhow::Result<Vec<Damaged>> {
     let Answer::Groups(groups) = query(rows, &Query::Groups).context("cannot read the placement groups")?
     else {

@@ -73,7 +73,7 @@ fn enroll_options(args: EnrollArgs) -> Option<EnrollOptions> {
     Some(EnrollOptions { operator: args.enroll?, proof: args.proof? })
 }
 
-/// The directory of an `up`, or of `metadata serve`: its disks can be served, but not from there.
+/// Rejects the data directory of `up` or `metadata serve`. An agent can serve its disks, but needs its own directory.
 fn must_have_no_metadata(data: &Path) -> anyhow::Result<()> {
     ensure!(
         !metadata::Service::exists(data),

@@ -1,4 +1,4 @@
-//! `holdfast session`: the mounts that have volumes open, and the eviction of one whose node is gone.
+//! `holdfast session`: lists the sessions of mounted volumes, and evicts the session of a failed node.
 
 use std::io::{IsTerminal, stdin};
 use std::process::ExitCode;
@@ -26,7 +26,7 @@ pub fn run(what: &SessionWhat) -> anyhow::Result<ExitCode> {
     let sessions: Vec<SessionReport> =
         serde_json::from_str(&text).context("cannot parse the session list")?;
     match what {
-        // As it came: a newer process may tell more than is known here.
+        // Print the response unchanged: a newer server may report fields that this binary does not know.
         SessionWhat::List { json: true, .. } => print_line(text)?,
         SessionWhat::List { .. } => print(table(&sessions))?,
         SessionWhat::Evict { id, yes, .. } => {
@@ -61,7 +61,7 @@ fn table(sessions: &[SessionReport]) -> Table {
     table
 }
 
-/// Asks on the terminal. Without one there must be `--yes`.
+/// Asks for confirmation on the terminal. Without a terminal, `--yes` is required.
 fn is_confirmed(session: &SessionReport) -> anyhow::Result<bool> {
     if !stdin().is_terminal() {
         bail!("cannot ask for confirmation without a terminal; add --yes to evict session {}", session.id);

@@ -1,4 +1,4 @@
-//! `holdfast status`: asks the `up` that runs on a data directory.
+//! `holdfast status`: queries the server that runs on a data directory.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -14,12 +14,12 @@ use crate::args::StatusArgs;
 use crate::output::{print, print_line};
 use crate::table::Table;
 
-/// Prints how the `up` on the data directory does; an error if none runs.
+/// Prints the status of the server on the data directory. Fails if none is running.
 pub fn run(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     let runtime = on_this_thread()?;
     let text = runtime.block_on(ask_text(&args.data))?;
     if args.json {
-        // As it came: a newer `up` may tell more than is known here.
+        // Print the response unchanged: a newer server may report fields that this binary does not know.
         print_line(text)?;
     } else {
         print(for_people(&admin_client::read_report(&text)?))?;
@@ -27,7 +27,7 @@ pub fn run(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// How the `up` does that runs on a data directory.
+/// The status of the server that runs on a data directory.
 pub async fn ask(data: &Path) -> anyhow::Result<Report> {
     admin_client::read_report(&ask_text(data).await?)
 }
@@ -42,7 +42,7 @@ async fn ask_text(data: &Path) -> anyhow::Result<String> {
     })
 }
 
-/// Disks as people read them, with their nodes if those are others.
+/// Formats disks as a table, with their nodes in a cluster and their paths otherwise.
 pub fn disk_table(disks: &[DiskReport]) -> Table {
     let has_nodes = disks.iter().any(|disk| disk.node.is_some());
     let last = if has_nodes { "NODE" } else { "PATH" };
@@ -64,7 +64,7 @@ pub fn disk_table(disks: &[DiskReport]) -> Table {
     table
 }
 
-/// Replicas of the metadata as people read them.
+/// Formats metadata replicas as a table.
 pub fn replica_table(replicas: &[ReplicaReport]) -> Table {
     let mut table = Table::new(&["REPLICA", "ADDRESS", "STATE", "BEHIND"]);
     for replica in replicas {
@@ -78,7 +78,7 @@ fn copies_text(copies: u64) -> String {
     if copies == 1 { "1 copy".to_string() } else { format!("{copies} copies") }
 }
 
-/// A span of time that people can remember.
+/// Formats an age in a convenient unit.
 fn ago(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s ago"),
@@ -159,7 +159,7 @@ fn for_people(report: &Report) -> String {
     for (why, times) in &report.refused {
         refused.row([why.clone(), times.to_string()]);
     }
-    // Processes of a cluster have some of it only.
+    // In a cluster, each process has only some of these sections.
     let parts = [
         (!report.mounts.is_empty(), mounts),
         (report.data.groups > 0, data),

@@ -7,7 +7,7 @@ use anyhow::Context;
 
 use crate::args::SyncArgs;
 
-/// What no filesystem of ours answers.
+/// The error with which other filesystems reject the sync ioctl.
 const ENOTTY: i32 = 25;
 
 /// Returns when everything is durable that was written to the mount before.

@@ -1,4 +1,4 @@
-//! `holdfast client upgrade`: another program goes on with the mounts of a running `up`.
+//! `holdfast client upgrade`: hands the mounts of a running `up` to a new binary.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -11,7 +11,7 @@ use holder::{HolderClient, HolderClientError, Role};
 use crate::args::ClientWhat;
 use crate::output::print_line;
 
-/// Returns when the other program serves; an error if the old one does, or does again.
+/// Returns when the new binary is serving. Fails if the old binary keeps or resumes serving.
 pub fn run(what: &ClientWhat) -> anyhow::Result<ExitCode> {
     let ClientWhat::Upgrade { data, binary } = what;
     must_be_ours(data)?;
@@ -34,7 +34,7 @@ pub fn run(what: &ClientWhat) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The program's path from the root on: the holder may have another working directory.
+/// The binary's absolute path, because the holder may have another working directory.
 fn find(binary: Option<&Path>) -> anyhow::Result<PathBuf> {
     let path = match binary {
         Some(path) => std::path::absolute(path).context("cannot resolve the path of --binary")?,

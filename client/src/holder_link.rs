@@ -13,7 +13,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 
 use crate::HeldMount;
 
-/// How often an engine without a holder looks for one.
+/// The interval at which an engine without a holder tries to connect to one.
 const LOOK: Duration = Duration::from_millis(20);
 
 /// How long an engine that has failed waits for a holder.
@@ -68,16 +68,16 @@ struct State {
     /// `None` while there is no holder.
     client: Option<HolderClient>,
     kept: holder::FdStore,
-    /// Its end is that of `up`: it has not resumed the work of an earlier engine, and has not served itself.
+    /// Whether `up` should exit when this engine fails, instead of starting another.
     is_final: bool,
     /// The mount was used.
     was_used: bool,
-    /// All that was accepted is stored: another engine would have nothing to do.
+    /// All buffered writes are flushed, so another engine would have nothing to do.
     has_stored: bool,
 }
 
 impl Link {
-    /// To the holder that started this process. In the place of an engine that serves it waits until that is dead.
+    /// Connects to the holder that started this process. During an upgrade, waits until the previous engine is dead.
     pub fn to_holder(socket: &Path, is_driven: bool) -> anyhow::Result<Arc<Link>> {
         let mut client = HolderClient::inherited()
             .context("cannot connect to the holder (this command is started by `holdfast up`)")?;
@@ -124,7 +124,7 @@ impl Link {
         Ok(HeldMount { device, place, agreed, was_served, requests })
     }
 
-    /// Has a mount kept that a driver has made. Answers its number.
+    /// Registers a mount that the CSI driver created with the holder, and returns its number.
     pub fn add(
         &self,
         volume: &str,
@@ -139,7 +139,7 @@ impl Link {
             let kept =
                 client.add_mount(&mount).and_then(|()| client.put(number, &holder::Name::device(), device));
             match kept {
-                // The next holder gets all.
+                // The next holder will receive all descriptors.
                 Ok(()) | Err(HolderClientError::Gone | HolderClientError::Succeeded) => {}
                 Err(error) => return Err(io::Error::other(error)),
             }
@@ -159,13 +159,13 @@ impl Link {
         Ok(memory)
     }
 
-    /// Has something kept for a mount, so that it outlives this process.
+    /// Stores a descriptor of a mount with the holder, so that it outlives this process.
     pub fn keep(&self, mount: u32, name: holder::Name, descriptor: BorrowedFd<'_>) -> io::Result<()> {
         let mut state = self.state();
         let copy = Arc::new(descriptor.try_clone_to_owned()?);
         if let Some(client) = &mut state.client {
             match client.put(mount, &name, descriptor) {
-                // The next holder gets all.
+                // The next holder will receive all descriptors.
                 Ok(()) | Err(HolderClientError::Gone | HolderClientError::Succeeded) => {}
                 Err(error) => return Err(io::Error::other(error)),
             }
@@ -183,8 +183,8 @@ impl Link {
         self.state().kept.mounts().any(is_there)
     }
 
-    /// No holder keeps a mount any more. If it was not unmounted it stays and answers errors: taken away, it would show the directory
-    /// below.
+    /// Removes a mount from the holder. If it is still mounted, it stays and returns errors, because unmounting would
+    /// expose the underlying directory.
     pub fn let_go(&self, number: u32) {
         let mut state = self.state();
         if let Some(client) = &mut state.client
@@ -216,7 +216,7 @@ impl Link {
         self.item(NO_MOUNT, Name::of_greeting()).is_none()
     }
 
-    /// It was told.
+    /// Records that the `ready:` line was printed.
     pub fn greeted(&self) -> anyhow::Result<()> {
         let mark = self
             .item(NO_MOUNT, Name::of_lock())
@@ -225,8 +225,8 @@ impl Link {
             .context("cannot record the completed startup with the holder")
     }
 
-    /// The metadata's log cannot be written: what was accepted cannot be stored here any more. With a holder this
-    /// process ends before a caller sees an error, and the next engine goes on, as after any death.
+    /// Handles a write failure of the metadata log. If there is a holder, this process exits before any application
+    /// sees an error, and the next engine takes over.
     pub fn cannot_write(&self, why: &dyn std::fmt::Display) {
         let began = Instant::now();
         // Another holder may be about to come.
@@ -265,7 +265,7 @@ impl Link {
         self.state().client.is_some()
     }
 
-    /// Waits for the holder's death, and gives all to the next one, for ever.
+    /// Waits for the holder to exit or exec, hands all descriptors to its successor, and repeats.
     fn follow(&self) {
         loop {
             let life = self.state().client.as_ref().and_then(|client| client.life().ok());
@@ -297,8 +297,8 @@ impl Link {
         self.is_driven && self.state().kept.mounts().next().is_some()
     }
 
-    /// The last word, `failed` if something went wrong. Not said if the next engine is to try again, because what was
-    /// accepted before this one is whole.
+    /// Tells the holder that the engine has finished, with the error if it `failed`. Sends nothing if the next engine
+    /// should retry, because earlier buffered writes are intact.
     pub fn end(&self, failed: Option<String>) {
         let mut state = self.state();
         let is_driven = self.is_driven && state.kept.mounts().next().is_some();

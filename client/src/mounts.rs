@@ -1,5 +1,5 @@
-//! The mounts of an engine: each of its own volume, over the same disks and the same metadata service. They come and go, go on or
-//! fail, each without the others.
+//! The mounts of an engine. They share the disks and the metadata service, but are added, removed, resumed and fail
+//! independently.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -33,10 +33,10 @@ const ARENA_BYTES: u64 = 64 << 20;
 /// Threads that read requests from the kernel unless a test wants others.
 const READERS: usize = 2;
 
-/// How long a volume is waited for that another node has: one that is gone loses it after 10 s.
+/// How long to wait for a volume that another node has mounted. This is longer than it takes to fence a failed node.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// How long what cannot be stored waits for the next try.
+/// The delay before a failed flush is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Another node has a volume, and did not give it up in time.
@@ -67,7 +67,7 @@ pub struct Common {
     pub reservations: Arc<DiskReservations>,
     /// The memory budget.
     pub memory: Arc<Memory>,
-    /// Of volumes that are made.
+    /// The number of copies for new volumes.
     pub copies: u8,
     /// Metadata and disks are this process's own.
     pub is_alone: bool,
@@ -186,7 +186,7 @@ impl Mounts {
         Ok(mounts)
     }
 
-    /// Opens a volume for a kept mount, or goes on where its last engine died.
+    /// Opens the volume of a held mount, or resumes it after an engine failure.
     async fn open(
         &self,
         number: u32,
@@ -361,8 +361,7 @@ impl Mounts {
         }
     }
 
-    /// Ends a mount that cannot be used: what it has accepted is stored, and the others go on. Tried again as long as
-    /// that cannot be stored, unless it never can be.
+    /// Flushes and stops an unusable mount; other mounts continue. The flush is retried unless the session is lost.
     pub async fn let_go(&self, number: u32) {
         let Some(one) = locked(&self.served).get(&number).cloned() else { return };
         while let Err(error) = one.mount.flush().await {
@@ -401,7 +400,7 @@ impl Mounts {
         self.gone.send_replace(());
     }
 
-    /// Stores what all have accepted, and leaves them for the next engine.
+    /// Flushes all mounts, and leaves them for the next engine.
     pub async fn flush(&self) {
         for one in self.all() {
             if let Err(error) = one.mount.flush().await {
@@ -429,7 +428,7 @@ pub fn is_over(error: &anyhow::Error) -> bool {
     }
 }
 
-/// Whether the cause lies in this one mount, and would be there the next time too.
+/// Whether the error is specific to this mount and would recur on a retry.
 fn is_its_own(error: &anyhow::Error) -> bool {
     matches!(
         error.downcast_ref(),

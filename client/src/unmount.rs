@@ -11,10 +11,10 @@ use crate::{Ended, Mount, UnmountError};
 /// How long open files keep the mounts after `up` was asked to end.
 pub const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Signals within this are one wish.
+/// Signals within this interval count as one request.
 const SAME: Duration = Duration::from_secs(1);
 
-/// How often it is tried meanwhile.
+/// The interval between unmount attempts.
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Unmounts. While files are open it names their processes and waits until `deadline`; then, or at another signal, it
@@ -28,7 +28,7 @@ pub async fn unmount(mount: &Mount, signals: &mut Signals, deadline: Instant) ->
         // Dropping the sleep or the wait for a signal loses nothing: both begin anew.
         tokio::select! {
             () = tokio::time::sleep(RETRY) => {}
-            // A service manager tells every process, and the holder tells this one too.
+            // A service manager signals every process, and the holder forwards its signal too.
             _ = signals.next() => if began.elapsed() > SAME { break },
         }
         match mount.unmount().await {

@@ -120,7 +120,7 @@ async fn attach(
     }
 }
 
-/// Waits until all is stored that a mount has accepted which is gone.
+/// Waits until an unmounted volume's buffered writes are flushed.
 async fn detach(guard: MountsGuard<'_>, volume: VolumeId) -> Result<Answer, Refusal> {
     let mounts = Arc::clone(&guard);
     drop(guard);

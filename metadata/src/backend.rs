@@ -27,9 +27,9 @@ pub struct Backend {
     pub service: Arc<Service>,
     /// The groups over all disks.
     pub driver: Arc<Driver>,
-    /// The loops over them.
+    /// The background tasks for repair and reclaim.
     pub background: Background,
-    /// What reads everything now and then.
+    /// The periodic scrub.
     pub scrub: Scrubbing,
     /// One backup at a time: each keeps tables of its moment on the disk.
     backups: Arc<Semaphore>,
@@ -71,13 +71,13 @@ impl Backend {
         }
     }
 
-    /// Gives a disk up for ever. An error says why not, in a sentence.
+    /// Retires a disk permanently. The error is a message for the user.
     pub async fn fail_disk(&self, disk: Uuid) -> Result<(), String> {
         let retired = self.driver.retire(DiskId(*disk.as_bytes())).await;
         retired.map_err(|error: DriverError| error.to_string())
     }
 
-    /// The turn of one backup: the next one waits until it is dropped.
+    /// Takes the permit for a backup. Further backups are rejected until it is dropped.
     pub fn take_turn(&self) -> Result<OwnedSemaphorePermit, String> {
         let busy = "another backup is in progress; wait for it to finish";
         Arc::clone(&self.backups).try_acquire_owned().map_err(|_| busy.to_string())
@@ -105,7 +105,7 @@ fn send(backup: Backup, parts: BodyParts, _turn: OwnedSemaphorePermit) {
     }
 }
 
-/// Makes the metadata service of a new data directory, which is whole from then on.
+/// Creates the metadata service of a new data directory, and marks the directory as initialized.
 pub async fn make_service(
     dir: &mut DataDir,
     clock: Arc<dyn Clock>,

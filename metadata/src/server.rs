@@ -116,7 +116,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         }
     };
     if !places.others.is_empty() || pages.replica.replicas().0.nodes.len() > 1 {
-        // That one of them leads takes all of them, or most.
+        // Do not wait for leadership: an election needs a majority of the replicas to be running.
         greet();
     }
     // Dropping either loses nothing: a signal stays one, and what has stopped stays so.
@@ -127,14 +127,14 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         }
         error = pages.lead_again_and_again(&gate, &mut greet) => Err(error),
     };
-    // Others go on at once.
+    // Transfer leadership, so that the others need not wait for an election timeout.
     pages.replica.hand_over().await;
     gate.set_door(None);
     servers.iter().for_each(tokio::task::JoinHandle::abort);
     let led = pages.step_aside().await;
     let stopped = pages.replica.close().await;
     serving.abort();
-    // It may never have been made.
+    // The socket may not exist.
     let _ = std::fs::remove_file(&socket);
     let closed = if stopped.closed {
         Ok(())
@@ -144,7 +144,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     ended.and(led).and(closed)
 }
 
-/// Whether the operator knows that the cluster has metadata already. New ones would give the numbers of its volumes to others.
+/// Whether the operator reports the cluster as initialized. Initializing it again would reuse existing volume IDs.
 fn has_begun(enroll: Option<&EnrollOptions>) -> bool {
     enroll.is_some_and(|enroll| enroll.proof.join("begun").exists())
 }
@@ -159,7 +159,7 @@ struct MetadataPages {
 }
 
 impl MetadataPages {
-    /// Has what the leader has whenever this replica leads. Returns why it cannot go on.
+    /// Runs the leader's tasks whenever this replica is the leader. Returns only on a fatal error.
     async fn lead_again_and_again(&self, gate: &Redirect, greet: &mut dyn FnMut()) -> anyhow::Error {
         let mut is_failover = false;
         loop {
@@ -199,7 +199,7 @@ impl MetadataPages {
         Ok(())
     }
 
-    /// Ends what only the leader has.
+    /// Stops the leader's tasks.
     async fn step_aside(&self) -> anyhow::Result<()> {
         let leading = self.leading.write().await.take();
         match leading {
@@ -242,7 +242,7 @@ impl Pages for MetadataPages {
             };
             let counts = backend.background.figures().counts();
             let groups = backend.driver.snapshot();
-            // Each volume has as many as it wants; told is of the one with the fewest.
+            // Volumes can have different numbers of copies; report the lowest.
             let copies = groups.iter().map(|group| group.slots.len()).min().unwrap_or(0) as u64;
             let slots_stuck = backend.driver.stuck_slots() as u64;
             let data = DataReport { slots_stuck, ..about::data(&groups, copies, &counts) };

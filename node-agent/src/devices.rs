@@ -1,4 +1,4 @@
-//! Block devices that a cluster names for all of its nodes: each node takes those that it has and that are empty.
+//! Selects block devices from a cluster-wide list: each node uses those that exist on it and are blank.
 
 use std::fs::File;
 use std::io::{Seek, SeekFrom};
@@ -12,7 +12,8 @@ use types::ByteSize;
 use crate::disks;
 use crate::plan::CAPACITY_MIN;
 
-/// The disks to open, and a sentence for each device that is not taken. What the node has served already stays with it.
+/// Returns the disks to open, and a reason for each rejected device. Disks that the node already uses are always
+/// included.
 pub async fn choose(
     devices: &[PathBuf],
     named: &[PathBuf],

@@ -15,7 +15,7 @@ use uuid::Uuid;
 use crate::NodeAgent;
 use crate::plan::DiskPlan;
 
-/// Looks at disks that a data directory which is not there yet would take: each must be blank. Changes nothing.
+/// Checks that the disks of a new data directory are blank. Changes nothing.
 pub async fn look(plans: &[DiskPlan], tuning: &Tuning) -> anyhow::Result<()> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     for plan in plans {
@@ -37,8 +37,8 @@ pub async fn look(plans: &[DiskPlan], tuning: &Tuning) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Looks at the disks of a whole data directory of which no other has a copy: what is wrong with one at first sight is told
-/// before anything begins. Changes nothing.
+/// Checks the superblocks of an initialized data directory without redundancy, so that errors are reported before
+/// startup. Changes nothing.
 pub async fn check(dir: &DataDir, plans: &[DiskPlan], tuning: &Tuning) -> anyhow::Result<()> {
     for plan in plans {
         let (DiskPlan::File(path, _) | DiskPlan::Device(path)) = plan else { continue };
@@ -65,7 +65,7 @@ pub async fn can_be_taken(path: &Path, dir: &DataDir, tuning: &Tuning) -> anyhow
     }
 }
 
-/// The error with which a disk was refused, unless that there is nothing on it.
+/// Returns the error from opening a disk, unless it only means that the disk is blank.
 fn unless_blank(path: &Path, error: crate::OpenError) -> anyhow::Result<()> {
     match error {
         crate::OpenError::Store { source: OpenError::Blank | OpenError::HalfFormatted, .. } => Ok(()),
@@ -86,7 +86,7 @@ fn is_empty(path: &Path) -> bool {
     std::fs::metadata(path).is_ok_and(|found| found.is_file() && found.len() == 0)
 }
 
-/// Makes, formats and grows what the plan says, notes every disk in the identity, and opens them all.
+/// Creates, formats and grows the planned disks, records them in the identity, and opens them.
 pub async fn open(
     dir: &mut DataDir,
     copies: u8,
@@ -157,7 +157,7 @@ pub async fn open(
     Ok(agent)
 }
 
-/// Takes disks that were given up out of the identity, closes them, and refuses those that the command line names.
+/// Removes retired disks from the identity and closes them. Fails if the command line names one.
 pub async fn forget(
     dir: &mut DataDir,
     agent: &mut NodeAgent,
@@ -201,8 +201,8 @@ fn make_file(
     sync_dir(parent)
 }
 
-/// Takes a disk that is new to this data directory: one of this cluster as it is, a blank one formatted; any other is
-/// refused. A file is made as large as asked before.
+/// Adds a disk to this data directory: a disk of this cluster is kept, a blank one is formatted, and any other is
+/// rejected. A file is first grown to the requested size.
 async fn take_new(
     dir: &DataDir,
     path: &Path,
@@ -220,8 +220,8 @@ async fn take_new(
         make_larger(bytes)?;
     }
     match NodeAgent::open(&[path.to_path_buf()], &clock, options).await {
-        // Never made anew: the cluster may have files on it, which another process of it has served until now. Or it was
-        // formatted by a start that was cut off before it was noted, and is as good as new.
+        // Never reformat it: it may hold the cluster's data from another process. Otherwise, an interrupted start
+        // formatted it without recording it, and it is empty.
         Ok(agent) => {
             let disk = agent.disks()[0].store().disk();
             let uuid = Uuid::from_bytes(disk.0);

@@ -10,8 +10,8 @@ use store::ClusterId;
 
 use crate::{NodeAgent, OpenError};
 
-/// Opens the disks that are `wanted`. Where others hold the same data, those may be lacking whose error `may_lack` accepts: `away` is
-/// told which, and why.
+/// Opens the `wanted` disks read-only. With redundancy, a disk whose error `may_lack` accepts is skipped and reported
+/// to `away`.
 pub async fn open_disks(
     dir: &DataDir,
     tuning: &Tuning,

@@ -53,7 +53,7 @@ impl DiskPlan {
     }
 }
 
-/// The disks that a start of `agent` takes: as those of an `up` that has no metadata.
+/// Plans the disks of an agent.
 pub fn agent_disks(options: &DiskOptions, dir: &DataDir) -> anyhow::Result<Vec<DiskPlan>> {
     let plans = match dir.identity().state {
         SetupState::Ready => known_disks(dir, options)?,
@@ -63,7 +63,7 @@ pub fn agent_disks(options: &DiskOptions, dir: &DataDir) -> anyhow::Result<Vec<D
     Ok(plans)
 }
 
-/// The disks of the command line, none of them twice, whatever it is called.
+/// The absolute paths of the disks on the command line. Fails if two of them are the same file or device.
 pub fn full_paths(options: &DiskOptions) -> anyhow::Result<Vec<PathBuf>> {
     let mut full: Vec<PathBuf> = Vec::new();
     for path in &options.disks {
@@ -88,7 +88,7 @@ fn is_same(one: &Path, other: &Path) -> bool {
     one == other || identity(one).is_some_and(|one| identity(other) == Some(one))
 }
 
-/// A size is asked for files; a block device is used whole.
+/// Rejects `--capacity` if all disks are block devices, which are used in full.
 pub fn capacity_is_of_files(disks: &[DiskPlan], capacity: Option<ByteSize>) -> anyhow::Result<()> {
     if let Some(capacity) = capacity
         && disks.iter().all(|disk| matches!(disk, DiskPlan::Device(_)))
@@ -124,7 +124,7 @@ pub fn new_disks(options: &DiskOptions) -> anyhow::Result<Vec<DiskPlan>> {
     Ok(plans)
 }
 
-/// A file that is there and new to us has to be a disk's size, or to become it.
+/// Checks that an existing file has the minimum disk size, or will be grown to it.
 fn large_enough(path: &Path, grown: Option<ByteSize>) -> anyhow::Result<()> {
     let found =
         std::fs::metadata(path).with_context(|| format!("cannot access --disk {}", path.display()))?;
@@ -210,8 +210,8 @@ pub fn known_disks(dir: &DataDir, options: &DiskOptions) -> anyhow::Result<Vec<D
     Ok(plans)
 }
 
-/// A disk file that does not exist, on the filesystem where `near` is or will be. A capacity that is asked for is taken at once, and
-/// so is sure; without one the file may become half of what is free.
+/// Plans a new disk file on the filesystem of `near`. An explicit capacity is preallocated; otherwise the file grows on
+/// demand to half of the free space.
 fn new_file(path: PathBuf, near: &Path, capacity: Option<ByteSize>) -> anyhow::Result<DiskPlan> {
     let whole = |bytes: ByteSize| ByteSize(bytes.0 / 4096 * 4096);
     let Some(bytes) = capacity else {

@@ -30,10 +30,10 @@ use uuid::Uuid;
 use crate::plan::{self, DiskOptions, DiskPlan};
 use crate::{NodeAgent, devices, disks};
 
-/// A disk that cannot be opened is left out: that others hold what is on it is the placement driver's care.
+/// Makes the agent skip disks that cannot be opened; the placement driver restores their redundancy.
 const OTHERS_HAVE_COPIES: u8 = 2;
 
-/// A certificate that is not taken shows within this.
+/// How long startup waits to detect a rejected certificate.
 const MET_WITHIN: Duration = Duration::from_secs(2);
 
 /// The options of the agent process.
@@ -108,7 +108,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         Some(agent) => agent.close().await.context("cannot close the disks"),
         None => Ok(()),
     };
-    // It may never have been made.
+    // The socket may not exist.
     let _ = std::fs::remove_file(&socket);
     closed
 }
@@ -147,7 +147,7 @@ struct AgentPages {
 
 type Later<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// What can only be asked of the process that has the metadata.
+/// The error for requests that only the metadata server can handle.
 fn elsewhere<T>() -> Result<T, String> {
     Err("this process only serves disks; use the --data directory of `holdfast metadata serve`".to_string())
 }

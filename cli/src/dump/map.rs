@@ -20,12 +20,12 @@ pub struct Range {
     at: u64,
     /// How many bytes it has; at least one.
     len: u64,
-    /// What it belongs to, in words that do not change.
+    /// The kind of structure. These values are a stable interface.
     kind: &'static str,
     /// The fragment, `group/extent/layout/index`.
     #[serde(skip_serializing_if = "Option::is_none")]
     fragment: Option<String>,
-    /// Whether it is known to have been durable: a fragment that is not, and not whole, is taken back by the next start.
+    /// Whether it is known to be durable. The next start discards an incomplete fragment that is not.
     durable: bool,
     /// The extent, `volume.session.counter`.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,5 +1,5 @@
-//! The engine process of `up`, which does the work. Its death costs a pause: the next one goes on where it was
-//! (failover).
+//! The engine process of `up`, which serves the mounts. If it dies, applications pause until the next engine resumes
+//! its work (failover).
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -25,11 +25,10 @@ use crate::args::UpArgs;
 use crate::up::pages::LivePages;
 use crate::up::parts::Parts;
 
-/// How long an engine that serves may take to leave little behind.
+/// The timeout for the running engine's checkpoint before an upgrade.
 const SETTLED_WITHIN: Duration = Duration::from_secs(1);
 
-/// Serves what the holder keeps until a signal, or until the last mount is unmounted; then everything accepted is on
-/// disk.
+/// Serves the holder's mounts until a signal arrives or the last mount is unmounted, then flushes all buffered writes.
 pub fn serve(args: &UpArgs) -> anyhow::Result<ExitCode> {
     let tuning = Tuning::from_env()?;
     // Before any other thread is started.
@@ -40,14 +39,14 @@ pub fn serve(args: &UpArgs) -> anyhow::Result<ExitCode> {
     let link = Link::to_holder(&args.holder_socket(), args.run.is_some())?;
     let done = runtime.block_on(serve_until_the_end(args, tuning, &link));
     let done = match done {
-        // An engine died between the end of its work and its last word.
+        // The previous engine died after its final flush, before it notified the holder.
         Err(error) if is_closed(&error) && !link.has_mounts() => {
             link.has_stored();
             link.closes();
             tracing::info!("the previous engine flushed all data before it died; stopping");
             Ok(())
         }
-        // Unmounted, it would show the directory below, and applications would write there.
+        // Keep the mount: unmounting would expose the underlying directory, and applications would write there.
         Err(error) if is_over(&error) => {
             link.closes();
             Err(error.context(
@@ -62,8 +61,8 @@ pub fn serve(args: &UpArgs) -> anyhow::Result<ExitCode> {
     done.map(|()| ExitCode::SUCCESS)
 }
 
-/// Has an engine that still serves make durable what this one would replay: it is killed as soon as this one has greeted
-/// the holder, and applications wait from then on.
+/// Asks the running engine for a checkpoint, so that this one has less to replay. The running engine is killed when
+/// this one connects to the holder, and applications wait from then on.
 async fn checkpoint(socket: &Path) {
     if !admin_client::is_served(socket).await {
         return;
@@ -86,7 +85,7 @@ async fn serve_until_the_end(args: &UpArgs, tuning: Tuning, link: &Arc<Link>) ->
     let starting = Parts::start(args, tuning, link);
     let parts = match args.cluster.is_some() && !link.has_served() {
         false => starting.await?,
-        // Another node may be waited for, for however long. Nothing is mounted yet that could lose something.
+        // The wait for the cluster is unbounded, so a signal may cancel it. No writes are buffered yet.
         true => tokio::select! {
             parts = starting => parts?,
             signal = signals.next() => bail!("stopped by {signal} before the cluster was reached"),
@@ -101,7 +100,7 @@ async fn serve_until_the_end(args: &UpArgs, tuning: Tuning, link: &Arc<Link>) ->
             servers.iter().for_each(JoinHandle::abort);
             served
         }
-        // Applications use the mounts: the next engine may have what this one lacks.
+        // Applications are using the mounts, and the next engine may succeed.
         Err(error) if link.has_served() => return Err(error),
         Err(error) => until_unmounted(&pages, &mut signals).await.and(Err(error)),
     };
@@ -110,7 +109,7 @@ async fn serve_until_the_end(args: &UpArgs, tuning: Tuning, link: &Arc<Link>) ->
         Some(parts) => parts.stop(|| link.has_stored()).await,
         None => Ok(()),
     };
-    // It may never have been made.
+    // The socket may not exist.
     let _ = std::fs::remove_file(&socket);
     served.and(stopped)
 }
@@ -136,7 +135,7 @@ async fn until_the_end(
             }
             ended = parts.mounts.ended() => ended,
             why = parts.failed() => {
-                // Unmounted, they would show the directories below: empty ones that applications take for their data.
+                // Keep the mounts: applications would mistake the empty underlying directories for their data.
                 tracing::error!("{why}; the mounts stay in place and return errors until they are served again");
                 return Err(anyhow!(why));
             }
@@ -154,7 +153,7 @@ async fn until_the_end(
     until_unmounted(pages, signals).await
 }
 
-/// The mounts are a driver's, and applications use them: everything is stored, and the next engine goes on.
+/// Flushes and exits without unmounting: the mounts belong to the CSI driver, and the next engine resumes them.
 async fn hand_over(pages: &LivePages) -> anyhow::Result<()> {
     let parts = running(pages).await?;
     parts.mounts.flush().await;

@@ -1,6 +1,6 @@
 //! The init process of a container (PID 1): it does nothing but start the holder again.
 //!
-//! If the holder were first, each death of it would be the container's, after which a kubelet waits longer each time.
+//! If the holder were PID 1, its death would restart the container, with the kubelet's exponential backoff.
 
 use std::ffi::OsString;
 use std::process::{Child, Command, ExitCode};
@@ -49,7 +49,7 @@ fn start() -> anyhow::Result<Child> {
     Command::new(program).args(words).spawn().context("cannot start the holder")
 }
 
-/// One that is dead already is started again, and not told.
+/// Forwards a signal to the holder. A dead holder is restarted and does not receive it.
 fn tell(holder: &Child, signal: i32) {
     let signal = [Signal::HUP, Signal::INT, Signal::TERM].into_iter().find(|one| one.as_raw() == signal);
     if let (Some(signal), Some(pid)) = (signal, Pid::from_raw(holder.id() as i32)) {

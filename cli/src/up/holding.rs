@@ -1,4 +1,5 @@
-//! The holder process of `up`, which keeps the mount: it does next to nothing, so that it does not die.
+//! The holder process of `up`, which keeps the mounts open. It does as little as possible, so that it is unlikely to
+//! crash.
 
 use std::ffi::OsString;
 use std::io;
@@ -23,7 +24,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use crate::args::{Begin, HolderArgs};
 use crate::up::{validate, words};
 
-/// How long an engine may take to come that serves without its holder.
+/// How long to wait for an orphaned engine to connect.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// How soon a standby stands in for a holder that is dead.
@@ -32,7 +33,7 @@ const SECOND_WITHIN: Duration = Duration::from_secs(1);
 /// How often the current holder is asked for its mounts.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// Keeps the mount until its engine says that it is done.
+/// Holds the mounts until the engine reports that it has finished.
 pub fn hold(args: &HolderArgs) -> anyhow::Result<ExitCode> {
     let (stopped, upgrade) = signals()?;
     let (mut start, mut items) = match args.begin {
@@ -69,9 +70,9 @@ pub fn hold(args: &HolderArgs) -> anyhow::Result<ExitCode> {
                 bail!("stopped while no engine was serving; unflushed writes are lost")
             }
             Ended::Renews(newer, kept) => {
-                // This process stays: its parent watches it.
+                // Upgrade with exec, because the parent supervises this PID.
                 process::block_signals();
-                // One that came before has to be heard by this program.
+                // A pending signal would be lost in the exec, so handle it first.
                 if !is_told(&stopped) {
                     let error = renew(&newer, &kept);
                     tracing::error!(program = %newer.display(), %error, "cannot upgrade the holder; it continues with the old binary");
@@ -83,7 +84,7 @@ pub fn hold(args: &HolderArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Becomes the program that the engine is already. Returns only with an error.
+/// Replaces this process with the engine's binary. Returns only on error.
 fn renew(program: &Path, kept: &FdStore) -> io::Error {
     let words: Vec<OsString> =
         ["holder", "--begin=left"].map(OsString::from).into_iter().chain(words()).collect();
@@ -93,7 +94,7 @@ fn renew(program: &Path, kept: &FdStore) -> io::Error {
     }
 }
 
-/// Whether a signal waits to be heard.
+/// Whether a signal is pending.
 fn is_told(stopped: &UnixStream) -> bool {
     let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
     poll(&mut [PollFd::new(stopped, PollFlags::IN)], Some(&at_once)).is_ok_and(|told| told > 0)
@@ -108,7 +109,8 @@ fn join(args: &HolderArgs) -> anyhow::Result<(Start, Vec<(holder::Name, OwnedFd)
         match succeed(&socket) {
             Ok(kept) => {
                 let metrics = match args.up.metrics.map(bind_metrics).transpose() {
-                    // This is the network of the last holder. Its socket is kept with the mounts, and goes on.
+                    // The previous holder ran in this network namespace. Its socket was handed over with the mounts and
+                    // is reused.
                     Err(error) if has_port_taken(&error) => None,
                     metrics => metrics?,
                 };

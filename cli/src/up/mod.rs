@@ -1,8 +1,8 @@
-//! `holdfast up`: one process that keeps the mount, and one that does everything else and may die.
+//! `holdfast up`: a holder process that keeps the mounts open, and a restartable engine process that does the work.
 //!
-//! [`run`] checks what it was asked for and becomes the holder ([`hold`]), which mounts, keeps every descriptor, and starts
-//! the engine ([`serve`]) as often as that dies: metadata service, node agent and client on one directory.
-//! docs/design/takeover.md says why so.
+//! [`run`] validates the arguments and execs the holder ([`hold`]). The holder mounts, keeps every file descriptor, and
+//! restarts the engine ([`serve`]) whenever it dies. The engine combines the metadata service, the node agent and the
+//! client. docs/design/takeover.md explains the design.
 
 mod engine;
 mod first;
@@ -28,7 +28,7 @@ use crate::status;
 pub use self::engine::serve;
 pub use self::holding::hold;
 
-/// Serves until a signal, or until the last mount is unmounted; then everything accepted is on disk.
+/// Serves until a signal arrives or the last mount is unmounted, then flushes all buffered writes.
 pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     if args.run.is_some() {
         return first::run();
@@ -45,17 +45,17 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     };
     process::close_files_on_exec();
     let program = std::env::current_exe().context("cannot locate the holdfast binary")?;
-    // A process that has done nothing yet is small, and this one runs for as long as the mounts do.
+    // The holder lives as long as the mounts, and a fresh process uses the least memory.
     let error = Command::new(program).arg("holder").args(begin).args(words()).exec();
     Err(error).context("cannot start the holder")
 }
 
-/// The arguments of `up`, as they were given to it or to what it became.
+/// The original arguments of `up`, also when called in the holder.
 fn words() -> impl Iterator<Item = OsString> {
     std::env::args_os().skip(2).skip_while(|word| word.to_string_lossy().starts_with("--begin="))
 }
 
-/// Refuses what can be refused before anything is made or mounted.
+/// Validates as much as possible before anything is created or mounted.
 fn check(args: &UpArgs) -> anyhow::Result<()> {
     let (tuning, plan) = (Tuning::from_env()?, validate::plan(args)?);
     on_this_thread()?.block_on(async {
@@ -71,12 +71,12 @@ fn check(args: &UpArgs) -> anyhow::Result<()> {
 fn is_without_holder(data: &Path) -> bool {
     let socket = reachable(holder_socket(data));
     is_in_use(data) && holder::HolderClient::connect(&socket, holder::Role::Standby).is_err() && {
-        // One that only begins has neither yet.
+        // A process that is still starting has neither socket.
         std::os::unix::net::UnixStream::connect(reachable(admin_socket(data))).is_ok()
     }
 }
 
-/// The next holder gets the mounts that this engine serves.
+/// Checks that the arguments include every mount of the running engine, which the new holder will adopt.
 fn is_mounted_there(args: &UpArgs) -> anyhow::Result<()> {
     let report = on_this_thread()?.block_on(status::ask(&args.data))?;
     if report.mounts.is_empty() {
@@ -89,7 +89,7 @@ fn is_mounted_there(args: &UpArgs) -> anyhow::Result<()> {
     }
     let mut asked = Vec::new();
     for MountArg { volume, dir } in &args.mounts {
-        // It answers: the engine serves.
+        // This does not hang, because the engine is serving.
         asked.push((volume.clone(), dir.canonicalize().context("cannot resolve the mount point")?));
     }
     let there: Vec<_> = report.mounts.into_iter().map(|mount| (mount.volume, mount.dir)).collect();

@@ -56,7 +56,7 @@ impl Pages for LivePages {
     fn gather(&self) -> Pin<Box<dyn Future<Output = Option<Live>> + Send + '_>> {
         Box::pin(async {
             let parts = self.parts().await?;
-            // Several mounts of a volume are one to a scraper.
+            // Metrics are summed over all mounts of a volume.
             let mut operations: BTreeMap<String, Vec<OpFigures>> = BTreeMap::new();
             for one in parts.mounts.all() {
                 let figures = one.mount.figures().operations;
@@ -136,7 +136,7 @@ impl Pages for LivePages {
             for one in parts.mounts.all() {
                 if let Err(error) = one.mount.flush().await.map_err(anyhow::Error::new) {
                     let error = format!("{error:#}");
-                    // What is in the rows is worth a backup now more than ever.
+                    // Continue: a backup is most valuable when writes are failing.
                     tracing::warn!(
                         volume = one.name,
                         error,
@@ -149,7 +149,7 @@ impl Pages for LivePages {
     }
 }
 
-/// What can only be asked of the process that has the metadata.
+/// The error for requests that only the metadata server can handle.
 const ELSEWHERE: &str = "this process is a client of a cluster; use the --data directory of the cluster's `holdfast metadata serve`";
 
 async fn report(parts: &Parts, since: Instant) -> Report {

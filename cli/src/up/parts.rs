@@ -1,4 +1,4 @@
-//! The parts of a running `up`, put together and taken apart again.
+//! Startup and shutdown of the components of `up`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -35,7 +35,7 @@ pub struct Parts {
     pub service: Arc<dyn MetaService>,
     /// The placement groups.
     pub placement: Arc<dyn Placement>,
-    /// What holds the files, unless other nodes do.
+    /// The local metadata service and data placement; `None` on a client of a cluster.
     pub backend: Option<Backend>,
     /// The disks of this process. A client of a cluster has none.
     pub agent: NodeAgent,
@@ -43,7 +43,7 @@ pub struct Parts {
     pub mounts: Arc<Mounts>,
 }
 
-/// What a start begins with.
+/// The inputs of startup.
 struct Start<'a> {
     args: &'a UpArgs,
     tuning: Tuning,
@@ -57,8 +57,7 @@ struct Start<'a> {
 }
 
 impl Parts {
-    /// Makes what is not there yet, starts everything, and serves what the holder keeps. When it returns the mount can be
-    /// used.
+    /// Creates missing state, starts all components, and serves the holder's mounts. The mounts are usable on return.
     pub async fn start(args: &UpArgs, tuning: Tuning, link: &Arc<Link>) -> anyhow::Result<Parts> {
         let began = Instant::now();
         let lock = link
@@ -73,7 +72,7 @@ impl Parts {
         }
     }
 
-    /// The line that tells that the mounts can be used.
+    /// The `ready:` line.
     pub async fn greeting(&self, took: Duration) -> anyhow::Result<String> {
         let mut each = Vec::new();
         for one in self.mounts.all() {
@@ -92,13 +91,13 @@ impl Parts {
     pub async fn failed(&self) -> String {
         match &self.backend {
             Some(backend) => format!("the metadata service has stopped: {}", backend.service.stopped().await),
-            // Whatever becomes of another node is waited for.
+            // A client waits for failed nodes to return.
             None => std::future::pending().await,
         }
     }
 
-    /// Writes what was accepted, says that it `has_stored` all of it, and stops everything in order. The mounts are gone or detached
-    /// before.
+    /// Flushes buffered writes, calls `has_stored` if that succeeds, and shuts down. The mounts must already be
+    /// unmounted or detached.
     pub async fn stop(self, has_stored: impl FnOnce()) -> anyhow::Result<()> {
         let mut flushed = Ok(());
         for one in self.mounts.all() {
@@ -135,7 +134,7 @@ impl Start<'_> {
             let link = Arc::clone(link);
             Arc::new(move |why| link.cannot_write(why))
         };
-        // Neither needs the other until both are there.
+        // Open the metadata and the disks concurrently.
         let opening = (!is_new)
             .then(|| open_service(dir.path(), clock.clone(), &tuning, on_failure.clone(), true))
             .transpose()?;
@@ -228,8 +227,8 @@ async fn retired_disks(service: &dyn MetaService) -> anyhow::Result<Vec<DiskId>>
     Ok(rows.filter(|row| row.retired).map(|row| DiskId(row.disk)).collect())
 }
 
-/// Closes the disks in order. That one has failed was told when it did, and does not make this a bad stop as long as
-/// others hold all that is on it.
+/// Closes the disks. A failed disk was logged when it failed, and is not an error here if other disks have all its
+/// data.
 async fn close_disks(driver: &Driver, mut agent: NodeAgent) -> anyhow::Result<()> {
     if driver.snapshot().iter().all(|group| group.held() > 0) {
         let failed = agent.disks().iter().filter(|disk| disk.has_failed());

@@ -49,8 +49,8 @@ pub fn plan(args: &UpArgs) -> anyhow::Result<Plan> {
     Ok(Plan { data: args.data.clone(), dir, mounts, disks, metrics })
 }
 
-/// Each on a directory of its own, where nothing is mounted. A volume that is named more than once is shared by its mounts, and each
-/// volume if `are_shared`.
+/// Plans the mounts. Each needs a separate directory on which nothing is mounted. A volume is shared if it is named
+/// more than once, or if `are_shared` is set.
 fn mounts(asked: &[MountArg], data: &Path, are_shared: bool) -> anyhow::Result<Vec<holder::Plan>> {
     let mut plans: Vec<holder::Plan> = Vec::new();
     for MountArg { volume, dir } in asked {
@@ -71,7 +71,7 @@ fn mounts(asked: &[MountArg], data: &Path, are_shared: bool) -> anyhow::Result<V
     Ok(plans)
 }
 
-/// The disks that a start takes on a data directory that is there, or is not yet.
+/// Plans the disks of an existing or new data directory.
 pub fn disks(args: &UpArgs, dir: Option<&DataDir>) -> anyhow::Result<Disks> {
     if args.cluster.is_some() {
         return none(args, dir);
@@ -116,7 +116,7 @@ pub fn disks(args: &UpArgs, dir: Option<&DataDir>) -> anyhow::Result<Disks> {
     Ok(Disks { copies, plans, named: full_paths(&options)? })
 }
 
-/// Of a start whose disks are those of a cluster.
+/// The empty disk plan of a cluster client.
 fn none(args: &UpArgs, dir: Option<&DataDir>) -> anyhow::Result<Disks> {
     if dir.is_some_and(|dir| metadata::Service::exists(dir.path())) {
         bail!(
@@ -134,7 +134,7 @@ fn none(args: &UpArgs, dir: Option<&DataDir>) -> anyhow::Result<Disks> {
     Ok(Disks { copies: 0, plans: Vec::new(), named: Vec::new() })
 }
 
-/// Files of ours below our own mount would wait for themselves.
+/// Rejects overlapping mount and data directories: accessing data files through the engine's own mount would deadlock.
 fn not_within(mount: &Path, data: &Path) -> anyhow::Result<()> {
     let data = std::path::absolute(data).context("cannot resolve the path of the data directory")?;
     if mount.starts_with(&data) || data.starts_with(mount) {

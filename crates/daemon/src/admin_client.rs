@@ -13,12 +13,12 @@ use uuid::Uuid;
 
 use crate::routes::{FAIL_DISK, LEAVE, STATUS};
 
-/// How the `up` does that is behind the admin socket at `path`.
+/// The status of the server behind the admin socket at `path`.
 pub async fn status(path: &Path) -> anyhow::Result<Report> {
     read_report(&ask(path, STATUS).await?)
 }
 
-/// What the page [`STATUS`] says.
+/// Parses the response of [`STATUS`].
 pub fn read_report(text: &str) -> anyhow::Result<Report> {
     serde_json::from_str(text).context("cannot parse the status report")
 }
@@ -33,12 +33,12 @@ pub async fn post(path: &Path, page: &str, body: String) -> anyhow::Result<Strin
     send(path, request(Method::POST, page, body)?).await
 }
 
-/// Tells the `up` behind the admin socket at `path` to give a disk up.
+/// Asks the server behind the admin socket at `path` to retire a disk.
 pub async fn fail_disk(path: &Path, disk: Uuid) -> anyhow::Result<()> {
     post(path, &format!("{FAIL_DISK}{disk}"), String::new()).await.map(drop)
 }
 
-/// Tells the replica behind the admin socket at `path` to have others, or itself, taken out of their group.
+/// Asks the replica behind the admin socket at `path` to remove `replicas` from the Raft group.
 pub async fn leave(path: &Path, replicas: &[String]) -> anyhow::Result<()> {
     post(path, &format!("{LEAVE}{}", replicas.join(",")), String::new()).await.map(drop)
 }
@@ -63,7 +63,7 @@ async fn send(path: &Path, request: Request<Full<Bytes>>) -> anyhow::Result<Stri
     String::from_utf8(body).context("the response is not valid UTF-8")
 }
 
-/// Asks the admin socket at `path` for a page that may be long: gives its parts to `take` as they come.
+/// Streams a large response from the admin socket at `path`, passing each chunk to `take`.
 pub async fn read(
     path: &Path,
     page: &str,

@@ -23,11 +23,11 @@ const IDENTITY: &str = "cluster.json";
 const IDENTITY_NEW: &str = "cluster.json.new";
 const LOCK: &str = "LOCK";
 
-/// How far the making of a data directory has come.
+/// The initialization state of a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SetupState {
-    /// The first start has not ended: nothing in here was ever served.
+    /// The first start has not finished, so the directory holds no data.
     Creating,
     /// Whole.
     Ready,
@@ -43,7 +43,7 @@ pub struct DiskRecord {
 }
 
 impl DiskRecord {
-    /// Refuses another disk that lies in this one's place.
+    /// Checks that the disk found at `path` is this disk.
     pub fn must_be(&self, path: &Path, found: DiskId) -> anyhow::Result<()> {
         ensure!(
             found.0 == *self.uuid.as_bytes(),
@@ -66,7 +66,7 @@ pub struct Identity {
     pub node: u64,
     /// How often it was started: the node's incarnation.
     pub starts: u64,
-    /// How far it has been made.
+    /// Its initialization state.
     pub state: SetupState,
     /// How many copies of each file's data there are.
     pub copies: u8,
@@ -74,7 +74,7 @@ pub struct Identity {
     pub disks: Vec<DiskRecord>,
 }
 
-/// `cluster.json` as it lies on disk.
+/// The stored form of `cluster.json`.
 #[derive(Serialize, Deserialize)]
 struct Sealed {
     #[serde(flatten)]
@@ -202,7 +202,7 @@ impl DataDir {
         Ok(DataDir { path: path.to_path_buf(), identity, _lock: lock })
     }
 
-    /// As [`DataDir::open`], unless its first start was cut off, so that there is nothing in it.
+    /// Like [`DataDir::open`], but fails if the first start was interrupted.
     pub fn open_whole(path: &Path) -> anyhow::Result<DataDir> {
         let dir = DataDir::open(path)?;
         ensure!(
@@ -213,7 +213,7 @@ impl DataDir {
         Ok(dir)
     }
 
-    /// Makes a data directory, in state `Creating`, and locks it.
+    /// Creates a data directory in state `Creating`, and locks it.
     pub fn create(path: &Path, node: u64) -> anyhow::Result<DataDir> {
         if !path.exists() {
             fs::DirBuilder::new()
@@ -301,12 +301,12 @@ impl DataDir {
         self.path.join("meta")
     }
 
-    /// Where the disk file lies that `up` makes by default.
+    /// The directory of the default disk file.
     pub fn disks(&self) -> PathBuf {
         self.path.join("disks")
     }
 
-    /// Where a disk lies.
+    /// The path of a disk.
     pub fn disk_path(&self, disk: &DiskRecord) -> PathBuf {
         self.path.join(&disk.path)
     }
@@ -322,8 +322,8 @@ pub fn holder_socket(path: &Path) -> PathBuf {
     path.join("holder.sock")
 }
 
-/// The socket's path from the root on, by which the kernel lists it and others find it; as it is if that is too long for
-/// a socket's name (unix(7)).
+/// The socket's absolute path, under which the kernel lists it and commands find it. Returns the path unchanged if the
+/// absolute one is too long for a socket address (unix(7)).
 pub fn reachable(socket: PathBuf) -> PathBuf {
     const NAME_MAX: usize = 107;
     match std::path::absolute(&socket) {

@@ -52,7 +52,7 @@ pub trait Pages: Send + Sync + 'static {
         request: QuotaRequest,
     ) -> Pin<Box<dyn Future<Output = Option<anyhow::Result<Page>>> + Send + '_>>;
 
-    /// Gives a disk up for ever. An error says why not, in a sentence.
+    /// Retires a disk permanently. The error is a message for the user.
     fn fail_disk(&self, disk: Uuid) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>>;
 
     /// Makes the metadata rows durable now, so that the next start is quick. An error says why not, in a sentence.
@@ -138,7 +138,7 @@ pub async fn serve_admin(listener: UnixListener, pages: Arc<dyn Pages>) {
     }
 }
 
-/// An accept fails when descriptors run out; those come back only with time.
+/// Backs off after a failed accept, which usually means that file descriptors have run out.
 async fn refused(error: &std::io::Error) {
     tracing::warn!(%error, "cannot accept a connection");
     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
@@ -157,7 +157,7 @@ where
         });
         let mut http = hyper::server::conn::http1::Builder::new();
         http.timer(hyper_util::rt::TokioTimer::new()).header_read_timeout(std::time::Duration::from_secs(10));
-        // A peer that breaks off is its own affair.
+        // A client that disconnects is not an error.
         let _ = http.serve_connection(TokioIo::new(stream), service).await;
     });
 }

@@ -1,4 +1,4 @@
-//! This process as a member of a cluster: its identity, and its way to the metadata service.
+//! Cluster membership: this process's identity and its connection to the metadata service.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// Reads the certificate. In a tokio runtime, which looks for the metadata service from now on.
+    /// Loads the certificate and starts connecting to the metadata service. Requires a tokio runtime.
     pub async fn load(options: &ClusterOptions) -> anyhow::Result<Member> {
         enroll(options.enroll.as_ref(), &options.certs).await;
         let who = credentials(&options.certs)?;
@@ -67,13 +67,13 @@ impl Member {
         &self.who
     }
 
-    /// The way to the metadata service.
+    /// The connection to the metadata service.
     pub fn metadata(&self) -> &Arc<Link> {
         &self.metadata
     }
 
-    /// Whether a data directory was made by this node under an earlier name. Only an operator's certificate tells that from a
-    /// directory that was given by mistake.
+    /// Whether this node created the data directory under an earlier name. Only a certificate from the operator can
+    /// distinguish that from a wrong directory.
     pub fn is_renamed(&self, dir: &DataDir) -> bool {
         let identity = dir.identity();
         self.is_enrolled && identity.cluster == self.name().cluster && identity.node != self.node()
@@ -92,13 +92,13 @@ impl Member {
         Ok(())
     }
 
-    /// Waits until the metadata service is there. An error if one side does not take the other's certificate.
+    /// Waits for a connection to the metadata service. Fails if either side rejects the other's certificate.
     pub async fn meet(&self) -> anyhow::Result<()> {
         let met = self.metadata.meet().await;
         met.map_err(|why| anyhow!("cannot connect to the metadata service as {}: {why}", self.name()))
     }
 
-    /// The metadata service. Whatever becomes of it, calls wait for it.
+    /// The metadata service. Calls wait while it is unavailable.
     pub fn service(&self) -> Arc<dyn MetaService> {
         let wire = Arc::new(MetadataWire(Arc::clone(&self.metadata)));
         Arc::new(Remote::new(wire, Arc::new(SystemClock::new())))

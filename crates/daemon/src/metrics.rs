@@ -140,7 +140,7 @@ fn registry(report: &Report) -> Registry {
     gauges.each("client_nodes", "Inodes cached by the client", None, "volume", mounts, |m| {
         (m.volume.clone(), m.nodes)
     });
-    // Several mounts of a volume are one to a scraper.
+    // Metrics are summed over all mounts of a volume.
     let mut locks = BTreeMap::<&str, (u64, u64)>::new();
     for mount in mounts {
         let sums = locks.entry(&mount.volume).or_default();
@@ -310,7 +310,7 @@ fn registry(report: &Report) -> Registry {
     registry
 }
 
-/// What only grows. Most of it is a gauge of another name too, which older dashboards have.
+/// Registers the counters. Most also exist as gauges under another name, for older dashboards.
 fn counters(registry: &mut Registry, report: &Report) {
     let mut counter =
         |name: &str, help: &str, unit: Option<Unit>, label: &str, counts: Vec<(String, u64)>| {

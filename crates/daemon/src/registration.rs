@@ -11,13 +11,13 @@ use crate::data_dir::DataDir;
 pub async fn register(dir: &mut DataDir, service: &dyn MetaService) -> anyhow::Result<()> {
     const WHAT: &str = "cannot register this node";
     loop {
-        // Below this the incarnation is used, so it must never be used again.
+        // Persist the incarnation before using it, so that it is never reused.
         dir.update(|identity| identity.starts += 1)?;
         let (node, incarnation) = (dir.identity().node, dir.identity().starts);
         let command = Command::RegisterNode { node, incarnation };
         match service.call(Envelope { slot: None, command }).await.context(WHAT)? {
             Reply::Done => return Ok(()),
-            // A cluster knows the node from a data directory that is gone, and has counted further.
+            // The cluster has seen a higher incarnation, from an earlier data directory of this node.
             Reply::Failed(Errno::ESTALE) if incarnation < u64::MAX / 4 => {
                 dir.update(|identity| identity.starts *= 2)?;
             }

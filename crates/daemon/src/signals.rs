@@ -3,14 +3,14 @@
 use anyhow::Context;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// SIGINT and SIGTERM. From its making on they no longer end the process.
+/// Handlers for SIGINT and SIGTERM. Once they are installed, these signals no longer terminate the process.
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
 }
 
 impl Signals {
-    /// Takes the signals over.
+    /// Installs the handlers.
     pub fn take() -> anyhow::Result<Signals> {
         let take = |kind| signal(kind).context("cannot install handlers for SIGINT and SIGTERM");
         Ok(Signals { interrupt: take(SignalKind::interrupt())?, terminate: take(SignalKind::terminate())? })

@@ -22,7 +22,7 @@ pub fn run(serve: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()
     served
 }
 
-/// A socket at the address of --listen, and where it is: the port may be given by the system.
+/// Binds `--listen` and returns the actual address, because the system may choose the port.
 pub async fn listen(at: SocketAddr) -> anyhow::Result<(TcpListener, SocketAddr)> {
     let listener = TcpListener::bind(at).await.with_context(|| format!("cannot listen on --listen {at}"))?;
     let at = listener.local_addr().context("cannot get the listening address")?;
@@ -38,7 +38,7 @@ pub fn must_have_role(name: &Name, role: Role) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The data directory of a process of the cluster, made if it is not there.
+/// Opens or creates the data directory of a cluster process.
 pub fn open_data_dir(path: &Path, name: &Name, node: u64) -> anyhow::Result<DataDir> {
     let mut dir = match inspect(path)? {
         Found::Ours(_) => DataDir::open(path)?,

@@ -1,4 +1,4 @@
-//! Bodies of HTTP answers that are made while they are sent.
+//! Streamed HTTP response bodies.
 
 use std::io;
 use std::pin::Pin;
@@ -8,10 +8,10 @@ use std::time::Duration;
 use hyper::body::{Body, Bytes, Frame};
 use tokio::sync::mpsc;
 
-/// Parts that wait for a peer that is slow.
+/// The number of chunks buffered for a slow client.
 const QUEUE: usize = 4;
 
-/// A peer that takes nothing for so long is given up.
+/// A client that reads nothing for this long is disconnected.
 const STALLED: Duration = Duration::from_secs(30);
 
 /// The end into which a body is written.
@@ -36,9 +36,9 @@ impl Parts {
         })
     }
 
-    /// Breaks off: the peer sees that something is missing.
+    /// Aborts the body, so that the client sees that it is incomplete.
     pub async fn fail(self, error: io::Error) {
-        // A peer that is gone misses nothing.
+        // The client may have disconnected already.
         let _ = self.0.send(Err(error)).await;
     }
 }

@@ -29,7 +29,7 @@ macro_rules! states {
 }
 
 states! {
-    /// Of a running `up`.
+    /// The state of a running server.
     UpState {
         /// Everything works, though maybe with fewer copies than there should be.
         Ready = "ready",
@@ -38,7 +38,7 @@ states! {
         /// Files cannot be read or written.
         Failed = "failed",
     }
-    /// Of a disk.
+    /// The state of a disk.
     DiskState {
         /// It has everything that it should.
         Ok = "ok",
@@ -49,42 +49,42 @@ states! {
         /// A write or flush failed.
         Failed = "failed",
     }
-    /// Of a replica of the metadata.
+    /// The state of a metadata replica.
     ReplicaState {
         /// It serves clients.
         Leads = "leads",
-        /// It has a vote, and everything but the newest.
+        /// It is a voting follower.
         Follows = "follows",
-        /// It gets what the others have, and will have a vote when there are two like it.
+        /// It is a learner: it replicates the log, and becomes a voter together with a second learner.
         Learns = "learns",
         /// The leader does not hear it.
         Away = "away",
     }
-    /// Of a quota.
+    /// The state of a quota.
     QuotaState {
-        /// It holds.
+        /// It is enforced.
         Set = "set",
-        /// What was there before is counted.
+        /// Existing usage is being counted.
         Counting = "counting",
-        /// It is taken away.
+        /// It is being removed.
         Removing = "removing",
     }
 }
 
-/// How a running `up` does.
+/// The status of a running server.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Report {
     /// The release.
     pub version: String,
     /// The process that serves.
     pub pid: u32,
-    /// Whether another one keeps the mounts should it die.
+    /// Whether a holder would keep the mounts if this process died.
     pub held: bool,
     /// Since it was ready.
     pub uptime_seconds: u64,
     /// Whether it can be used.
     pub state: UpState,
-    /// Why it is not ready, or what is wrong all the same.
+    /// Why it is not ready, or a warning if it is.
     pub why: Option<String>,
     /// The cluster it carries.
     pub cluster: Uuid,
@@ -219,7 +219,7 @@ pub struct QuotaReport {
     pub used_bytes: u64,
     /// Inodes below it, itself included.
     pub inodes: u64,
-    /// Whether it holds yet.
+    /// Whether it is enforced yet.
     pub state: QuotaState,
 }
 
@@ -274,7 +274,7 @@ pub struct DiskReport {
     pub data_bytes: u64,
     /// Of these, bytes that are free.
     pub free_bytes: u64,
-    /// Of these, bytes that are out of use, because what was read from there was not what had been written.
+    /// Of these, bytes withheld from use because corruption was found there.
     pub withheld_bytes: u64,
     /// Fragments on it.
     pub fragments: u64,

@@ -13,7 +13,7 @@ pub struct SessionReport {
     pub node: String,
     /// Other nodes may have the volume too.
     pub shared: bool,
-    /// Since its node was last heard; `None` of a mount of the process with the metadata.
+    /// Seconds since its node was last seen; `None` for a mount of the process that runs the metadata service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_seconds: Option<u64>,
 }

@@ -12,7 +12,7 @@ pub async fn disk_rows(service: &dyn MetaService) -> anyhow::Result<Vec<DiskRow>
     }
 }
 
-/// Has a command run; a refusal is an error.
+/// Runs a command, and turns a failure reply into an error.
 pub async fn call(service: &dyn MetaService, command: Command, what: &'static str) -> anyhow::Result<Reply> {
     match service.call(Envelope { slot: None, command }).await.context(what)? {
         Reply::Failed(errno) => bail!("{what}: {errno}"),

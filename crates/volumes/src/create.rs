@@ -26,15 +26,15 @@ pub async fn find_volume(service: &dyn MetaService, name: &str) -> anyhow::Resul
     }
 }
 
-/// A volume that is mounted, which is made if it is not there, as large as the disks; all volumes share them. That of an `up` that
-/// `is_alone` grows with its disks.
+/// Looks up a volume to mount, or creates it with the capacity of the disks, which all volumes share. On a single
+/// machine (`is_alone`), the volume grows with the disks.
 pub async fn open_volume(
     service: &dyn MetaService,
     name: &str,
     copies: u8,
     is_alone: bool,
 ) -> anyhow::Result<VolumeId> {
-    // Those of an `up` that is alone have as many as its data directory.
+    // On a single machine, the data directory determines the number of copies.
     let own_copies = (!is_alone && copies > 0).then_some(copies);
     if !is_alone {
         let query = Query::VolumeByName { name: name.as_bytes().to_vec() };
@@ -62,14 +62,14 @@ pub async fn open_volume(
     Ok(volume)
 }
 
-/// How much fits on the disks in so many copies. Those that are away count too: a volume does not shrink because a disk fails.
+/// The usable capacity with `copies` copies. Unavailable disks count, so that a disk failure does not shrink a volume.
 async fn size_for(service: &dyn MetaService, copies: u8) -> anyhow::Result<u64> {
     let disks = disk_rows(service).await?.into_iter().filter(|row| !row.retired);
     let bytes = extents::capacity(disks.map(|row| row.bytes).collect(), usize::from(copies.max(1)));
     Ok(bytes / CONTENT.1 * CONTENT.0 / types::BLOCK * types::BLOCK)
 }
 
-/// The volume of that name. If it is not there yet it is made, of so many bytes.
+/// Returns the named volume, creating it with `limit` bytes if it does not exist.
 pub async fn make_volume(
     service: &dyn MetaService,
     name: &str,

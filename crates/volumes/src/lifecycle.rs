@@ -107,7 +107,7 @@ impl Volumes<'_> {
         close_left(self.service, volume, self.node, &[]).await.map_err(failed)?;
         let command = Command::DeleteVolume { volume };
         match self.service.call(Envelope { slot: None, command }).await.map_err(failed)? {
-            // One that never was is as good as gone.
+            // Deleting a volume that does not exist succeeds.
             Reply::Done | Reply::Gone | Reply::Failed(Errno::ENOENT) => Ok(Answer::Done),
             Reply::Failed(Errno::EBUSY) => Err(Refusal::new(
                 Kind::InUse,

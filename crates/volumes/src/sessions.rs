@@ -76,7 +76,7 @@ pub async fn evict(service: &dyn MetaService, id: &str) -> anyhow::Result<()> {
     }
 }
 
-/// Ends the sessions of a volume that dead engines of this node have left open: all but those that are `ours`.
+/// Closes the stale sessions that earlier engines of this node left on a volume: all except `ours`.
 pub async fn close_left(
     service: &dyn MetaService,
     volume: VolumeId,

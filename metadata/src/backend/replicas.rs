@@ -1,4 +1,4 @@
-//! What the status document tells of the replicas of the metadata, and what is to be done about them.
+//! The metadata replicas in the status document, with advice on problems.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::{Member, Replica};
 /// A replica that the leader has not heard for so long is away.
 const SILENT: Duration = Duration::from_secs(3);
 
-/// Why nothing can be done.
+/// The error while there is no leader.
 pub const NO_LEADER: &str = "the metadata has no leader: a majority of its replicas must be running; if the majority is \
      permanently lost, see `holdfast metadata recover`";
 
@@ -41,7 +41,7 @@ pub fn all(replica: &Replica) -> Vec<ReplicaReport> {
     all.iter().map(one).collect()
 }
 
-/// What is to be said when replicas are away.
+/// The warning about unreachable replicas, if there are any.
 pub fn lacking(replicas: &[ReplicaReport]) -> Option<String> {
     let away: Vec<&str> = replicas
         .iter()
@@ -53,7 +53,7 @@ pub fn lacking(replicas: &[ReplicaReport]) -> Option<String> {
         .then(|| format!("metadata: no response from the replica at {}; {say}", away.join(" and ")))
 }
 
-/// How a replica does that does not lead.
+/// The state of a replica that is not the leader.
 pub fn state_of_follower(replica: &Replica) -> (UpState, Option<String>) {
     let (members, _) = replica.replicas();
     match replica.standing().borrow().leader.as_deref() {

@@ -1,4 +1,4 @@
-//! What the status document tells of metadata, copies and disks.
+//! The metadata, redundancy and disk sections of the status document.
 
 use std::path::PathBuf;
 
@@ -35,7 +35,7 @@ pub fn state(backend: &Backend, local: &[DiskReport], data: &DataReport) -> (UpS
     }
 }
 
-/// What is to be said when there are fewer copies than there should be.
+/// The warning about missing copies, if there are any.
 pub fn at_risk(data: &DataReport) -> Option<String> {
     let DataReport { copies, copies_now, slots_stuck, slots_filling, .. } = data;
     let say = match (slots_filling, slots_stuck) {
@@ -153,7 +153,7 @@ pub fn data(groups: &[Group], copies: u64, counts: &Counts) -> DataReport {
     }
 }
 
-/// How the scrub does.
+/// The scrub's progress.
 pub fn scrub(backend: &Backend) -> ScrubReport {
     let state = backend.scrub.state();
     ScrubReport {
@@ -165,7 +165,7 @@ pub fn scrub(backend: &Backend) -> ScrubReport {
     }
 }
 
-/// How the metadata service does, with its replicas if it has a group of them.
+/// The status of the metadata service, with its replicas if it is replicated.
 pub fn metadata(dir: &DataDir, figures: &Figures, replica: Option<&Replica>) -> MetadataReport {
     let figures = &figures.partition;
     let last = last_backup::read(dir.path());

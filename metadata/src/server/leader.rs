@@ -21,7 +21,7 @@ use crate::backend::Backend;
 use crate::server::handlers::{Asked, Led, VolumeHandler};
 use crate::{Fencing, Served, Service};
 
-/// All of it, from the moment at which a replica leads until it does not any more.
+/// The components that run while this replica is the leader.
 pub struct Leading {
     /// The metadata service, and what looks after the disks.
     pub backend: Backend,

@@ -61,7 +61,7 @@ pub async fn open(
     clock: Arc<dyn Clock>,
     tuning: &Tuning,
 ) -> anyhow::Result<Replica> {
-    // The supervisor of this process starts it again, and clients wait until then, or goes on with the others.
+    // The supervisor restarts this process. Meanwhile, clients wait or use the other replicas.
     let on_failure: OnFailure = Arc::new(|why| {
         tracing::error!(%why, "cannot write the metadata log; stopping");
         std::process::exit(1);
