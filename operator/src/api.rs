@@ -1,33 +1,24 @@
 //! Server-side apply, owner references, and status conditions.
 
+use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::time::Duration;
 
 use k8s_api::{Condition, set_condition};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{
-    Api, ApiResource, DeleteParams, DynamicObject, GroupVersionKind, Patch, PatchParams, ValidationDirective,
-};
-use kube::{Client, Resource, ResourceExt};
-use serde_json::{Value, json};
+use kube::api::{Api, DeleteParams, Patch, PatchParams, ValidationDirective};
+use kube::{Resource, ResourceExt};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
 
 /// The field manager of server-side apply: it owns the fields that the operator sets.
 pub const MANAGER: &str = "holdfast-operator";
 
 /// The timeout of [`with_timeout`].
 const SHORT_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// The kinds that the operator applies: their plural names, and whether they are namespaced.
-const KINDS: &[(&str, &str, bool)] = &[
-    ("ConfigMap", "configmaps", true),
-    ("CustomResourceDefinition", "customresourcedefinitions", false),
-    ("DaemonSet", "daemonsets", true),
-    ("PersistentVolume", "persistentvolumes", false),
-    ("PodDisruptionBudget", "poddisruptionbudgets", true),
-    ("Service", "services", true),
-    ("ServiceAccount", "serviceaccounts", true),
-    ("StatefulSet", "statefulsets", true),
-];
 
 /// A request to the API server that failed.
 #[derive(Debug, thiserror::Error)]
@@ -79,33 +70,24 @@ pub async fn with_timeout<T>(request: impl Future<Output = kube::Result<T>>) -> 
     tokio::time::timeout(SHORT_TIMEOUT, request).await.unwrap_or_else(|_| Err(timed_out()))
 }
 
-/// Server-side apply: creates an object, or changes the fields that it names, also those of other field managers. Unknown fields
-/// are an error.
-pub async fn apply(client: &Client, namespace: &str, object: &Value) -> Result<DynamicObject, ApiError> {
-    let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
-    let (version, kind, name) = (text("/apiVersion"), text("/kind"), text("/metadata/name"));
-    let (_, plural, namespaced) = KINDS
-        .iter()
-        .find(|(known, ..)| *known == kind)
-        .unwrap_or_else(|| panic!("{kind} is not in the table"));
-    let (group, version) = version.split_once('/').unwrap_or(("", &version));
-    let resource = ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, &kind), plural);
-    let api: Api<DynamicObject> = match namespaced {
-        true => Api::namespaced_with(client.clone(), namespace, &resource),
-        false => Api::all_with(client.clone(), &resource),
-    };
+/// Creates or updates an object with server-side apply, taking over fields from other managers. Unknown fields are an error.
+pub async fn apply<K>(api: &Api<K>, object: &K) -> Result<K, ApiError>
+where
+    K: Resource<DynamicType = ()> + Clone + Serialize + DeserializeOwned + Debug,
+{
+    let name = object.name_any();
     let params = PatchParams {
         field_validation: Some(ValidationDirective::Strict),
         ..PatchParams::apply(MANAGER).force()
     };
     let applied = api.patch(&name, &params, &Patch::Apply(object)).await;
-    applied.map_err(|cause| ApiError { verb: "apply", kind, name, cause: Box::new(cause) })
+    applied.map_err(|cause| ApiError::new::<K>("apply", &name, cause))
 }
 
 /// Deletes an object; one that does not exist is no error.
 pub async fn delete<K>(api: &Api<K>, name: &str) -> Result<(), ApiError>
 where
-    K: Resource<DynamicType = ()> + Clone + serde::de::DeserializeOwned + std::fmt::Debug,
+    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
 {
     match api
         .delete(name, &DeleteParams::background())
@@ -118,15 +100,25 @@ where
 }
 
 /// Sets an owner reference: Kubernetes garbage-collects the object with its owner.
-pub fn owned_by(owner: &impl Resource<DynamicType = ()>, mut object: Value) -> Value {
-    object["metadata"]["ownerReferences"] = json!([owner.controller_owner_ref(&())]);
+pub fn owned_by<K: Resource>(owner: &impl Resource<DynamicType = ()>, mut object: K) -> K {
+    object.meta_mut().owner_references = owner.controller_owner_ref(&()).map(|owner| vec![owner]);
     object
 }
 
+/// Builds a map of labels, annotations or ConfigMap data.
+pub fn string_map<const N: usize>(entries: [(&str, &str); N]) -> BTreeMap<String, String> {
+    entries.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
+}
+
+/// Builds a map of resource quantities.
+pub fn quantities<const N: usize>(entries: [(&str, &str); N]) -> BTreeMap<String, Quantity> {
+    entries.map(|(name, value)| (name.to_owned(), Quantity(value.to_owned()))).into()
+}
+
 /// Applies the status subresource, unless it is unchanged.
-pub async fn set_status<K>(api: &Api<K>, resource: &K, status: &impl serde::Serialize) -> Result<(), ApiError>
+pub async fn set_status<K>(api: &Api<K>, resource: &K, status: &impl Serialize) -> Result<(), ApiError>
 where
-    K: Resource<DynamicType = ()> + serde::de::DeserializeOwned + serde::Serialize,
+    K: Resource<DynamicType = ()> + DeserializeOwned + Serialize,
 {
     let (status, name) = (json!(status), resource.name_any());
     if json!(resource).get("status") == Some(&status) {

@@ -2,7 +2,7 @@
 //! Helm installs CRDs once and never upgrades them.
 
 use k8s_api::GROUP;
-use kube::Client;
+use kube::{Api, Client};
 use serde_json::{Value, json};
 
 /// All CRDs as one YAML stream.
@@ -12,9 +12,9 @@ pub fn yaml() -> String {
 
 /// Applies the CRDs of this release.
 pub async fn apply() -> anyhow::Result<()> {
-    let client = crate::connect().await?;
+    let api = Api::all(crate::connect().await?);
     for definition in k8s_api::definitions() {
-        crate::api::apply(&client, "", &json!(definition)).await?;
+        crate::api::apply(&api, &definition).await?;
         tracing::info!(name = definition.metadata.name, "applied the CRD");
     }
     Ok(())

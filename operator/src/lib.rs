@@ -22,6 +22,8 @@ mod certificates;
 mod cluster;
 pub mod definitions;
 mod failover;
+#[cfg(test)]
+mod golden;
 mod http;
 mod leader;
 mod metadata_client;

@@ -2,8 +2,15 @@
 
 use anyhow::Context;
 use k8s_api::{AccessMode, Volume};
+use k8s_openapi::api::core::v1::{
+    CSIPersistentVolumeSource, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec,
+    PersistentVolumeSpec, VolumeResourceRequirements,
+};
 use kube::Api;
+use kube::api::ObjectMeta;
 use serde_json::json;
+
+use crate::api::{quantities, string_map};
 
 /// A PersistentVolume and a claim for the Volume `name`, as YAML for `kubectl apply` in the namespace of the pods.
 pub async fn manifests(namespace: &str, name: &str) -> anyhow::Result<String> {
@@ -18,45 +25,59 @@ fn of(name: &str, volume: &Volume) -> anyhow::Result<String> {
     let handle = handle.with_context(|| {
         format!("the Volume {name} is not ready yet: kubectl describe volume {name} says why")
     })?;
-    let (full, capacity) = (format!("holdfast-{name}"), &volume.spec.capacity);
+    let pv_name = format!("holdfast-{name}");
+    let capacity = quantities([("storage", &volume.spec.capacity.to_string())]);
     let modes = match volume.spec.access_modes.as_slice() {
         [] => &[AccessMode::ReadWriteOnce],
         modes => modes,
     };
-    let mut csi = json!({"driver": crate::DRIVER, "volumeHandle": handle});
-    if modes.iter().any(|mode| mode.is_of_many_nodes()) {
-        csi["volumeAttributes"] = json!({volume_api::SHARED: "true"});
-    }
-    let persistent = json!({
-        "apiVersion": "v1",
-        "kind": "PersistentVolume",
-        "metadata": {"name": full},
-        "spec": {
-            "capacity": {"storage": capacity},
-            "accessModes": modes,
-            "persistentVolumeReclaimPolicy": "Retain",
-            "storageClassName": "",
-            "csi": csi,
-        },
-    });
-    let claim = json!({
-        "apiVersion": "v1",
-        "kind": "PersistentVolumeClaim",
-        "metadata": {"name": name},
-        "spec": {
-            "accessModes": modes,
-            "storageClassName": "",
-            "volumeName": full,
-            "resources": {"requests": {"storage": capacity}},
-        },
-    });
+    let is_shared = modes.iter().any(|mode| mode.is_of_many_nodes());
+    let modes: Vec<String> = serde_json::from_value(json!(modes))?;
+    let persistent = PersistentVolume {
+        metadata: ObjectMeta { name: Some(pv_name.clone()), ..ObjectMeta::default() },
+        spec: Some(PersistentVolumeSpec {
+            capacity: Some(capacity.clone()),
+            access_modes: Some(modes.clone()),
+            persistent_volume_reclaim_policy: Some("Retain".into()),
+            storage_class_name: Some(String::new()),
+            csi: Some(CSIPersistentVolumeSource {
+                driver: crate::DRIVER.into(),
+                volume_handle: handle.clone(),
+                volume_attributes: is_shared.then(|| string_map([(volume_api::SHARED, "true")])),
+                ..CSIPersistentVolumeSource::default()
+            }),
+            ..PersistentVolumeSpec::default()
+        }),
+        status: None,
+    };
+    let claim = PersistentVolumeClaim {
+        metadata: ObjectMeta { name: Some(name.into()), ..ObjectMeta::default() },
+        spec: Some(PersistentVolumeClaimSpec {
+            access_modes: Some(modes),
+            storage_class_name: Some(String::new()),
+            volume_name: Some(pv_name),
+            resources: Some(VolumeResourceRequirements { requests: Some(capacity), limits: None }),
+            ..PersistentVolumeClaimSpec::default()
+        }),
+        status: None,
+    };
     Ok(format!("{}---\n{}", serde_yaml::to_string(&persistent)?, serde_yaml::to_string(&claim)?))
 }
 
 #[cfg(test)]
 mod tests {
     use super::of;
+    use crate::golden::{field, read};
     use k8s_api::{AccessMode, Volume, VolumeSpec, VolumeStatus};
+
+    #[test]
+    fn manifests_match_the_release() {
+        let golden = read("static-pv");
+        let volumes: Vec<Volume> = field(&golden, "volumes");
+        let built: Vec<String> =
+            volumes.iter().map(|volume| of("data", volume).expect("manifests")).collect();
+        assert_eq!(built, field::<Vec<String>>(&golden, "objects"));
+    }
 
     #[test]
     fn a_volume_by_hand_has_a_volume_and_a_claim_that_fit() {

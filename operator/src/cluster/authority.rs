@@ -7,7 +7,6 @@ use identity::Authority;
 use k8s_api::Cluster;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::PostParams;
 use uuid::Uuid;
@@ -59,11 +58,7 @@ pub async fn find_or_create(cluster: &Cluster, operator: &Operator) -> Result<Au
     let data = [("ca.crt", authority.certificate().to_owned()), ("ca.key", authority.key())];
     // Without an owner reference, so that it outlives the Cluster.
     let secret = Secret {
-        metadata: ObjectMeta {
-            name: Some(name.clone()),
-            labels: serde_json::from_value(build::labels(cluster, "identity")).ok(),
-            ..ObjectMeta::default()
-        },
+        metadata: build::object_meta(cluster, name.clone(), "identity"),
         data: Some(data.map(|(key, text)| (key.to_owned(), ByteString(text.into_bytes()))).into()),
         ..Secret::default()
     };

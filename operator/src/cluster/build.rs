@@ -1,29 +1,38 @@
-//! The desired state: builds the Kubernetes objects of a cluster, as a pure function of its resource and of where it lives.
+//! The desired state: pure functions that build a cluster's Kubernetes objects.
+//!
+//! A change to a pod template restarts pods on upgrade. `golden_tests.rs` compares the objects with those of the last release.
 
 mod pods;
 mod scheduling;
+mod workloads;
+
+use std::collections::BTreeMap;
 
 use k8s_api::Cluster;
+use k8s_openapi::api::core::v1::{ConfigMap, Service, ServiceAccount, ServicePort, ServiceSpec};
+use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
-use serde_json::{Value, json};
 use uuid::Uuid;
 
+use crate::api::string_map;
 use crate::settings::Settings;
 
-pub use self::pods::{erasing, workload};
-pub use self::scheduling::{ARCHITECTURE, pod_options};
+pub use self::scheduling::{ARCHITECTURE, nodes_with_label, pod_options};
+pub use self::workloads::{daemon_set, erase_daemon_set, stateful_set};
 
 /// The port of the metadata service.
 pub const METADATA_PORT: u16 = 7400;
 
-/// A component of a cluster, each with its own workload.
+/// A component of a cluster. Each has its own workload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Component {
     /// The metadata service.
     Metadata,
-    /// The disks of each storage node.
+    /// Serves the disks of a storage node.
     Agent,
-    /// The mounts of each node.
+    /// Serves the mounts of a node.
     Client,
 }
 
@@ -38,131 +47,143 @@ impl Component {
     }
 }
 
-/// Replicas whose addresses agents and clients know. Of five replicas at least one of any three lives while there is a majority, and
-/// it knows the leader. So nothing that calls them has to be updated when their number changes.
-const KNOWN: usize = 3;
+/// The number of replica addresses that agents and clients are given. While five replicas have a quorum, at least one
+/// of any three is up and knows the leader, so scaling the metadata service does not restart its callers.
+const SEED_REPLICAS: usize = 3;
 
-/// Everything that the objects are made from.
+/// The inputs from which the objects are built.
 #[derive(Clone)]
 pub struct Plan<'a> {
-    /// The resource that is reconciled.
+    /// The resource being reconciled.
     pub cluster: &'a Cluster,
     /// The operator's settings.
     pub settings: &'a Settings,
-    /// The cluster's id.
+    /// The cluster ID.
     pub id: Uuid,
     /// Host and port of the operator, which signs certificates.
     pub identity: String,
     /// The CA certificate.
     pub authority: &'a str,
-    /// Whether the cluster has metadata.
+    /// Whether metadata exists.
     pub initialized: bool,
-    /// Host and port of each replica of the metadata, by number.
+    /// Host and port of each metadata replica, by pod ordinal.
     pub replicas: &'a [String],
-    /// How many of them have a pod.
+    /// The number of metadata pods.
     pub pods: usize,
 }
 
-/// The number of replicas that have a Service, if there are so many pods.
+/// The number of per-replica Services for this many metadata pods.
 pub fn reserved(pods: usize) -> usize {
-    pods.max(KNOWN)
+    pods.max(SEED_REPLICAS)
 }
 
-/// The recommended labels of an object of this component.
-pub fn labels(cluster: &Cluster, part: &str) -> Value {
-    json!({
-        "app.kubernetes.io/name": "holdfast",
-        "app.kubernetes.io/instance": cluster.name_any(),
-        "app.kubernetes.io/component": part,
-        "app.kubernetes.io/managed-by": "holdfast-operator",
-    })
+/// The name of one of the cluster's objects.
+pub fn name(cluster: &Cluster, suffix: &str) -> String {
+    format!("{}-{suffix}", cluster.name_any())
 }
 
-/// The name of an object that a cluster has once, or once for each component.
-pub fn name(cluster: &Cluster, what: &str) -> String {
-    format!("{}-{what}", cluster.name_any())
+/// The name and labels of an object that belongs to `component`.
+pub fn object_meta(cluster: &Cluster, name: String, component: &str) -> ObjectMeta {
+    ObjectMeta { name: Some(name), labels: Some(labels(cluster, component)), ..ObjectMeta::default() }
 }
 
-/// The trust bundle: a ConfigMap with the CA certificate, with the addresses of all replicas of the metadata, and with `begun` once
-/// the cluster has metadata. The replicas read their addresses when they start, so a change restarts none.
-pub fn trust(plan: &Plan<'_>) -> Value {
-    let cluster = plan.cluster;
-    let mut data = json!({"ca.crt": plan.authority, "replicas": plan.replicas[..plan.pods].join(",")});
+/// The metadata of an object that is named after its component.
+fn component_meta(cluster: &Cluster, component: &str) -> ObjectMeta {
+    object_meta(cluster, name(cluster, component), component)
+}
+
+/// The recommended Kubernetes labels.
+fn labels(cluster: &Cluster, component: &str) -> BTreeMap<String, String> {
+    let mut labels = selector_labels(cluster, component);
+    labels.insert("app.kubernetes.io/managed-by".into(), "holdfast-operator".into());
+    labels
+}
+
+/// The labels that select a component's pods. They cannot change, because a workload's selector is immutable.
+fn selector_labels(cluster: &Cluster, component: &str) -> BTreeMap<String, String> {
+    string_map([
+        ("app.kubernetes.io/name", "holdfast"),
+        ("app.kubernetes.io/instance", &cluster.name_any()),
+        ("app.kubernetes.io/component", component),
+    ])
+}
+
+fn selector(cluster: &Cluster, component: &str) -> LabelSelector {
+    LabelSelector { match_labels: Some(selector_labels(cluster, component)), ..LabelSelector::default() }
+}
+
+/// The trust bundle: a ConfigMap with the CA certificate, the replica addresses and, once metadata exists, the marker
+/// `begun`. Replicas read the addresses at startup, so a change does not restart them.
+pub fn trust_bundle(plan: &Plan<'_>) -> ConfigMap {
+    let mut data =
+        string_map([("ca.crt", plan.authority), ("replicas", &plan.replicas[..plan.pods].join(","))]);
     if plan.initialized {
-        data["begun"] = json!("The metadata are there: a service that finds none must not begin anew.\n");
+        let marker = "The metadata are there: a service that finds none must not begin anew.\n";
+        data.insert("begun".into(), marker.into());
     }
-    json!({
-        "apiVersion": "v1",
-        "kind": "ConfigMap",
-        "metadata": {"name": name(cluster, "trust"), "labels": labels(cluster, "trust")},
-        "data": data,
-    })
+    ConfigMap { metadata: component_meta(plan.cluster, "trust"), data: Some(data), ..ConfigMap::default() }
 }
 
-/// The Services: stable addresses of the operator, of all replicas of the metadata together, and of each of the first `replicas`.
-pub fn services(cluster: &Cluster, replicas: usize) -> Vec<Value> {
-    let service = |name: &str, part: &str, selector: Value, port: u16| {
-        json!({
-            "apiVersion": "v1",
-            "kind": "Service",
-            "metadata": {"name": name, "labels": labels(cluster, part)},
-            "spec": {
-                "selector": selector,
-                "ports": [{"name": "rpc", "port": port, "targetPort": port, "protocol": "TCP"}],
-                // Clients retry for longer than a readiness probe takes.
-                "publishNotReadyAddresses": true,
-            },
-        })
-    };
-    let operator = json!({"app.kubernetes.io/name": "holdfast", "app.kubernetes.io/component": "operator"});
-    let (identity, metadata) = (name(cluster, "identity"), name(cluster, "metadata"));
-    let together = [
-        service(&identity, "identity", operator, crate::certificates::PORT),
-        service(&metadata, "metadata", selector(cluster, "metadata"), METADATA_PORT),
+/// The Services, in this order: the operator, all metadata replicas together, and each of the first `replicas`.
+pub fn services(cluster: &Cluster, replicas: usize) -> Vec<Service> {
+    let operator =
+        string_map([("app.kubernetes.io/name", "holdfast"), ("app.kubernetes.io/component", "operator")]);
+    let shared = [
+        service(component_meta(cluster, "identity"), operator, crate::certificates::PORT),
+        service(component_meta(cluster, "metadata"), selector_labels(cluster, "metadata"), METADATA_PORT),
     ];
-    let one = |number: usize| {
-        let pod = format!("{metadata}-{number}");
-        let mut selector = selector(cluster, "metadata");
-        selector["statefulset.kubernetes.io/pod-name"] = json!(pod);
-        service(&pod, "metadata", selector, METADATA_PORT)
+    let per_replica = (0..replicas).map(|ordinal| {
+        let pod = format!("{}-{ordinal}", name(cluster, "metadata"));
+        let mut selector = selector_labels(cluster, "metadata");
+        selector.insert("statefulset.kubernetes.io/pod-name".into(), pod.clone());
+        service(object_meta(cluster, pod, "metadata"), selector, METADATA_PORT)
+    });
+    shared.into_iter().chain(per_replica).collect()
+}
+
+fn service(metadata: ObjectMeta, selector: BTreeMap<String, String>, port: u16) -> Service {
+    let port = ServicePort {
+        name: Some("rpc".into()),
+        port: port.into(),
+        target_port: Some(IntOrString::Int(port.into())),
+        protocol: Some("TCP".into()),
+        ..ServicePort::default()
     };
-    together.into_iter().chain((0..replicas).map(one)).collect()
+    let spec = ServiceSpec {
+        selector: Some(selector),
+        ports: Some(vec![port]),
+        // Callers retry on their own, so they need not wait for the readiness probe.
+        publish_not_ready_addresses: Some(true),
+        ..ServiceSpec::default()
+    };
+    Service { metadata, spec: Some(spec), status: None }
 }
 
-/// The PodDisruptionBudget of the metadata: `kubectl drain` ends one replica at a time.
-pub fn disruption_budget(cluster: &Cluster) -> Value {
-    json!({
-        "apiVersion": "policy/v1",
-        "kind": "PodDisruptionBudget",
-        "metadata": {"name": name(cluster, "metadata"), "labels": labels(cluster, "metadata")},
-        "spec": {"maxUnavailable": 1, "selector": {"matchLabels": selector(cluster, "metadata")}},
-    })
+/// The PodDisruptionBudget that makes `kubectl drain` evict one metadata replica at a time.
+pub fn disruption_budget(cluster: &Cluster) -> PodDisruptionBudget {
+    let spec = PodDisruptionBudgetSpec {
+        max_unavailable: Some(IntOrString::Int(1)),
+        selector: Some(selector(cluster, "metadata")),
+        ..PodDisruptionBudgetSpec::default()
+    };
+    PodDisruptionBudget { metadata: component_meta(cluster, "metadata"), spec: Some(spec), status: None }
 }
 
-/// The label selector of a component's pods. It is immutable.
-fn selector(cluster: &Cluster, part: &str) -> Value {
-    json!({
-        "app.kubernetes.io/name": "holdfast",
-        "app.kubernetes.io/instance": cluster.name_any(),
-        "app.kubernetes.io/component": part,
-    })
+/// A component's ServiceAccount. It identifies the pods to the CA and has no RBAC permissions.
+pub fn service_account(cluster: &Cluster, component: Component) -> ServiceAccount {
+    ServiceAccount {
+        metadata: component_meta(cluster, component.as_str()),
+        automount_service_account_token: Some(false),
+        ..ServiceAccount::default()
+    }
 }
 
-/// The ServiceAccount of a component: the identity in the tokens of its pods. It has no RBAC rights.
-pub fn account(cluster: &Cluster, part: Component) -> Value {
-    json!({
-        "apiVersion": "v1",
-        "kind": "ServiceAccount",
-        "metadata": {"name": name(cluster, part.as_str()), "labels": labels(cluster, part.as_str())},
-        "automountServiceAccountToken": false,
-    })
-}
-
-/// `host:port`, with an IPv6 address in brackets.
+/// Formats `host:port`, with an IPv6 address in brackets.
 pub fn host_and_port(address: &str, port: u16) -> String {
     if address.contains(':') { format!("[{address}]:{port}") } else { format!("{address}:{port}") }
 }
 
 #[cfg(test)]
-#[path = "build/tests.rs"]
+mod golden_tests;
+#[cfg(test)]
 mod tests;

@@ -8,9 +8,9 @@ use kube::{Api, ResourceExt};
 use uuid::Uuid;
 
 use crate::Operator;
-use crate::api::{ApiError, apply, delete, owned_by};
+use crate::api::{ApiError, delete};
 use crate::cluster::status::Observed;
-use crate::cluster::{ReconcileError, build, metadata_volumes};
+use crate::cluster::{ReconcileError, apply_owned, build, metadata_volumes};
 
 /// The most replicas of the metadata that there ever are.
 const REPLICAS_MAX: usize = 5;
@@ -49,7 +49,7 @@ pub async fn reconcile_step(
     if !left.items.is_empty() {
         return Ok(observed(0, 0));
     }
-    apply(&client, namespace, &owned_by(cluster, build::erasing(cluster, id, &operator.settings))).await?;
+    apply_owned(operator, cluster, build::erase_daemon_set(cluster, id, &operator.settings)).await?;
     let name = build::name(cluster, "erase");
     let set = daemons.get(&name).await.map_err(|why| ApiError::new::<DaemonSet>("get", &name, why))?;
     let (generation, status) = (set.metadata.generation, set.status.unwrap_or_default());

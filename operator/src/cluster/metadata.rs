@@ -11,12 +11,12 @@ use kube::api::{DeleteParams, ListParams, Preconditions};
 use kube::{Api, ResourceExt};
 
 use crate::Operator;
-use crate::api::{ApiError, apply, owned_by};
-use crate::cluster::build::{self, Component, Plan};
+use crate::api::ApiError;
+use crate::cluster::build::{self, Plan};
 use crate::cluster::metadata_volumes::ReplicaVolumes;
 use crate::cluster::observe::Report;
 use crate::cluster::replicas::{Group, Member, MemberState, PodState, Replica, Step};
-use crate::cluster::{ReconcileError, nodes};
+use crate::cluster::{ReconcileError, apply_owned, nodes};
 use crate::metadata_client::MetadataClient;
 
 /// The label of a StatefulSet's pods with their pod template.
@@ -166,33 +166,18 @@ impl Topology<'_> {
             }
             Step::Grow => {
                 let plan = Plan { pods: plan.pods + 1, ..plan.clone() };
-                apply_all(
-                    &plan,
-                    [build::trust(&plan), build::workload(&plan, Component::Metadata)],
-                    operator,
-                )
-                .await?;
+                apply_owned(operator, plan.cluster, build::trust_bundle(&plan)).await?;
+                apply_owned(operator, plan.cluster, build::stateful_set(&plan)).await?;
             }
             Step::Leave(ids) => service.remove_members(ids).await.map_err(|why| anyhow!(why))?,
             Step::Shrink(pods) => {
                 let plan = Plan { pods: *pods, ..plan.clone() };
-                apply_all(&plan, [build::workload(&plan, Component::Metadata)], operator).await?;
+                apply_owned(operator, plan.cluster, build::stateful_set(&plan)).await?;
                 self.pvs.clear(plan.cluster, *pods, operator).await?;
             }
         }
         Ok(())
     }
-}
-
-async fn apply_all(
-    plan: &Plan<'_>,
-    objects: impl IntoIterator<Item = serde_json::Value>,
-    operator: &Operator,
-) -> Result<(), ApiError> {
-    for object in objects {
-        apply(&operator.client, &operator.settings.namespace, &owned_by(plan.cluster, object)).await?;
-    }
-    Ok(())
 }
 
 /// The members of the group, as its leader reports them.

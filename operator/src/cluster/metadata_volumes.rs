@@ -4,14 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_api::{Cluster, Volume};
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
-use kube::api::{ListParams, Patch, PatchParams};
+use k8s_openapi::api::core::v1::{
+    HostPathVolumeSource, Node, ObjectReference, PersistentVolume, PersistentVolumeClaim,
+    PersistentVolumeSpec, VolumeNodeAffinity,
+};
+use kube::api::{ListParams, ObjectMeta, Patch, PatchParams};
 use kube::{Api, ResourceExt};
-use serde_json::{Value, json};
+use serde_json::json;
 use uuid::Uuid;
 
 use crate::Operator;
-use crate::api::{ApiError, apply, delete};
+use crate::api::{ApiError, apply, delete, quantities, string_map};
 use crate::cluster::nodes::{self, HOSTNAME};
 use crate::cluster::status::Blocked;
 use crate::cluster::{ReconcileError, build};
@@ -248,7 +251,7 @@ impl ReplicaVolumes {
                 volumes(operator).patch(&pv.volume, &PatchParams::default(), &Patch::Merge(patch)).await;
             freed.map_err(|why| ApiError::new::<PersistentVolume>("free", &pv.volume, why))?;
         }
-        apply(&operator.client, "", &pv.document(id, initialized, number, namespace, &name)).await?;
+        apply(&volumes(operator), &pv.build(id, initialized, number, namespace, &name)).await?;
         Ok(())
     }
 }
@@ -271,36 +274,52 @@ impl ReplicaVolume {
         })
     }
 
-    fn document(&self, id: Uuid, initialized: bool, number: usize, namespace: &str, claim: &str) -> Value {
-        let mut annotations = json!({});
-        if initialized {
-            annotations[INITIALIZED] = json!("true");
-        }
-        json!({
-            "apiVersion": "v1",
-            "kind": "PersistentVolume",
-            "metadata": {
-                "name": self.volume,
-                "labels": {
-                    CLUSTER: id,
-                    REPLICA: number.to_string(),
-                    "app.kubernetes.io/name": "holdfast",
-                    "app.kubernetes.io/component": "metadata",
-                },
-                "annotations": annotations,
-            },
-            "spec": {
-                "capacity": {"storage": VOLUME_SIZE},
-                "accessModes": ["ReadWriteOnce"],
-                "persistentVolumeReclaimPolicy": "Retain",
-                "storageClassName": "",
-                "claimRef": {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": namespace, "name": claim},
-                "hostPath": {"path": self.path, "type": "DirectoryOrCreate"},
-                "nodeAffinity": {"required": {"nodeSelectorTerms": [
-                    {"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [self.node]}]},
-                ]}},
-            },
-        })
+    /// Builds the PV, reserved for the claim `namespace/claim`.
+    fn build(
+        &self,
+        id: Uuid,
+        initialized: bool,
+        number: usize,
+        namespace: &str,
+        claim: &str,
+    ) -> PersistentVolume {
+        let metadata = ObjectMeta {
+            name: Some(self.volume.clone()),
+            labels: Some(string_map([
+                (CLUSTER, &id.to_string()),
+                (REPLICA, &number.to_string()),
+                ("app.kubernetes.io/name", "holdfast"),
+                ("app.kubernetes.io/component", "metadata"),
+            ])),
+            annotations: Some(if initialized {
+                string_map([(INITIALIZED, "true")])
+            } else {
+                BTreeMap::new()
+            }),
+            ..ObjectMeta::default()
+        };
+        let spec = PersistentVolumeSpec {
+            capacity: Some(quantities([("storage", VOLUME_SIZE)])),
+            access_modes: Some(vec!["ReadWriteOnce".into()]),
+            persistent_volume_reclaim_policy: Some("Retain".into()),
+            storage_class_name: Some(String::new()),
+            claim_ref: Some(ObjectReference {
+                api_version: Some("v1".into()),
+                kind: Some("PersistentVolumeClaim".into()),
+                namespace: Some(namespace.into()),
+                name: Some(claim.into()),
+                ..ObjectReference::default()
+            }),
+            host_path: Some(HostPathVolumeSource {
+                path: self.path.clone(),
+                type_: Some("DirectoryOrCreate".into()),
+            }),
+            node_affinity: Some(VolumeNodeAffinity {
+                required: Some(build::nodes_with_label(HOSTNAME, vec![self.node.clone()])),
+            }),
+            ..PersistentVolumeSpec::default()
+        };
+        PersistentVolume { metadata, spec: Some(spec), status: None }
     }
 }
 

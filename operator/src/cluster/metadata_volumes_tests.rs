@@ -3,6 +3,7 @@ use serde_json::json;
 use uuid::Uuid;
 
 use super::{ReplicaVolume, ReplicaVolumes, cluster_of};
+use crate::golden::read;
 
 const ID: Uuid = Uuid::from_u128(7);
 
@@ -14,8 +15,7 @@ fn claims_volume(driver: &str, handle: &str) -> PersistentVolume {
 }
 
 fn as_volume(pv: &ReplicaVolume, initialized: bool, number: usize) -> PersistentVolume {
-    serde_json::from_value(pv.document(ID, initialized, number, "storage", "data-hf-metadata-0"))
-        .expect("a volume")
+    pv.build(ID, initialized, number, "storage", "data-hf-metadata-0")
 }
 
 fn new(initialized: bool) -> ReplicaVolumes {
@@ -81,4 +81,12 @@ fn a_deleted_volume_counts_until_there_is_another_one() {
     assert!(pv(std::slice::from_ref(&old)).is_volume_deleted);
     assert_eq!(pv(&[old.clone(), next.clone()]).node, "c");
     assert_eq!(pv(&[next, old]).node, "c");
+}
+
+#[test]
+fn persistent_volumes_match_the_release() {
+    let built = [(false, 0), (true, 2)].map(|(initialized, number)| {
+        as_volume(&new(initialized).new_volume(number, "node-a".into(), true), initialized, number)
+    });
+    assert_eq!(json!(built), read("metadata-volumes")["objects"]);
 }

@@ -15,18 +15,23 @@ mod replicas;
 mod status;
 mod validate;
 
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::StreamExt as _;
 use k8s_api::{Cluster, Volume};
+use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
-use kube::api::{DynamicObject, ListParams};
+use k8s_openapi::api::core::v1::Service;
+use kube::api::ListParams;
 use kube::runtime::Controller;
 use kube::runtime::controller::Action;
 use kube::runtime::watcher;
-use kube::{Api, ResourceExt};
+use kube::{Api, Resource, ResourceExt};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::Operator;
@@ -118,7 +123,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     pvs.assign(cluster, pods, &candidates, operator).await?;
     let mut addresses = Vec::new();
     for service in build::services(cluster, build::reserved(pods.max(wanted))) {
-        let applied = apply(client, &settings.namespace, &owned_by(cluster, service)).await?;
+        let applied = apply_owned(operator, cluster, service).await?;
         addresses.push(address_of(&applied)?);
     }
     // The first Service is the operator's, the second one that of all replicas.
@@ -134,8 +139,8 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         replicas: &replicas,
         pods,
     };
-    apply(client, &settings.namespace, &owned_by(cluster, build::trust(&plan))).await?;
-    apply(client, &settings.namespace, &owned_by(cluster, build::disruption_budget(cluster))).await?;
+    apply_owned(operator, cluster, build::trust_bundle(&plan)).await?;
+    apply_owned(operator, cluster, build::disruption_budget(cluster)).await?;
     let service = operator.issuer.start(authority, &cluster.name_any()).await?;
     let places = replicas.iter().map(|at| at.parse().with_context(|| format!("{at} is no address")));
     service.set_addresses(places.collect::<anyhow::Result<_>>()?);
@@ -216,9 +221,26 @@ async fn owned_rollouts(
     Ok(own)
 }
 
+/// Applies an object in the operator's namespace, with the Cluster as its owner.
+async fn apply_owned<K>(operator: &Operator, cluster: &Cluster, object: K) -> Result<K, ApiError>
+where
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+        + Clone
+        + Serialize
+        + DeserializeOwned
+        + Debug,
+{
+    let api = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
+    apply(&api, &owned_by(cluster, object)).await
+}
+
 /// The cluster IP of a Service.
-fn address_of(service: &DynamicObject) -> anyhow::Result<String> {
-    let address = service.data["spec"]["clusterIP"].as_str().filter(|address| !address.is_empty());
+fn address_of(service: &Service) -> anyhow::Result<String> {
+    let address = service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.cluster_ip.as_deref())
+        .filter(|address| !address.is_empty());
     Ok(address.with_context(|| format!("the Service {} has no address yet", service.name_any()))?.to_owned())
 }
 
@@ -229,7 +251,6 @@ async fn roll_out(
     found: Vec<(Component, Rollout)>,
     operator: &Operator,
 ) -> Result<Vec<Rollout>, ReconcileError> {
-    let namespace = &operator.settings.namespace;
     let mut rollouts = Vec::new();
     let driver = observe::driver(operator).await?;
     let mut is_turn = true;
@@ -241,9 +262,12 @@ async fn roll_out(
             rollouts.push(Rollout { is_due: true, ..before });
             continue;
         }
-        apply(&operator.client, namespace, &owned_by(plan.cluster, build::account(plan.cluster, part)))
-            .await?;
-        apply(&operator.client, namespace, &owned_by(plan.cluster, build::workload(plan, part))).await?;
+        apply_owned(operator, plan.cluster, build::service_account(plan.cluster, part)).await?;
+        if part == Component::Metadata {
+            apply_owned(operator, plan.cluster, build::stateful_set(plan)).await?;
+        } else {
+            apply_owned(operator, plan.cluster, build::daemon_set(plan, part)).await?;
+        }
         let after = observe::rollout(operator, plan.cluster, part).await?;
         // A workload that was just created delays no other, unless its pods are those of an earlier one.
         let has_pods = before.exists || part == Component::Metadata && plan.initialized;

@@ -1,15 +1,31 @@
-//! Pod templates: the StatefulSet and the DaemonSets of a cluster.
+//! Pod specs: containers, command lines, volumes and security contexts.
 
-use k8s_api::{Cluster, Resources};
-use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
-use super::scheduling::{pod_options, require_architecture, schedule};
-use super::{Component, KNOWN, METADATA_PORT, Plan, labels, name, selector};
-use crate::cluster::metadata_volumes::VOLUME_SIZE;
+use k8s_api::{Cluster, Quantity, Resources};
+use k8s_openapi::api::core::v1::{
+    Capabilities, ConfigMapKeySelector, ConfigMapProjection, Container, ContainerPort, EmptyDirVolumeSource,
+    EnvVar, EnvVarSource, HTTPGetAction, HostPathVolumeSource, LocalObjectReference, ObjectFieldSelector,
+    PodSpec, Probe, ProjectedVolumeSource, ResourceRequirements, SeccompProfile, SecurityContext,
+    ServiceAccountTokenProjection, Volume, VolumeMount, VolumeProjection,
+};
+use k8s_openapi::apimachinery::pkg::api::resource;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use uuid::Uuid;
+
+use super::scheduling::{pod_options, schedule, schedule_everywhere};
+use super::{Component, METADATA_PORT, Plan, SEED_REPLICAS, name};
+use crate::api::quantities;
 use crate::settings::Settings;
 
-/// The host path that holds all data of Holdfast on a node.
-const ON_NODE: &str = "/var/lib/holdfast";
+/// The host directory that contains all of Holdfast's data on a node.
+const DATA_DIR: &str = "/var/lib/holdfast";
+
+/// The host directory that contains the client's sockets.
+const RUN_DIR: &str = "/run/holdfast";
+
+/// Where the ServiceAccount token and the trust bundle are mounted.
+const PROOF_DIR: &str = "/var/run/holdfast";
 
 /// The port of the agents.
 const AGENT_PORT: u16 = 7401;
@@ -17,258 +33,257 @@ const AGENT_PORT: u16 = 7401;
 /// The port of /metrics and /readyz.
 const METRICS_PORT: u16 = 7490;
 
-/// Where the pod's ServiceAccount token and the trust bundle are mounted.
-const PROOF: &str = "/var/run/holdfast";
+/// The lifetime of the token. The kubelet rotates it before it expires.
+const TOKEN_SECONDS: i64 = 3600;
 
-/// How long the token is valid; kubelet rotates it before it expires.
-const TOKEN_SECONDS: u32 = 3600;
-
-/// In a rolling update an agent gets so long to copy what was written without it, before the next one goes: that may have the last
-/// whole copy, which files would wait for.
-const CATCH_UP_SECONDS: u32 = 10;
-
-/// The StatefulSet or DaemonSet of a part.
-pub fn workload(plan: &Plan<'_>, part: Component) -> Value {
-    let (cluster, component) = (plan.cluster, part.as_str());
-    let is_one = part == Component::Metadata;
-    let mut spec = json!({
-        "selector": {"matchLabels": selector(cluster, component)},
-        "template": {
-            "metadata": {
-                "labels": labels(cluster, component),
-                "annotations": {"kubectl.kubernetes.io/default-container": component},
-            },
-            "spec": pod(plan, part),
-        },
-    });
-    if is_one {
-        spec["replicas"] = json!(plan.pods);
-        // Replicas of a new cluster wait for each other.
-        spec["podManagementPolicy"] = json!("Parallel");
-        // The operator deletes outdated pods itself, the leader's last: a rolling update goes by the numbers of pods, and does
-        // not wait for a replica's log.
-        spec["updateStrategy"] = json!({"type": "OnDelete"});
-        spec["serviceName"] = json!(name(cluster, component));
-        spec["volumeClaimTemplates"] = json!([{
-            "apiVersion": "v1",
-            "kind": "PersistentVolumeClaim",
-            "metadata": {"name": "data"},
-            "spec": {
-                "accessModes": ["ReadWriteOnce"],
-                "storageClassName": "",
-                "resources": {"requests": {"storage": VOLUME_SIZE}},
-            },
-        }]);
-    } else {
-        spec["updateStrategy"] = json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 1}});
-    }
-    if part == Component::Agent {
-        spec["minReadySeconds"] = json!(CATCH_UP_SECONDS);
-    }
-    json!({
-        "apiVersion": "apps/v1",
-        "kind": if is_one { "StatefulSet" } else { "DaemonSet" },
-        "metadata": {"name": name(cluster, component), "labels": labels(cluster, component)},
-        "spec": spec,
-    })
-}
-
-fn pod(plan: &Plan<'_>, part: Component) -> Value {
-    let (spec, component) = (&plan.cluster.spec, part.as_str());
-    let mut volumes = vec![
-        json!({"name": "certs", "hostPath": on_node(&format!("certs/{component}"))}),
-        json!({"name": "proof", "projected": {"sources": [
-            {"serviceAccountToken": {
-                "path": "token",
-                "audience": enroll::audience(plan.id),
-                "expirationSeconds": TOKEN_SECONDS,
-            }},
-            {"configMap": {"name": name(plan.cluster, "trust")}},
-        ]}}),
-    ];
-    let mut mounts = vec![
-        json!({"name": "data", "mountPath": format!("{ON_NODE}/{component}")}),
-        json!({"name": "certs", "mountPath": format!("{ON_NODE}/certs/{component}")}),
-        json!({"name": "proof", "mountPath": PROOF, "readOnly": true}),
-        json!({"name": "tmp", "mountPath": "/tmp"}),
-    ];
-    volumes.push(json!({"name": "tmp", "emptyDir": {}}));
-    if part != Component::Metadata {
-        volumes.push(json!({"name": "data", "hostPath": on_node(component)}));
-    }
-    let has_devices =
-        part == Component::Agent && spec.storage.as_ref().is_some_and(|storage| !storage.devices.is_empty());
-    if has_devices {
-        volumes.push(json!({"name": "dev", "hostPath": {"path": "/dev"}}));
-        mounts.push(json!({"name": "dev", "mountPath": "/dev"}));
-    }
-    if part == Component::Client {
-        volumes
-            .push(json!({"name": "run", "hostPath": {"path": "/run/holdfast", "type": "DirectoryOrCreate"}}));
-        mounts.push(json!({"name": "run", "mountPath": "/run/holdfast"}));
-    }
-    let mut pod = json!({
-        "serviceAccountName": name(plan.cluster, component),
-        "automountServiceAccountToken": false,
-        "enableServiceLinks": false,
-        "terminationGracePeriodSeconds": if part == Component::Client { 90 } else { 60 },
-        "containers": [{
-            "name": component,
-            "image": image(plan.cluster, plan.settings),
-            "imagePullPolicy": plan.settings.pull_policy,
-            "command": command(plan, part),
-            "env": environment(plan.cluster, part),
-            "ports": [{"name": "metrics", "containerPort": METRICS_PORT, "protocol": "TCP"}],
-            "resources": needs(pod_options(spec, part).resources, part),
-            "securityContext": if has_devices { json!({"privileged": true}) } else { rights(part) },
-            // The last error of a container is then in the status of its pod, and from there in the Cluster's.
-            "terminationMessagePolicy": "FallbackToLogsOnError",
-            "readinessProbe": {
-                "httpGet": {"path": "/readyz", "port": METRICS_PORT},
-                "periodSeconds": 2,
-                "timeoutSeconds": 5,
-            },
-            "volumeMounts": mounts,
-        }],
-        "volumes": volumes,
-    });
-    schedule(&mut pod, plan.cluster, part, plan.settings);
-    if part == Component::Client {
-        // FUSE requests carry the PIDs of their callers as this PID namespace numbers them.
-        pod["hostPID"] = json!(true);
-    }
-    with_secrets(pod, plan.settings)
-}
-
-fn environment(cluster: &Cluster, part: Component) -> Value {
-    let field =
-        |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
-    let node = field("NODE", "spec.nodeName");
-    match part {
-        Component::Agent | Component::Client => json!([node, field("POD_IP", "status.podIP")]),
-        Component::Metadata => json!([
-            node,
-            field("REPLICA", "metadata.labels['apps.kubernetes.io/pod-index']"),
-            {"name": "REPLICAS", "valueFrom": {"configMapKeyRef": {"name": name(cluster, "trust"), "key": "replicas"}}},
-        ]),
-    }
-}
-
-fn on_node(path: &str) -> Value {
-    json!({"path": format!("{ON_NODE}/{path}"), "type": "DirectoryOrCreate"})
-}
-
-fn image<'a>(cluster: &'a Cluster, settings: &'a Settings) -> &'a str {
-    cluster.spec.image.as_deref().unwrap_or(&settings.image)
-}
-
-fn with_secrets(mut pod: Value, settings: &Settings) -> Value {
-    if !settings.pull_secrets.is_empty() {
-        let secrets = settings.pull_secrets.iter().map(|name| json!({"name": name}));
-        pod["imagePullSecrets"] = secrets.collect();
-    }
+/// The pod of a component.
+pub fn pod(plan: &Plan<'_>, component: Component) -> PodSpec {
+    let (cluster, is_client) = (plan.cluster, component == Component::Client);
+    let has_devices = component == Component::Agent
+        && cluster.spec.storage.as_ref().is_some_and(|storage| !storage.devices.is_empty());
+    let (volumes, mounts) = volumes(plan, component, has_devices);
+    let container = Container {
+        command: Some(command(plan, component)),
+        env: Some(environment(cluster, component)),
+        ports: Some(vec![ContainerPort {
+            name: Some("metrics".into()),
+            container_port: METRICS_PORT.into(),
+            protocol: Some("TCP".into()),
+            ..ContainerPort::default()
+        }]),
+        resources: Some(resources(pod_options(&cluster.spec, component).resources, component)),
+        security_context: Some(match component {
+            Component::Metadata => unprivileged("RuntimeDefault"),
+            // The default seccomp profiles of container runtimes block io_uring.
+            Component::Agent if !has_devices => unprivileged("Unconfined"),
+            Component::Agent | Component::Client => {
+                SecurityContext { privileged: Some(true), ..SecurityContext::default() }
+            }
+        }),
+        // Puts the container's last error in the pod's status, from where it reaches the Cluster's status.
+        termination_message_policy: Some("FallbackToLogsOnError".into()),
+        readiness_probe: Some(readiness_probe()),
+        volume_mounts: Some(mounts),
+        ..base_container(component.as_str(), cluster, plan.settings)
+    };
+    let mut pod = PodSpec {
+        service_account_name: Some(name(cluster, component.as_str())),
+        termination_grace_period_seconds: Some(if is_client { 90 } else { 60 }),
+        containers: vec![container],
+        volumes: Some(volumes),
+        // FUSE requests identify their callers by PIDs in the client's PID namespace.
+        host_pid: is_client.then_some(true),
+        ..base_pod(plan.settings)
+    };
+    schedule(&mut pod, cluster, component, plan.settings);
     pod
 }
 
-fn command(plan: &Plan<'_>, part: Component) -> Vec<String> {
-    let words = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
-    let (component, known) = (part.as_str(), plan.replicas[..KNOWN].join(","));
-    let mut command = words(match part {
-        Component::Metadata => "holdfast metadata serve",
-        Component::Agent => "holdfast agent",
-        Component::Client => "holdfast up --run=/run/holdfast",
-    });
+/// The pod that erases a node. An init container does the work; the main container then idles to report readiness.
+pub fn erase_pod(cluster: &Cluster, id: Uuid, settings: &Settings) -> PodSpec {
+    let erase = Container {
+        command: Some(words(&format!("holdfast operator erase --cluster={id} --dir={DATA_DIR}"))),
+        security_context: Some(unprivileged("RuntimeDefault")),
+        termination_message_policy: Some("FallbackToLogsOnError".into()),
+        volume_mounts: Some(vec![mount("data", DATA_DIR)]),
+        ..base_container("erase", cluster, settings)
+    };
+    let done = Container {
+        command: Some(words("holdfast operator idle")),
+        resources: Some(requests("1m", "8Mi")),
+        security_context: Some(unprivileged("RuntimeDefault")),
+        ..base_container("done", cluster, settings)
+    };
+    let mut pod = PodSpec {
+        termination_grace_period_seconds: Some(1),
+        init_containers: Some(vec![erase]),
+        containers: vec![done],
+        volumes: Some(vec![host_directory("data", DATA_DIR)]),
+        ..base_pod(settings)
+    };
+    schedule_everywhere(&mut pod, settings);
+    pod
+}
+
+/// The fields that all pods share.
+fn base_pod(settings: &Settings) -> PodSpec {
+    let secrets: Vec<_> =
+        settings.pull_secrets.iter().map(|name| LocalObjectReference { name: name.clone() }).collect();
+    PodSpec {
+        automount_service_account_token: Some(false),
+        enable_service_links: Some(false),
+        image_pull_secrets: (!secrets.is_empty()).then_some(secrets),
+        ..PodSpec::default()
+    }
+}
+
+/// The fields that all containers share.
+fn base_container(name: &str, cluster: &Cluster, settings: &Settings) -> Container {
+    Container {
+        name: name.into(),
+        image: Some(cluster.spec.image.as_ref().unwrap_or(&settings.image).clone()),
+        image_pull_policy: Some(settings.pull_policy.clone()),
+        ..Container::default()
+    }
+}
+
+/// A pod's volumes and their mounts. Reordering either list restarts the pods.
+fn volumes(plan: &Plan<'_>, component: Component, has_devices: bool) -> (Vec<Volume>, Vec<VolumeMount>) {
+    let data = format!("{DATA_DIR}/{}", component.as_str());
+    let certs = format!("{DATA_DIR}/certs/{}", component.as_str());
+    let mut volumes = vec![
+        host_directory("certs", &certs),
+        proof_volume(plan),
+        Volume { name: "tmp".into(), empty_dir: Some(EmptyDirVolumeSource::default()), ..Volume::default() },
+    ];
+    let mut mounts = vec![
+        mount("data", &data),
+        mount("certs", &certs),
+        VolumeMount { read_only: Some(true), ..mount("proof", PROOF_DIR) },
+        mount("tmp", "/tmp"),
+    ];
+    // A metadata replica gets its data volume from the StatefulSet's claim template.
+    if component != Component::Metadata {
+        volumes.push(host_directory("data", &data));
+    }
+    if has_devices {
+        let host_path = Some(HostPathVolumeSource { path: "/dev".into(), type_: None });
+        volumes.push(Volume { name: "dev".into(), host_path, ..Volume::default() });
+        mounts.push(mount("dev", "/dev"));
+    }
+    if component == Component::Client {
+        volumes.push(host_directory("run", RUN_DIR));
+        mounts.push(mount("run", RUN_DIR));
+    }
+    (volumes, mounts)
+}
+
+/// The token and the trust bundle that a pod needs to enroll for a certificate.
+fn proof_volume(plan: &Plan<'_>) -> Volume {
+    let token = ServiceAccountTokenProjection {
+        path: "token".into(),
+        audience: Some(enroll::audience(plan.id)),
+        expiration_seconds: Some(TOKEN_SECONDS),
+    };
+    let trust = ConfigMapProjection { name: name(plan.cluster, "trust"), ..ConfigMapProjection::default() };
+    let sources = vec![
+        VolumeProjection { service_account_token: Some(token), ..VolumeProjection::default() },
+        VolumeProjection { config_map: Some(trust), ..VolumeProjection::default() },
+    ];
+    let projected = ProjectedVolumeSource { sources: Some(sources), ..ProjectedVolumeSource::default() };
+    Volume { name: "proof".into(), projected: Some(projected), ..Volume::default() }
+}
+
+fn host_directory(name: &str, path: &str) -> Volume {
+    let source = HostPathVolumeSource { path: path.into(), type_: Some("DirectoryOrCreate".into()) };
+    Volume { name: name.into(), host_path: Some(source), ..Volume::default() }
+}
+
+fn mount(name: &str, path: &str) -> VolumeMount {
+    VolumeMount { name: name.into(), mount_path: path.into(), ..VolumeMount::default() }
+}
+
+fn environment(cluster: &Cluster, component: Component) -> Vec<EnvVar> {
+    let variable = |name: &str, source| EnvVar { name: name.into(), value: None, value_from: Some(source) };
+    let field = |path: &str| EnvVarSource {
+        field_ref: Some(ObjectFieldSelector { field_path: path.into(), api_version: None }),
+        ..EnvVarSource::default()
+    };
+    let node = variable("NODE", field("spec.nodeName"));
+    match component {
+        Component::Agent | Component::Client => vec![node, variable("POD_IP", field("status.podIP"))],
+        Component::Metadata => {
+            let key =
+                ConfigMapKeySelector { name: name(cluster, "trust"), key: "replicas".into(), optional: None };
+            vec![
+                node,
+                variable("REPLICA", field("metadata.labels['apps.kubernetes.io/pod-index']")),
+                variable(
+                    "REPLICAS",
+                    EnvVarSource { config_map_key_ref: Some(key), ..EnvVarSource::default() },
+                ),
+            ]
+        }
+    }
+}
+
+fn words(text: &str) -> Vec<String> {
+    text.split(' ').map(str::to_owned).collect()
+}
+
+fn command(plan: &Plan<'_>, component: Component) -> Vec<String> {
+    let (directory, seeds) = (component.as_str(), plan.replicas[..SEED_REPLICAS].join(","));
+    let mut command = match component {
+        Component::Metadata => words("holdfast metadata serve"),
+        Component::Agent => words("holdfast agent"),
+        Component::Client => words(&format!("holdfast up --run={RUN_DIR}")),
+    };
     command.extend([
-        format!("--data={ON_NODE}/{component}"),
-        // A certificate names its node: a disk that is started under another name must not find it.
-        format!("--certs={ON_NODE}/certs/{component}/$(NODE)"),
+        format!("--data={DATA_DIR}/{directory}"),
+        // A certificate contains the node name, so a disk that boots under another name must not reuse it.
+        format!("--certs={DATA_DIR}/certs/{directory}/$(NODE)"),
         format!("--enroll={}", plan.identity),
-        format!("--proof={PROOF}"),
+        format!("--proof={PROOF_DIR}"),
         format!("--metrics=0.0.0.0:{METRICS_PORT}"),
     ]);
-    match part {
+    match component {
         Component::Metadata => {
             command.push(format!("--listen=0.0.0.0:{METADATA_PORT}"));
-            command.extend(["--replicas=$(REPLICAS)", "--replica=$(REPLICA)"].map(str::to_owned));
+            command.extend(words("--replicas=$(REPLICAS) --replica=$(REPLICA)"));
         }
         Component::Agent => {
-            command.push(format!("--metadata={known}"));
+            command.push(format!("--metadata={seeds}"));
             command.push(format!("--listen=0.0.0.0:{AGENT_PORT}"));
             command.push(format!("--advertise=$(POD_IP):{AGENT_PORT}"));
-            let directory = plan.cluster.spec.storage.as_ref().and_then(|storage| storage.directory.as_ref());
-            let size = directory.and_then(|directory| directory.size.as_ref());
-            let devices = plan.cluster.spec.storage.iter().flat_map(|storage| &storage.devices);
+            let storage = plan.cluster.spec.storage.as_ref();
+            let devices = storage.iter().flat_map(|storage| &storage.devices);
             command.extend(devices.map(|device| format!("--device={device}")));
-            command.extend(size.and_then(|size| size.bytes()).map(|bytes| format!("--capacity={bytes}")));
+            let capacity = storage.and_then(|storage| storage.directory.as_ref()?.size.as_ref()?.bytes());
+            command.extend(capacity.map(|bytes| format!("--capacity={bytes}")));
         }
-        Component::Client => command.push(format!("--metadata={known}")),
+        Component::Client => command.push(format!("--metadata={seeds}")),
     }
     command
 }
 
-/// Resource requests and limits. The default requests what an idle component takes, with room for work.
-fn needs(asked: Option<&Resources>, part: Component) -> Value {
-    match asked.filter(|asked| !asked.is_default()) {
-        Some(asked) => json!(asked),
-        None => {
-            let memory = if part == Component::Agent { "128Mi" } else { "256Mi" };
-            json!({"requests": {"cpu": "100m", "memory": memory}})
-        }
+fn readiness_probe() -> Probe {
+    let request = HTTPGetAction {
+        path: Some("/readyz".into()),
+        port: IntOrString::Int(METRICS_PORT.into()),
+        ..HTTPGetAction::default()
+    };
+    Probe { http_get: Some(request), period_seconds: Some(2), timeout_seconds: Some(5), ..Probe::default() }
+}
+
+/// Requests and limits from the spec. The default requests cover an idle component plus some headroom.
+fn resources(specified: Option<&Resources>, component: Component) -> ResourceRequirements {
+    let Some(specified) = specified.filter(|specified| !specified.is_default()) else {
+        return requests("100m", if component == Component::Agent { "128Mi" } else { "256Mi" });
+    };
+    let convert = |all: &BTreeMap<String, Quantity>| {
+        let converted = all.iter().map(|(name, value)| (name.clone(), resource::Quantity(value.to_string())));
+        (!all.is_empty()).then(|| converted.collect())
+    };
+    ResourceRequirements {
+        requests: convert(&specified.requests),
+        limits: convert(&specified.limits),
+        ..ResourceRequirements::default()
     }
 }
 
-/// The security context: root, which owns the host paths. Agents run unconfined, since the default seccomp profiles of container
-/// runtimes forbid io_uring.
-fn rights(part: Component) -> Value {
-    match part {
-        Component::Client => json!({"privileged": true}),
-        Component::Metadata | Component::Agent => json!({
-            "runAsUser": 0,
-            "allowPrivilegeEscalation": false,
-            "readOnlyRootFilesystem": true,
-            "capabilities": {"drop": ["ALL"]},
-            "seccompProfile": {"type": if part == Component::Agent { "Unconfined" } else { "RuntimeDefault" }},
-        }),
-    }
+fn requests(cpu: &str, memory: &str) -> ResourceRequirements {
+    let requests = Some(quantities([("cpu", cpu), ("memory", memory)]));
+    ResourceRequirements { requests, ..ResourceRequirements::default() }
 }
 
-/// A DaemonSet that erases a cluster's data on every node: an init container does it, then the pod is ready and idles.
-pub fn erasing(cluster: &Cluster, id: uuid::Uuid, settings: &Settings) -> Value {
-    let mut pod = json!({
-        "automountServiceAccountToken": false,
-        "enableServiceLinks": false,
-        "tolerations": [{"operator": "Exists"}],
-        "terminationGracePeriodSeconds": 1,
-        // The pod becomes ready once this has succeeded.
-        "initContainers": [{
-            "name": "erase",
-            "image": image(cluster, settings),
-            "imagePullPolicy": settings.pull_policy,
-            "command": ["holdfast", "operator", "erase", format!("--cluster={id}"), format!("--dir={ON_NODE}")],
-            "securityContext": rights(Component::Metadata),
-            "terminationMessagePolicy": "FallbackToLogsOnError",
-            "volumeMounts": [{"name": "data", "mountPath": ON_NODE}],
-        }],
-        "containers": [{
-            "name": "done",
-            "image": image(cluster, settings),
-            "imagePullPolicy": settings.pull_policy,
-            "command": ["holdfast", "operator", "idle"],
-            "resources": {"requests": {"cpu": "1m", "memory": "8Mi"}},
-            "securityContext": rights(Component::Metadata),
-        }],
-        "volumes": [
-            {"name": "data", "hostPath": {"path": ON_NODE, "type": "DirectoryOrCreate"}},
-        ],
-    });
-    require_architecture(&mut pod, settings);
-    json!({
-        "apiVersion": "apps/v1",
-        "kind": "DaemonSet",
-        "metadata": {"name": name(cluster, "erase"), "labels": labels(cluster, "erase")},
-        "spec": {
-            "selector": {"matchLabels": selector(cluster, "erase")},
-            "template": {"metadata": {"labels": labels(cluster, "erase")}, "spec": with_secrets(pod, settings)},
-        },
-    })
+/// Runs as root, which owns the host directories, but without capabilities.
+fn unprivileged(seccomp: &str) -> SecurityContext {
+    SecurityContext {
+        run_as_user: Some(0),
+        allow_privilege_escalation: Some(false),
+        read_only_root_filesystem: Some(true),
+        capabilities: Some(Capabilities { drop: Some(vec!["ALL".into()]), add: None }),
+        seccomp_profile: Some(SeccompProfile { type_: seccomp.into(), localhost_profile: None }),
+        ..SecurityContext::default()
+    }
 }

@@ -1,81 +1,102 @@
-//! Scheduling of pods: node selectors, tolerations, node affinity and priority classes.
+//! Pod scheduling: node selectors, tolerations, affinity and priority classes.
 
 use std::collections::BTreeMap;
 
-use k8s_api::{Cluster, ClusterSpec, Resources, Toleration};
-use serde_json::{Value, json};
+use k8s_api::{Cluster, ClusterSpec, Resources};
+use k8s_openapi::api::core::v1::{
+    NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodAffinityTerm, PodAntiAffinity,
+    PodSpec, Toleration,
+};
 
 use super::{Component, selector};
 use crate::cluster::nodes::HOSTNAME;
 use crate::settings::Settings;
 
-/// The label of a node with its architecture, as Go names it (`amd64`).
+/// The node label that contains the architecture, in Go's spelling (`amd64`).
 pub const ARCHITECTURE: &str = "kubernetes.io/arch";
 
-/// Scheduling and resources of a component's pods, as the Cluster sets them. Each may be left out.
+/// The optional scheduling and resource settings of a component.
 #[derive(Clone, Copy, Default)]
 pub struct PodOptions<'a> {
-    /// Labels that their nodes have.
+    /// The node selector.
     pub selector: Option<&'a BTreeMap<String, String>>,
-    tolerations: Option<&'a [Toleration]>,
+    tolerations: Option<&'a [k8s_api::Toleration]>,
     priority: Option<&'a str>,
-    /// Requests and limits of the container.
+    /// The container's requests and limits.
     pub resources: Option<&'a Resources>,
 }
 
-/// The scheduling fields of a component in the spec.
-pub fn pod_options(spec: &ClusterSpec, part: Component) -> PodOptions<'_> {
-    let pod_options = match part {
-        Component::Metadata => spec.metadata.as_ref().map(|of| PodOptions {
-            // Each pod follows its PersistentVolume, whose node affinity was chosen once.
+/// Reads a component's settings from the spec.
+pub fn pod_options(spec: &ClusterSpec, component: Component) -> PodOptions<'_> {
+    let options = match component {
+        Component::Metadata => spec.metadata.as_ref().map(|metadata| PodOptions {
+            // Each pod follows the node affinity of its PersistentVolume, which is chosen once.
             selector: None,
-            tolerations: of.tolerations.as_deref(),
-            priority: of.priority_class_name.as_deref(),
-            resources: Some(&of.resources),
+            tolerations: metadata.tolerations.as_deref(),
+            priority: metadata.priority_class_name.as_deref(),
+            resources: Some(&metadata.resources),
         }),
-        Component::Agent => spec.storage.as_ref().map(|of| PodOptions {
-            selector: Some(&of.node_selector),
-            tolerations: of.tolerations.as_deref(),
-            priority: of.priority_class_name.as_deref(),
-            resources: Some(&of.resources),
+        Component::Agent => spec.storage.as_ref().map(|storage| PodOptions {
+            selector: Some(&storage.node_selector),
+            tolerations: storage.tolerations.as_deref(),
+            priority: storage.priority_class_name.as_deref(),
+            resources: Some(&storage.resources),
         }),
-        Component::Client => spec.client.as_ref().map(|of| PodOptions {
-            selector: Some(&of.node_selector),
-            tolerations: of.tolerations.as_deref(),
-            priority: of.priority_class_name.as_deref(),
-            resources: Some(&of.resources),
+        Component::Client => spec.client.as_ref().map(|client| PodOptions {
+            selector: Some(&client.node_selector),
+            tolerations: client.tolerations.as_deref(),
+            priority: client.priority_class_name.as_deref(),
+            resources: Some(&client.resources),
         }),
     };
-    pod_options.unwrap_or_default()
+    options.unwrap_or_default()
 }
 
-/// Sets tolerations, priority class, node selector and affinity of a component's pods.
-pub fn schedule(pod: &mut Value, cluster: &Cluster, part: Component, settings: &Settings) {
-    let PodOptions { selector: nodes, tolerations, priority, .. } = pod_options(&cluster.spec, part);
-    let usual = if part == Component::Metadata { "system-cluster-critical" } else { "system-node-critical" };
-    pod["tolerations"] =
-        tolerations.map_or_else(|| json!([{"operator": "Exists"}]), |tolerations| json!(tolerations));
-    if let Some(priority) = Some(priority.unwrap_or(usual)).filter(|priority| !priority.is_empty()) {
-        pod["priorityClassName"] = json!(priority);
+/// Sets the tolerations, priority class, node selector and affinity of a component's pod.
+pub fn schedule(pod: &mut PodSpec, cluster: &Cluster, component: Component, settings: &Settings) {
+    let (options, is_metadata) = (pod_options(&cluster.spec, component), component == Component::Metadata);
+    schedule_everywhere(pod, settings);
+    if let Some(tolerations) = options.tolerations {
+        pod.tolerations = Some(tolerations.iter().cloned().map(toleration).collect());
     }
-    if let Some(nodes) = nodes.filter(|labels| !labels.is_empty()) {
-        pod["nodeSelector"] = json!(nodes);
-    }
-    require_architecture(pod, settings);
-    if part == Component::Metadata {
-        let others = json!({"labelSelector": {"matchLabels": selector(cluster, part.as_str())}, "topologyKey": HOSTNAME});
-        pod["affinity"]["podAntiAffinity"] =
-            json!({"requiredDuringSchedulingIgnoredDuringExecution": [others]});
+    let default_priority = if is_metadata { "system-cluster-critical" } else { "system-node-critical" };
+    let priority = options.priority.unwrap_or(default_priority);
+    pod.priority_class_name = (!priority.is_empty()).then(|| priority.to_owned());
+    pod.node_selector = options.selector.filter(|labels| !labels.is_empty()).cloned();
+    if is_metadata {
+        let other_replicas = PodAffinityTerm {
+            label_selector: Some(selector(cluster, component.as_str())),
+            topology_key: HOSTNAME.into(),
+            ..PodAffinityTerm::default()
+        };
+        pod.affinity.get_or_insert_default().pod_anti_affinity = Some(PodAntiAffinity {
+            required_during_scheduling_ignored_during_execution: Some(vec![other_replicas]),
+            ..PodAntiAffinity::default()
+        });
     }
 }
 
-/// Requires nodes of an architecture that the image supports.
-pub fn require_architecture(pod: &mut Value, settings: &Settings) {
-    if settings.architectures.is_empty() {
-        return;
+/// Lets a pod run on every node whose architecture the image supports, regardless of taints.
+pub fn schedule_everywhere(pod: &mut PodSpec, settings: &Settings) {
+    pod.tolerations = Some(vec![Toleration { operator: Some("Exists".into()), ..Toleration::default() }]);
+    if !settings.architectures.is_empty() {
+        let nodes = nodes_with_label(ARCHITECTURE, settings.architectures.clone());
+        pod.affinity.get_or_insert_default().node_affinity = Some(NodeAffinity {
+            required_during_scheduling_ignored_during_execution: Some(nodes),
+            ..NodeAffinity::default()
+        });
     }
-    let is_known = json!({"key": ARCHITECTURE, "operator": "In", "values": settings.architectures});
-    pod["affinity"] = json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {
-        "nodeSelectorTerms": [{"matchExpressions": [is_known]}],
-    }}});
+}
+
+/// Selects the nodes whose label `key` has one of `values`.
+pub fn nodes_with_label(key: &str, values: Vec<String>) -> NodeSelector {
+    let requirement =
+        NodeSelectorRequirement { key: key.into(), operator: "In".into(), values: Some(values) };
+    let term = NodeSelectorTerm { match_expressions: Some(vec![requirement]), match_fields: None };
+    NodeSelector { node_selector_terms: vec![term] }
+}
+
+fn toleration(specified: k8s_api::Toleration) -> Toleration {
+    let k8s_api::Toleration { key, operator, value, effect, toleration_seconds } = specified;
+    Toleration { key, operator, value, effect, toleration_seconds }
 }

@@ -1,12 +1,14 @@
 use k8s_api::{Client, Cluster, ClusterSpec, Directory, Metadata, Storage, Toleration};
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
-use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::ObjectMeta;
-use serde_json::Value;
+use serde_json::{Value, json};
 use uuid::Uuid;
 
-use super::{Component, Plan, disruption_budget, erasing, host_and_port, services, trust, workload};
+use super::{
+    Component, Plan, daemon_set, disruption_budget, erase_daemon_set, host_and_port, services, stateful_set,
+    trust_bundle,
+};
 use crate::settings::Settings;
 
 fn with_plan(spec: ClusterSpec, see: impl Fn(&Plan<'_>)) {
@@ -30,6 +32,13 @@ fn with_plan(spec: ClusterSpec, see: impl Fn(&Plan<'_>)) {
         replicas: &["10.0.0.2:7400", "10.0.0.3:7400", "10.0.0.4:7400"].map(str::to_owned),
         pods: 1,
     });
+}
+
+fn workload(plan: &Plan<'_>, component: Component) -> Value {
+    match component {
+        Component::Metadata => json!(stateful_set(plan)),
+        Component::Agent | Component::Client => json!(daemon_set(plan, component)),
+    }
 }
 
 fn container(workload: &Value) -> &Value {
@@ -112,7 +121,7 @@ fn pods_are_asked_only_where_the_image_runs() {
     with_plan(ClusterSpec::default(), |plan| {
         let sets =
             [Component::Metadata, Component::Agent, Component::Client].map(|part| workload(plan, part));
-        for set in sets.into_iter().chain([erasing(plan.cluster, plan.id, plan.settings)]) {
+        for set in sets.into_iter().chain([json!(erase_daemon_set(plan.cluster, plan.id, plan.settings))]) {
             let affinity = set["spec"]["template"]["spec"]["affinity"].to_string();
             assert!(
                 affinity.contains(r#""kubernetes.io/arch","operator":"In","values":["amd64"]"#),
@@ -146,9 +155,9 @@ fn a_rolling_update_leaves_each_agent_time_to_catch_up() {
 #[test]
 fn replicas_are_told_where_the_others_are_and_whether_there_were_metadata() {
     with_plan(ClusterSpec::default(), |plan| {
-        let data = trust(plan)["data"].clone();
+        let data = json!(trust_bundle(plan))["data"].clone();
         assert!(data.get("begun").is_none() && data["replicas"] == "10.0.0.2:7400");
-        let data = trust(&Plan { initialized: true, pods: 3, ..plan.clone() })["data"].clone();
+        let data = json!(trust_bundle(&Plan { initialized: true, pods: 3, ..plan.clone() }))["data"].clone();
         assert!(data.get("begun").is_some());
         assert_eq!(data["replicas"], "10.0.0.2:7400,10.0.0.3:7400,10.0.0.4:7400");
     });
@@ -168,17 +177,14 @@ fn more_replicas_change_no_pod_template() {
 
 #[test]
 fn each_replica_has_an_address_of_its_own() {
-    let all: Vec<Service> = services(&Cluster::default(), 3)
-        .into_iter()
-        .map(|service| serde_json::from_value(service).expect("a Service"))
-        .collect();
+    let all = services(&Cluster::default(), 3);
     let pods = all.iter().filter_map(|service| {
         let selector = service.spec.as_ref()?.selector.as_ref()?;
         selector.get("statefulset.kubernetes.io/pod-name").cloned()
     });
     assert_eq!(pods.collect::<Vec<_>>(), ["-metadata-0", "-metadata-1", "-metadata-2"]);
     let _: PodDisruptionBudget =
-        serde_json::from_value(disruption_budget(&Cluster::default())).expect("a budget");
+        serde_json::from_value(json!(disruption_budget(&Cluster::default()))).expect("a budget");
 }
 
 #[test]
