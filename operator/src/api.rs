@@ -17,12 +17,12 @@ use serde_json::json;
 /// The field manager of server-side apply: it owns the fields that the operator sets.
 pub const MANAGER: &str = "holdfast-operator";
 
-/// The timeout of [`with_timeout`].
+/// The timeout that [`with_timeout`] applies.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A request to the API server that failed.
+/// A failed request to the API server.
 #[derive(Debug, thiserror::Error)]
-#[error("{verb} {kind} {name}: {}", reason(.cause))]
+#[error("cannot {verb} {kind} {name}: {}", reason(.cause))]
 pub struct ApiError {
     verb: &'static str,
     kind: String,
@@ -45,7 +45,7 @@ impl ApiError {
         matches!(&*self.cause, kube::Error::Api(status) if status.code == 404)
     }
 
-    /// Whether the API server rejected the request itself, so that a retry of the same one fails too.
+    /// Whether the API server rejected the request itself, so that retrying it unchanged cannot succeed.
     pub fn is_refusal(&self) -> bool {
         // An invalid quantity is answered with 500, Internal Server Error.
         let is_refusal = |code, message: &str| {
@@ -56,7 +56,7 @@ impl ApiError {
     }
 }
 
-/// What a request failed of, in a sentence. `kube::Error` itself prints the API server's message twice, with the whole `Status`.
+/// A one-line description of a failure. `kube::Error` prints the server's message twice, along with the whole `Status`.
 pub fn reason(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) if !status.message.is_empty() => status.message.clone(),
@@ -64,7 +64,7 @@ pub fn reason(error: &kube::Error) -> String {
     }
 }
 
-/// A request with a short timeout: a connection to an API server whose node is gone answers after minutes, or never.
+/// Applies a short timeout. A connection to an API server on a failed node can hang for minutes.
 pub async fn with_timeout<T>(request: impl Future<Output = kube::Result<T>>) -> kube::Result<T> {
     let timed_out = || kube::Error::Service(format!("timed out after {} s", SHORT_TIMEOUT.as_secs()).into());
     tokio::time::timeout(SHORT_TIMEOUT, request).await.unwrap_or_else(|_| Err(timed_out()))
@@ -84,7 +84,7 @@ where
     applied.map_err(|cause| ApiError::new::<K>("apply", &name, cause))
 }
 
-/// Deletes an object; one that does not exist is no error.
+/// Deletes an object. Succeeds if the object does not exist.
 pub async fn delete<K>(api: &Api<K>, name: &str) -> Result<(), ApiError>
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,

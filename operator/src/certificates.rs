@@ -103,10 +103,10 @@ impl Drop for Running {
     }
 }
 
-/// Signs a certificate for the pod that a TokenReview of the API server authenticates.
+/// Signs a certificate for a pod after the API server has authenticated its token.
 struct Signer {
     client: Client,
-    /// What the names of the cluster's service accounts begin with; the rest is the role.
+    /// The common prefix of the cluster's ServiceAccount names. The suffix is the role.
     accounts: String,
     authority: Arc<Authority>,
 }
@@ -121,8 +121,10 @@ impl Sign for Signer {
             let reviewed = Api::all(self.client.clone()).create(&PostParams::default(), &review).await;
             let status = match reviewed {
                 Ok(TokenReview { status: Some(status), .. }) => status,
-                Ok(_) => return Err("the TokenReview has no status".to_owned()),
-                Err(error) => return Err(format!("the TokenReview failed: {}", reason(&error))),
+                Ok(_) => return Err("the API server returned a TokenReview without a status".to_owned()),
+                Err(error) => {
+                    return Err(format!("cannot verify the token: TokenReview failed: {}", reason(&error)));
+                }
             };
             let name = name_of(&status, &audience, &self.accounts, self.authority.cluster())?;
             let signed = self.authority.certify(&name, &request.public_key, VALID);
@@ -133,7 +135,7 @@ impl Sign for Signer {
     }
 }
 
-/// The name in a pod's certificate: role from its ServiceAccount, node from the claims of its token.
+/// The name for a pod's certificate. The role comes from its ServiceAccount and the node from its token.
 fn name_of(
     status: &TokenReviewStatus,
     audience: &String,
@@ -141,8 +143,8 @@ fn name_of(
     cluster: uuid::Uuid,
 ) -> Result<Name, String> {
     if status.authenticated != Some(true) || !status.audiences.iter().flatten().any(|one| one == audience) {
-        let why = status.error.as_deref().unwrap_or("it has expired, or is for another cluster");
-        return Err(format!("the token is not valid here: {why}"));
+        let why = status.error.as_deref().unwrap_or("it has expired or was issued for another cluster");
+        return Err(format!("invalid ServiceAccount token: {why}"));
     }
     let user = status.user.as_ref();
     let account = user.and_then(|user| user.username.as_deref()).unwrap_or_default();
@@ -150,13 +152,13 @@ fn name_of(
         Some("metadata") => Role::Metadata,
         Some("agent") => Role::Agent,
         Some("client") => Role::Client,
-        _ => return Err(format!("{account} is no part of this cluster")),
+        _ => return Err(format!("{account} is not a ServiceAccount of this Holdfast cluster")),
     };
     let node = user
         .and_then(|user| user.extra.as_ref())
         .and_then(|extra| extra.get("authentication.kubernetes.io/node-name"))
         .and_then(|nodes| nodes.first())
-        .ok_or("the token does not say on which node its pod is: Kubernetes 1.33 or newer is needed")?;
+        .ok_or("the token does not include the pod's node name; upgrade to Kubernetes 1.33 or later")?;
     Ok(Name { cluster, role, node: node.clone() })
 }
 
@@ -183,11 +185,16 @@ mod tests {
         let name = of("storage:hf-agent", node.clone(), json!(["us"])).expect("a name");
         assert_eq!(name.to_string(), format!("holdfast://{cluster}/agent/node1"));
         for (account, extra, audiences, why) in [
-            ("other:hf-agent", node.clone(), json!(["us"]), "no part of this cluster"),
-            ("storage:hf-operator", node.clone(), json!(["us"]), "no part of this cluster"),
-            ("storage:default", node.clone(), json!(["us"]), "no part of this cluster"),
-            ("storage:hf-agent", node, json!(["others"]), "not valid here"),
-            ("storage:hf-agent", json!({}), json!(["us"]), "on which node"),
+            ("other:hf-agent", node.clone(), json!(["us"]), "not a ServiceAccount of this Holdfast cluster"),
+            (
+                "storage:hf-operator",
+                node.clone(),
+                json!(["us"]),
+                "not a ServiceAccount of this Holdfast cluster",
+            ),
+            ("storage:default", node.clone(), json!(["us"]), "not a ServiceAccount of this Holdfast cluster"),
+            ("storage:hf-agent", node, json!(["others"]), "invalid ServiceAccount token"),
+            ("storage:hf-agent", json!({}), json!(["us"]), "does not include the pod's node name"),
         ] {
             let refused = of(account, extra, audiences).expect_err(account);
             assert!(refused.contains(why), "{refused}");

@@ -1,5 +1,5 @@
-//! The custom resource definitions (CRDs): printed as YAML, applied before an upgrade, and compared with those of the API server.
-//! Helm installs CRDs once and never upgrades them.
+//! Prints and applies the custom resource definitions (CRDs), and detects outdated ones. Helm installs CRDs once and
+//! never upgrades them.
 
 use k8s_api::GROUP;
 use kube::{Api, Client};
@@ -39,7 +39,7 @@ pub async fn unknown_fields(client: &Client) -> anyhow::Result<Vec<String>> {
     Ok(unknown)
 }
 
-/// Adds the paths of fields that are in the schema `ours` alone.
+/// Appends the paths of the fields that only the schema `ours` defines.
 fn compare(ours: &Value, there: &Value, path: &str, unknown: &mut Vec<String>) {
     for (name, field) in ours["properties"].as_object().into_iter().flatten() {
         let path = format!("{path}.{name}");

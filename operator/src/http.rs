@@ -1,4 +1,4 @@
-//! The HTTP endpoints of the operator: /metrics, /healthz and /readyz.
+//! The operator's HTTP endpoints: /metrics, /healthz and /readyz.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ impl Metrics {
         self.failed.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a pod of a lost node that was deleted.
+    /// Counts a pod that was deleted from a failed node.
     pub fn failed_over(&self) {
         self.failovers.fetch_add(1, Ordering::Relaxed);
     }
@@ -59,10 +59,11 @@ impl Metrics {
     }
 }
 
-/// Serves the endpoints for as long as the process lives.
+/// Serves the endpoints until the process exits.
 pub async fn serve(operator: Arc<Operator>) -> anyhow::Result<()> {
-    let listener =
-        TcpListener::bind(("0.0.0.0", PORT)).await.with_context(|| format!("listen on port {PORT}"))?;
+    let listener = TcpListener::bind(("0.0.0.0", PORT))
+        .await
+        .with_context(|| format!("cannot listen on port {PORT}"))?;
     tokio::spawn(async move {
         loop {
             let Ok((stream, _)) = listener.accept().await else {
@@ -92,7 +93,7 @@ fn page(operator: &Operator, request: &Request<Incoming>) -> Response<Full<Bytes
         _ => (
             StatusCode::NOT_FOUND,
             "text/plain; charset=utf-8",
-            "there are /metrics, /healthz and /readyz\n".to_owned(),
+            "not found; available endpoints: /metrics, /healthz, /readyz\n".to_owned(),
         ),
     };
     let answer =

@@ -1,7 +1,7 @@
-//! Leader election of the operators by a Lease: its holder leads, and another candidate takes it when it is no longer renewed.
+//! Leader election with a Lease. The holder is the leader, and another candidate takes over when renewals stop.
 //!
-//! Clocks are not compared: a candidate measures for how long it has observed the same renewal. Two may lead for a moment all the same, when
-//! a frozen leader wakes up. That is harmless, since all requests of an operator are idempotent.
+//! Clocks are never compared: a candidate measures how long it has seen the same renewal. Two operators can still lead
+//! briefly when a frozen leader resumes. That is harmless because all of their requests are idempotent.
 
 use std::time::Duration;
 
@@ -17,16 +17,16 @@ use crate::api::with_timeout;
 /// The name of the Lease.
 const NAME: &str = "holdfast-operator";
 
-/// A Lease that was not renewed for so long is free.
+/// The Lease expires when it has not been renewed for this long.
 const DURATION: Duration = Duration::from_secs(10);
 
-/// A leader that has not renewed it for so long resigns, before another one takes it.
+/// The renewal deadline. A leader that misses it steps down before another candidate can take over.
 const RENEWED_WITHIN: Duration = Duration::from_secs(7);
 
 /// The interval at which the leader renews it, and other candidates read it.
 const PERIOD: Duration = Duration::from_secs(2);
 
-/// An operator that can lead.
+/// A participant in the election.
 pub struct Candidate {
     api: Api<Lease>,
     /// Its identity in the Lease.
@@ -67,23 +67,23 @@ impl Candidate {
         Candidate { api: Api::namespaced(client, namespace), name }
     }
 
-    /// Runs `lead` while this operator is the leader, and `wait` while it is not; does not return. A change drops the one and starts the
-    /// other.
+    /// Runs `lead` while this operator is the leader and `wait` otherwise, cancelling the other one on each change.
+    /// Never returns.
     pub async fn run(&self, lead: impl AsyncFn(), wait: impl AsyncFn()) {
         loop {
             let held = tokio::select! {
                 held = self.acquire() => held,
                 () = wait() => continue,
             };
-            tracing::info!(name = self.name, "this operator leads");
+            tracing::info!(name = self.name, "became the leader");
             tokio::select! {
-                () = self.keep(held) => tracing::warn!("this operator could not renew its Lease, and leads no longer"),
+                () = self.keep(held) => tracing::warn!("lost leadership: could not renew the Lease"),
                 () = lead() => {}
             }
         }
     }
 
-    /// Gives the Lease up, so that another operator takes it at once.
+    /// Releases the Lease so that another operator can take over immediately.
     pub async fn release(&self) {
         let Ok(Some(mut lease)) = with_timeout(self.api.get_opt(NAME)).await else { return };
         if let Some(spec) =
@@ -102,7 +102,7 @@ impl Candidate {
                 Ok(Some(held)) => return held,
                 Ok(None) => is_logged = false,
                 Err(error) if !is_logged => {
-                    tracing::warn!(%error, "the Lease of the leader cannot be read or taken");
+                    tracing::warn!(%error, "cannot read or acquire the leader Lease; will retry");
                     is_logged = true;
                 }
                 Err(_) => {}
@@ -178,7 +178,7 @@ impl Candidate {
                 }
                 // Deleted.
                 Err(kube::Error::Api(status)) if status.code == 404 => return None,
-                Err(error) => tracing::debug!(%error, "renewing the Lease failed and is retried"),
+                Err(error) => tracing::debug!(%error, "cannot renew the leader Lease; will retry"),
             }
         }
     }

@@ -1,19 +1,19 @@
 //! The Kubernetes operator: controllers that reconcile the custom resources `Cluster` and `Volume`.
 //!
-//! [`run`] starts both controllers, and the certificate authority of the pods that they make. Helm hooks and users run the
-//! commands of [`definitions`], [`uninstall_check`] and [`static_pv`] once.
+//! [`run`] starts both controllers and the cluster's certificate authority (CA). Helm hooks and users run the one-off
+//! commands in [`definitions`], [`uninstall_check`] and [`static_pv`].
 //!
-//! | module | has |
+//! | module | contents |
 //! |---|---|
-//! | `cluster` | the controller of `Cluster`: validation, pods, rollouts, status, erasure |
-//! | `volume` | the controller of `Volume`: creation, expansion, deletion |
+//! | `cluster` | the `Cluster` controller: validation, pods, rollouts, status, erasure |
+//! | `volume` | the `Volume` controller: creation, expansion, deletion |
 //! | `provisioner`, `static_pv` | dynamic provisioning for the CSI driver, as Volume resources; static provisioning |
 //! | `certificates` | the CA that signs the certificates of pods |
 //! | `metadata_client` | the RPC client for the metadata service |
-//! | `definitions` | CRDs: printed, applied before an upgrade, compared with those of the API server |
-//! | `failover` | pods with volumes are moved away from lost nodes |
-//! | `leader`, `standby` | of several operators one is elected, and does all this; the others only sign certificates |
-//! | `uninstall_check` | the check before an uninstallation |
+//! | `definitions` | prints and applies the CRDs, and detects outdated ones |
+//! | `failover` | moves pods with Holdfast volumes off failed nodes |
+//! | `leader`, `standby` | leader election; standby operators only sign certificates |
+//! | `uninstall_check` | blocks an uninstall while pods use volumes |
 //! | `api` | server-side apply, owner references, status conditions |
 //! | `http`, `settings` | /metrics, /healthz and /readyz; environment variables |
 
@@ -46,14 +46,14 @@ use crate::leader::Candidate;
 
 pub use crate::settings::Settings;
 
-/// The CSI driver's name, as PersistentVolumes have it.
+/// The name of the CSI driver in PersistentVolumes.
 const DRIVER: &str = "csi.holdfast.io";
 
 /// The state that all controllers share.
 struct Operator {
     client: Client,
     settings: Settings,
-    /// The certificate authority, and the client of the metadata service.
+    /// Signs certificates and provides the client for the metadata service.
     issuer: Issuer,
     metrics: Metrics,
     /// Whether the API server is known to have the CRDs of this release.
@@ -63,13 +63,14 @@ struct Operator {
 }
 
 impl Operator {
-    /// Fields that the CRDs of the API server lack: Helm and `kubectl apply` may leave those of an earlier release in place.
+    /// The fields that the installed CRDs lack. Helm and `kubectl apply` can leave the CRDs of an earlier release in
+    /// place.
     async fn unknown_fields(&self) -> Vec<String> {
         if self.has_definitions.load(Ordering::Relaxed) {
             return Vec::new();
         }
         let unknown = definitions::unknown_fields(&self.client).await.unwrap_or_else(|error| {
-            tracing::debug!(%error, "the CRDs cannot be compared");
+            tracing::debug!(%error, "cannot compare the installed CRDs with this release");
             Vec::new()
         });
         self.has_definitions.store(unknown.is_empty(), Ordering::Relaxed);
@@ -77,7 +78,7 @@ impl Operator {
     }
 }
 
-/// Runs until `end`.
+/// Runs the operator until `end` completes.
 pub async fn run(settings: Settings, end: impl Future) -> anyhow::Result<()> {
     let client = connect().await?;
     let issuer = Issuer::new(client.clone(), settings.namespace.clone());
@@ -91,9 +92,9 @@ pub async fn run(settings: Settings, end: impl Future) -> anyhow::Result<()> {
     });
     http::serve(Arc::clone(&operator)).await?;
     let Settings { namespace, pod, .. } = &operator.settings;
-    tracing::info!(namespace, "the operator has started");
+    tracing::info!(namespace, "operator started");
     let candidate = Candidate::new(operator.client.clone(), namespace, pod.clone());
-    // Reconciling is idempotent: the next operator repeats what is cut off here.
+    // Cancellation is safe: reconciling is idempotent, so the next leader repeats any interrupted work.
     tokio::select! {
         () = candidate.run(async || lead(&operator).await, async || standby::run(&operator).await) => {}
         () = failover::observe(&operator) => {}
@@ -103,7 +104,7 @@ pub async fn run(settings: Settings, end: impl Future) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What only the elected operator does. It does not return.
+/// Runs the leader's control loops. Never returns.
 async fn lead(operator: &Arc<Operator>) {
     tokio::select! {
         () = cluster::reconcile_all(Arc::clone(operator)) => {}
@@ -112,7 +113,9 @@ async fn lead(operator: &Arc<Operator>) {
     }
 }
 
-/// A client of the API server: with the in-cluster configuration of a pod, or the kubeconfig of `kubectl`.
+/// Creates a Kubernetes client from the in-cluster configuration or the kubeconfig.
 pub async fn connect() -> anyhow::Result<Client> {
-    Client::try_default().await.context("find the API server: run this in a pod, or set KUBECONFIG")
+    Client::try_default()
+        .await
+        .context("cannot find the Kubernetes API server; run this command in a pod or set KUBECONFIG")
 }

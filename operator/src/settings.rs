@@ -15,11 +15,11 @@ pub struct Settings {
     pub pull_secrets: Vec<String>,
     /// The architectures that the image supports, as in the label `kubernetes.io/arch`; empty: all.
     pub architectures: Vec<String>,
-    /// The DaemonSet of the CSI driver: a mount needs its pod or the client's at any time.
+    /// The CSI driver's DaemonSet. A mount survives only while the driver pod or the client pod is running.
     pub csi_daemonset: Option<String>,
     /// The name of its own pod.
     pub pod: String,
-    /// Whether pods of lost nodes are moved.
+    /// Whether to move pods off failed nodes.
     pub failover: bool,
 }
 
@@ -32,8 +32,9 @@ impl Settings {
     fn from(get: impl Fn(&str) -> Option<String>) -> anyhow::Result<Settings> {
         let get = |name: &str| get(name).filter(|value| !value.is_empty());
         let needed = |name: &str| {
-            get(name)
-                .with_context(|| format!("{name} is not set; the chart sets it in the operator's Deployment"))
+            get(name).with_context(|| {
+                format!("{name} is not set; set it in the operator's Deployment, as the Helm chart does")
+            })
         };
         let list = |name: &str| {
             let all = get(name).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The work of operators that do not lead: they sign certificates, since the Service for enrollment selects all operators.
+//! Standby operators. They sign certificates too, because the enrollment Service selects all operator pods.
 
 use std::time::Duration;
 
@@ -10,18 +10,20 @@ use crate::Operator;
 use crate::api::{ApiError, with_timeout};
 use crate::cluster::{ReconcileError, authority};
 
-/// The polling interval of the authority's Secret: until it exists, and after that.
+/// How often to look for the CA's Secret until it exists.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often to check whether the Secret has changed.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Signs certificates with the authority that the leader has created; does not return.
+/// Signs certificates with the CA that the leader created. Never returns.
 pub async fn run(operator: &Operator) {
     loop {
-        let pause = match open(operator).await {
+        let pause = match load_ca(operator).await {
             Ok(true) => RESYNC_INTERVAL,
             Ok(false) => RETRY_INTERVAL,
             Err(error) => {
-                tracing::debug!(%error, "the certificate authority cannot be opened yet");
+                tracing::debug!(%error, "cannot load the CA; will retry");
                 RETRY_INTERVAL
             }
         };
@@ -29,11 +31,11 @@ pub async fn run(operator: &Operator) {
     }
 }
 
-/// Opens the authority; false if there is none yet.
-async fn open(operator: &Operator) -> Result<bool, ReconcileError> {
+/// Loads the CA and starts signing. Returns false if no CA exists yet.
+async fn load_ca(operator: &Operator) -> Result<bool, ReconcileError> {
     let api: Api<Cluster> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
     let all = with_timeout(api.list(&ListParams::default())).await;
-    let all = all.map_err(|cause| ApiError::new::<Cluster>("list", "of this namespace", cause))?;
+    let all = all.map_err(|cause| ApiError::new::<Cluster>("list", "objects in this namespace", cause))?;
     for cluster in all.items {
         if let Some(authority) = authority::find(&cluster, operator).await? {
             operator.issuer.start(authority, &cluster.name_any()).await?;

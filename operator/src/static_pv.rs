@@ -1,4 +1,4 @@
-//! Static provisioning: the PersistentVolume and the claim of a Volume that was made by hand.
+//! Static provisioning: generates a PersistentVolume and a claim for a manually created Volume.
 
 use anyhow::Context;
 use k8s_api::{AccessMode, Volume};
@@ -12,18 +12,22 @@ use serde_json::json;
 
 use crate::api::{quantities, string_map};
 
-/// A PersistentVolume and a claim for the Volume `name`, as YAML for `kubectl apply` in the namespace of the pods.
+/// A PersistentVolume and a claim for the Volume `name`, as YAML to apply in the application's namespace.
 pub async fn manifests(namespace: &str, name: &str) -> anyhow::Result<String> {
     let api: Api<Volume> = Api::namespaced(crate::connect().await?, namespace);
-    let volume = api.get_opt(name).await.context("get the Volume")?;
-    let volume = volume.with_context(|| format!("there is no Volume {name} in the namespace {namespace}"))?;
+    let volume = api.get_opt(name).await.context("cannot get the Volume")?;
+    let volume = volume.with_context(|| format!("Volume {name} does not exist in namespace {namespace}"))?;
     of(name, &volume)
 }
 
 fn of(name: &str, volume: &Volume) -> anyhow::Result<String> {
     let handle = volume.status.as_ref().and_then(|status| status.volume_handle.as_ref());
     let handle = handle.with_context(|| {
-        format!("the Volume {name} is not ready yet: kubectl describe volume {name} says why")
+        format!(
+            "Volume {name} is not ready yet; to see why, run: kubectl -n {} describe \
+             volumes.holdfast.io {name}",
+            volume.metadata.namespace.as_deref().unwrap_or("NAMESPACE")
+        )
     })?;
     let pv_name = format!("holdfast-{name}");
     let capacity = quantities([("storage", &volume.spec.capacity.to_string())]);
@@ -80,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_by_hand_has_a_volume_and_a_claim_that_fit() {
+    fn a_static_volume_gets_a_matching_persistent_volume_and_claim() {
         let mut volume = Volume::new("data", VolumeSpec { capacity: "10Gi".into(), ..VolumeSpec::default() });
         let early = of("data", &volume).expect_err("not ready").to_string();
         assert!(early.contains("not ready yet"), "{early}");

@@ -1,4 +1,4 @@
-//! The check before an uninstallation: pods with volumes of Holdfast cannot terminate without its CSI driver.
+//! The pre-uninstall check. Pods with Holdfast volumes cannot terminate once the CSI driver is gone.
 
 use std::collections::BTreeSet;
 
@@ -6,10 +6,10 @@ use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Volume};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 
-/// The error names at most this many pods, and counts the others.
+/// The maximum number of pods that the error lists by name.
 const NAMED_MAX: usize = 20;
 
-/// Refuses an uninstallation while a pod needs the driver.
+/// Fails if any pod still needs the CSI driver.
 pub async fn may_uninstall() -> anyhow::Result<()> {
     let client = crate::connect().await?;
     let volumes = Api::<PersistentVolume>::all(client.clone()).list(&ListParams::default()).await?;
@@ -22,20 +22,21 @@ pub async fn may_uninstall() -> anyhow::Result<()> {
     let more = consumers.len().saturating_sub(NAMED_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     anyhow::bail!(
-        "volumes of Holdfast are mounted in {named}{more}; delete these pods, or scale their owners to 0, and uninstall then"
+        "cannot uninstall: Holdfast volumes are mounted in {named}{more}; delete these pods or \
+         scale their workloads to 0, then uninstall again"
     )
 }
 
-/// The claim that a volume of the pod `pod` is of, if it is of any.
+/// The name of the claim behind a volume of the pod named `pod`, if there is one.
 pub(crate) fn claim_of(pod: &str, volume: &Volume) -> Option<String> {
     match &volume.persistent_volume_claim {
         Some(claim) => Some(claim.claim_name.clone()),
-        // The claim of a generic ephemeral volume is called after pod and volume.
+        // Kubernetes names the claim of a generic ephemeral volume after the pod and the volume.
         None => volume.ephemeral.as_ref().map(|_| format!("{pod}-{}", volume.name)),
     }
 }
 
-/// The pods, as namespace/name, that may have one of our volumes mounted.
+/// The pods that may have a Holdfast volume mounted, as `namespace/name`.
 fn consumers(volumes: &[PersistentVolume], pods: &[Pod]) -> Vec<String> {
     let claims: BTreeSet<(String, String)> = volumes
         .iter()

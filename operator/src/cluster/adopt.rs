@@ -1,4 +1,5 @@
-//! Adoption: volumes that lost their Volume resource, as after their namespace was deleted, get a new one if a claim has them.
+//! Adoption: recreates the Volume resource of a volume that still has a PersistentVolume, for example after its
+//! namespace was deleted.
 
 use k8s_api::{Quantity, Volume, VolumeSpec};
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -30,7 +31,7 @@ pub async fn claimed(
         };
         let name = resource.name_any();
         match api.create(&PostParams::default(), &resource).await {
-            Ok(_) => tracing::info!(name, "adopted the volume of a claim: it has a resource again"),
+            Ok(_) => tracing::info!(name, "recreated the missing Volume resource for a claim"),
             Err(kube::Error::Api(status)) if status.code == 409 => {}
             Err(why) => return Err(ApiError::new::<Volume>("create", &name, why)),
         }

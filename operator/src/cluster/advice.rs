@@ -6,7 +6,7 @@ use types::ByteSize;
 
 use crate::cluster::observe::{DiskOf, Problem, Report};
 
-/// Free space of all disks, in percent: below the first the status warns, below the second the cluster is Degraded.
+/// Free space thresholds in percent. Below the first the status warns; below the second the cluster is Degraded.
 const FREE_PERCENT_LOW: u128 = 20;
 const FREE_PERCENT_LEAST: u128 = 5;
 
@@ -17,8 +17,10 @@ pub fn capacity_warning(report: &Report) -> Option<(String, bool)> {
     let free_percent = u128::from(free) * 100 / u128::from(all.max(1));
     (all > 0 && free_percent < FREE_PERCENT_LOW).then(|| {
         let left = ByteSize(free);
-        let message =
-            format!("{free_percent} % of the disks ({left}) are free: writes fail when nothing is left");
+        let message = format!(
+            "only {free_percent}% of the disk space ({left}) is free; writes will fail when the disks \
+             are full"
+        );
         (message, free_percent < FREE_PERCENT_LEAST)
     })
 }
@@ -27,8 +29,9 @@ pub fn capacity_warning(report: &Report) -> Option<(String, bool)> {
 pub fn about_disks(report: &Report, cluster: &Cluster) -> Option<String> {
     report.why.as_ref().filter(|why| why.contains(" is not taken: ")).map(|_| {
         format!(
-            "take the device out of spec.storage.devices. Or, if nothing on it is needed: wipefs --all DEVICE on its node, then \
-             kubectl -n {} rollout restart daemonset {}-agent",
+            "remove the device from spec.storage.devices; or, if its contents can be destroyed, run \
+             `wipefs --all DEVICE` on its node and then: kubectl -n {} rollout restart daemonset \
+             {}-agent",
             cluster.namespace().unwrap_or_default(),
             cluster.name_any()
         )
@@ -45,7 +48,8 @@ pub fn next_action(problem: &Problem, cluster: &Cluster) -> String {
     }
     match problem.reason.as_str() {
         "ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName" => {
-            "bring the image to the nodes or to your registry, and set its name in the chart's values (image)"
+            "push the image to your registry or load it on the nodes, and set the chart value `image` \
+             to match"
                 .to_owned()
         }
         "FailedCreate" => {

@@ -1,4 +1,4 @@
-//! The certificate authority of a cluster, in a Secret, and with it the cluster's id.
+//! The Secret that stores the cluster's CA, and with it the cluster ID.
 
 use std::collections::BTreeSet;
 
@@ -27,10 +27,10 @@ pub async fn find(cluster: &Cluster, operator: &Operator) -> Result<Option<Autho
         bytes.map(|bytes| String::from_utf8_lossy(&bytes.0).into_owned()).unwrap_or_default()
     };
     let authority = Authority::parse(&text("ca.crt"), &text("ca.key"));
-    Ok(Some(authority.with_context(|| format!("use the Secret {name}"))?))
+    Ok(Some(authority.with_context(|| format!("cannot load the CA from Secret {name}"))?))
 }
 
-/// As [`find`]; created if there is none.
+/// Like [`find`], but creates the CA if it does not exist.
 pub async fn find_or_create(cluster: &Cluster, operator: &Operator) -> Result<Authority, ReconcileError> {
     let (name, api) = (build::name(cluster, "ca"), secrets(operator));
     if let Some(authority) = find(cluster, operator).await? {
@@ -39,9 +39,9 @@ pub async fn find_or_create(cluster: &Cluster, operator: &Operator) -> Result<Au
             None => Ok(authority),
             Some(asked) => Err(ReconcileError::Blocked(Blocked {
                 reason: "OtherCluster",
-                message: format!("spec.clusterID is {asked}, and the Secret {name} belongs to {there}"),
+                message: format!("spec.clusterID is {asked}, but Secret {name} belongs to cluster {there}"),
                 next: format!(
-                    "kubectl -n {} delete secret {name}, if {asked} is the right one",
+                    "if {asked} is the correct cluster, run: kubectl -n {} delete secret {name}",
                     operator.settings.namespace
                 ),
             })),
@@ -54,7 +54,7 @@ pub async fn find_or_create(cluster: &Cluster, operator: &Operator) -> Result<Au
         Ok(id) => id,
         Err(blocked) => return Err(ReconcileError::Blocked(blocked)),
     };
-    let authority = Authority::new(id).context("make the cluster's authority")?;
+    let authority = Authority::new(id).context("cannot create the cluster's CA")?;
     let data = [("ca.crt", authority.certificate().to_owned()), ("ca.key", authority.key())];
     // Without an owner reference, so that it outlives the Cluster.
     let secret = Secret {
@@ -62,10 +62,10 @@ pub async fn find_or_create(cluster: &Cluster, operator: &Operator) -> Result<Au
         data: Some(data.map(|(key, text)| (key.to_owned(), ByteString(text.into_bytes()))).into()),
         ..Secret::default()
     };
-    // If another operator has created it meanwhile this fails, and the next reconcile reads that one.
+    // This fails if another operator created the Secret first. The next reconcile then reads it.
     let made = api.create(&PostParams::default(), &secret).await;
     made.map_err(|why| ApiError::new::<Secret>("create", &name, why))?;
-    tracing::info!(cluster = %id, "created the cluster's certificate authority");
+    tracing::info!(cluster = %id, "created the cluster's CA");
     Ok(authority)
 }
 
@@ -73,7 +73,7 @@ fn secrets(operator: &Operator) -> Api<Secret> {
     Api::namespaced(operator.client.clone(), &operator.settings.namespace)
 }
 
-/// The id of a Cluster that is reconciled first: as `spec.clusterID` says, of the cluster that left its data, or a new one.
+/// Chooses the ID for a new Cluster: `spec.clusterID`, else the ID of the cluster whose data remains, else a new ID.
 fn choose_id(asked: Option<&str>, left: &BTreeSet<Uuid>) -> Result<Uuid, Blocked> {
     if let Some(asked) = asked.and_then(|asked| asked.parse().ok()) {
         return Ok(asked);
@@ -86,8 +86,8 @@ fn choose_id(asked: Option<&str>, left: &BTreeSet<Uuid>) -> Result<Uuid, Blocked
             let all: Vec<String> = left.iter().map(ToString::to_string).collect();
             Err(Blocked {
                 reason: "SeveralClusters",
-                message: format!("several clusters have left data on these nodes: {}", all.join(", ")),
-                next: "set spec.clusterID to the cluster whose data are to be adopted".to_owned(),
+                message: format!("found data from more than one earlier cluster: {}", all.join(", ")),
+                next: "set spec.clusterID to the ID of the cluster to adopt".to_owned(),
             })
         }
     }

@@ -1,4 +1,4 @@
-//! Erasure of a cluster's data on all nodes, which `spec.erase` confirms with the cluster's id.
+//! Erases a cluster's data on all nodes. The user confirms by setting `spec.erase` to the cluster ID.
 
 use k8s_api::Cluster;
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
@@ -12,16 +12,16 @@ use crate::api::{ApiError, delete};
 use crate::cluster::status::Observed;
 use crate::cluster::{ReconcileError, apply_owned, build, metadata_volumes};
 
-/// The most replicas of the metadata that there ever are.
+/// The maximum number of metadata replicas.
 const REPLICAS_MAX: usize = 5;
 
-/// The id in `spec.erase`, if it is the one in the status: no other value erases anything.
+/// The ID in `spec.erase`, if it matches the ID in the status. No other value erases anything.
 pub fn confirmed_id(cluster: &Cluster) -> Option<Uuid> {
     let id = cluster.status.as_ref()?.cluster_id.as_ref()?;
     cluster.spec.erase.as_ref().filter(|asked| *asked == id)?.parse().ok()
 }
 
-/// One step of the erasure: deletes the workloads, erases on every node, deletes the volumes and at last the authority.
+/// Advances the erasure: deletes the workloads, erases every node, deletes the volumes, and finally deletes the CA.
 pub async fn reconcile_step(
     cluster: &Cluster,
     id: Uuid,
@@ -29,7 +29,7 @@ pub async fn reconcile_step(
 ) -> Result<Observed, ReconcileError> {
     let (client, namespace) = (operator.client.clone(), &operator.settings.namespace);
     let observed = |done, all| Observed { id: Some(id), erasing: Some((done, all)), ..Observed::default() };
-    // The authority's Secret is deleted last: without it the erasure is complete.
+    // The CA's Secret is deleted last, so its absence means that the erasure is complete.
     let (secrets, authority): (Api<Secret>, _) =
         (Api::namespaced(client.clone(), namespace), build::name(cluster, "ca"));
     let found = secrets.get_opt(&authority).await;
@@ -41,11 +41,11 @@ pub async fn reconcile_step(
     delete(&sets, &build::name(cluster, "metadata")).await?;
     delete(&daemons, &build::name(cluster, "agent")).await?;
     delete(&daemons, &build::name(cluster, "client")).await?;
-    // Erasing waits until no pod can write any more.
+    // Wait until no pod can write.
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let parts = "app.kubernetes.io/managed-by=holdfast-operator,app.kubernetes.io/component in (metadata,agent,client)";
     let left = pods.list(&ListParams::default().labels(parts)).await;
-    let left = left.map_err(|why| ApiError::new::<Pod>("list", "of this namespace", why))?;
+    let left = left.map_err(|why| ApiError::new::<Pod>("list", "objects in this namespace", why))?;
     if !left.items.is_empty() {
         return Ok(observed(0, 0));
     }
@@ -67,14 +67,14 @@ pub async fn reconcile_step(
     }
     let resources: Api<k8s_api::Volume> = Api::namespaced(client.clone(), namespace);
     let all_volumes = resources.list(&ListParams::default()).await;
-    for volume in
-        all_volumes.map_err(|why| ApiError::new::<k8s_api::Volume>("list", "of this namespace", why))?
+    for volume in all_volumes
+        .map_err(|why| ApiError::new::<k8s_api::Volume>("list", "objects in this namespace", why))?
     {
         delete(&resources, &volume.name_any()).await?;
     }
     delete(&daemons, &name).await?;
     delete(&secrets, &authority).await?;
-    tracing::warn!(cluster = %id, "all data of the cluster are erased, as spec.erase asks");
+    tracing::warn!(cluster = %id, "erased all cluster data as requested by spec.erase");
     Ok(observed(all, all))
 }
 

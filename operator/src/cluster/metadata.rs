@@ -1,4 +1,4 @@
-//! The replicas of the metadata on Kubernetes: observes their StatefulSet and pods, and takes the next step that [`Group::next`] names.
+//! Observes the StatefulSet and pods of the metadata replicas, and executes the step that [`Group::next`] chooses.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use crate::cluster::replicas::{Group, Member, MemberState, PodState, Replica, St
 use crate::cluster::{ReconcileError, apply_owned, nodes};
 use crate::metadata_client::MetadataClient;
 
-/// The label of a StatefulSet's pods with their pod template.
+/// The pod label that identifies the StatefulSet revision.
 const REVISION: &str = "controller-revision-hash";
 
 /// The number of replicas in the spec.
@@ -29,8 +29,9 @@ pub fn requested_replicas(cluster: &Cluster) -> Option<i64> {
 
 /// The desired number of pods in the StatefulSet; 0 if there is none.
 ///
-/// Some of its fields are immutable. One of a release with a single replica is deleted without its pods, and the next one adopts
-/// them. One whose replicas never began a group is deleted with them if fewer are asked for, since they wait for each other.
+/// Some StatefulSet fields are immutable, so two cases need a new StatefulSet. One from a single-replica release is
+/// deleted without its pods, which the new one adopts. One whose replicas never formed a group is deleted with its pods
+/// when the spec asks for fewer, because they wait for each other.
 pub async fn pods(
     cluster: &Cluster,
     is_initialized: bool,
@@ -55,7 +56,9 @@ pub async fn pods(
         let deleted = sets.delete(&name, &how).await;
         deleted.map_err(|why| ApiError::new::<StatefulSet>("delete", &name, why))?;
     }
-    Err(ReconcileError::Internal(anyhow!("the StatefulSet {name} is being deleted, to be created anew")))
+    Err(ReconcileError::Internal(anyhow!(
+        "waiting for StatefulSet {name} to be deleted so that it can be recreated"
+    )))
 }
 
 fn sets(operator: &Operator) -> Api<StatefulSet> {
@@ -66,18 +69,18 @@ fn pods_of(operator: &Operator) -> Api<Pod> {
     Api::namespaced(operator.client.clone(), &operator.settings.namespace)
 }
 
-/// The nodes of a cluster and the homes of its replicas.
+/// The nodes and the placement of the replicas on them.
 pub struct Topology<'a> {
     /// All nodes.
     pub nodes: &'a [Node],
-    /// Those that can have a replica.
+    /// The nodes that can host a replica.
     pub candidates: &'a [&'a Node],
     /// Where the replicas are.
     pub pvs: &'a mut ReplicaVolumes,
 }
 
 impl Topology<'_> {
-    /// The observed state of the replicas. `wanted`: how many there should be.
+    /// Observes the replicas. `wanted` is the desired count.
     pub async fn observe(
         &self,
         plan: &Plan<'_>,
@@ -98,7 +101,7 @@ impl Topology<'_> {
             plan.cluster.name_any()
         );
         let pods = pods_of(operator).list(&ListParams::default().labels(&parts)).await;
-        let pods = pods.map_err(|why| ApiError::new::<Pod>("list", "of this namespace", why))?.items;
+        let pods = pods.map_err(|why| ApiError::new::<Pod>("list", "objects in this namespace", why))?.items;
         let now = Timestamp::now();
         let members = members(report, plan.replicas);
         let replica = |number: usize| {
@@ -127,7 +130,7 @@ impl Topology<'_> {
         })
     }
 
-    /// Takes a step. Each may be repeated.
+    /// Executes a step. Every step is idempotent.
     pub async fn take(
         &mut self,
         step: &Step,
@@ -136,11 +139,11 @@ impl Topology<'_> {
         service: &MetadataClient,
         operator: &Operator,
     ) -> Result<(), ReconcileError> {
-        tracing::info!(?step, "changing the replicas of the metadata");
+        tracing::info!(?step, "changing the metadata replicas");
         match step {
             Step::Replace(number) => {
                 let pvs = self.pvs.all.iter();
-                // A deleted volume is no reason to leave its node.
+                // A replica whose PV was deleted may stay on the same node.
                 let others = pvs.filter(|(other, pv)| *other != number || !pv.is_volume_deleted);
                 let taken: BTreeSet<&str> = others.map(|(_, pv)| pv.node.as_str()).collect();
                 if let Some(node) = nodes::choose(self.candidates, &taken) {
@@ -152,9 +155,9 @@ impl Topology<'_> {
                 let pod = pods_of(operator).get_opt(&name).await;
                 let pod = pod.map_err(|why| ApiError::new::<Pod>("get", &name, why))?;
                 let node = pod.and_then(|pod| pod.spec?.node_name);
-                // The kubelet of a node that is away confirms no deletion.
+                // The kubelet of an unreachable node never confirms the deletion.
                 let is_node_unready = node.is_some_and(|node| !nodes::is_ready(self.nodes, &node));
-                // Only the pod that was observed: after a pause of this operator another one may have renewed it.
+                // Delete only the observed pod: another operator may have recreated it while this one was paused.
                 let uid = group.replicas.get(*number).and_then(|replica| replica.pod.as_ref()?.uid.clone());
                 let how = DeleteParams {
                     grace_period_seconds: is_node_unready.then_some(0),

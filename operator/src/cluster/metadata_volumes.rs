@@ -1,5 +1,5 @@
-//! Where the metadata of a cluster live: a node and a PersistentVolume for each replica. These volumes are cluster-scoped, so a new
-//! installation finds the data of an earlier one by them.
+//! Placement of the metadata replicas: a node and a PersistentVolume (PV) for each. PVs are cluster-scoped, so a new
+//! installation uses them to find the data of an earlier one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,19 +20,19 @@ use crate::cluster::status::Blocked;
 use crate::cluster::{ReconcileError, build};
 use crate::metadata_client::MetadataClient;
 
-/// The size of the metadata's claims. It is not enforced: the volumes are host paths.
+/// The size of a replica's claim. It is not enforced, because the volumes are host paths.
 pub const VOLUME_SIZE: &str = "20Gi";
 
-/// The label of the metadata's PersistentVolumes with the cluster's id.
+/// The PV label that contains the cluster ID.
 const CLUSTER: &str = "holdfast.io/cluster";
 
-/// Their label with the number of the replica's pod. Without it that is 0.
+/// The PV label that contains the ordinal of the replica's pod. A missing label means 0.
 const REPLICA: &str = "holdfast.io/replica";
 
-/// Their annotation once the cluster has metadata.
+/// The PV annotation that marks the cluster as initialized.
 const INITIALIZED: &str = "holdfast.io/begun";
 
-/// The directory of a replica of a new cluster, on its node.
+/// The host directory of a replica in a new cluster.
 const PATH: &str = "/var/lib/holdfast/metadata";
 
 /// The node and the PersistentVolume of a replica.
@@ -44,31 +44,31 @@ pub struct ReplicaVolume {
     pub node: String,
     /// Its directory on the node.
     path: String,
-    /// The PersistentVolume was deleted: the replica is to be replaced.
+    /// The PV was deleted, which requests a replacement of the replica.
     pub is_volume_deleted: bool,
-    /// The replica's claim is bound to an earlier PersistentVolume, so its pod has to go.
+    /// The replica's claim is bound to an earlier PV, so its pod must be recreated.
     pub has_old_claim: bool,
     /// Namespace, name and UID of the claim in the PersistentVolume.
     claimed: Option<(String, String, Option<String>)>,
 }
 
-/// The homes of all replicas, by the numbers of their pods.
+/// The volumes of all replicas.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaVolumes {
     id: Uuid,
-    /// Each with its number.
+    /// The volumes by pod ordinal.
     pub all: BTreeMap<usize, ReplicaVolume>,
-    /// Whether the cluster has metadata: then no replica may begin a new group.
+    /// Whether metadata exists. If so, no replica may bootstrap a new Raft group.
     pub initialized: bool,
 }
 
-/// The ids of clusters that left PersistentVolumes behind: those of their metadata, or those of claims.
+/// The IDs of all clusters that have PVs, for metadata or for claims.
 pub async fn existing_cluster_ids(operator: &Operator) -> Result<BTreeSet<Uuid>, ApiError> {
     let all = all_volumes(operator).await?;
     Ok(all.iter().filter(|volume| !is_deleted(volume)).filter_map(cluster_of).collect())
 }
 
-/// The PersistentVolumes of a cluster: those of its metadata, and those of claims.
+/// All PVs of a cluster, for metadata and for claims.
 pub async fn of_cluster(operator: &Operator, id: Uuid) -> Result<Vec<PersistentVolume>, ApiError> {
     let mut all = all_volumes(operator).await?;
     all.retain(|volume| cluster_of(volume) == Some(id) && !is_deleted(volume));
@@ -77,7 +77,7 @@ pub async fn of_cluster(operator: &Operator, id: Uuid) -> Result<Vec<PersistentV
 
 async fn all_volumes(operator: &Operator) -> Result<Vec<PersistentVolume>, ApiError> {
     let all = volumes(operator).list(&ListParams::default()).await;
-    Ok(all.map_err(|why| ApiError::new::<PersistentVolume>("list", "of all", why))?.items)
+    Ok(all.map_err(|why| ApiError::new::<PersistentVolume>("list", "objects", why))?.items)
 }
 
 fn is_deleted(volume: &PersistentVolume) -> bool {
@@ -95,12 +95,12 @@ fn cluster_of(volume: &PersistentVolume) -> Option<Uuid> {
 }
 
 impl ReplicaVolumes {
-    /// Finds the homes of a cluster by its PersistentVolumes.
+    /// Reads the placement from the cluster's PVs.
     pub async fn find(cluster: &Cluster, id: Uuid, operator: &Operator) -> Result<ReplicaVolumes, ApiError> {
         Ok(ReplicaVolumes::among(&all_volumes(operator).await?, id, cluster.spec.cluster_id.is_some()))
     }
 
-    /// `is_adopted`: the cluster is named by `spec.clusterID`, so it has metadata somewhere.
+    /// `is_adopted` means that `spec.clusterID` names an existing cluster, whose metadata must exist somewhere.
     fn among(volumes: &[PersistentVolume], id: Uuid, is_adopted: bool) -> ReplicaVolumes {
         let (mut all, mut initialized, mut has_claims) =
             (BTreeMap::<usize, ReplicaVolume>::new(), false, false);
@@ -111,7 +111,7 @@ impl ReplicaVolumes {
             };
             initialized |= volume.annotations().contains_key(INITIALIZED);
             let number = volume.labels().get(REPLICA).and_then(|number| number.parse().ok()).unwrap_or(0);
-            // While a replica is replaced its old volume is still there.
+            // The old PV still exists while a replica is being replaced.
             if all.get(&number).is_none_or(|other| other.is_volume_deleted) {
                 all.insert(number, pv);
             }
@@ -131,8 +131,8 @@ impl ReplicaVolumes {
         self.all.values().map(|pv| pv.node.as_str()).collect()
     }
 
-    /// Applies the PersistentVolume of each of `pods` replicas. Those that have none yet get one on a node of `candidates`, in this
-    /// order; without a free node they stay without.
+    /// Applies the PVs of the first `pods` replicas. A replica without a PV is placed on a free node from `candidates`,
+    /// or stays unplaced if there is none.
     pub async fn assign(
         &mut self,
         cluster: &Cluster,
@@ -157,8 +157,8 @@ impl ReplicaVolumes {
         Ok(())
     }
 
-    /// Gives a replica another home on `node`. Its new directory is empty, so it joins the group as a new member: one that has lost
-    /// its log has forgotten its votes.
+    /// Moves a replica to a new, empty directory on `node`. It joins as a new member, because a replica without its log
+    /// has forgotten its votes.
     pub async fn replace(
         &mut self,
         cluster: &Cluster,
@@ -172,14 +172,14 @@ impl ReplicaVolumes {
                 replica = number,
                 from = old.node,
                 to = self.all[&number].node,
-                "replacing a replica"
+                "replacing a metadata replica"
             );
             delete(&volumes(operator), &old.volume).await?;
         }
         self.bind(cluster, number, operator).await
     }
 
-    /// Deletes the volumes and claims of replicas that are no members any more. Their directories stay on the nodes.
+    /// Deletes the PVs and claims of removed replicas. Their directories remain on the nodes.
     pub async fn clear(
         &mut self,
         cluster: &Cluster,
@@ -195,7 +195,7 @@ impl ReplicaVolumes {
         Ok(())
     }
 
-    /// Notes in an annotation that the cluster has metadata: from now on a service that finds none does not start a new cluster.
+    /// Records that metadata exists, so that a service that finds none never bootstraps a new cluster.
     pub async fn mark_initialized(&mut self, operator: &Operator) -> Result<(), ApiError> {
         let patch = json!({"metadata": {"annotations": {INITIALIZED: "true"}}});
         for pv in self.all.values() {
@@ -207,8 +207,8 @@ impl ReplicaVolumes {
         Ok(())
     }
 
-    /// The home of a replica. `is_first`: that of a new cluster, or of one whose volume is lost. All others have a new directory: the
-    /// node may still have that of a former replica.
+    /// Chooses the PV name and directory for a replica. `is_first` is set for a new cluster, or one whose PVs are lost.
+    /// Otherwise the directory name is unique, because the node may still have the directory of a former replica.
     fn new_volume(&self, number: usize, node: String, is_first: bool) -> ReplicaVolume {
         let first = format!("holdfast-metadata-{}", self.id);
         let (volume, path) = match (is_first, number) {
@@ -222,7 +222,7 @@ impl ReplicaVolumes {
         ReplicaVolume { volume, node, path, is_volume_deleted: false, has_old_claim: false, claimed: None }
     }
 
-    /// Applies the PersistentVolume of a replica, and lets the replica's claim be bound to it.
+    /// Applies a replica's PV and lets its claim bind to it.
     async fn bind(
         &mut self,
         cluster: &Cluster,
@@ -249,7 +249,8 @@ impl ReplicaVolumes {
             let patch = json!({"spec": {"claimRef": null}});
             let freed =
                 volumes(operator).patch(&pv.volume, &PatchParams::default(), &Patch::Merge(patch)).await;
-            freed.map_err(|why| ApiError::new::<PersistentVolume>("free", &pv.volume, why))?;
+            freed
+                .map_err(|why| ApiError::new::<PersistentVolume>("clear the claimRef of", &pv.volume, why))?;
         }
         apply(&volumes(operator), &pv.build(id, initialized, number, namespace, &name)).await?;
         Ok(())
@@ -257,7 +258,7 @@ impl ReplicaVolumes {
 }
 
 impl ReplicaVolume {
-    /// The home that a PersistentVolume describes; `None` for the volume of a claim.
+    /// Parses a replica's PV. Returns `None` for the PV of a user's claim.
     fn of(volume: &PersistentVolume) -> Option<ReplicaVolume> {
         let spec = volume.spec.as_ref()?;
         let claimed = spec.claim_ref.as_ref().map(|claim| {
@@ -346,14 +347,17 @@ fn node_of(volume: &PersistentVolume) -> Option<String> {
 fn no_node() -> Blocked {
     Blocked {
         reason: "NoNode",
-        message: "no node that is ready has the labels of spec.metadata.nodeSelector and only taints that \
-                  spec.metadata.tolerations names, so there is no place for the metadata"
+        message: "cannot place the metadata service: no Ready node matches spec.metadata.nodeSelector and \
+         spec.metadata.tolerations"
             .to_owned(),
-        next: "add these labels to a node, or wait until one is ready".to_owned(),
+        next: "label a node to match the selector, tolerate its taints, or wait for a matching node to \
+         become Ready"
+            .to_owned(),
     }
 }
 
-/// Volumes of the cluster without a Volume resource. None if the metadata service does not answer: the next reconcile asks again.
+/// The volumes that have no Volume resource. Empty if the metadata service is unavailable; the next reconcile tries
+/// again.
 pub async fn unmanaged(service: &MetadataClient, resources: &[Volume]) -> Vec<volume_api::Volume> {
     let known: BTreeSet<i64> = resources.iter().filter_map(Volume::number).collect();
     let pending: BTreeSet<String> = resources.iter().map(ResourceExt::name_any).collect();

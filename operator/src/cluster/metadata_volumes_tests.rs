@@ -30,7 +30,7 @@ fn a_claims_volume_says_whose_it_is() {
 }
 
 #[test]
-fn the_volume_of_an_earlier_release_is_the_home_of_replica_0() {
+fn the_volume_of_an_earlier_release_belongs_to_replica_0() {
     let mut volume = as_volume(&new(false).new_volume(0, "a".into(), true), true, 0);
     volume.metadata.labels.as_mut().expect("labels").remove("holdfast.io/replica");
     let pvs = ReplicaVolumes::among(&[volume], ID, false);
@@ -41,11 +41,11 @@ fn the_volume_of_an_earlier_release_is_the_home_of_replica_0() {
 }
 
 #[test]
-fn a_cluster_has_begun_once_that_is_noted_or_only_its_claims_are_left() {
+fn a_cluster_is_initialized_once_marked_or_if_only_its_claims_remain() {
     let pvs = new(false);
     let volumes =
         [0, 1].map(|number| as_volume(&pvs.new_volume(number, number.to_string(), true), false, number));
-    // Its first volumes alone do not say that there are metadata: the replicas are to begin a group.
+    // New PVs alone do not mean that metadata exists: the replicas still have to bootstrap the group.
     assert!(!ReplicaVolumes::among(&volumes, ID, false).initialized);
     assert!(!ReplicaVolumes::among(&[], ID, false).initialized);
     assert!(ReplicaVolumes::among(&[], ID, true).initialized);

@@ -1,5 +1,6 @@
-//! The controller of the resource `Cluster`: reconcile validates the spec ([`validate`]), finds where the cluster lives ([`metadata_volumes`]), applies
-//! the desired objects ([`build`]), observes the actual state ([`observe`]) and sets the status ([`status`]).
+//! The `Cluster` controller. It validates the spec ([`validate`]), places the metadata replicas ([`metadata_volumes`]),
+//! applies the desired objects ([`build`]), observes the actual state ([`observe`]) and updates the status
+//! ([`status`]).
 
 mod adopt;
 mod advice;
@@ -43,20 +44,22 @@ use crate::cluster::observe::Rollout;
 pub use crate::cluster::observe::{DiskOf, Report};
 use crate::cluster::status::{Blocked, Observed};
 
-/// Requeue after this: a cluster that is not Ready, and one that is.
+/// The requeue delay for a cluster that is not Ready.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The requeue delay for a Ready cluster.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Why reconciling a Cluster stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum ReconcileError {
-    /// It needs an action of the user, which the status names.
+    /// The user has to act. The status says how.
     #[error("{}", .0.message)]
     Blocked(Blocked),
     /// The API server refused a request, or did not answer.
     #[error(transparent)]
     Api(#[from] ApiError),
-    /// An error within the operator's pod.
+    /// A failure inside the operator.
     #[error("{0:#}")]
     Internal(#[from] anyhow::Error),
 }
@@ -75,7 +78,7 @@ pub async fn reconcile_all(operator: Arc<Operator>) {
 
 fn on_error(error: &ReconcileError, operator: &Operator) -> Action {
     operator.metrics.failed();
-    tracing::warn!(%error, "reconciling a Cluster failed and is retried");
+    tracing::warn!(%error, "cannot reconcile the Cluster; will retry");
     Action::requeue(RETRY_INTERVAL)
 }
 
@@ -92,7 +95,7 @@ async fn reconcile(cluster: Arc<Cluster>, operator: Arc<Operator>) -> Result<Act
     };
     let status = status::of(&cluster, &observed);
     let mut document = json!(status);
-    // Server-side apply refuses all of a status with a field that the CRD lacks.
+    // Server-side apply rejects the whole status if it contains a field that the installed CRD lacks.
     for field in operator.unknown_fields().await {
         let field = field.strip_prefix("Cluster.status.").unwrap_or_default();
         document.as_object_mut().and_then(|fields| fields.remove(field));
@@ -102,7 +105,7 @@ async fn reconcile(cluster: Arc<Cluster>, operator: Arc<Operator>) -> Result<Act
     Ok(Action::requeue(if is_done { RESYNC_INTERVAL } else { RETRY_INTERVAL }))
 }
 
-/// One reconcile: applies what can be applied now, and returns the observed state.
+/// Applies the changes that are possible now and returns the observed state.
 async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observed, ReconcileError> {
     validate::ensure_single_cluster(cluster, operator).await?;
     if let Some(id) = erase::confirmed_id(cluster) {
@@ -115,7 +118,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     let nodes = validate::nodes(operator).await?;
     let candidates = nodes::candidates(cluster, &nodes, settings);
     let mut pvs = ReplicaVolumes::find(cluster, id, operator).await?;
-    // The homes count too: a member that lacks its pod, because the StatefulSet was scaled by hand or deleted, is still a voter.
+    // Count the PersistentVolumes too: a member is still a voter after someone scales down or deletes the StatefulSet.
     let pods = metadata::pods(cluster, pvs.initialized, operator).await?.max(pvs.pods());
     let wanted =
         replicas::wanted(metadata::requested_replicas(cluster), pods, nodes::room(&candidates, &pvs.nodes()));
@@ -126,7 +129,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         let applied = apply_owned(operator, cluster, service).await?;
         addresses.push(address_of(&applied)?);
     }
-    // The first Service is the operator's, the second one that of all replicas.
+    // The first Service selects the operator, and the second selects all replicas.
     let replicas = addresses[2..].iter().map(|at| build::host_and_port(at, build::METADATA_PORT));
     let replicas: Vec<String> = replicas.collect();
     let plan = Plan {
@@ -142,7 +145,9 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     apply_owned(operator, cluster, build::trust_bundle(&plan)).await?;
     apply_owned(operator, cluster, build::disruption_budget(cluster)).await?;
     let service = operator.issuer.start(authority, &cluster.name_any()).await?;
-    let places = replicas.iter().map(|at| at.parse().with_context(|| format!("{at} is no address")));
+    let places = replicas
+        .iter()
+        .map(|at| at.parse().with_context(|| format!("invalid metadata replica address {at}")));
     service.set_addresses(places.collect::<anyhow::Result<_>>()?);
     let mut blocked = validate::selectors(cluster, &nodes, settings);
     let mut rollouts: Vec<Rollout> = found.iter().map(|(_, set)| set.clone()).collect();
@@ -168,11 +173,11 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     if let Some(step) = group.next().filter(|_| blocked.is_none())
         && let Err(error) = topology.take(&step, &group, &plan, &service, operator).await
     {
-        tracing::warn!(%error, "the replicas of the metadata are not changed yet");
+        tracing::warn!(%error, "cannot change the metadata replicas; will retry");
     }
     let volumes: Api<Volume> = Api::namespaced(client.clone(), &settings.namespace);
     let volumes = volumes.list(&ListParams::default()).await;
-    let volumes = volumes.map_err(|why| ApiError::new::<Volume>("list", "of this namespace", why))?;
+    let volumes = volumes.map_err(|why| ApiError::new::<Volume>("list", "objects in this namespace", why))?;
     let unmanaged = match &report {
         Ok(_) => {
             let unmanaged = metadata_volumes::unmanaged(&service, &volumes.items).await;
@@ -196,8 +201,8 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     })
 }
 
-/// The rollouts of the existing workloads. If one of the same name has no owner reference to a Cluster, it serves volumes of an
-/// earlier installation: then nothing is changed.
+/// The rollouts of the existing workloads. A workload that no Cluster owns serves the volumes of an earlier
+/// installation, so finding one blocks all changes.
 async fn owned_rollouts(
     cluster: &Cluster,
     operator: &Operator,
@@ -210,10 +215,13 @@ async fn owned_rollouts(
             return Err(ReconcileError::Blocked(Blocked {
                 reason: "NotOurs",
                 message: format!(
-                    "the {kind} {} is there, and no Cluster has made it: it serves volumes by a manifest of before the chart",
+                    "{kind} {} already exists and is not owned by a Cluster; it was installed from the \
+                     manifests that predate the Helm chart",
                     found.name
                 ),
-                next: "docs/KUBERNETES.md says how to come from those manifests".to_owned(),
+                next: "migrate that installation as described in \
+                 docs/operate/upgrade.md#migrate-from-the-manifests-that-predate-the-chart"
+                    .to_owned(),
             }));
         }
         own.push((part, found));
@@ -241,11 +249,11 @@ fn address_of(service: &Service) -> anyhow::Result<String> {
         .as_ref()
         .and_then(|spec| spec.cluster_ip.as_deref())
         .filter(|address| !address.is_empty());
-    Ok(address.with_context(|| format!("the Service {} has no address yet", service.name_any()))?.to_owned())
+    Ok(address.with_context(|| format!("Service {} has no cluster IP yet", service.name_any()))?.to_owned())
 }
 
-/// Rolling update, one workload after the other: metadata first, clients last and never while the driver is updated, because each
-/// mount needs a running pod of one of the two. A workload that does not exist yet is created at once.
+/// Updates one workload at a time: metadata first, clients last. Clients never update at the same time as the CSI
+/// driver, because a mount survives only while one of the two is running. Missing workloads are created immediately.
 async fn roll_out(
     plan: &Plan<'_>,
     found: Vec<(Component, Rollout)>,
@@ -269,7 +277,7 @@ async fn roll_out(
             apply_owned(operator, plan.cluster, build::daemon_set(plan, part)).await?;
         }
         let after = observe::rollout(operator, plan.cluster, part).await?;
-        // A workload that was just created delays no other, unless its pods are those of an earlier one.
+        // A new workload does not delay the others, unless it takes over the pods of an earlier one.
         let has_pods = before.exists || part == Component::Metadata && plan.initialized;
         is_turn &= !has_pods || after.is_done();
         rollouts.push(after);

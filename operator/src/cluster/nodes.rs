@@ -1,4 +1,4 @@
-//! The nodes that can have a replica of the metadata, and whether they are up.
+//! Node selection for metadata replicas, and node readiness.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,9 +25,9 @@ pub enum NodeState {
     /// It is ready.
     #[default]
     Ready,
-    /// It has not been ready for so many seconds.
+    /// The node has been NotReady for this many seconds.
     NotReady(i64),
-    /// Kubernetes does not know it any more.
+    /// The Node object no longer exists.
     Deleted,
 }
 
@@ -53,7 +53,7 @@ fn state(node: Option<&Node>, now: Timestamp) -> NodeState {
     }
 }
 
-/// The nodes that can have a replica now, the best ones first: those that are labelled for it, then those without taints.
+/// The nodes that can host a replica, best first: nodes with the preferred label, then nodes without taints.
 pub fn candidates<'a>(cluster: &Cluster, nodes: &'a [Node], settings: &Settings) -> Vec<&'a Node> {
     let (nothing, metadata) = (BTreeMap::new(), cluster.spec.metadata.as_ref());
     let selector = metadata.map_or(&nothing, |metadata| &metadata.node_selector);
@@ -73,7 +73,7 @@ pub fn candidates<'a>(cluster: &Cluster, nodes: &'a [Node], settings: &Settings)
     all
 }
 
-/// The number of nodes that have a replica or can have one.
+/// The number of nodes that host a replica or could host one.
 pub fn room(candidates: &[&Node], taken: &BTreeSet<&str>) -> usize {
     let free = candidates.iter().filter_map(|node| node.labels().get(HOSTNAME)).map(String::as_str);
     free.chain(taken.iter().copied()).collect::<BTreeSet<&str>>().len()
@@ -91,7 +91,7 @@ pub fn choose(candidates: &[&Node], taken: &BTreeSet<&str>) -> Option<String> {
             .filter(|other| zone.is_some() && other.labels().get(ZONE) == zone)
             .count()
     };
-    // The first of several equal ones.
+    // Ties go to the earlier candidate.
     candidates.iter().filter(|node| !is_taken(node)).min_by_key(neighbours).and_then(|node| hostname(node))
 }
 

@@ -16,7 +16,7 @@ use crate::Operator;
 use crate::api::ApiError;
 use crate::cluster::build::{self, Component};
 
-/// The annotation by which a workload whose pods are refused is changed, to reset the backoff of its controller.
+/// An annotation that the operator changes to reset the backoff of a workload whose pods are rejected.
 const BACKOFF_RESET: &str = "holdfast.io/asked-again";
 
 /// How often the annotation changes.
@@ -110,7 +110,7 @@ pub struct Rollout {
     pub ready: i32,
     /// Whether `observedGeneration` is the current generation.
     pub is_observed: bool,
-    /// Whether it still has to be updated, after another workload.
+    /// Whether its update is waiting for another workload.
     pub is_due: bool,
 }
 
@@ -133,9 +133,9 @@ pub struct Problem {
     pub of: String,
     /// Its node, if it has one.
     pub node: Option<String>,
-    /// The reason as Kubernetes has it, in one word.
+    /// The reason that Kubernetes reports.
     pub reason: String,
-    /// The message as Kubernetes has it.
+    /// The message that Kubernetes reports.
     pub message: String,
 }
 
@@ -175,7 +175,7 @@ async fn updated(operator: &Operator, cluster: &Cluster, revision: &str) -> Resu
         "app.kubernetes.io/instance={name},app.kubernetes.io/component=metadata,controller-revision-hash={revision}"
     );
     let pods = api.list(&ListParams::default().labels(&labels)).await;
-    let pods = pods.map_err(|why| ApiError::new::<Pod>("list", "of this namespace", why))?;
+    let pods = pods.map_err(|why| ApiError::new::<Pod>("list", "objects in this namespace", why))?;
     let stays = pods.items.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
     Ok(i32::try_from(stays.count()).unwrap_or(i32::MAX))
 }
@@ -212,7 +212,7 @@ async fn daemons(operator: &Operator, name: String) -> Result<Rollout, ApiError>
     })
 }
 
-/// Why pods of Holdfast do not run: refused ones first, then those that cannot be scheduled or started.
+/// Why Holdfast pods are not running: rejected pods first, then pods that cannot be scheduled or started.
 pub async fn problems(operator: &Operator, rollouts: &[Rollout]) -> Result<Vec<Problem>, ApiError> {
     let namespace = &operator.settings.namespace;
     let mut problems = Vec::new();
@@ -225,17 +225,17 @@ pub async fn problems(operator: &Operator, rollouts: &[Rollout]) -> Result<Vec<P
     }
     let api: Api<Pod> = Api::namespaced(operator.client.clone(), namespace);
     let pods = api.list(&ListParams::default().labels("app.kubernetes.io/name=holdfast")).await;
-    let pods = pods.map_err(|why| ApiError::new::<Pod>("list", "of this namespace", why))?;
+    let pods = pods.map_err(|why| ApiError::new::<Pod>("list", "objects in this namespace", why))?;
     problems.extend(pods.items.iter().filter_map(problem));
     Ok(problems)
 }
 
-/// The last event `FailedCreate` of a workload: only events say why the API server refuses its pods.
+/// A workload's latest `FailedCreate` event. Only events show why the API server rejects its pods.
 async fn refused(operator: &Operator, name: &str) -> Result<Option<Problem>, ApiError> {
     let api: Api<Event> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
     let fields = format!("involvedObject.name={name},reason=FailedCreate");
     let events = api.list(&ListParams::default().fields(&fields)).await;
-    let events = events.map_err(|why| ApiError::new::<Event>("list", "of this namespace", why))?;
+    let events = events.map_err(|why| ApiError::new::<Event>("list", "objects in this namespace", why))?;
     let last = events.items.into_iter().max_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0));
     Ok(last.map(|event| Problem {
         of: name.to_owned(),
@@ -245,8 +245,8 @@ async fn refused(operator: &Operator, name: &str) -> Result<Option<Problem>, Api
     }))
 }
 
-/// Resets the backoff of a workload's controller, which grows with each refused pod up to a quarter of an hour: a change of the
-/// workload makes it retry at once, so that a corrected namespace or quota takes effect.
+/// Resets the backoff of a workload's controller, which grows to 15 minutes while pods are rejected. Any change to the
+/// workload triggers a retry, so a corrected namespace or quota takes effect promptly.
 async fn reset_backoff(operator: &Operator, name: &str) -> Result<(), ApiError> {
     let (client, namespace) = (operator.client.clone(), &operator.settings.namespace);
     let beat = Timestamp::now().as_second() / BACKOFF_RESET_SECONDS;
@@ -283,7 +283,7 @@ fn problem(pod: &Pod) -> Option<Problem> {
     found(reason, message)
 }
 
-/// Why a container waits, unless it is just being created; or the error that ended it before.
+/// Why a container is waiting, with the error from its last exit if there is one. Ignores normal startup.
 fn waiting_reason(container: &ContainerStatus) -> Option<(String, String)> {
     let waiting = container.state.as_ref()?.waiting.as_ref()?;
     let reason = waiting.reason.clone().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What the status says of the metadata's replicas: which serve, which are away, and what to do about it.
+//! Status messages about the metadata replicas: which are available, and what to do about the others.
 
 use k8s_api::{Cluster, ClusterPhase, ReplicaStatus};
 
@@ -8,7 +8,7 @@ use crate::cluster::nodes::NodeState;
 use crate::cluster::replicas::{Group, LAG_MAX, MemberState, Replica};
 use crate::cluster::status::{Assessment, assessment};
 
-const MANUAL: &str = "docs/KUBERNETES.md, \"When a majority of the metadata is lost\"";
+const MANUAL: &str = "docs/troubleshooting.md#lost-metadata-quorum";
 
 /// The replicas, for the status.
 pub fn replicas(cluster: &Cluster, group: &Group) -> Vec<ReplicaStatus> {
@@ -16,7 +16,7 @@ pub fn replicas(cluster: &Cluster, group: &Group) -> Vec<ReplicaStatus> {
         pod: format!("{}-{}", build::name(cluster, "metadata"), replica.number),
         node: replica.node.clone(),
         state: replica.state.as_str().to_owned(),
-        // A few entries are always on their way.
+        // A small lag is normal.
         behind: replica
             .behind
             .filter(|behind| *behind > LAG_MAX)
@@ -25,7 +25,7 @@ pub fn replicas(cluster: &Cluster, group: &Group) -> Vec<ReplicaStatus> {
     group.replicas.iter().map(one).collect()
 }
 
-/// Replicas that serve, of the desired number.
+/// Available and desired replicas, such as `2/3`.
 pub fn summary(group: &Group) -> Option<String> {
     let serving = group
         .replicas
@@ -40,7 +40,7 @@ pub fn leader(group: &Group) -> Option<String> {
     leads.or(group.replicas.first().filter(|_| group.replicas.len() == 1))?.node.clone()
 }
 
-/// Names with commas and an "and".
+/// Formats names as `a, b and c`.
 fn named(names: &[String]) -> String {
     match names {
         [] => "no node".to_owned(),
@@ -53,23 +53,24 @@ fn on_nodes<'a>(replicas: impl Iterator<Item = &'a Replica>) -> Vec<String> {
     replicas.filter_map(|replica| replica.node.clone()).collect()
 }
 
-/// Why no replica leads, if so many nodes are away that none can.
+/// Reports a lost quorum: a majority of the replicas is on unavailable nodes.
 pub fn lost(group: &Group) -> Option<Assessment> {
     let away = on_nodes(group.replicas.iter().filter(|replica| replica.host != NodeState::Ready));
     let is_lost = group.is_initialized && group.replicas.len() > 1 && away.len() * 2 > group.replicas.len();
     is_lost.then(|| {
         let message = format!(
-            "{} of {} replicas of the metadata are on nodes that are away ({}): files wait until a majority is back",
+            "metadata quorum lost: {} of {} replicas are on unavailable nodes ({}); file operations \
+             block until a majority is back",
             away.len(),
             group.replicas.len(),
             named(&away)
         );
-        let next = format!("start these nodes again; if their data are lost for good: {MANUAL}");
+        let next = format!("restart these nodes; if their data is permanently lost, see {MANUAL}");
         assessment(ClusterPhase::Degraded, "NoMajority", message, Some(next))
     })
 }
 
-/// What a cluster with a leader lacks: a replica is away, or has no node.
+/// Reports a replica that is unavailable or has no node, in a cluster that still has a leader.
 pub fn degraded(group: &Group) -> Option<Assessment> {
     let is_away = |replica: &&Replica| replica.state == MemberState::Away && replica.host != NodeState::Ready;
     let away = on_nodes(group.replicas.iter().filter(is_away));
@@ -77,21 +78,26 @@ pub fn degraded(group: &Group) -> Option<Assessment> {
         let voters = group.members.iter().filter(|member| member.state != MemberState::Learns).count();
         let spare = voters.saturating_sub(away.len() + voters / 2 + 1);
         let message = format!(
-            "the replica of the metadata on {} is away: {}",
+            "the metadata replica on {} is unavailable; {}",
             named(&away),
-            if spare > 0 { "one more may go" } else { "if another one goes, files wait" }
+            if spare > 0 {
+                "the cluster can tolerate one more failure"
+            } else {
+                "another failure will block file operations"
+            }
         );
         let next = match group.has_spare {
             true => format!(
-                "start {node} again. After 10 minutes another node gets the replica; after `kubectl delete node {node}` at once"
+                "restart {node}; otherwise the replica moves to another node after 10 minutes, or \
+                 immediately after `kubectl delete node {node}`"
             ),
-            false => format!("start {node} again; or add a node, and `kubectl delete node {node}`"),
+            false => format!("restart {node}, or add a node and run `kubectl delete node {node}`"),
         };
         return Some(assessment(ClusterPhase::Degraded, "ReplicaAway", message, Some(next)));
     }
     let unplaced = group.replicas.iter().find(|replica| replica.node.is_none())?;
-    let message = format!("no node is free for replica {} of the metadata", unplaced.number);
-    let next = "add a node, or set spec.metadata.replicas to a smaller number".to_owned();
+    let message = format!("no node is available for metadata replica {}", unplaced.number);
+    let next = "add a node or lower spec.metadata.replicas".to_owned();
     Some(assessment(ClusterPhase::Degraded, "TooFewNodes", message, Some(next)))
 }
 
@@ -101,34 +107,37 @@ pub fn resizing(group: &Group) -> Option<Assessment> {
     let learns = group.replicas.iter().filter(|replica| replica.state == MemberState::Learns).count();
     (pods != wanted || learns > 0).then(|| {
         let voters = pods - learns;
-        let message = format!("replicas of the metadata: {voters} have a vote, and {wanted} will");
+        let message = format!("scaling the metadata service from {voters} to {wanted} voting replicas");
         assessment(ClusterPhase::Updating, "Resizing", message, None)
     })
 }
 
-/// More replicas are asked for than there are nodes.
+/// Reports that the spec requests more replicas than there are eligible nodes.
 pub fn too_few_nodes(cluster: &Cluster, group: &Group) -> Option<Assessment> {
     let wanted = group.wanted;
     let asked = requested_replicas(cluster)
         .filter(|asked| usize::try_from(*asked).is_ok_and(|asked| asked > wanted))?;
     let message = format!(
-        "spec.metadata.replicas asks for {asked}, each on a node of its own, and there are too few nodes that can have one: the \
-         metadata are on {}",
+        "spec.metadata.replicas is {asked}, but there are too few eligible nodes to give each \
+         replica its own; metadata is on {}",
         named(&on_nodes(group.replicas.iter()))
     );
     let next = format!("add nodes, or set spec.metadata.replicas to {wanted}");
     Some(assessment(ClusterPhase::Degraded, "TooFewNodes", message, Some(next)))
 }
 
-/// The state of a cluster that lacks nothing.
+/// The status message of a healthy cluster.
 pub fn serving(group: &Group) -> String {
     let nodes = on_nodes(group.replicas.iter());
     match nodes.len() {
         0 => "serving".to_owned(),
-        1 => format!("serving; the metadata are on {} alone: while it is away, files wait", nodes[0]),
+        1 => format!(
+            "serving; metadata is only on {}, so file operations block while that node is down",
+            nodes[0]
+        ),
         count => {
-            let may_go = if count < 5 { "any one of them" } else { "any two of them" };
-            format!("serving; the metadata are on {}: {may_go} may be away", named(&nodes))
+            let tolerated = if count < 5 { "one node failure" } else { "two node failures" };
+            format!("serving; metadata is on {} and tolerates {tolerated}", named(&nodes))
         }
     }
 }

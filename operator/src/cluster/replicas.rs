@@ -1,34 +1,34 @@
-//! The replicas of the metadata: how many there should be, and the next step towards that. Pure: what is observed comes as arguments.
+//! Pure logic that decides how many metadata replicas to run and which change to make next.
 //!
-//! One step is taken at a time, and only while the other replicas have everything, so that a majority lives throughout.
+//! Changes happen one at a time, and only while the other replicas are caught up, so the group always keeps its quorum.
 
 use crate::cluster::nodes::NodeState;
 
-/// The default number of replicas, where there are so many nodes.
+/// The default number of replicas, given enough nodes.
 const DEFAULT: usize = 3;
 
-/// A replica that lacks at most so many log entries has caught up.
+/// A replica that lags by at most this many log entries counts as caught up.
 pub const LAG_MAX: u64 = 1_000;
 
-/// A replica that is away for so long is replaced, in seconds.
+/// A replica is replaced after it has been unavailable for this many seconds.
 const AWAY_MAX: i64 = 600;
 
-/// The role of a member in the metadata's group, as the leader sees it: the one with most first.
+/// A member's Raft role as the leader sees it, highest first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub enum MemberState {
-    /// It leads.
+    /// The leader.
     Leads,
-    /// It has a vote.
+    /// A voting follower.
     Follows,
-    /// It gets all rows, and a vote later.
+    /// A learner: it receives the data and becomes a voter later.
     Learns,
-    /// The leader does not hear it, or does not know it.
+    /// Unreachable from the leader, or not a member.
     #[default]
     Away,
 }
 
 impl MemberState {
-    /// As the status document names it.
+    /// Parses the name that the status report uses.
     pub fn parse(word: &str) -> MemberState {
         match word {
             "leads" => MemberState::Leads,
@@ -38,7 +38,7 @@ impl MemberState {
         }
     }
 
-    /// As [`MemberState::parse`] reads it.
+    /// The inverse of [`MemberState::parse`].
     pub fn as_str(self) -> &'static str {
         match self {
             MemberState::Leads => "leads",
@@ -52,20 +52,20 @@ impl MemberState {
 /// A member of the group.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Member {
-    /// Its number in the group.
+    /// The Raft member ID.
     pub id: String,
-    /// The number of its pod, by its address.
+    /// The pod ordinal, derived from the member's address.
     pub number: Option<usize>,
     /// Its role.
     pub state: MemberState,
-    /// Log entries that it lacks, if the leader knows that.
+    /// The lag in log entries, if the leader knows it.
     pub behind: Option<u64>,
 }
 
 /// The pod of a replica.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct PodState {
-    /// Its UID: another one may have its name since.
+    /// The UID, which distinguishes the pod from a later one with the same name.
     pub uid: Option<String>,
     /// Its readiness probe succeeds.
     pub is_ready: bool,
@@ -73,22 +73,22 @@ pub struct PodState {
     pub is_running: bool,
     /// It has the current pod template.
     pub is_updated: bool,
-    /// It was deleted, and ends.
+    /// The pod is terminating.
     pub is_terminating: bool,
-    /// Since when it is not ready, in seconds.
+    /// How long the pod has been unready.
     pub unready_seconds: i64,
-    /// The node that it runs on is not ready, so that it ends only by force.
+    /// The pod's node is NotReady, so only a forced deletion removes the pod.
     pub is_node_unready: bool,
 }
 
-/// A replica that there should be.
+/// A desired replica.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Replica {
-    /// The number of its pod.
+    /// The pod ordinal.
     pub number: usize,
-    /// The node of its data; `None` if no node is free for it.
+    /// The node that stores its data, or `None` if no node is available.
     pub node: Option<String>,
-    /// That node.
+    /// The state of that node.
     pub host: NodeState,
     /// Its pod.
     pub pod: Option<PodState>,
@@ -98,7 +98,7 @@ pub struct Replica {
     pub has_old_claim: bool,
     /// Its role in the group.
     pub state: MemberState,
-    /// Log entries that it lacks, if the leader knows that.
+    /// The lag in log entries, if the leader knows it.
     pub behind: Option<u64>,
 }
 
@@ -133,11 +133,11 @@ pub struct Group {
     pub members: Vec<Member>,
     /// How many replicas there should be.
     pub wanted: usize,
-    /// Whether there are metadata.
+    /// Whether metadata exists.
     pub is_initialized: bool,
-    /// Whether a node is free that can have a replica.
+    /// Whether a free node could host a replica.
     pub has_spare: bool,
-    /// Whether agents and clients look for the leader: those of a release with one replica do not.
+    /// Whether all agents and clients support leader discovery. Those of a single-replica release do not.
     pub clients_find_leader: bool,
 }
 
@@ -150,17 +150,17 @@ pub enum Step {
     Recreate(usize),
     /// Add one pod.
     Grow,
-    /// Remove members from the group, by their numbers there.
+    /// Remove members from the group by ID.
     Leave(Vec<String>),
-    /// Keep so many pods: the others are no members any more.
+    /// Scale down to this many pods. The others have already left the group.
     Shrink(usize),
 }
 
-/// How many replicas there should be: `asked`, or 3; but always an odd number, and each on a node of its own. `there`: how many
-/// there are already; `room`: the number of nodes that can have one.
+/// The desired replica count: `asked` or the default, limited to an odd number with one node per replica. `there` is
+/// the current count, and `room` is the number of eligible nodes.
 pub fn wanted(asked: Option<i64>, there: usize, room: usize) -> usize {
     let asked = asked.and_then(|asked| usize::try_from(asked).ok()).unwrap_or(DEFAULT).max(1);
-    // A node that is away for a moment is no reason to have fewer.
+    // Do not scale down because a node is briefly unavailable.
     let kept = there + usize::from(there > 0 && there.is_multiple_of(2));
     let possible = room.saturating_sub(usize::from(room.is_multiple_of(2))).max(kept).max(1);
     asked.min(possible)
@@ -172,10 +172,10 @@ impl Group {
         self.replaced().or_else(|| self.renewed()).or_else(|| self.resized())
     }
 
-    /// Whether a majority of the voters lives without one replica.
+    /// Whether a majority of the voters is available without this replica.
     fn has_quorum_without(&self, replica: &Replica) -> bool {
         let voters = || self.members.iter().filter(|member| member.state != MemberState::Learns);
-        // A pod that ends or starts serves nothing, though the leader heard it a moment ago.
+        // A starting or terminating pod is unavailable, even if the leader heard from it a moment ago.
         let is_up = |number: Option<usize>| {
             let mut own = self.replicas.iter().filter(|one| Some(one.number) == number);
             own.all(|one| one.pod.as_ref().is_some_and(|pod| pod.is_ready && !pod.is_terminating))
@@ -187,7 +187,7 @@ impl Group {
     }
 
     fn replaced(&self) -> Option<Step> {
-        // One at a time: first the pod with the old claim goes.
+        // Finish the previous replacement first.
         if self.replicas.iter().any(|replica| replica.has_old_claim) {
             return None;
         }
@@ -199,7 +199,7 @@ impl Group {
                     && self.has_spare
                     && self.has_quorum_without(replica)
             }
-            // Nothing is lost yet.
+            // There is no data to lose yet.
             false => replica.host != NodeState::Ready && self.has_spare,
         };
         let lost = self.replicas.iter().filter(|replica| replica.node.is_some()).find(is_lost);
@@ -216,16 +216,16 @@ impl Group {
         if let Some((replica, _)) = pods().find(|(replica, pod)| is_stale(replica, pod)) {
             return Some(Step::Recreate(replica.number));
         }
-        // One whose kubelet is silent may serve, and the next one could not start.
+        // Skip pods on NotReady nodes: they may still be serving, and a replacement could not start.
         let outdated =
             || pods().filter(|(_, pod)| !pod.is_updated && !pod.is_terminating && !pod.is_node_unready);
-        // One that does not run serves nothing, and the new template may let it start.
+        // Restarting a pod that is not running costs nothing, and the new template may fix it.
         if let Some((replica, _)) = outdated().find(|(_, pod)| !pod.is_running) {
             return Some(Step::Recreate(replica.number));
         }
         let (next, _) = outdated()
             .min_by_key(|(replica, _)| (replica.is_healthy(), replica.state == MemberState::Leads))?;
-        // One that is no member yet may wait for just this pod.
+        // Ignore replicas that have not joined yet: they may be waiting for this very pod.
         let is_member = |one: &Replica| {
             let mut members = self.members.iter();
             members.len() == 0
@@ -249,7 +249,7 @@ impl Group {
             self.members.iter().filter(is_surplus).map(|member| member.id.clone()).collect();
         match pods > self.wanted {
             true if surplus.is_empty() => Some(Step::Shrink(self.wanted)),
-            // Those that stay have to have everything first.
+            // The remaining replicas must be caught up first.
             true => {
                 self.replicas[..self.wanted].iter().all(Replica::is_healthy).then_some(Step::Leave(surplus))
             }

@@ -50,7 +50,7 @@ pub struct Observed {
     pub has_volumes: bool,
     /// Volumes without a Volume resource.
     pub unmanaged: Vec<String>,
-    /// Nodes whose data are erased, and all nodes.
+    /// The number of erased nodes and the total.
     pub erasing: Option<(i32, i32)>,
     /// Fields that the CRDs of the API server lack.
     pub unknown_fields: Vec<String>,
@@ -64,7 +64,7 @@ pub struct Assessment {
     next: Option<String>,
 }
 
-/// The new status. Fields that were not observed now keep their last value.
+/// Computes the new status. Fields that were not observed keep their previous value.
 pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
     let before = cluster.status.clone().unwrap_or_default();
     let assessment = assess(cluster, observed);
@@ -115,7 +115,8 @@ fn agents(observed: &Observed) -> Option<&Rollout> {
     observed.rollouts.iter().find(|set| set.name.ends_with("-agent"))
 }
 
-/// The default redundancy: that of the spec, or a copy for each node, which is fixed once there is a volume.
+/// The default redundancy: from the spec, or else one copy per node up to the maximum. It is frozen once a volume
+/// exists.
 fn redundancy(cluster: &Cluster, observed: &Observed, nodes: usize) -> Option<String> {
     if let Some(asked) = &cluster.spec.redundancy {
         return Some(asked.clone());
@@ -125,15 +126,15 @@ fn redundancy(cluster: &Cluster, observed: &Observed, nodes: usize) -> Option<St
     if observed.has_volumes { decided.or(computed) } else { computed.or(decided) }
 }
 
-/// Puts a verdict together.
+/// Creates an assessment.
 pub fn assessment(phase: ClusterPhase, reason: &str, message: String, next: Option<String>) -> Assessment {
     Assessment { phase, reason: reason.to_owned(), message, next }
 }
 
-/// The first problem, in the order of severity.
+/// Reports the most severe problem.
 fn assess(cluster: &Cluster, observed: &Observed) -> Assessment {
     if let Some(blocked) = &observed.blocked {
-        // A cluster that served before goes on unchanged.
+        // A running cluster continues to serve with its previous configuration.
         let phase = if observed.report.is_some() { ClusterPhase::Degraded } else { ClusterPhase::Pending };
         return assessment(phase, blocked.reason, blocked.message.clone(), Some(blocked.next.clone()));
     }
@@ -142,11 +143,11 @@ fn assess(cluster: &Cluster, observed: &Observed) -> Assessment {
             true => assessment(
                 ClusterPhase::Erased,
                 "Erased",
-                "all data are gone".to_owned(),
-                Some("uninstall, or take spec.erase away to begin anew".to_owned()),
+                "all data has been erased".to_owned(),
+                Some("uninstall Holdfast, or remove spec.erase to create a new cluster".to_owned()),
             ),
             false => {
-                assessment(ClusterPhase::Erasing, "Erasing", format!("erased on {done} of {all} nodes"), None)
+                assessment(ClusterPhase::Erasing, "Erasing", format!("erased {done} of {all} nodes"), None)
             }
         };
     }
@@ -163,7 +164,9 @@ fn assess(cluster: &Cluster, observed: &Observed) -> Assessment {
         let phase = if observed.is_initialized { ClusterPhase::Degraded } else { ClusterPhase::Creating };
         let message = problem.map_or_else(
             || match observed.is_initialized {
-                true => "the metadata service is away: files wait until it is back".to_owned(),
+                true => {
+                    "the metadata service is unavailable; file operations block until it is back".to_owned()
+                }
                 false => "the metadata service is starting".to_owned(),
             },
             text,
@@ -186,7 +189,7 @@ fn assess(cluster: &Cluster, observed: &Observed) -> Assessment {
     assess_serving(cluster, observed, report, (here, all))
 }
 
-/// The verdict on a cluster whose metadata service and disks work.
+/// Assesses a cluster whose metadata service and disks are working.
 fn assess_serving(
     cluster: &Cluster,
     observed: &Observed,
@@ -200,7 +203,7 @@ fn assess_serving(
     if let Some(waiting) = observed.rollouts.iter().find(|set| !set.is_done()) {
         let phase = if observed.is_initialized { ClusterPhase::Updating } else { ClusterPhase::Creating };
         let message = format!(
-            "{}: {} of {} pods are new and ready",
+            "{}: {} of {} pods are updated and ready",
             waiting.name,
             waiting.updated.min(waiting.ready),
             waiting.wanted
@@ -214,11 +217,11 @@ fn assess_serving(
         return assessment(ClusterPhase::Degraded, "Attention", why.clone(), about_disks(report, cluster));
     }
     if report.data.at_risk || report.data.slots_filling > 0 {
-        let message = "some files lack a copy; they are being copied".to_owned();
+        let message = "some data is under-replicated and is being rebuilt".to_owned();
         return assessment(ClusterPhase::Degraded, "Copying", message, None);
     }
     if here < all {
-        let message = format!("{here} of {all} storage nodes are there");
+        let message = format!("{here} of {all} storage nodes are available");
         return assessment(ClusterPhase::Degraded, "NodeAway", message, None);
     }
     if let Some(copies) = cluster.spec.redundancy.as_deref().and_then(types::copies)
@@ -226,10 +229,10 @@ fn assess_serving(
     {
         let phase = if observed.has_volumes { ClusterPhase::Degraded } else { ClusterPhase::Pending };
         let message = format!(
-            "spec.redundancy asks for {copies} copies, each on another node, and there are {all} nodes for data: no volume can \
-             be made that does not ask for fewer"
+            "spec.redundancy requires {copies} copies on separate nodes, but there are {all} storage \
+             nodes; only volumes with a lower redundancy can be created"
         );
-        let next = format!("add nodes, or set spec.redundancy to replica:{all} or less");
+        let next = format!("add nodes, or set spec.redundancy to replica:{all} or lower");
         return assessment(phase, "TooFewNodes", message, Some(next));
     }
     if let Some(too_few_nodes) = quorum::too_few_nodes(cluster, &observed.group) {
@@ -238,12 +241,12 @@ fn assess_serving(
     if let Some((message, is_full)) = capacity_warning(report) {
         let (phase, reason) =
             if is_full { (ClusterPhase::Degraded, "Full") } else { (ClusterPhase::Ready, "NearFull") };
-        let next = "add nodes or disks, or delete what is not needed".to_owned();
+        let next = "add nodes or disks, or delete unneeded data".to_owned();
         return assessment(phase, reason, message, Some(next));
     }
     if !observed.unknown_fields.is_empty() {
         let message = format!(
-            "the definitions of Cluster and Volume are of an earlier release, without {}",
+            "the installed Cluster and Volume CRDs are outdated and lack these fields: {}",
             observed.unknown_fields.join(", ")
         );
         let next = "kubectl apply --server-side --force-conflicts --filename manifests/crds.yaml".to_owned();
@@ -251,10 +254,11 @@ fn assess_serving(
     }
     if let Some(asked) = cluster.spec.erase.as_ref().filter(|asked| !asked.is_empty()) {
         let message = format!(
-            "serving; spec.erase is {asked:?}, which is not the clusterID of this status, so nothing is erased"
+            "serving; spec.erase is {asked:?}, which does not match status.clusterID, so nothing is \
+             erased"
         );
         let next =
-            "take spec.erase away; or set it to the clusterID, if all data are to go for good".to_owned();
+            "remove spec.erase, or set it to status.clusterID to erase all data permanently".to_owned();
         return assessment(ClusterPhase::Ready, "NotConfirmed", message, Some(next));
     }
     assessment(ClusterPhase::Ready, "Serving", quorum::serving(&observed.group), None)

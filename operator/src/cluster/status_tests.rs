@@ -85,7 +85,7 @@ fn a_cluster_that_serves_says_what_it_has_and_what_it_lacks() {
     assert_eq!(status.phase, ClusterPhase::Ready);
     assert_eq!((status.nodes.as_deref(), status.redundancy.as_deref()), (Some("3/3"), Some("replica:3")));
     assert_eq!((status.capacity.as_deref(), status.used.as_deref()), (Some("30.0 GiB"), Some("3.0 GiB")));
-    assert!(status.message.expect("a message").contains("on a alone"));
+    assert!(status.message.expect("a message").contains("only on a,"));
     assert_eq!((status.conditions[0].status.as_str(), status.next_action), ("True", None));
 }
 
@@ -150,9 +150,9 @@ fn less_than_everything_is_told_and_still_serves() {
         observed
     };
     let away = with(|report| report.disks[2].state = "away".into());
-    assert_eq!(says(&away).1, "2 of 3 storage nodes are there");
+    assert_eq!(says(&away).1, "2 of 3 storage nodes are available");
     let copying = with(|report| report.data = Data { at_risk: true, ..Data::default() });
-    assert!(says(&copying).1.contains("being copied"));
+    assert!(says(&copying).1.contains("being rebuilt"));
     let updating = Observed { rollouts: vec![set("hf-agent", 3, 2)], ..serving() };
     assert_eq!(says(&updating).0, ClusterPhase::Updating);
     for observed in [away, copying, updating] {
@@ -187,8 +187,8 @@ fn more_copies_than_nodes_are_told_with_both_numbers() {
         let status = of(&cluster, &Observed { has_volumes, ..serving() });
         assert_eq!(status.phase, phase);
         let text = status.message.expect("a message");
-        assert!(text.contains("4 copies") && text.contains("there are 3 nodes"), "{text}");
-        assert!(status.next_action.expect("something to do").contains("replica:3 or less"));
+        assert!(text.contains("4 copies") && text.contains("there are 3 storage nodes"), "{text}");
+        assert!(status.next_action.expect("something to do").contains("replica:3 or lower"));
     }
     cluster.spec.redundancy = Some("replica:3".into());
     assert_eq!(of(&cluster, &serving()).phase, ClusterPhase::Ready);
@@ -221,7 +221,7 @@ fn disks_that_fill_up_are_told_before_writes_fail() {
     };
     assert_eq!(with(2 << 30).0, ClusterPhase::Ready);
     let (phase, message, next) = with(1 << 30);
-    assert!(phase == ClusterPhase::Ready && message.contains("10 %") && next.is_some(), "{message}");
+    assert!(phase == ClusterPhase::Ready && message.contains("10%") && next.is_some(), "{message}");
     assert_eq!(with(1 << 28).0, ClusterPhase::Degraded);
 }
 
@@ -252,7 +252,7 @@ fn replicas_are_told_with_who_leads_and_who_is_away() {
     assert_eq!((status.phase, status.metadata.as_deref()), (ClusterPhase::Ready, Some("3/3")));
     assert_eq!(
         status.message.as_deref(),
-        Some("serving; the metadata are on a, b and c: any one of them may be away")
+        Some("serving; metadata is on a, b and c and tolerates one node failure")
     );
     let text: Vec<_> =
         status.metadata_replicas.iter().map(|one| format!("{} {}", one.pod, one.state)).collect();
@@ -268,7 +268,12 @@ fn replicas_are_told_with_who_leads_and_who_is_away() {
     let status = of(&cluster(), &one);
     assert_eq!((status.phase, status.metadata.as_deref()), (ClusterPhase::Degraded, Some("2/3")));
     assert_eq!(status.conditions[0].status, "True");
-    assert!(status.message.expect("a message").contains("on b is away: if another one goes, files wait"));
+    assert!(
+        status
+            .message
+            .expect("a message")
+            .contains("on b is unavailable; another failure will block file operations")
+    );
     assert!(status.next_action.expect("something to do").contains("kubectl delete node b"));
 
     let mut two = Observed { report: None, ..three() };
@@ -278,7 +283,7 @@ fn replicas_are_told_with_who_leads_and_who_is_away() {
     let (phase, message, next) = says(&two);
     assert_eq!(phase, ClusterPhase::Degraded);
     assert!(message.contains("2 of 3 replicas") && message.contains("(b and c)"), "{message}");
-    assert!(next.expect("a way out").contains("docs/KUBERNETES.md"));
+    assert!(next.expect("a way out").contains("docs/troubleshooting.md#lost-metadata-quorum"));
 }
 
 #[test]
@@ -287,11 +292,11 @@ fn replicas_that_come_or_cannot_be_had_are_told() {
     observed.group.wanted = 3;
     let (phase, message, _) = says(&observed);
     assert_eq!(phase, ClusterPhase::Updating);
-    assert!(message.contains("1 have a vote, and 3 will"), "{message}");
+    assert!(message.contains("from 1 to 3 voting replicas"), "{message}");
     let mut cluster = cluster();
     cluster.spec.metadata = Some(Metadata { replicas: Some(3), ..Metadata::default() });
     let status = of(&cluster, &serving());
     assert_eq!((status.phase, status.conditions[0].status.as_str()), (ClusterPhase::Degraded, "True"));
-    assert!(status.message.expect("a message").contains("asks for 3"));
+    assert!(status.message.expect("a message").contains("spec.metadata.replicas is 3"));
     assert!(status.next_action.expect("something to do").contains("replicas to 1"));
 }

@@ -1,4 +1,4 @@
-//! Validation of a Cluster before anything is changed: what already runs is left as it is.
+//! Validates a Cluster before any change, so that an invalid spec does not disturb running pods.
 
 use std::collections::BTreeMap;
 
@@ -14,17 +14,17 @@ use crate::cluster::build::{ARCHITECTURE, Component, pod_options};
 use crate::cluster::status::Blocked;
 use crate::settings::Settings;
 
-/// Refuses a second Cluster: nodes have one host path and one CSI driver, so only the oldest Cluster is reconciled.
+/// Rejects a second Cluster. Each node has one host path and one CSI driver, so only the oldest Cluster is reconciled.
 pub async fn ensure_single_cluster(cluster: &Cluster, operator: &Operator) -> Result<(), ReconcileError> {
     let api: Api<Cluster> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
     let all = api.list(&ListParams::default()).await;
-    let all = all.map_err(|why| ApiError::new::<Cluster>("list", "of this namespace", why))?;
+    let all = all.map_err(|why| ApiError::new::<Cluster>("list", "objects in this namespace", why))?;
     let age = |one: &Cluster| (one.creation_timestamp().map(|time| time.0), one.name_any());
     match all.items.iter().min_by_key(|one| age(one)) {
         Some(first) if first.name_any() != cluster.name_any() => Err(ReconcileError::Blocked(Blocked {
             reason: "AnotherCluster",
             message: format!(
-                "the nodes are served by the Cluster {} already, and can be served by one only",
+                "Cluster {} already manages these nodes, and only one Cluster is supported",
                 first.name_any()
             ),
             next: format!(
@@ -41,7 +41,7 @@ pub async fn ensure_single_cluster(cluster: &Cluster, operator: &Operator) -> Re
 pub async fn nodes(operator: &Operator) -> Result<Vec<Node>, ApiError> {
     let api: Api<Node> = Api::all(operator.client.clone());
     let all = api.list(&ListParams::default()).await;
-    Ok(all.map_err(|why| ApiError::new::<Node>("list", "of all", why))?.items)
+    Ok(all.map_err(|why| ApiError::new::<Node>("list", "objects", why))?.items)
 }
 
 /// Whether a node matches the selector, and has an architecture that the image supports.
@@ -52,12 +52,9 @@ pub fn fits(node: &Node, selector: &BTreeMap<String, String>, settings: &Setting
         && (settings.architectures.is_empty() || labels.get(ARCHITECTURE).is_some_and(is_known))
 }
 
-/// Refuses a node selector that matches no node: the DaemonSet would end its pods on all of them.
+/// Rejects a node selector that matches no node, because the DaemonSet would delete all of its pods.
 pub fn selectors(cluster: &Cluster, nodes: &[Node], settings: &Settings) -> Option<Blocked> {
-    let parts = [
-        (Component::Agent, "storage", "keep data"),
-        (Component::Client, "client", "have volumes in their pods"),
-    ];
+    let parts = [(Component::Agent, "storage", "store data"), (Component::Client, "client", "mount volumes")];
     parts.into_iter().find_map(|(part, field, purpose)| {
         let selector = pod_options(&cluster.spec, part).selector?;
         if selector.is_empty() || nodes.iter().any(|node| fits(node, selector, settings)) {
@@ -66,28 +63,29 @@ pub fn selectors(cluster: &Cluster, nodes: &[Node], settings: &Settings) -> Opti
         let labels: Vec<String> = selector.iter().map(|(key, value)| format!("{key}={value}")).collect();
         Some(Blocked {
             reason: "NoNode",
-            message: format!("no node has the labels of spec.{field}.nodeSelector ({})", labels.join(", ")),
+            message: format!("no node matches spec.{field}.nodeSelector ({})", labels.join(", ")),
             next: format!(
-                "kubectl label node NODE {}, for each node that is to {purpose}; or change the selector",
+                "run `kubectl label node NODE {}` for each node that should {purpose}, or change the selector",
                 labels.join(" ")
             ),
         })
     })
 }
 
-/// The API server rejected an object that was built from the spec. Its message about a quantity names no field, so that is added.
+/// Explains why the API server rejected an object built from the spec. Its message for an invalid quantity omits the
+/// field, so this adds it.
 pub fn refused(error: &ApiError, cluster: &Cluster) -> Blocked {
     let error = error.to_string();
     let quantity = if error.contains("quantit") { invalid_quantity(&cluster.spec) } else { None };
     let message = match quantity {
-        Some((field, value)) => format!("{field} is {value:?}, which is not a quantity: {error}"),
+        Some((field, value)) => format!("{field} is {value:?}, which is not a valid quantity: {error}"),
         None => error,
     };
     Blocked {
         reason: "Refused",
         message,
         next: format!(
-            "kubectl -n {} edit clusters.holdfast.io {}, and change what the message names",
+            "correct the field named in the message: kubectl -n {} edit clusters.holdfast.io {}",
             cluster.namespace().unwrap_or_default(),
             cluster.name_any()
         ),
@@ -148,7 +146,7 @@ mod tests {
         let error = ApiError::new::<DaemonSet>("apply", "hf-client", kube::Error::Api(status.boxed()));
         assert!(error.is_refusal());
         let mut cluster = Cluster::default();
-        assert_eq!(refused(&error, &cluster).message, format!("apply DaemonSet hf-client: {why}"));
+        assert_eq!(refused(&error, &cluster).message, format!("cannot apply DaemonSet hf-client: {why}"));
         let limits = [("cpu", "100m"), ("memory", "much")];
         let limits = limits.map(|(name, value)| (name.to_owned(), Quantity::from(value))).into();
         let resources = Resources { limits, ..Resources::default() };
@@ -156,7 +154,7 @@ mod tests {
         assert_eq!(
             refused(&error, &cluster).message,
             format!(
-                "spec.client.resources.limits.memory is \"much\", which is not a quantity: \
+                "spec.client.resources.limits.memory is \"much\", which is not a valid quantity: cannot \
                  apply DaemonSet hf-client: {why}"
             )
         );

@@ -36,9 +36,9 @@ pub fn of_node(name: &str) -> ObjectReference {
     }
 }
 
-/// Creates an event of the type Warning. An error is only logged, since the event reports what is done already.
+/// Creates a Warning event. A failure is only logged, because the event is informational.
 pub async fn warn(client: &Client, object: ObjectReference, reason: &str, message: String) {
-    // Events of cluster-scoped objects belong into this namespace.
+    // Events for cluster-scoped objects go in the default namespace.
     let namespace = object.namespace.clone().unwrap_or_else(|| "default".to_owned());
     let now = Timestamp::now();
     let name = format!("{}.{:x}", object.name.as_deref().unwrap_or_default(), now.as_nanosecond());
@@ -56,6 +56,6 @@ pub async fn warn(client: &Client, object: ObjectReference, reason: &str, messag
     };
     let api: Api<Event> = Api::namespaced(client.clone(), &namespace);
     if let Err(error) = with_timeout(api.create(&PostParams::default(), &event)).await {
-        tracing::debug!(%error, reason, "an event cannot be created");
+        tracing::debug!(%error, reason, "cannot create an event");
     }
 }

@@ -1,9 +1,9 @@
-//! Failover of pods: when a node is lost, its pods with volumes of Holdfast are deleted, so that their controllers start new ones on other
-//! nodes. Kubernetes does that after minutes, and never for a StatefulSet.
+//! Pod failover. When a node fails, the operator deletes its pods that use Holdfast volumes, so that their controllers
+//! recreate them elsewhere. Kubernetes alone takes minutes to do this, and never does it for a StatefulSet.
 //!
-//! Two signs have to agree that a node is lost: its kubelet does not renew its Lease ([`leases`]), and the metadata service has not heard
-//! its client, whose sessions it closes then. [`pods`] decides which pods are deleted, and [`rounds`] does it. [`taint`] keeps new ones
-//! off the node.
+//! A node counts as lost only when two signals agree: its kubelet has stopped renewing its Lease ([`leases`]), and the
+//! metadata service cannot hear its client and has closed its sessions. [`pods`] selects the pods, [`rounds`] deletes
+//! them, and [`taint`] keeps new pods off the node.
 
 mod events;
 mod leases;
@@ -43,7 +43,8 @@ impl NodeLeases {
     }
 }
 
-/// Observes the Leases of all nodes; does not return. Every operator does so, so that a new leader knows at once which nodes are lost.
+/// Polls the node Leases. Never returns. Standby operators do this too, so a new leader knows immediately which nodes
+/// are lost.
 pub async fn observe(operator: &Operator) {
     if !operator.settings.failover {
         return pending().await;
@@ -62,7 +63,7 @@ pub async fn observe(operator: &Operator) {
                     let why = reason(&error);
                     tracing::warn!(
                         why,
-                        "the Leases of nodes cannot be listed: no node counts as lost until they were observed anew"
+                        "cannot list node Leases; pod failover is paused until they can be observed again"
                     );
                 }
             }
@@ -71,7 +72,7 @@ pub async fn observe(operator: &Operator) {
     }
 }
 
-/// Moves pods away from lost nodes; does not return. Only the leader does so.
+/// Moves pods off lost nodes. Only the leader runs this. Never returns.
 pub async fn run(operator: &Operator) {
     match operator.settings.failover {
         true => rounds::run(operator).await,

@@ -1,4 +1,4 @@
-//! Which pods of a lost node are deleted, and which volumes are fenced before.
+//! Selects the pods to delete from a lost node, and the volumes to fence first.
 
 use std::collections::BTreeMap;
 
@@ -27,19 +27,19 @@ pub type Claims<'a> = BTreeMap<(&'a str, &'a str), &'a PersistentVolume>;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SkipReason {
     /// Its volumes are of other drivers, or it has none.
-    #[error("it uses no volume of Holdfast")]
+    #[error("it does not use a Holdfast volume")]
     UsesNone,
     /// Its phase is Succeeded or Failed.
-    #[error("it has ended")]
+    #[error("it has terminated")]
     HasEnded,
     /// No pod would replace it, or one on the same node.
-    #[error("it has no controller that would replace it on another node")]
+    #[error("it has no controller that would recreate it on another node")]
     NoController,
     /// It has opted out.
-    #[error("it has the annotation {}", ANNOTATION)]
+    #[error("it opts out with the annotation {}", ANNOTATION)]
     OptedOut,
     /// A volume that cannot be fenced, so that two pods might write to it.
-    #[error("its volume {0} is writable and not of Holdfast, which cannot fence it")]
+    #[error("its volume {0} is writable and cannot be fenced, because Holdfast does not manage it")]
     Foreign(String),
 }
 

@@ -1,4 +1,4 @@
-//! The control loop of failover: fences the volumes of lost nodes, taints the nodes, and deletes their pods.
+//! The failover loop: fences the volumes of lost nodes, taints the nodes and deletes their pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use crate::Operator;
 use crate::api::{ApiError, with_timeout};
 use crate::metadata_client::{MetadataClient, MetadataError};
 
-/// A lost node is looked at again after this: a pod that tolerates every taint may be scheduled there again.
+/// How often to recheck a lost node. A pod that tolerates every taint can be scheduled there again.
 const AGAIN: Duration = Duration::from_secs(5);
 
 /// Why a step failed. Each is idempotent.
@@ -31,9 +31,9 @@ enum RoundError {
 struct Rounds {
     /// Nodes with our taint, once they were listed.
     tainted: Option<BTreeSet<String>>,
-    /// When each lost node is looked at again.
+    /// When to recheck each lost node.
     next: BTreeMap<String, Instant>,
-    /// Names of nodes and UIDs of pods that stay, and that were reported.
+    /// The node names and pod UIDs for which a skipped failover has been reported.
     reported: BTreeSet<String>,
     had_too_many: bool,
 }
@@ -47,11 +47,12 @@ pub async fn run(operator: &Operator) {
     }
 }
 
-/// Whether a step succeeded. An error is logged and counted, and holds up no other node or pod: the next round repeats the step.
+/// Whether a step succeeded. An error is logged and counted but does not block other nodes or pods; the next round
+/// retries.
 fn is_done(step: Result<(), RoundError>, operator: &Operator) -> bool {
     if let Err(error) = &step {
         operator.metrics.failed();
-        tracing::warn!(%error, "failover of pods failed and is retried");
+        tracing::warn!(%error, "pod failover failed; will retry");
     }
     step.is_ok()
 }
@@ -64,7 +65,8 @@ impl Rounds {
             tracing::warn!(
                 silent,
                 all,
-                "too many nodes do not renew their Leases: this is no loss of nodes, and pods stay"
+                "skipping pod failover: too many nodes stopped renewing their Leases at once; check the \
+                 network and the API server"
             );
         }
         self.had_too_many = nodes.too_many.is_some();
@@ -98,17 +100,17 @@ impl Rounds {
         let api: Api<Pod> = Api::all(operator.client.clone());
         let of_node = ListParams::default().fields(&format!("spec.nodeName={node}"));
         let all = with_timeout(api.list(&of_node)).await;
-        let all = all.map_err(|cause| ApiError::new::<Pod>("list", "of a node", cause))?.items;
+        let all = all.map_err(|cause| ApiError::new::<Pod>("list", "objects on the lost node", cause))?.items;
         if !all.iter().any(pods::has_claims) {
             return Ok(());
         }
         let service = operator.issuer.metadata_client();
-        let service =
-            service.ok_or_else(|| MetadataError::Unavailable("the cluster is not created yet".to_owned()))?;
+        let service = service
+            .ok_or_else(|| MetadataError::Unavailable("the cluster has not been created yet".to_owned()))?;
         let api: Api<PersistentVolume> = Api::all(operator.client.clone());
         let volumes = with_timeout(api.list(&ListParams::default())).await;
         let volumes =
-            volumes.map_err(|cause| ApiError::new::<PersistentVolume>("list", "of all", cause))?.items;
+            volumes.map_err(|cause| ApiError::new::<PersistentVolume>("list", "objects", cause))?.items;
         let claims = pods::by_claims(&volumes);
         let (mut moved, mut numbers) = (Vec::new(), BTreeSet::new());
         for pod in &all {
@@ -135,8 +137,8 @@ impl Rounds {
         Ok(())
     }
 
-    /// Has the metadata service close the node's sessions of these volumes. False if it hears the node, whose pods work then: only its
-    /// connection to the API server is lost.
+    /// Asks the metadata service to close the node's sessions for these volumes. Returns false if the service still
+    /// hears from the node: its pods are working, and only its connection to the API server is down.
     async fn fence(
         &mut self,
         volumes: BTreeSet<u32>,
@@ -147,7 +149,7 @@ impl Rounds {
             match service.send(&Request::Fence { volume, node: node.to_owned() }).await {
                 Err(MetadataError::Refused(refusal)) if refusal.kind == Kind::InUse => {
                     if self.reported.insert(node.to_owned()) {
-                        tracing::warn!(node, %refusal, "a node does not renew its Lease, but its mounts work: its pods stay");
+                        tracing::warn!(node, %refusal, "skipping pod failover: the node stopped renewing its Lease, but its mounts are still active");
                     }
                     return Ok(false);
                 }
@@ -157,17 +159,17 @@ impl Rounds {
         Ok(true)
     }
 
-    /// Reports once why a pod with our volumes stays, unless its annotation asks for that.
+    /// Reports once why a pod with a Holdfast volume is not moved, unless the pod opted out.
     async fn report(&mut self, pod: &Pod, node: &str, why: &SkipReason, operator: &Operator) {
         let is_unwanted = matches!(why, SkipReason::NoController | SkipReason::Foreign(_));
         if is_unwanted && self.reported.insert(pod.uid().unwrap_or_default()) {
-            let message = format!("node {node} is silent, and this pod is not moved to another one: {why}");
+            let message = format!("node {node} is unresponsive, but this pod cannot fail over: {why}");
             events::warn(&operator.client, events::of_pod(pod), "NoFailover", message).await;
         }
     }
 }
 
-/// Deletes a pod without its kubelet, if it is unchanged.
+/// Force-deletes a pod, provided that it has not changed.
 async fn delete(pod: &Pod, node: &str, operator: &Operator) -> Result<(), ApiError> {
     let (name, namespace) = (pod.name_any(), pod.namespace().unwrap_or_default());
     let api: Api<Pod> = Api::namespaced(operator.client.clone(), &namespace);
@@ -184,9 +186,10 @@ async fn delete(pod: &Pod, node: &str, operator: &Operator) -> Result<(), ApiErr
     }
     operator.metrics.failed_over();
     let message = format!(
-        "deleted pod {namespace}/{name}, so that a new one starts on another node: node {node} is lost, and its access to the pod's volumes is fenced"
+        "deleted pod {namespace}/{name} so that it can restart on another node: node {node} is \
+         lost and has been fenced from the pod's volumes"
     );
-    tracing::warn!(pod = name, namespace, node, "a pod of a lost node is deleted");
+    tracing::warn!(pod = name, namespace, node, "deleted a pod from a lost node");
     if let Some(owner) = pods::controller(pod) {
         events::warn(&operator.client, events::of_owner(owner, pod), "Failover", message.clone()).await;
     }

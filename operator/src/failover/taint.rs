@@ -1,4 +1,4 @@
-//! The taint of lost nodes. Kubernetes counts a node as ready until it has been silent for 50 s, and would schedule new pods there.
+//! The taint for lost nodes. Kubernetes considers a silent node Ready for 50 s and would keep scheduling pods there.
 
 use std::collections::BTreeSet;
 
@@ -27,15 +27,15 @@ pub async fn set(client: &Client, name: &str, is_lost: bool) -> Result<(), ApiEr
     let patch = json!({"metadata": {"resourceVersion": node.resource_version()}, "spec": {"taints": taints}});
     let api: Api<Node> = Api::all(client.clone());
     let patched = with_timeout(api.patch(name, &PatchParams::default(), &Patch::Merge(patch))).await;
-    patched.map_err(|cause| ApiError::new::<Node>("taint", name, cause))?;
-    tracing::info!(node = name, is_lost, "the taint of a node is changed");
+    patched.map_err(|cause| ApiError::new::<Node>("update the taints of", name, cause))?;
+    tracing::info!(node = name, is_lost, "updated the node's failover taint");
     Ok(())
 }
 
 async fn list(client: &Client, which: &ListParams) -> Result<Vec<Node>, ApiError> {
     let api: Api<Node> = Api::all(client.clone());
     let nodes = with_timeout(api.list(which)).await;
-    Ok(nodes.map_err(|cause| ApiError::new::<Node>("list", "of all", cause))?.items)
+    Ok(nodes.map_err(|cause| ApiError::new::<Node>("list", "objects", cause))?.items)
 }
 
 fn all(node: &Node) -> impl Iterator<Item = &Taint> {

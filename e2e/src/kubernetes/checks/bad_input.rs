@@ -67,13 +67,13 @@ const CASES: &[Case] = &[
     Case(
         "a second Cluster",
         Apply("{kind: Cluster, metadata: {name: wrong}, spec: {}}"),
-        "served by the Cluster holdfast already",
+        "Cluster holdfast already manages these nodes",
     ),
-    Case("more copies than nodes", Patch("{redundancy: 'replica:8'}"), "8 copies, each on another node"),
+    Case("more copies than nodes", Patch("{redundancy: 'replica:8'}"), "8 copies on separate nodes"),
     Case(
         "storage nodes that there are not",
         Patch("{storage: {nodeSelector: {disks: many}}}"),
-        "no node has the labels of spec.storage.nodeSelector (disks=many)",
+        "no node matches spec.storage.nodeSelector (disks=many)",
     ),
     Case(
         "a quantity that is none",

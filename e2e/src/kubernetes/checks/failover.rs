@@ -22,7 +22,7 @@ const DECIDED_MAX: Duration = Duration::from_secs(60);
 const BACK_MAX: Duration = Duration::from_secs(120);
 
 /// What the operator logs when it leaves the pods of a node alone.
-const LEFT_ALONE: &str = "but its mounts work: its pods stay";
+const LEFT_ALONE: &str = "but its mounts are still active";
 
 /// The taint of lost nodes.
 const TAINT: &str = "holdfast.io/lost";
