@@ -4,7 +4,8 @@ use k8s_api::Cluster;
 use kube::ResourceExt;
 use types::ByteSize;
 
-use crate::cluster::observe::{DiskOf, Problem, Report};
+use crate::cluster::observe::Problem;
+use crate::cluster::report::{Disk, Report};
 
 /// Free space thresholds in percent. Below the first the status warns; below the second the cluster is Degraded.
 const FREE_PERCENT_LOW: u128 = 20;
@@ -12,7 +13,7 @@ const FREE_PERCENT_LEAST: u128 = 5;
 
 /// A warning if the disks are nearly full, and whether writes are about to fail.
 pub fn capacity_warning(report: &Report) -> Option<(String, bool)> {
-    let sum = |of: fn(&DiskOf) -> u64| report.disks.iter().map(of).sum::<u64>();
+    let sum = |of: fn(&Disk) -> u64| report.disks.iter().map(of).sum::<u64>();
     let (all, free) = (sum(|disk| disk.data_bytes), sum(|disk| disk.free_bytes));
     let free_percent = u128::from(free) * 100 / u128::from(all.max(1));
     (all > 0 && free_percent < FREE_PERCENT_LOW).then(|| {
@@ -27,6 +28,7 @@ pub fn capacity_warning(report: &Report) -> Option<(String, bool)> {
 
 /// What to do about a disk that an agent refuses to use.
 pub fn about_disks(report: &Report, cluster: &Cluster) -> Option<String> {
+    // The metadata service writes this phrase, also in older releases.
     report.why.as_ref().filter(|why| why.contains(" is not taken: ")).map(|_| {
         format!(
             "remove the device from spec.storage.devices; or, if its contents can be destroyed, run \

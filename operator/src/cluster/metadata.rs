@@ -14,8 +14,8 @@ use crate::Operator;
 use crate::api::ApiError;
 use crate::cluster::build::{self, Plan};
 use crate::cluster::metadata_volumes::ReplicaVolumes;
-use crate::cluster::observe::Report;
 use crate::cluster::replicas::{Group, Member, MemberState, PodState, Replica, Step};
+use crate::cluster::report::Report;
 use crate::cluster::{ReconcileError, apply_owned, nodes};
 use crate::metadata_client::MetadataClient;
 
@@ -186,11 +186,11 @@ impl Topology<'_> {
 /// The members of the group, as its leader reports them.
 fn members(report: Option<&Report>, addresses: &[String]) -> Vec<Member> {
     let all = report.and_then(|report| report.metadata.as_ref()).map(|metadata| &metadata.replicas);
-    let member = |one: &super::observe::ReplicaOf| Member {
+    let member = |one: &status::ReplicaReport| Member {
         id: one.id.clone(),
         // The only replica of an earlier release has no address yet.
         number: addresses.iter().position(|at| *at == one.address).or(one.address.is_empty().then_some(0)),
-        state: MemberState::parse(&one.state),
+        state: one.state.into(),
         behind: one.behind,
     };
     all.into_iter().flatten().map(member).collect()
@@ -224,8 +224,8 @@ mod tests {
     use serde_json::json;
 
     use super::{members, pod_state};
-    use crate::cluster::observe::Report;
     use crate::cluster::replicas::{MemberState, PodState};
+    use crate::cluster::report::Report;
 
     #[test]
     fn members_are_known_by_their_addresses() {

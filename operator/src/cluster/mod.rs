@@ -13,6 +13,7 @@ mod nodes;
 mod observe;
 mod quorum;
 mod replicas;
+mod report;
 mod status;
 mod validate;
 
@@ -41,7 +42,7 @@ use crate::cluster::build::{Component, Plan};
 use crate::cluster::metadata::Topology;
 use crate::cluster::metadata_volumes::ReplicaVolumes;
 use crate::cluster::observe::Rollout;
-pub use crate::cluster::observe::{DiskOf, Report};
+pub use crate::cluster::report::Report;
 use crate::cluster::status::{Blocked, Observed};
 
 /// The requeue delay for a cluster that is not Ready.

@@ -1,4 +1,4 @@
-//! The observed state of a cluster: the report of its metadata service, the progress of rollouts, and why pods do not run.
+//! Observes a cluster's workloads: the progress of rollouts, and why pods are not running.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
-use serde::Deserialize;
 use serde_json::json;
 
 use crate::Operator;
@@ -21,75 +20,6 @@ const BACKOFF_RESET: &str = "holdfast.io/asked-again";
 
 /// How often the annotation changes.
 const BACKOFF_RESET_SECONDS: i64 = 20;
-
-/// The fields of `holdfast status --json` that the operator needs.
-#[derive(Clone, PartialEq, Default, Debug, Deserialize)]
-pub struct Report {
-    /// The release of the metadata service.
-    pub version: String,
-    /// `ready`, or not.
-    pub state: String,
-    /// Why it is not.
-    #[serde(default)]
-    pub why: Option<String>,
-    /// The copies of the files' data.
-    #[serde(default)]
-    pub data: Data,
-    /// All disks.
-    #[serde(default)]
-    pub disks: Vec<DiskOf>,
-    /// The metadata.
-    #[serde(default)]
-    pub metadata: Option<MetadataOf>,
-}
-
-/// The metadata service itself.
-#[derive(Clone, PartialEq, Default, Debug, Deserialize)]
-pub struct MetadataOf {
-    /// The members of its group.
-    #[serde(default)]
-    pub replicas: Vec<ReplicaOf>,
-}
-
-/// A member of that group.
-#[derive(Clone, PartialEq, Default, Debug, Deserialize)]
-pub struct ReplicaOf {
-    /// Its number in the group.
-    pub id: String,
-    /// Its host and port.
-    pub address: String,
-    /// `leads`, `follows`, `learns` or `away`.
-    pub state: String,
-    /// Log entries that it lacks, if the leader knows that.
-    #[serde(default)]
-    pub behind: Option<u64>,
-}
-
-/// The redundancy of the files' data.
-#[derive(Clone, PartialEq, Default, Debug, Deserialize)]
-#[serde(default)]
-pub struct Data {
-    /// Some files have fewer copies than they should.
-    pub at_risk: bool,
-    /// Slots of groups that are being filled.
-    pub slots_filling: u64,
-    /// Slots whose disk is away.
-    pub slots_absent: u64,
-}
-
-/// A disk of a node.
-#[derive(Clone, PartialEq, Default, Debug, Deserialize)]
-#[serde(default)]
-pub struct DiskOf {
-    /// The node that has it.
-    pub node: Option<String>,
-    /// `ok`, or what it lacks.
-    pub state: String,
-    /// Bytes that data may take.
-    pub data_bytes: u64,
-    /// Of these, free ones.
-    pub free_bytes: u64,
-}
 
 /// The progress of a rollout, from the status of a StatefulSet or DaemonSet.
 #[derive(Clone, PartialEq, Default, Debug)]

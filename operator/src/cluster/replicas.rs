@@ -2,6 +2,8 @@
 //!
 //! Changes happen one at a time, and only while the other replicas are caught up, so the group always keeps its quorum.
 
+use status::ReplicaState;
+
 use crate::cluster::nodes::NodeState;
 
 /// The default number of replicas, given enough nodes.
@@ -27,18 +29,20 @@ pub enum MemberState {
     Away,
 }
 
-impl MemberState {
-    /// Parses the name that the status report uses.
-    pub fn parse(word: &str) -> MemberState {
-        match word {
-            "leads" => MemberState::Leads,
-            "follows" => MemberState::Follows,
-            "learns" => MemberState::Learns,
-            _ => MemberState::Away,
+impl From<ReplicaState> for MemberState {
+    fn from(state: ReplicaState) -> MemberState {
+        match state {
+            ReplicaState::Leads => MemberState::Leads,
+            ReplicaState::Follows => MemberState::Follows,
+            ReplicaState::Learns => MemberState::Learns,
+            // A state that only a newer release knows must not count toward the quorum.
+            ReplicaState::Away | ReplicaState::Unknown => MemberState::Away,
         }
     }
+}
 
-    /// The inverse of [`MemberState::parse`].
+impl MemberState {
+    /// The value in the Cluster's `status.metadataReplicas`.
     pub fn as_str(self) -> &'static str {
         match self {
             MemberState::Leads => "leads",

@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 
 use k8s_api::{Cluster, ClusterPhase, ClusterStatus};
+use status::{DiskState, UpState};
 use types::ByteSize;
 use uuid::Uuid;
 
 use crate::api::set_ready;
 use crate::cluster::advice::{about_disks, capacity_warning, next_action};
-use crate::cluster::observe::{Problem, Report, Rollout};
+use crate::cluster::observe::{Problem, Rollout};
 use crate::cluster::quorum;
 use crate::cluster::replicas::Group;
+use crate::cluster::report::{Disk, Report};
 
 /// The largest default redundancy.
 const COPIES_DEFAULT_MAX: usize = 3;
@@ -69,7 +71,7 @@ pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
     let before = cluster.status.clone().unwrap_or_default();
     let assessment = assess(cluster, observed);
     let disks = observed.report.as_ref().map(|report| &report.disks);
-    let sum = |of: fn(&super::DiskOf) -> u64| {
+    let sum = |of: fn(&Disk) -> u64| {
         disks.filter(|disks| !disks.is_empty()).map(|disks| ByteSize(disks.iter().map(of).sum()).to_string())
     };
     let (here, all) = nodes(observed);
@@ -106,7 +108,7 @@ fn nodes(observed: &Observed) -> (usize, usize) {
     let mut here = BTreeMap::new();
     for disk in observed.report.iter().flat_map(|report| &report.disks) {
         let node: &mut bool = here.entry(&disk.node).or_default();
-        *node |= matches!(disk.state.as_str(), "ok" | "filling");
+        *node |= matches!(disk.state, Some(DiskState::Ok | DiskState::Filling));
     }
     (here.into_values().filter(|is_here| *is_here).count(), wanted)
 }
@@ -196,7 +198,7 @@ fn assess_serving(
     report: &Report,
     (here, all): (usize, usize),
 ) -> Assessment {
-    if report.state != "ready" {
+    if report.state != UpState::Ready {
         let why = report.why.clone().unwrap_or_else(|| format!("the cluster is {}", report.state));
         return assessment(ClusterPhase::Degraded, "NotReady", why, None);
     }

@@ -1,11 +1,13 @@
 use k8s_api::{Cluster, ClusterPhase, ClusterStatus, Metadata};
 use kube::api::ObjectMeta;
+use status::{DiskState, UpState};
 use uuid::Uuid;
 
 use super::{Blocked, Observed, of};
 use crate::cluster::nodes::NodeState;
-use crate::cluster::observe::{Data, DiskOf, Problem, Report, Rollout};
+use crate::cluster::observe::{Problem, Rollout};
 use crate::cluster::replicas::{Group, Member, MemberState, Replica};
+use crate::cluster::report::{Data, Disk, Report};
 
 fn cluster() -> Cluster {
     let metadata =
@@ -50,17 +52,19 @@ fn group(nodes: &[&str]) -> Group {
 
 /// Three nodes that serve.
 fn serving() -> Observed {
-    let disk = |node: &str| DiskOf {
+    let disk = |node: &str| Disk {
         node: Some(node.into()),
-        state: "ok".into(),
+        state: Some(DiskState::Ok),
         data_bytes: 10 << 30,
         free_bytes: 9 << 30,
     };
     let report = Report {
         version: "1.2.3".into(),
-        state: "ready".into(),
+        state: UpState::Ready,
         disks: ["a", "b", "c"].map(disk).into(),
-        ..Report::default()
+        why: None,
+        data: Data::default(),
+        metadata: None,
     };
     Observed {
         id: Some(Uuid::from_u128(7)),
@@ -149,7 +153,7 @@ fn less_than_everything_is_told_and_still_serves() {
         change(observed.report.as_mut().expect("a report"));
         observed
     };
-    let away = with(|report| report.disks[2].state = "away".into());
+    let away = with(|report| report.disks[2].state = Some(DiskState::Away));
     assert_eq!(says(&away).1, "2 of 3 storage nodes are available");
     let copying = with(|report| report.data = Data { at_risk: true, ..Data::default() });
     assert!(says(&copying).1.contains("being rebuilt"));

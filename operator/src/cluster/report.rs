@@ -1,0 +1,104 @@
+//! The part of the metadata service's status report that the operator reads.
+//!
+//! The states and the replica entries are the types of the crate `status`. The structs around them are a subset of
+//! [`status::Report`], which has many required fields that the operator does not use. A report that fails to parse
+//! stalls a rollout, so the operator must not depend on those fields being present in other releases.
+
+use serde::Deserialize;
+use status::{DiskState, ReplicaReport, UpState};
+
+/// A subset of [`status::Report`].
+#[derive(Clone, PartialEq, Debug, Deserialize)]
+pub struct Report {
+    /// The release of the metadata service.
+    pub version: String,
+    /// Whether the cluster is usable.
+    pub state: UpState,
+    /// Why the cluster is not ready, or a warning if it is.
+    #[serde(default)]
+    pub why: Option<String>,
+    /// The replication state of file data.
+    #[serde(default)]
+    pub data: Data,
+    /// All disks.
+    #[serde(default)]
+    pub disks: Vec<Disk>,
+    /// The metadata service.
+    #[serde(default)]
+    pub metadata: Option<Metadata>,
+}
+
+/// A subset of [`status::MetadataReport`].
+#[derive(Clone, PartialEq, Debug, Deserialize)]
+pub struct Metadata {
+    /// The members of the Raft group.
+    #[serde(default)]
+    pub replicas: Vec<ReplicaReport>,
+}
+
+/// A subset of [`status::DataReport`].
+#[derive(Clone, PartialEq, Default, Debug, Deserialize)]
+#[serde(default)]
+pub struct Data {
+    /// Some data is under-replicated.
+    pub at_risk: bool,
+    /// The number of placement group slots that are being rebuilt.
+    pub slots_filling: u64,
+}
+
+/// A subset of [`status::DiskReport`].
+#[derive(Clone, PartialEq, Default, Debug, Deserialize)]
+#[serde(default)]
+pub struct Disk {
+    /// The disk's node.
+    pub node: Option<String>,
+    /// The disk's health.
+    pub state: Option<DiskState>,
+    /// The capacity for data.
+    pub data_bytes: u64,
+    /// The unused part of that capacity.
+    pub free_bytes: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use status::{DataReport, DiskReport, DiskState, ReplicaState, UpState};
+    use uuid::Uuid;
+
+    use super::{Data, Disk, Report};
+
+    #[test]
+    fn the_subsets_use_the_field_names_of_the_full_report() {
+        let data = DataReport { at_risk: true, slots_filling: 3, ..DataReport::default() };
+        let read: Data = serde_json::from_value(json!(data)).expect("data");
+        assert_eq!(read, Data { at_risk: true, slots_filling: 3 });
+        let disk = DiskReport {
+            uuid: Uuid::nil(),
+            node: Some("a".into()),
+            path: "/dev/sdb".into(),
+            state: DiskState::Filling,
+            data_bytes: 9,
+            free_bytes: 4,
+            withheld_bytes: 0,
+            fragments: 0,
+            checkpoints: 0,
+        };
+        let read: Disk = serde_json::from_value(json!(disk)).expect("a disk");
+        assert_eq!(read, Disk { node: disk.node, state: Some(disk.state), data_bytes: 9, free_bytes: 4 });
+    }
+
+    #[test]
+    fn reports_of_older_and_newer_releases_parse() {
+        let older: Report = serde_json::from_value(json!({"version": "0", "state": "ready"})).expect("older");
+        assert_eq!((older.state, older.disks.len(), older.metadata), (UpState::Ready, 0, None));
+        let newer: Report = serde_json::from_value(json!({
+            "version": "9", "state": "new", "new": 1,
+            "disks": [{"state": "new", "new": 1}],
+            "metadata": {"replicas": [{"id": "a", "address": "", "state": "new", "new": 1}]},
+        }))
+        .expect("newer");
+        assert_eq!((newer.state, newer.disks[0].state), (UpState::Unknown, Some(DiskState::Unknown)));
+        assert_eq!(newer.metadata.expect("metadata").replicas[0].state, ReplicaState::Unknown);
+    }
+}
