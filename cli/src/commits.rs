@@ -10,7 +10,7 @@ use daemon::runtime::on_workers;
 use meta_client::Session;
 use namespace::{Command, Cred, Envelope, Reply, XattrMode};
 use serde::Serialize;
-use types::Ino;
+use types::{Ino, VolumeOptions};
 use volumes::make_volume;
 
 use crate::args::BenchCommitsArgs;
@@ -49,7 +49,7 @@ async fn measure(args: &BenchCommitsArgs) -> anyhow::Result<Vec<Duration>> {
     let member = Member::load(&cluster_options(&args.cluster)).await?;
     member.meet().await?;
     let service = member.service();
-    let volume = make_volume(service.as_ref(), "bench-commits", 1 << 30, None).await?;
+    let volume = make_volume(service.as_ref(), "bench-commits", 1 << 30, VolumeOptions::default()).await?;
     let (node, since) = (member.node(), SystemTime::now().duration_since(UNIX_EPOCH));
     let incarnation = since.context("cannot read the clock")?.as_millis() as u64;
     let register = Envelope { slot: None, command: Command::RegisterNode { node, incarnation } };

@@ -18,7 +18,7 @@ use namespace::SessionInfo;
 use placement::Driver;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
-use types::{SessionId, VolumeId};
+use types::{SessionId, VolumeId, VolumeOptions};
 use uuid::Uuid;
 use volumes::sessions::close_left;
 use volumes::{Volumes, find_volume, open_volume};
@@ -67,8 +67,8 @@ pub struct Common {
     pub reservations: Arc<DiskReservations>,
     /// The memory budget.
     pub memory: Arc<Memory>,
-    /// The number of copies for new volumes.
-    pub copies: u8,
+    /// The options of the volumes that `--mount` creates.
+    pub new_volumes: VolumeOptions,
     /// Metadata and disks are this process's own.
     pub is_alone: bool,
     /// The connection to a cluster's metadata service, which knows the names of nodes.
@@ -193,13 +193,13 @@ impl Mounts {
         name: &str,
         left: Option<JoinHandle<Result<crate::Left, StartError>>>,
     ) -> anyhow::Result<(VolumeId, Opened)> {
-        let Common { link, service, copies, is_alone, node, .. } = &self.common;
+        let Common { link, service, new_volumes, is_alone, node, .. } = &self.common;
         let left = match left {
             Some(left) => Some(left.await.context("cannot recover the previous engine's buffered writes")??),
             None => None,
         };
         let volume = match left {
-            None if !link.is_driven() => open_volume(service.as_ref(), name, *copies, *is_alone).await?,
+            None if !link.is_driven() => open_volume(service.as_ref(), name, new_volumes, *is_alone).await?,
             _ => find_volume(service.as_ref(), name).await?,
         };
         if left.is_none() {

@@ -17,7 +17,7 @@ use through::{AskKernel, DoneLater, EntryName, InodesLater, Parts, PruneKernel, 
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
-use types::Ino;
+use types::{Ino, VolumeOptions};
 use vfs::DiskRoom;
 
 use crate::heartbeat;
@@ -50,7 +50,7 @@ pub(crate) async fn open(
 ) -> Result<OpenShared, StartError> {
     let session = open_session(options, volume.id, SharedSession::open).await?;
     match arena_of(&session, keep).and_then(|arena| Ok((arena, device_of(options)?))) {
-        Ok((arena, device)) => Ok(opened(options, volume.copies, session, arena, device, false)),
+        Ok((arena, device)) => Ok(opened(options, &volume.options, session, arena, device, false)),
         Err(error) => {
             tell_left_open(session.session().close().await);
             Err(error)
@@ -79,13 +79,12 @@ pub(crate) async fn resume(options: &MountOptions, arena: Arena) -> Result<OpenS
         SessionError::Fenced => StartError::Closed(volume_name()),
         source => StartError::ResumeShared { volume: volume_name(), source },
     })?;
-    let Answer::Volume(VolumeInfo { copies, .. }) = options.service.read(Query::Volume { volume }).await?
-    else {
+    let Answer::Volume(stored) = options.service.read(Query::Volume { volume }).await? else {
         return Err(StartError::Protocol);
     };
     let device = device_of(options)?;
     tracing::info!(volume = options.volume, "resuming the mount after an engine failure");
-    Ok(opened(options, copies, resumed, arena, device, true))
+    Ok(opened(options, &stored.options, resumed, arena, device, true))
 }
 
 fn device_of(options: &MountOptions) -> Result<Arc<OwnedFd>, StartError> {
@@ -95,7 +94,7 @@ fn device_of(options: &MountOptions) -> Result<Arc<OwnedFd>, StartError> {
 
 fn opened(
     options: &MountOptions,
-    copies: Option<u8>,
+    volume_options: &VolumeOptions,
     session: SharedSession,
     arena: Arena,
     device: Arc<OwnedFd>,
@@ -105,7 +104,7 @@ fn opened(
     // What an earlier engine has sealed and no row names is garbage, under ids that are never used again.
     let first = arena.engines_before() * COUNTERS + 1;
     let placement = Arc::clone(&options.placement);
-    let extents = Arc::new(Extents::new(info.volume, info.session, first, placement, copies));
+    let extents = Arc::new(Extents::new(info.volume, info.session, first, placement, volume_options.copies));
     let parts = Parts {
         session: Arc::clone(&session),
         extents: Arc::clone(&extents),

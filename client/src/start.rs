@@ -15,7 +15,7 @@ use meta_client::{
 };
 use namespace::{Answer, Query, SessionInfo, VolumeInfo};
 use tokio::runtime::Handle as Runtime;
-use types::{Errno, VolumeId};
+use types::{Errno, VolumeId, VolumeOptions};
 use vfs::{DiskReservations, Memory, Parts, Vfs};
 
 use crate::heartbeat;
@@ -184,7 +184,7 @@ pub async fn open(
     match begin(&opened, &options, keep).await {
         Ok((arena, session)) => {
             let session = Arc::new(session);
-            let (parts, extents) = parts(&options, &arena, &session, volume.copies);
+            let (parts, extents) = parts(&options, &arena, &session, &volume.options);
             let volume = OpenVolume::Alone { vfs: Arc::new(Vfs::new(parts)), arena, session, extents };
             Ok(Opened { options, volume })
         }
@@ -268,11 +268,10 @@ pub async fn resume(options: MountOptions, left: Left) -> Result<Opened, StartEr
         source => StartError::Resume { volume: options.volume.clone(), source },
     })?;
     let session = Arc::new(session);
-    let Answer::Volume(VolumeInfo { copies, .. }) = options.service.read(Query::Volume { volume }).await?
-    else {
+    let Answer::Volume(stored) = options.service.read(Query::Volume { volume }).await? else {
         return Err(StartError::Protocol);
     };
-    let (parts, extents) = parts(&options, &arena, &session, copies);
+    let (parts, extents) = parts(&options, &arena, &session, &stored.options);
     let vfs = Arc::new(Vfs::resume(parts).await.map_err(StartError::Adopt)?);
     tracing::info!(volume = options.volume, records, commands, "resuming the mount after an engine failure");
     Ok(Opened { options, volume: OpenVolume::Alone { vfs, arena, session, extents } })
@@ -301,13 +300,13 @@ fn parts(
     options: &MountOptions,
     arena: &Arc<Arena>,
     session: &Arc<WriteBackClient>,
-    copies: Option<u8>,
+    volume_options: &VolumeOptions,
 ) -> (Parts, Arc<Extents>) {
     let info = session.info();
     // What an earlier engine has sealed and nothing names is garbage, under numbers that are never used again.
     let first = arena.engines_before() * COUNTERS + 1;
     let placement = Arc::clone(&options.placement);
-    let extents = Arc::new(Extents::new(info.volume, info.session, first, placement, copies));
+    let extents = Arc::new(Extents::new(info.volume, info.session, first, placement, volume_options.copies));
     let parts = Parts {
         session: Arc::clone(session),
         arena: Arc::clone(arena),

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use namespace::is_volume_name;
 use tonic::{Code, Request, Response, Status};
-use types::{ByteSize, COPIES_MAX};
+use types::{ByteSize, VolumeOptions};
 use uuid::Uuid;
 use volume_api::{Answer, Request as VolumeRequest, SHARED};
 
@@ -49,8 +49,8 @@ impl Controller for Volumes {
             return Err(Status::invalid_argument("name is required"));
         }
         let modes = Access::check_all(&request.volume_capabilities)?;
-        let copies = copies(&request.parameters)?;
-        check_parameters(&request.mutable_parameters)?;
+        let options = volume_options(&request.parameters)?;
+        check_parameters(&request.mutable_parameters, &[])?;
         if request.volume_content_source.is_some() {
             return Err(Status::invalid_argument(
                 "cloning volumes and restoring snapshots are not supported; remove dataSource from the claim",
@@ -62,7 +62,7 @@ impl Controller for Volumes {
             let cluster = engine.cluster()?;
             let (name, claim) = (volume_name(&request.name), claim(&request.parameters));
             let access_modes = modes.iter().map(|mode| name_of(*mode).to_owned()).collect();
-            let request = VolumeRequest::Create { name, bytes: size.bytes, copies, claim, access_modes };
+            let request = VolumeRequest::Create { name, bytes: size.bytes, options, claim, access_modes };
             let mut made = csi_volume(cluster, &engine.ask_volume(&request)?);
             // Kubelet passes this to each node, but only the first of the access modes.
             if modes.iter().any(|mode| is_of_many_nodes(*mode)) {
@@ -114,9 +114,9 @@ impl Controller for Volumes {
                     "the volume was created for one node at a time and does not support {}",
                     name_of(mode)
                 ))),
-                None => copies(&request.parameters).map(drop),
+                None => volume_options(&request.parameters).map(drop),
             })
-            .and_then(|()| check_parameters(&request.mutable_parameters));
+            .and_then(|()| check_parameters(&request.mutable_parameters, &[]));
         let (confirmed, message) = match checked {
             Ok(()) => {
                 let confirmed = Confirmed {
@@ -219,32 +219,27 @@ impl Controller for Volumes {
     }
 }
 
-/// The parameter of a StorageClass that says how many copies there are of its volumes' data.
-const REDUNDANCY: &str = "redundancy";
-
-/// The redundancy in the parameters of a StorageClass, the only one that is supported.
-fn copies(parameters: &HashMap<String, String>) -> Result<Option<u8>, Status> {
-    let mut others = parameters.clone();
-    let Some(redundancy) = others.remove(REDUNDANCY) else {
-        return check_parameters(parameters).map(|()| None);
-    };
-    check_parameters(&others)?;
-    match types::copies(&redundancy) {
-        Some(copies) => Ok(Some(copies)),
-        None => Err(Status::invalid_argument(format!(
-            "invalid redundancy {redundancy:?}; use replica:1 to replica:{COPIES_MAX} in the StorageClass"
-        ))),
+/// The volume options in the parameters of a StorageClass. Each parameter has the name of its option.
+fn volume_options(parameters: &HashMap<String, String>) -> Result<VolumeOptions, Status> {
+    check_parameters(parameters, VolumeOptions::NAMES)?;
+    let mut options = VolumeOptions::default();
+    for name in VolumeOptions::NAMES {
+        if let Some(value) = parameters.get(*name) {
+            let set = options.set(name, value);
+            set.map_err(|error| Status::invalid_argument(format!("{error} in the StorageClass")))?;
+        }
     }
+    Ok(options)
 }
 
-/// Refuses all parameters but those that csi-provisioner adds.
-fn check_parameters(parameters: &HashMap<String, String>) -> Result<(), Status> {
-    let mut unknown: Vec<_> = parameters.keys().filter(|key| !key.starts_with(ADDED)).collect();
-    unknown.sort();
-    match unknown.first() {
+/// Rejects all parameters except the `allowed` ones and those that csi-provisioner adds.
+fn check_parameters(parameters: &HashMap<String, String>, allowed: &[&str]) -> Result<(), Status> {
+    let is_unknown = |key: &&String| !key.starts_with(ADDED) && !allowed.contains(&key.as_str());
+    match parameters.keys().filter(is_unknown).min() {
         None => Ok(()),
         Some(key) => Err(Status::invalid_argument(format!(
-            "unknown parameter {key:?}; remove it from the StorageClass (only {REDUNDANCY} is supported)"
+            "unknown parameter {key:?}; remove it from the StorageClass (supported parameters: {})",
+            VolumeOptions::NAMES.join(", ")
         ))),
     }
 }

@@ -5,6 +5,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use types::VolumeOptions;
 use volume_api::{Answer, Handler, Kind, Refusal, Request, Volume};
 
 use crate::engine::Engine;
@@ -45,7 +46,8 @@ impl Fake {
     /// Creates a volume, and returns its handle.
     pub fn volume(&self, name: &str, bytes: u64) -> String {
         let (name, access_modes) = (name.to_string(), Vec::new());
-        let request = Request::Create { name, bytes, copies: None, claim: None, access_modes };
+        let request =
+            Request::Create { name, bytes, options: VolumeOptions::default(), claim: None, access_modes };
         let made = self.handle(request, None).expect("made");
         self.state().requests.clear();
         let Answer::Volume(volume) = made else { panic!("{made:?}") };

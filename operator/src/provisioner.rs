@@ -44,12 +44,11 @@ impl Handler for Provisioner {
         self.runtime.block_on(async {
             match request {
                 Request::Cluster => Ok(Answer::Cluster { id: self.cluster().await? }),
-                Request::Create { name, bytes, copies, claim, access_modes } => {
+                Request::Create { name, bytes, options, claim, access_modes } => {
                     let access_modes = modes(&access_modes)?;
-                    let redundancy = copies.map(|copies| format!("replica:{copies}"));
                     let capacity = quantity(bytes);
                     let spec =
-                        VolumeSpec { capacity, redundancy, access_modes, claim, ..VolumeSpec::default() };
+                        VolumeSpec { capacity, access_modes, claim, ..VolumeSpec::with_options(&options) };
                     self.create(&name, bytes, spec).await
                 }
                 Request::Delete { volume } => self.delete(volume).await,
@@ -121,9 +120,9 @@ impl Provisioner {
             }
             return Err(refusal);
         }
-        if volume.spec.capacity.bytes() != Some(bytes) || volume.spec.redundancy != spec.redundancy {
+        if volume.spec.capacity.bytes() != Some(bytes) || volume.spec.options() != spec.options() {
             let why = format!(
-                "Volume {name} already exists with a different capacity or redundancy (capacity {}, \
+                "Volume {name} already exists with a different capacity or options (capacity {}, \
                  requested {})",
                 volume.spec.capacity, spec.capacity
             );

@@ -105,11 +105,12 @@ async fn provision(
     let actual = match volume.number().and_then(|id| u32::try_from(id).ok()) {
         Some(id) => volume_in(service.send(&Request::Volume { volume: id }).await?)?,
         None => {
-            let (name, redundancy) = (volume.name_any(), redundancy(volume, operator).await);
-            let copies = redundancy.as_deref().and_then(copies);
+            let name = volume.name_any();
+            let mut options = volume.spec.options().map_err(|error| invalid(error.to_string()))?;
+            options.copies = redundancy(volume, operator).await.as_deref().and_then(copies);
             // Only the resource stores the claim and the access modes.
             let (claim, access_modes) = (None, Vec::new());
-            let request = Request::Create { name: name.clone(), bytes, copies, claim, access_modes };
+            let request = Request::Create { name: name.clone(), bytes, options, claim, access_modes };
             match service.send(&request).await {
                 // A volume with this name outlived its resource, so adopt it.
                 Err(MetadataError::Refused(refusal)) if refusal.kind == Kind::Exists => {

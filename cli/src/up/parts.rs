@@ -20,7 +20,7 @@ use node_agent::plan::DiskPlan;
 use node_agent::{NodeAgent, disks};
 use placement::Driver;
 use store::DiskId;
-use types::ByteSize;
+use types::{ByteSize, VolumeOptions};
 use volumes::disk_rows;
 
 use crate::args::UpArgs;
@@ -164,7 +164,7 @@ impl Start<'_> {
         let backend = Backend::start(dir, service.clone(), driver, &clock, args.scrub_days);
         let service = backend.service_for_mounts().await?;
         tracing::info!(?disks_open, ?metadata_open, all_open = ?began.elapsed(), "opened");
-        self.serve(service, placement, Some(backend), agent, copies).await
+        self.serve(service, placement, Some(backend), agent, Some(copies)).await
     }
 
     /// With the metadata and disks of a cluster.
@@ -185,7 +185,7 @@ impl Start<'_> {
             register(&mut self.dir, service.as_ref()).await?;
         }
         let placement = member.placement().await?;
-        let copies = self.args.redundancy.unwrap_or(0);
+        let copies = self.args.redundancy;
         self.metadata = Some(Arc::clone(member.metadata()));
         self.serve(service, placement, None, NodeAgent::default(), copies).await
     }
@@ -196,7 +196,7 @@ impl Start<'_> {
         placement: Arc<dyn Placement>,
         backend: Option<Backend>,
         agent: NodeAgent,
-        copies: u8,
+        copies: Option<u8>,
     ) -> anyhow::Result<Parts> {
         let identity = self.dir.identity();
         let common = Common {
@@ -207,7 +207,7 @@ impl Start<'_> {
             driver: backend.as_ref().map(|backend| Arc::clone(&backend.driver)),
             reservations: Arc::default(),
             memory: Arc::<Memory>::default(),
-            copies,
+            new_volumes: VolumeOptions::with_copies(copies),
             is_alone: backend.is_some(),
             metadata: self.metadata,
             cluster: identity.cluster,

@@ -2,6 +2,7 @@
 
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
+use types::{OptionError, VolumeOptions};
 
 use crate::Quantity;
 use crate::condition::{Condition, condition_list};
@@ -67,6 +68,25 @@ pub struct VolumeSpec {
     /// the resource keeps the data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub erase: bool,
+}
+
+impl VolumeSpec {
+    /// A spec that sets only the fields of `options`.
+    pub fn with_options(options: &VolumeOptions) -> VolumeSpec {
+        VolumeSpec { redundancy: options.get(VolumeOptions::REDUNDANCY), ..VolumeSpec::default() }
+    }
+
+    /// The options that this spec sets, without the cluster's defaults.
+    pub fn options(&self) -> Result<VolumeOptions, OptionError> {
+        let fields = [(VolumeOptions::REDUNDANCY, &self.redundancy)];
+        let mut options = VolumeOptions::default();
+        for (name, value) in fields {
+            if let Some(value) = value {
+                options.set(name, value)?;
+            }
+        }
+        Ok(options)
+    }
 }
 
 /// A Kubernetes access mode.

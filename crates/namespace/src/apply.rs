@@ -1,7 +1,7 @@
 //! Applies a log entry: its commands, one after the other.
 
 use alloc::vec::Vec;
-use types::{Errno, Nanos, SessionId};
+use types::{Errno, Nanos, SessionId, VolumeOptions};
 
 use crate::cluster::NewVolume;
 use crate::command::{Command, Entry, Envelope, Reply, SlotRef};
@@ -67,12 +67,12 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
         Command::RetireDisk { disk } => groups::retire_disk(over, disk),
         Command::CreateVolume { name, limit, hash_key, mode, cred } => {
             let (limit, hash_key, mode, cred) = (*limit, *hash_key, *mode, *cred);
-            let new = NewVolume { name, limit, hash_key, mode, cred, copies: None };
+            let new = NewVolume { name, limit, hash_key, mode, cred, options: VolumeOptions::default() };
             cluster::create_volume(over, now, new)
         }
-        Command::CreateReplicated { copies, name, limit, hash_key, mode, cred } => {
+        Command::CreateWithOptions { options, name, limit, hash_key, mode, cred } => {
             let (limit, hash_key, mode, cred) = (*limit, *hash_key, *mode, *cred);
-            let new = NewVolume { name, limit, hash_key, mode, cred, copies: Some(*copies) };
+            let new = NewVolume { name, limit, hash_key, mode, cred, options: options.clone() };
             cluster::create_volume(over, now, new)
         }
         Command::DropExtents { ids } => reclaim::drop_extents(over, ids),
@@ -203,7 +203,7 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
         | Command::TakeSlot { .. }
         | Command::RetireDisk { .. }
         | Command::CreateVolume { .. }
-        | Command::CreateReplicated { .. }
+        | Command::CreateWithOptions { .. }
         | Command::SetLimit { .. }
         | Command::OpenSession { .. }
         | Command::OpenNumbered { .. }

@@ -1,6 +1,6 @@
 //! Nodes and the list of volumes.
 
-use types::{Dseq, Epoch, Errno, Grant, GroupId, Ino, Nanos, SessionId, VolumeId};
+use types::{Dseq, Epoch, Errno, Grant, GroupId, Ino, Nanos, SessionId, VolumeId, VolumeOptions};
 
 use crate::command::{Cred, Reply};
 use crate::groups::SLOTS_MAX;
@@ -80,14 +80,14 @@ pub(crate) struct NewVolume<'a> {
     /// The root directory's, as its owner.
     pub(crate) mode: u32,
     pub(crate) cred: Cred,
-    pub(crate) copies: Option<u8>,
+    pub(crate) options: VolumeOptions,
 }
 
 /// A volume and its root directory.
 pub(crate) fn create_volume(over: &mut Overlay<'_>, now: Nanos, new: NewVolume<'_>) -> Outcome<Reply> {
-    let NewVolume { name, limit, hash_key, mode, cred, copies } = new;
+    let NewVolume { name, limit, hash_key, mode, cred, options } = new;
     let can_be = |copies: u8| (1..=SLOTS_MAX).contains(&usize::from(copies));
-    if !is_volume_name(name) || !copies.is_none_or(can_be) {
+    if !is_volume_name(name) || !options.copies.is_none_or(can_be) {
         return Err(Errno::EINVAL.into());
     }
     if let Some(known) = row::get::<VolumeName>(over, &keys::volume_name(name))? {
@@ -118,7 +118,7 @@ pub(crate) fn create_volume(over: &mut Overlay<'_>, now: Nanos, new: NewVolume<'
         quota_bytes: UNLIMITED,
         quota_inodes: UNLIMITED,
         counting: NONE,
-        copies: Last(copies),
+        options: Last((!options.is_default()).then_some(options)),
     };
     over.put(keys::counters(), row::value(&counters));
     over.put(keys::volume_name(name), row::value(&VolumeName { volume: id }));

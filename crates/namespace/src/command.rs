@@ -2,7 +2,7 @@
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use types::{Dseq, Epoch, ExtentId, Grant, GroupId, Ino, Nanos, SessionId, VolumeId};
+use types::{Dseq, Epoch, ExtentId, Grant, GroupId, Ino, Nanos, SessionId, VolumeId, VolumeOptions};
 
 use crate::journal::Journaled;
 use crate::lock::{Lock, LockOwner};
@@ -201,10 +201,10 @@ pub enum Command {
         /// Owner of the root directory.
         cred: Cred,
     },
-    /// As `CreateVolume`, with so many copies of its data, whatever others have.
-    CreateReplicated {
-        /// 1 to 16.
-        copies: u8,
+    /// As `CreateVolume`, for a volume that sets options.
+    CreateWithOptions {
+        /// The volume's options. `EINVAL` unless the number of copies is unset or 1 to 16.
+        options: VolumeOptions,
         /// As in `CreateVolume`.
         name: Vec<u8>,
         /// As in `CreateVolume`.

@@ -48,12 +48,15 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
         kind::VOLUME => with::<Volume>(value, |volume| {
             let Volume { name, limit, used, inodes, next_ino, next_grant, next_session, next_epoch, .. } =
                 &volume;
-            let Volume { quota_bytes, quota_inodes, counting, copies, .. } = &volume;
-            let copies = copies.0.map_or(String::new(), |copies| format!(" copies {copies}"));
+            let Volume { quota_bytes, quota_inodes, counting, options, .. } = &volume;
+            let options = options.0.clone().unwrap_or_default();
+            let copies = options.copies.map(|copies| format!(" copies {copies}"));
+            let others = options.extensions().into_iter().map(|(name, value)| format!(" {name} {value}"));
+            let options: String = copies.into_iter().chain(others).collect();
             format!(
                 "{} limit {limit} used {used} inodes {inodes} next ino {next_ino} grant {next_grant} \
                  session {next_session} epoch {next_epoch} quota {quota_bytes} inodes {quota_inodes} \
-                 counting {counting}{copies}",
+                 counting {counting}{options}",
                 name.escape_ascii()
             )
         }),

@@ -15,6 +15,7 @@ use crate::lock::{Lock, LockInfo, LockKind, LockOwner, LockRange};
 use crate::query::{Attr, ExtentRow, FileKind, QuotaState, SessionInfo};
 use crate::wire::{DecodeError, Reader, Wire, wire_enum, wire_struct};
 
+mod options;
 mod questions;
 
 pub use questions::{decode_answer, decode_query, encode_answer, encode_query};
@@ -28,6 +29,7 @@ const WITH_DELETE_VOLUME: u8 = 2;
 const WITH_MANY_NODES: u8 = 3;
 const WITH_SHARED_VOLUMES: u8 = 4;
 const WITH_LOCKS: u8 = 5;
+const WITH_EXTENDED_OPTIONS: u8 = 6;
 
 /// The tag of [`Command::Journal`].
 pub(crate) const JOURNAL: u8 = 45;
@@ -132,6 +134,9 @@ fn versioned_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
 /// The lowest version that has these commands. Those within a journal do not count: see docs/FORMATS/rows.md.
 fn version_of(commands: &[Envelope]) -> u8 {
     let version = |envelope: &Envelope| match envelope.command {
+        Command::CreateWithOptions { ref options, .. } if options::short_form(options).is_none() => {
+            WITH_EXTENDED_OPTIONS
+        }
         Command::Lock { .. } | Command::Unlock { .. } => WITH_LOCKS,
         Command::OpenShared { .. }
         | Command::Reopen { .. }
@@ -140,7 +145,7 @@ fn version_of(commands: &[Envelope]) -> u8 {
         | Command::ForRequest { .. } => WITH_SHARED_VOLUMES,
         Command::SlotAbsent { .. }
         | Command::TakeSlot { .. }
-        | Command::CreateReplicated { .. }
+        | Command::CreateWithOptions { .. }
         | Command::OpenNumbered { .. } => WITH_MANY_NODES,
         Command::DeleteVolume { .. } => WITH_DELETE_VOLUME,
         _ => VERSION,
@@ -155,7 +160,7 @@ fn is_version_of(version: u8, commands: &[Envelope]) -> Result<(), DecodeError> 
 fn versioned(bytes: &[u8]) -> Result<(u8, Reader<'_>), DecodeError> {
     let mut reader = Reader::new(bytes);
     match u8::read(&mut reader)? {
-        version @ VERSION..=WITH_LOCKS => Ok((version, reader)),
+        version @ VERSION..=WITH_EXTENDED_OPTIONS => Ok((version, reader)),
         version => Err(DecodeError::Version(version)),
     }
 }
@@ -277,7 +282,7 @@ wire_enum!(Command {
     11 => OpenShared { volume, node, incarnation, session, nonce },
     12 => Reopen { volume, session, epoch, nonce },
     13 => DeleteVolume { volume },
-    14 => CreateReplicated { copies, name, limit, hash_key, mode, cred },
+    14 => CreateWithOptions { options, name, limit, hash_key, mode, cred },
     15 => OpenNumbered { volume, node, incarnation, session, nonce },
     16 => AddGroup { disks },
     17 => DiskAbsent { disk },

@@ -1,7 +1,9 @@
 //! Queries and their answers.
 
 use alloc::vec::Vec;
-use types::{Dseq, Epoch, Errno, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos, SessionId, VolumeId};
+use types::{
+    Dseq, Epoch, Errno, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos, SessionId, VolumeId, VolumeOptions,
+};
 
 use crate::cluster::is_volume_name;
 use crate::lock::{LockInfo, LockOwner, LockRange};
@@ -212,8 +214,8 @@ pub struct VolumeInfo {
     pub inodes: u64,
     /// The directory whose quota is being set or removed, step by step; 0 if none is.
     pub counting: Ino,
-    /// How many copies there are of its data; `None`: as many as its data directory has of all.
-    pub copies: Option<u8>,
+    /// The options that it was created with.
+    pub options: VolumeOptions,
 }
 
 impl VolumeInfo {

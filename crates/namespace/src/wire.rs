@@ -26,6 +26,9 @@ pub enum DecodeError {
     /// A list or a number is larger than any program writes.
     #[error("{0} is out of range")]
     Bound(&'static str),
+    /// A volume option that this release does not know, or an invalid value of one.
+    #[error("a volume option is invalid or needs a newer release")]
+    VolumeOptions,
 }
 
 /// The rest of some bytes.
@@ -48,6 +51,11 @@ impl<'a> Reader<'a> {
     /// The next byte, which stays.
     pub(crate) fn peek(&self) -> Option<u8> {
         self.0.first().copied()
+    }
+
+    /// Consumes `prefix` if the bytes start with it, and returns whether they did.
+    pub(crate) fn skip(&mut self, prefix: &[u8]) -> bool {
+        self.0.strip_prefix(prefix).map(|rest| self.0 = rest).is_some()
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {

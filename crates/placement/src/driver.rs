@@ -440,7 +440,7 @@ impl Driver {
             return Err(DriverError::Protocol);
         };
         let kept = volumes.iter().filter(|volume| !volume.is_deleted());
-        let copies = kept.map(|volume| volume.copies.map_or(self.copies, usize::from));
+        let copies = kept.map(|volume| volume.options.copies.map_or(self.copies, usize::from));
         self.widths.lock().unwrap_or_else(PoisonError::into_inner).extend(copies);
         Ok(())
     }

@@ -21,7 +21,7 @@ impl Providing {
         driver: Arc<Driver>,
         volumes: &[VolumeInfo],
     ) -> Arc<Providing> {
-        let widths: BTreeSet<u8> = volumes.iter().filter_map(|volume| volume.copies).collect();
+        let widths: BTreeSet<u8> = volumes.iter().filter_map(|volume| volume.options.copies).collect();
         for copies in widths {
             provide(&driver, usize::from(copies)).await;
         }
@@ -46,7 +46,9 @@ async fn make(service: MetaFuture<Reply>, driver: Arc<Driver>, copies: usize) ->
 impl MetaService for Providing {
     fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
         let copies = match envelope.command {
-            Command::CreateReplicated { copies, .. } => usize::from(copies),
+            Command::CreateWithOptions { ref options, .. } => {
+                options.copies.map_or_else(|| self.driver.copies(), usize::from)
+            }
             Command::CreateVolume { .. } => self.driver.copies(),
             _ => return self.service.call(envelope),
         };
@@ -55,7 +57,7 @@ impl MetaService for Providing {
 
     fn call_promised(&self, envelope: Envelope) -> MetaFuture<Reply> {
         match envelope.command {
-            Command::CreateReplicated { .. } | Command::CreateVolume { .. } => self.call(envelope),
+            Command::CreateWithOptions { .. } | Command::CreateVolume { .. } => self.call(envelope),
             _ => self.service.call_promised(envelope),
         }
     }

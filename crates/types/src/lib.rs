@@ -9,6 +9,7 @@ mod ids;
 mod redundancy;
 mod size;
 mod time;
+mod volume_options;
 
 pub use errno::Errno;
 pub use ids::{
@@ -17,6 +18,7 @@ pub use ids::{
 pub use redundancy::{COPIES_MAX, copies};
 pub use size::{ByteOffset, ByteSize, SizeError};
 pub use time::Nanos;
+pub use volume_options::{OptionError, VolumeOptions};
 
 /// The unit of checksums, of allocation and of file usage, in bytes.
 pub const BLOCK: u64 = 4096;

@@ -6,6 +6,7 @@
 //! docs/FORMATS/control-protocol.md describes the protocol.
 
 mod client;
+mod options;
 mod packet;
 mod request;
 mod server;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use types::VolumeOptions;
 
 /// A request to the engine. Each is idempotent: what is done already stays done.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -16,9 +17,9 @@ pub enum Request {
         name: String,
         /// What files in it may take.
         bytes: u64,
-        /// How many copies there are of its data; left out: as many as the others have.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        copies: Option<u8>,
+        /// The volume's options.
+        #[serde(flatten, with = "crate::options")]
+        options: VolumeOptions,
         /// The claim that it is for, as namespace/name.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         claim: Option<String>,

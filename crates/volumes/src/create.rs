@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use meta_client::MetaService;
 use namespace::{Answer, Command, Cred, Query, Reply};
-use types::VolumeId;
+use types::{VolumeId, VolumeOptions};
 
 use crate::calls::{call, disk_rows, done};
 
@@ -31,12 +31,14 @@ pub async fn find_volume(service: &dyn MetaService, name: &str) -> anyhow::Resul
 pub async fn open_volume(
     service: &dyn MetaService,
     name: &str,
-    copies: u8,
+    options: &VolumeOptions,
     is_alone: bool,
 ) -> anyhow::Result<VolumeId> {
-    // On a single machine, the data directory determines the number of copies.
-    let own_copies = (!is_alone && copies > 0).then_some(copies);
-    if !is_alone {
+    let (mut options, copies) = (options.clone(), options.copies.unwrap_or(0));
+    if is_alone {
+        // On one machine the data directory sets the number of copies for all volumes.
+        options.copies = None;
+    } else {
         let query = Query::VolumeByName { name: name.as_bytes().to_vec() };
         if let Answer::Volume(volume) = service.read(query).await.context("cannot look up the volume")? {
             return Ok(volume.id);
@@ -55,7 +57,7 @@ pub async fn open_volume(
         tokio::time::sleep(LOOK).await;
         limit = size_for(service, copies).await?;
     }
-    let volume = make_volume(service, name, limit, own_copies).await?;
+    let volume = make_volume(service, name, limit, options).await?;
     if is_alone {
         done(service, Command::SetLimit { volume, limit }, "cannot set the volume size").await?;
     }
@@ -74,15 +76,16 @@ pub async fn make_volume(
     service: &dyn MetaService,
     name: &str,
     limit: u64,
-    copies: Option<u8>,
+    options: VolumeOptions,
 ) -> anyhow::Result<VolumeId> {
     let mut hash_key = [0; 16];
     getrandom::fill(&mut hash_key).context("cannot generate a random key")?;
     let cred = Cred { uid: rustix::process::geteuid().as_raw(), gid: rustix::process::getegid().as_raw() };
     let (name, mode) = (name.as_bytes().to_vec(), 0o755);
-    let command = match copies {
-        None => Command::CreateVolume { name, limit, hash_key, mode, cred },
-        Some(copies) => Command::CreateReplicated { copies, name, limit, hash_key, mode, cred },
+    // Volumes without options keep the oldest command, which every release reads.
+    let command = match options.is_default() {
+        true => Command::CreateVolume { name, limit, hash_key, mode, cred },
+        false => Command::CreateWithOptions { options, name, limit, hash_key, mode, cred },
     };
     match call(service, command, "cannot create the volume").await? {
         Reply::Volume(volume) => Ok(volume),
@@ -92,13 +95,14 @@ pub async fn make_volume(
 
 #[cfg(test)]
 mod tests {
-    use super::{MetaService, Query, open_volume};
+    use super::{MetaService, Query, VolumeOptions, open_volume};
     use meta_client::memory::MemoryService;
     use namespace::{Answer, Command, Reply};
 
     #[tokio::test]
     async fn a_volume_of_a_cluster_is_made_when_there_are_disks_for_it() {
         let service = MemoryService::new();
+        let options = VolumeOptions::with_copies(Some(2));
         let disks_come = async {
             for disk in [1, 2] {
                 tokio::task::yield_now().await;
@@ -106,11 +110,12 @@ mod tests {
                 assert_eq!(added, Reply::Done);
             }
         };
-        let (volume, ()) = tokio::join!(open_volume(&service, "v", 2, false), disks_come);
+        let (volume, ()) = tokio::join!(open_volume(&service, "v", &options, false), disks_come);
         let volume = volume.expect("made");
         let Ok(Answer::Volume(made)) = service.read(Query::Volume { volume }).await else {
             panic!("no volume")
         };
+        assert_eq!(made.options, options);
         assert!(made.limit > 1 << 29, "{} bytes", made.limit);
     }
 }

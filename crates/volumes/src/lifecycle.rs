@@ -6,7 +6,7 @@ use anyhow::anyhow;
 use meta_client::MetaService;
 use namespace::{Command, Envelope, Query, Reply, VolumeInfo, is_volume_name};
 use placement::Driver;
-use types::{ByteSize, Errno, VolumeId};
+use types::{ByteSize, Errno, VolumeId, VolumeOptions};
 use volume_api::{Answer, Kind, Refusal, Request, Volume};
 
 use crate::calls::{disk_rows, done};
@@ -35,7 +35,7 @@ impl Volumes<'_> {
     pub async fn handle(&self, request: &Request) -> Result<Option<Answer>, Refusal> {
         Ok(Some(match request {
             Request::Cluster => Answer::Cluster { id: self.cluster.clone() },
-            Request::Create { name, bytes, copies, .. } => self.create(name, size(*bytes)?, *copies).await?,
+            Request::Create { name, bytes, options, .. } => self.create(name, size(*bytes)?, options).await?,
             Request::Grow { volume, bytes } => self.grow(VolumeId(*volume), size(*bytes)?).await?,
             Request::Volume { volume } => Answer::Volume(self.tell(&self.find(VolumeId(*volume)).await?)),
             Request::Volumes { after, most } => {
@@ -58,19 +58,19 @@ impl Volumes<'_> {
         }))
     }
 
-    async fn create(&self, name: &str, bytes: u64, copies: Option<u8>) -> Result<Answer, Refusal> {
+    async fn create(&self, name: &str, bytes: u64, options: &VolumeOptions) -> Result<Answer, Refusal> {
         if !is_volume_name(name.as_bytes()) {
             return Err(Refusal::new(Kind::Invalid, format!("{name:?} is not a valid volume name")));
         }
         let room = self.room_for_copies().await.map_err(failed)?;
-        if let Some(copies) = copies.filter(|copies| usize::from(*copies) > room) {
+        if let Some(copies) = options.copies.filter(|copies| usize::from(*copies) > room) {
             let why = format!(
                 "{copies} copies need {copies} nodes with disks, but the cluster has {room}; add nodes or \
                  request fewer copies"
             );
             return Err(Refusal::new(Kind::Full, why));
         }
-        let volume = make_volume(self.service, name, bytes, copies).await.map_err(failed)?;
+        let volume = make_volume(self.service, name, bytes, options.clone()).await.map_err(failed)?;
         let there = self.find(volume).await?;
         if there.limit != bytes {
             let (has, wanted) = (ByteSize(there.limit), ByteSize(bytes));

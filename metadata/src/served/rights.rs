@@ -73,7 +73,7 @@ fn owner_of(command: &Command) -> Owner {
         | Command::SlotAbsent { .. }
         | Command::TakeSlot { .. }
         | Command::CreateVolume { .. }
-        | Command::CreateReplicated { .. }
+        | Command::CreateWithOptions { .. }
         | Command::SetLimit { .. }
         | Command::DeleteVolume { .. }
         | Command::Reclaim { .. } => Owner::Operator,

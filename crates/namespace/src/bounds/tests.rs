@@ -1,6 +1,6 @@
 use alloc::vec;
 use alloc::vec::Vec;
-use types::{Epoch, ExtentId, GroupId, Ino, LayoutId, SessionId, VolumeId};
+use types::{Epoch, ExtentId, GroupId, Ino, LayoutId, SessionId, VolumeId, VolumeOptions};
 
 use super::{MESSAGE_MAX, TooMany};
 use crate::groups::{DISKS_MAX, GROUPS_MAX, SLOTS_MAX};
@@ -70,7 +70,7 @@ fn the_largest_answer_to_whatever_can_be_asked_fits_a_message() {
         dead: 0,
         inodes: 0,
         counting: INO,
-        copies: Some(16),
+        options: VolumeOptions::with_copies(Some(16)),
     };
     let range = LockRange::whole(true);
     let (kind, session) = (LockKind::Record, SessionId(1));

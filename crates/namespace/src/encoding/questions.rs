@@ -2,12 +2,13 @@
 //! docs/FORMATS/metadata-protocol.md. Nothing of it is ever on a disk.
 
 use alloc::vec::Vec;
+use types::VolumeOptions;
 
 use super::{VERSION, first_version, versioned_bytes};
 use crate::query::{
     Answer, DirEntry, DiskRow, GroupRow, MapSegment, Query, QuotaInfo, Scattered, VolumeInfo,
 };
-use crate::wire::{DecodeError, wire_enum, wire_struct};
+use crate::wire::{DecodeError, Reader, Wire, wire_enum, wire_struct};
 
 /// The bytes of a query.
 pub fn encode_query(query: &Query) -> Vec<u8> {
@@ -39,9 +40,37 @@ wire_struct!(DirEntry { cookie, ino, kind, name, attr });
 wire_struct!(MapSegment { start, len, data });
 wire_struct!(GroupRow { id, epoch, slots });
 wire_struct!(DiskRow { disk, bytes, retired });
-wire_struct!(VolumeInfo { id, name, limit, limit_inodes, used, leaving, dead, inodes, counting, copies });
 wire_struct!(QuotaInfo { dir, outer, limit_bytes, limit_inodes, used_bytes, inodes, state });
 wire_struct!(Scattered { ino, start, end, bytes, needless_rows, waste, frees });
+
+impl Wire for VolumeInfo {
+    fn write(&self, out: &mut Vec<u8>) {
+        let VolumeInfo { id, name, limit, limit_inodes, used, leaving, dead, inodes, counting, options } =
+            self;
+        id.write(out);
+        name.write(out);
+        for number in [limit, limit_inodes, used, leaving, dead, inodes] {
+            number.write(out);
+        }
+        counting.write(out);
+        (!options.is_default()).then(|| options.clone()).write(out);
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<VolumeInfo, DecodeError> {
+        Ok(VolumeInfo {
+            id: Wire::read(from)?,
+            name: Wire::read(from)?,
+            limit: Wire::read(from)?,
+            limit_inodes: Wire::read(from)?,
+            used: Wire::read(from)?,
+            leaving: Wire::read(from)?,
+            dead: Wire::read(from)?,
+            inodes: Wire::read(from)?,
+            counting: Wire::read(from)?,
+            options: Option::<VolumeOptions>::read(from)?.unwrap_or_default(),
+        })
+    }
+}
 
 wire_enum!(Query {
     1 => Lookup { volume, parent, name },

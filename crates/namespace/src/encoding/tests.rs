@@ -4,7 +4,9 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use proptest::prelude::{any, prop, proptest};
-use types::{Dseq, Epoch, Errno, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos, SessionId, VolumeId};
+use types::{
+    Dseq, Epoch, Errno, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos, SessionId, VolumeId, VolumeOptions,
+};
 
 use super::{decode_entry, decode_envelope, digest, encode_entry, encode_envelope};
 use crate::wire::{DecodeError, Reader, Wire};
@@ -42,8 +44,8 @@ fn commands() -> Vec<Command> {
         Command::SlotAbsent { group: GroupId(7), disk: [3; 16] },
         Command::TakeSlot { group: GroupId(7), old: [3; 16], new: [5; 16] },
         Command::CreateVolume { name: b"v".to_vec(), limit: 9, hash_key: [4; 16], mode: 0o755, cred: CRED },
-        Command::CreateReplicated {
-            copies: 3,
+        Command::CreateWithOptions {
+            options: VolumeOptions::with_copies(Some(3)),
             name: b"v".to_vec(),
             limit: 9,
             hash_key: [4; 16],
@@ -322,8 +324,8 @@ fn version_2_as_it_was_written() {
 fn version_3_as_it_was_written() {
     let (group, old, new) = (GroupId(0x0102_0304), [3; 16], [5; 16]);
     let (three, five) = ("03".repeat(16), "05".repeat(16));
-    let create = Command::CreateReplicated {
-        copies: 3,
+    let create = Command::CreateWithOptions {
+        options: VolumeOptions::with_copies(Some(3)),
         name: b"v".to_vec(),
         limit: 9,
         hash_key: [3; 16],
@@ -452,8 +454,8 @@ fn bytes_of_no_known_version_are_refused() {
     long.push(0);
     assert_eq!(decode_entry(&long), Err(DecodeError::Trailing(1)));
     let mut newer = good;
-    newer[0] = 6;
-    assert_eq!(decode_entry(&newer), Err(DecodeError::Version(6)));
+    newer[0] = 7;
+    assert_eq!(decode_entry(&newer), Err(DecodeError::Version(7)));
     let many = vec![Envelope { slot: None, command: Command::Touch { ino: Ino(1), at: Nanos(0) } }; 513];
     let many = encode_entry(&Entry { time: Nanos(0), commands: many });
     assert_eq!(decode_entry(&many), Err(DecodeError::Bound("the number of commands")));

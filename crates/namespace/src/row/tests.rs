@@ -2,7 +2,9 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
-use types::{Dseq, Epoch, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos, SessionId, VolumeId};
+use types::{
+    Dseq, Epoch, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos, SessionId, VolumeId, VolumeOptions,
+};
 
 use super::data::{Extent, Map, MapData};
 use super::deletion::{Deletion, DeletionPhase};
@@ -83,9 +85,9 @@ fn version_1_as_it_was_written() {
         quota_bytes: 8,
         quota_inodes: 9,
         counting: Ino(10),
-        copies: Last(None),
+        options: Last(None),
     };
-    let replicated = Volume { copies: Last(Some(3)), ..row.clone() };
+    let replicated = Volume { options: Last(Some(VolumeOptions::with_copies(Some(3)))), ..row.clone() };
     check(
         (keys::volume(volume), "01 01020304 56"),
         row,
@@ -94,7 +96,7 @@ fn version_1_as_it_was_written() {
          0800000000000000 0900000000000000 0a00000000000000",
     );
     // What this release adds is one byte at the end, and only where a volume has copies of its own.
-    let mut longer = value(&Volume { copies: Last(None), ..replicated.clone() });
+    let mut longer = value(&Volume { options: Last(None), ..replicated.clone() });
     longer.push(3);
     assert_eq!((value(&replicated), body::<Volume>(&longer)), (longer.clone(), Ok(replicated)));
     longer.push(0);

@@ -1,7 +1,7 @@
 //! `V`: a volume.
 
 use alloc::vec::Vec;
-use types::{Epoch, Grant, Ino, SessionId, VolumeId};
+use types::{Epoch, Grant, Ino, SessionId, VolumeId, VolumeOptions};
 
 use crate::query::VolumeInfo;
 use crate::wire::{Last, wire_struct};
@@ -34,8 +34,8 @@ pub(crate) struct Volume {
     pub(crate) quota_inodes: u64,
     /// The directory whose quota is being set or removed, or 0.
     pub(crate) counting: Ino,
-    /// How many copies there are of its data; nothing: as many as its data directory has of all.
-    pub(crate) copies: Last<u8>,
+    /// Its options, unless none is set.
+    pub(crate) options: Last<VolumeOptions>,
 }
 wire_struct!(Volume {
     name,
@@ -51,7 +51,7 @@ wire_struct!(Volume {
     quota_bytes,
     quota_inodes,
     counting,
-    copies
+    options
 });
 
 impl Volume {
@@ -65,7 +65,7 @@ impl Volume {
             dead: 0,
             inodes: self.inodes,
             counting: self.counting,
-            copies: self.copies.0,
+            options: self.options.0.unwrap_or_default(),
             name: self.name,
         }
     }

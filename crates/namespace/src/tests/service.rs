@@ -2,7 +2,7 @@
 
 use alloc::vec;
 use alloc::vec::Vec;
-use types::{Epoch, Errno, ExtentId, Ino, Nanos, SessionId, VolumeId};
+use types::{Epoch, Errno, ExtentId, Ino, Nanos, SessionId, VolumeId, VolumeOptions};
 
 use super::{ROOT, World, done};
 use crate::{Answer, Command, Content, Envelope, Query, Reply, SlotRef};
@@ -249,8 +249,8 @@ fn volumes_and_groups() {
 #[test]
 fn a_volume_may_have_copies_of_its_own() {
     let mut world = World::new();
-    let create = |name: &[u8], copies| Command::CreateReplicated {
-        copies,
+    let create = |name: &[u8], copies| Command::CreateWithOptions {
+        options: VolumeOptions::with_copies(Some(copies)),
         name: name.to_vec(),
         limit: 5,
         hash_key: [1; 16],
@@ -265,7 +265,7 @@ fn a_volume_may_have_copies_of_its_own() {
     }
     assert_eq!(world.service(create(b"home", 3)), Reply::Volume(VolumeId(1)), "it is there");
     let Answer::Volumes(volumes) = world.ask(Query::Volumes) else { panic!() };
-    let copies: Vec<Option<u8>> = volumes.iter().map(|volume| volume.copies).collect();
+    let copies: Vec<Option<u8>> = volumes.iter().map(|volume| volume.options.copies).collect();
     assert_eq!(copies, [None, Some(3)]);
     world.assert_sound();
 }

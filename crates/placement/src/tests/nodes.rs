@@ -14,7 +14,7 @@ use meta_client::Session;
 use namespace::{Command, SlotState};
 use store::{DiskId, FragmentStore, StoreFuture};
 use tokio::sync::mpsc;
-use types::Nanos;
+use types::{Nanos, VolumeOptions};
 
 use super::{Cluster, LEN, Mount, row};
 use crate::{AbsenceTimeouts, Driver, DriverError, Figures, Fill, FillError, FillStep, StrayFragments};
@@ -443,8 +443,8 @@ async fn copies_lie_on_distinct_nodes_in_as_many_as_are_asked_for() {
 #[tokio::test]
 async fn volumes_with_copies_of_their_own_have_groups_after_a_restart() {
     let mut nodes = Nodes::new(1, &[10, 20]).await;
-    let make = Command::CreateReplicated {
-        copies: 2,
+    let make = Command::CreateWithOptions {
+        options: VolumeOptions::with_copies(Some(2)),
         name: b"safe".to_vec(),
         limit: 1 << 30,
         hash_key: [1; 16],

@@ -7,7 +7,7 @@ use namespace::{
     Command, Commit, Content, DecodeError, Envelope, Expected, FallocateMode, Journaled, Lock, LockKind,
     LockOwner, LockRange, NewKind, Plain, Query, RenameMode, SetAttr, SlotRef, XattrMode,
 };
-use types::{Dseq, Epoch, ExtentId, Grant, GroupId, Ino, Nanos, SessionId, VolumeId};
+use types::{Dseq, Epoch, ExtentId, Grant, GroupId, Ino, Nanos, SessionId, VolumeId, VolumeOptions};
 
 use super::super::rights::{Refused, Right, of_command, of_query};
 use super::{CRED, Caller, Role};
@@ -56,8 +56,8 @@ fn without_slot() -> Vec<(Command, Told)> {
         (Command::TakeSlot { group, old: disk, new: [2; 16] }, OPERATOR),
         (super::volume("v"), OPERATOR),
         (
-            Command::CreateReplicated {
-                copies: 2,
+            Command::CreateWithOptions {
+                options: VolumeOptions::with_copies(Some(2)),
                 name: b"v".to_vec(),
                 limit: 1,
                 hash_key: [1; 16],

@@ -4,7 +4,9 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use proptest::prelude::{any, prop, proptest};
-use types::{Dseq, Epoch, Errno, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos, SessionId, VolumeId};
+use types::{
+    Dseq, Epoch, Errno, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos, SessionId, VolumeId, VolumeOptions,
+};
 
 use super::{decode_answer, decode_query, encode_answer, encode_query};
 use crate::{
@@ -100,7 +102,7 @@ impl Parts {
             dead: 5,
             inodes: 6,
             counting: self.ino(),
-            copies: self.n.is_multiple_of(2).then_some(self.n as u8),
+            options: VolumeOptions::with_copies(self.n.is_multiple_of(2).then_some(self.n as u8)),
         }
     }
 

@@ -1,0 +1,142 @@
+//! The options of a volume, and their text form.
+//!
+//! An option has one name and one text value, in a StorageClass, a `Volume` resource, the volume API and the metadata. The
+//! codecs of those formats call [`VolumeOptions::set`] and [`VolumeOptions::extensions`], so a new option changes none of them.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::fmt;
+
+use crate::redundancy::{COPIES_MAX, copies};
+
+/// The settings that a volume is created with. They are stored in the volume's row, and every mount reads them from there.
+///
+/// `None` means that the option is not set. Unset options are not encoded, which keeps older releases compatible.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct VolumeOptions {
+    /// The number of copies of the volume's data (option `redundancy`). The default is that of the data directory.
+    pub copies: Option<u8>,
+}
+
+impl VolumeOptions {
+    /// The name of the option that sets [`VolumeOptions::copies`].
+    pub const REDUNDANCY: &str = "redundancy";
+
+    /// The names of all options. Append new names: stored lists of options have this order.
+    pub const NAMES: &[&str] = &[Self::REDUNDANCY];
+
+    /// Options that set at most the number of copies.
+    pub fn with_copies(copies: Option<u8>) -> VolumeOptions {
+        VolumeOptions { copies }
+    }
+
+    /// Sets an option from its text form.
+    ///
+    /// # Errors
+    /// The name is unknown, or the value is invalid. The options are then unchanged.
+    pub fn set(&mut self, name: &str, value: &str) -> Result<(), OptionError> {
+        let invalid = |expected: String| OptionError::Invalid {
+            name: name.to_string(),
+            value: value.to_string(),
+            expected,
+        };
+        match name {
+            Self::REDUNDANCY => {
+                let expected = || invalid(format!("replica:1 to replica:{COPIES_MAX}"));
+                self.copies = Some(copies(value).ok_or_else(expected)?);
+            }
+            _ => return Err(OptionError::Unknown(name.to_string())),
+        }
+        Ok(())
+    }
+
+    /// The text form of an option, or `None` if it is not set or unknown.
+    pub fn get(&self, name: &str) -> Option<String> {
+        match name {
+            Self::REDUNDANCY => self.copies.map(|copies| format!("replica:{copies}")),
+            _ => None,
+        }
+    }
+
+    /// The names and values of the options that are set, except `redundancy`, which every format stores as a number.
+    pub fn extensions(&self) -> Vec<(&'static str, String)> {
+        let names = Self::NAMES.iter().filter(|name| **name != Self::REDUNDANCY);
+        names.filter_map(|name| Some((*name, self.get(name)?))).collect()
+    }
+
+    /// Whether no option is set.
+    pub fn is_default(&self) -> bool {
+        *self == VolumeOptions::default()
+    }
+}
+
+/// Why an option cannot be set.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum OptionError {
+    /// This release has no option of this name.
+    Unknown(String),
+    /// The option does not accept this value.
+    Invalid {
+        /// The option's name.
+        name: String,
+        /// The rejected value.
+        value: String,
+        /// The values that the option accepts.
+        expected: String,
+    },
+}
+
+impl fmt::Display for OptionError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            OptionError::Unknown(name) => {
+                write!(
+                    f,
+                    "unknown volume option {name:?}; supported options: {}",
+                    VolumeOptions::NAMES.join(", ")
+                )
+            }
+            OptionError::Invalid { name, value, expected } => {
+                write!(f, "invalid {name} {value:?}; use {expected}")
+            }
+        }
+    }
+}
+
+impl core::error::Error for OptionError {}
+
+#[cfg(test)]
+mod tests {
+    use alloc::string::ToString;
+
+    use super::{OptionError, VolumeOptions};
+
+    /// A valid value for each option, in the order of `NAMES`.
+    const EXAMPLES: &[(&str, &str)] = &[("redundancy", "replica:3")];
+
+    #[test]
+    fn every_option_returns_the_value_that_was_set() {
+        assert!(
+            EXAMPLES.iter().map(|(name, _)| name).eq(VolumeOptions::NAMES),
+            "every option needs an example"
+        );
+        let mut options = VolumeOptions::default();
+        for (name, value) in EXAMPLES {
+            assert_eq!(options.get(name), None);
+            options.set(name, value).expect("a valid value");
+            assert_eq!(options.get(name).as_deref(), Some(*value));
+        }
+        assert_eq!(options.copies, Some(3));
+        assert_eq!(options.extensions().len(), EXAMPLES.len() - 1);
+    }
+
+    #[test]
+    fn a_rejected_option_changes_nothing() {
+        let mut options = VolumeOptions::with_copies(Some(2));
+        assert_eq!(options.set("color", "red"), Err(OptionError::Unknown("color".to_string())));
+        let invalid = options.set("redundancy", "replica:9").expect_err("too many copies");
+        assert_eq!(invalid.to_string(), r#"invalid redundancy "replica:9"; use replica:1 to replica:8"#);
+        assert_eq!(options, VolumeOptions::with_copies(Some(2)));
+    }
+}
