@@ -8,15 +8,13 @@ mod outages;
 mod release;
 pub mod stage;
 
-pub use checks::Tally;
-
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use tooling::go_tools::{self, Module};
+use tooling::go_tools::Module;
 use tooling::tree::NAMESPACE;
-use tooling::{image, setup};
+use tooling::{image, kubernetes, setup};
 
 use cluster::Cluster;
 use lab::Lab;
@@ -90,6 +88,9 @@ pub struct Up {
     /// Do not install Holdfast: its images are there, and the rest is for you to try.
     #[arg(long)]
     pub empty: bool,
+    /// Build Kubernetes from the Go modules in e2e/tools even if prebuilt binaries are available.
+    #[arg(long)]
+    pub from_source: bool,
 }
 
 /// Runs one of the commands.
@@ -98,11 +99,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         Command::Up(args) => up(args),
         Command::Down { dir } => down(dir),
         Command::Load { dir, binary, tag } => {
-            let lab = Lab::in_folder(dir)?;
-            let program = image::program(binary.as_deref())?;
-            let archive = images::write_product(&lab.images(), &program, tag)?;
-            lab.import(&archive)?;
-            std::fs::remove_file(&archive).context("clear the archive of the image")?;
+            load(dir, binary.as_deref(), tag)?;
             println!(
                 "every node has holdfast.test/holdfast:{tag}; helm upgrade --set-string image.tag={tag} takes it"
             );
@@ -148,8 +145,8 @@ fn check_machine() -> anyhow::Result<()> {
 pub fn up(args: &Up) -> anyhow::Result<()> {
     check_machine()?;
     let lab = Lab::prepare(&args.dir, args.nodes)?;
-    let tools = Module::Cluster.build()?;
-    lab.link(&[tools.join("kubectl"), go_tools::helm()?])?;
+    let tools = kubernetes::binaries(args.from_source)?;
+    lab.link(&[tools.join("kubectl"), kubernetes::helm()?])?;
     let program = image::program(args.binary.as_deref())?;
     let began = Instant::now();
     let say = |what: &str| println!("e2e: {:5.1} s  {what}", began.elapsed().as_secs_f64());
@@ -188,10 +185,12 @@ fn serve(lab: &Lab, args: &Up, say: impl Fn(&str)) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs tests on the cluster of a folder.
-pub fn test(dir: &Path, names: &[&str]) -> anyhow::Result<Tally> {
-    let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-    checks::run(&Cluster::new(&Lab::in_folder(dir)?.kubeconfig())?, TEST_IMAGE, &names)
+/// Imports an image of `binary`, or of the binary under test, on all nodes of the lab in `dir`.
+fn load(dir: &Path, binary: Option<&Path>, tag: &str) -> anyhow::Result<()> {
+    let lab = Lab::in_folder(dir)?;
+    let archive = images::write_product(&lab.images(), &image::program(binary)?, tag)?;
+    lab.import(&archive)?;
+    std::fs::remove_file(&archive).context("remove the image archive")
 }
 
 /// Ends the cluster of a folder.

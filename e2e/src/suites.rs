@@ -68,7 +68,26 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("space", Full, system::space::run),
         measuring("memory", system::memory::run),
         measuring("bench", system::bench::run),
-        exclusive("cluster::smoke", Smoke, kubernetes::run),
+        exclusive("cluster::smoke", Smoke, |_, tally| kubernetes::smoke(tally)),
+        exclusive("cluster::three-nodes", Full, |_, tally| {
+            kubernetes::full(
+                tally,
+                3,
+                &["ephemeral", "by-hand", "bad-input", "rights", "reinstall", "secrets"],
+            )
+        }),
+        exclusive("cluster::one-node", Full, |_, tally| {
+            kubernetes::full(tally, 1, &["claim", "churn", "arenas"])
+        }),
+        exclusive("cluster::kills", Full, |_, tally| kubernetes::full(tally, 3, &["kills", "leader"])),
+        exclusive("cluster::outages", Full, |_, tally| kubernetes::full(tally, 3, &["outages", "machines"])),
+        exclusive("cluster::failover", Full, |_, tally| kubernetes::full(tally, 3, &["failover", "drain"])),
+        exclusive("cluster::external-storage", Long, |_, tally| {
+            kubernetes::full(tally, 3, &["external-storage"])
+        }),
+        exclusive("cluster::api-outages", Long, |_, tally| {
+            kubernetes::full(tally, 3, &["api-away", "api-cut"])
+        }),
     ]
 }
 

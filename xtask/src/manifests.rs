@@ -11,7 +11,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use tooling::tree::{CHART, NAMESPACE};
-use tooling::{go_tools, shell, tree};
+use tooling::{kubernetes, shell, tree};
 
 const CRDS: &str = "crds";
 const CRDS_MANIFEST: &str = "manifests/crds.yaml";
@@ -71,7 +71,7 @@ pub fn outdated() -> anyhow::Result<Vec<String>> {
 
 /// What Helm makes of the chart without values, without what it runs at certain moments only.
 fn rendered() -> anyhow::Result<String> {
-    let helm = go_tools::helm()?;
+    let helm = kubernetes::helm()?;
     let mut template = Command::new(helm);
     template.args(["template", "holdfast", "--namespace", NAMESPACE, "--no-hooks", "--skip-tests"]);
     let text = shell::read(template.arg(tree::root().join(CHART)))?;

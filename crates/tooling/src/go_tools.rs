@@ -13,6 +13,8 @@ use crate::{shell, tree};
 pub enum Module {
     /// Kubernetes, etcd and the CSI sidecars.
     Cluster,
+    /// Only the CSI sidecars of `cluster`.
+    Sidecars,
     /// What tests a CSI driver.
     CsiSanity,
     /// The package manager.
@@ -27,6 +29,7 @@ impl Module {
     fn name(self) -> &'static str {
         match self {
             Module::Cluster => "cluster",
+            Module::Sidecars => "sidecars",
             Module::CsiSanity => "csi-sanity",
             Module::Helm => "helm",
             Module::EtcdPut => "etcd-put",
@@ -35,7 +38,19 @@ impl Module {
     }
 
     fn folder(self) -> PathBuf {
-        tree::root().join("e2e/tools").join(self.name())
+        let module = if self == Module::Sidecars { Module::Cluster } else { self };
+        tree::root().join("e2e/tools").join(module.name())
+    }
+
+    /// The Go packages to build.
+    fn packages(self) -> &'static [&'static str] {
+        match self {
+            Module::Sidecars => &[
+                "github.com/kubernetes-csi/external-provisioner/v6/cmd/csi-provisioner",
+                "github.com/kubernetes-csi/external-resizer/v2/cmd/csi-resizer",
+            ],
+            _ => &["tool"],
+        }
     }
 
     /// Where its programs are once they are built, for these versions and this Go.
@@ -81,7 +96,7 @@ impl Module {
             "-o",
         ])
         .arg(&building)
-        .arg("tool");
+        .args(self.packages());
         // With a slash at its end it is a folder, also for a single program.
         fs::create_dir_all(&building).context("make the folder of the build")?;
         shell::run(&mut go)?;
@@ -111,13 +126,8 @@ impl Module {
     }
 }
 
-/// The `helm` binary, which is built if it is missing.
-pub fn helm() -> anyhow::Result<PathBuf> {
-    Ok(Module::Helm.build()?.join("helm"))
-}
-
 /// Outside of the checkout: they outlive it, and every checkout uses them.
-fn cache() -> anyhow::Result<PathBuf> {
+pub(crate) fn cache() -> anyhow::Result<PathBuf> {
     let caches = match std::env::var_os("XDG_CACHE_HOME").filter(|path| Path::new(path).is_absolute()) {
         Some(path) => PathBuf::from(path),
         None => PathBuf::from(std::env::var_os("HOME").context("HOME is not set")?).join(".cache"),

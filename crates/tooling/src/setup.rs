@@ -29,6 +29,12 @@ const PACKAGES: &[Package] = &[
     ("mount", &["/usr/sbin/losetup", "/sbin/losetup"]),
     ("util-linux", &["/usr/bin/unshare"]),
     ("xz-utils", &["/usr/bin/xz"]),
+    ("python3", &["/usr/bin/python3"]),
+    ("libacl1-dev", &["/usr/include/sys/acl.h"]),
+];
+
+/// What the stage `postgres` needs.
+const POSTGRES: &[Package] = &[
     // With pgbench and amcheck; pg_amcheck is there since 14.
     (
         "postgresql",
@@ -38,8 +44,6 @@ const PACKAGES: &[Package] = &[
             "/usr/lib/postgresql/17/bin/pg_amcheck",
         ],
     ),
-    ("python3", &["/usr/bin/python3"]),
-    ("libacl1-dev", &["/usr/include/sys/acl.h"]),
 ];
 
 /// Debian packages that the Kubernetes lab needs.
@@ -59,6 +63,7 @@ const PROGRAMS: &[(&str, &str, &str)] = &[
     ("fsx", "0.3.0", "fsx"),
     ("fsx", "0.3.0", "takeover"),
     ("fsx", "0.3.0", "nodes"),
+    ("fsx", "0.3.0", "cluster"),
     ("fsx", "0.3.0", "shared"),
     ("pjdfstest", "0.2.2", "shared"),
 ];
@@ -91,6 +96,9 @@ pub fn check_machine() -> anyhow::Result<()> {
 pub fn run(stages: &[&str]) -> anyhow::Result<()> {
     check_machine()?;
     packages(PACKAGES)?;
+    if stages.contains(&"postgres") {
+        packages(POSTGRES)?;
+    }
     if stages.contains(&"cluster") {
         packages(KUBERNETES)?;
     }
@@ -144,7 +152,7 @@ fn install(name: &str, version: &str) -> anyhow::Result<()> {
     let mut command = shell::cargo();
     command.args(["install", name, "--version", version, "--quiet", "--force", "--root"]).arg(tools());
     command.arg("--target-dir").arg(build_folder());
-    // They wait for the mount, not for themselves.
+    // They mostly wait for the mount, so optimizing them takes longer than it saves.
     command.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1");
     shell::run(&mut command)?;
     std::fs::write(&mark, "").context("note what was installed")?;

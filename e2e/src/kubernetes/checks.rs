@@ -14,6 +14,7 @@ mod kills;
 mod leader;
 mod loads;
 mod machines;
+mod modes;
 mod nodes;
 mod other_ways;
 mod ours;
@@ -23,6 +24,7 @@ mod rights;
 mod sanity;
 mod secrets;
 mod shared;
+mod upgrade;
 mod values;
 mod work;
 
@@ -46,6 +48,7 @@ type Check = fn(&Cluster, &str) -> anyhow::Result<Outcome>;
 const CHECKS: &[(&str, Check)] = &[
     ("values", values::run),
     ("claim", claim::run),
+    ("modes", modes::run),
     ("ephemeral", other_ways::ephemeral),
     ("by-hand", other_ways::by_hand),
     ("sanity", sanity::run),
@@ -58,6 +61,7 @@ const CHECKS: &[(&str, Check)] = &[
 
 /// These take minutes each, and end what others may use: they run when they are named.
 const LONG: &[(&str, Check)] = &[
+    ("upgrade", upgrade::run),
     ("reinstall", reinstall::run),
     ("kills", kills::run),
     ("leader", leader::run),
@@ -71,6 +75,12 @@ const LONG: &[(&str, Check)] = &[
     ("churn", churn::run),
     ("arenas", arenas::run),
 ];
+
+/// The tag of a second Holdfast image, to upgrade to.
+pub const SECOND_TAG: &str = "2";
+
+/// The checks that need that image.
+pub const NEED_SECOND_IMAGE: [&str; 2] = ["upgrade", "kills"];
 
 /// The results of tests.
 #[derive(Default)]
@@ -104,31 +114,35 @@ pub fn run(cluster: &Cluster, image: &str, names: &[String]) -> anyhow::Result<T
         [] => CHECKS.iter().collect(),
         names => CHECKS.iter().chain(LONG).filter(|(name, _)| names.iter().any(|one| one == name)).collect(),
     };
-    for (name, check) in wanted {
+    for (name, _) in wanted {
         let began = Instant::now();
-        let namespace = Namespace::make(cluster, name)?;
-        let outcome = check(cluster, image);
-        if outcome.is_err() {
-            println!("{}", cluster.explain(&namespace.name));
-        }
-        let outcome = outcome.and_then(|outcome| namespace.remove().map(|()| outcome));
+        let outcome = run_one(cluster, image, name);
         let seconds = began.elapsed().as_secs_f64();
         match outcome {
             Ok(Outcome::Passed) => {
                 tally.passed += 1;
-                println!("{name}: right in {seconds:.1} s");
+                println!("{name}: ok in {seconds:.1} s");
             }
             Ok(Outcome::Skipped(need)) => {
                 println!("SKIPPED {name}: {need}");
                 tally.skipped.push((*name, need));
             }
             Err(error) => {
-                println!("{name}: WRONG: {error:#}");
+                println!("{name}: FAILED: {error:#}");
                 tally.failed.push((*name, format!("{error:#}")));
             }
         }
     }
     Ok(tally)
+}
+
+/// Runs one test in a namespace of its own.
+pub fn run_one(cluster: &Cluster, image: &str, name: &str) -> anyhow::Result<Outcome> {
+    let found = CHECKS.iter().chain(LONG).find(|(known, _)| *known == name);
+    let (_, check) = found.with_context(|| format!("there is no test {name}"))?;
+    let namespace = Namespace::make(cluster, name)?;
+    let outcome = check(cluster, image).inspect_err(|_| println!("{}", cluster.explain(&namespace.name)))?;
+    namespace.remove().map(|()| outcome)
 }
 
 /// What the cluster lacks for tests with claims.

@@ -1,45 +1,48 @@
-//! Holdfast on a real Kubernetes of this machine: the tests of `cargo xtask e2e run`.
+//! The stage `cluster` of `cargo xtask test`: each suite starts a lab, runs checks on it, and removes it.
 
-use std::path::Path;
-
-use crate::kubernetes;
-use crate::system::{Run, Tally};
+use anyhow::bail;
+use tooling::tally::Tally;
 use tooling::tree;
 
-pub fn run(_run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    // Not in the scratch folder: what is cleared there could be all that tells of a lab that an interrupted run left.
-    let dir = tree::target().join("lab");
-    let on_three = [
-        "values",
-        "ephemeral",
-        "by-hand",
-        "sanity",
-        "nodes",
-        "shared",
-        "bad-input",
-        "rights",
-        "reinstall",
-        "secrets",
-    ];
-    for (nodes, tests) in [(1, &["claim"][..]), (3, &on_three[..])] {
-        let tested = on_cluster(&dir, nodes, tests)?;
-        tally.passed += tested.passed;
-        // CI has all that a test can need: none may be skipped.
-        for (test, error) in tested.failed.into_iter().chain(tested.skipped) {
-            tally.fail(test, error);
-        }
-    }
-    Ok(())
+use super::checks::{self, Outcome};
+use super::cluster::Cluster;
+use super::lab::Lab;
+use super::{TEST_IMAGE, Up};
+
+/// The checks that run on every merge.
+const SMOKE: &[&str] = &["values", "modes", "sanity", "nodes", "shared", "upgrade", "reinstall"];
+
+/// Runs [`SMOKE`] on three nodes, with prebuilt Kubernetes binaries if they are available.
+pub fn smoke(tally: &mut Tally) -> anyhow::Result<()> {
+    run(tally, 3, false, SMOKE)
 }
 
-fn on_cluster(dir: &Path, nodes: u8, tests: &[&str]) -> anyhow::Result<kubernetes::Tally> {
+/// Runs checks on a lab with this many nodes, built from the Go modules in `e2e/tools`.
+pub fn full(tally: &mut Tally, nodes: u8, checks: &[&str]) -> anyhow::Result<()> {
+    run(tally, nodes, true, checks)
+}
+
+fn run(tally: &mut Tally, nodes: u8, from_source: bool, checks: &[&str]) -> anyhow::Result<()> {
+    // Outside the scratch directory, which is cleared: this one is needed to stop the lab of an interrupted run.
+    let dir = tree::target().join("lab");
     if dir.exists() {
-        kubernetes::down(dir)?;
+        super::down(&dir)?;
     }
-    let up = kubernetes::Up { dir: dir.to_path_buf(), nodes, binary: None, empty: false };
-    let tested = kubernetes::up(&up).and_then(|()| kubernetes::test(dir, tests));
-    // Whatever happened: nothing of it may run on.
-    let ended = kubernetes::down(dir);
-    let tally = tested?;
-    ended.map(|()| tally)
+    let up = Up { dir: dir.clone(), nodes, binary: None, empty: false, from_source };
+    let tested = super::up(&up).and_then(|()| {
+        if checks.iter().any(|name| checks::NEED_SECOND_IMAGE.contains(name)) {
+            super::load(&dir, None, checks::SECOND_TAG)?;
+        }
+        let cluster = Cluster::new(&Lab::in_folder(&dir)?.kubeconfig())?;
+        for name in checks {
+            tally.test("cluster", name, || match checks::run_one(&cluster, TEST_IMAGE, name)? {
+                Outcome::Passed => Ok(()),
+                // The lab provides everything that a check can need.
+                Outcome::Skipped(need) => bail!("skipped: {need}"),
+            });
+        }
+        Ok(())
+    });
+    let stopped = if dir.exists() { super::down(&dir) } else { Ok(()) };
+    tested.and(stopped)
 }

@@ -1,21 +1,13 @@
 //! Fault injection: whatever of Holdfast is killed, deleted or replaced, pods that use their claims see a pause and
 //! nothing else.
 
-use std::time::Duration;
-
 use anyhow::{Context, ensure};
-use tooling::image;
 
 use super::ours::{self, Part};
+use super::upgrade::Tags;
 use super::work::{self, PAUSE_MAX, Work};
-use super::{Outcome, namespace_of, nodes};
+use super::{Outcome, nodes};
 use crate::kubernetes::cluster::Cluster;
-
-/// An image that is there starts at once.
-const IMAGE_MAX: Duration = Duration::from_secs(20);
-
-/// The tag of another build than the one that the chart asks for.
-const OTHER: &str = "2";
 
 /// What is done to Holdfast; done means that there is another process or pod than before.
 type Strike = Box<dyn Fn(&Cluster) -> anyhow::Result<()>>;
@@ -27,13 +19,11 @@ pub fn run(cluster: &Cluster, of_pods: &str) -> anyhow::Result<Outcome> {
     if let Some(need) = super::missing_class(cluster)?.or_else(work::missing) {
         return Ok(Outcome::Skipped(need));
     }
-    let image_now = ours::pod(cluster, Part::Client)?.image;
-    let (name, old) = image_now.rsplit_once(':').context("the image of Holdfast has no tag")?;
-    let new = if old == OTHER { image::VERSION } else { OTHER };
-    if !is_there(cluster, &format!("{name}:{new}"))? {
-        let need = format!("the cluster has no {name}:{new}: `cargo xtask e2e load --dir DIR --tag {new}`");
-        return Ok(Outcome::Skipped(need));
-    }
+    let tags = match Tags::find(cluster, "kills")? {
+        Ok(tags) => tags,
+        Err(skipped) => return Ok(skipped),
+    };
+    let (old, new) = (tags.current.as_str(), tags.other);
     let nodes = nodes::names(cluster)?;
     let mut faults = if nodes.len() == 1 { on_one_node() } else { on_each_node(cluster)? };
     let upgrade = |tag: &str| -> Strike {
@@ -105,16 +95,4 @@ fn strike_all(cluster: &Cluster, work: &Work<'_>, faults: Vec<Fault>) -> anyhow:
     }
     ensure!(too_long.is_empty(), "pods waited for more than {PAUSE_MAX} s: {}", too_long.join(", "));
     Ok(())
-}
-
-/// Whether the cluster has an image of Holdfast.
-fn is_there(cluster: &Cluster, image: &str) -> anyhow::Result<bool> {
-    let namespace = namespace_of("kills");
-    let of_image = format!("--image={image}");
-    let run = ["run", "build", "--namespace", &namespace, &of_image, "--restart=Never", "--"];
-    cluster.ask(&[&run[..], &["holdfast", "--version"]].concat())?;
-    let ended = ["wait", "pod/build", "--namespace", &namespace, "--for=jsonpath={.status.phase}=Succeeded"];
-    let is_there = cluster.wait(IMAGE_MAX, &ended).is_ok();
-    cluster.ask(&["delete", "pod", "build", "--namespace", &namespace, "--force", "--grace-period=0"])?;
-    Ok(is_there)
 }

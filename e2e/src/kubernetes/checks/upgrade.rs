@@ -1,0 +1,64 @@
+//! `helm upgrade` replaces every Holdfast pod while applications on all nodes write and verify their data.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use tooling::image;
+
+use super::ours::{self, Part};
+use super::work::{self, Work};
+use super::{Outcome, SECOND_TAG, namespace_of, nodes};
+use crate::kubernetes::cluster::Cluster;
+use crate::kubernetes::release;
+
+/// An image that the nodes already have starts at once.
+const IMAGE_MAX: Duration = Duration::from_secs(20);
+
+pub fn run(cluster: &Cluster, of_pods: &str) -> anyhow::Result<Outcome> {
+    if let Some(need) = super::missing_class(cluster)?.or_else(work::missing) {
+        return Ok(Outcome::Skipped(need));
+    }
+    let tags = match Tags::find(cluster, "upgrade")? {
+        Ok(tags) => tags,
+        Err(skipped) => return Ok(skipped),
+    };
+    let work = Work::start(cluster, "upgrade", of_pods, nodes::names(cluster)?)?;
+    let pause = work.pause(|| ours::upgrade(cluster, tags.other))?;
+    println!("upgrade: the longest pause of a writer was {pause:.1} s");
+    work.finish()?;
+    release::wait_ready(cluster)?;
+    Ok(Outcome::Passed)
+}
+
+/// The image tag that the cluster runs, and another one to upgrade to.
+pub struct Tags {
+    pub current: String,
+    pub other: &'static str,
+}
+
+impl Tags {
+    /// Finds the tags, or the reason to skip `test` if the nodes lack the other image.
+    pub fn find(cluster: &Cluster, test: &str) -> anyhow::Result<Result<Tags, Outcome>> {
+        let image = ours::pod(cluster, Part::Client)?.image;
+        let (name, current) = image.rsplit_once(':').context("the Holdfast image has no tag")?;
+        let other = if current == SECOND_TAG { image::VERSION } else { SECOND_TAG };
+        if !has_image(cluster, test, &format!("{name}:{other}"))? {
+            let need =
+                format!("the cluster has no {name}:{other}: `cargo xtask e2e load --dir DIR --tag {other}`");
+            return Ok(Err(Outcome::Skipped(need)));
+        }
+        Ok(Ok(Tags { current: current.to_owned(), other }))
+    }
+}
+
+/// Whether the cluster has an image of Holdfast.
+fn has_image(cluster: &Cluster, test: &str, image: &str) -> anyhow::Result<bool> {
+    let namespace = namespace_of(test);
+    let of_image = format!("--image={image}");
+    let run = ["run", "build", "--namespace", &namespace, &of_image, "--restart=Never", "--"];
+    cluster.ask(&[&run[..], &["holdfast", "--version"]].concat())?;
+    let ended = ["wait", "pod/build", "--namespace", &namespace, "--for=jsonpath={.status.phase}=Succeeded"];
+    let is_there = cluster.wait(IMAGE_MAX, &ended).is_ok();
+    cluster.ask(&["delete", "pod", "build", "--namespace", &namespace, "--force", "--grace-period=0"])?;
+    Ok(is_there)
+}
