@@ -1,6 +1,9 @@
-//! Planted bugs are in no release: the feature is on only where the simulation asks for it.
+//! Cargo features: no release contains planted bugs, and builds of one crate use the features of the whole workspace.
+
+use std::collections::BTreeSet;
 
 use super::{Findings, layers};
+use crate::dev_build::FEATURE_SET;
 use tooling::shell;
 
 const CRATE: &str = "planted-bugs";
@@ -38,5 +41,21 @@ pub fn check() -> anyhow::Result<Findings> {
             }
         }
     }
+    findings.extend(missing_in_feature_set()?);
     Ok(findings)
+}
+
+/// The dependencies that a build with the crate `feature-set` would compile with other features than a workspace build.
+fn missing_in_feature_set() -> anyhow::Result<Findings> {
+    let resolved = |selection: &[&str]| {
+        let mut tree = shell::cargo();
+        tree.arg("tree").args(selection).args(["--prefix", "none", "--format", "{p} with features {f}"]);
+        let text = shell::read(&mut tree)?;
+        // Crates of the workspace are printed with their path.
+        let external = text.lines().filter(|line| !line.is_empty() && !line.contains(" (/"));
+        anyhow::Ok(external.map(|line| line.trim_end_matches(" (*)").to_owned()).collect::<BTreeSet<_>>())
+    };
+    let (of_workspace, of_set) = (resolved(&["--workspace"])?, resolved(&["--package", FEATURE_SET])?);
+    let missing = of_workspace.difference(&of_set);
+    Ok(missing.map(|line| format!("crates/{FEATURE_SET}/Cargo.toml does not reach {line}")).collect())
 }
