@@ -6,10 +6,8 @@
 //! | `cluster` | several nodes on this machine, with fault injection: kill, freeze, partition, power cut |
 //! | `scratch` | directories for the files of tests |
 //! | `wait`, `watchdog` | conditions with a deadline; the deadline of a whole suite |
-//! | `random` | seeded random numbers |
 
 pub mod cluster;
-pub mod random;
 pub mod scratch;
 pub mod served;
 pub mod wait;

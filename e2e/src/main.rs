@@ -6,7 +6,7 @@
 //! | `system` | tests on real mounts and on clusters in network namespaces |
 //! | `kubernetes` | a real Kubernetes on this machine, and tests for it or any other cluster |
 //! | `bench` | benchmarks of the release binary |
-//! | `harness` | what the tests share: a running `holdfast up`, clusters with fault injection, deadlines, seeded random numbers |
+//! | `harness` | what the tests share: a running `holdfast up`, clusters with fault injection, deadlines |
 
 mod bench;
 mod harness;

@@ -98,6 +98,9 @@ pub struct Args {
     name: String,
     /// Run only these tests of the suite.
     tests: Vec<String>,
+    /// Use the counts of the full tier.
+    #[arg(long)]
+    full: bool,
     /// Use the large counts.
     #[arg(long)]
     long: bool,
@@ -127,7 +130,9 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     std::fs::create_dir_all(&scratch).with_context(|| format!("create {}", scratch.display()))?;
 
     let mut tally = Tally::selecting(args.tests);
-    if let Err(error) = body(&Run { long: args.long, seed: args.seed }, &mut tally) {
+    if let Err(error) =
+        body(&Run { full: args.full || args.long, long: args.long, seed: args.seed }, &mut tally)
+    {
         println!("{}: {error:#}", args.name);
         tally.fail("the suite", format!("{error:#}"));
     }

@@ -35,6 +35,8 @@ use crate::harness::scratch;
 
 /// The settings of a test run.
 pub struct Run {
+    /// Use the counts of `--full` instead of the short forms of the gate.
+    pub full: bool,
     /// Use the large counts of `--long`.
     pub long: bool,
     /// The seed of all random choices.
@@ -50,5 +52,10 @@ impl Run {
     /// `many` in a long run, otherwise `few`.
     pub fn count<T>(&self, few: T, many: T) -> T {
         if self.long { many } else { few }
+    }
+
+    /// The value for this run's tier, where the gate needs a shorter form than the full tier.
+    pub fn size<T>(&self, gate: T, full: T, long: T) -> T {
+        self.count(if self.full { full } else { gate }, long)
     }
 }

@@ -26,10 +26,26 @@ impl Random {
         self.draw() % bound
     }
 
+    /// True in `percent` of 100 cases.
+    pub const fn percent(&mut self, percent: u64) -> bool {
+        self.below(100) < percent
+    }
+
     /// One of these, of which there is at least one.
     pub fn pick<T: Copy>(&mut self, from: &[T]) -> T {
         from[self.below(from.len() as u64) as usize]
     }
+}
+
+/// `len` bytes that depend only on `seed`. None of them is 0, so a hole cannot pass for content.
+pub fn content(seed: u64, len: usize) -> Vec<u8> {
+    let mut random = Random::new(seed);
+    let mut bytes = Vec::with_capacity(len + 8);
+    while bytes.len() < len {
+        bytes.extend(random.draw().to_le_bytes().map(|byte| byte.max(1)));
+    }
+    bytes.truncate(len);
+    bytes
 }
 
 #[cfg(test)]

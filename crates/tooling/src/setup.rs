@@ -153,7 +153,7 @@ fn install(name: &str, version: &str) -> anyhow::Result<()> {
     command.args(["install", name, "--version", version, "--quiet", "--force", "--root"]).arg(tools());
     command.arg("--target-dir").arg(build_folder());
     // They mostly wait for the mount, so optimizing them takes longer than it saves.
-    command.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1");
+    command.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0");
     shell::run(&mut command)?;
     std::fs::write(&mark, "").context("note what was installed")?;
     Ok(())

@@ -12,13 +12,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
+use random::Random;
 use serde::Deserialize;
 use tooling::{shell, tree};
 
 use files::{BLOCK, Files, Seen};
 
 use super::{Run, Tally};
-use crate::harness::random::Random;
 use crate::harness::served::Up;
 
 /// Every kind of region that there is, and what a flip in it may cost.
@@ -109,16 +109,11 @@ fn flip_kinds(run: &Run, tally: &mut Tally, copies: u32, kinds: &[(&str, Cost)])
     for (kind, cost) in kinds {
         let ranges: Vec<&Range> = map.iter().filter(|range| range.kind == *kind).collect();
         let mut random = Random::new(run.seed.wrapping_add(ranges.len() as u64));
-        match flip_some(&bench, &ranges, *cost, run.count(2, 20), &mut random) {
-            Ok(seen) => {
-                println!("flips: {kind} with {copies} copies: {seen:?}");
-                tally.passed += 1;
-            }
-            Err(error) => {
-                println!("flips: {kind} with {copies} copies and seed {} WRONG: {error:#}", run.seed);
-                tally.fail(format!("{kind} with {copies} copies"), format!("{error:#}"));
-            }
-        }
+        tally.test("flips", &format!("{kind} with {copies} copies"), || {
+            let seen = flip_some(&bench, &ranges, *cost, run.count(2, 20), &mut random)?;
+            println!("flips: {kind} with {copies} copies: {seen:?}");
+            Ok(())
+        });
     }
     let unknown = map.iter().find(|range| !KINDS.iter().any(|(known, _)| *known == range.kind));
     ensure!(unknown.is_none(), "the map has a kind that is not tested: {unknown:?}");

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
+use random::content;
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 use tooling::shell;
@@ -17,7 +18,6 @@ use tooling::shell;
 use files::{Files, is_full};
 
 use super::{Run, Tally};
-use crate::harness::random::content;
 use crate::harness::served::{Served, Up};
 
 const MIB: u64 = 1 << 20;

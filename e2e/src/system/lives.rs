@@ -189,11 +189,12 @@ fn killed_callers(scratch: &Path) -> anyhow::Result<()> {
         command.args(&words[1..]).arg(up.mount.join("nothing")).stdout(Stdio::null()).stderr(Stdio::null());
         let mut caller = command.spawn().context("start a caller")?;
         until(WITHIN, "waiting in the mount", || waits_in_fuse(caller.id()))?;
+        let callers = with_children(caller.id());
         caller.kill().context("kill it")?;
         let began = Instant::now();
         caller.wait().context("wait for its end")?;
         ensure!(began.elapsed() < GONE_WITHIN, "{words:?} was there for {:?}", began.elapsed());
-        until(WITHIN, "gone", || Ok(!waits_in_fuse(0)?))?;
+        until(WITHIN, "gone", || Ok(!callers.iter().copied().any(sleeps_in_fuse)))?;
     }
     engine.signal(Signal::CONT);
     stop(&up, served)
@@ -261,20 +262,18 @@ fn unheard(scratch: &Path) -> anyhow::Result<()> {
     stop(&up, served)
 }
 
-/// Whether a process or a child of it sleeps in a request to the mount; 0: any process called stat.
+/// Whether a process or one of its children waits for the reply to a FUSE request.
 pub fn waits_in_fuse(pid: u32) -> anyhow::Result<bool> {
-    let mut all = vec![pid];
-    if pid == 0 {
-        let found = shell::output(Command::new("pgrep").args(["-x", "stat"]))?;
-        let text = String::from_utf8_lossy(&found.stdout).into_owned();
-        all = text.split_whitespace().filter_map(|word| word.parse().ok()).collect();
-    } else if let Ok(children) = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")) {
-        all.extend(children.split_whitespace().filter_map(|word| word.parse::<u32>().ok()));
-    }
-    Ok(all.iter().any(|pid| {
-        // Kernels differ in which part of the function for direct I/O has a symbol of its own.
-        fs::read_to_string(format!("/proc/{pid}/wchan")).is_ok_and(|place| {
-            ["request_wait_answer", "fuse_direct_IO"].contains(&place.trim_start_matches('_'))
-        })
-    }))
+    Ok(with_children(pid).into_iter().any(sleeps_in_fuse))
+}
+
+fn with_children(pid: u32) -> Vec<u32> {
+    let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    children.split_whitespace().filter_map(|word| word.parse().ok()).chain([pid]).collect()
+}
+
+fn sleeps_in_fuse(pid: u32) -> bool {
+    // Kernels differ in which part of the function for direct I/O has a symbol of its own.
+    fs::read_to_string(format!("/proc/{pid}/wchan"))
+        .is_ok_and(|place| ["request_wait_answer", "fuse_direct_IO"].contains(&place.trim_start_matches('_')))
 }

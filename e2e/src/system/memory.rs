@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use random::content;
 
 use super::{Run, Tally, make_tree};
-use crate::harness::random::content;
 use crate::harness::served::{Served, Up, detach};
 
 /// The most MiB of each phase.

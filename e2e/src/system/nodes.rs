@@ -11,6 +11,7 @@ mod lost;
 pub mod missed;
 pub mod quorum;
 pub mod replicas;
+mod single_faults;
 mod verified;
 
 use std::fs::{self, File};
@@ -92,35 +93,16 @@ impl Pauses {
 fn faults(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     let mount = lab.mount(1);
     let mut load = Load::new(&mount, run.seed)?;
-    let (kills, frozen) = run.count((2, Duration::from_secs(8)), (20, Duration::from_secs(30)));
     let pauses = Pauses::default();
     let told = std::thread::scope(|scope| {
         let probe = scope.spawn(|| pauses.probe(&mount.join("probe")));
         let done = load.run(&mount, |running| {
             let mut told = Vec::new();
-            let mut fault = |what: &str, does: &mut dyn FnMut() -> anyhow::Result<()>| {
+            for fault in single_faults::plan(run) {
                 pauses.longest.store(0, Ordering::Release);
-                does().with_context(|| what.to_string())?;
-                goes_on(running).with_context(|| format!("after this: {what}"))?;
-                told.push((what.to_string(), pauses.longest.load(Ordering::Acquire)));
-                anyhow::Ok(())
-            };
-            for _ in 0..kills {
-                fault("metadata killed", &mut || lab.kill(&target("metadata-1")?))?;
-            }
-            for agent in ["agent-1", "agent-2", "agent-3"] {
-                let part = target(agent)?;
-                fault(&format!("{agent} killed"), &mut || lab.kill(&part))?;
-                fault(&format!("{agent} frozen for {frozen:?}"), &mut || {
-                    lab.freeze(&part)?;
-                    std::thread::sleep(frozen);
-                    lab.thaw(&part)
-                })?;
-                fault(&format!("{agent} cut off for {frozen:?}"), &mut || {
-                    lab.cut(&part)?;
-                    std::thread::sleep(frozen);
-                    lab.heal(&part)
-                })?;
+                fault.inject(lab).with_context(|| fault.to_string())?;
+                goes_on(running).with_context(|| format!("after this: {fault}"))?;
+                told.push((fault, pauses.longest.load(Ordering::Acquire)));
             }
             running.begin();
             Ok(told)

@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use random::Random;
 use tooling::tree;
 
 use clients::Clients;
 use server::Server;
 
 use super::{Run, Tally};
-use crate::harness::random::Random;
 use crate::harness::served::{self, Served, Up};
 use crate::system::crash::{Cut, Disk, Loss};
 
@@ -49,13 +49,9 @@ const KINDS: &[(&str, Cycles)] = &[("kill", kills), ("power cut", power_cuts)];
 /// Runs the kill cycles on an ordinary disk, then the power cuts on a simulated one.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     for (name, cycles) in KINDS {
-        match cycles(run) {
-            Ok(passed) => tally.passed += passed,
-            Err(error) => {
-                println!("postgres: {name} with seed {} FAILED: {error:#}", run.seed);
-                tally.fail(*name, format!("{error:#}"));
-            }
-        }
+        tally.test("postgres", name, || {
+            cycles(run).map(|passed| println!("postgres: {passed} cycles passed"))
+        });
     }
     Ok(())
 }

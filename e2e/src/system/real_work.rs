@@ -28,6 +28,9 @@ const JOBS: &[Job] = &[
     ("git clone", clone),
 ];
 
+/// The jobs that create the trees that later jobs work on.
+const PREREQUISITES: [&str; 3] = ["untar", "rsync", "git clone"];
+
 /// Does each job in one mount, then looks at everything again after a restart.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let scratch = run.scratch("real-work")?;
@@ -46,9 +49,11 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         jobs.push(("cargo build", build));
     }
     for (name, job) in jobs {
-        tally.test("real-work", name, || {
-            job(run, &scratch, served.mount()).and_then(|()| few_descriptors(&served))
-        });
+        let test = || job(run, &scratch, served.mount()).and_then(|()| few_descriptors(&served));
+        match PREREQUISITES.contains(&name) {
+            true => tally.prerequisite("real-work", name, test),
+            false => tally.test("real-work", name, test),
+        };
     }
     served.stop()?;
     up.fsck()?;

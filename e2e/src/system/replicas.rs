@@ -9,11 +9,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use random::{Random, content};
 use serde_json::Value;
 use tooling::{shell, tree};
 
 use super::{Run, Tally};
-use crate::harness::random::{Random, content};
 use crate::harness::served::{self, Served, Up};
 use crate::system::crash::{Disk, Loss};
 

@@ -7,9 +7,9 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
+use random::{Random, content};
 
 use super::{Run, Tally};
-use crate::harness::random::{Random, content};
 use crate::harness::served::{Served, Up, number};
 
 const PAGE: usize = 4096;

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use random::Random;
 use tooling::tree;
 
-use crate::harness::random::Random;
 use crate::harness::served::Up;
 use crate::system::{Run, Tally};
 use applications::{Applications, Pause, World};

@@ -19,7 +19,11 @@ pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut St
 
     let mut command = shell::program(dev_build::path("e2e"));
     command.args(["suite", &one.entry.suite.name, "--seed", &run.args.seed.to_string()]).args(&one.tests);
-    command.arg("--report").arg(&report).args(run.args.long.then_some("--long"));
+    command
+        .arg("--report")
+        .arg(&report)
+        .args(run.args.full.then_some("--full"))
+        .args(run.args.long.then_some("--long"));
     command.env(tree::BINARY_VARIABLE, &run.binary).env(tree::SCRATCH_VARIABLE, &scratch);
     let mut command = isolated(command);
     // A file instead of a pipe, which a process that outlives the suite would keep open.

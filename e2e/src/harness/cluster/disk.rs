@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use random::Random;
 
-use crate::harness::random::Random;
 use crate::harness::wait;
 use crate::system::crash::{Disk, Loss};
 

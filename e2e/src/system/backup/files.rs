@@ -6,8 +6,7 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
-
-use crate::harness::random::{self, Random};
+use random::Random;
 
 /// Files below one folder: what each is to hold.
 #[derive(Clone)]
@@ -119,7 +118,7 @@ impl Files {
 
 fn content(random: &mut Random) -> Content {
     let most = [100, 5_000, 100_000, 2_500_000][random.below(4) as usize];
-    Content { seed: random.next(), len: 1 + random.below(most) as usize }
+    Content { seed: random.draw(), len: 1 + random.below(most) as usize }
 }
 
 fn write(folder: &Path, name: &str, content: Content) -> anyhow::Result<()> {

@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use random::content;
 use rustix::fs::{
     self, AtFlags, CWD, FallocateFlags, FileType, Mode as Bits, OFlags, RawDir, RenameFlags, SeekFrom, Stat,
     XattrFlags,
@@ -16,7 +17,6 @@ use super::call::{ATTRIBUTES, Aspect, Call, Mode, NAMES, On, Route, SLOTS};
 use super::lock;
 use super::outcome::{Kind, Outcome, Stamp};
 use super::tree::NOWHERE;
-use crate::harness::random::content;
 
 /// How much is read at once.
 const PIECE: usize = 128 << 10;

@@ -3,7 +3,7 @@
 use super::call::{Aspect, Call, Mode, NAMES, On, Route, SLOTS, Span};
 use super::lock::{BYTES, Level, Scope};
 use super::tree::Tree;
-use crate::harness::random::Random;
+use random::Random;
 
 /// Directories lie no deeper, so that one is met again.
 const DEPTH_MAX: usize = 3;
@@ -91,7 +91,7 @@ impl Draw {
 
     /// The next call of a client that changes something.
     pub fn change(&mut self, tree: &Tree, client: usize) -> Call {
-        let (slot, salt) = (self.below(SLOTS as u64) as u8, self.random.next());
+        let (slot, salt) = (self.below(SLOTS as u64) as u8, self.random.draw());
         let kind = if self.is_one_file { [0, 1, 65, 100][self.below(4) as usize] } else { self.below(104) };
         match kind {
             0..14 => {

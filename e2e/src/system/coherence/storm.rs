@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use random::{Random, content};
 
 use super::{Args, each, folder, work::done};
-use crate::harness::random::{Random, content};
 
 /// No call takes longer.
 const CALL_MAX: Duration = Duration::from_secs(2);

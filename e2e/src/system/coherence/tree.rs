@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use random::content;
 use rustix::io::Errno;
 
 use super::call::{ATTRIBUTES, Aspect, Call, Mode, NAMES, On, Route, SLOTS, Span};
 use super::lock::Held;
 use super::outcome::{Kind, Outcome, Stamp};
-use crate::harness::random::content;
 
 /// A place in [`Tree::nodes`]; none is used again.
 pub type Id = usize;

@@ -7,12 +7,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use random::Random;
 use rustix::mount::UnmountFlags;
 use tooling::shell;
 
 use super::image::{Cut, Image, Loss};
 use super::image_file::ImageFile;
-use crate::harness::random::Random;
 use crate::harness::served;
 use crate::harness::wait::until;
 

@@ -10,11 +10,11 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context, ensure};
+use random::{Random, content};
 use tooling::{shell, tree};
 
 use super::model::between;
 use super::writer::{Signals, sync_folder};
-use crate::harness::random::{Random, content};
 
 /// The program that does the calls.
 const SOURCE: &str = include_str!("durable.c");
@@ -167,7 +167,7 @@ impl Durable {
                 (at, len)
             }
         };
-        (len > 0).then(|| (at, content(self.random.next(), len)))
+        (len > 0).then(|| (at, content(self.random.draw(), len)))
     }
 
     /// Everything that was acknowledged is there; of the write in flight there may be a part.

@@ -7,7 +7,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-use crate::harness::random::Random;
+use random::Random;
 
 /// The unit in which writes are kept or lost.
 const BLOCK: u64 = 4096;
@@ -203,7 +203,6 @@ fn parts(at: u64, len: usize) -> impl Iterator<Item = (u64, Range<usize>)> {
 #[cfg(test)]
 mod tests {
     use super::{BLOCK, Cut, Image, Loss};
-    use crate::harness::random::Random;
 
     fn disk() -> Image {
         Image::new(tempfile::tempfile().expect("a file"), 16 * BLOCK).expect("a disk")

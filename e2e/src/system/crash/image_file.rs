@@ -12,9 +12,9 @@ use fuser::{
     INodeNo, LockOwner, MountOption, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen,
     ReplyWrite, Request, WriteFlags,
 };
+use random::Random;
 
 use super::image::{Cut, Image, Loss};
-use crate::harness::random::Random;
 
 const FILE: &str = "disk";
 const FILE_INO: INodeNo = INodeNo(2);

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use random::Random;
 
 use super::load::Load;
 use super::seen::Seen;
 use super::{Args, Outcome, power};
-use crate::harness::random::Random;
 use crate::harness::served::Up;
 use crate::system::make_tree;
 

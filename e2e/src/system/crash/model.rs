@@ -7,8 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
-
-use crate::harness::random::content;
+use random::content;
 
 /// One file, whatever names it has.
 pub type FileId = u64;

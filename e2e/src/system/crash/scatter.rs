@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context, ensure};
+use random::{Random, content};
 
 use super::writer::{Signals, sync_folder};
-use crate::harness::random::{Random, content};
 
 const PAGE: usize = 4096;
 

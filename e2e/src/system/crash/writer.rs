@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::Context;
+use random::{Random, content};
 use rustix::fs::OFlags;
 use rustix::io::{ReadWriteFlags, pwritev2};
 
 use super::model::{FileId, Model, Step};
-use crate::harness::random::{Random, content};
 
 /// Files that a writer keeps; beyond, it removes some.
 const FILES_MAX: usize = 60;
@@ -146,7 +146,7 @@ impl Writer {
     }
 
     fn new_name(&mut self) -> String {
-        let name = format!("n{:x}", self.random.next() >> 40);
+        let name = format!("n{:x}", self.random.draw() >> 40);
         let folders = self.model.folders.len() as u64;
         let at = self.random.below(folders + 1) as usize;
         self.model.folders.iter().nth(at).map_or(name.clone(), |folder| format!("{folder}/{name}"))
@@ -166,7 +166,7 @@ impl Writer {
         Step::Create {
             name: self.new_name(),
             file: self.next_file,
-            seed: self.random.next(),
+            seed: self.random.draw(),
             len: self.len(),
         }
     }
@@ -175,7 +175,7 @@ impl Writer {
         let name = self.pick()?;
         let len = self.len();
         let old = self.model.files[&self.model.names[&name]].len();
-        (old + len <= FILE_LEN_MAX).then(|| Step::Append { name, seed: self.random.next(), len })
+        (old + len <= FILE_LEN_MAX).then(|| Step::Append { name, seed: self.random.draw(), len })
     }
 
     fn overwrite(&mut self) -> Option<Step> {
@@ -186,7 +186,7 @@ impl Writer {
             return None;
         }
         let at = self.random.below((old - len) as u64 + 1) as usize;
-        Some(Step::Overwrite { name, at, seed: self.random.next(), len })
+        Some(Step::Overwrite { name, at, seed: self.random.draw(), len })
     }
 
     fn truncate(&mut self) -> Option<Step> {
@@ -205,7 +205,7 @@ impl Writer {
     }
 
     fn make_folder(&mut self) -> Option<Step> {
-        let name = format!("d{:x}", self.random.next() >> 48);
+        let name = format!("d{:x}", self.random.draw() >> 48);
         let new = self.model.folders.len() < FOLDERS_MAX && !self.model.folders.contains(&name);
         new.then_some(Step::MakeFolder { name })
     }
@@ -330,7 +330,7 @@ pub fn make_noise(folder: &Path, seed: u64, signals: &Signals) {
     }
     while !signals.crashing.load(Ordering::Acquire) {
         let path = folder.join(format!("noise-{}", random.below(16)));
-        let bytes = content(random.next(), 64 << 10);
+        let bytes = content(random.draw(), 64 << 10);
         let written = File::options()
             .write(true)
             .create(true)

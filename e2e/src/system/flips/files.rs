@@ -7,8 +7,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
-
-use crate::harness::random::{Random, content};
+use random::{Random, content};
 
 /// The unit in which bytes can be lost.
 pub const BLOCK: u64 = 4096;
@@ -75,7 +74,7 @@ impl Files {
         for (number, least, most) in kinds {
             for _ in 0..number {
                 let len = least + self.random.below(most - least);
-                let bytes = content(self.random.next(), len as usize);
+                let bytes = content(self.random.draw(), len as usize);
                 let name = folder.join(format!("file{}", self.files.len()));
                 let path = mount.join(&name);
                 let mut file = File::create(&path).context("make a file")?;

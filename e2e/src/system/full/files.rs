@@ -6,8 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-
-use crate::harness::random::{Random, content};
+use random::{Random, content};
 
 /// Threads that write at once.
 const WRITERS: u64 = 4;
@@ -63,7 +62,7 @@ impl Files {
 
     /// Adds files of all sizes until there is no room for any.
     pub fn fill(&mut self, mount: &Path) -> anyhow::Result<()> {
-        let seeds: Vec<u64> = (0..WRITERS).map(|_| self.random.next()).collect();
+        let seeds: Vec<u64> = (0..WRITERS).map(|_| self.random.draw()).collect();
         let round = self.rounds;
         self.rounds += 1;
         let folder = |n: usize| mount.join(format!("round{round}-{n}"));
@@ -92,7 +91,7 @@ impl Files {
             }
             let at = random.below(changed.len);
             let len = 1 + random.below((changed.len - at).min(PIECE));
-            let seed = random.next();
+            let seed = random.draw();
             let file = File::options().write(true).open(mount.join(&changed.path)).context("open")?;
             let written = match file.write_at(&content(seed, len as usize), at) {
                 Ok(written) => written as u64,
@@ -164,7 +163,7 @@ fn fill_folder(folder: &Path, mut random: Random) -> anyhow::Result<Vec<Content>
             _ => (1 << 20) + random.below(8 << 20),
         };
         let mut file =
-            Content { path: name.join(number.to_string()), seed: random.next(), len: 0, changes: Vec::new() };
+            Content { path: name.join(number.to_string()), seed: random.draw(), len: 0, changes: Vec::new() };
         let path = folder.join(number.to_string());
         if write(&path, &mut file, len, number.is_multiple_of(SYNCED))? {
             refusals = 0;

@@ -5,9 +5,9 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use random::content;
 
 use super::{Bench, MIB, is_full};
-use crate::harness::random::content;
 use crate::harness::served::{self, Up};
 use crate::system::filesystem;
 

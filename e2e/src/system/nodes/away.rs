@@ -13,13 +13,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use random::content;
 use rustix::fs::{Advice, fadvise};
 use tooling::tree;
 
 use super::heal::data;
 use super::{Run, Tally, target};
 use crate::harness::cluster::{Lab, Shape};
-use crate::harness::random::content;
 use crate::harness::wait::until;
 
 /// Outages of an agent: shorter and longer than the timeout after which others take its place, which is 10 minutes.

@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use random::Random;
 use tooling::{shell, tree};
 
 use super::replicas::{REPLACED_WITHIN, is_whole};
 use super::verified::{OPERATIONS, Program, fio};
 use super::{GOES_ON_WITHIN, Pauses, Run, Tally, goes_on, target};
 use crate::harness::cluster::{Lab, Shape};
-use crate::harness::random::Random;
 use crate::harness::served;
 use crate::harness::wait::until;
 use crate::system::crash::{Load, Running};

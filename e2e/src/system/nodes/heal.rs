@@ -7,11 +7,11 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use random::content;
 use tooling::tree;
 
 use super::{Pauses, Run, Tally, goes_on, target};
 use crate::harness::cluster::{Lab, Shape};
-use crate::harness::random::content;
 use crate::harness::wait::until;
 use crate::system::crash::{Load, Running};
 

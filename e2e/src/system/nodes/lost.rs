@@ -4,10 +4,10 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use random::Random;
 
 use super::{GOES_ON_WITHIN, target};
 use crate::harness::cluster::Lab;
-use crate::harness::random::Random;
 use crate::system::Run;
 use crate::system::crash::{Load, Running};
 
@@ -21,7 +21,7 @@ pub fn run(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     fs::create_dir(&folder).context("make a folder")?;
     let mut load = Load::new(&folder, run.seed)?;
     let mut random = Random::new(run.seed);
-    let times = run.count(10, 40);
+    let times = run.size(3, 10, 40);
     let (broken, syncs) = load.run(&folder, |running| {
         let mut broken = 0;
         for part in ["metadata-1", "agent-1", "agent-2", "agent-3", "client-1"] {

@@ -72,7 +72,7 @@ fn data(lab: &Lab) -> serde_json::Value {
 
 fn leaders_go(run: &Run, lab: &mut Lab, load: &mut Load) -> anyhow::Result<()> {
     let mount = lab.mount(1);
-    let rounds = run.count(2, 25);
+    let rounds = run.size(1, 2, 25);
     let pauses = Pauses::default();
     let (told, syncs) = std::thread::scope(|scope| {
         let probe = scope.spawn(|| pauses.probe(&mount.join("probe")));

@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
 use tooling::shell;
 
-use super::{GOES_ON_WITHIN, target};
+use super::{GOES_ON_WITHIN, single_faults};
 use crate::harness::cluster::Lab;
 use crate::harness::wait;
 use crate::system::{Run, fsx};
@@ -54,40 +54,12 @@ pub fn fio(mount: &Path, seed: u64) -> Command {
     command
 }
 
-/// What is done to a part.
-#[derive(Clone, Copy, Debug)]
-enum Fault {
-    Killed,
-    Frozen,
-    CutOff,
-}
-
-impl Fault {
-    fn happen(self, lab: &mut Lab, part: &str, span: Duration) -> anyhow::Result<()> {
-        let part = target(part)?;
-        match self {
-            Fault::Killed => return lab.kill(&part),
-            Fault::Frozen => lab.freeze(&part)?,
-            Fault::CutOff => lab.cut(&part)?,
-        }
-        std::thread::sleep(span);
-        match self {
-            Fault::Frozen => lab.thaw(&part),
-            _ => lab.heal(&part),
-        }
-    }
-}
-
 /// The case.
 pub fn run(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     let mount = lab.mount(2);
     let scratch = run.scratch("nodes-fsx")?;
     fsx::configure(&scratch)?;
-    let (kills, span) = run.count((2, Duration::from_secs(8)), (20, Duration::from_secs(30)));
-    let mut faults = vec![("metadata-1", Fault::Killed); kills];
-    for agent in ["agent-1", "agent-2", "agent-3"] {
-        faults.extend([Fault::Killed, Fault::Frozen, Fault::CutOff].map(|fault| (agent, fault)));
-    }
+    let faults = single_faults::plan(run);
     let (ended, one, other) = (AtomicBool::new(false), Program::default(), Program::default());
     let file = mount.join("fsx");
     std::thread::scope(|scope| {
@@ -96,10 +68,10 @@ pub fn run(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
                 .spawn(|| one.run(&ended, |turn| fsx::command(&scratch, &file, run.seed + turn, OPERATIONS))),
             scope.spawn(|| other.run(&ended, |turn| fio(&mount, run.seed + turn))),
         ];
-        let done = faults.iter().try_for_each(|(part, fault)| {
+        let done = faults.iter().try_for_each(|fault| {
             let (before, began) = ([one.runs()?, other.runs()?], Instant::now());
-            let what = format!("{part} {fault:?}");
-            fault.happen(lab, part, span).with_context(|| what.clone())?;
+            let what = fault.to_string();
+            fault.inject(lab).with_context(|| what.clone())?;
             // The run that met the fault has ended, and a whole one since.
             let gets_on = || Ok(one.runs()? > before[0] + 1 && other.runs()? > before[1] + 1);
             wait::until(GOES_ON_WITHIN, "two more runs of each", gets_on).context(what.clone())?;

@@ -9,11 +9,11 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use anyhow::{Context, bail, ensure};
+use random::Random;
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Uid};
 use rustix::io::Errno;
 
 use super::{Behaviour, Place, open_to_all};
-use crate::harness::random::Random;
 use call::{Call, SHARED, Then, USERS, attributes, names, told};
 
 pub const ALL: &[Behaviour] = &[("random_calls_of_three_users_end_as_on_another_filesystem", random_calls)];

@@ -83,7 +83,7 @@ pub fn mounts(lab: &Lab) -> Vec<PathBuf> {
 }
 
 fn two(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
-    let args = args(run, mounts(lab)[..2].to_vec(), run.count(10_000, 1_000_000));
+    let args = args(run, mounts(lab)[..2].to_vec(), run.size(3_000, 10_000, 1_000_000));
     coherence::run(&coherence::Args { only: vec!["calls".to_string()], ..args })
 }
 
@@ -93,7 +93,7 @@ fn fsx(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
 }
 
 fn four(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
-    coherence::run(&args(run, mounts(lab), run.count(10_000, 1_000_000)))
+    coherence::run(&args(run, mounts(lab), run.size(3_000, 10_000, 1_000_000)))
 }
 
 fn killed(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {

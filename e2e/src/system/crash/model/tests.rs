@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use super::{Model, Step};
-use crate::harness::random::content;
+use random::content;
 
 fn create(name: &str, file: u64, len: usize) -> Step {
     Step::Create { name: name.into(), file, seed: file, len }

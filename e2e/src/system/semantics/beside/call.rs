@@ -3,13 +3,12 @@
 use std::ffi::CString;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
+use random::{Random, content};
 use rustix::fs::{
     Access, AtFlags, FallocateFlags, FileType, Gid, Mode, OFlags, RenameFlags, SeekFrom, Timespec,
     Timestamps, UTIME_NOW, UTIME_OMIT, Uid, XattrFlags,
 };
 use rustix::io::Errno;
-
-use crate::harness::random::{Random, content};
 
 /// The ordinary users and their groups of the same number; both are in [`SHARED`] too.
 pub const USERS: [u32; 2] = [61001, 61002];
@@ -244,7 +243,7 @@ impl Then {
         let (at, len) = (random.below(REACH), random.below(REACH));
         match random.below(20) {
             0..4 => Then::Close,
-            4..10 => Then::Write { at, len: len as usize, seed: random.next() },
+            4..10 => Then::Write { at, len: len as usize, seed: random.draw() },
             10..13 => Then::Read { at, len: len as usize },
             13..15 => Then::Truncate { len },
             15..16 => {

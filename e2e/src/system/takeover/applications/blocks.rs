@@ -5,10 +5,10 @@ use std::fs::File;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 
 use anyhow::{Context, bail};
+use random::{Random, content};
 use rustix::fs::{Advice, OFlags, fadvise};
 
 use super::{Application, End, Made, World};
-use crate::harness::random::{Random, content};
 
 /// What `O_DIRECT` can write on every disk.
 const PAGE: usize = 4096;

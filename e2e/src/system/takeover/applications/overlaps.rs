@@ -6,10 +6,10 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
+use random::Random;
 use rustix::fs::{Advice, OFlags, fadvise};
 
 use super::{Application, End, Made, World, same_file};
-use crate::harness::random::Random;
 
 /// Bytes of the file.
 const LEN: usize = 1 << 20;
