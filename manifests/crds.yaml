@@ -43,64 +43,64 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: Storage of Holdfast on the nodes of this Kubernetes cluster.
+        description: 'A Holdfast storage cluster: the metadata service, the storage agents and the clients on the nodes of this Kubernetes cluster.'
         properties:
           spec:
-            description: The desired state of a cluster. Every field may be left out.
+            description: The desired state of a cluster. All fields are optional.
             properties:
               client:
-                description: The clients, which serve the mounts of each node.
+                description: Settings of the clients. One client serves all mounts on its node.
                 nullable: true
                 properties:
                   nodeSelector:
                     additionalProperties:
                       type: string
-                    description: 'Labels of the nodes whose pods can have volumes. Default: all nodes.'
+                    description: 'Labels of the nodes that can mount volumes. Default: all nodes.'
                     type: object
                   priorityClassName:
-                    description: 'Default: system-node-critical.'
+                    description: 'Priority class of the client pods. Default: `system-node-critical`.'
                     nullable: true
                     type: string
                   resources:
-                    description: Requests and limits of the container.
+                    description: 'Resource requests and limits of each client. Default: requests of 100m CPU and 256Mi of memory.'
                     properties:
                       limits:
                         additionalProperties:
                           maxLength: 64
                           x-kubernetes-int-or-string: true
-                        description: What the container may use at most.
+                        description: Maximum resources that the container can use.
                         type: object
                       requests:
                         additionalProperties:
                           maxLength: 64
                           x-kubernetes-int-or-string: true
-                        description: What is reserved for the container.
+                        description: Resources reserved for the container, for example `cpu` and `memory`.
                         type: object
                     type: object
                   tolerations:
-                    description: 'Tolerations of its pods. Default: all taints are tolerated.'
+                    description: 'Tolerations of the client pods. Default: tolerate all taints.'
                     items:
-                      description: 'A toleration as in a pod: a field that is left out matches everything.'
+                      description: A toleration, in the same format as in a pod spec.
                       properties:
                         effect:
-                          description: NoSchedule, PreferNoSchedule or NoExecute.
+                          description: 'Taint effect to match: `NoSchedule`, `PreferNoSchedule` or `NoExecute`. Default: all effects.'
                           nullable: true
                           type: string
                         key:
-                          description: The taint's key.
+                          description: Taint key to match. An empty key with operator `Exists` matches all taints.
                           nullable: true
                           type: string
                         operator:
-                          description: Exists or Equal, which is the default.
+                          description: '`Exists` or `Equal`. Default: `Equal`.'
                           nullable: true
                           type: string
                         tolerationSeconds:
-                          description: 'For how long a pod stays under a taint with NoExecute. Default: for ever.'
+                          description: 'Seconds for which the pod stays on a node with a matching `NoExecute` taint. Default: no limit.'
                           format: int64
                           nullable: true
                           type: integer
                         value:
-                          description: The taint's value, for Equal.
+                          description: Taint value to match when the operator is `Equal`.
                           nullable: true
                           type: string
                       type: object
@@ -109,76 +109,76 @@ spec:
                     type: array
                 type: object
               clusterID:
-                description: 'Adopt the data of an earlier cluster, by the clusterID that its status had. Default: that of the only one that left its metadata here, or else a new one.'
+                description: 'The `status.clusterID` of a previous cluster whose data to adopt. Immutable. Default: the previous cluster if exactly one left data, or a new ID if none did.'
                 nullable: true
                 pattern: ^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$
                 type: string
               erase:
-                description: 'Erase all data of this cluster: the clusterID of the status, as a confirmation. There is no way back. Without it the data outlive the resource, the release and the namespace.'
+                description: Set to `status.clusterID` to erase all data of this cluster. This cannot be undone. Deleting the Cluster, the Helm release or the namespace does not erase data.
                 nullable: true
                 type: string
               image:
-                description: 'The image of metadata, agents and clients. Default: the operator''s own.'
+                description: 'Container image of the metadata, agent and client pods. Default: the operator''s image.'
                 nullable: true
                 type: string
               metadata:
-                description: The metadata service.
+                description: Settings of the metadata service.
                 nullable: true
                 properties:
                   nodeSelector:
                     additionalProperties:
                       type: string
-                    description: 'Labels of the nodes that may get a replica, when it is created. Default: any node.'
+                    description: 'Labels of the nodes on which new replicas can be placed. Default: all nodes.'
                     type: object
                   priorityClassName:
-                    description: 'Default: system-cluster-critical.'
+                    description: 'Priority class of the metadata pods. Default: `system-cluster-critical`.'
                     nullable: true
                     type: string
                   replicas:
-                    description: 'The number of replicas, each on a node of its own: 1, 3 or 5. Of 3 any one may be away, of 5 any two. Default: 3 where three nodes can have them, else 1.'
+                    description: 'Number of replicas, each on a different node: 1, 3 or 5. Three tolerate one node failure, and five tolerate two. Default: 3 if three nodes are eligible, otherwise 1.'
                     format: int64
                     nullable: true
                     type: integer
                   resources:
-                    description: Requests and limits of the container.
+                    description: 'Resource requests and limits of each replica. Default: requests of 100m CPU and 256Mi of memory.'
                     properties:
                       limits:
                         additionalProperties:
                           maxLength: 64
                           x-kubernetes-int-or-string: true
-                        description: What the container may use at most.
+                        description: Maximum resources that the container can use.
                         type: object
                       requests:
                         additionalProperties:
                           maxLength: 64
                           x-kubernetes-int-or-string: true
-                        description: What is reserved for the container.
+                        description: Resources reserved for the container, for example `cpu` and `memory`.
                         type: object
                     type: object
                   tolerations:
-                    description: 'Tolerations of its pods. Default: all taints are tolerated.'
+                    description: 'Tolerations of the metadata pods. Default: tolerate all taints.'
                     items:
-                      description: 'A toleration as in a pod: a field that is left out matches everything.'
+                      description: A toleration, in the same format as in a pod spec.
                       properties:
                         effect:
-                          description: NoSchedule, PreferNoSchedule or NoExecute.
+                          description: 'Taint effect to match: `NoSchedule`, `PreferNoSchedule` or `NoExecute`. Default: all effects.'
                           nullable: true
                           type: string
                         key:
-                          description: The taint's key.
+                          description: Taint key to match. An empty key with operator `Exists` matches all taints.
                           nullable: true
                           type: string
                         operator:
-                          description: Exists or Equal, which is the default.
+                          description: '`Exists` or `Equal`. Default: `Equal`.'
                           nullable: true
                           type: string
                         tolerationSeconds:
-                          description: 'For how long a pod stays under a taint with NoExecute. Default: for ever.'
+                          description: 'Seconds for which the pod stays on a node with a matching `NoExecute` taint. Default: no limit.'
                           format: int64
                           nullable: true
                           type: integer
                         value:
-                          description: The taint's value, for Equal.
+                          description: Taint value to match when the operator is `Equal`.
                           nullable: true
                           type: string
                       type: object
@@ -187,27 +187,27 @@ spec:
                     type: array
                 type: object
               redundancy:
-                description: 'Redundancy of volumes that do not set their own: replica:1 to replica:8, with each copy on another node. Default: a copy for each storage node, at most 3, fixed with the first volume.'
+                description: 'Number of data copies, each on a different node, for volumes that set none: `replica:1` to `replica:8`. Default: one copy per storage node, up to 3, fixed when the first volume is created.'
                 nullable: true
                 pattern: ^replica:[1-8]$
                 type: string
               storage:
-                description: The nodes that keep data, and where.
+                description: Settings of the storage nodes and their agents.
                 nullable: true
                 properties:
                   devices:
-                    description: 'Block devices by their paths, best below /dev/disk/by-id: each node uses those that it has and that are empty. A device that holds anything is left alone, and named in the status.'
+                    description: Paths of block devices, preferably under `/dev/disk/by-id`. Each node uses the listed devices that it has and that are blank. Devices with other data are skipped and reported in the status.
                     items:
                       pattern: ^/dev/.+$
                       type: string
                     maxItems: 64
                     type: array
                   directory:
-                    description: Without devices, the data lie in a file of each node.
+                    description: The disk file under `/var/lib/holdfast` on each storage node. It is used when `devices` is empty.
                     nullable: true
                     properties:
                       size:
-                        description: 'Its size, taken from the node''s disk at once. Default: it grows with the data, up to half of what was free.'
+                        description: 'Size of the file, for example `100Gi`; allocated immediately. Default: grow on demand, up to half of the space that was free when the file was created.'
                         maxLength: 64
                         nullable: true
                         x-kubernetes-int-or-string: true
@@ -215,52 +215,52 @@ spec:
                   nodeSelector:
                     additionalProperties:
                       type: string
-                    description: 'Labels of the nodes that keep data. Default: all nodes.'
+                    description: 'Labels of the nodes that store data. Default: all nodes.'
                     type: object
                   priorityClassName:
-                    description: 'Default: system-node-critical.'
+                    description: 'Priority class of the agent pods. Default: `system-node-critical`.'
                     nullable: true
                     type: string
                   resources:
-                    description: Requests and limits of the container.
+                    description: 'Resource requests and limits of each agent. Default: requests of 100m CPU and 128Mi of memory.'
                     properties:
                       limits:
                         additionalProperties:
                           maxLength: 64
                           x-kubernetes-int-or-string: true
-                        description: What the container may use at most.
+                        description: Maximum resources that the container can use.
                         type: object
                       requests:
                         additionalProperties:
                           maxLength: 64
                           x-kubernetes-int-or-string: true
-                        description: What is reserved for the container.
+                        description: Resources reserved for the container, for example `cpu` and `memory`.
                         type: object
                     type: object
                   tolerations:
-                    description: 'Tolerations of its pods. Default: all taints are tolerated.'
+                    description: 'Tolerations of the agent pods. Default: tolerate all taints.'
                     items:
-                      description: 'A toleration as in a pod: a field that is left out matches everything.'
+                      description: A toleration, in the same format as in a pod spec.
                       properties:
                         effect:
-                          description: NoSchedule, PreferNoSchedule or NoExecute.
+                          description: 'Taint effect to match: `NoSchedule`, `PreferNoSchedule` or `NoExecute`. Default: all effects.'
                           nullable: true
                           type: string
                         key:
-                          description: The taint's key.
+                          description: Taint key to match. An empty key with operator `Exists` matches all taints.
                           nullable: true
                           type: string
                         operator:
-                          description: Exists or Equal, which is the default.
+                          description: '`Exists` or `Equal`. Default: `Equal`.'
                           nullable: true
                           type: string
                         tolerationSeconds:
-                          description: 'For how long a pod stays under a taint with NoExecute. Default: for ever.'
+                          description: 'Seconds for which the pod stays on a node with a matching `NoExecute` taint. Default: no limit.'
                           format: int64
                           nullable: true
                           type: integer
                         value:
-                          description: The taint's value, for Equal.
+                          description: Taint value to match when the operator is `Equal`.
                           nullable: true
                           type: string
                       type: object
@@ -270,42 +270,47 @@ spec:
                 type: object
             type: object
             x-kubernetes-validations:
-            - message: 'clusterID cannot be changed: it says whose data the nodes keep'
+            - message: 'clusterID cannot be changed: it identifies the data that is stored on the nodes'
               rule: has(self.clusterID) == has(oldSelf.clusterID) && (!has(self.clusterID) || self.clusterID == oldSelf.clusterID)
-            - message: storage.directory.size has to be a size above 0, for example 100Gi
+            - message: storage.directory.size must be a size greater than 0, for example 100Gi
               rule: '!has(self.storage) || !has(self.storage.directory) || !has(self.storage.directory.size) || isQuantity(string(self.storage.directory.size)) && quantity(string(self.storage.directory.size)).isGreaterThan(quantity(''0''))'
-            - message: metadata.replicas has to be 1, 3 or 5
+            - message: metadata.replicas must be 1, 3 or 5
               rule: '!has(self.metadata) || !has(self.metadata.replicas) || self.metadata.replicas in [1, 3, 5]'
           status:
             description: The observed state of a cluster.
             nullable: true
             properties:
               capacity:
-                description: Capacity of all disks, with all copies counted.
+                description: Raw capacity of all disks, before replication.
                 nullable: true
                 type: string
               clusterID:
-                description: The id of the cluster whose data the nodes keep.
+                description: Unique ID of the cluster, which is also recorded with its data on the nodes.
                 nullable: true
                 type: string
               conditions:
-                description: Conditions, for kubectl wait and other programs.
+                description: Conditions for `kubectl wait` and other tools. `Ready` is true while the cluster serves, including in the `Degraded` and `Updating` phases.
                 items:
                   properties:
                     lastTransitionTime:
+                      description: Time when the status last changed.
                       format: date-time
                       type: string
                     message:
+                      description: Human-readable explanation of the status.
                       type: string
                     reason:
+                      description: Cause of the status, as a CamelCase identifier.
                       type: string
                     status:
+                      description: Whether the condition holds.
                       enum:
                       - 'True'
                       - 'False'
                       - Unknown
                       type: string
                     type:
+                      description: Type of the condition, for example `Ready`.
                       type: string
                   required:
                   - lastTransitionTime
@@ -319,36 +324,36 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               message:
-                description: The state in a sentence.
+                description: Human-readable description of the state.
                 nullable: true
                 type: string
               metadata:
-                description: Replicas of the metadata that serve, of the desired number.
+                description: Serving and desired metadata replicas, for example `3/3`.
                 nullable: true
                 type: string
               metadataNode:
-                description: The node of the replica that leads.
+                description: Node of the metadata leader.
                 nullable: true
                 type: string
               metadataReplicas:
-                description: The replicas of the metadata.
+                description: State of each metadata replica.
                 items:
-                  description: The observed state of a replica of the metadata.
+                  description: The observed state of a metadata replica.
                   properties:
                     behind:
-                      description: Log entries that it lacks, if that are many.
+                      description: Number of log entries by which the replica lags. Absent if the lag is small.
                       format: int64
                       nullable: true
                       type: integer
                     node:
-                      description: The node with its data; missing while no node is free for it.
+                      description: Node that stores the replica's data. Absent while no node is available.
                       nullable: true
                       type: string
                     pod:
-                      description: Its pod.
+                      description: Name of the replica's pod.
                       type: string
                     state:
-                      description: 'leads: it serves. follows: it has a vote. learns: it gets all rows, and a vote later. away: the leader does not hear it.'
+                      description: '`leads` (leader), `follows` (voting follower), `learns` (catching up, no vote yet) or `away` (unreachable from the leader).'
                       type: string
                   required:
                   - pod
@@ -356,21 +361,21 @@ spec:
                   type: object
                 type: array
               nextAction:
-                description: What to do about it; nothing if this is missing.
+                description: What to do about the state. Absent if no action is needed.
                 nullable: true
                 type: string
               nodes:
-                description: Storage nodes that work, of the desired number.
+                description: Working and desired storage nodes, for example `3/3`.
                 nullable: true
                 type: string
               observedGeneration:
-                description: The generation of the spec that this status is for.
+                description: The `metadata.generation` that this status describes.
                 format: int64
                 nullable: true
                 type: integer
               phase:
                 default: Pending
-                description: The state in a word.
+                description: Summary of the state. `Pending` needs your action, `Creating` is the first start, `Degraded` still serves but has a problem, and `Updating` means that pods are being replaced.
                 enum:
                 - Pending
                 - Creating
@@ -381,20 +386,20 @@ spec:
                 - Erased
                 type: string
               redundancy:
-                description: Redundancy of volumes that do not set their own.
+                description: Redundancy of new volumes that set none.
                 nullable: true
                 type: string
               unmanagedVolumes:
-                description: Volumes without a Volume resource, the first 20 of them. Their data stay; a new resource of the same name adopts them.
+                description: Names of up to 20 volumes that have no Volume resource. Their data is kept; create a Volume with the same name to adopt it.
                 items:
                   type: string
                 type: array
               used:
-                description: Used space of all disks, with all copies counted.
+                description: Raw space in use on all disks, including all copies.
                 nullable: true
                 type: string
               version:
-                description: The version of the metadata service.
+                description: Holdfast version of the metadata service.
                 nullable: true
                 type: string
             type: object
@@ -403,7 +408,7 @@ spec:
         title: Cluster
         type: object
         x-kubernetes-validations:
-        - message: the name of a Cluster has at most 40 characters
+        - message: the name of a Cluster must be at most 40 characters long
           rule: self.metadata.name.size() <= 40
     served: true
     storage: true
@@ -451,15 +456,15 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A filesystem of its own in a Cluster. Claims make them; one made by hand is mounted by a PersistentVolume.
+        description: An independent filesystem in a Holdfast cluster. Holdfast creates a Volume for each PersistentVolumeClaim. To mount a manually created Volume, generate its PersistentVolume with `holdfast operator pv`.
         properties:
           spec:
             description: The desired state of a volume.
             properties:
               accessModes:
-                description: 'What its PersistentVolume offers, as `holdfast operator pv` prints it. With ReadWriteMany or ReadOnlyMany several nodes can have it mounted at once. Default: ReadWriteOnce.'
+                description: 'Access modes of the PersistentVolume that `holdfast operator pv` prints. `ReadWriteMany` and `ReadOnlyMany` let several nodes mount the volume at once. Default: `ReadWriteOnce`.'
                 items:
-                  description: Which pods may use a volume at once.
+                  description: A Kubernetes access mode.
                   enum:
                   - ReadWriteOnce
                   - ReadWriteOncePod
@@ -468,23 +473,23 @@ spec:
                   type: string
                 type: array
               capacity:
-                description: The capacity for files, for example 10Gi; it can be expanded.
+                description: Maximum size of the volume's contents, for example `10Gi`. Can be increased but not decreased.
                 maxLength: 64
                 x-kubernetes-int-or-string: true
               claim:
-                description: The PersistentVolumeClaim that it was provisioned for, as namespace/name.
+                description: The PersistentVolumeClaim for which the volume was provisioned, as `namespace/name`.
                 nullable: true
                 type: string
               erase:
-                description: Delete the volume with all that is in it, and then this resource. There is no way back. Without it the data outlive the resource.
+                description: Set to true to delete the volume's data and then this resource. This cannot be undone. Deleting only the resource keeps the data.
                 type: boolean
               redundancy:
-                description: 'Redundancy of its data: replica:1 to replica:8, with each copy on another node. Default: that in the Cluster''s status.'
+                description: 'Number of data copies, each on a different node: `replica:1` to `replica:8`. Immutable. Default: the Cluster''s `status.redundancy`.'
                 nullable: true
                 pattern: ^replica:[1-8]$
                 type: string
               volumeID:
-                description: Adopt an existing volume, by its number.
+                description: ID of an existing volume to adopt. Immutable.
                 format: int64
                 maximum: 4294967295.0
                 minimum: 1.0
@@ -494,41 +499,46 @@ spec:
             - capacity
             type: object
             x-kubernetes-validations:
-            - message: 'volumeID cannot be changed: it says which data this is about'
+            - message: 'volumeID cannot be changed: it identifies the data of this Volume'
               rule: has(self.volumeID) == has(oldSelf.volumeID) && (!has(self.volumeID) || self.volumeID == oldSelf.volumeID)
-            - message: 'redundancy cannot be changed yet: make another Volume, and copy the files'
+            - message: redundancy cannot be changed; create a new Volume and copy the files to it
               rule: has(self.redundancy) == has(oldSelf.redundancy) && (!has(self.redundancy) || self.redundancy == oldSelf.redundancy)
-            - message: 'a volume does not shrink: capacity can only become larger'
+            - message: 'capacity cannot be decreased: volumes can only be expanded'
               rule: quantity(string(self.capacity)).compareTo(quantity(string(oldSelf.capacity))) >= 0
-            - message: capacity has to be a size above 0, for example 10Gi
+            - message: capacity must be a size greater than 0, for example 10Gi
               rule: isQuantity(string(self.capacity)) && quantity(string(self.capacity)).isGreaterThan(quantity('0'))
           status:
             description: The observed state of a volume.
             nullable: true
             properties:
               capacityBytes:
-                description: Capacity for files, in bytes.
+                description: Current capacity, in bytes.
                 format: int64
                 nullable: true
                 type: integer
               conditions:
-                description: Conditions, for kubectl wait and other programs.
+                description: Conditions for `kubectl wait` and other tools. `Ready` is true if the volume can be mounted. `CapacityOK` is false if the disks may fill up before the volume does.
                 items:
                   properties:
                     lastTransitionTime:
+                      description: Time when the status last changed.
                       format: date-time
                       type: string
                     message:
+                      description: Human-readable explanation of the status.
                       type: string
                     reason:
+                      description: Cause of the status, as a CamelCase identifier.
                       type: string
                     status:
+                      description: Whether the condition holds.
                       enum:
                       - 'True'
                       - 'False'
                       - Unknown
                       type: string
                     type:
+                      description: Type of the condition, for example `Ready`.
                       type: string
                   required:
                   - lastTransitionTime
@@ -542,40 +552,40 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               message:
-                description: What is wrong, in a sentence.
+                description: Human-readable description of a problem. Absent if there is none.
                 nullable: true
                 type: string
               nextAction:
-                description: What to do about it.
+                description: What to do about the problem.
                 nullable: true
                 type: string
               observedGeneration:
-                description: The generation of the spec that this status is for.
+                description: The `metadata.generation` that this status describes.
                 format: int64
                 nullable: true
                 type: integer
               phase:
                 default: Pending
-                description: The state in a word.
+                description: 'Summary of the state: not created yet (`Pending`), mountable (`Ready`), or being erased (`Deleting`).'
                 enum:
                 - Pending
                 - Ready
                 - Deleting
                 type: string
               redundancy:
-                description: Redundancy of its data.
+                description: Number of data copies, as `replica:N`.
                 nullable: true
                 type: string
               used:
-                description: Used space.
+                description: Space that the volume's contents use, before replication.
                 nullable: true
                 type: string
               volumeHandle:
-                description: The volumeHandle of its PersistentVolume.
+                description: Value for `csi.volumeHandle` in the volume's PersistentVolume.
                 nullable: true
                 type: string
               volumeID:
-                description: Its number in the cluster.
+                description: Numeric ID of the volume in the cluster.
                 format: int64
                 nullable: true
                 type: integer
@@ -585,7 +595,7 @@ spec:
         title: Volume
         type: object
         x-kubernetes-validations:
-        - message: the name of a Volume has at most 63 characters
+        - message: the name of a Volume must be at most 63 characters long
           rule: self.metadata.name.size() <= 63
     served: true
     storage: true

@@ -1,4 +1,4 @@
-# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 2c94a453
+# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 52b0575d
 ---
 apiVersion: v1
 kind: Namespace
@@ -19,9 +19,8 @@ metadata:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/component: csi-controller
 automountServiceAccountToken: false
-
 ---
-# Without rights and without a token.
+# The node plugin needs no API permissions and no token.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -31,7 +30,6 @@ metadata:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/component: csi
 automountServiceAccountToken: false
-
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -42,9 +40,8 @@ metadata:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/component: operator
 automountServiceAccountToken: false
-
 ---
-# A class cannot be changed once it is there, so nothing of it but the default is a value.
+# A StorageClass is immutable, so only the default-class annotation is configurable.
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
@@ -53,7 +50,7 @@ metadata:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/component: csi
   annotations:
-    # Claims outlive the release, and grow by their class.
+    # Claims outlive the release, and need their class to be expanded.
     helm.sh/resource-policy: keep
 provisioner: csi.holdfast.io
 allowVolumeExpansion: true
@@ -61,7 +58,7 @@ reclaimPolicy: Delete
 volumeBindingMode: Immediate
 
 ---
-# What csi-provisioner 6.3 and csi-resizer 2.2 need for a driver without snapshots, topology and attachments.
+# The permissions that csi-provisioner 6.3 and csi-resizer 2.2 need for a driver without snapshots, topology or attachments.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -85,7 +82,6 @@ rules:
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses]
     verbs: [get, list, watch]
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -105,9 +101,8 @@ rules:
   - apiGroups: [authentication.k8s.io]
     resources: [tokenreviews]
     verbs: [create]
-
 ---
-# Failover: pods of lost nodes are deleted, and the nodes are tainted.
+# Failover: the operator taints lost nodes and deletes their pods.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -125,7 +120,6 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -142,7 +136,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-csi-controller
     namespace: holdfast-system
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -159,7 +152,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -176,9 +168,8 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
-# Dynamic provisioning: a Volume for each claim.
+# Dynamic provisioning creates a Volume for each claim.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -194,9 +185,8 @@ rules:
   - apiGroups: [holdfast.io]
     resources: [clusters]
     verbs: [list]
-
 ---
-# Rights on the objects of a Cluster, in the namespace of the release.
+# Permissions for the objects that make up a Cluster, in the release namespace.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -215,7 +205,7 @@ rules:
   - apiGroups: [holdfast.io]
     resources: [clusters/status, volumes/status]
     verbs: [patch]
-  # For owner references to the Cluster, where the admission plugin OwnerReferencesPermissionEnforcement is on.
+  # Needed to set owner references to the Cluster if the OwnerReferencesPermissionEnforcement admission plugin is enabled.
   - apiGroups: [holdfast.io]
     resources: [clusters/finalizers]
     verbs: [update]
@@ -228,21 +218,21 @@ rules:
   - apiGroups: [""]
     resources: [serviceaccounts, configmaps]
     verbs: [create, patch]
-  # The Secret of the cluster's certificate authority.
+  # The Secret that contains the cluster's CA.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get, create, delete]
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
     verbs: [create, patch]
-  # The claims of its metadata, which the StatefulSet creates.
+  # The claims of the metadata replicas, which the StatefulSet creates.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, delete]
   - apiGroups: [""]
     resources: [events]
     verbs: [list]
-  # It deletes pods of the metadata, one at a time, to update them.
+  # The operator updates metadata pods by deleting them one at a time.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, delete]
@@ -254,9 +244,8 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [create]
-
 ---
-# Failover: the Leases of nodes tell which ones are lost.
+# Failover: the operator reads node Leases to detect lost nodes.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -269,7 +258,6 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [list]
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -287,7 +275,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-csi-controller
     namespace: holdfast-system
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -305,7 +292,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -323,9 +309,8 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
-# A headless Service of all pods with /metrics, and the ServiceMonitor for it.
+# A headless Service for all pods that serve /metrics, and its ServiceMonitor.
 apiVersion: v1
 kind: Service
 metadata:
@@ -343,7 +328,7 @@ spec:
     - {name: metrics, port: 7490, targetPort: metrics}
 
 ---
-# Mounts volumes for the pods of its node.
+# The node plugin mounts volumes for the pods on its node.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -376,7 +361,7 @@ spec:
             nodeSelectorTerms:
               - matchExpressions:
                   - {key: kubernetes.io/arch, operator: In, values: [amd64]}
-      # FUSE requests carry the PIDs of their callers, as the host's PID namespace numbers them.
+      # FUSE requests identify their callers by PID in the host's PID namespace.
       hostPID: true
       terminationGracePeriodSeconds: 90
       containers:
@@ -392,7 +377,7 @@ spec:
             - --node=$(NODE_NAME)
           env:
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-          # Only a privileged container may mount for other pods.
+          # Only a privileged container can create mounts for other pods.
           securityContext: {privileged: true}
           resources:
             requests:
@@ -416,7 +401,7 @@ metadata:
     app.kubernetes.io/component: csi-controller
 spec:
   replicas: 1
-  # There is no leader election: never two at once.
+  # The controller has no leader election, so two pods must never run at once.
   strategy: {type: Recreate}
   selector:
     matchLabels:
@@ -475,7 +460,7 @@ spec:
           imagePullPolicy: IfNotPresent
           args:
             - --csi-address=/csi/csi.sock
-            # The Volume then names its claim.
+            # Passes the claim's name to the driver, which records it in the Volume.
             - --extra-create-metadata
             - --kube-api-qps=50
             - --kube-api-burst=100
@@ -528,9 +513,9 @@ metadata:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/component: operator
 spec:
-  # One leads, and the other one takes over when the leader or its node is gone.
+  # One replica is the leader. The other takes over if the leader or its node fails.
   replicas: 2
-  # Both at once: operators of releases without leader election would undo what the new ones do.
+  # Replace both replicas at once: an old operator without leader election would undo the changes of a new one.
   strategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 0, maxUnavailable: 100%}}
   selector:
     matchLabels:
@@ -575,12 +560,12 @@ spec:
             - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: HOLDFAST_FAILOVER, value: "true"}
-            # For the pods that it makes.
+            # Settings for the pods that the operator creates.
             - {name: HOLDFAST_IMAGE, value: "holdfast.test/holdfast:0.1.0"}
             - {name: HOLDFAST_IMAGE_PULL_POLICY, value: IfNotPresent}
             - {name: HOLDFAST_PULL_SECRETS, value: ""}
             - {name: HOLDFAST_ARCHITECTURES, value: "amd64"}
-            # Clients are updated only while this DaemonSet is not: a mount needs a pod of one of the two.
+            # Clients are never updated at the same time as this DaemonSet, because a mount needs one of the two pods to stay open.
             - {name: HOLDFAST_CSI_DAEMONSET, value: holdfast-csi}
           ports:
             - {name: enroll, containerPort: 7400}
@@ -617,11 +602,10 @@ spec:
   attachRequired: false
   podInfoOnMount: true
   fsGroupPolicy: File
-  # Kubelet repeats NodePublishVolume, so that a pod whose mount is lost gets an event that says so.
+  # Kubelet repeats NodePublishVolume, which lets the driver report a lost mount as a pod event.
   requiresRepublish: true
   storageCapacity: false
   volumeLifecycleModes: [Persistent]
-
 ---
 apiVersion: holdfast.io/v1alpha1
 kind: Cluster
@@ -631,7 +615,7 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
   annotations:
-    # Uninstalling the release ends nothing that stores data for good.
+    # Keep the Cluster, and the pods that serve its data, when the release is uninstalled.
     helm.sh/resource-policy: keep
 spec:
   client:
@@ -648,7 +632,7 @@ spec:
       - operator: Exists
 
 ---
-# The operator watches its own namespace alone. Without this policy, a resource in another one would never get a status.
+# The operator watches only its own namespace. Without this policy, a resource in another namespace would never get a status.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -665,8 +649,7 @@ spec:
         resources: [clusters, volumes]
   validations:
     - expression: object.metadata.namespace == 'holdfast-system'
-      message: Holdfast serves the namespace holdfast-system alone, add --namespace holdfast-system
-
+      message: Holdfast manages resources only in namespace holdfast-system; add --namespace holdfast-system
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
