@@ -2,7 +2,7 @@
 //! and the one that was killed, on one machine and as a cluster's; in a long run a running `up` of that version is
 //! upgraded too.
 //!
-//! `fixtures/released` has the directories as archives, with what their files held. [`RELEASED`] wrote them, with disk files of 256 MiB.
+//! `fixtures/24f5002` has the directories as archives, with what their files held. [`RELEASED`] wrote them, with disk files of 256 MiB.
 
 mod moved;
 
@@ -94,7 +94,7 @@ fn upgrades(scratch: &Path) -> anyhow::Result<()> {
 }
 
 fn fixture(name: &str) -> PathBuf {
-    tree::root().join("e2e/fixtures/released").join(name)
+    tree::root().join("e2e/fixtures").join(RELEASED).join(name)
 }
 
 fn unpack(scratch: &Path, state: &str) -> anyhow::Result<()> {
