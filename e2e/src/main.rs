@@ -33,6 +33,9 @@ enum Command {
     /// Run one system test suite, for `cargo xtask test`.
     #[command(hide = true)]
     Suite(suites::Args),
+    /// Record the stored data and the interface of a release as fixtures.
+    #[command(hide = true)]
+    RecordRelease(system::fixtures::Args),
     /// Cut the power under a real mount or kill it, then verify every acknowledged byte.
     Crash(system::crash::Args),
     /// Kill, stop and upgrade the engine of a mount while applications use it.
@@ -51,6 +54,7 @@ fn main() -> ExitCode {
     let done = match Args::parse().command {
         Command::Suites => suites::list(),
         Command::Suite(args) => suites::run(args),
+        Command::RecordRelease(args) => system::fixtures::record(args),
         Command::Crash(args) => system::crash::run(&args),
         Command::Takeover(args) => system::takeover::run(&args),
         Command::Cluster(args) => harness::cluster::run(&args),

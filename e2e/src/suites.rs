@@ -55,6 +55,8 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("full", Gate, system::full::run),
         suite("replicas", Gate, system::replicas::run),
         suite("released", Gate, system::released::run),
+        suite("interface", Gate, system::interface::run),
+        suite("manual", Gate, system::manual::run),
         suite("backup", Gate, system::backup::run),
         suite("quota", Gate, system::quota::run),
         suite("bad-input", Gate, system::bad_input::run),

@@ -1,10 +1,13 @@
-//! Stage `released`: compatibility with released versions. Their data directories open whole, the one that was stopped
-//! and the one that was killed, on one machine and as a cluster's; in a long run a running `up` of that version is
-//! upgraded too.
+//! Stage `released`: data that released versions wrote can still be read and changed.
 //!
-//! `fixtures/24f5002` has the directories as archives, with what their files held. [`RELEASED`] wrote them, with disk files of 256 MiB.
+//! `stored` opens the recorded installations of each release. This file tests the older fixtures of [`RELEASED`]: a stopped and a
+//! killed data directory with disk files of 256 MiB, opened on one machine and as a cluster. A long run also upgrades a running `up`
+//! of that version.
 
+mod listing;
 mod moved;
+mod sample;
+pub mod stored;
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -15,11 +18,13 @@ use anyhow::{Context, ensure};
 use tooling::{shell, tree};
 
 use self::moved::Moved;
+use super::fixtures::{self, RELEASES};
 use super::lives::{WITHIN, Workload};
 use super::{Run, Tally};
+use crate::harness::installation::Layout;
 use crate::harness::served::Up;
 
-/// The commit of the released version.
+/// The commit of the oldest released version.
 const RELEASED: &str = "24f5002";
 
 /// The last line of `log` that was acknowledged as durable before the kill.
@@ -27,6 +32,17 @@ const ACKNOWLEDGED: usize = 253;
 
 /// Runs the stage.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    for release in RELEASES {
+        let fixture = fixtures::dir(release);
+        for (name, layout) in [("one machine", Layout::OneMachine), ("cluster", Layout::Cluster)] {
+            let scratch = run.scratch(&format!("{release}-{layout:?}"))?;
+            tally.test("released", &format!("{name} of {release}"), || {
+                stored::opens(&scratch, layout, &fixture)
+            });
+        }
+        let scratch = run.scratch(&format!("{release}-backup"))?;
+        tally.test("released", &format!("backup of {release}"), || stored::restores(&scratch, &fixture));
+    }
     for state in ["stopped", "killed"] {
         let scratch = run.scratch("released")?;
         tally.test("released", state, || opens_whole(&scratch, state));
@@ -94,7 +110,7 @@ fn upgrades(scratch: &Path) -> anyhow::Result<()> {
 }
 
 fn fixture(name: &str) -> PathBuf {
-    tree::root().join("e2e/fixtures").join(RELEASED).join(name)
+    fixtures::dir(RELEASED).join(name)
 }
 
 fn unpack(scratch: &Path, state: &str) -> anyhow::Result<()> {

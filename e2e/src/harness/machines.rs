@@ -1,0 +1,253 @@
+//! Simulated machines, each with its own network, mounts, host name and processes.
+//!
+//! Machine N is `node-N` at 10.0.0.N. Its `/etc`, `/mnt`, `/var/lib` and `/var/log` are directories of the test, so commands can use
+//! the addresses and paths of a real installation. The namespaces have no names and no route to the host. They end with the test
+//! process, even if it is killed.
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::os::fd::AsFd;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use tooling::shell;
+
+use crate::harness::wait;
+
+/// The deadline of any one step. It is generous because other tests run at the same time.
+pub const DEADLINE: Duration = Duration::from_secs(120);
+
+/// Where every machine sees the test's directory, which contains the files of all machines.
+pub const TEST_DIR: &str = "/run/test";
+
+/// The first process of a machine. Arguments: the test's directory, the host name, the binary under test.
+const INIT: &str = r#"
+inherited=$(tac /proc/self/mounts)
+cd "$1/$2"
+cp -a /etc/passwd /etc/group /etc/ld.so.cache etc/
+mount -n -t tmpfs tmpfs /run
+mkdir /run/test /run/bin
+touch /run/bin/holdfast
+mount -n --bind "$1" /run/test
+mount -n --bind "$3" /run/bin/holdfast
+# A new mount namespace starts with copies of other tests' mounts, and would keep their filesystems busy.
+while read -r source point type _; do
+    case "$point:$type:$source" in
+        /:* | /usr:*) ;;
+        *:fuse* | *:/dev/loop*) umount -n --lazy --no-canonicalize --internal-only "$point" 2> /dev/null || true ;;
+    esac
+done <<< "$inherited"
+for dir in etc mnt var/lib var/log; do mount -n --bind "/run/test/$2/$dir" "/$dir"; done
+echo "$2" > /proc/sys/kernel/hostname
+echo started
+read -r _
+"#;
+
+/// A process that keeps namespaces alive until its standard input is closed.
+struct Namespaces(Child);
+
+impl Namespaces {
+    fn create(flags: &[&str], script: &str, args: &[&Path]) -> anyhow::Result<Namespaces> {
+        let mut command = Command::new("unshare");
+        command.args(flags).args(["bash", "-euc", script, "init"]).args(args);
+        let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("run unshare")?;
+        let mut namespaces = Namespaces(child);
+        let mut line = String::new();
+        BufReader::new(namespaces.0.stdout.take().context("read from unshare")?).read_line(&mut line)?;
+        ensure!(line == "started\n", "cannot set up namespaces; the reason is printed above");
+        Ok(namespaces)
+    }
+
+    fn file(&self, name: &str) -> String {
+        format!("/proc/{}/{name}", self.0.id())
+    }
+
+    /// Runs ip(8) commands, one per line, in the network namespace.
+    fn ip(&self, commands: &str) -> anyhow::Result<()> {
+        commands.lines().try_for_each(|line| {
+            let mut command = Command::new("nsenter");
+            command.arg(format!("--net={}", self.file("ns/net"))).arg("ip").args(line.split(' '));
+            shell::read(&mut command).map(drop)
+        })
+    }
+
+    fn end(&mut self) -> anyhow::Result<()> {
+        drop(self.0.stdin.take());
+        wait::until(DEADLINE, "powered off", || Ok(self.0.try_wait()?.is_some()))
+    }
+}
+
+impl Drop for Namespaces {
+    fn drop(&mut self) {
+        if let Err(error) = self.end() {
+            println!("{error:#}");
+        }
+    }
+}
+
+/// Machines on one network. Dropping them kills all their processes and keeps their files.
+pub struct Machines {
+    /// The machines, starting with `node-1`.
+    pub all: Vec<Machine>,
+    _switch: Namespaces,
+}
+
+impl Machines {
+    /// Starts `count` machines on which `holdfast` is `binary`. Their files are in `dir`, and may exist already.
+    pub fn start(dir: &Path, count: u8, binary: &Path) -> anyhow::Result<Machines> {
+        let dir = dir.canonicalize().with_context(|| format!("resolve {}", dir.display()))?;
+        let binary = binary.canonicalize().with_context(|| format!("resolve {}", binary.display()))?;
+        let switch = Namespaces::create(&["--net"], "echo started; read -r _", &[])?;
+        switch.ip("link add name br0 type bridge\nlink set br0 up")?;
+        let all = (1..=count).map(|number| Machine::start(&dir, number, &binary, &switch));
+        Ok(Machines { all: all.collect::<anyhow::Result<_>>()?, _switch: switch })
+    }
+
+    /// Installs a shell script as a command on every machine.
+    pub fn install(&self, name: &str, script: &str) -> anyhow::Result<()> {
+        self.all.iter().try_for_each(|machine| {
+            let path = machine.path("/run/bin").join(name);
+            fs::write(path.with_extension("sh"), script)?;
+            // A file that this process has written could be ETXTBSY while another thread is starting a child.
+            machine.run(&format!("install /run/bin/{name}.sh /run/bin/{name}")).map(drop)
+        })
+    }
+}
+
+/// One simulated machine.
+pub struct Machine {
+    /// The host name.
+    pub name: String,
+    /// The IP address.
+    pub address: String,
+    dir: PathBuf,
+    namespaces: Namespaces,
+}
+
+impl Machine {
+    fn start(dir: &Path, number: u8, binary: &Path, switch: &Namespaces) -> anyhow::Result<Machine> {
+        let (name, address) = (format!("node-{number}"), format!("10.0.0.{number}"));
+        let own = dir.join(&name);
+        for part in ["etc", "mnt", "var/lib", "var/log", "login", "output"] {
+            fs::create_dir_all(own.join(part)).with_context(|| format!("create {part} of {name}"))?;
+            fs::set_permissions(own.join(part), fs::Permissions::from_mode(0o755))?;
+        }
+        let flags = ["--net", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"];
+        let namespaces = Namespaces::create(&flags, INIT, &[dir, Path::new(&name), binary])?;
+        let pid = namespaces.0.id();
+        switch.ip(&format!(
+            "link add name {name} type veth peer name eth0 netns {pid}\nlink set {name} master br0 up"
+        ))?;
+        namespaces.ip(&format!("link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up"))?;
+        Ok(Machine { name, address, dir: own, namespaces })
+    }
+
+    /// Translates an absolute path on the machine into one that the test can open.
+    pub fn path(&self, path: &str) -> PathBuf {
+        PathBuf::from(self.namespaces.file("root") + path)
+    }
+
+    /// Starts a bash script as root, in root's home directory. The script ends at the first command that fails.
+    pub fn spawn(&self, script: &str) -> anyhow::Result<Job> {
+        static JOBS: AtomicU32 = AtomicU32::new(0);
+        let number = JOBS.fetch_add(1, Ordering::Relaxed);
+        let output = self.dir.join(format!("output/{number:04}"));
+        let mut command = Command::new("nsenter");
+        for (flag, file) in [("net", "net"), ("mount", "mnt"), ("uts", "uts"), ("pid", "pid_for_children")] {
+            command.arg(format!("--{flag}={}", self.namespaces.file(&format!("ns/{file}"))));
+        }
+        command.args(["bash", "-eu", "-o", "pipefail", "-c"]);
+        command.arg(format!("echo $$ > /run/{number}.pid; cd\n{script}"));
+        command.env_clear().env("PATH", "/run/bin:/usr/sbin:/usr/bin:/sbin:/bin");
+        command.env("HOME", format!("{TEST_DIR}/{}/login", self.name)).stdin(Stdio::null());
+        // Files instead of pipes, which a background process would keep open.
+        command.stdout(File::create(output.with_extension("out"))?);
+        command.stderr(File::create(output.with_extension("err"))?);
+        let child = command.spawn().context("run nsenter")?;
+        Ok(Job { child, number, output, title: format!("`{}` on {}", script.trim(), self.name) })
+    }
+
+    /// Runs a script to its end and returns its standard output. An exit code other than 0 is an error.
+    pub fn run(&self, script: &str) -> anyhow::Result<String> {
+        self.spawn(script)?.finish()
+    }
+
+    /// Sends SIGINT to a job of this machine, which must then exit with code 0.
+    pub fn stop(&self, job: Job) -> anyhow::Result<()> {
+        self.run(&format!("kill -INT $(cat /run/{}.pid)", job.number))?;
+        job.finish().map(drop)
+    }
+
+    /// Calls `work` on a thread in the machine's network.
+    pub fn in_network<T: Send>(&self, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
+        let network = File::open(self.namespaces.file("ns/net")).context("open the network namespace")?;
+        std::thread::scope(|scope| {
+            let thread = scope.spawn(|| {
+                move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?;
+                work()
+            });
+            thread.join().map_err(|_| anyhow!("the thread panicked"))?
+        })
+    }
+
+    /// Disconnects the machine and kills its processes, so that its peers see silence instead of a reset.
+    pub fn power_off(&mut self) -> anyhow::Result<()> {
+        self.namespaces.ip("link set eth0 down")?;
+        self.namespaces.end()
+    }
+}
+
+/// A script that was started on a machine.
+pub struct Job {
+    child: Child,
+    number: u32,
+    output: PathBuf,
+    title: String,
+}
+
+impl Job {
+    /// Waits for a line of standard output that starts with `ready`.
+    pub fn wait_ready(&mut self) -> anyhow::Result<()> {
+        let ready = wait::until(DEADLINE, "ready", || match self.child.try_wait()? {
+            Some(status) => bail!("it ended with {status}"),
+            None => Ok(self.read("out").lines().any(|line| line.starts_with("ready"))),
+        });
+        ready.with_context(|| self.describe())
+    }
+
+    /// Whether the script has not ended yet.
+    pub fn is_running(&mut self) -> anyhow::Result<bool> {
+        Ok(self.child.try_wait()?.is_none())
+    }
+
+    /// Waits for the script to end.
+    pub fn wait(&mut self) -> anyhow::Result<ExitStatus> {
+        wait::until_some(DEADLINE, "finished", || Ok(self.child.try_wait()?)).with_context(|| self.describe())
+    }
+
+    /// Waits for the script to end and returns its standard output. An exit code other than 0 is an error.
+    pub fn finish(mut self) -> anyhow::Result<String> {
+        let status = self.wait()?;
+        ensure!(status.success(), "{}{status}", self.describe());
+        Ok(self.read("out"))
+    }
+
+    /// Standard output so far, followed by standard error.
+    pub fn printed(&self) -> String {
+        self.read("out") + &self.read("err")
+    }
+
+    fn describe(&self) -> String {
+        format!("{} printed:\n{}", self.title, self.printed())
+    }
+
+    fn read(&self, stream: &str) -> String {
+        let bytes = fs::read(self.output.with_extension(stream)).unwrap_or_default();
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+}

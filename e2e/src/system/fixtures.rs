@@ -1,0 +1,52 @@
+//! The fixtures of released versions, and the command that records them. See `e2e/fixtures/README.md`.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context, ensure};
+use tooling::tree;
+
+use super::interface::{self, Version};
+use super::released::stored;
+use crate::harness::installation::Layout;
+use crate::harness::scratch;
+
+/// The releases that were recorded with `record-release`. The stages `released` and `interface` test against each.
+pub const RELEASES: [&str; 1] = ["9b5ba43"];
+
+/// Arguments of `record-release`.
+#[derive(clap::Args, Clone, Debug)]
+pub struct Args {
+    /// The name of the release, and of the new directory in e2e/fixtures.
+    release: String,
+    /// The holdfast binary of the release.
+    #[arg(long, value_name = "FILE")]
+    binary: PathBuf,
+    /// The xtask binary of the release.
+    #[arg(long, value_name = "FILE")]
+    xtask: PathBuf,
+    /// The source tree of the release.
+    #[arg(long, value_name = "DIR")]
+    source: PathBuf,
+}
+
+/// The directory with the fixtures of a release.
+pub fn dir(release: &str) -> PathBuf {
+    tree::root().join("e2e/fixtures").join(release)
+}
+
+/// Records the stored data and the interface of a release.
+pub fn record(Args { release, binary, xtask, source }: Args) -> anyhow::Result<()> {
+    let fixture = dir(&release);
+    ensure!(!fixture.exists(), "cannot record {release}: {} exists; remove it first", fixture.display());
+    fs::create_dir_all(&fixture).with_context(|| format!("create {}", fixture.display()))?;
+    let binary = std::path::absolute(binary)?;
+    for layout in [Layout::OneMachine, Layout::Cluster] {
+        let scratch = scratch::empty("record")?;
+        stored::record(&scratch, layout, &binary, &fixture).with_context(|| format!("record {layout:?}"))?;
+        scratch::remove(&scratch)?;
+    }
+    interface::record(&Version { binary, xtask: vec![xtask], source }, &fixture)?;
+    println!("recorded {}; add the release to RELEASES in {}", fixture.display(), file!());
+    Ok(())
+}

@@ -1,0 +1,80 @@
+//! An interface as a set of facts, and the rule that decides whether a newer interface is compatible with it.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+/// Starts a property that narrows what a user may write, such as a required flag or a pattern.
+const RESTRICTION: &str = "requires ";
+
+/// Lines of the form `SUBJECT: PROPERTY`. A subject does not contain `: `.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Facts(BTreeSet<String>);
+
+impl Facts {
+    /// Reads the text that [`Facts::text`] returns.
+    pub fn parse(text: &str) -> Facts {
+        Facts(text.lines().map(String::from).collect())
+    }
+
+    /// The facts in sorted order, one per line.
+    pub fn text(&self) -> String {
+        self.0.iter().map(|line| format!("{line}\n")).collect()
+    }
+
+    /// Adds something that users can rely on.
+    pub fn add(&mut self, subject: impl Display, property: impl Display) {
+        self.0.insert(format!("{subject}: {property}"));
+    }
+
+    /// Adds something that users must comply with.
+    pub fn require(&mut self, subject: impl Display, what: impl Display) {
+        self.add(subject, format_args!("{RESTRICTION}{what}"));
+    }
+
+    /// Lists how `current` breaks users of this interface: by dropping a guarantee, or by adding a restriction to a subject that
+    /// existed. New subjects, new guarantees and lifted restrictions are compatible.
+    pub fn broken_by(&self, current: &Facts) -> Vec<String> {
+        let subjects: BTreeSet<&str> = self.0.iter().map(|line| split(line).0).collect();
+        let restricts = |line: &str| split(line).1.starts_with(RESTRICTION);
+        let lost = self.0.difference(&current.0).filter(|line| !restricts(line));
+        let added = current.0.difference(&self.0);
+        let imposed = added.filter(|line| restricts(line) && subjects.contains(split(line).0));
+        let lost = lost.map(|line| format!("missing or changed: {line}"));
+        lost.chain(imposed.map(|line| format!("new restriction: {line}"))).collect()
+    }
+}
+
+fn split(line: &str) -> (&str, &str) {
+    line.split_once(": ").unwrap_or((line, ""))
+}
+
+/// Test support: checks how a collector judges edits of its input. Each case is the text to replace, its replacement, and a part of
+/// the expected finding, which is empty for a compatible edit.
+#[cfg(test)]
+pub fn check_edits(collect: impl Fn(&str) -> Facts, input: &str, cases: &[(&str, &str, &str)]) {
+    let recorded = Facts::parse(&collect(input).text());
+    for (old, new, expected) in cases {
+        assert!(input.contains(old), "the input lacks {old:?}");
+        let findings = recorded.broken_by(&collect(&input.replace(old, new))).join("\n");
+        let is_right = if expected.is_empty() { findings.is_empty() } else { findings.contains(expected) };
+        assert!(is_right, "{old:?} -> {new:?}: expected {expected:?}, found {findings:?}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Facts, check_edits};
+
+    #[test]
+    fn only_lost_guarantees_and_new_restrictions_are_incompatible() {
+        let cases = [
+            ("a: type string\n", "", "missing or changed: a: type string"),
+            ("string", "number", "missing or changed: a: type string"),
+            ("requires x", "requires y", "new restriction: b: requires y"),
+            ("b: requires x\n", "", ""),
+            ("b: exists", "b: exists\nb: type object", ""),
+            ("b: exists", "b: exists\nc: exists\nc: requires z", ""),
+        ];
+        check_edits(Facts::parse, "a: type string\nb: exists\nb: requires x\n", &cases);
+    }
+}

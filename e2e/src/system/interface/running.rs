@@ -1,0 +1,230 @@
+//! The interface of running processes: JSON output, metrics and HTTP routes.
+//!
+//! Optional fields and labeled metrics appear only when there is something to report, so the installation is given a quota, a
+//! backup, a lock, a failed request and a refused connection first.
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::Instant;
+
+use anyhow::Context;
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::libc;
+
+use super::facts::Facts;
+use super::output::{read_json, read_metrics};
+use crate::harness::installation::{Installation, Layout, MOUNT, REPLICAS, Role, json};
+use crate::harness::machines::{DEADLINE, Machine};
+use crate::harness::wait;
+
+/// Method, path and body of a harmless request to each route. The IDs in the paths do not exist.
+const ROUTES: [(&str, &str, &str); 12] = [
+    ("GET", "/metrics", ""),
+    ("GET", "/healthz", ""),
+    ("GET", "/readyz", ""),
+    ("GET", "/status", ""),
+    ("GET", "/locks", ""),
+    ("GET", "/sessions", ""),
+    ("GET", "/backup", ""),
+    ("POST", "/quota", r#"{"volume":"default","order":"list"}"#),
+    ("POST", "/settle", ""),
+    ("POST", "/disks/fail/ID", ""),
+    ("POST", "/sessions/evict/ID", ""),
+    ("POST", "/metadata/leave/ID", ""),
+];
+
+/// An installation under observation.
+pub struct Observed {
+    /// Declared first, so that it is closed while its mount still exists.
+    _lock: Option<File>,
+    installation: Installation,
+    layout: Layout,
+}
+
+impl Observed {
+    /// Starts an installation and gives it something to report.
+    pub fn start(scratch: &Path, layout: Layout, binary: &Path) -> anyhow::Result<Observed> {
+        let mut installation = Installation::prepare(scratch, layout, binary)?;
+        installation.start()?;
+        let machines = &installation.machines.all;
+        for machine in machines {
+            machine.run(&format!(
+                "cd {MOUNT}; mkdir {0}; holdfast quota set {0} --bytes 1MiB --inodes 100
+                 seq 20000 > {0}/file; holdfast sync .",
+                machine.name
+            ))?;
+        }
+        let mut lock = None;
+        if layout == Layout::Cluster {
+            // Only the locks of a shared volume are listed.
+            lock = Some(lock_range(&machines[1].path(MOUNT).join("node-2/file"))?);
+            for (machine, port) in machines.iter().flat_map(|machine| [(machine, 7400), (machine, 7401)]) {
+                let connect = || Ok(TcpStream::connect((machine.address.as_str(), port))?);
+                machine.in_network(connect)?.write_all(b"this is not a TLS handshake\n")?;
+            }
+        }
+        Ok(Observed { _lock: lock, installation, layout })
+    }
+
+    /// Collects the interface. An election or a slow heartbeat can hide a field for a moment, so the processes are asked again
+    /// until they have shown all that is `expected`, or until the deadline.
+    pub fn collect(mut self, expected: &Facts) -> anyhow::Result<Facts> {
+        let (mut facts, began) = (Facts::default(), Instant::now());
+        self.settle()?;
+        self.tools(&mut facts)?;
+        loop {
+            self.observe(&mut facts)?;
+            if expected.broken_by(&facts).is_empty() || began.elapsed() > DEADLINE {
+                return Ok(facts);
+            }
+        }
+    }
+
+    /// Adds what the processes show now. The processes of one role are merged, because only the leader reports some fields.
+    fn observe(&self, facts: &mut Facts) -> anyhow::Result<()> {
+        for machine in &self.installation.machines.all {
+            for &role in self.installation.roles() {
+                routes(machine, role, facts)
+                    .with_context(|| format!("{} on {}", role.name(), machine.name))?;
+                commands(machine, role, facts);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the output of the benchmarks, and of the commands that need a stopped data directory.
+    fn tools(&mut self, facts: &mut Facts) -> anyhow::Result<()> {
+        let mut read = |installation: &Installation, command: &str, args: &str| -> anyhow::Result<()> {
+            let document = json(&installation.machines.all[0], &format!("{command} {args}"))?;
+            read_json(&format!("json {command} $"), &document, facts);
+            Ok(())
+        };
+        if self.layout == Layout::Cluster {
+            let args = format!("--metadata {REPLICAS} --certs /etc/holdfast/client --clients 1 --seconds 1");
+            return read(&self.installation, "bench-commits", &args);
+        }
+        let args = format!("--json --quick --only stat --dir /var/lib --mount {MOUNT}");
+        read(&self.installation, "bench", &args)?;
+        self.installation.stop()?;
+        let data = Role::Up.data();
+        read(&self.installation, "fsck", &format!("--json --data {data}"))?;
+        read(&self.installation, "dump --map", &format!("--json --data {data}"))?;
+        read(&self.installation, "dump", &format!("--data {data} cluster"))?;
+        self.installation.start()
+    }
+
+    /// Waits until a cluster has settled, so that a recording contains no passing state.
+    fn settle(&self) -> anyhow::Result<()> {
+        let args = format!("status --json --data {}", self.installation.roles()[0].data());
+        wait::until(DEADLINE, "all disks in the state ok", || {
+            let mut states = Vec::new();
+            for machine in &self.installation.machines.all {
+                let disks = json(machine, &args)?["disks"].as_array().cloned().unwrap_or_default();
+                states.extend(disks.iter().map(|disk| disk["state"] == "ok"));
+            }
+            Ok(states == vec![true; self.installation.machines.all.len()])
+        })
+    }
+}
+
+fn lock_range(path: &Path) -> anyhow::Result<File> {
+    let file = fs::OpenOptions::new().write(true).open(path).context("open the file to lock")?;
+    let range = libc::flock { l_type: libc::F_WRLCK as _, l_whence: 0, l_start: 0, l_len: 10, l_pid: 0 };
+    fcntl(&file, FcntlArg::F_OFD_SETLK(&range)).context("lock a range")?;
+    Ok(file)
+}
+
+fn commands(machine: &Machine, role: Role, facts: &mut Facts) {
+    let data = format!("--data {}", role.data());
+    let commands = [
+        ("status", format!("status {data}")),
+        ("disk list", format!("disk {data} list")),
+        ("session list", format!("session list {data}")),
+        ("lock list", format!("lock {data} list")),
+        ("metadata replicas", format!("metadata replicas {data}")),
+        ("quota list", format!("quota {data} list")),
+        ("quota get", format!("quota {data} get {MOUNT}/{}", machine.name)),
+    ];
+    for (name, args) in commands {
+        // Not every process supports every command. The comparison reports a command that has stopped working.
+        if let Ok(document) = json(machine, &format!("{args} --json")) {
+            read_json(&format!("json {name} ({}) $", role.name()), &document, facts);
+        }
+    }
+}
+
+fn routes(machine: &Machine, role: Role, facts: &mut Facts) -> anyhow::Result<()> {
+    // Give the process a failed request and a backup to report. Processes without metadata refuse the backup.
+    let _ = fs::remove_dir(machine.path(MOUNT).join(&machine.name));
+    let _ = machine.run(&format!("holdfast metadata backup backup --data {}", role.data()));
+    for route @ (method, path, _) in ROUTES {
+        let socket = UnixStream::connect(machine.path(&role.data()).join("admin.sock"))?;
+        socket.set_read_timeout(Some(DEADLINE))?;
+        let port = machine.in_network(|| Ok(TcpStream::connect(role.metrics())?))?;
+        port.set_read_timeout(Some(DEADLINE))?;
+        for (listener, response) in [("socket", request(socket, route)?), ("port", request(port, route)?)] {
+            let subject = format!("route {method} {path} ({} {listener})", role.name());
+            read_response(&subject, &response, facts)?;
+            if (listener, path) == ("port", "/metrics") {
+                let body = response.split_once("\r\n\r\n").unwrap_or_default().1;
+                read_metrics(&format!("metric ({})", role.name()), body, facts);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn request(
+    mut stream: impl Read + Write,
+    (method, path, body): (&str, &str, &str),
+) -> anyhow::Result<String> {
+    let head = format!("{method} {path} HTTP/1.1\r\nHost: holdfast\r\nConnection: close");
+    stream.write_all(format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).as_bytes())?;
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).with_context(|| format!("{method} {path}"))?;
+    Ok(String::from_utf8_lossy(&response).into_owned())
+}
+
+fn read_response(subject: &str, response: &str, facts: &mut Facts) -> anyhow::Result<()> {
+    let (head, body) = response.split_once("\r\n\r\n").with_context(|| format!("{subject}: no response"))?;
+    let status = head.split(' ').nth(1).unwrap_or_default();
+    if !["404", "405"].contains(&status) {
+        facts.add(subject, "exists");
+    }
+    if status == "200" {
+        facts.add(subject, "succeeds");
+        if let Some(kind) = head.lines().find_map(|line| line.strip_prefix("content-type: ")) {
+            facts.add(subject, format_args!("content type {kind}"));
+            if kind == "application/json" {
+                read_json(&format!("{subject} $"), &serde_json::from_str(body)?, facts);
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::facts::{Facts, check_edits};
+    use super::read_response;
+
+    #[test]
+    fn a_route_keeps_answering_in_its_format() {
+        let collect = |response: &str| {
+            let mut facts = Facts::default();
+            read_response("GET /status", response, &mut facts).expect("a valid response");
+            facts
+        };
+        let cases = [
+            ("200 OK", "404 Not Found", "GET /status: exists"),
+            ("200 OK", "409 Conflict", "GET /status: succeeds"),
+            ("application/json", "text/plain", "content type application/json"),
+            ("pid", "process", "GET /status $.pid: exists"),
+            ("7", "8", ""),
+        ];
+        check_edits(collect, "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\n\r\n{\"pid\":7}", &cases);
+    }
+}
