@@ -14,6 +14,9 @@ const PRODUCT: [&str; 7] = ["cli", "client", "crates", "csi-driver", "metadata",
 /// Crates in those directories that are not part of the product.
 const TOOLS: [&str; 2] = ["sim", "tooling"];
 
+/// The parameters of a StorageClass. Each must be the value of a constant.
+const PARAMETERS: [&str; 1] = ["redundancy"];
+
 /// Collects the operator's metrics and routes, the StorageClass parameters, and the environment variables.
 pub fn collect(source: &Path) -> anyhow::Result<Facts> {
     let mut facts = Facts::default();
@@ -49,15 +52,12 @@ fn read_code(dir: &str, code: &str, facts: &mut Facts) {
         if is_upper && (literal.starts_with("HOLDFAST_") || literal.starts_with("POD_")) {
             facts.add(format_args!("environment variable {literal}"), "exists");
         }
-        match (dir, literal) {
-            ("operator", "/metrics" | "/healthz" | "/readyz") => {
-                facts.add(format_args!("operator GET {literal}"), "exists");
-            }
-            ("csi-driver", "redundancy") => {
-                facts.add(format_args!("StorageClass parameter {literal}"), "exists")
-            }
-            _ => {}
+        if dir == "operator" && ["/metrics", "/healthz", "/readyz"].contains(&literal) {
+            facts.add(format_args!("operator GET {literal}"), "exists");
         }
+    }
+    for name in PARAMETERS.iter().filter(|name| code.contains(&format!(": &str = \"{name}\";"))) {
+        facts.add(format_args!("StorageClass parameter {name}"), "exists");
     }
     if dir == "operator" {
         let lines = code.lines().map(|line| line.trim_start_matches('"').trim_end_matches("\\n\\"));
@@ -75,10 +75,10 @@ mod tests {
     fn a_renamed_literal_is_reported() {
         let collect = |code: &str| {
             let mut facts = Facts::default();
-            ["operator", "csi-driver"].iter().for_each(|dir| read_code(dir, code, &mut facts));
+            read_code("operator", code, &mut facts);
             facts
         };
-        let code = "get(\"HOLDFAST_IMAGE\"); \"/readyz\"; \"redundancy\"\n\
+        let code = "get(\"HOLDFAST_IMAGE\"); \"/readyz\"; const R: &str = \"redundancy\";\n\
                     # TYPE holdfast_operator_runs counter\\n\\\n\
                     holdfast_operator_runs_total {runs}\\n\\\n";
         let cases = [
