@@ -202,6 +202,8 @@ fn parts(at: u64, len: usize) -> impl Iterator<Item = (u64, Range<usize>)> {
 
 #[cfg(test)]
 mod tests {
+    use random::Random;
+
     use super::{BLOCK, Cut, Image, Loss};
 
     fn disk() -> Image {
