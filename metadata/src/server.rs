@@ -85,9 +85,9 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         peers::open(&mut dir, &places, has_begun(options.enroll.as_ref()), &who, clock.clone(), &tuning);
     let replica = Arc::new(replica.await?);
     let refusals = Arc::new(Refusals::default());
-    let gate =
+    let redirect =
         Redirect::new(Arc::new(peers::Asked { replica: replica.clone(), refusals: Arc::clone(&refusals) }));
-    let serving = tokio::spawn(rpc::serve(listener, Arc::clone(&who), Limits::default(), gate.clone()));
+    let serving = tokio::spawn(rpc::serve(listener, Arc::clone(&who), Limits::default(), redirect.clone()));
     let (volume_handler, told) =
         (Arc::new(VolumeHandler::new(&name)), Arc::new(OnceLock::<Weak<dyn Pages>>::new()));
     let common = Common {
@@ -125,11 +125,11 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
             tracing::info!(signal, "stopping");
             Ok(())
         }
-        error = pages.lead_again_and_again(&gate, &mut greet) => Err(error),
+        error = pages.lead_again_and_again(&redirect, &mut greet) => Err(error),
     };
     // Transfer leadership, so that the others need not wait for an election timeout.
     pages.replica.hand_over().await;
-    gate.set_door(None);
+    redirect.set_server(None);
     servers.iter().for_each(tokio::task::JoinHandle::abort);
     let led = pages.step_aside().await;
     let stopped = pages.replica.close().await;
@@ -160,7 +160,7 @@ struct MetadataPages {
 
 impl MetadataPages {
     /// Runs the leader's tasks whenever this replica is the leader. Returns only on a fatal error.
-    async fn lead_again_and_again(&self, gate: &Redirect, greet: &mut dyn FnMut()) -> anyhow::Error {
+    async fn lead_again_and_again(&self, redirect: &Redirect, greet: &mut dyn FnMut()) -> anyhow::Error {
         let mut is_failover = false;
         loop {
             is_failover |= self.replica.follows().await;
@@ -169,7 +169,7 @@ impl MetadataPages {
             };
             let service = Arc::new(service);
             tracing::info!("this replica is now the leader");
-            match self.lead(Arc::clone(&service), gate, is_failover).await {
+            match self.lead(Arc::clone(&service), redirect, is_failover).await {
                 Ok(()) => {
                     greet();
                     service.deposed().await;
@@ -182,7 +182,7 @@ impl MetadataPages {
                     )
                 }
             }
-            gate.set_door(None);
+            redirect.set_server(None);
             tracing::info!("this replica is no longer the leader");
             if let Err(error) = self.step_aside().await {
                 tracing::warn!(error = format!("{error:#}"), "the leader's tasks did not shut down cleanly");
@@ -190,12 +190,17 @@ impl MetadataPages {
         }
     }
 
-    async fn lead(&self, service: Arc<Service>, gate: &Redirect, is_failover: bool) -> anyhow::Result<()> {
+    async fn lead(
+        &self,
+        service: Arc<Service>,
+        redirect: &Redirect,
+        is_failover: bool,
+    ) -> anyhow::Result<()> {
         let leading =
             Leading::begin(&self.common, &mut *self.dir.write().await, service, is_failover).await?;
-        let door = Arc::clone(&leading.door);
+        let server = Arc::clone(&leading.server);
         *self.leading.write().await = Some(leading);
-        gate.set_door(Some(door));
+        redirect.set_server(Some(server));
         Ok(())
     }
 

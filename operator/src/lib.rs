@@ -3,7 +3,7 @@
 //! [`run`] starts both controllers and the cluster's certificate authority (CA). Helm hooks and users run the one-off
 //! commands in [`definitions`], [`uninstall_check`] and [`static_pv`].
 //!
-//! | module | contents |
+//! | module | has |
 //! |---|---|
 //! | `cluster` | the `Cluster` controller: validation, pods, rollouts, status, erasure |
 //! | `volume` | the `Volume` controller: creation, expansion, deletion |

@@ -3,7 +3,7 @@
 //!
 //! An agent serves its disks ([`AgentServer`]) and sends the metadata service a heartbeat every second ([`announce`]).
 //! In the metadata process, [`Nodes`] tracks the live nodes and passes their disks to the placement driver. A client
-//! follows the cluster map ([`Map`]). docs/FORMATS/rpc.md describes the messages.
+//! follows the cluster map ([`Map`]). docs/FORMATS/cluster-protocol.md describes the messages.
 //!
 //! | module | has |
 //! |---|---|

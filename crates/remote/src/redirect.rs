@@ -27,22 +27,22 @@ pub struct Redirect {
     me: Weak<Redirect>,
     replica: Arc<dyn Replica>,
     /// The server, while this replica leads.
-    door: Mutex<Option<Arc<MetadataServer>>>,
+    server: Mutex<Option<Arc<MetadataServer>>>,
 }
 
 impl Redirect {
     /// An entry of a follower.
     pub fn new(replica: Arc<dyn Replica>) -> Arc<Redirect> {
-        Arc::new_cyclic(|me| Redirect { me: Weak::clone(me), replica, door: Mutex::default() })
+        Arc::new_cyclic(|me| Redirect { me: Weak::clone(me), replica, server: Mutex::default() })
     }
 
     /// Sets the server after an election; `None` when the replica has lost leadership.
-    pub fn set_door(&self, door: Option<Arc<MetadataServer>>) {
-        *self.door.lock().unwrap_or_else(PoisonError::into_inner) = door;
+    pub fn set_server(&self, server: Option<Arc<MetadataServer>>) {
+        *self.server.lock().unwrap_or_else(PoisonError::into_inner) = server;
     }
 
-    fn door(&self) -> Option<Arc<MetadataServer>> {
-        self.door.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    fn server(&self) -> Option<Arc<MetadataServer>> {
+        self.server.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn elsewhere(&self) -> Refused {
@@ -63,9 +63,9 @@ impl Redirect {
 
 impl Serve for Redirect {
     fn begins(&self, peer: &Arc<Name>) -> Option<Arc<dyn Serve>> {
-        let gate = self.me.upgrade()?;
-        let door = if peer.role == Role::Metadata { None } else { self.door() };
-        Some(Arc::new(Connection { gate, door }))
+        let redirect = self.me.upgrade()?;
+        let server = if peer.role == Role::Metadata { None } else { self.server() };
+        Some(Arc::new(Connection { redirect, server }))
     }
 
     fn call(&self, _: &Arc<Name>, _: Message) -> Later<Result<Message, Refused>> {
@@ -82,29 +82,29 @@ impl Serve for Redirect {
 /// A connection, bound to the leadership in which it began. A late request over an old connection may have been run by another
 /// leader since, and must not be run again by this one.
 struct Connection {
-    gate: Arc<Redirect>,
-    door: Option<Arc<MetadataServer>>,
+    redirect: Arc<Redirect>,
+    server: Option<Arc<MetadataServer>>,
 }
 
 impl Serve for Connection {
     fn call(&self, peer: &Arc<Name>, call: Message) -> Later<Result<Message, Refused>> {
         if peer.role == Role::Metadata {
             return match call.kind {
-                kind::REPLICA => self.gate.replica(call),
+                kind::REPLICA => self.redirect.replica(call),
                 other => Box::pin(std::future::ready(Err(unknown(other)))),
             };
         }
-        let now = self.gate.door();
-        match self.door.as_ref().filter(|door| now.as_ref().is_some_and(|now| Arc::ptr_eq(now, door))) {
-            Some(door) => door.call(peer, call),
+        let now = self.redirect.server();
+        match self.server.as_ref().filter(|server| now.as_ref().is_some_and(|now| Arc::ptr_eq(now, server))) {
+            Some(server) => server.call(peer, call),
             None => {
-                let refused = self.gate.elsewhere();
+                let refused = self.redirect.elsewhere();
                 Box::pin(std::future::ready(Err(refused)))
             }
         }
     }
 
     fn rejected(&self, why: Rejection) {
-        self.gate.replica.rejected(why);
+        self.redirect.replica.rejected(why);
     }
 }

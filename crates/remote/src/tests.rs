@@ -133,8 +133,8 @@ async fn leader(
     let who = cluster.credentials(Role::Metadata, "m");
     let nodes = Nodes::start(driver, Arc::clone(&who), Limits::default()).expect("nodes");
     let (listener, metadata) = listener().await;
-    let door = MetadataServer::new(answers, Arc::clone(&nodes));
-    tokio::spawn(rpc::serve(listener, who, Limits::default(), door));
+    let server = MetadataServer::new(answers, Arc::clone(&nodes));
+    tokio::spawn(rpc::serve(listener, who, Limits::default(), server));
     (nodes, metadata)
 }
 

@@ -30,7 +30,7 @@ pub struct Leading {
     /// What other processes are answered.
     pub answers: Arc<Asked>,
     /// Their way in.
-    pub door: Arc<MetadataServer>,
+    pub server: Arc<MetadataServer>,
     /// Ends the sessions of nodes that are gone.
     pub fencing: Arc<Fencing>,
     watching: JoinHandle<()>,
@@ -87,8 +87,8 @@ impl Leading {
         let (volume_handler, pages, refusals) =
             (Arc::clone(volume_handler), Arc::clone(pages), Arc::clone(refusals));
         let answers = Arc::new(Asked { served, volume_handler, pages, refusals });
-        let door = MetadataServer::new(answers.clone(), Arc::clone(&nodes));
-        Ok(Leading { backend, nodes, answers, door, fencing, watching })
+        let server = MetadataServer::new(answers.clone(), Arc::clone(&nodes));
+        Ok(Leading { backend, nodes, answers, server, fencing, watching })
     }
 
     /// Ends all of it. No connection comes in any more.
