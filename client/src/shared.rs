@@ -83,7 +83,7 @@ pub(crate) async fn resume(options: &MountOptions, arena: Arena) -> Result<OpenS
         return Err(StartError::Protocol);
     };
     let device = device_of(options)?;
-    tracing::info!(volume = options.volume, "resuming the mount after an engine failure");
+    tracing::info!(volume = options.volume, "resuming the mount from the previous engine");
     Ok(opened(options, &stored.options, resumed, arena, device, true))
 }
 

@@ -273,7 +273,7 @@ pub async fn resume(options: MountOptions, left: Left) -> Result<Opened, StartEr
     };
     let (parts, extents) = parts(&options, &arena, &session, &stored.options);
     let vfs = Arc::new(Vfs::resume(parts).await.map_err(StartError::Adopt)?);
-    tracing::info!(volume = options.volume, records, commands, "resuming the mount after an engine failure");
+    tracing::info!(volume = options.volume, records, commands, "resuming the mount from the previous engine");
     Ok(Opened { options, volume: OpenVolume::Alone { vfs, arena, session, extents } })
 }
 

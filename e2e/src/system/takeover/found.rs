@@ -39,7 +39,7 @@ impl Log {
         for line in text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()) {
             let number = |name: &str| line[name].as_u64().unwrap_or(0);
             match line["message"].as_str() {
-                Some("resuming the mount after an engine failure") => {
+                Some("resuming the mount from the previous engine") => {
                     held = number("records") + number("commands")
                 }
                 Some("the kernel has resent all pending requests") => {
@@ -60,12 +60,12 @@ mod tests {
     fn takeovers_are_found_among_other_lines() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("log");
-        let text = r#"{"message":"resuming the mount after an engine failure","records":2,"commands":1}
+        let text = r#"{"message":"resuming the mount from the previous engine","records":2,"commands":1}
 no json
 {"message":"the kernel has resent all pending requests","came":3}
-{"message":"resuming the mount after an engine failure","records":0,"commands":0}
+{"message":"resuming the mount from the previous engine","records":0,"commands":0}
 {"message":"the kernel has resent all pending requests","came":1}
-{"message":"resuming the mount after an engine failure","records":4,"commands":0}
+{"message":"resuming the mount from the previous engine","records":4,"commands":0}
 "#;
         std::fs::write(&path, text).expect("written");
         let found = Log::new(&path).takeovers().expect("read");
