@@ -25,6 +25,9 @@ const LOOK: Duration = Duration::from_millis(100);
 /// The inode number of the volume's root directory.
 const ROOT: u64 = 1;
 
+/// The filesystem type of a FUSE mount in statfs(2).
+const FUSE_SUPER_MAGIC: rustix::fs::FsWord = 0x6573_5546;
+
 /// A running `up` and a directory in its mount.
 struct Target {
     socket: PathBuf,
@@ -204,7 +207,8 @@ fn find(runtime: &Runtime, data: Option<&Path>, dir: Option<&Path>) -> anyhow::R
             ),
         };
     };
-    for (socket, report) in answered {
+    // An `up` in another mount namespace reports mount points that are ordinary directories here.
+    for (socket, report) in answered.into_iter().filter(|_| dir.is_some_and(is_on_fuse)) {
         let is_of = |dir: &Path| std::fs::metadata(dir).is_ok_and(|found| found.dev() == dev);
         if let Some(mount) = report.mounts.into_iter().find(|mount| is_of(&mount.dir)) {
             return Ok(Target { socket, volume: mount.volume, dir: ino, name });
@@ -214,6 +218,10 @@ fn find(runtime: &Runtime, data: Option<&Path>, dir: Option<&Path>) -> anyhow::R
         Some(_) => bail!("{name} is not in a mount served by that `holdfast up`"),
         None => bail!("{name} is not in a Holdfast mount whose `holdfast up` is accessible to this user"),
     }
+}
+
+fn is_on_fuse(dir: &Path) -> bool {
+    rustix::fs::statfs(dir).is_ok_and(|found| found.f_type == FUSE_SUPER_MAGIC)
 }
 
 /// The admin sockets of this machine, as the kernel lists them.

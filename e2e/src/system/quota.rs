@@ -35,6 +35,7 @@ const JOBS: &[Job] = &[
     ("df shows quota and volume", df),
     ("rename across is EXDEV, and mv copies", moves),
     ("orders that make no sense are refused", refusals),
+    ("a mount in another namespace is not mistaken for a directory here", other_namespace),
 ];
 
 /// A mount with a folder for each job.
@@ -289,6 +290,17 @@ fn refusals(bench: &Bench) -> anyhow::Result<()> {
         ensure!(!output.status.success(), "`quota {}` was accepted", args.join(" "));
         ensure!(text.contains(says), "`quota {}` says {text:?}", args.join(" "));
     }
+    Ok(())
+}
+
+/// Where the mount is not visible, its mount point is a directory of the host filesystem, whose inode number must not be
+/// sent to the volume.
+fn other_namespace(bench: &Bench) -> anyhow::Result<()> {
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-ec", r#"umount --lazy "$1"; exec "$0" quota set "$1" --bytes 1GiB"#]);
+    let output = shell::output(command.arg(tree::holdfast()).arg(&bench.mount))?;
+    let text = shell::printed(&output);
+    ensure!(!output.status.success() && text.contains("not in a Holdfast mount"), "it says {text:?}");
     Ok(())
 }
 
