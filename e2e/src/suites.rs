@@ -45,6 +45,7 @@ fn suites() -> Vec<(Suite, Body)> {
             shared::nodes::run(run, tally, shared::nodes::COHERENCE)
         }),
         suite("shared::killed", Gate, |run, tally| shared::nodes::run(run, tally, shared::nodes::KILLED)),
+        suite("shared::refused", Full, |run, tally| shared::nodes::run(run, tally, shared::nodes::REFUSED)),
         suite("shared::mounts", Gate, shared::on_one_machine),
         suite("takeover", Gate, takeover::suite),
         suite("crash", Gate, crash::power_suite),

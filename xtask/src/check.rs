@@ -2,6 +2,7 @@
 
 use anyhow::Context;
 use tooling::shell;
+use tooling::suite::Tier;
 
 use crate::dev_build;
 use crate::test::{Timings, unit};
@@ -39,7 +40,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     println!("property tests use seed {}", args.seed);
     for program in programs {
         let name = format!("tests of {}", program.name());
-        timings.step(&name, || shell::run(unit::seeded(&program, args.seed, false).arg("--quiet")))?;
+        timings.step(&name, || shell::run(unit::seeded(&program, args.seed, Tier::Gate).arg("--quiet")))?;
     }
     timings.print();
     Ok(())

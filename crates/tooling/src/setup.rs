@@ -152,8 +152,9 @@ fn install(name: &str, version: &str) -> anyhow::Result<()> {
     let mut command = shell::cargo();
     command.args(["install", name, "--version", version, "--quiet", "--force", "--root"]).arg(tools());
     command.arg("--target-dir").arg(build_folder());
-    // They mostly wait for the mount, so optimizing them takes longer than it saves.
-    command.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0");
+    // Optimizing the dependencies takes longer than it saves. fsx itself works byte by byte.
+    command.args(["--config", r#"profile.release.package."*".opt-level=0"#]);
+    command.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", if name == "fsx" { "2" } else { "0" });
     shell::run(&mut command)?;
     std::fs::write(&mark, "").context("note what was installed")?;
     Ok(())

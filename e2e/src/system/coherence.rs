@@ -28,7 +28,7 @@ mod tree;
 mod work;
 
 use std::fs;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -43,6 +43,9 @@ use self::tree::Tree;
 
 /// Calls of a round, which begins with an empty folder: so many are repeated to find out why one failed.
 const ROUND: u64 = 2_000;
+
+/// A run with fewer calls than this is a short form.
+const SHORT_BELOW: u64 = 10_000;
 
 /// Rounds between two lines of progress.
 const TOLD_EVERY: u64 = 50;
@@ -77,6 +80,16 @@ pub struct Args {
     /// seed S+N.
     #[arg(long, value_name = "N|new", default_value = "1", value_parser = tooling::seed::parse)]
     pub seed: u64,
+}
+
+impl Args {
+    /// How often a test repeats its work: once per `calls_each` calls, within `range`.
+    ///
+    /// Below [`SHORT_BELOW`] calls, the minimum shrinks in proportion.
+    fn repeats(&self, calls_each: u64, range: RangeInclusive<u64>) -> u64 {
+        let min = (range.start() * self.calls.min(SHORT_BELOW)).div_ceil(SHORT_BELOW).max(1);
+        (self.calls / calls_each).clamp(min, *range.end())
+    }
 }
 
 type Test = (&'static str, fn(&Args) -> anyhow::Result<()>);

@@ -39,7 +39,7 @@ copy_file_range = 5
 
 /// Runs seeds in files of their own, one after another; then several at once, in each way in which a mount is served.
 pub fn run(run: &Run, tally: &mut Tally, ways: &[Way]) -> anyhow::Result<()> {
-    let (seeds, operations) = run.count((4, 5_000), (10, 20_000));
+    let (seeds, operations) = run.size((2, 2_500), (4, 5_000), (10, 20_000));
     let mut next = run.seed + seeds;
     for way in ways {
         println!("fsx: {}", way.name);

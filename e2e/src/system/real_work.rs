@@ -35,7 +35,7 @@ const PREREQUISITES: [&str; 3] = ["untar", "rsync", "git clone"];
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let scratch = run.scratch("real-work")?;
     let source = scratch.join("source");
-    let files = run.count(5_000, 50_000);
+    let files = run.size(1_000, 5_000, 50_000);
     println!("real-work: making a tree of {files} files");
     make_tree(&source, files, run.seed)?;
     // The POSIX format keeps nanoseconds.

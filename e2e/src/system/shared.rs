@@ -31,8 +31,7 @@ struct Place<'a> {
     /// How long engines are killed.
     under_kills: Duration,
     scratch: PathBuf,
-    long: bool,
-    seed: u64,
+    run: &'a Run,
 }
 
 type Test = (&'static str, fn(&Place<'_>) -> anyhow::Result<()>);
@@ -58,8 +57,7 @@ pub fn on_one_machine(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
             served: &served,
             under_kills: run.count(Duration::from_secs(8), Duration::from_secs(60)),
             scratch: scratch.clone(),
-            long: run.long,
-            seed: run.seed,
+            run,
         };
         tally.test("shared", name, || test(&place));
     }
@@ -75,13 +73,13 @@ fn pattern(len: usize, salt: usize) -> Vec<u8> {
 }
 
 fn shows(place: &Place<'_>) -> anyhow::Result<()> {
-    let (calls, only) = (if place.long { 200_000 } else { 10_000 }, vec!["calls".to_string()]);
+    let (calls, only) = (place.run.size(2_000, 10_000, 200_000), vec!["calls".to_string()]);
     let dirs = place.mounts.to_vec();
-    coherence::run(&coherence::Args { dirs, only, calls, threads: 2, patient: false, seed: place.seed })
+    coherence::run(&coherence::Args { dirs, only, calls, threads: 2, patient: false, seed: place.run.seed })
 }
 
 fn fsx(place: &Place<'_>) -> anyhow::Result<()> {
-    let (seeds, operations) = if place.long { (5, 20_000) } else { (2, 5_000) };
+    let (seeds, operations) = place.run.size((1, 1_500), (2, 5_000), (5, 20_000));
     suites::run_fsx(&place.scratch, &place.mounts[1..], seeds, operations)
 }
 

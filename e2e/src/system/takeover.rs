@@ -85,11 +85,11 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 /// The suite `takeover`.
 pub fn suite(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let args = Args {
-        kills: run.count(20, 200),
-        double_kills: run.count(3, 20),
+        kills: run.size(10, 20, 200),
+        double_kills: run.size(2, 3, 20),
         stops: run.count(0, 3),
-        upgrades: run.count(5, 50),
-        files: run.count(5_000, 100_000),
+        upgrades: run.size(3, 5, 50),
+        files: run.size(2_000, 5_000, 100_000),
         seed: run.seed,
         only: Vec::new(),
         tuning: String::new(),

@@ -19,7 +19,7 @@ pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut St
     ensure!(one.tests.is_empty(), "this suite runs only as a whole; `cargo xtask sim` has finer controls");
     let seed = run.args.seed;
     let simulations = match (one.entry.suite.name.as_str(), run.args.long) {
-        (CRASHES, false) => vec![sim::Args::points(20_000, seed)],
+        (CRASHES, false) => vec![sim::Args::points(if run.args.full { 20_000 } else { 8_000 }, seed)],
         (CRASHES, true) => vec![sim::Args::points(200_000, seed)],
         (REPLICAS, false) => vec![sim::Args::worlds(20, 1, seed)],
         (REPLICAS, true) => vec![sim::Args::worlds(2_000, 1, seed), sim::Args::worlds(50, 10, seed)],
@@ -27,12 +27,14 @@ pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut St
     };
     for simulation in simulations {
         let result = shell::output(&mut sim::command(&simulation))?;
-        let text = shell::printed(&result);
-        output.push_str(&text);
         if result.status.success() {
+            // Standard error has only the expected panics of planted bugs.
+            output.push_str(&String::from_utf8_lossy(&result.stdout));
             tally.passed += 1;
             continue;
         }
+        let text = shell::printed(&result);
+        output.push_str(&text);
         // The simulator prints one line for each violation, and for each planted bug that it missed.
         for finding in text.lines().filter(|line| line.contains("VIOLATED") || line.contains("NOT CAUGHT")) {
             tally.fail("simulation", finding);

@@ -4,6 +4,7 @@ use std::process::Command;
 
 use anyhow::ensure;
 use tooling::shell;
+use tooling::suite::Tier;
 use tooling::tally::Tally;
 
 use super::{Run, Selected, isolated};
@@ -12,11 +13,14 @@ use crate::dev_build::TestProgram;
 /// A command that runs a test program with seeded property tests.
 ///
 /// With a fixed seed, a new failure is due to a change. Other seeds look for older faults.
-pub fn seeded(program: &TestProgram, seed: u64, long: bool) -> Command {
+pub fn seeded(program: &TestProgram, seed: u64, tier: Tier) -> Command {
     let mut command = program.command();
-    command
-        .env("PROPTEST_RNG_SEED", seed.to_string())
-        .env("PROPTEST_CASES", if long { "5000" } else { "300" });
+    let cases = match tier {
+        Tier::Gate | Tier::Smoke => "100",
+        Tier::Full => "300",
+        Tier::Long => "5000",
+    };
+    command.env("PROPTEST_RNG_SEED", seed.to_string()).env("PROPTEST_CASES", cases);
     isolated(command)
 }
 
@@ -29,7 +33,7 @@ pub(super) fn run(
 ) -> anyhow::Result<()> {
     let mut unknown: Vec<&String> = one.tests.iter().collect();
     for program in run.programs.iter().filter(|program| one.entry.runs(program)) {
-        let mut command = seeded(program, run.args.seed, run.args.long);
+        let mut command = seeded(program, run.args.seed, run.args.tier());
         if !one.tests.is_empty() {
             let selects = |name: &String, test: &String| {
                 format!("{}{test}::", program.prefix).starts_with(&format!("{name}::"))

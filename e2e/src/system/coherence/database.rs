@@ -14,7 +14,7 @@ const AT_ONCE: usize = 10;
 /// Transactions on all mounts at once: none may be lost or there twice.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     let dirs = folder(args, "database")?;
-    let rounds = (args.calls / 20_000).clamp(2, 50) as usize;
+    let rounds = args.repeats(20_000, 2..=50) as usize;
     create(&dirs[0])?;
     // In rounds, since SQLite polls for its locks: a writer that never rests would starve the others.
     (0..rounds).try_for_each(|_| each(0..dirs.len(), |at| commit(&dirs[at], AT_ONCE)))?;

@@ -61,7 +61,7 @@ impl Longest {
 pub fn replaced(args: &Args) -> anyhow::Result<()> {
     const READERS: usize = 8;
     let dirs = folder(args, "replaced")?;
-    let versions = (args.calls / 100).clamp(100, 10_000);
+    let versions = args.repeats(100, 100..=10_000);
     let (written, longest, failed) = (AtomicU64::new(0), Longest::default(), AtomicBool::new(false));
     let bytes = |version: u64| {
         let mut bytes = version.to_le_bytes().to_vec();
@@ -128,7 +128,7 @@ fn file_of(dir: &Path, item: usize, place: usize) -> PathBuf {
 /// from there one succeeds.
 pub fn renamed(args: &Args) -> anyhow::Result<()> {
     let dirs = folder(args, "renamed")?;
-    let (movers, moves) = (2 * dirs.len(), (args.calls / 100).clamp(200, 25_000));
+    let (movers, moves) = (2 * dirs.len(), args.repeats(100, 200..=25_000));
     for item in 0..ITEMS {
         let file = file_of(&dirs[0], item, 0);
         fs::create_dir_all(file.parent().context("it lies in a folder")?).context("make a directory")?;
@@ -187,7 +187,7 @@ pub fn renamed(args: &Args) -> anyhow::Result<()> {
 /// succeeds, and `O_TRUNC` leaves nothing.
 pub fn created(args: &Args) -> anyhow::Result<()> {
     let dirs = folder(args, "created")?;
-    let (creators, opens) = (2 * dirs.len(), (args.calls / 500).clamp(100, 5_000));
+    let (creators, opens) = (2 * dirs.len(), args.repeats(500, 100..=5_000));
     let longest = Longest::default();
     each(0..creators, |creator| {
         let path = dirs[creator % dirs.len()].join("file");
@@ -212,7 +212,7 @@ pub fn created(args: &Args) -> anyhow::Result<()> {
 /// Trees are made and removed by one mount while the others walk through them.
 pub fn removed(args: &Args) -> anyhow::Result<()> {
     let dirs = folder(args, "removed")?;
-    let trees = (args.calls / 2_000).clamp(5, 500);
+    let trees = args.repeats(2_000, 5..=500);
     let (ended, longest) = (AtomicBool::new(false), Longest::default());
     let make_and_remove = |number: u64| {
         let tree = dirs[0].join(format!("tree-{}", number % 3));

@@ -19,7 +19,7 @@ const WRITERS: usize = 2;
 /// Appends of each writer to one log: none may be lost, torn or there twice.
 pub fn records(args: &Args) -> anyhow::Result<()> {
     let dirs = folder(args, "records")?;
-    let count = (args.calls / 50).clamp(100, 20_000) as usize;
+    let count = args.repeats(50, 100..=20_000) as usize;
     let record =
         |writer: usize, number: usize| format!("{writer} {number} {}\n", "x".repeat(number * 37 % 3000));
     let writers = dirs.len() * WRITERS;
@@ -49,7 +49,7 @@ pub fn records(args: &Args) -> anyhow::Result<()> {
 /// Messages that are delivered into one maildir on every mount, and fetched on every mount: each is fetched once, and whole.
 pub fn mail(args: &Args) -> anyhow::Result<()> {
     let dirs = folder(args, "mail")?;
-    let count = (args.calls / 200).clamp(50, 5_000) as usize;
+    let count = args.repeats(200, 50..=5_000) as usize;
     for name in ["tmp", "new", "cur"] {
         fs::create_dir(dirs[0].join(name)).context("make a maildir")?;
     }
@@ -107,13 +107,11 @@ fn fetch(dir: &Path, text: impl Fn(&str) -> String) -> anyhow::Result<Vec<String
     Ok(fetched)
 }
 
-/// Files of each part of a program.
-const SOURCES: usize = 12;
-
 /// One program: each mount makes a part of it at the same time, and what one changes the next one builds again.
 pub fn build(args: &Args) -> anyhow::Result<()> {
     let dirs = folder(args, "build")?;
-    sources(&dirs[0], dirs.len())?;
+    let files = args.repeats(1_000, 12..=12) as usize;
+    sources(&dirs[0], dirs.len(), files)?;
     let make = |dir: &Path, target: &str| {
         let mut make = Command::new("make");
         make.arg("-C").arg(dir).args(["--silent", "-j4", target]);
@@ -126,21 +124,22 @@ pub fn build(args: &Args) -> anyhow::Result<()> {
         make(&dirs[(at + 1) % dirs.len()], "program")?;
         for dir in &dirs {
             let said = shell::read(&mut Command::new(dir.join("program")))?;
-            let sum = value * SOURCES * dirs.len();
+            let sum = value * files * dirs.len();
             ensure!(said.trim() == sum.to_string(), "the program says {said:?} in the place of {sum}");
             // A second one finds nothing to do: its kernel knows the same times.
             make(dir, "up-to-date").context("something is older than it should be")?;
         }
     }
-    done(&dirs, &format!("3 builds of {} files", SOURCES * dirs.len()))
+    done(&dirs, &format!("3 builds of {} files", files * dirs.len()))
 }
 
-fn sources(dir: &Path, parts: usize) -> anyhow::Result<()> {
+/// Writes a program of `parts` archives with `files` source files each.
+fn sources(dir: &Path, parts: usize, files: usize) -> anyhow::Result<()> {
     let mut makefile = String::from("CC = cc -O0\n%.o: %.c value.h\n\t$(CC) -c $< -o $@\n");
     let (mut archives, mut declared, mut sum) = (String::new(), String::new(), String::from("0"));
     for part in 0..parts {
         let mut objects = String::new();
-        for number in 0..SOURCES {
+        for number in 0..files {
             let name = format!("f_{part}_{number}");
             let text = format!("#include \"value.h\"\nint {name}(void) {{ return VALUE; }}\n");
             fs::write(dir.join(format!("{name}.c")), text).context("write a source")?;

@@ -115,7 +115,7 @@ fn cycle(run: &Run, lab: &mut Lab, dir: &Path, cycles: u64) -> anyhow::Result<()
     std::thread::scope(|scope| {
         let programs = [
             scope.spawn(|| one.run(&ended, |turn| fsx::command(dir, &file, run.seed + turn, OPERATIONS))),
-            scope.spawn(|| other.run(&ended, |turn| fio(&mount, run.seed + turn))),
+            scope.spawn(|| other.run(&ended, |turn| fio(run, &mount, turn))),
         ];
         let mut left = cycles;
         let mut done = Ok(());

@@ -43,11 +43,18 @@ impl Program {
 }
 
 /// Writes a file at random places, in blocks of random sizes, and reads all of it again; each second time past the kernel's memory.
-pub fn fio(mount: &Path, seed: u64) -> Command {
+pub fn fio(run: &Run, mount: &Path, turn: u64) -> Command {
+    let seed = run.seed + turn;
     let mut command = Command::new("fio");
     // First: it holds for what follows.
     command.arg("--directory").arg(mount);
-    command.args(["--name=verify", "--filename=fio", "--rw=randwrite", "--size=16M", "--bsrange=4k-64k"]);
+    command.args([
+        "--name=verify",
+        "--filename=fio",
+        "--rw=randwrite",
+        run.size("--size=4M", "--size=16M", "--size=16M"),
+        "--bsrange=4k-64k",
+    ]);
     command.args(["--verify=crc32c", "--verify_fatal=1", "--do_verify=1", "--fsync=16", "--ioengine=psync"]);
     command.arg(format!("--direct={}", seed % 2)).arg(format!("--randseed={seed}"));
     command.arg("--verify_state_save=0");
@@ -66,7 +73,7 @@ pub fn run(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
         let running = [
             scope
                 .spawn(|| one.run(&ended, |turn| fsx::command(&scratch, &file, run.seed + turn, OPERATIONS))),
-            scope.spawn(|| other.run(&ended, |turn| fio(&mount, run.seed + turn))),
+            scope.spawn(|| other.run(&ended, |turn| fio(run, &mount, turn))),
         ];
         let done = faults.iter().try_for_each(|fault| {
             let (before, began) = ([one.runs()?, other.runs()?], Instant::now());

@@ -28,7 +28,7 @@ fn local(place: &Place<'_>) -> anyhow::Result<()> {
         let dir = place.mounts[0].join(name);
         fs::create_dir(&dir).context("make the folder of a test")?;
         let elsewhere = dir.clone();
-        let of_test = semantics::Place { dir, elsewhere, long: false, seed: place.seed };
+        let of_test = semantics::Place { dir, elsewhere, long: false, seed: place.run.seed };
         behaviour(&of_test).with_context(|| name.to_string())?;
     }
     Ok(())

@@ -33,11 +33,14 @@ pub const COHERENCE: &[Case] = &[
 pub const KILLED: &[Case] =
     &[("four nodes show the same while engines, metadata and agents are killed", killed)];
 
+/// With clients that ask for a volume in the other mode. Each waits 20 s before it gives up.
+pub const REFUSED: &[Case] =
+    &[("a shared volume cannot be mounted exclusively, nor the reverse", fenced::refused)];
+
 /// With clients that are slow or gone.
 pub const FENCING: &[Case] = &[
     ("no client is fenced at full load, though others ask for its lock", storms::run),
-    ("a shared volume is refused to who wants it alone, and the reverse", fenced::refused),
-    ("clients that are killed or frozen keep the others from nothing", fenced::gone),
+    ("killed or frozen clients do not block the others", fenced::gone),
     ("the lock of a client that is gone goes to a waiter, and its late write fails", fenced::locked),
     ("nothing comes later from a client that was evicted, and its applications are told", fenced::evicted),
 ];
@@ -83,23 +86,23 @@ pub fn mounts(lab: &Lab) -> Vec<PathBuf> {
 }
 
 fn two(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
-    let args = args(run, mounts(lab)[..2].to_vec(), run.size(3_000, 10_000, 1_000_000));
+    let args = args(run, mounts(lab)[..2].to_vec(), run.size(1_000, 10_000, 1_000_000));
     coherence::run(&coherence::Args { only: vec!["calls".to_string()], ..args })
 }
 
 fn fsx(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
-    let (turns, operations) = run.count((4, 500), (10, 2_000));
+    let (turns, operations) = run.size((2, 250), (4, 500), (10, 2_000));
     suites::run_fsx(&run.scratch("shared-fsx")?, &mounts(lab)[..2], turns, operations)
 }
 
 fn four(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
-    coherence::run(&args(run, mounts(lab), run.size(3_000, 10_000, 1_000_000)))
+    coherence::run(&args(run, mounts(lab), run.size(1_000, 10_000, 1_000_000)))
 }
 
 fn killed(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     let calls = |count| coherence::Args { patient: true, ..args(run, mounts(lab), count) };
     let only = vec!["calls".to_string()];
-    let mut runs = vec![coherence::Args { only, ..calls(run.count(2_000, 1_000_000)) }];
+    let mut runs = vec![coherence::Args { only, ..calls(run.size(300, 2_000, 1_000_000)) }];
     // What applications do together takes minutes, since much of the time something is away.
     runs.extend(run.long.then(|| calls(20_000)));
     // Without a rest only about ten calls get through between two faults.

@@ -33,7 +33,8 @@ pub fn run(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
         })
     };
     // Only a long run judges how long calls take.
-    let storms = coherence::Args { patient: !run.long, ..args(run, mounts.clone(), run.count(0, 50_000)) };
+    let storms =
+        coherence::Args { patient: !run.long, ..args(run, mounts.clone(), run.size(1_000, 10_000, 50_000)) };
     let end = Instant::now() + Duration::from_secs(run.count(5, 600));
     coherence::each(0..STORMS.len() + 1, |worker| {
         (run.seed..).take_while(|_| Instant::now() < end).try_for_each(|seed| match STORMS.get(worker) {
