@@ -24,19 +24,19 @@ pub struct Args {
     #[arg(long)]
     pub record: bool,
 
-    /// A directory of the disk that is measured. [default: below the target folder]
+    /// A directory on the disk to measure. [default: the tests' scratch directory]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
 
-    /// Only this row; repeat it for more.
+    /// Measure only this row. May be repeated.
     #[arg(long, value_name = "ROW", conflicts_with = "record")]
     pub only: Vec<String>,
 
-    /// Instead: commits of three replicas of the metadata, beside those of three members of etcd. Needs Go.
+    /// Compare the commit rate of three metadata replicas with three etcd members instead. Needs Go.
     #[arg(long, conflicts_with = "only")]
     pub commits: bool,
 
-    /// Instead: volumes of a cluster with one and with three copies, beside `holdfast up` and a plain directory. Drops the kernel's caches.
+    /// Compare cluster volumes of one and three copies with `holdfast up` instead. Drops the kernel's caches.
     #[arg(long, conflicts_with_all = ["only", "commits"])]
     pub network: bool,
 }

@@ -34,40 +34,40 @@ pub struct Args {
 
 #[derive(clap::Subcommand, Clone, Debug)]
 enum Command {
-    /// Start a cluster with Holdfast on all of its nodes, and leave `kubeconfig` and `bin/kubectl` in a folder.
+    /// Start a Kubernetes lab with Holdfast, and write `kubeconfig` and `bin/kubectl` to its directory.
     Up(Up),
-    /// End the cluster of a folder, and remove the folder.
+    /// Stop a lab and remove its directory.
     Down {
-        /// The folder that `up` was given.
+        /// The directory of the lab.
         #[arg(long)]
         dir: PathBuf,
     },
-    /// Put a new build of Holdfast into a running cluster of this machine.
+    /// Load a new Holdfast image onto the nodes of a running lab.
     Load {
-        /// The folder that `up` was given.
+        /// The directory of the lab.
         #[arg(long)]
         dir: PathBuf,
-        /// This program instead of a release build of the tree.
+        /// Use this binary instead of a release build.
         #[arg(long, value_name = "FILE")]
         binary: Option<PathBuf>,
-        /// The tag of its image; without it the one that the chart asks for.
+        /// The tag of the image.
         #[arg(long, default_value = image::VERSION)]
         tag: String,
     },
     /// Test Holdfast on a cluster.
     Run {
-        /// How to reach the cluster; without it, what KUBECONFIG names.
+        /// The kubeconfig of the cluster. [default: $KUBECONFIG]
         #[arg(long, value_name = "FILE")]
         kubeconfig: Option<PathBuf>,
-        /// What test pods are made of; it needs a shell.
+        /// The image of the test pods, which needs a shell.
         #[arg(long, default_value = TEST_IMAGE)]
         image: String,
-        /// Only these tests.
+        /// Run only these tests.
         names: Vec<String>,
     },
-    /// Build the programs that the lab needs, and say where they are.
+    /// Build the lab's Go programs and print their directories.
     Tools {
-        /// Only these.
+        /// The Go modules to build.
         #[arg(default_value = "cluster")]
         modules: Vec<Module>,
     },
@@ -76,16 +76,16 @@ enum Command {
 /// Arguments of `e2e up`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Up {
-    /// A new folder for all that the cluster keeps, on a disk: not below /run or /tmp if these are in memory.
+    /// A new directory for the lab's state. It must be on a disk, not on tmpfs.
     #[arg(long)]
     pub dir: PathBuf,
-    /// How many nodes it has.
+    /// The number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
     pub nodes: u8,
-    /// This program instead of a release build of the tree.
+    /// Use this binary instead of a release build.
     #[arg(long, value_name = "FILE")]
     pub binary: Option<PathBuf>,
-    /// Do not install Holdfast: its images are there, and the rest is for you to try.
+    /// Load the images, but do not install Holdfast.
     #[arg(long)]
     pub empty: bool,
     /// Build Kubernetes from the Go modules in e2e/tools even if prebuilt binaries are available.

@@ -9,15 +9,15 @@ use crate::dev_build;
 /// Arguments of `sim`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
-    /// How many distinct (operation, prefix) pairs to cut, over all components.
+    /// The number of distinct crash points to try, over all components.
     #[arg(long, default_value_t = 100_000)]
     pub points: u64,
 
-    /// Where the workloads start from, or `new` for somewhere else each time.
+    /// The seed of the workloads, or `new` for a random seed.
     #[arg(long, value_name = "N|new", default_value = "1", value_parser = tooling::seed::parse)]
     pub seed: u64,
 
-    /// Only this component.
+    /// Simulate only this component.
     #[arg(long)]
     pub component: Option<String>,
 
@@ -25,11 +25,11 @@ pub struct Args {
     #[arg(long)]
     pub bugs: bool,
 
-    /// Instead: so many worlds of metadata replicas, one for each seed.
+    /// Simulate this many groups of metadata replicas instead, one for each seed.
     #[arg(long, value_name = "N", conflicts_with_all = ["points", "bugs"])]
     pub seeds: Option<u64>,
 
-    /// How long each of them runs, in minutes of its own time.
+    /// The simulated minutes for which each group runs.
     #[arg(long, value_name = "M", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..), requires = "seeds")]
     pub minutes: u64,
 }

@@ -26,7 +26,7 @@ use crate::test::catalog::{self, Kind};
 /// Arguments of `verify`.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct Args {
-    /// Only this check, by its name.
+    /// Run only the check with this name.
     #[arg(long, value_name = "CHECK")]
     pub only: Option<String>,
 }

@@ -15,11 +15,11 @@ pub enum Module {
     Cluster,
     /// Only the CSI sidecars of `cluster`.
     Sidecars,
-    /// What tests a CSI driver.
+    /// The CSI conformance tests.
     CsiSanity,
-    /// The package manager.
+    /// Helm.
     Helm,
-    /// A client of etcd that measures it.
+    /// A benchmark client for etcd.
     EtcdPut,
     /// Kubernetes' own tests of storage drivers.
     ExternalStorage,

@@ -24,16 +24,16 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Arguments of `image`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
-    /// The name of the image in the archive; without it the one that the chart asks for.
+    /// The name of the image. [default: the name that the chart uses]
     #[arg(long, value_name = "NAME:TAG")]
     name: Option<String>,
-    /// The archive to write; target/holdfast-image.tar without it.
+    /// The archive to write. [default: target/holdfast-image.tar]
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// This program instead of a release build of the tree.
+    /// Use this binary instead of a release build.
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
-    /// Write the image's files into a new folder, and no archive.
+    /// Write the image's files to a new directory instead of an archive.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["name", "output"])]
     files: Option<PathBuf>,
 }
@@ -42,11 +42,11 @@ pub struct Args {
 pub fn run(args: &Args) -> anyhow::Result<()> {
     ensure!(
         Path::new(BUSYBOX).exists(),
-        "the image has a shell from busybox: apt-get install busybox-static"
+        "the image needs busybox for its shell: run `apt-get install busybox-static`"
     );
     let program = program(args.binary.as_deref())?;
     if let Some(folder) = &args.files {
-        ensure!(!folder.exists(), "{} is there already: name a new folder", folder.display());
+        ensure!(!folder.exists(), "{} already exists: name a new directory", folder.display());
         return stripped(&program, |program| product(&default_name(), program).fill(folder));
     }
     let name = args.name.clone().unwrap_or_else(default_name);
@@ -54,11 +54,11 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     write_product(&archive, &program, &name)?;
     let size = fs::metadata(&archive).context("look at the archive")?.len() >> 20;
     println!("{name}: {size} MiB in {}", archive.display());
-    println!("`docker load --input`, `podman load --input` and `ctr -n k8s.io images import` take it");
+    println!("load it with `docker load --input`, `podman load --input` or `ctr -n k8s.io images import`");
     let architecture = archive::architecture();
     if architecture != OF_CHART {
         println!(
-            "its programs are for {architecture}: install with --set 'image.architectures={{{architecture}}}'"
+            "the image is for {architecture}: install with --set 'image.architectures={{{architecture}}}'"
         );
     }
     Ok(())

@@ -21,7 +21,7 @@ pub struct Args {
 
 #[derive(clap::Subcommand, Clone, Debug)]
 enum Command {
-    /// Start a cluster. Each client has a volume on DIR/client-N/mnt: its own, or the same one as the others with --shared.
+    /// Start a cluster. Client N mounts a volume on DIR/client-N/mnt; with --shared, all mount the same volume.
     Up(Up),
     /// Kill processes with SIGKILL and start them again.
     Kill(Of),
@@ -33,15 +33,15 @@ enum Command {
     Wipe(Of),
     /// Start one more agent.
     AddAgent {
-        /// The folder that `up` was given.
+        /// The directory of the cluster.
         #[arg(long)]
         dir: PathBuf,
-        /// Its number.
+        /// The number of the agent.
         number: u8,
     },
     /// Stop processes with SIGSTOP.
     Freeze(Of),
-    /// Let frozen processes go on.
+    /// Resume frozen processes.
     Thaw(Of),
     /// Partition processes from all others: packets are dropped without an error.
     Cut(Of),
@@ -49,18 +49,18 @@ enum Command {
     Heal(Of),
     /// Cut the power: kill processes, lose what their disks had not flushed, and start them again.
     Power(Of),
-    /// End a cluster and remove its folder.
+    /// Stop a cluster and remove its directory.
     Down {
-        /// The folder that `up` was given.
+        /// The directory of the cluster.
         #[arg(long)]
         dir: PathBuf,
     },
-    /// Serve a disk whose power can be cut: `up` starts this.
+    /// Serve a disk that simulates power cuts. `up` starts this command.
     #[command(hide = true)]
     Disk {
-        /// The folder where it shows.
+        /// The directory in which the disk is mounted.
         dir: PathBuf,
-        /// Its size.
+        /// The size of the disk.
         bytes: u64,
     },
 }
@@ -87,10 +87,10 @@ impl Command {
 /// What `up` starts.
 #[derive(clap::Args, Clone, Debug)]
 struct Up {
-    /// A folder that is not there yet.
+    /// A new directory for the cluster's state.
     #[arg(long)]
     dir: PathBuf,
-    /// This program instead of a release build of the tree.
+    /// Use this binary instead of a release build.
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
     #[command(flatten)]
@@ -100,11 +100,11 @@ struct Up {
 /// Of what.
 #[derive(clap::Args, Clone, Debug)]
 struct Of {
-    /// The folder that `up` was given.
+    /// The directory of the cluster.
     #[arg(long)]
     dir: PathBuf,
-    /// metadata-N, agent-N or client-N, from 1; node-N is all of that number, `leader` the replica of the metadata that leads, and `all`
-    /// is everything.
+    /// metadata-N, agent-N or client-N, counted from 1; node-N for all processes with that number; `leader` for the
+    /// metadata leader; or `all`.
     target: Target,
 }
 

@@ -56,27 +56,27 @@ const SHOWN: usize = 40;
 /// Arguments of `coherence`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
-    /// The mounts of one volume, or folders in them that are the same one. Given twice, a folder of any filesystem checks the test.
+    /// The same directory on each mount of a volume. To check the test itself, give any local directory twice.
     #[arg(required = true, num_args = 1.., value_name = "DIR")]
     pub dirs: Vec<PathBuf>,
 
-    /// Only this test; repeat it for more.
+    /// Run only this test. May be repeated.
     #[arg(long, value_name = "TEST")]
     pub only: Vec<String>,
 
-    /// How many calls the first test makes; the others do as much as takes about as long.
+    /// The number of calls in the test `calls`. The other tests scale with it.
     #[arg(long, default_value_t = 100_000)]
     pub calls: u64,
 
-    /// Rounds of the first test at once, each in a folder of its own.
+    /// The number of rounds of `calls` that run at once, each in its own directory.
     #[arg(long, default_value_t = 2)]
     pub threads: u64,
 
-    /// What serves the mounts is killed meanwhile: calls may take long, and a directory that was moved may be ESTALE.
+    /// Expect failovers: calls may be slow, and a directory that was moved may return ESTALE.
     #[arg(long)]
     pub patient: bool,
 
-    /// Where random choices start from, or `new` for somewhere else each time; round N of a run with seed S chooses as round 0 with
+    /// The seed of all random choices, or `new` for a random seed. Round N with seed S makes the same choices as round 0 with
     /// seed S+N.
     #[arg(long, value_name = "N|new", default_value = "1", value_parser = tooling::seed::parse)]
     pub seed: u64,

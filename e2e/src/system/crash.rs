@@ -27,23 +27,23 @@ use crate::system::Tally;
 /// Arguments of `crash`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
-    /// Power cuts under writers.
+    /// The number of power cuts while applications write.
     #[arg(long, default_value_t = 25)]
     pub cycles: u64,
 
-    /// Power cuts during a very first start.
+    /// The number of power cuts during the first start.
     #[arg(long, default_value_t = 5)]
     pub first_start: u64,
 
-    /// `kill -9` of the whole process tree under writers.
+    /// The number of times to kill all processes while applications write.
     #[arg(long, default_value_t = 0)]
     pub kill: u64,
 
-    /// Files that lie in the mount while it is killed and restarted.
+    /// The number of files in the mount during the kills.
     #[arg(long, default_value_t = 5_000)]
     pub files: u64,
 
-    /// Where random choices start from, or `new` for somewhere else each time; cycle N of a run with seed S chooses as
+    /// The seed of all random choices, or `new` for a random seed. Cycle N with seed S makes the same choices as
     /// cycle 0 with seed S+N.
     #[arg(long, value_name = "N|new", default_value = "1", value_parser = tooling::seed::parse)]
     pub seed: u64,

@@ -22,35 +22,35 @@ use tooling::setup;
 /// Arguments of `takeover`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
-    /// `kill -9` of the engine, each while requests were in flight and writes not stored.
+    /// The number of times to kill the engine while it has pending requests and unflushed writes.
     #[arg(long, default_value_t = 200)]
     pub kills: u64,
 
-    /// The same, and once more before the next one serves.
+    /// The number of times to also kill the next engine before it serves.
     #[arg(long, default_value_t = 20)]
     pub double_kills: u64,
 
-    /// The engine is stopped for 20 s, and then killed.
+    /// The number of times to stop the engine for 20 s and then kill it.
     #[arg(long, default_value_t = 3)]
     pub stops: u64,
 
-    /// Upgrades of the engine and then the holder.
+    /// The number of upgrades of the engine and the holder.
     #[arg(long, default_value_t = 50)]
     pub upgrades: u64,
 
-    /// Entries of a directory that is listed meanwhile.
+    /// The number of entries in a directory that is listed throughout.
     #[arg(long, default_value_t = 100_000)]
     pub files: u64,
 
-    /// Where random choices start from, or `new` for somewhere else each time.
+    /// The seed of all random choices, or `new` for a random seed.
     #[arg(long, value_name = "N|new", default_value = "1", value_parser = tooling::seed::parse)]
     pub seed: u64,
 
-    /// Only these applications, by a comma between each.
+    /// Run only these applications, separated by commas.
     #[arg(long, value_delimiter = ',')]
     pub only: Vec<String>,
 
-    /// Sizes to shrink.
+    /// The value of HOLDFAST_TEST_TUNING.
     #[arg(long, default_value = "")]
     pub tuning: String,
 

@@ -44,16 +44,16 @@ const CLOCK: &str = "clock";
 /// How large a cluster is.
 #[derive(clap::Args, Clone, Debug, Serialize, Deserialize)]
 pub struct Shape {
-    /// Replicas of the metadata: 1, 3 or 5.
+    /// The number of metadata replicas: 1, 3 or 5.
     #[arg(long, default_value = "1", value_parser = odd)]
     pub metadata: u8,
-    /// Processes with disks.
+    /// The number of agents.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=99))]
     pub agents: u8,
-    /// Disks of each.
+    /// The number of disks of each agent.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=8))]
     pub disks: u8,
-    /// Processes with mounts.
+    /// The number of clients.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=99))]
     pub clients: u8,
     /// Size of each disk.
@@ -63,17 +63,17 @@ pub struct Shape {
     #[arg(long)]
     #[serde(default)]
     pub shared: bool,
-    /// Copies of the volumes' data, replica:N.
+    /// The redundancy of the volumes, as replica:N.
     #[arg(long, default_value = "replica:1")]
     pub redundancy: String,
-    /// Keep everything on the folder's own disk, which is faster and keeps its power.
+    /// Use the host's disk directly, which is faster but cannot simulate power cuts.
     #[arg(long)]
     pub plain_disks: bool,
-    /// Where agents and clients look for the metadata: at so many places, if there will be more replicas than now.
+    /// Give agents and clients this many metadata addresses, to leave room for more replicas.
     #[arg(skip)]
     #[serde(default)]
     pub places: u8,
-    /// What the processes find in HOLDFAST_TEST_TUNING.
+    /// The value of HOLDFAST_TEST_TUNING for all processes.
     #[arg(long, default_value = "")]
     #[serde(default)]
     pub tuning: String,
