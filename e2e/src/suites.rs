@@ -47,7 +47,6 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("shared::killed", Gate, |run, tally| shared::nodes::run(run, tally, shared::nodes::KILLED)),
         suite("shared::refused", Full, |run, tally| shared::nodes::run(run, tally, shared::nodes::REFUSED)),
         suite("shared::mounts", Gate, shared::on_one_machine),
-        suite("takeover", Gate, takeover::suite),
         suite("crash", Gate, crash::power_suite),
         suite("kill", Gate, crash::kill_suite),
         suite("lives", Gate, system::lives::run),
@@ -67,6 +66,8 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("fsx::failover", Full, |run, tally| fsx::run(run, tally, ways::FAILOVER)),
         suite("pjdfstest::plain", Gate, |run, tally| pjdfstest::run(run, tally, ways::PLAIN)),
         suite("pjdfstest::failover", Full, |run, tally| pjdfstest::run(run, tally, ways::FAILOVER)),
+        // Its applications keep both cores busy.
+        exclusive("takeover", Gate, takeover::suite),
         suite("postgres", Full, system::postgres::run),
         suite("space", Full, system::space::run),
         measuring("memory", system::memory::run),
@@ -144,7 +145,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         scratch::remove(&scratch)?;
     } else {
         // Processes that are left over would disturb the suites that follow.
-        crate::harness::served::clear_all(&scratch)?;
+        scratch::stop_users(&scratch)?;
         println!("{}: files and logs are in {}", args.name, scratch.display());
     }
     if let Some(report) = &args.report {

@@ -116,21 +116,31 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let run = prepare(args, &selected, &mut timings)?;
 
     let shared = Mutex::new((timings, Vec::new()));
-    schedule::run(
-        &selected,
-        usize::from(args.jobs),
-        |one| one.entry.suite.exclusive,
-        |one| {
-            let (name, began) = (&one.entry.suite.name, std::time::Instant::now());
-            let (mut tally, mut output) = (Tally::default(), String::new());
-            if let Err(error) = run_suite(&run, one, &mut tally, &mut output) {
-                output.push_str(&format!("{name}: {error:#}\n"));
-                tally.fail("the suite", format!("{error:#}"));
-            }
-            let (timings, results) = &mut *shared.lock().expect("no suite panics");
-            print!("{output}");
-            timings.record(name, began, &format!("{} passed, {} failed", tally.passed, tally.failed()));
-            results.push((one, tally));
+    let run_one = |one: &Selected<'_>| {
+        let (name, began) = (&one.entry.suite.name, std::time::Instant::now());
+        let (mut tally, mut output) = (Tally::default(), String::new());
+        if let Err(error) = run_suite(&run, one, &mut tally, &mut output) {
+            output.push_str(&format!("{name}: {error:#}\n"));
+            tally.fail("the suite", format!("{error:#}"));
+        }
+        let (timings, results) = &mut *shared.lock().expect("no suite panics");
+        print!("{output}");
+        timings.record(name, began, &format!("{} passed, {} failed", tally.passed, tally.failed()));
+        results.push((one.entry.clone(), tally));
+    };
+    // The suites that compile fill the processor time that the others leave while they wait.
+    let compiles = |one: &&Selected<'_>| matches!(one.entry.kind, Kind::Verify | Kind::DocTests);
+    let (background, foreground): (Vec<_>, Vec<_>) =
+        selected.iter().partition(|one| args.jobs > 1 && compiles(one));
+    schedule::with_background(
+        || background.into_iter().for_each(run_one),
+        || {
+            schedule::run(
+                &foreground,
+                usize::from(args.jobs),
+                |one| one.entry.suite.exclusive,
+                |one| run_one(one),
+            )
         },
     );
     let (timings, results) = shared.into_inner().expect("no suite panics");
@@ -215,21 +225,21 @@ fn run_suite(
 fn conclude(
     args: &Args,
     catalog: &[catalog::Entry],
-    results: &[(&Selected<'_>, Tally)],
+    results: &[(catalog::Entry, Tally)],
     is_whole_tier: bool,
 ) -> anyhow::Result<()> {
     let passed: u64 = results.iter().map(|(_, tally)| tally.passed).sum();
     let failed: usize = results.iter().map(|(_, tally)| tally.failed()).sum();
     println!("{passed} passed, {failed} failed");
-    for (one, tally) in results {
-        print!("{}", tally.summary(&one.entry.suite.name, &args.flags()));
+    for (entry, tally) in results {
+        print!("{}", tally.summary(&entry.suite.name, &args.flags()));
     }
     ensure!(failed == 0, "{failed} tests failed");
     if is_whole_tier {
         // The guards that the documentation names must have run, unless they belong to a later tier.
         let mut ran = BTreeSet::new();
-        for (one, tally) in results {
-            ran.extend(one.entry.guards(&tally.names));
+        for (entry, tally) in results {
+            ran.extend(entry.guards(&tally.names));
         }
         for later in catalog.iter().filter(|entry| entry.suite.tier > args.tier()) {
             ran.extend(later.guards(&later.suite.guards));

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use tooling::tree;
 
+pub use disk::end_disks;
 pub use lab::{Lab, SHARED_VOLUME, Shape, Target};
 
 /// Arguments of `cluster`.

@@ -18,7 +18,7 @@ use serde_json::Value;
 use tooling::{shell, tree};
 
 pub use kills::Kills;
-pub use processes::{Process, engines};
+pub use processes::{Process, below, engines};
 pub use watch::number;
 
 /// A start that takes longer than this has failed.

@@ -67,7 +67,7 @@ impl Entry {
 /// Returns the suites in the order in which they run. Builds the system tests to list theirs.
 pub fn load() -> anyhow::Result<Vec<Entry>> {
     let gate = |name: &str| Suite::new(name, Tier::Gate);
-    let mut suites = vec![(Suite { exclusive: true, ..gate("verify") }, Kind::Verify)];
+    let mut suites = vec![(gate("verify"), Kind::Verify)];
     for found in dev_build::crates()?.into_iter().filter(|found| found.has_tests) {
         let name = format!("unit::{}", found.directory.replace('-', "_"));
         suites.push((gate(&name), Kind::Unit { package: found.package }));

@@ -20,6 +20,18 @@ pub fn run<'a, T: Sync>(
     }
 }
 
+/// Runs both functions at once: `background`, and the processes that it starts, at the lowest priority.
+pub fn with_background(background: impl FnOnce() + Send, foreground: impl FnOnce()) {
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            // On Linux this affects only the calling thread. Lowering one's own priority is always allowed.
+            let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), 19);
+            background();
+        });
+        foreground();
+    });
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Barrier;

@@ -79,6 +79,21 @@ pub fn back(dir: &Path) -> anyhow::Result<()> {
     order(dir, "back").map(|_| ())
 }
 
+/// Ends the disks of the clusters in a directory, which an interrupted or failed test may have left.
+///
+/// They must be asked to end. If SIGKILL ends the last process of a mount namespace, the kernel unmounts the filesystem on
+/// the disk while that process is exiting, and waits forever for it to serve the writes.
+pub fn end_disks(directory: &Path) {
+    for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
+        let line = std::fs::read_to_string(entry.path().join("cmdline")).unwrap_or_default();
+        if let [_, "cluster", "disk", dir, ..] = line.split('\0').collect::<Vec<_>>()[..]
+            && Path::new(dir).starts_with(directory)
+        {
+            end(Path::new(dir));
+        }
+    }
+}
+
 /// Ends the process that serves it.
 pub fn end(dir: &Path) {
     // It may be gone already.

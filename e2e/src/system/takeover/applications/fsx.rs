@@ -8,8 +8,8 @@ use super::program::run;
 use super::{Application, End, Made, World};
 use crate::system::fsx::{command, configure};
 
-/// Operations of a seed: about a second's work.
-const OPERATIONS: u64 = 1_000;
+/// Operations of a seed: few enough that a round ends soon beside all other applications, even in a dev build.
+const OPERATIONS: u64 = 200;
 
 struct Fsx {
     seed: u64,
