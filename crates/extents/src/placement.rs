@@ -132,6 +132,12 @@ impl Group {
         self.slots.iter().filter(|slot| slot.state == SlotState::In).filter(works).count()
     }
 
+    /// Whether it takes no new extents. Writers are given epoch 0 for such a group, which its fenced disks reject, so that
+    /// clients of release 0.1 move on to another group too.
+    pub fn is_closed(&self) -> bool {
+        self.epoch == Epoch(0)
+    }
+
     /// Whether no slot is Absent.
     pub fn is_whole(&self) -> bool {
         self.slots.iter().all(Slot::is_present)

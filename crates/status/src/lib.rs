@@ -8,7 +8,12 @@
 //! | `report` | the status document, [`Report`] |
 //! | `sessions`, `locks` | entries of the session and lock listings |
 //! | `quota` | the quota request and its response |
+//! | `admin` | requests that move data, jobs and storage nodes |
 
+#[macro_use]
+mod states;
+
+pub mod admin;
 mod locks;
 pub mod quota;
 mod report;

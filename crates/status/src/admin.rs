@@ -1,0 +1,296 @@
+//! Administrative requests that move data or change its placement, and their answers.
+//!
+//! The same JSON documents travel over the admin socket and from the operator to the metadata leader. Every request is
+//! idempotent.
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+/// A request together with its author, who is recorded in the history of jobs.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AdminCall {
+    /// The user or program that sends the request.
+    pub by: String,
+    /// What to do.
+    pub request: AdminRequest,
+}
+
+/// An administrative request.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "kebab-case")]
+pub enum AdminRequest {
+    /// Lists active and recent jobs, oldest first: [`AdminAnswer::Jobs`].
+    Jobs,
+    /// Pauses a job: [`AdminAnswer::Job`].
+    PauseJob {
+        /// The job.
+        id: u64,
+    },
+    /// Resumes a paused job: [`AdminAnswer::Job`].
+    ResumeJob {
+        /// The job.
+        id: u64,
+    },
+    /// Cancels a job: [`AdminAnswer::Job`]. Data that has moved stays where it is.
+    CancelJob {
+        /// The job.
+        id: u64,
+    },
+    /// Limits the rate of all jobs together: [`AdminAnswer::Done`]. Rebuilds are not limited.
+    SetRateLimit {
+        /// The limit, or `None` to remove it.
+        bytes_per_second: Option<u64>,
+    },
+    /// Moves all data off a disk and keeps it empty: [`AdminAnswer::Job`], or [`AdminAnswer::Done`] if it is drained.
+    DrainDisk {
+        /// The disk.
+        disk: Uuid,
+    },
+    /// Lets a draining or drained disk store data again: [`AdminAnswer::Done`].
+    UndrainDisk {
+        /// The disk.
+        disk: Uuid,
+    },
+    /// Drains a disk and then retires it: [`AdminAnswer::Job`], or [`AdminAnswer::Done`] if it is retired.
+    RemoveDisk {
+        /// The disk.
+        disk: Uuid,
+    },
+    /// Retires a disk at once: [`AdminAnswer::Done`]. If it holds the last complete copy of a placement group, a job
+    /// first searches all other disks for that data: [`AdminAnswer::Job`].
+    FailDisk {
+        /// The disk.
+        disk: Uuid,
+        /// Retire the disk even if some data exists nowhere else. Otherwise the job fails in that case.
+        accept_data_loss: bool,
+    },
+    /// Evens out the usage of the disks: [`AdminAnswer::Job`].
+    Rebalance,
+    /// Changes the number of copies of a volume: [`AdminAnswer::Job`], or [`AdminAnswer::Done`] if it has that many.
+    SetRedundancy {
+        /// The volume's name.
+        volume: String,
+        /// The new number of copies.
+        copies: u8,
+    },
+    /// Updates storage nodes and lists all of them: [`AdminAnswer::Nodes`]. Names without a disk are ignored.
+    UpdateNodes {
+        /// The changes; empty to only list the nodes.
+        nodes: Vec<NodeUpdate>,
+    },
+    /// Checks that the next files have their copies: [`AdminAnswer::Checked`]. Changes nothing.
+    Check {
+        /// [`CheckPage::next`] of the previous page, or `None` to start.
+        cursor: Option<String>,
+    },
+}
+
+/// The answer to an [`AdminRequest`].
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "kebab-case")]
+pub enum AdminAnswer {
+    /// The request has taken effect.
+    Done,
+    /// The job that carries out the request.
+    Job(JobReport),
+    /// Jobs.
+    Jobs {
+        /// Oldest first.
+        jobs: Vec<JobReport>,
+        /// The limit on the rate of all jobs together.
+        bytes_per_second: Option<u64>,
+    },
+    /// Storage nodes.
+    Nodes {
+        /// Sorted by name.
+        nodes: Vec<NodeReport>,
+    },
+    /// A page of a check.
+    Checked(CheckPage),
+    /// Nothing was changed.
+    Refused {
+        /// What is wrong and what to do.
+        why: String,
+        /// Whether the same request may succeed later, for example after an upgrade has finished.
+        temporary: bool,
+    },
+}
+
+states! {
+    /// What a job does.
+    JobKind {
+        /// Moves all data off a disk.
+        Drain = "drain",
+        /// Drains a disk and retires it.
+        Remove = "remove",
+        /// Searches all disks for the data of a failed disk, and retires it.
+        Fail = "fail",
+        /// Evens out disk usage, restores the spread over nodes and zones, and merges surplus groups.
+        Rebalance = "rebalance",
+        /// Changes the number of copies of a volume.
+        Redundancy = "redundancy",
+        /// Finds data that has moved since the restored backup was taken.
+        Restore = "restore",
+    }
+    /// The state of a job.
+    JobState {
+        /// It works, or waits for the reason in its message.
+        Running = "running",
+        /// It was paused.
+        Paused = "paused",
+        /// It has finished.
+        Done = "done",
+        /// It has ended without reaching its goal.
+        Failed = "failed",
+        /// It was canceled.
+        Canceled = "canceled",
+    }
+    /// The state of a storage node.
+    NodeState {
+        /// It is in normal use.
+        Active = "active",
+        /// It is about to stop, but the data would not yet survive its loss.
+        Draining = "draining",
+        /// The data survives its loss, so it may be rebooted or removed.
+        Drained = "drained",
+        /// It will not return, and its data is being rebuilt.
+        Removed = "removed",
+    }
+    /// Why a file cannot be read in full.
+    FileFault {
+        /// No disk has some of its data. Reads of that part fail with `EIO`.
+        Lost = "lost",
+        /// Some of its data is only on unavailable disks. Reads of that part wait.
+        Unavailable = "unavailable",
+    }
+}
+
+impl JobState {
+    /// Whether the job has not ended.
+    pub fn is_active(self) -> bool {
+        matches!(self, JobState::Running | JobState::Paused)
+    }
+}
+
+/// A job.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct JobReport {
+    /// Its number, which is never reused.
+    pub id: u64,
+    /// What it does.
+    pub kind: JobKind,
+    /// The disk's ID or the volume's name; empty for the whole cluster.
+    pub target: String,
+    /// Its state.
+    pub state: JobState,
+    /// Bytes moved so far.
+    pub done_bytes: u64,
+    /// The estimated total, including `done_bytes`.
+    pub total_bytes: u64,
+    /// The estimated time until it ends, while it makes progress.
+    pub remaining_seconds: Option<u64>,
+    /// What it is waiting for, or its result.
+    pub message: Option<String>,
+    /// Its audit trail, oldest first.
+    pub history: Vec<JobEvent>,
+}
+
+/// An entry in a job's audit trail.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct JobEvent {
+    /// Seconds since 1970.
+    pub at: u64,
+    /// The author of the request, or `holdfast` for the cluster's own actions.
+    pub by: String,
+    /// What happened, such as `started: replica:2 to replica:3` or `paused`.
+    pub action: String,
+}
+
+/// What is planned for a storage node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum NodeIntent {
+    /// It stays in use.
+    Stay,
+    /// It is about to be rebooted or removed. Only the data that would not survive its loss is copied.
+    Drain,
+    /// It is gone. Its data is rebuilt without waiting for the timeout. Has no effect while its disks work.
+    Remove,
+}
+
+/// A change of a storage node. `None` leaves a setting as it is.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NodeUpdate {
+    /// The node's name.
+    pub name: String,
+    /// Its zone; empty for none.
+    pub zone: Option<String>,
+    /// What is planned for it.
+    pub intent: Option<NodeIntent>,
+}
+
+/// A storage node.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct NodeReport {
+    /// Its name.
+    pub name: String,
+    /// Its zone; empty for none.
+    pub zone: String,
+    /// Its state.
+    pub state: NodeState,
+    /// Whether any of its disks works.
+    pub online: bool,
+    /// Its disks that are not retired.
+    pub disks: Vec<Uuid>,
+    /// Whether any placement group has a slot on it.
+    pub has_data: bool,
+    /// What a draining node is waiting for, or the warning with which it was declared drained.
+    pub message: Option<String>,
+}
+
+/// The result of checking a part of all files.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct CheckPage {
+    /// References from files to extents that were checked.
+    pub extents: u64,
+    /// Of these, the ones that can be read but lack a copy.
+    pub degraded: u64,
+    /// Files that cannot be read in full. A large file can appear on consecutive pages.
+    pub files: Vec<FaultyFile>,
+    /// The cursor of the next page, or `None` at the end.
+    pub next: Option<String>,
+}
+
+/// A file that cannot be read in full.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct FaultyFile {
+    /// The volume's name.
+    pub volume: String,
+    /// The inode number.
+    pub ino: u64,
+    /// One of its paths, with bytes outside UTF-8 replaced; `None` if it is open but unlinked.
+    pub path: Option<String>,
+    /// What is wrong.
+    pub fault: FileFault,
+    /// The affected bytes.
+    pub bytes: u64,
+}
+
+/// The placement section of the status document.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct PlacementReport {
+    /// The jobs that have not ended.
+    pub jobs: Vec<JobReport>,
+    /// The storage nodes; empty on one machine.
+    pub nodes: Vec<NodeReport>,
+    /// Disks that are being drained.
+    pub draining_disks: Vec<Uuid>,
+    /// Disks that are drained and kept empty.
+    pub drained_disks: Vec<Uuid>,
+    /// Groups that take no new data and are removed once they are empty.
+    pub groups_closed: u64,
+    /// Groups with two copies on one node.
+    pub groups_colocated: u64,
+    /// Whether every group keeps a copy if any one zone is lost; `None` with fewer than two zones.
+    pub survives_zone_loss: Option<bool>,
+}
