@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use checksum::{block_crcs, content_crc};
 use device::{IoBuf, IoError, IoVec};
 use store::{
-    Checked, DeleteError, DiskId, FragmentInfo, FragmentStore, ListError, Put, PutAck, PutError, ReadError,
-    Space, StoreFuture, Verified,
+    Checked, DeleteError, DiskId, FragmentInfo, FragmentStore, GroupUsage, ListError, Put, PutAck, PutError,
+    ReadError, Space, StoreFuture, Verified,
 };
 use tokio::sync::watch;
 use types::{BLOCK, Epoch, FragmentId, GroupId};
@@ -249,6 +249,19 @@ impl FragmentStore for MemoryStore {
                     epoch: fragment.epoch,
                 })
                 .collect())
+        })
+    }
+
+    fn usage(&self) -> StoreFuture<Result<Vec<GroupUsage>, ListError>> {
+        self.with(|state| {
+            let mut groups = BTreeMap::new();
+            for (id, fragment) in &state.fragments {
+                let usage =
+                    groups.entry(id.group).or_insert(GroupUsage { group: id.group, fragments: 0, bytes: 0 });
+                usage.fragments += 1;
+                usage.bytes += footprint(fragment.stored.len() as u64);
+            }
+            Ok(groups.into_values().collect())
         })
     }
 

@@ -23,6 +23,8 @@ pub const REPLICA: u16 = 8;
 pub const LEAVE: u16 = 9;
 /// The name of a client's node, by its number.
 pub const NODE_NAME: u16 = 10;
+/// An operator's administrative request, in JSON.
+pub const ADMIN: u16 = 11;
 
 /// To an agent: the calls of a fragment store.
 pub const PUT: u16 = 32;
@@ -42,6 +44,8 @@ pub const LIST: u16 = 38;
 pub const DELETE: u16 = 39;
 /// See [`PUT`]. The agent reads the data from another agent.
 pub const FETCH: u16 = 40;
+/// See [`PUT`]. The space that each group takes on a disk.
+pub const USAGE: u16 = 41;
 
 /// See [`PUT`].
 pub const GROW: u16 = 48;

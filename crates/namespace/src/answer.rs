@@ -11,6 +11,7 @@ use crate::limits::INLINE_MAX;
 use crate::locks::answer as locks;
 use crate::map;
 use crate::names;
+use crate::placement;
 use crate::projects;
 use crate::query::{Answer, DirEntry, DiskRow, ExtentRow, FileKind, GroupRow, MapSegment, Query, QuotaState};
 use crate::restored;
@@ -91,8 +92,9 @@ fn answer(rows: &dyn Rows, query: &Query) -> Outcome<Answer> {
             let (path, above) = path_end(rows, *volume, *ino, *max as usize)?;
             Ok(Answer::PathEnd { path, above })
         }
-        Query::Groups => groups(rows),
-        Query::Disks => disks(rows),
+        Query::Groups => Ok(Answer::Groups(groups(rows)?)),
+        Query::Disks => Ok(Answer::Disks(disks(rows)?)),
+        Query::Placement(query) => Ok(Answer::Placement(placement::answer::answer(rows, query)?)),
         Query::Sessions { volume } => sessions(rows, *volume),
         Query::NextSession { volume } => Ok(Answer::NextSession(volume_row(rows, *volume)?.next_session)),
         Query::Pinned { volume, session, after, max } => {
@@ -340,17 +342,17 @@ fn first_place(rows: &dyn Rows, volume: VolumeId, ino: Ino) -> Result<(Ino, u64)
     place.ok_or_else(|| lost("parent", ino))
 }
 
-fn groups(rows: &dyn Rows) -> Outcome<Answer> {
+pub(crate) fn groups(rows: &dyn Rows) -> Result<Vec<GroupRow>, RowsError> {
     let prefix = keys::prefix(keys::CLUSTER, kind::GROUP);
     let mut groups = Vec::new();
     row::scan(rows, &prefix, &keys::after(&prefix), false, &mut |key, row: Group| {
         groups.push(GroupRow { id: keys::group_of(key), epoch: row.epoch, slots: row.slots });
         true
     })?;
-    Ok(Answer::Groups(groups))
+    Ok(groups)
 }
 
-fn disks(rows: &dyn Rows) -> Outcome<Answer> {
+pub(crate) fn disks(rows: &dyn Rows) -> Result<Vec<DiskRow>, RowsError> {
     let prefix = keys::prefix(keys::CLUSTER, kind::DISK);
     let mut disks = Vec::new();
     row::scan(rows, &prefix, &keys::after(&prefix), false, &mut |key, row: Disk| {
@@ -358,7 +360,7 @@ fn disks(rows: &dyn Rows) -> Outcome<Answer> {
         disks.push(DiskRow { disk, bytes: row.bytes, retired: row.retired });
         true
     })?;
-    Ok(Answer::Disks(disks))
+    Ok(disks)
 }
 
 fn sessions(rows: &dyn Rows, volume: VolumeId) -> Outcome<Answer> {

@@ -10,8 +10,8 @@ use crate::row::cluster::Clock;
 use crate::rows::{Batch, Rows, RowsError};
 use crate::tx::{Fail, Outcome, Tx};
 use crate::{
-    attrs, cluster, commit, copy, deletion, fallocate, groups, journal, keys, locks, names, projects,
-    reclaim, remove, rename, restored, rewrite, row, sessions, slots, write, xattrs,
+    attrs, cluster, commit, copy, deletion, fallocate, groups, journal, keys, locks, names, placement,
+    projects, reclaim, remove, rename, restored, rewrite, row, sessions, slots, write, xattrs,
 };
 
 /// The changes that an entry makes to the rows, and the answer to each of its commands.
@@ -65,6 +65,7 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
         Command::SlotAbsent { group, disk } => groups::slot_absent(over, *group, disk),
         Command::TakeSlot { group, old, new } => groups::take_slot(over, *group, old, new),
         Command::RetireDisk { disk } => groups::retire_disk(over, disk),
+        Command::Placement(change) => placement::change::apply(over, change),
         Command::CreateVolume { name, limit, hash_key, mode, cred } => {
             let (limit, hash_key, mode, cred) = (*limit, *hash_key, *mode, *cred);
             let new = NewVolume { name, limit, hash_key, mode, cred, options: VolumeOptions::default() };
@@ -202,6 +203,7 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
         | Command::SlotAbsent { .. }
         | Command::TakeSlot { .. }
         | Command::RetireDisk { .. }
+        | Command::Placement(_)
         | Command::CreateVolume { .. }
         | Command::CreateWithOptions { .. }
         | Command::SetLimit { .. }

@@ -1,6 +1,6 @@
 //! How much can be asked for at once, so that an answer fits one message of a connection.
 //!
-//! What grows with what is stored and has no `max` is bounded by the state machine: 1,024 groups, 4,096 disks, 1 MiB of
+//! What grows with what is stored and has no `max` is bounded by the state machine: 8,192 groups, 4,096 disks, 1 MiB of
 //! extended attributes of an inode. Two have no such bound, and a way to be asked for in parts: `Volumes` has
 //! `VolumesAfter`, `Path` has `PathEnd`. Stored rows can be of any length: the service checks the length of its
 //! answer to `Rows`.
@@ -55,6 +55,8 @@ impl Query {
             | Query::TestLock { .. }
             | Query::Groups
             | Query::Disks
+            // Refused for every other process.
+            | Query::Placement(_)
             | Query::Time => return Ok(()),
         };
         if asked > most { Err(TooMany { asked, most }) } else { Ok(()) }

@@ -20,6 +20,7 @@ use crate::row;
 use crate::row::cluster::{Clock, Counters, Disk, Group, Node, Restored, VolumeName};
 use crate::row::data::Extent;
 use crate::row::inode::Inode;
+use crate::row::placement::{Closed, Level, OpenLayout, Record};
 use crate::row::volume::Volume;
 use crate::rows::{Rows, RowsError};
 use crate::wire::Wire;
@@ -234,6 +235,9 @@ impl Check<'_> {
         self.each(kind::CLOCK, |_, _, _: Clock| {})?;
         self.each(kind::NODE, |_, _, _: Node| {})?;
         self.each(kind::RESTORED, |_, _, _: Restored| {})?;
+        self.each(kind::LAYOUT, |_, _, _: OpenLayout| {})?;
+        self.each(kind::RECORD, |_, _, _: Record| {})?;
+        let level = self.one::<Level>(&keys::level())?.map_or(0, |row| row.level);
         let ahead = |volume: u32, group: u32| {
             counters.as_ref().is_none_or(|next| volume >= next.volume.0 || group >= next.group.0)
         };
@@ -241,9 +245,9 @@ impl Check<'_> {
         self.each(kind::DISK, |_, key, row: Disk| {
             disks.insert(key.last_chunk::<16>().copied().unwrap_or_default(), row);
         })?;
-        let mut groups = 0;
+        let mut groups = BTreeSet::new();
         self.each(kind::GROUP, |check, key, row: Group| {
-            groups += 1;
+            groups.insert(keys::group_of(key));
             if ahead(0, keys::group_of(key).0) {
                 check.problem(key, Fault::NumberAhead);
             }
@@ -251,9 +255,16 @@ impl Check<'_> {
                 check.problem(key, Fault::BadGroup(why));
             }
         })?;
-        // None ever goes, so the next number tells how many there are.
-        let given = counters.as_ref().map_or(0, |next| u64::from(next.group.0.saturating_sub(1)));
-        self.compare(&keys::counters(), "groups", given, groups);
+        self.each(kind::CLOSED, |check, key, _: Closed| {
+            if !groups.contains(&keys::group_of(key)) {
+                check.problem(key, Fault::BadGroup("does not exist"));
+            }
+        })?;
+        if level == 0 {
+            // No group was ever removed, so the next number tells how many there are.
+            let given = counters.as_ref().map_or(0, |next| u64::from(next.group.0.saturating_sub(1)));
+            self.compare(&keys::counters(), "groups", given, groups.len() as u64);
+        }
         let mut lost = None;
         self.each(kind::NAME, |check, key, row: VolumeName| {
             if ahead(row.volume.0, 0) {

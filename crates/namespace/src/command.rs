@@ -6,6 +6,7 @@ use types::{Dseq, Epoch, ExtentId, Grant, GroupId, Ino, Nanos, SessionId, Volume
 
 use crate::journal::Journaled;
 use crate::lock::{Lock, LockOwner};
+use crate::placement::PlacementChange;
 use crate::query::ExtentRow;
 pub use crate::reply::Reply;
 pub use crate::wanted::{NewKind, RenameMode, SetAttr, SetTime, XattrMode};
@@ -188,6 +189,8 @@ pub enum Command {
         /// Which.
         disk: [u8; 16],
     },
+    /// A change by the placement driver that needs feature level 1.
+    Placement(PlacementChange),
     /// A volume is made; if one has the name its id is answered and nothing changes.
     CreateVolume {
         /// 1 to 63 of `a-z 0-9 -`.

@@ -15,6 +15,7 @@ use crate::row::deletion::Deletion;
 use crate::row::inode::Inode;
 use crate::row::lock::{Held, Owned, Place, Waiting};
 use crate::row::names::{Dentry, Target, Xattr};
+use crate::row::placement::{Closed, Level, OpenLayout, Record};
 use crate::row::project::{Project, Unvisited};
 use crate::row::reclaim::{DeadSession, Tail};
 use crate::row::session::{Pinned, Session, Slot, Writer};
@@ -37,6 +38,10 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
         kind::COUNTERS => body::<Counters>(value),
         kind::NODE => body::<Node>(value),
         kind::RESTORED => body::<Restored>(value),
+        kind::LEVEL => body::<Level>(value),
+        kind::LAYOUT => body::<OpenLayout>(value),
+        kind::CLOSED => body::<Closed>(value),
+        kind::RECORD => with::<Record>(value, |row| row.value.escape_ascii().to_string()),
         kind::GROUP => {
             let slot = |slot: &GroupSlot| format!(" {} {:?}", key_text(&slot.disk), slot.state);
             with::<Group>(value, |row| {
@@ -112,6 +117,10 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
         kind::CLOCK => "clock".to_string(),
         kind::COUNTERS => "counters".to_string(),
         kind::RESTORED => "restored".to_string(),
+        kind::LEVEL => "feature level".to_string(),
+        kind::LAYOUT => "open layout".to_string(),
+        kind::CLOSED => format!("closed group {}", rest.u32()?),
+        kind::RECORD => format!("record {}", rest.rest().escape_ascii()),
         kind::NODE => format!("node {}", rest.u64()?),
         kind::GROUP => format!("group {}", rest.u32()?),
         kind::DISK => format!("disk {}", key_text(rest.rest())),

@@ -30,6 +30,7 @@ const WITH_MANY_NODES: u8 = 3;
 const WITH_SHARED_VOLUMES: u8 = 4;
 const WITH_LOCKS: u8 = 5;
 const WITH_EXTENDED_OPTIONS: u8 = 6;
+const WITH_PLACEMENT: u8 = 7;
 
 /// The tag of [`Command::Journal`].
 pub(crate) const JOURNAL: u8 = 45;
@@ -39,11 +40,14 @@ pub(crate) const FOR_REQUEST: u8 = 52;
 
 /// The tags of commands that no other command holds: those that hold commands themselves, and those that a release may not know
 /// which knows the one around them.
-pub(crate) const STANDS_ALONE: [u8; 4] = [JOURNAL, FOR_REQUEST, LOCK, UNLOCK];
+pub(crate) const STANDS_ALONE: [u8; 5] = [JOURNAL, FOR_REQUEST, LOCK, UNLOCK, PLACEMENT];
 
 /// The tags of [`Command::Lock`] and [`Command::Unlock`].
 const LOCK: u8 = 48;
 const UNLOCK: u8 = 49;
+
+/// The tag of [`Command::Placement`].
+const PLACEMENT: u8 = 24;
 
 /// The tag of [`Reply::Journaled`].
 pub(crate) const JOURNALED: u8 = 21;
@@ -134,6 +138,7 @@ fn versioned_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
 /// The lowest version that has these commands. Those within a journal do not count: see docs/FORMATS/rows.md.
 fn version_of(commands: &[Envelope]) -> u8 {
     let version = |envelope: &Envelope| match envelope.command {
+        Command::Placement(_) => WITH_PLACEMENT,
         Command::CreateWithOptions { ref options, .. } if options::short_form(options).is_none() => {
             WITH_EXTENDED_OPTIONS
         }
@@ -160,7 +165,7 @@ fn is_version_of(version: u8, commands: &[Envelope]) -> Result<(), DecodeError> 
 fn versioned(bytes: &[u8]) -> Result<(u8, Reader<'_>), DecodeError> {
     let mut reader = Reader::new(bytes);
     match u8::read(&mut reader)? {
-        version @ VERSION..=WITH_EXTENDED_OPTIONS => Ok((version, reader)),
+        version @ VERSION..=WITH_PLACEMENT => Ok((version, reader)),
         version => Err(DecodeError::Version(version)),
     }
 }
@@ -292,6 +297,7 @@ wire_enum!(Command {
     21 => RetireDisk { disk },
     22 => SlotAbsent { group, disk },
     23 => TakeSlot { group, old, new },
+    24 => Placement(change),
     32 => Create { parent, name, kind, mode, umask, cred },
     33 => Link { ino, parent, name },
     34 => Unlink { parent, name, pinned, cred },

@@ -20,8 +20,11 @@ use crate::tx::Outcome;
 /// Most slots of a group, so most copies of an extent.
 pub(crate) const SLOTS_MAX: usize = 16;
 
-/// Most groups of a cluster: commands that touch every group of a disk stay small.
-pub(crate) const GROUPS_MAX: usize = 1_024;
+/// The most groups that a cluster has at a time. It bounds the commands that read every group.
+pub const GROUPS_MAX: usize = 8_192;
+
+/// The same at feature level 0, where no group is ever removed.
+pub const GROUPS_MAX_AT_LEVEL_0: usize = 1_024;
 
 /// Most disks of a cluster, retired ones included.
 pub(crate) const DISKS_MAX: usize = 4_096;
@@ -55,7 +58,8 @@ pub(crate) fn add_group(over: &mut Overlay<'_>, disks: &[[u8; 16]]) -> Outcome<R
     if let Some((id, _)) = groups.iter().find(|(_, group)| same(group)) {
         return Ok(Reply::Group(*id));
     }
-    if groups.len() >= GROUPS_MAX {
+    let most = if crate::level::feature_level(over)? > 0 { GROUPS_MAX } else { GROUPS_MAX_AT_LEVEL_0 };
+    if groups.len() >= most {
         return Err(Errno::ENOSPC.into());
     }
     let mut counters: Counters = crate::cluster::counters(over)?;
@@ -197,7 +201,7 @@ impl Group {
 }
 
 /// The set of slots that must be written has changed.
-fn changed(over: &mut Overlay<'_>, id: GroupId, mut group: Group) -> Outcome<()> {
+pub(crate) fn changed(over: &mut Overlay<'_>, id: GroupId, mut group: Group) -> Outcome<()> {
     group.epoch = Epoch(group.epoch.0.checked_add(1).ok_or(Errno::ENOSPC)?);
     over.put(keys::group(id), row::value(&group));
     Ok(())
@@ -207,7 +211,7 @@ fn known(over: &Overlay<'_>, disk: &[u8; 16]) -> Outcome<Disk> {
     Ok(row::get::<Disk>(over, &keys::disk(disk))?.ok_or(Errno::ENOENT)?)
 }
 
-fn usable(over: &Overlay<'_>, disk: &[u8; 16]) -> Outcome<()> {
+pub(crate) fn usable(over: &Overlay<'_>, disk: &[u8; 16]) -> Outcome<()> {
     if known(over, disk)?.retired { Err(Errno::ESTALE.into()) } else { Ok(()) }
 }
 

@@ -22,6 +22,10 @@ pub(crate) mod kind {
     pub(crate) const DISK: u8 = b'd';
     pub(crate) const NAME: u8 = b'v';
     pub(crate) const RESTORED: u8 = b'r';
+    pub(crate) const LEVEL: u8 = b'f';
+    pub(crate) const LAYOUT: u8 = b'l';
+    pub(crate) const CLOSED: u8 = b'h';
+    pub(crate) const RECORD: u8 = b'k';
 
     pub(crate) const VOLUME: u8 = b'V';
     pub(crate) const INODE: u8 = b'I';
@@ -95,6 +99,22 @@ pub(crate) fn counters() -> Vec<u8> {
 
 pub(crate) fn restored() -> Vec<u8> {
     prefix(CLUSTER, kind::RESTORED)
+}
+
+pub(crate) fn level() -> Vec<u8> {
+    prefix(CLUSTER, kind::LEVEL)
+}
+
+pub(crate) fn layout() -> Vec<u8> {
+    prefix(CLUSTER, kind::LAYOUT)
+}
+
+pub(crate) fn closed(group: GroupId) -> Vec<u8> {
+    with(CLUSTER, kind::CLOSED, &[&group.0.to_be_bytes()])
+}
+
+pub(crate) fn record(key: &[u8]) -> Vec<u8> {
+    with(CLUSTER, kind::RECORD, &[key])
 }
 
 pub(crate) fn node(node: u64) -> Vec<u8> {
@@ -235,7 +255,10 @@ pub fn volume_of_range(from: &[u8], to: &[u8]) -> Option<VolumeId> {
 /// reads them for its own commands.
 pub fn is_of_disks(from: &[u8], to: &[u8]) -> bool {
     let Some((CLUSTER, kind, _)) = KeyReader::open(from) else { return false };
-    let is_shared = matches!(kind, kind::CLOCK | kind::COUNTERS | kind::GROUP | kind::DISK | kind::RESTORED);
+    let is_shared = matches!(
+        kind,
+        kind::CLOCK | kind::COUNTERS | kind::GROUP | kind::DISK | kind::RESTORED | kind::LEVEL
+    );
     is_shared && to <= after(&from[..PREFIX]).as_slice()
 }
 

@@ -16,6 +16,7 @@
 //! | `lock`, `locks` | advisory file locks: request and info types; owners and the wait queue |
 //! | `reclaim`, `leaving`, `deletion` | garbage collection of files and extents; the space that it will free; volume deletion |
 //! | `cluster`, `groups` | nodes and volumes; disks and placement groups |
+//! | `level`, `placement` | the feature level; closed groups, slot moves, relocation of extents and the placement driver's records |
 //! | `journal` | commands that an exclusive mount runs locally, on both the client and the service |
 //! | `query`, `answer`, `bounds`, `limits`, `files` | reads; limits of queries; limits of files and names; which files use which extents |
 //! | `rows`, `row`, `keys`, `merged`, `memory` | the row store interface; row formats and keys; changes layered over stored rows; a store for tests |
@@ -43,6 +44,7 @@ mod groups;
 mod journal;
 mod keys;
 mod leaving;
+mod level;
 pub mod limits;
 mod lock;
 mod locks;
@@ -52,6 +54,7 @@ mod merged;
 mod names;
 mod opened;
 mod overlay;
+mod placement;
 mod projects;
 mod query;
 mod reclaim;
@@ -91,16 +94,22 @@ pub use encoding::{
     encode_reply,
 };
 pub use files::maps;
+pub use groups::{GROUPS_MAX, GROUPS_MAX_AT_LEVEL_0};
 pub use journal::{
     Expected, Home, JOURNAL_COMMANDS_MAX, Journaled, Single, any_slot, ends_among_siblings, has_no_map, home,
     inode_key, is_for_space, is_inode_row, predict, siblings,
 };
 pub use keys::{NAMESPACE_TABLE, RAFT_TABLE, is_of_disks, volume_of_range};
+pub use level::{FEATURE_LEVEL, feature_level};
 pub use lock::{Lock, LockInfo, LockKind, LockOwner, LockRange};
 pub use locks::answer::{LockedFile, granted_requests, granted_to, is_granted_to, locked_by, locked_files};
 pub use memory::MemoryRows;
 pub use merged::Merged;
 pub use opened::{OpenSession, open_sessions, row_of_session, sessions_of};
+pub use placement::{
+    FilePart, PlacementAnswer, PlacementChange, PlacementQuery, PlacementState, RECORD_KEY_MAX,
+    RECORD_VALUE_MAX, Successor,
+};
 pub use query::{
     Answer, Attr, DirEntry, DiskRow, ExtentRow, FileKind, GroupRow, GroupSlot, MapSegment, Query, QuotaInfo,
     QuotaState, Scattered, SessionInfo, SlotState, VolumeInfo,

@@ -7,6 +7,7 @@ use types::{
 
 use crate::cluster::is_volume_name;
 use crate::lock::{LockInfo, LockOwner, LockRange};
+use crate::placement::{PlacementAnswer, PlacementQuery};
 
 /// What an inode is.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -499,6 +500,8 @@ pub enum Query {
     },
     /// `Time`: that of the last entry, by the service's clock. What mounts have changed has their times, which may be later.
     Time,
+    /// `Placement`: for the placement driver, in the service's own process.
+    Placement(PlacementQuery),
 }
 
 /// What was read.
@@ -567,6 +570,8 @@ pub enum Answer {
     Rows(Vec<(Vec<u8>, Vec<u8>)>),
     /// A time.
     Time(Nanos),
+    /// The answer to the placement driver.
+    Placement(PlacementAnswer),
     /// What map rows take.
     Scattered {
         /// Windows of files, in order.

@@ -6,6 +6,7 @@ pub(crate) mod deletion;
 pub(crate) mod inode;
 pub(crate) mod lock;
 pub(crate) mod names;
+pub(crate) mod placement;
 pub(crate) mod project;
 pub(crate) mod reclaim;
 pub(crate) mod session;

@@ -16,6 +16,7 @@
 //! | `background`, `figures` | the background tasks and their rate limits; their counters |
 //! | `verify`, `copies` | the offline check for fsck; a stored copy compared with its row |
 
+mod admin;
 mod background;
 mod copies;
 mod draw;

@@ -148,6 +148,17 @@ pub struct Space {
     pub free: u64,
 }
 
+/// What one placement group stores on a disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct GroupUsage {
+    /// The group.
+    pub group: GroupId,
+    /// Its fragments.
+    pub fragments: u64,
+    /// The space that they take, headers included.
+    pub bytes: u64,
+}
+
 /// The fragments of one disk.
 pub trait FragmentStore: Send + Sync + 'static {
     /// Stores a fragment. It is durable when this answers `Ok`. Idempotent.
@@ -201,6 +212,12 @@ pub trait FragmentStore: Send + Sync + 'static {
         after: Option<FragmentId>,
         max: usize,
     ) -> StoreFuture<Result<Vec<FragmentInfo>, ListError>>;
+
+    /// The groups that have fragments here, in order. An error does not mean that the disk has failed: agents of release
+    /// 0.1 cannot answer.
+    fn usage(&self) -> StoreFuture<Result<Vec<GroupUsage>, ListError>> {
+        Box::pin(std::future::ready(Err(IoError::Gone.into())))
+    }
 
     /// Deletes fragments; those that are not here are passed over. Durable on return: they do not come back.
     fn delete(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<(), DeleteError>>;

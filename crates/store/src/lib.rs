@@ -53,8 +53,8 @@ pub use disk::{OpenOptions, RecoveryReport, format, grow, open};
 pub use error::{CloseError, Damage, FormatError, GrowError, OpenError};
 pub use fetch::{Fetch, FetchError, StoreAddress, through};
 pub use fragments::{
-    Checked, DeleteError, FragmentInfo, FragmentStore, ListError, Put, PutAck, PutError, ReadError, Space,
-    StoreFuture, Verified,
+    Checked, DeleteError, FragmentInfo, FragmentStore, GroupUsage, ListError, Put, PutAck, PutError,
+    ReadError, Space, StoreFuture, Verified,
 };
 pub use header::{Header, HeaderError, INLINE_MAX, STORED_MAX};
 pub use index::{Entry, Run};

@@ -79,6 +79,7 @@ fn owner_of(command: &Command) -> Owner {
         | Command::Reclaim { .. } => Owner::Operator,
         // A second one is EBUSY by the first, and ends all sessions that were opened since.
         Command::OpenSession { .. } | Command::Restored { .. } => Owner::Service,
+        Command::Placement(_) => Owner::Service,
         Command::Create { .. }
         | Command::CreateNameless { .. }
         | Command::Link { .. }
@@ -149,6 +150,8 @@ enum About {
     Both,
     /// Everything.
     All,
+    /// What only the placement driver reads, in this process.
+    Driver,
 }
 
 fn about(query: &Query) -> About {
@@ -191,6 +194,7 @@ fn about(query: &Query) -> About {
         | Query::Garbage { .. }
         | Query::ExtentRows { .. } => About::Disks,
         Query::Groups | Query::Disks | Query::Time => About::Both,
+        Query::Placement(_) => About::Driver,
     }
 }
 
@@ -198,6 +202,9 @@ fn about(query: &Query) -> About {
 pub(super) fn of_query(caller: &Caller, query: &Query) -> Result<Right, Refused> {
     query.check_size().map_err(|error| Refused(Refusal::TooMuch, error.to_string()))?;
     match (about(query), caller.role) {
+        (About::Driver, _) => {
+            Err(Refused(Refusal::NotAllowed, "only the placement driver may send this query".into()))
+        }
         (_, Role::Operator)
         | (About::Both, _)
         | (About::Mounting, Role::Client)

@@ -94,6 +94,7 @@ pub(super) fn is_of_service(query: &Query) -> bool {
             | Query::DeadExtents { .. }
             | Query::Garbage { .. }
             | Query::ExtentRows { .. }
+            | Query::Placement(_)
             | Query::Time
     )
 }

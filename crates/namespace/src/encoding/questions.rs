@@ -100,6 +100,7 @@ wire_enum!(Query {
     32 => DeadExtents { volume, max },
     33 => Garbage { ids },
     34 => ExtentRows { ids },
+    35 => Placement(query),
     40 => Rows { from, to, max },
     41 => RowsAt { keys },
     42 => Time,
@@ -127,6 +128,7 @@ wire_enum!(Answer {
     31 => Disks(disks),
     32 => Extents(extents),
     33 => Garbage(ids),
+    35 => Placement(answer),
     40 => Rows(rows),
     41 => Time(time),
 });

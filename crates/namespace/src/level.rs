@@ -1,0 +1,35 @@
+//! The feature level: the newest set of commands and rows that every member of the cluster supports.
+
+use alloc::format;
+
+use crate::command::Reply;
+use crate::keys;
+use crate::overlay::Overlay;
+use crate::row;
+use crate::row::placement::Level;
+use crate::rows::{Rows, RowsError};
+use crate::tx::Outcome;
+
+/// The highest feature level that this release supports. Release 0.1 has level 0.
+pub const FEATURE_LEVEL: u32 = 1;
+
+/// The committed feature level.
+///
+/// # Errors
+/// The row cannot be read.
+pub fn feature_level(rows: &dyn Rows) -> Result<u32, RowsError> {
+    Ok(row::get::<Level>(rows, &keys::level())?.map_or(0, |row| row.level))
+}
+
+pub(crate) fn raise(over: &mut Overlay<'_>, level: u32) -> Outcome<Reply> {
+    if level > FEATURE_LEVEL {
+        let why = format!(
+            "the cluster is at feature level {level}, but this release supports only {FEATURE_LEVEL}; upgrade it"
+        );
+        return Err(RowsError(why).into());
+    }
+    if level > feature_level(over)? {
+        over.put(keys::level(), row::value(&Level { level }));
+    }
+    Ok(Reply::Done)
+}

@@ -1,0 +1,190 @@
+//! The placement driver's commands and queries at feature level 1: closing and removing groups, moving slots, relocating
+//! extents, and the driver's own records.
+//!
+//! Their state lies in rows of its own, because mounts of release 0.1 parse the group, disk and extent rows strictly.
+
+pub(crate) mod answer;
+pub(crate) mod change;
+mod encoding;
+
+use alloc::vec::Vec;
+use types::{Epoch, ExtentId, GroupId, Ino, LayoutId, VolumeId};
+
+use crate::query::{DiskRow, ExtentRow, GroupRow};
+
+/// The longest key of a record, in bytes.
+pub const RECORD_KEY_MAX: usize = 320;
+
+/// The longest value of a record, in bytes.
+pub const RECORD_VALUE_MAX: usize = 64 << 10;
+
+/// A change of placement. All but `RaiseLevel` fail with `EOPNOTSUPP` at feature level 0. All are idempotent, or fail with
+/// `ESTALE` when repeated.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PlacementChange {
+    /// Raises the feature level; it never falls. A replica stops at a level that it does not support.
+    RaiseLevel {
+        /// The new level.
+        level: u32,
+    },
+    /// Writes or deletes a record, whose content only the driver interprets.
+    PutRecord {
+        /// At most [`RECORD_KEY_MAX`] bytes.
+        key: Vec<u8>,
+        /// At most [`RECORD_VALUE_MAX`] bytes, or `None` to delete the record.
+        value: Option<Vec<u8>>,
+    },
+    /// Closes a group to new extents, and sets or clears the successor of one of its slots. Raises the group's epoch.
+    CloseGroup {
+        /// The group.
+        group: GroupId,
+        /// A disk outside the group that is to take over a slot.
+        successor: Option<Successor>,
+    },
+    /// Opens a closed group again. Raises the group's epoch.
+    OpenGroup {
+        /// The group.
+        group: GroupId,
+    },
+    /// Removes a closed group. The caller has fenced it with `epoch` and found it empty.
+    RemoveGroup {
+        /// The group.
+        group: GroupId,
+        /// `ESTALE` unless this is its epoch.
+        epoch: Epoch,
+    },
+    /// The successor has all fragments of the group, and takes over its slot as In. The group stays closed.
+    CompleteMove {
+        /// The group.
+        group: GroupId,
+        /// The epoch with which the group was fenced before the copy; `ESTALE` if it has changed.
+        epoch: Epoch,
+    },
+    /// A Filling slot or the successor has all that is left of the group, and becomes its only In slot.
+    Salvage {
+        /// The group.
+        group: GroupId,
+        /// `ESTALE` unless this is its epoch.
+        epoch: Epoch,
+        /// The disk of that slot.
+        disk: [u8; 16],
+    },
+    /// Deletes the row of a disk without a slot. If the disk returns, it joins as a new one. `EBUSY` if it has a slot.
+    ForgetDisk {
+        /// The disk.
+        disk: [u8; 16],
+    },
+    /// Opens a layout number and closes all lower ones for good. Does nothing unless it is higher than the open one.
+    OpenLayout {
+        /// The new number.
+        layout: LayoutId,
+    },
+    /// Points extent rows to copies that are durable in every present slot of another group. An extent is skipped if it
+    /// is dead, its row has changed, or its layout is not lower.
+    Relocate {
+        /// The layout of the copies; `ESTALE` unless it is open.
+        layout: LayoutId,
+        /// The group of the copies; `ESTALE` if it is closed or gone.
+        group: GroupId,
+        /// The group's epoch when the copies were written; `ESTALE` if it has changed.
+        epoch: Epoch,
+        /// The rows as they were read.
+        extents: Vec<ExtentRow>,
+    },
+    /// Sets the number of copies of a volume's new extents.
+    SetCopies {
+        /// The volume.
+        volume: VolumeId,
+        /// 1 to 16.
+        copies: u8,
+    },
+}
+
+/// A disk that is being filled to take over a slot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Successor {
+    /// The index of the slot.
+    pub index: u8,
+    /// The disk.
+    pub disk: [u8; 16],
+}
+
+/// A query of the placement driver.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PlacementQuery {
+    /// [`PlacementAnswer::State`].
+    State,
+    /// [`PlacementAnswer::Layout`].
+    Layout,
+    /// [`PlacementAnswer::Records`]: all of them.
+    Records,
+    /// [`PlacementAnswer::Extents`]: the next live extents of a volume.
+    Extents {
+        /// The volume.
+        volume: VolumeId,
+        /// The cursor, or `None` to start.
+        after: Option<ExtentId>,
+        /// The number of rows to read.
+        look: u32,
+    },
+    /// [`PlacementAnswer::Parts`]: the next parts of files that lie in extents.
+    Parts {
+        /// The volume.
+        volume: VolumeId,
+        /// The first inode and offset.
+        from: (Ino, u64),
+        /// The number of rows to read.
+        look: u32,
+    },
+}
+
+/// The answer to a [`PlacementQuery`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PlacementAnswer {
+    /// Groups and disks.
+    State(PlacementState),
+    /// The open layout number; 0 before the first one.
+    Layout(LayoutId),
+    /// Keys and values, in order.
+    Records(Vec<(Vec<u8>, Vec<u8>)>),
+    /// Live extents, in order.
+    Extents {
+        /// Their rows.
+        rows: Vec<ExtentRow>,
+        /// The cursor, unless this is the end.
+        next: Option<ExtentId>,
+    },
+    /// Parts of live files, in order.
+    Parts {
+        /// The parts.
+        parts: Vec<FilePart>,
+        /// The cursor, unless this is the end.
+        next: Option<(Ino, u64)>,
+    },
+}
+
+/// The groups and disks of a cluster at one moment.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct PlacementState {
+    /// The feature level.
+    pub level: u32,
+    /// A number that changes with each restore from a backup; 0 if there was none.
+    pub restored: u32,
+    /// All groups, in order.
+    pub groups: Vec<GroupRow>,
+    /// The closed groups with their successors, in order.
+    pub closed: Vec<(GroupId, Option<Successor>)>,
+    /// All disks, in order.
+    pub disks: Vec<DiskRow>,
+}
+
+/// A part of a file that lies in an extent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FilePart {
+    /// The file.
+    pub ino: Ino,
+    /// The length of the part.
+    pub len: u64,
+    /// The extent.
+    pub extent: ExtentRow,
+}

@@ -1,0 +1,102 @@
+//! Answers a [`PlacementQuery`].
+
+use alloc::vec::Vec;
+use types::{ExtentId, Ino, LayoutId, VolumeId};
+
+use super::{FilePart, PlacementAnswer, PlacementQuery, PlacementState};
+use crate::keys::{self, kind};
+use crate::row::data::{Extent, Map, MapData};
+use crate::row::placement::{Closed, OpenLayout, Record};
+use crate::rows::{Rows, RowsError};
+use crate::tx::live_inode;
+use crate::{answer, deletion, level, map, restored, row};
+
+pub(crate) fn answer(rows: &dyn Rows, query: &PlacementQuery) -> Result<PlacementAnswer, RowsError> {
+    match query {
+        PlacementQuery::State => state(rows).map(PlacementAnswer::State),
+        PlacementQuery::Layout => open_layout(rows).map(PlacementAnswer::Layout),
+        PlacementQuery::Records => {
+            let (prefix, mut records) = (keys::prefix(keys::CLUSTER, kind::RECORD), Vec::new());
+            row::scan(rows, &prefix, &keys::after(&prefix), false, &mut |key, record: Record| {
+                records.push((key[keys::PREFIX..].to_vec(), record.value));
+                true
+            })?;
+            Ok(PlacementAnswer::Records(records))
+        }
+        PlacementQuery::Extents { volume, after, look } => extents(rows, *volume, *after, *look as usize),
+        PlacementQuery::Parts { volume, from, look } => parts(rows, *volume, *from, *look as usize),
+    }
+}
+
+pub(crate) fn open_layout(rows: &dyn Rows) -> Result<LayoutId, RowsError> {
+    Ok(row::get::<OpenLayout>(rows, &keys::layout())?.map_or(LayoutId(0), |row| row.layout))
+}
+
+fn state(rows: &dyn Rows) -> Result<PlacementState, RowsError> {
+    let (prefix, mut closed) = (keys::prefix(keys::CLUSTER, kind::CLOSED), Vec::new());
+    row::scan(rows, &prefix, &keys::after(&prefix), false, &mut |key, row: Closed| {
+        closed.push((keys::group_of(key), row.successor));
+        true
+    })?;
+    Ok(PlacementState {
+        level: level::feature_level(rows)?,
+        restored: restored::row(rows)?.map_or(0, |restored| restored.first_epoch.0),
+        groups: answer::groups(rows)?,
+        closed,
+        disks: answer::disks(rows)?,
+    })
+}
+
+fn extents(
+    rows: &dyn Rows,
+    volume: VolumeId,
+    after: Option<ExtentId>,
+    look: usize,
+) -> Result<PlacementAnswer, RowsError> {
+    let (mut live, mut seen, mut next) = (Vec::new(), 0, None);
+    if deletion::is_in_use(rows, volume)? {
+        let prefix = keys::prefix(volume, kind::EXTENT);
+        let from = after
+            .map_or(prefix.clone(), |after| keys::with(volume, kind::EXTENT, &[&after.to_bytes(), &[0]]));
+        row::scan(rows, &from, &keys::after(&prefix), false, &mut |key, extent: Extent| {
+            let id = keys::extent_of(key);
+            live.extend(id.filter(|_| extent.refs > 0).map(|id| extent.row(id)));
+            seen += 1;
+            next = id.filter(|_| seen >= look);
+            next.is_none()
+        })?;
+    }
+    Ok(PlacementAnswer::Extents { rows: live, next })
+}
+
+fn parts(
+    rows: &dyn Rows,
+    volume: VolumeId,
+    (ino, start): (Ino, u64),
+    look: usize,
+) -> Result<PlacementAnswer, RowsError> {
+    let (mut maps, mut next) = (Vec::new(), None);
+    if deletion::is_in_use(rows, volume)? {
+        let end = keys::after(&keys::prefix(volume, kind::MAP));
+        row::scan(rows, &keys::map(volume, ino, start), &end, false, &mut |key, row: Map| {
+            let at = (keys::map_ino(key), keys::last_u64(key));
+            match maps.len() < look.max(1) {
+                true => maps.push((at, row)),
+                false => next = Some(at),
+            }
+            next.is_none()
+        })?;
+    }
+    let mut parts = Vec::new();
+    for file in maps.chunk_by(|a, b| a.0.0 == b.0.0) {
+        let ino = file[0].0.0;
+        let Some(inode) = live_inode(rows, volume, ino)? else { continue };
+        let tail = map::tail(rows, volume, ino, &inode)?;
+        for (_, row) in file.iter().filter(|((_, start), row)| !tail.has(*start, row)) {
+            let MapData::Extent { id, .. } = row.data else { continue };
+            let extent = row::get::<Extent>(rows, &keys::extent(id))?;
+            parts.extend(extent.map(|extent| FilePart { ino, len: row.len, extent: extent.row(id) }));
+        }
+    }
+    Ok(PlacementAnswer::Parts { parts, next })
+}

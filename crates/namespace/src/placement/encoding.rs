@@ -1,0 +1,38 @@
+//! The placement driver's commands and queries as bytes; specified in docs/FORMATS/rows.md.
+
+use super::{FilePart, PlacementAnswer, PlacementChange, PlacementQuery, PlacementState, Successor};
+use crate::wire::{wire_enum, wire_struct};
+
+wire_struct!(Successor { index, disk });
+wire_struct!(FilePart { ino, len, extent });
+wire_struct!(PlacementState { level, restored, groups, closed, disks });
+
+wire_enum!(PlacementChange {
+    1 => RaiseLevel { level },
+    2 => PutRecord { key, value },
+    3 => CloseGroup { group, successor },
+    4 => OpenGroup { group },
+    5 => RemoveGroup { group, epoch },
+    6 => CompleteMove { group, epoch },
+    7 => Salvage { group, epoch, disk },
+    8 => ForgetDisk { disk },
+    9 => OpenLayout { layout },
+    10 => Relocate { layout, group, epoch, extents },
+    11 => SetCopies { volume, copies },
+});
+
+wire_enum!(PlacementQuery {
+    1 => State,
+    2 => Layout,
+    3 => Records,
+    4 => Extents { volume, after, look },
+    5 => Parts { volume, from, look },
+});
+
+wire_enum!(PlacementAnswer {
+    1 => State(state),
+    2 => Layout(layout),
+    3 => Records(records),
+    4 => Extents { rows, next },
+    5 => Parts { parts, next },
+});
