@@ -13,8 +13,8 @@ use std::{io, thread};
 
 use device::{FileDisk, IoError, IoVec};
 use store::{
-    Checked, DeleteError, FragmentInfo, FragmentStore, ListError, Put, PutAck, PutError, ReadError, Space,
-    StoreFuture, Verified,
+    Checked, DeleteError, FragmentInfo, FragmentStore, GroupUsage, ListError, Put, PutAck, PutError,
+    ReadError, Space, StoreFuture, Verified,
 };
 use tokio::sync::watch;
 use types::{Epoch, FragmentId, GroupId};
@@ -151,6 +151,10 @@ impl<S: FragmentStore> FragmentStore for Watched<S> {
         max: usize,
     ) -> StoreFuture<Result<Vec<FragmentInfo>, ListError>> {
         self.ask(|store| store.list(group, after, max))
+    }
+
+    fn usage(&self) -> StoreFuture<Result<Vec<GroupUsage>, ListError>> {
+        self.ask(S::usage)
     }
 
     fn delete(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<(), DeleteError>> {

@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use types::{Epoch, FragmentId, GroupId};
+use types::{BLOCK, Epoch, FragmentId, GroupId};
 
 use crate::bytes::{array_at, put, u32_at};
-use crate::fragments::FragmentInfo;
+use crate::fragments::{FragmentInfo, GroupUsage};
 use crate::header::{STORED_MAX, blocks_of};
 
 /// How many shards an index has.
@@ -132,11 +132,14 @@ pub(crate) enum Left {
 pub(crate) struct Index {
     shards: Vec<Mutex<Shard>>,
     count: AtomicU64,
+    /// The totals of each group that has fragments. Changed under the lock of a shard, and never locked before one.
+    usage: Mutex<BTreeMap<GroupId, GroupUsage>>,
 }
 
 impl Index {
     pub(crate) fn new() -> Index {
-        Index { shards: (0..SHARDS).map(|_| Mutex::default()).collect(), count: AtomicU64::new(0) }
+        let shards = (0..SHARDS).map(|_| Mutex::default()).collect();
+        Index { shards, count: AtomicU64::new(0), usage: Mutex::default() }
     }
 
     fn shard(&self, shard: usize) -> MutexGuard<'_, Shard> {
@@ -146,6 +149,23 @@ impl Index {
     /// How many fragments there are.
     pub(crate) fn len(&self) -> u64 {
         self.count.load(Ordering::Relaxed)
+    }
+
+    /// The groups that have fragments, in ascending order.
+    pub(crate) fn usage(&self) -> Vec<GroupUsage> {
+        self.usage.lock().unwrap_or_else(PoisonError::into_inner).values().copied().collect()
+    }
+
+    /// Updates the totals of a group in which `new` has replaced `old`.
+    fn account(&self, group: GroupId, old: Option<Entry>, new: Option<Entry>) {
+        let bytes = |entry: Option<Entry>| entry.map_or(0, |entry| u64::from(entry.run().blocks) * BLOCK);
+        let mut all = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        let usage = all.entry(group).or_insert(GroupUsage { group, fragments: 0, bytes: 0 });
+        usage.fragments = usage.fragments + u64::from(new.is_some()) - u64::from(old.is_some());
+        usage.bytes = usage.bytes + bytes(new) - bytes(old);
+        if usage.fragments == 0 {
+            all.remove(&group);
+        }
     }
 
     pub(crate) fn get(&self, id: &FragmentId) -> Option<Entry> {
@@ -178,6 +198,7 @@ impl Index {
         if old.is_none() {
             self.count.fetch_add(1, Ordering::Relaxed);
         }
+        self.account(id.group, old, Some(entry));
         leave(&mut shard, old)
     }
 
@@ -186,6 +207,7 @@ impl Index {
         let old = shard.tree.remove(&key_of(id));
         if old.is_some() {
             self.count.fetch_sub(1, Ordering::Relaxed);
+            self.account(id.group, old, None);
         }
         leave(&mut shard, old)
     }

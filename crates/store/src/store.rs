@@ -13,8 +13,8 @@ use types::{BLOCK, ByteOffset, Epoch, FragmentId, GroupId};
 use crate::checkpoint::Group;
 use crate::error::CloseError;
 use crate::fragments::{
-    Checked, DeleteError, FragmentInfo, FragmentStore, ListError, Put, PutAck, PutError, ReadError, Space,
-    StoreFuture, Verified,
+    Checked, DeleteError, FragmentInfo, FragmentStore, GroupUsage, ListError, Put, PutAck, PutError,
+    ReadError, Space, StoreFuture, Verified,
 };
 use crate::header::{Header, INLINE_MAX, STORED_MAX, blocks_of};
 use crate::index::{Entry, Run};
@@ -425,6 +425,14 @@ impl FragmentStore for Store {
         Box::pin(async move {
             shared.check()?;
             Ok(shared.index.list(group, after.as_ref(), max))
+        })
+    }
+
+    fn usage(&self) -> StoreFuture<Result<Vec<GroupUsage>, ListError>> {
+        let shared = Arc::clone(&self.shared);
+        Box::pin(async move {
+            shared.check()?;
+            Ok(shared.index.usage())
         })
     }
 

@@ -1,4 +1,5 @@
 use super::{Entry, Index, Left, Run, SHARDS, decode_entry, encode_entry};
+use crate::fragments::GroupUsage;
 use proptest::collection::vec;
 use proptest::prelude::{any, proptest};
 use std::collections::BTreeMap;
@@ -19,6 +20,28 @@ fn entry(block: u64) -> Entry {
 }
 
 proptest! {
+    #[test]
+    fn usage_equals_the_sum_of_the_entries(ops in vec((0..4_u32, 0..6_u64, 0..4_usize), 0..100)) {
+        // Stored bytes, and the space that they take with their header.
+        const SIZES: [(u32, u64); 3] = [(100, 4096), (4096, 8192), (8193, 16_384)];
+        let index = Index::new();
+        let mut model: BTreeMap<u32, BTreeMap<u64, u64>> = BTreeMap::new();
+        for (group, counter, size) in ops {
+            let of_group = model.entry(group).or_default();
+            if let Some(&(stored_len, bytes)) = SIZES.get(size) {
+                let _ = index.insert(&id(group, counter), Entry { stored_len, ..entry(1) });
+                of_group.insert(counter, bytes);
+            } else {
+                let _ = index.remove(&id(group, counter));
+                of_group.remove(&counter);
+            }
+            let expect = model.iter().filter(|(_, all)| !all.is_empty()).map(|(group, all)| {
+                GroupUsage { group: GroupId(*group), fragments: all.len() as u64, bytes: all.values().sum() }
+            });
+            assert_eq!(index.usage(), expect.collect::<Vec<_>>());
+        }
+    }
+
     #[test]
     fn lists_are_those_of_one_ordered_map(
         ops in vec((0..4_u32, 0..200_u64, any::<bool>()), 0..300),
