@@ -15,7 +15,8 @@ use crate::failure::Failure;
 use crate::kind;
 use crate::messages::{
     CheckDone, FenceCall, FetchCall, FetchDone, Fragment, GrowCall, GrowDone, HaveDone, IdsCall, ListCall,
-    ListDone, Malformed, PutCall, PutDone, ReadCall, ReadDone, decode, disk_id, fragment_id, fragment_ids,
+    ListDone, Malformed, PutCall, PutDone, ReadCall, ReadDone, UsageCall, UsageDone, decode, disk_id,
+    fragment_id, fragment_ids,
 };
 use crate::others::PeerAgents;
 
@@ -143,6 +144,14 @@ impl AgentServer {
                     Ok((ListDone { fragments }.encode_to_vec(), IoVec::new()))
                 })
             }
+            kind::USAGE => {
+                let head: UsageCall = decode(&head)?;
+                let usage = self.disk(&head.disk)?.usage();
+                Box::pin(async move {
+                    let groups = usage.await?.into_iter().map(Into::into).collect();
+                    Ok((UsageDone { groups }.encode_to_vec(), IoVec::new()))
+                })
+            }
             kind::DELETE => {
                 let head: IdsCall = decode(&head)?;
                 let (disk, ids) = (self.disk(&head.disk)?, fragment_ids(&head.ids)?);
@@ -200,7 +209,7 @@ fn may(role: Role, kind: u16) -> bool {
 impl Serve for AgentServer {
     fn call(&self, peer: &Arc<Name>, call: Message) -> Later<Result<Message, Refused>> {
         let kind = call.kind;
-        if matches!(peer.role, Role::Client | Role::Operator) {
+        if matches!(peer.role, Role::Client | Role::Operator) && kind != kind::USAGE {
             self.served.fetch_add(1, Ordering::Relaxed);
         }
         let begun = match may(peer.role, kind) {

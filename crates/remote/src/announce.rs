@@ -1,10 +1,12 @@
 //! The heartbeat of an agent: once a second it tells the metadata service its address and its disks.
 
+use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use device::IoVec;
+use namespace::FEATURE_LEVEL;
 use prost::Message as _;
 use rpc::{Link, Message, Repeat};
 
@@ -19,6 +21,8 @@ const BEAT: Duration = Duration::from_secs(1);
 /// each disk that the agent does not use.
 pub async fn announce(metadata: Arc<Link>, at: SocketAddr, stores: Arc<AgentServer>, refused: Vec<String>) {
     let (mut was_heard, mut connected) = (true, metadata.connected());
+    // The hasher's keys are random. 0 would mean that the agent sends no number.
+    let life = RandomState::new().hash_one(at) | 1;
     loop {
         let disks = stores.disks().iter().map(|(disk, store)| {
             let space = store.space();
@@ -27,7 +31,7 @@ pub async fn announce(metadata: Arc<Link>, at: SocketAddr, stores: Arc<AgentServ
             DiskHead { disk: disk.0.to_vec(), total, free, failed, node: 0, grown_free }
         });
         let (at, disks, served) = (at.to_string(), disks.collect(), stores.served());
-        let here = HereCall { at, disks, served, refused: refused.clone() };
+        let here = HereCall { at, disks, served, refused: refused.clone(), level: FEATURE_LEVEL, life };
         let call = Message { kind: kind::HERE, head: here.encode_to_vec(), bulk: IoVec::new() };
         let heard = metadata.call(call, Repeat::Within(BEAT)).await;
         match &heard {

@@ -7,7 +7,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `nodes`, `announce` | membership: which nodes are alive, by their heartbeats; the heartbeat of an agent |
+//! | `nodes`, `announce` | membership: which nodes are alive, by their heartbeats, with their feature levels and restarts; the heartbeat of an agent |
 //! | `redirect`, `metadata_server` | the RPC server of the metadata service: redirects to the leader; calls from clients, agents and operators, authorized by role |
 //! | `map` | the cluster map on a client, by long polling: placement groups and disks |
 //! | `agent_server`, `others` | the RPC server of an agent's disks; its connections to other agents, for re-replication and repair |

@@ -9,7 +9,7 @@ use budget::MemoryPlan;
 use device::IoVec;
 use extents::{BadCopy, Group, Placement, Slot};
 use identity::{Credentials, Role};
-use namespace::SlotState;
+use namespace::{FEATURE_LEVEL, SlotState};
 use prost::Message as _;
 use rpc::{CallError, Limits, Link, Message, Repeat};
 use store::{DiskId, FragmentStore, Space, StoreFuture};
@@ -107,7 +107,7 @@ impl Map {
     async fn ask(&self) -> Result<(), CallError> {
         let call = {
             let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-            MapCall { life: known.life, number: known.number }
+            MapCall { life: known.life, number: known.number, level: FEATURE_LEVEL }
         };
         let call = Message { kind: kind::MAP, head: call.encode_to_vec(), bulk: IoVec::new() };
         let answer = self.metadata.call(call, Repeat::UntilAnswered).await?;
@@ -144,7 +144,7 @@ impl Map {
             let node = map.nodes.get(disk.node as usize).and_then(|node| nodes.get(&node.name));
             let node = node.ok_or_else(|| Malformed(format!("disk {id} is on an unknown node")))?;
             let [space, grown] = [disk.space(), disk.grown_space()].map(|space| share(space, map.clients));
-            let said = Said { space, grown, failed: disk.failed };
+            let said = Said { space, grown, failed: disk.failed, level: 0 };
             let store = match stores.get(&id).filter(|store| Arc::ptr_eq(store.link(), &node.link)) {
                 Some(store) => Arc::clone(store),
                 None => RemoteStore::for_client(id, Arc::clone(&node.link), said),

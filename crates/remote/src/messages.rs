@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use prost::Message;
-use store::{DiskId, Fetch, Put, STORED_MAX, Space, StoreAddress};
-use types::{Epoch, FragmentId};
+use store::{DiskId, Fetch, GroupUsage, Put, STORED_MAX, Space, StoreAddress};
+use types::{Epoch, FragmentId, GroupId};
 
 use crate::failure::Failure;
 
@@ -265,6 +265,42 @@ pub(crate) struct ListDone {
     pub fragments: Vec<Fragment>,
 }
 
+/// Of USAGE.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct UsageCall {
+    #[prost(bytes = "vec", tag = "1")]
+    pub disk: Vec<u8>,
+}
+
+/// The fragments of one group on a disk.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct UsageHead {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    #[prost(uint64, tag = "2")]
+    pub fragments: u64,
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+}
+
+impl From<GroupUsage> for UsageHead {
+    fn from(GroupUsage { group, fragments, bytes }: GroupUsage) -> UsageHead {
+        UsageHead { group: group.0, fragments, bytes }
+    }
+}
+
+impl From<UsageHead> for GroupUsage {
+    fn from(UsageHead { group, fragments, bytes }: UsageHead) -> GroupUsage {
+        GroupUsage { group: GroupId(group), fragments, bytes }
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct UsageDone {
+    #[prost(message, repeated, tag = "1")]
+    pub groups: Vec<UsageHead>,
+}
+
 /// A disk, as its node reports it.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct DiskHead {
@@ -323,6 +359,12 @@ pub(crate) struct HereCall {
     /// Configured disks that it does not use, with a sentence why for each.
     #[prost(string, repeated, tag = "4")]
     pub refused: Vec<String>,
+    /// The highest feature level that the agent supports.
+    #[prost(uint32, tag = "5")]
+    pub level: u32,
+    /// A random number, drawn at each start of the agent. Release 0.1 sends none, which reads as 0.
+    #[prost(fixed64, tag = "6")]
+    pub life: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -332,6 +374,9 @@ pub(crate) struct MapCall {
     pub life: u64,
     #[prost(uint64, tag = "2")]
     pub number: u64,
+    /// The highest feature level that the client supports.
+    #[prost(uint32, tag = "3")]
+    pub level: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -72,6 +72,7 @@ impl MetadataServer {
             }
             kind::MAP => {
                 let call: MapCall = decode(&head)?;
+                nodes.note_level(peer, call.level);
                 let mut maps = nodes.maps();
                 Box::pin(async move {
                     let is_new = |map: &Arc<crate::messages::MapDone>| {

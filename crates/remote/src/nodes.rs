@@ -1,5 +1,7 @@
 //! Membership: the live nodes, as the metadata service knows them by heartbeats. It is in memory only.
 
+mod restarts;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -7,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use extents::{BadCopy, Group, Placement};
 use identity::{Credentials, Name, Role};
-use namespace::SlotState;
+use namespace::{FEATURE_LEVEL, SlotState};
 use placement::Driver;
 use rpc::{Limits, Link};
 use store::DiskId;
@@ -16,6 +18,7 @@ use tokio::sync::watch;
 use crate::messages::{
     DiskHead, GroupHead, HereCall, Malformed, MapDone, NodeHead, SlotHead, address, disk_id,
 };
+use crate::nodes::restarts::Process;
 use crate::remote_store::{RemoteStore, Said};
 use crate::wire::node_number;
 
@@ -35,23 +38,43 @@ const FIRST_MAP_WITHIN: Duration = Duration::from_millis(800);
 /// The most refused disks that are kept for each node.
 const REFUSED_MAX: usize = 16;
 
+/// An agent that has been silent for this long is forgotten, once all its disks are retired or on other nodes.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
+
+/// How often agents to forget are looked for.
+const FORGET_BEAT: Duration = Duration::from_secs(60);
+
 /// A node with mounts.
 struct Client {
     name: String,
     heard: Instant,
+    /// The highest feature level that it supports; `None` until it has asked for the map, which the operator never does.
+    level: Option<u32>,
 }
 
 /// A node with disks.
 struct Agent {
     heard: Instant,
     is_here: bool,
-    /// Calls of clients, as the agent counts them.
-    served: u64,
+    /// As of its last heartbeat.
+    process: Process,
     at: watch::Sender<Option<SocketAddr>>,
     link: Arc<Link>,
     disks: BTreeMap<DiskId, Arc<RemoteStore>>,
     /// Why it does not use other disks, in a sentence each.
     refused: Vec<String>,
+}
+
+/// What a heartbeat has changed.
+struct Changes {
+    /// Disks that are new on the node, or can be reached again.
+    arrived: Vec<(DiskId, Arc<RemoteStore>)>,
+    /// Disks that the node no longer has.
+    gone: Vec<DiskId>,
+    /// Disks that another process serves than before.
+    restarted: BTreeSet<DiskId>,
+    /// Its disks have served clients since the last heartbeat.
+    has_served: bool,
 }
 
 /// A node with disks, for `status`.
@@ -63,6 +86,8 @@ pub struct NodeStatus {
     pub at: Option<SocketAddr>,
     /// The time since its last heartbeat.
     pub silent: Duration,
+    /// The highest feature level that its agent supports.
+    pub level: u32,
     /// Its disks.
     pub disks: Vec<DiskId>,
     /// Free bytes of each disk that works, while the node is alive.
@@ -111,6 +136,7 @@ impl Nodes {
         });
         nodes.publish();
         tokio::spawn(watch_over(Arc::downgrade(&nodes)));
+        tokio::spawn(forget_replaced_agents(Arc::downgrade(&nodes)));
         Ok(nodes)
     }
 
@@ -122,10 +148,17 @@ impl Nodes {
         for disk in &call.disks {
             said.push((
                 disk_id(&disk.disk)?,
-                Said { space: disk.space(), grown: disk.grown_space(), failed: disk.failed },
+                Said {
+                    space: disk.space(),
+                    grown: disk.grown_space(),
+                    failed: disk.failed,
+                    level: call.level,
+                },
             ));
         }
-        let (arrived, gone) = self.note(&peer.node, at, &said);
+        let process = Process { at, life: call.life, level: call.level, served: call.served };
+        let Changes { arrived, gone, restarted, has_served } = self.note(&peer.node, process, &said);
+        restarted.into_iter().for_each(|disk| self.driver.restarted(disk));
         for disk in gone {
             tracing::warn!(%disk, node = peer.node, "a disk was removed from its node");
             self.driver.gone(disk);
@@ -134,7 +167,7 @@ impl Nodes {
             agent.refused = call.refused;
             agent.refused.truncate(REFUSED_MAX);
         }
-        if self.has_served(&peer.node, call.served) {
+        if has_served {
             self.driver.serves_elsewhere();
         }
         for (disk, store) in arrived {
@@ -146,34 +179,22 @@ impl Nodes {
         Ok(())
     }
 
-    /// Whether the disks of an agent have served clients since its last heartbeat.
-    fn has_served(&self, node: &str, served: u64) -> bool {
+    /// Updates an agent from its heartbeat.
+    fn note(&self, node: &str, process: Process, said: &[(DiskId, Said)]) -> Changes {
+        let at = process.at;
         let mut agents = locked(&self.agents);
-        let before = agents.get_mut(node).map(|agent| std::mem::replace(&mut agent.served, served));
-        // A restarted agent counts from 0.
-        before.is_some_and(|before| before != served && served > 0)
-    }
-
-    /// Updates an agent. Returns the disks that were added, and those that were removed.
-    #[allow(clippy::type_complexity)]
-    fn note(
-        &self,
-        node: &str,
-        at: SocketAddr,
-        said: &[(DiskId, Said)],
-    ) -> (Vec<(DiskId, Arc<RemoteStore>)>, Vec<DiskId>) {
-        let mut agents = locked(&self.agents);
-        if !agents.contains_key(node) {
+        let is_new = !agents.contains_key(node);
+        if is_new {
             let (to, now) = watch::channel(Some(at));
             let link = Link::new(now, Role::Agent, Arc::clone(&self.who), self.limits.clone());
             tracing::info!(node, %at, disks = said.len(), "a storage node has joined");
             let (heard, disks) = (Instant::now(), BTreeMap::new());
-            let agent = Agent { heard, is_here: false, served: 0, at: to, link, disks, refused: Vec::new() };
+            let agent = Agent { heard, is_here: false, process, at: to, link, disks, refused: Vec::new() };
             agents.insert(node.to_string(), agent);
         }
         // A disk that was moved to another node is accepted there once its old node has no heartbeat or no longer has it:
         // a disk is never taken from a node that serves it.
-        let mut taken = BTreeSet::new();
+        let (mut taken, mut restarted) = (BTreeSet::new(), BTreeSet::new());
         for (other, agent) in agents.iter_mut().filter(|(name, _)| *name != node) {
             for (disk, _) in said {
                 if !agent.disks.contains_key(disk) {
@@ -184,6 +205,7 @@ impl Nodes {
                     taken.insert(*disk);
                 } else {
                     agent.disks.remove(disk);
+                    restarted.insert(*disk);
                     tracing::info!(%disk, from = other, to = node, "a disk has moved to another node");
                 }
             }
@@ -194,6 +216,13 @@ impl Nodes {
         agent.heard = Instant::now();
         agent.at.send_if_modified(|now| now.replace(at) != Some(at));
         let was_here = std::mem::replace(&mut agent.is_here, true);
+        let before = std::mem::replace(&mut agent.process, process);
+        if !is_new && process.may_have_replaced(&before, !was_here) {
+            tracing::info!(node, "the agent of a storage node has restarted");
+            restarted.extend(said.iter().map(|(disk, _)| *disk));
+        }
+        // A restarted agent counts from 0.
+        let has_served = process.served > 0 && (is_new || process.served != before.served);
         let missing: Vec<DiskId> = agent
             .disks
             .keys()
@@ -219,7 +248,7 @@ impl Nodes {
                 }
             }
         }
-        (arrived, missing)
+        Changes { arrived, gone: missing, restarted, has_served }
     }
 
     /// Notes any call of a client as its heartbeat.
@@ -227,10 +256,32 @@ impl Nodes {
         self.note_contact();
         let now = Instant::now();
         let mut clients = locked(&self.clients);
-        let known = clients
-            .entry(node_number(client))
-            .or_insert_with(|| Client { name: client.node.clone(), heard: now });
+        let known = clients.entry(node_number(client)).or_insert_with(|| Client {
+            name: client.node.clone(),
+            heard: now,
+            level: None,
+        });
         known.heard = now;
+    }
+
+    /// Notes the feature level that a client supports, after [`Nodes::hears`].
+    pub(crate) fn note_level(&self, client: &Name, level: u32) {
+        let before =
+            locked(&self.clients).get_mut(&node_number(client)).map(|known| known.level.replace(level));
+        if before != Some(Some(level)) {
+            self.report_old_clients();
+        }
+    }
+
+    /// The nodes of live clients that do not support this release's feature level, sorted.
+    pub fn old_clients(&self) -> Vec<String> {
+        old_clients(&locked(&self.clients))
+    }
+
+    fn report_old_clients(&self) {
+        // Under the lock, so that an older list cannot overwrite a newer one.
+        let clients = locked(&self.clients);
+        self.driver.set_old_clients(old_clients(&clients));
     }
 
     /// Notes that a node was heard. If none was for a while, this process was stopped or cut off, and not all of them: then no client
@@ -260,6 +311,24 @@ impl Nodes {
         locked(&self.clients).retain(|_, client| client.heard.elapsed() < FOR_LONG);
     }
 
+    /// Forgets the agents that have been silent for `silence` and have no disk that the cluster still uses.
+    pub(crate) async fn forget_agents(&self, silence: Duration) {
+        let is_silent = |agent: &Agent| !agent.is_here && agent.heard.elapsed() >= silence;
+        if !locked(&self.agents).values().any(is_silent) {
+            return;
+        }
+        // After an error, the next round tries again.
+        let Ok(disks) = self.driver.disk_nodes().await else { return };
+        let used: BTreeSet<DiskId> = disks.into_iter().map(|(disk, ..)| disk).collect();
+        locked(&self.agents).retain(|node, agent| {
+            let stays = !is_silent(agent) || agent.disks.keys().any(|disk| used.contains(disk));
+            if !stays {
+                tracing::info!(node, "forgetting a storage node that is silent and has no disks in use");
+            }
+            stays
+        });
+    }
+
     /// The storage nodes.
     pub fn agents(&self) -> Vec<NodeStatus> {
         let status = |(name, agent): (&String, &Agent)| {
@@ -269,6 +338,7 @@ impl Nodes {
                 name: name.clone(),
                 at: *agent.at.borrow(),
                 silent: agent.heard.elapsed(),
+                level: agent.process.level,
                 disks: agent.disks.keys().copied().collect(),
                 refused: agent.refused.clone(),
                 free: said
@@ -336,7 +406,7 @@ impl Nodes {
         for (name, agent) in locked(&self.agents).iter().filter(|(_, agent)| agent.is_here) {
             let at = agent.at.borrow().map(|at| at.to_string()).unwrap_or_default();
             for (disk, store) in &agent.disks {
-                let Said { space, grown, failed } = store.said();
+                let Said { space, grown, failed, .. } = store.said();
                 let (total, free, node) = (space.total, space.free, nodes.len() as u32);
                 let (disk, grown_free) = (disk.0.to_vec(), grown.free);
                 disks.push(DiskHead { disk, total, free, failed, node, grown_free });
@@ -359,6 +429,14 @@ impl Nodes {
     }
 }
 
+fn old_clients(clients: &BTreeMap<u64, Client>) -> Vec<String> {
+    let is_old = |client: &&Client| {
+        client.level.is_some_and(|level| level < FEATURE_LEVEL) && client.heard.elapsed() < WRITES
+    };
+    let names: BTreeSet<&String> = clients.values().filter(is_old).map(|client| &client.name).collect();
+    names.into_iter().cloned().collect()
+}
+
 fn group(group: &Group) -> GroupHead {
     let slot = |slot: &extents::Slot| SlotHead { disk: slot.disk.0.to_vec(), state: slot.state as u32 };
     GroupHead { id: group.id.0, epoch: group.epoch.0, slots: group.slots.iter().map(slot).collect() }
@@ -374,6 +452,7 @@ async fn watch_over(nodes: Weak<Nodes>) {
             }
         }
         nodes.forget();
+        nodes.report_old_clients();
         nodes.publish();
         let seen = nodes.driver.snapshot();
         let beat = if nodes.map.borrow().number == 0 { FIRST_MAP_WITHIN / 8 } else { BEAT };
@@ -382,5 +461,14 @@ async fn watch_over(nodes: Weak<Nodes>) {
             () = tokio::time::sleep(beat) => {}
             _ = nodes.driver.changed(&seen) => {}
         }
+    }
+}
+
+/// Apart from [`watch_over`], because it waits for the metadata service.
+async fn forget_replaced_agents(nodes: Weak<Nodes>) {
+    loop {
+        tokio::time::sleep(FORGET_BEAT).await;
+        let Some(nodes) = nodes.upgrade() else { return };
+        nodes.forget_agents(FORGOTTEN_AFTER).await;
     }
 }

@@ -8,8 +8,8 @@ use device::{IoError, IoVec};
 use prost::Message as Head;
 use rpc::{CallError, Later, Link, Message, Repeat};
 use store::{
-    Checked, DeleteError, DiskId, Fetch, FetchError, FragmentInfo, FragmentStore, ListError, Put, PutAck,
-    PutError, ReadError, Space, StoreAddress, StoreFuture, Verified, through,
+    Checked, DeleteError, DiskId, Fetch, FetchError, FragmentInfo, FragmentStore, GroupUsage, ListError, Put,
+    PutAck, PutError, ReadError, Space, StoreAddress, StoreFuture, Verified, through,
 };
 use types::{Epoch, FragmentId, GroupId};
 
@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::kind;
 use crate::messages::{
     CheckDone, FenceCall, FetchCall, FetchDone, GrowCall, GrowDone, HaveDone, IdsCall, KnownGroup, ListCall,
-    ListDone, PutCall, PutDone, ReadCall, ReadDone, decode, fragment_id,
+    ListDone, PutCall, PutDone, ReadCall, ReadDone, UsageCall, UsageDone, decode, fragment_id,
 };
 
 /// The heartbeat timeout of a node during a call; heartbeats come each second. After it the caller fails over to another copy or
@@ -27,6 +27,9 @@ const SILENCE: Duration = Duration::from_millis(2500);
 /// A read of more bytes than this is sent with the large calls, so that small ones do not wait for it.
 const SMALL: u32 = 64 << 10;
 
+/// The feature level from which agents answer USAGE.
+const WITH_USAGE: u32 = 1;
+
 /// The last report of a disk by its node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Said {
@@ -34,6 +37,8 @@ pub(crate) struct Said {
     /// The same once it has grown.
     pub(crate) grown: Space,
     pub(crate) failed: bool,
+    /// The highest feature level that its agent supports. Only the metadata service knows it; elsewhere it is 0.
+    pub(crate) level: u32,
 }
 
 /// The client of a disk on another node.
@@ -277,6 +282,19 @@ impl FragmentStore for RemoteStore {
                 Ok(FragmentInfo { id, stored_len: one.stored_len, epoch: Epoch(one.epoch) })
             };
             done.fragments.into_iter().map(info).collect()
+        })
+    }
+
+    fn usage(&self) -> StoreFuture<Result<Vec<GroupUsage>, ListError>> {
+        if self.said().level < WITH_USAGE {
+            // The agent would refuse the call, and both sides would log and count every refusal.
+            return Box::pin(std::future::ready(Err(ListError::Io(IoError::Gone))));
+        }
+        let call = UsageCall { disk: self.disk.0.to_vec() };
+        let asked = self.ask::<UsageDone>(kind::USAGE, call.encode_to_vec(), IoVec::new());
+        Box::pin(async move {
+            let (done, _) = asked.await.map_err(|wrong| ListError::Io(wrong.io()))?;
+            Ok(done.groups.into_iter().map(GroupUsage::from).collect())
         })
     }
 

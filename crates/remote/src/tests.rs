@@ -1,6 +1,7 @@
 //! Nodes that find each other over real connections.
 
 mod fetch;
+mod levels;
 mod refused;
 
 use std::collections::BTreeMap;

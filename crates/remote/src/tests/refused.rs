@@ -44,11 +44,11 @@ async fn an_agent_counts_what_it_refuses() {
     let (listener, at) = listener().await;
     tokio::spawn(rpc::serve(listener, who, Limits::default(), stores));
     let [client, metadata] = [Role::Client, Role::Metadata].map(|role| cluster.link(at, Role::Agent, role));
-    for kind in [kind::DELETE, kind::FENCE, kind::REPLACE, kind::LIST, kind::FETCH] {
+    for kind in [kind::DELETE, kind::FENCE, kind::REPLACE, kind::LIST, kind::FETCH, kind::USAGE] {
         assert_eq!(ask(&client, kind, &[]).await, Some(RefusedCode::NotAllowed), "{kind}");
     }
     assert_eq!(ask(&metadata, 999, &[]).await, Some(RefusedCode::UnknownKind));
     assert_eq!(ask(&metadata, kind::READ, &[0xff; 9]).await, Some(RefusedCode::Malformed));
-    let told = [(Rejection::NotAllowed, 5), (Rejection::UnknownKind, 1), (Rejection::Malformed, 1)];
+    let told = [(Rejection::NotAllowed, 6), (Rejection::UnknownKind, 1), (Rejection::Malformed, 1)];
     assert_eq!(counts.take(), told);
 }

@@ -1,0 +1,92 @@
+//! Peers of different feature levels, and agents that are gone for good.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use device::IoVec;
+use extents::{Extents, Placement};
+use identity::Role;
+use namespace::FEATURE_LEVEL;
+use prost::Message as _;
+use rpc::{Limits, Link, Message, Repeat};
+use store::{DiskId, FragmentStore};
+use tokio::task::JoinHandle;
+use types::{SessionId, VolumeId};
+
+use super::{Cluster, agent, listener, metadata, until};
+use crate::messages::{HereCall, MapCall};
+use crate::remote_store::{RemoteStore, Said};
+use crate::{AgentServer, Map, kind};
+
+async fn send(link: &Link, kind: u16, head: Vec<u8>) {
+    let call = Message { kind, head, bulk: IoVec::new() };
+    link.call(call, Repeat::Within(Duration::from_secs(20))).await.expect("an answer");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_leader_learns_the_levels_of_agents_and_clients_and_the_usage_of_disks() {
+    let cluster = Cluster::new();
+    let (nodes, at) = metadata(&cluster).await;
+    let old = HereCall { at: "127.0.0.1:1".into(), ..HereCall::default() };
+    send(&cluster.link(at, Role::Metadata, Role::Agent), kind::HERE, old.encode_to_vec()).await;
+    let _agents = [agent(&cluster, "a", at).await, agent(&cluster, "b", at).await];
+    until("three agents", || nodes.agents().len() == 3).await;
+    let levels: Vec<u32> = nodes.agents().iter().map(|agent| agent.level).collect();
+    assert_eq!(levels, [FEATURE_LEVEL, FEATURE_LEVEL, 0]);
+
+    let link = cluster.link(at, Role::Metadata, Role::Client);
+    send(&link, kind::METADATA, Vec::new()).await;
+    assert_eq!(nodes.old_clients(), [""; 0], "its level is not known yet");
+    send(&link, kind::MAP, MapCall::default().encode_to_vec()).await;
+    assert_eq!(nodes.old_clients(), ["other"]);
+    let map = Map::follow(link, cluster.credentials(Role::Client, "other"), Limits::default()).await;
+    let map = map.expect("a map");
+    assert_eq!(nodes.old_clients(), [""; 0], "it was upgraded");
+
+    until("a group", || map.groups().iter().any(extents::Group::is_reachable)).await;
+    let extents = Extents::new(VolumeId(1), SessionId(1), 1, map, Some(2));
+    let sealed = extents.seal(&[7; 5_000]).await.expect("stored");
+    let groups = nodes.driver().snapshot();
+    let store = groups[0].slots[0].store.as_ref().expect("a disk");
+    let usage = store.usage().await.expect("its usage");
+    assert_eq!(usage.iter().map(|one| (one.group, one.fragments)).collect::<Vec<_>>(), [(sealed.group, 1)]);
+    assert!(usage[0].bytes >= 5_000, "{usage:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_agent_is_not_asked_for_its_usage_and_usage_is_no_foreground_io() {
+    let (cluster, disk) = (Cluster::new(), DiskId([1; 16]));
+    let memory: Arc<dyn FragmentStore> = Arc::new(extents::memory::MemoryStore::new(1 << 20));
+    let who = cluster.credentials(Role::Agent, "a");
+    let stores = AgentServer::new(vec![(disk, memory)], Arc::clone(&who), Limits::default(), |_| ());
+    let (listener, at) = listener().await;
+    tokio::spawn(rpc::serve(listener, who, Limits::default(), stores.clone()));
+    let store = RemoteStore::new(disk, cluster.link(at, Role::Agent, Role::Operator), Said::default());
+    assert!(store.usage().await.is_err(), "this agent would have answered");
+    assert!(!store.has_failed());
+    store.says(Said { level: 1, ..Said::default() });
+    assert_eq!(store.usage().await, Ok(Vec::new()));
+    assert_eq!(stores.served(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_agent_is_forgotten_only_without_disks_in_use() {
+    let cluster = Cluster::new();
+    let (nodes, at) = metadata(&cluster).await;
+    let names = || nodes.agents().into_iter().map(|agent| agent.name).collect::<Vec<_>>();
+    let tasks = agent(&cluster, "a", at).await;
+    let diskless = HereCall { at: "127.0.0.1:1".into(), ..HereCall::default() };
+    send(&cluster.link(at, Role::Metadata, Role::Agent), kind::HERE, diskless.encode_to_vec()).await;
+    while nodes.driver().disk_nodes().await.expect("the disks").is_empty() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    nodes.forget_agents(Duration::ZERO).await;
+    assert_eq!(names(), ["a", "other"], "both are alive");
+    tasks.iter().for_each(JoinHandle::abort);
+    until("both silent", || nodes.maps().borrow().nodes.is_empty() && nodes.agents()[0].free.is_empty())
+        .await;
+    nodes.forget_agents(Duration::from_secs(600)).await;
+    assert_eq!(names(), ["a", "other"], "they have not been silent for long");
+    nodes.forget_agents(Duration::ZERO).await;
+    assert_eq!(names(), ["a"]);
+}
