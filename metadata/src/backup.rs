@@ -48,8 +48,10 @@ impl Backup {
     /// Of a service that does not run, as its next start would find it; `None` if it never held anything.
     pub fn of_stopped(offline: Offline, cluster: [u8; 16], made: Nanos) -> Option<Backup> {
         let position = offline.report().last?;
+        // If the row is unreadable, writing the backup fails on it too.
+        let level = namespace::feature_level(&offline).unwrap_or(namespace::FEATURE_LEVEL);
         let visit = move |each: Each<'_>| offline.scan(&FIRST, &END, false, each);
-        Some(Backup { head: Head { cluster, position, made }, visit: Box::new(visit) })
+        Some(Backup { head: Head { cluster, position, made, level }, visit: Box::new(visit) })
     }
 
     /// What it will be a backup of.

@@ -1,5 +1,7 @@
 //! The folder `meta/`: how it is made, so that a power cut leaves all of it or nothing, and how it is found again.
 
+mod level;
+
 use std::fmt;
 use std::fs::{self, File};
 use std::io;
@@ -15,6 +17,7 @@ use journal::{Log, Shape};
 use meta_raft::{
     Beat, Executor, JournalLog, LogError, LsmRows, ONLY, OnFailure, RowsOpenError, Stopped, rows_folder,
 };
+use namespace::FEATURE_LEVEL;
 use types::{BLOCK, ByteOffset, ByteSize};
 
 use crate::service::GROUP;
@@ -31,8 +34,11 @@ const MAGIC: &[u8; 8] = b"HFRLOG01";
 /// The version of a log whose replica never had others, and has no number of its own.
 const ALONE: u32 = 1;
 
-/// The newest version that this program reads: with the replica's number.
-const VERSION: u32 = 2;
+/// The version with the replica's number.
+const NUMBERED: u32 = 2;
+
+/// The newest version that this program reads: with a feature level above 0. Release 0.1 refuses it.
+const VERSION: u32 = 3;
 
 /// Bytes before the log in its file: one copy of the header. Another is in the last block.
 const LOG_AT: u64 = BLOCK;
@@ -159,6 +165,17 @@ pub enum OpenError {
         /// Its version.
         version: u32,
     },
+    /// A later release has raised the feature level.
+    #[error("{} is at feature level {level}, but this release supports only up to {FEATURE_LEVEL}; upgrade Holdfast", .path.display())]
+    Level {
+        /// The folder.
+        path: PathBuf,
+        /// Its level.
+        level: u32,
+    },
+    /// The feature level of the rows cannot be read or recorded, or is not supported.
+    #[error(transparent)]
+    Guard(namespace::RowsError),
     /// The log's file cannot be used as a disk.
     #[error(transparent)]
     Disk(#[from] device::OpenError),
@@ -254,7 +271,8 @@ impl Folder {
         let mut uuid = [0; 16];
         getrandom::fill(&mut uuid).map_err(CreateError::Random)?;
         let id = if has_others { draw_id()? } else { ONLY };
-        let header = Header { uuid, segment_bytes: options.segment_bytes, log_bytes: options.log_bytes, id };
+        let header =
+            Header { uuid, segment_bytes: options.segment_bytes, log_bytes: options.log_bytes, id, level: 0 };
         header.format(&folder.log(), options.backend)?;
         LsmRows::create(&folder.rows(), uuid)?;
         if has_others {
@@ -275,6 +293,9 @@ impl Folder {
         let options = OpenOptions { backend, min_bytes: 2 * BLOCK, ..OpenOptions::default() };
         let disk = Arc::new(open_disk(&path, options)?);
         let header = Header::read(&disk, &path)?;
+        if header.level > FEATURE_LEVEL {
+            return Err(OpenError::Level { path: self.path.clone(), level: header.level });
+        }
         Ok((disk, header.shape(), header.id))
     }
 
@@ -317,6 +338,8 @@ pub(crate) struct Header {
     log_bytes: u64,
     /// The replica's number.
     pub(crate) id: u64,
+    /// The feature level that a program must support to open the folder. The rows are never at a higher one.
+    level: u32,
 }
 
 impl Header {
@@ -328,14 +351,19 @@ impl Header {
     fn encode(&self) -> [u8; BLOCK as usize] {
         let mut block = [0; BLOCK as usize];
         block[..8].copy_from_slice(MAGIC);
-        let version = if self.id == ONLY { ALONE } else { VERSION };
+        let version = match (self.level, self.id) {
+            (0, ONLY) => ALONE,
+            (0, _) => NUMBERED,
+            _ => VERSION,
+        };
         block[8..12].copy_from_slice(&version.to_le_bytes());
         block[16..32].copy_from_slice(&self.uuid);
         block[32..36].copy_from_slice(&self.segment_bytes.to_le_bytes());
         block[40..48].copy_from_slice(&self.log_bytes.to_le_bytes());
-        if version == VERSION {
+        if version != ALONE {
             block[48..56].copy_from_slice(&self.id.to_le_bytes());
         }
+        block[56..60].copy_from_slice(&self.level.to_le_bytes());
         let crc = crc32c(&block);
         block[12..16].copy_from_slice(&crc.to_le_bytes());
         block
@@ -350,17 +378,20 @@ impl Header {
             return None;
         }
         let version = word(8)?;
-        if !matches!(version, ALONE | VERSION) {
-            return Some(Err(version));
-        }
+        let rest = match version {
+            ALONE => 48,
+            NUMBERED => 56,
+            VERSION => 60,
+            _ => return Some(Err(version)),
+        };
         let number = |at: usize| Some(u64::from_le_bytes(block.get(at..at + 8)?.try_into().ok()?));
-        let rest = if version == VERSION { 56 } else { 48 };
         let reserved = block[36..40].iter().chain(&block[rest..]).all(|byte| *byte == 0);
         let header = Header {
             uuid: block[16..32].try_into().ok()?,
             segment_bytes: word(32)?,
             log_bytes: number(40)?,
-            id: if version == VERSION { number(48)? } else { ONLY },
+            id: if version == ALONE { ONLY } else { number(48)? },
+            level: word(56)?,
         };
         reserved.then_some(Ok(header))
     }

@@ -53,7 +53,12 @@ mod tests {
     use crate::{Head, Position};
 
     fn head() -> Head {
-        Head { cluster: [1; 16], position: Position { term: 1, index: 9 }, made: Nanos(7_000_000_000) }
+        Head {
+            cluster: [1; 16],
+            position: Position { term: 1, index: 9 },
+            made: Nanos(7_000_000_000),
+            level: 0,
+        }
     }
 
     #[test]

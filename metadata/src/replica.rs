@@ -78,6 +78,11 @@ impl Replica {
         self.0.partition.replicas()
     }
 
+    /// The highest feature level that a member supports; `None` if it does not answer within a second.
+    pub async fn level_of(&self, member: &Member) -> Option<u32> {
+        self.0.partition.level_of(member).await
+    }
+
     /// Removes replicas from the group, wherever its leader is.
     ///
     /// # Errors

@@ -100,6 +100,7 @@ impl Restored {
         let folder = Folder::of(&path);
         let (disk, shape, id) = folder.open_log(options.backend)?;
         let rows = LsmRows::open(&folder.rows(), shape.uuid)?;
+        folder.guard_level(&disk, &rows)?;
         let position = backup.head().position;
         while let Some(chunk) = backup.chunk()? {
             if let Some((key, _)) = chunk.iter().find(|(key, _)| key.first() != Some(&NAMESPACE_TABLE)) {

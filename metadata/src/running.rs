@@ -78,6 +78,7 @@ impl Running {
         let (disk, shape, id) = folder.open_log(options.backend)?;
         folder.mend_log(&disk)?;
         let rows = Arc::new(LsmRows::open(&folder.rows(), shape.uuid)?);
+        folder.guard_level(&disk, &rows)?;
         let watch = Arc::new(Watch::new(&folder, &options));
         let guard = watch.clone();
         rows.before_sync(Box::new(move || guard.make_room()));

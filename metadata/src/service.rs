@@ -116,13 +116,15 @@ impl Service {
     /// # Errors
     /// If the service has stopped, or its rows cannot be read, which stops it.
     pub fn backup(&self, cluster: [u8; 16], made: Nanos) -> Result<Backup, CallError> {
-        let frozen = self.running.rows.freeze();
+        let rows = &self.running.rows;
+        // After the freeze: the level never falls, so that of the frozen rows is no higher.
+        let frozen = rows.freeze().and_then(|frozen| Ok((frozen, rows.feature_level()?)));
         if let Some(reason) = self.running.partition.stopped() {
             return Err(stopped(&reason));
         }
         match frozen {
-            Ok((applied, rows)) => match applied.position {
-                Some(position) => Ok(Backup::of_frozen(Head { cluster, position, made }, rows)),
+            Ok(((applied, rows), level)) => match applied.position {
+                Some(position) => Ok(Backup::of_frozen(Head { cluster, position, made, level }, rows)),
                 None => Err(CallError::Stopped("the metadata store records no log position".into())),
             },
             Err(error) => {

@@ -36,7 +36,9 @@ mod snapshot;
 mod stop;
 
 pub use log::{JournalLog, LogBackend, LogError, MemoryLog, Recovered};
-pub use lsm_rows::{FrozenRows, LsmRows, LsmView, MakeRoom, Room, RowsOpenError, StagedRows, rows_folder};
+pub use lsm_rows::{
+    FrozenRows, LevelGuard, LsmRows, LsmView, MakeRoom, Room, RowsOpenError, StagedRows, rows_folder,
+};
 pub use machine::{Namespace, StateMachine};
 pub use members::Members;
 pub use network::{PeerFuture, Peers, Unreachable};

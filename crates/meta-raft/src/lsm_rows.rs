@@ -9,6 +9,7 @@
 mod check;
 mod frozen;
 mod generation;
+mod level;
 mod place;
 mod staged;
 
@@ -16,7 +17,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
-use namespace::{Batch, RowsError};
+use namespace::{Batch, Rows, RowsError};
 
 use crate::record::Position;
 use crate::rows::{Applied, RowStore, SyncError};
@@ -24,6 +25,7 @@ pub use check::RowsOpenError;
 pub use frozen::FrozenRows;
 use generation::Generation;
 pub use generation::LsmView;
+pub use level::LevelGuard;
 use place::Generations;
 pub use place::rows_folder;
 pub use staged::StagedRows;
@@ -42,6 +44,7 @@ pub struct LsmRows {
     newest: AtomicU64,
     log: [u8; 16],
     room: OnceLock<MakeRoom>,
+    level_guard: OnceLock<LevelGuard>,
 }
 
 /// The free space that a sync finds on its filesystem.
@@ -70,13 +73,26 @@ impl LsmRows {
         // Only now: what is opened counts.
         place.tidy(number).map_err(|source| RowsOpenError::Io { path: path.to_path_buf(), source })?;
         let (now, newest) = (RwLock::new(Arc::new(generation)), AtomicU64::new(number));
-        Ok(LsmRows { now, place, newest, log, room: OnceLock::new() })
+        Ok(LsmRows { now, place, newest, log, room: OnceLock::new(), level_guard: OnceLock::new() })
     }
 
     /// Has `make_room` called at the start of each sync from now on. Only the first call counts.
     pub fn before_sync(&self, make_room: MakeRoom) {
         // A second one would belong to a second owner, which rows do not have.
         let _ = self.room.set(make_room);
+    }
+
+    /// Calls `guard` with the present feature level, and from now on before a batch or a snapshot sets one. Only the first
+    /// call counts.
+    pub fn guard_level(&self, guard: LevelGuard) -> Result<(), RowsError> {
+        self.level_guard.get_or_init(|| guard)(self.feature_level()?)
+    }
+
+    fn check_level(&self, rows: &dyn Rows) -> Result<(), RowsError> {
+        match (self.level_guard.get(), namespace::feature_level(rows)?) {
+            (Some(guard), level @ 1..) => guard(level),
+            _ => Ok(()),
+        }
     }
 
     /// Waits until no sync is under way: nothing is written below the folder then until the next one.
@@ -107,6 +123,7 @@ impl RowStore for LsmRows {
     }
 
     fn commit(&self, batch: Batch, applied: Applied) -> Result<(), RowsError> {
+        self.check_level(&level::Written(&batch))?;
         self.now().commit(batch, applied)
     }
 
@@ -125,12 +142,13 @@ impl RowStore for LsmRows {
     }
 
     fn install(&self, staged: StagedRows, applied: Applied) -> Result<(), SyncError> {
-        let new = staged.finish(applied)?;
+        let new = Arc::new(staged.finish(applied)?);
+        self.check_level(&Generation::view(&new)).map_err(SyncError::Level)?;
         let number = new.number;
         let switched = self.place.sync_names().and_then(|()| self.place.switch(number));
         switched.map_err(|source| SyncError::Io { path: self.place.folder(number), source })?;
         let mut now = self.now.write().unwrap_or_else(PoisonError::into_inner);
-        let old = std::mem::replace(&mut *now, Arc::new(new));
+        let old = std::mem::replace(&mut *now, new);
         drop(now);
         old.is_replaced();
         Ok(())

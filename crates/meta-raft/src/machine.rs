@@ -107,8 +107,8 @@ impl<R: RowStore, M: StateMachine> Machine<R, M> {
 pub(crate) enum Snapshot<R: RowStore> {
     /// No data: it says how far the log may be purged.
     Report,
-    /// All rows, for another replica.
-    Frozen(R::Frozen),
+    /// All rows, for another replica, which must support their feature level.
+    Frozen { rows: R::Frozen, level: u32 },
     /// All rows, from another replica.
     Staged(R::Staged),
 }
@@ -207,7 +207,10 @@ impl<R: RowStore, M: StateMachine> RaftStateMachine<Types> for Machine<R, M> {
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<Types, Snapshot<R>>>, io::Error> {
         if self.has_others {
             let (applied, rows) = self.rows.freeze().map_err(io::Error::other)?;
-            return Ok(applied.position.is_some().then(|| snapshot(&applied, Snapshot::Frozen(rows))));
+            // After the freeze: the level never falls, so that of the frozen rows is no higher.
+            let level = self.rows.feature_level().map_err(io::Error::other)?;
+            let data = Snapshot::Frozen { rows, level };
+            return Ok(applied.position.is_some().then(|| snapshot(&applied, data)));
         }
         let synced = self.progress.synced();
         Ok(synced

@@ -43,6 +43,8 @@ pub(crate) enum Request {
     Join { id: u64, address: String },
     /// Removes members.
     Leave { ids: Vec<u64> },
+    /// The highest feature level that the replica supports. Release 0.1 refuses this request.
+    Level,
 }
 
 /// A candidate in an election.
@@ -64,6 +66,8 @@ pub(crate) struct Part {
     pub(crate) number: u64,
     /// The last entry that all rows together hold.
     pub(crate) position: Position,
+    /// The feature level of the rows. Above 0 the part has a kind that release 0.1 refuses.
+    pub(crate) level: u32,
     pub(crate) rows: Vec<Row>,
     /// With the last one.
     pub(crate) end: Option<End>,
@@ -98,6 +102,8 @@ pub(crate) enum Response {
     Identity(Identity),
     /// Not done, and why not.
     Refused(String),
+    /// The highest feature level that the replica supports.
+    Level(u32),
 }
 
 /// What a replica says about itself.
@@ -190,10 +196,12 @@ impl Request {
             Request::Vote(_) => 2,
             Request::PreVote(_) => 3,
             Request::Transfer { .. } => 4,
-            Request::Rows(_) => 5,
+            Request::Rows(Part { level: 0, .. }) => 5,
             Request::Identity => 6,
             Request::Join { .. } => 7,
             Request::Leave { .. } => 8,
+            Request::Level => 9,
+            Request::Rows(_) => 10,
         };
         let mut bytes = begin(kind, head);
         match self {
@@ -214,7 +222,7 @@ impl Request {
                 put_maybe_position(&mut bytes, *last);
             }
             Request::Rows(part) => part.put(&mut bytes),
-            Request::Identity => {}
+            Request::Identity | Request::Level => {}
             Request::Join { id, address } => {
                 bytes.extend_from_slice(&id.to_le_bytes());
                 put_text(&mut bytes, address);
@@ -251,7 +259,7 @@ impl Request {
                 let (ballot, to) = (ballot(&mut rest)?, rest.number(8)?);
                 Request::Transfer { ballot, to, last: rest.maybe_position()? }
             }
-            5 => Request::Rows(Part::take(&mut rest)?),
+            5 => Request::Rows(Part::take(&mut rest, 0)?),
             6 => Request::Identity,
             7 => Request::Join { id: rest.number(8)?, address: rest.text()? },
             8 => {
@@ -261,6 +269,11 @@ impl Request {
                 }
                 Request::Leave { ids }
             }
+            9 => Request::Level,
+            10 => match rest.number(4)? as u32 {
+                0 => return Err(FormatError::Unfit { what: WHAT }),
+                level => Request::Rows(Part::take(&mut rest, level)?),
+            },
             kind => return Err(FormatError::Unknown { what: WHAT, kind: u32::from(kind) }),
         };
         rest.end()?;
@@ -270,6 +283,9 @@ impl Request {
 
 impl Part {
     fn put(&self, bytes: &mut Vec<u8>) {
+        if self.level > 0 {
+            bytes.extend_from_slice(&self.level.to_le_bytes());
+        }
         put_ballot(bytes, &self.ballot);
         bytes.extend_from_slice(&self.snapshot.to_le_bytes());
         bytes.extend_from_slice(&self.number.to_le_bytes());
@@ -285,7 +301,7 @@ impl Part {
         }
     }
 
-    fn take(rest: &mut Reader<'_>) -> Result<Part, FormatError> {
+    fn take(rest: &mut Reader<'_>, level: u32) -> Result<Part, FormatError> {
         let (ballot, snapshot, number) = (ballot(rest)?, rest.number(8)?, rest.number(8)?);
         let position = rest.position()?;
         let mut rows: Vec<Row> = Vec::new();
@@ -305,7 +321,7 @@ impl Part {
                 Some(End { rows, members: Members::decode(take_bytes(rest)?)? })
             }
         };
-        Ok(Part { ballot, snapshot, number, position, rows, end })
+        Ok(Part { ballot, snapshot, number, position, level, rows, end })
     }
 }
 
@@ -320,6 +336,7 @@ impl Response {
             Response::Installed(_) => 6,
             Response::Identity(_) => 7,
             Response::Refused(_) => 8,
+            Response::Level(_) => 9,
         };
         let mut bytes = begin(kind, head);
         match self {
@@ -336,6 +353,7 @@ impl Response {
                 put_text(&mut bytes, leader);
             }
             Response::Refused(why) => put_text(&mut bytes, why),
+            Response::Level(level) => bytes.extend_from_slice(&level.to_le_bytes()),
         }
         bytes
     }
@@ -357,6 +375,7 @@ impl Response {
                 Response::Identity(Identity { id, is_member, leader: rest.text()? })
             }
             8 => Response::Refused(rest.text()?),
+            9 => Response::Level(rest.number(4)? as u32),
             kind => return Err(FormatError::Unknown { what: WHAT, kind: u32::from(kind) }),
         };
         rest.end()?;

@@ -259,10 +259,10 @@ impl<R: RowStore> RaftNetworkV2<Types> for Network<R> {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let Snapshot::Frozen(rows) = snapshot.snapshot else {
+        let Snapshot::Frozen { rows, level } = snapshot.snapshot else {
             return Err(unreachable(&Unreachable("this snapshot has no rows".into())).into());
         };
-        let mut sending = Sending::<R>::new((&vote).into(), &snapshot.meta, rows);
+        let mut sending = Sending::<R>::new((&vote).into(), &snapshot.meta, rows, level);
         let send = async {
             while let Some(part) = sending.next().await? {
                 match self.send_part(&Request::Rows(part)).await? {

@@ -7,6 +7,7 @@
 //! | `batcher` | group commit of commands; backpressure while the log is nearly full |
 //! | `beat` | checkpoints of the rows, and the log purge that follows |
 //! | `membership`, `bootstrap` | membership changes: learners, voters, removal; how a group begins, and how a replica joins it |
+//! | `level` | the feature levels that other replicas support, and the check of a replica that joins |
 //! | `answers` | requests of other replicas: votes, entries, snapshots; confirmation of reads by a quorum; leadership transfer |
 
 mod answers;
@@ -14,6 +15,7 @@ mod batcher;
 mod beat;
 mod bootstrap;
 mod lead;
+mod level;
 mod membership;
 mod open;
 
@@ -127,6 +129,8 @@ pub struct Figures {
     pub log_capacity: u64,
     /// Bytes of row changes that are not durable yet, about.
     pub unsynced_bytes: u64,
+    /// The feature level of the rows; 0 if they cannot be read.
+    pub feature_level: u32,
 }
 
 /// A replica of a group.
@@ -270,6 +274,16 @@ impl<R: RowStore> Partition<R> {
         }
     }
 
+    /// The highest feature level that a member supports; `None` if it does not answer within a second.
+    pub async fn level_of(&self, member: &Member) -> Option<u32> {
+        if member.id == self.id {
+            return Some(namespace::FEATURE_LEVEL);
+        }
+        let (answer, answered) = oneshot::channel();
+        self.asks.send(answers::Ask::Level(member.id, member.address.clone(), answer)).await.ok()?;
+        answered.await.ok()?
+    }
+
     /// Removes replicas from the group, wherever its leader is.
     pub async fn leave(&self, ids: Vec<u64>) -> Result<(), LeaveError> {
         let (done, is_done) = oneshot::channel();
@@ -351,6 +365,7 @@ impl<R: RowStore> Partition<R> {
             log_used,
             log_capacity,
             unsynced_bytes: self.rows.unsynced_bytes(),
+            feature_level: self.rows.feature_level().unwrap_or(0),
         }
     }
 }

@@ -139,6 +139,9 @@ pub enum SyncError {
         /// What was found.
         detail: String,
     },
+    /// The feature level of a snapshot is not supported, or cannot be recorded.
+    #[error(transparent)]
+    Level(RowsError),
     /// An earlier sync failed.
     #[error("an earlier sync of the metadata store failed")]
     Poisoned,
@@ -181,6 +184,17 @@ pub trait RowStore: Send + Sync + 'static {
 
     /// How far the rows are: by the last [`RowStore::commit`], or by what was on the disk.
     fn applied(&self) -> Applied;
+
+    /// The feature level of the rows after the last batch.
+    fn feature_level(&self) -> Result<u32, RowsError> {
+        loop {
+            let view = self.view();
+            match namespace::feature_level(&view) {
+                Err(_) if view.is_ended() => {}
+                level => return level,
+            }
+        }
+    }
 
     /// Changes rows, all at once for every view taken later. `applied` becomes theirs in the same batch.
     /// Not durable on return.

@@ -24,6 +24,7 @@ pub(crate) struct Sending<R: RowStore> {
     snapshot: u64,
     number: u64,
     position: Position,
+    level: u32,
     members: Members,
     count: u64,
     /// What was not read yet; `None` behind the last part.
@@ -37,10 +38,15 @@ pub(crate) fn members_in(meta: &SnapshotMetaOf<Types>) -> Members {
 }
 
 impl<R: RowStore> Sending<R> {
-    pub(crate) fn new(ballot: Ballot, meta: &SnapshotMetaOf<Types>, rows: R::Frozen) -> Sending<R> {
+    pub(crate) fn new(
+        ballot: Ballot,
+        meta: &SnapshotMetaOf<Types>,
+        rows: R::Frozen,
+        level: u32,
+    ) -> Sending<R> {
         let position = meta.last_log_id.map_or(Position { term: 0, index: 0 }, Into::into);
         let members = members_in(meta);
-        Sending { ballot, snapshot: draw(), number: 0, position, members, count: 0, rows: Some(rows) }
+        Sending { ballot, snapshot: draw(), number: 0, position, level, members, count: 0, rows: Some(rows) }
     }
 
     /// The next part, `None` behind the last one.
@@ -59,8 +65,8 @@ impl<R: RowStore> Sending<R> {
         };
         let number = self.number;
         self.number += 1;
-        let Sending { ballot, snapshot, position, .. } = *self;
-        Ok(Some(Part { ballot, snapshot, number, position, rows: part, end }))
+        let Sending { ballot, snapshot, position, level, .. } = *self;
+        Ok(Some(Part { ballot, snapshot, number, position, level, rows: part, end }))
     }
 }
 

@@ -5,8 +5,11 @@ use types::Nanos;
 
 use crate::Position;
 
-/// The version that this program writes and reads.
-pub(super) const VERSION: u32 = 1;
+/// The version of a backup at feature level 0.
+const WITHOUT_LEVEL: u32 = 1;
+
+/// The newest version that this program reads: with a feature level above 0. Release 0.1 refuses it.
+pub(super) const VERSION: u32 = 2;
 
 pub(super) const MAGIC: &[u8; 8] = b"HFMBKP01";
 pub(super) const CHUNK: &[u8; 4] = b"HFMC";
@@ -36,6 +39,8 @@ pub struct Head {
     pub position: Position,
     /// When it was made, by the clock of the machine.
     pub made: Nanos,
+    /// The feature level that a program must support to restore it.
+    pub level: u32,
 }
 
 /// Why a head is not one.
@@ -58,11 +63,13 @@ impl Head {
     pub(super) fn encode(&self) -> [u8; HEAD_BYTES] {
         let mut bytes = [0; HEAD_BYTES];
         bytes[..8].copy_from_slice(MAGIC);
-        bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
+        let version = if self.level == 0 { WITHOUT_LEVEL } else { VERSION };
+        bytes[8..12].copy_from_slice(&version.to_le_bytes());
         bytes[16..32].copy_from_slice(&self.cluster);
         bytes[32..40].copy_from_slice(&self.position.term.to_le_bytes());
         bytes[40..48].copy_from_slice(&self.position.index.to_le_bytes());
         bytes[48..56].copy_from_slice(&self.made.0.to_le_bytes());
+        bytes[56..60].copy_from_slice(&self.level.to_le_bytes());
         let crc = crc32c(&bytes);
         bytes[12..16].copy_from_slice(&crc.to_le_bytes());
         bytes
@@ -77,17 +84,19 @@ impl Head {
         if crc32c(&unsealed) != u32_at(bytes, 12) {
             return Err(HeadError::Damaged);
         }
-        match u32_at(bytes, 8) {
-            VERSION => {}
+        let reserved = match u32_at(bytes, 8) {
+            WITHOUT_LEVEL => 56,
+            VERSION => 60,
             version => return Err(HeadError::Newer(version)),
-        }
-        if bytes[56..] != [0; 8] {
+        };
+        if bytes[reserved..].iter().any(|byte| *byte != 0) {
             return Err(HeadError::Damaged);
         }
         Ok(Head {
             cluster: std::array::from_fn(|i| bytes[16 + i]),
             position: Position { term: u64_at(bytes, 32), index: u64_at(bytes, 40) },
             made: Nanos(u64_at(bytes, 48) as i64),
+            level: u32_at(bytes, 56),
         })
     }
 }

@@ -3,6 +3,7 @@
 use std::io::{self, Read};
 
 use checksum::crc32c;
+use namespace::FEATURE_LEVEL;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::format::{
@@ -28,6 +29,14 @@ pub enum ReadError {
     Newer {
         /// Its version.
         version: u32,
+    },
+    /// A later release had raised the feature level.
+    #[error(
+        "the backup is at feature level {level}, but this release supports only up to {FEATURE_LEVEL}; use a newer release"
+    )]
+    Level {
+        /// Its level.
+        level: u32,
     },
     /// It ends before its end.
     #[error("the backup is truncated at byte {at}; use another backup")]
@@ -77,6 +86,9 @@ impl<R: Read> Reader<R> {
             HeadError::Damaged => ReadError::Damaged { at: 0, what: "header checksum mismatch" },
             HeadError::Newer(version) => ReadError::Newer { version },
         })?;
+        if head.level > FEATURE_LEVEL {
+            return Err(ReadError::Level { level: head.level });
+        }
         let mut sum = Xxh3::new();
         sum.update(&bytes);
         let at = HEAD_BYTES as u64;

@@ -6,7 +6,7 @@ use super::{Head, ReadError, Reader, Row, Totals};
 use crate::Position;
 
 fn head() -> Head {
-    Head { cluster: [9; 16], position: Position { term: 3, index: 77 }, made: Nanos(1_234_567_890) }
+    Head { cluster: [9; 16], position: Position { term: 3, index: 77 }, made: Nanos(1_234_567_890), level: 0 }
 }
 
 fn written(rows: &[Row]) -> (Vec<u8>, Totals) {
@@ -98,13 +98,23 @@ fn parts_that_are_missing_or_swapped_are_noticed_though_each_is_whole() {
 #[test]
 fn a_newer_format_and_a_foreign_file_are_told_apart() {
     let (mut bytes, _) = written(&[]);
-    bytes[8] = 2;
+    bytes[8] = 3;
     bytes[12..16].fill(0);
     let crc = checksum::crc32c(&bytes[..HEAD_BYTES]);
     bytes[12..16].copy_from_slice(&crc.to_le_bytes());
-    assert!(matches!(read(&bytes), Err(ReadError::Newer { version: 2 })));
+    assert!(matches!(read(&bytes), Err(ReadError::Newer { version: 3 })));
     assert!(matches!(read(b""), Err(ReadError::Foreign)));
     assert!(matches!(read(&[0; 200]), Err(ReadError::Foreign)));
+}
+
+#[test]
+fn a_feature_level_has_a_version_that_release_0_1_refuses() {
+    let raised = Head { level: 1, ..head() };
+    let bytes = raised.encode();
+    assert_eq!((bytes[8], &bytes[56..]), (2, &[1, 0, 0, 0, 0, 0, 0, 0][..]));
+    assert_eq!(Reader::open(&bytes[..]).map(|reader| *reader.head()).ok(), Some(raised));
+    let later = Head { level: namespace::FEATURE_LEVEL + 1, ..head() }.encode();
+    assert!(matches!(read(&later), Err(ReadError::Level { .. })));
 }
 
 mod restore;

@@ -9,7 +9,13 @@ use crate::recover::recover;
 use crate::replica::Replica;
 
 fn header() -> Header {
-    Header { uuid: *b"0123456789abcdef", segment_bytes: 4 << 20, log_bytes: 128 << 20, id: meta_raft::ONLY }
+    Header {
+        uuid: *b"0123456789abcdef",
+        segment_bytes: 4 << 20,
+        log_bytes: 128 << 20,
+        id: meta_raft::ONLY,
+        level: 0,
+    }
 }
 
 #[test]
@@ -28,6 +34,11 @@ fn the_header_has_its_documented_bytes() {
     let block = numbered.encode();
     assert_eq!((block[8], &block[48..56]), (2, &[2, 1, 0, 0, 0, 0, 0, 0][..]));
     assert_eq!(Header::decode(&block), Some(Ok(numbered)));
+    // A feature level needs a version that release 0.1 refuses.
+    let raised = Header { level: 1, ..header() };
+    let block = raised.encode();
+    assert_eq!((block[8], &block[48..60]), (3, &[1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0][..]));
+    assert_eq!(Header::decode(&block), Some(Ok(raised)));
 }
 
 #[test]
@@ -68,6 +79,19 @@ fn a_damaged_copy_of_the_header_is_written_anew() {
         drop(disk);
         assert!(std::fs::read(folder.log()).expect("read") == right, "byte {at}");
     }
+}
+
+#[test]
+fn a_folder_at_a_higher_feature_level_is_refused() {
+    let (data, options) = with_snapshot();
+    let folder = Folder::of(data.path());
+    let (disk, ..) = folder.open_log(options.backend).expect("a log");
+    let header = Header::read(&disk, &folder.log()).expect("a header");
+    Header { level: namespace::FEATURE_LEVEL + 1, ..header }.write(&disk).expect("written");
+    drop(disk);
+    assert!(matches!(open(data.path(), options).map(drop), Err(OpenError::Level { .. })));
+    let offline = crate::Offline::open(data.path()).map(drop).expect_err("refused").to_string();
+    assert!(offline.contains("is at feature level"), "{offline}");
 }
 
 /// The last entry of a snapshot.

@@ -273,3 +273,5 @@ async fn what_only_the_lost_majority_gave_out_is_not_given_out_again() {
     let Reply::Volume(new) = call(&[&alone], volume("w")).await else { panic!("no volume") };
     assert!(new > VolumeId(2), "another one may have been made");
 }
+
+mod level;

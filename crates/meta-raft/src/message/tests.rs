@@ -32,6 +32,7 @@ fn requests() -> Vec<Request> {
         snapshot: 77,
         number: 0,
         position: at(2, 9),
+        level: 0,
         rows: vec![(vec![1, 5], vec![]), (vec![1, 6], vec![7; 9])],
         end: None,
     };
@@ -43,8 +44,10 @@ fn requests() -> Vec<Request> {
         Request::PreVote(Candidate { last: None, ..candidate }),
         Request::Transfer { ballot, to: 2, last: Some(at(2, 9)) },
         Request::Rows(part.clone()),
+        Request::Rows(Part { level: 1, ..part.clone() }),
         Request::Rows(Part { number: 1, end, ..part }),
         Request::Identity,
+        Request::Level,
         Request::Join { id: 9, address: "c:1".into() },
         Request::Leave { ids: vec![3, 4] },
     ]
@@ -58,6 +61,7 @@ fn responses() -> Vec<Response> {
         Response::Higher(ballot),
         Response::Vote { ballot, last: Some(at(1, 2)), is_granted: true },
         Response::Taken,
+        Response::Level(1),
         Response::Installed(ballot),
         Response::Identity(Identity { id: 2, is_member: true, leader: "a:1".into() }),
         Response::Refused("no".into()),
@@ -90,6 +94,14 @@ fn messages_have_their_documented_bytes() {
                  00 0000000000000000 0000000000000000 00 0000000000000000 0000000000000000 \
                  01 0300000000000000 0000000000000000 01000000 aa";
     assert_eq!(hex(&append.to_bytes(HEAD)), bytes.replace(' ', ""));
+}
+
+/// Release 0.1 knows the kinds 1 to 8.
+#[test]
+fn only_a_snapshot_at_level_0_has_the_kind_that_release_0_1_accepts() {
+    let (plain, raised) = (requests()[5].to_bytes(HEAD), requests()[6].to_bytes(HEAD));
+    assert_eq!((plain[1], raised[1]), (5, 10));
+    assert_eq!(raised[24..], [&[1, 0, 0, 0], &plain[24..]].concat());
 }
 
 /// Noise is refused or is a message, whose bytes are then those.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use namespace::FEATURE_LEVEL;
 use openraft::Raft;
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::errors::Fatal;
@@ -14,7 +15,7 @@ use openraft_rt::{AsyncRuntime, WatchReceiver};
 use tokio::sync::{RwLock, mpsc, oneshot};
 
 use super::lead::{LEASE, Leadership, members};
-use super::membership;
+use super::{level, membership};
 use crate::log::LogShared;
 use crate::machine::{Machine, Snapshot, StateMachine};
 use crate::message::{Candidate, Head, Identity, Part, Request, Response};
@@ -51,6 +52,8 @@ pub(super) enum Ask {
     Message(Vec<u8>, oneshot::Sender<Vec<u8>>),
     /// Whether this replica still leads in a term.
     Confirm(u64, oneshot::Sender<bool>),
+    /// The feature level that the replica with this number and address supports.
+    Level(u64, String, oneshot::Sender<Option<u32>>),
     /// Leadership transfer.
     HandOver(oneshot::Sender<()>),
     /// Removal of members.
@@ -63,6 +66,7 @@ pub(super) struct Answers<R: RowStore, M: StateMachine> {
     pub(super) client: PeerClient,
     pub(super) leads: Arc<Leadership>,
     pub(super) log: Arc<LogShared>,
+    pub(super) rows: Arc<R>,
     pub(super) receiving: Receiving<R>,
     /// Shared by appends of entries; exclusive from the last check of a snapshot until it is installed.
     pub(super) appending: RwLock<()>,
@@ -100,6 +104,9 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
             }
             Ask::Confirm(term, answer) => {
                 let _ = answer.send(self.confirm(term).await);
+            }
+            Ask::Level(id, address, answer) => {
+                let _ = answer.send(level::supported_by(&self.client, id, &address).await);
             }
             Ask::HandOver(done) => {
                 self.hand_over(&[]).await;
@@ -178,6 +185,10 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
                     Err(error) => Response::Refused(error.to_string()),
                 }
             }
+            Request::Rows(Part { level, .. }) if level > FEATURE_LEVEL => {
+                Response::Refused(level::too_old(level, FEATURE_LEVEL))
+            }
+            Request::Level => Response::Level(FEATURE_LEVEL),
             Request::Rows(part) => self.rows(part).await?,
             Request::Identity => {
                 let told = self.raft.metrics();
@@ -195,7 +206,10 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
                 if let Some(listed) = listed.filter(|listed| *listed != address) {
                     self.client.moved.note(id, &listed, &address);
                 }
-                done(membership::join(&self.raft, id, address).await)
+                match level::admit(&self.client, self.rows.as_ref(), id, &address).await {
+                    Ok(()) => done(membership::join(&self.raft, id, address).await),
+                    Err(why) => Response::Refused(why),
+                }
             }
             Request::Leave { ids } => done(membership::leave(&self.raft, &self.leads, self.id, ids).await),
         })

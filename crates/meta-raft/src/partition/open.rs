@@ -256,6 +256,7 @@ pub async fn open<R: RowStore, M: StateMachine, B: LogBackend>(
         client: client.clone(),
         leads: leads.clone(),
         log: log_shared.clone(),
+        rows: rows.clone(),
         receiving: Receiving::new(rows.clone()),
         appending: RwLock::default(),
         votes_from,

@@ -37,7 +37,15 @@ fn a_snapshot_that_is_not_needed_confirms_no_deposed_leader() {
         let position = third.figures().applied.unwrap();
         let part = |term, node| {
             let ballot = Ballot { term, node, committed: true };
-            Request::Rows(Part { ballot, snapshot: 5, number: 0, position, rows: Vec::new(), end: None })
+            Request::Rows(Part {
+                ballot,
+                snapshot: 5,
+                number: 0,
+                position,
+                level: 0,
+                rows: Vec::new(),
+                end: None,
+            })
         };
         let refused = ask(third, all[first].id(), part(old, all[first].id())).await;
         assert!(matches!(refused, Response::Higher(ballot) if ballot.term == new), "{refused:?}");
@@ -91,7 +99,8 @@ impl LoneFollower {
     /// The first part of a snapshot without rows, up to the first of these entries; with `end` it is the only one.
     async fn snapshot(&self, end: Option<End>) {
         let ballot = self.ballot;
-        let part = Part { ballot, snapshot: 5, number: 0, position: self.after(1), rows: Vec::new(), end };
+        let part =
+            Part { ballot, snapshot: 5, number: 0, position: self.after(1), level: 0, rows: Vec::new(), end };
         let response = ask(&self.follower, ballot.node, Request::Rows(part)).await;
         assert!(matches!(response, Response::Installed(_)), "{response:?}");
     }
