@@ -7,7 +7,7 @@ use anyhow::Context;
 use daemon::data_dir::{admin_socket, must_be_ours};
 use daemon::runtime::on_this_thread;
 use daemon::{admin_client, routes};
-use status::{DataReport, DiskReport, MountReport, ReplicaReport, Report};
+use status::{DataReport, DiskReport, MetadataReport, MountReport, ReplicaReport, Report};
 use types::ByteSize;
 
 use crate::args::StatusArgs;
@@ -88,6 +88,17 @@ fn ago(seconds: u64) -> String {
     }
 }
 
+/// Says why a cluster is below the feature level that its process supports. One machine raises its level on demand.
+fn level_text(metadata: &MetadataReport) -> Option<String> {
+    let MetadataReport { feature_level, supported_level, level_blockers, replicas, .. } = metadata;
+    let why = match level_blockers.is_empty() {
+        true => "the leader raises it once all metadata replicas and agents support it".to_string(),
+        false => level_blockers.join("; "),
+    };
+    (feature_level < supported_level && !replicas.is_empty())
+        .then(|| format!("feature level {feature_level} of {supported_level}: {why}\n"))
+}
+
 fn for_people(report: &Report) -> String {
     let mut text = format!(
         "holdfast {} (process {}), {}, up for {} s, start number {}\n",
@@ -96,6 +107,7 @@ fn for_people(report: &Report) -> String {
     if let Some(why) = &report.why {
         text.push_str(&format!("{why}\n"));
     }
+    text.extend(report.metadata.as_ref().and_then(level_text));
     if !report.held {
         text.push_str(
             "the holder process is not running, so the mounts would not survive an engine failure; run \

@@ -7,7 +7,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `server` | the metadata process: startup, its RPC and HTTP handlers, and what runs only on the leader |
+//! | `server` | the metadata process: startup, its RPC and HTTP handlers, and what runs only on the leader, such as raising the feature level |
 //! | `backend` | the service together with the placement driver, repair and scrub; their part of the status document |
 //! | `service`, `running` | commands, linearizable reads; the thread of the partition with its background tasks |
 //! | `replica` | one of several replicas: leadership and its transfer |
@@ -18,7 +18,7 @@
 //! | `backup`, `restore`, `recover` | backups, restores, and recovery from the loss of a quorum |
 //! | `last_backup` | the record of the last backup |
 //! | `tuning` | options that tests override |
-//! | `folder` | the `meta/` directory: its creation and the log header |
+//! | `folder` | the `meta/` directory: its creation, and the log header with the feature level |
 //! | `offline`, `map` | reading a stopped service for fsck and dump; which bytes of its files are in use |
 //! | `figures` | metrics: latency of commands, log, rows |
 

@@ -2,6 +2,7 @@
 
 mod handlers;
 mod leader;
+mod level;
 mod peers;
 
 use std::future::Future;
@@ -196,8 +197,9 @@ impl MetadataPages {
         redirect: &Redirect,
         is_failover: bool,
     ) -> anyhow::Result<()> {
+        let replica = Arc::clone(&self.replica);
         let leading =
-            Leading::begin(&self.common, &mut *self.dir.write().await, service, is_failover).await?;
+            Leading::begin(&self.common, &mut *self.dir.write().await, replica, service, is_failover).await?;
         let server = Arc::clone(&leading.server);
         *self.leading.write().await = Some(leading);
         redirect.set_server(Some(server));
@@ -231,7 +233,7 @@ impl Pages for MetadataPages {
             let identity = dir.identity();
             let process = Report::of_process(identity.cluster, identity.starts, self.since);
             let metadata = about::metadata(&dir, &self.replica.figures(), Some(&self.replica));
-            let Some(Leading { backend, nodes, answers, fencing, .. }) = &*leading else {
+            let Some(Leading { backend, nodes, answers, fencing, level, .. }) = &*leading else {
                 let (state, why) = replicas::state_of_follower(&self.replica);
                 let refused = self.common.refusals.counts();
                 let report = Report { state, why, metadata: Some(metadata), refused, ..process };
@@ -268,6 +270,7 @@ impl Pages for MetadataPages {
                 scrub: Some(about::scrub(backend)),
                 metadata: Some(MetadataReport {
                     fenced_sessions: fencing.fenced(),
+                    level_blockers: level.blockers(),
                     ..about::with_volumes(metadata, backend)
                 }),
                 refused: answers.refused(),

@@ -18,6 +18,9 @@ pub fn blank_report() -> Report {
         volumes: 3,
         volumes_deleted: 2,
         fenced_sessions: 1,
+        feature_level: 0,
+        supported_level: 1,
+        level_blockers: Vec::new(),
     };
     Report {
         version: "1".into(),

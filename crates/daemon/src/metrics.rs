@@ -298,6 +298,12 @@ fn registry(report: &Report) -> Registry {
     gauges.each("volumes_deleted", "Deleted volumes that still use space", None, "partition", &raft, |m| {
         voter(m.volumes_deleted)
     });
+    gauges.each("feature_level", "Committed feature level", None, "partition", &raft, |m| {
+        voter(m.feature_level.into())
+    });
+    let help = "Highest feature level that this process supports";
+    gauges
+        .each("supported_feature_level", help, None, "partition", &raft, |m| voter(m.supported_level.into()));
     counters(&mut registry, report);
     registry.register(
         "starts",

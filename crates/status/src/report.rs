@@ -293,6 +293,15 @@ pub struct MetadataReport {
     /// Sessions that were ended because their nodes were gone, or by `holdfast session evict`, since this process leads.
     #[serde(default)]
     pub fenced_sessions: u64,
+    /// The committed feature level.
+    #[serde(default)]
+    pub feature_level: u32,
+    /// The highest feature level that this process supports.
+    #[serde(default)]
+    pub supported_level: u32,
+    /// What keeps the feature level below the supported one, in a sentence each. Only a cluster's leader knows it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub level_blockers: Vec<String>,
 }
 
 /// A replica of the metadata.

@@ -184,6 +184,9 @@ pub fn metadata(dir: &DataDir, figures: &Figures, replica: Option<&Replica>) -> 
         volumes: 0,
         volumes_deleted: 0,
         fenced_sessions: 0,
+        feature_level: figures.feature_level,
+        supported_level: namespace::FEATURE_LEVEL,
+        level_blockers: Vec::new(),
     }
 }
 

@@ -19,7 +19,8 @@ use tokio::task::JoinHandle;
 
 use crate::backend::Backend;
 use crate::server::handlers::{Asked, Led, VolumeHandler};
-use crate::{Fencing, Served, Service};
+use crate::server::level::LevelRaiser;
+use crate::{Fencing, Replica, Served, Service};
 
 /// The components that run while this replica is the leader.
 pub struct Leading {
@@ -33,6 +34,8 @@ pub struct Leading {
     pub server: Arc<MetadataServer>,
     /// Ends the sessions of nodes that are gone.
     pub fencing: Arc<Fencing>,
+    /// Raises the feature level.
+    pub level: LevelRaiser,
     watching: JoinHandle<()>,
 }
 
@@ -61,6 +64,7 @@ impl Leading {
     pub async fn begin(
         common: &Common,
         dir: &mut DataDir,
+        replica: Arc<Replica>,
         service: Arc<Service>,
         is_failover: bool,
     ) -> anyhow::Result<Leading> {
@@ -76,6 +80,7 @@ impl Leading {
         let driver = driver.context("cannot read the placement groups")?;
         let nodes = Nodes::start(driver.0.clone(), Arc::clone(who), Limits::default());
         let nodes = nodes.context("cannot generate a random number")?;
+        let level = LevelRaiser::start(replica, Arc::clone(&nodes)).await;
         let backend = Backend::start(dir, service, driver, clock, *scrub_days);
         let (silent, asked) = (Arc::clone(&nodes), backend.service_for_mounts().await?);
         let fencing = Fencing::new(asked, move |node| silent.silent(node));
@@ -88,13 +93,14 @@ impl Leading {
             (Arc::clone(volume_handler), Arc::clone(pages), Arc::clone(refusals));
         let answers = Arc::new(Asked { served, volume_handler, pages, refusals });
         let server = MetadataServer::new(answers.clone(), Arc::clone(&nodes));
-        Ok(Leading { backend, nodes, answers, server, fencing, watching })
+        Ok(Leading { backend, nodes, answers, server, fencing, level, watching })
     }
 
     /// Ends all of it. No connection comes in any more.
     pub async fn end(self, common: &Common) -> anyhow::Result<()> {
         common.volume_handler.serve(None);
         self.watching.abort();
+        drop(self.level);
         self.backend.stop().await
     }
 }

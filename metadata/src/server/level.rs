@@ -1,0 +1,184 @@
+//! Raises the feature level of a cluster once all its metadata replicas and agents support it. Runs on the leader.
+//!
+//! A replica that does not answer blocks the raise until it returns or is removed, because it could not apply the log
+//! afterwards. A silent agent blocks it only for a while: old agents keep working at level 1, so waiting for them only keeps a
+//! rollback possible, while the commands that remove a dead node need the level.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use namespace::FEATURE_LEVEL;
+use remote::{NodeStatus, Nodes};
+use store::DiskId;
+use tokio::task::JoinHandle;
+
+use crate::Replica;
+
+/// How long a silent agent blocks the raise, unless it is known to support the level.
+const SILENCE_MAX: Duration = Duration::from_secs(120);
+
+/// How long a new leader waits for the agent of a disk without a slot: enough for every live agent to find it.
+const FIRST_HEARTBEAT_WITHIN: Duration = Duration::from_secs(10);
+
+/// The pause between attempts doubles from the first to the second.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+
+/// The task that raises the level. Dropping it stops the task.
+pub struct LevelRaiser {
+    raise: Arc<Raise>,
+    task: JoinHandle<()>,
+}
+
+struct Raise {
+    replica: Arc<Replica>,
+    nodes: Arc<Nodes>,
+    began: Instant,
+    blockers: Mutex<Vec<String>>,
+}
+
+impl LevelRaiser {
+    /// Starts the task. In a cluster without disks it makes the first attempt before it returns, so that the first disk of a new
+    /// cluster joins at the new level.
+    pub async fn start(replica: Arc<Replica>, nodes: Arc<Nodes>) -> LevelRaiser {
+        let raise = Arc::new(Raise { replica, nodes, began: Instant::now(), blockers: Mutex::default() });
+        let driver = raise.nodes.driver();
+        if driver.level() < FEATURE_LEVEL && driver.disk_nodes().await.is_ok_and(|disks| disks.is_empty()) {
+            raise.attempt().await;
+        }
+        let running = Arc::clone(&raise);
+        let task = tokio::spawn(async move {
+            let mut pause = PAUSES.0;
+            while !running.attempt().await {
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(PAUSES.1);
+            }
+        });
+        LevelRaiser { raise, task }
+    }
+
+    /// What blocked the last attempt, in a sentence each.
+    pub fn blockers(&self) -> Vec<String> {
+        self.raise.blockers.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+impl Drop for LevelRaiser {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Raise {
+    /// Raises the level unless something blocks it. Returns whether the cluster is now at this release's level.
+    async fn attempt(&self) -> bool {
+        let driver = self.nodes.driver();
+        let mut blockers = Vec::new();
+        if driver.level() < FEATURE_LEVEL {
+            blockers = self.find_blockers().await;
+            if blockers.is_empty() {
+                match driver.raise_level(FEATURE_LEVEL).await {
+                    Ok(()) => tracing::info!(
+                        level = FEATURE_LEVEL,
+                        "raised the feature level; older releases can no longer open the metadata"
+                    ),
+                    Err(error) => blockers.push(format!("cannot commit the new level: {error}")),
+                }
+            }
+        }
+        let is_done = blockers.is_empty();
+        let mut last = self.blockers.lock().unwrap_or_else(PoisonError::into_inner);
+        if !is_done && *last != blockers {
+            tracing::info!(why = blockers.join("; "), "cannot raise the feature level yet");
+        }
+        *last = blockers;
+        is_done
+    }
+
+    async fn find_blockers(&self) -> Vec<String> {
+        let mut blockers = Vec::new();
+        let (before, members) = self.replica.replicas();
+        for member in &members {
+            let at = &member.address;
+            match self.replica.level_of(member).await {
+                Some(level) if level >= FEATURE_LEVEL => {}
+                Some(_) => blockers.push(format!("the metadata replica at {at} runs an older release")),
+                None => blockers.push(format!("the metadata replica at {at} does not respond")),
+            }
+        }
+        match self.nodes.driver().disk_nodes().await {
+            Ok(disks) => blockers.extend(agent_blockers(&self.nodes.agents(), &disks, self.began.elapsed())),
+            Err(error) => blockers.push(format!("cannot list the disks: {error}")),
+        }
+        if self.replica.replicas().0.nodes != before.nodes {
+            blockers.push("the set of metadata replicas is changing".to_owned());
+        }
+        blockers
+    }
+}
+
+/// The agents that block the raise. `disks` are as in [`placement::Driver::disk_nodes`], and this replica has led for `led`.
+fn agent_blockers(
+    agents: &[NodeStatus],
+    disks: &[(DiskId, Option<String>, bool)],
+    led: Duration,
+) -> Vec<String> {
+    let old = agents.iter().filter(|agent| agent.level < FEATURE_LEVEL && agent.silent < SILENCE_MAX);
+    let mut blockers: Vec<String> =
+        old.map(|agent| format!("the agent on {} runs an older release", agent.name)).collect();
+    for (disk, node, has_slot) in disks {
+        let is_heard =
+            agents.iter().any(|agent| agent.disks.contains(disk) || Some(&agent.name) == node.as_ref());
+        if is_heard || led >= if *has_slot { SILENCE_MAX } else { FIRST_HEARTBEAT_WITHIN } {
+            continue;
+        }
+        let blocker = match node {
+            Some(node) => format!("the agent on {node} has not sent a heartbeat yet"),
+            None => format!("the agent of disk {disk} has not sent a heartbeat yet"),
+        };
+        if !blockers.contains(&blocker) {
+            blockers.push(blocker);
+        }
+    }
+    blockers
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::time::Duration;
+
+    use namespace::FEATURE_LEVEL;
+    use remote::NodeStatus;
+    use store::DiskId;
+
+    use super::{FIRST_HEARTBEAT_WITHIN, SILENCE_MAX, agent_blockers};
+
+    const DISK: DiskId = DiskId([1; 16]);
+
+    fn agent(level: u32, silent: Duration) -> NodeStatus {
+        let (name, disks) = ("a".to_owned(), vec![DISK]);
+        NodeStatus { name, at: None, silent, level, disks, free: BTreeMap::new(), refused: Vec::new() }
+    }
+
+    #[test]
+    fn an_old_agent_blocks_until_it_is_upgraded_or_silent_for_long() {
+        let blockers = |agent, led| agent_blockers(&[agent], &[(DISK, None, true)], led);
+        assert_eq!(
+            blockers(agent(0, SILENCE_MAX / 2), SILENCE_MAX * 9),
+            ["the agent on a runs an older release"]
+        );
+        assert_eq!(blockers(agent(0, SILENCE_MAX), SILENCE_MAX), [""; 0]);
+        assert_eq!(blockers(agent(FEATURE_LEVEL, Duration::ZERO), Duration::ZERO), [""; 0]);
+    }
+
+    #[test]
+    fn a_new_leader_waits_a_bounded_time_for_agents_that_it_has_not_heard() {
+        let blocks = |has_slot, led| !agent_blockers(&[], &[(DISK, None, has_slot)], led).is_empty();
+        assert!(blocks(true, FIRST_HEARTBEAT_WITHIN) && !blocks(true, SILENCE_MAX));
+        assert!(blocks(false, Duration::ZERO) && !blocks(false, FIRST_HEARTBEAT_WITHIN));
+        assert_eq!(agent_blockers(&[], &[], Duration::ZERO), [""; 0], "a new cluster does not wait");
+        let missing = [(DiskId([2; 16]), Some("a".to_owned()), true)];
+        let heard = [agent(FEATURE_LEVEL, Duration::ZERO)];
+        assert_eq!(agent_blockers(&heard, &missing, Duration::ZERO), [""; 0], "only the disk is gone");
+    }
+}
