@@ -37,6 +37,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("nodes::replicas", Gate, nodes::replicas::run),
         suite("nodes::quorum", Gate, nodes::quorum::run),
         suite("nodes::growth", Full, nodes::growth::run),
+        suite("nodes::upgrade", Full, nodes::upgrade::run),
         exclusive("nodes::cycles", Full, nodes::cycles::run),
         exclusive("nodes::away", Long, nodes::away::run),
         exclusive("nodes::missed", Long, nodes::missed::run),

@@ -12,6 +12,7 @@ pub mod missed;
 pub mod quorum;
 pub mod replicas;
 mod single_faults;
+pub mod upgrade;
 mod verified;
 
 use std::fs::{self, File};

@@ -61,9 +61,9 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The released program takes minutes to build, so it is kept.
-fn released_program() -> anyhow::Result<PathBuf> {
-    let folder = tree::target().join("released").join(RELEASED);
+/// The binary of a released commit, in which it belongs to `package`. It takes minutes to build, so it is kept.
+pub fn released_program(commit: &str, package: &str) -> anyhow::Result<PathBuf> {
+    let folder = tree::target().join("released").join(commit);
     let program = folder.join("target/release/holdfast");
     if !program.exists() {
         fs::create_dir_all(&folder).context("make a folder for the released version")?;
@@ -72,7 +72,7 @@ fn released_program() -> anyhow::Result<PathBuf> {
             .current_dir(tree::root())
             .args(["archive", "--output"])
             .arg(folder.join("source.tar"))
-            .arg(RELEASED);
+            .arg(commit);
         shell::run(&mut archive)
             .context("the released version is in the whole history only, not in a shallow clone")?;
         shell::run(Command::new("tar").current_dir(&folder).args(["-xf", "source.tar"]))?;
@@ -82,7 +82,7 @@ fn released_program() -> anyhow::Result<PathBuf> {
             "--release",
             "--quiet",
             "--package",
-            "cli",
+            package,
             "--target-dir",
             "target",
         ]);
@@ -93,7 +93,7 @@ fn released_program() -> anyhow::Result<PathBuf> {
 
 /// Its mount goes on with the new program, and with the next engine of that.
 fn upgrades(scratch: &Path) -> anyhow::Result<()> {
-    let up = Up { program: released_program()?, ..Up::in_folder(scratch, "1GiB") };
+    let up = Up { program: released_program(RELEASED, "cli")?, ..Up::in_folder(scratch, "1GiB") };
     let served = up.start()?;
     let old = served.engine()?;
     let workload = Workload::start(&up.mount)?;

@@ -115,6 +115,12 @@ impl Lab {
         self.add(&name, &args, &more)
     }
 
+    /// Uses this binary for all later commands and starts. Running processes keep theirs.
+    pub fn set_program(&mut self, program: &Path) -> anyhow::Result<()> {
+        self.state.program = program.to_path_buf();
+        self.save()
+    }
+
     /// SIGKILL, and no new start.
     pub fn stop(&mut self, target: &Target) -> anyhow::Result<()> {
         for at in self.find_parts(target)? {

@@ -1,0 +1,198 @@
+//! A rolling upgrade of a cluster from release 0.1, under writers that verify, with a leader change in the middle.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use serde_json::Value;
+use tooling::{shell, tree};
+
+use super::replicas::{REPLACED_WITHIN, is_whole};
+use super::{Run, Tally, goes_on, target};
+use crate::harness::cluster::{Lab, Shape};
+use crate::harness::wait::{until, until_some};
+use crate::system::crash::{Load, Running};
+use crate::system::released::released_program;
+
+/// Names a binary of [`RELEASE`].
+const OLD_BINARY: &str = "HOLDFAST_OLD_BINARY";
+
+/// The commit of release 0.1, which has feature level 0.
+const RELEASE: &str = "9b5ba43";
+
+/// The leader tries to raise the level every second, so it has tried several times within this.
+const STAYS_FOR: Duration = Duration::from_secs(4);
+
+/// The case, on a cluster of its own.
+pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    let old = match std::env::var_os(OLD_BINARY) {
+        Some(path) => std::fs::canonicalize(path).with_context(|| format!("find {OLD_BINARY}"))?,
+        // The build takes longer than a suite of the full tier may.
+        None if run.long => released_program(RELEASE, "holdfast")?,
+        None => {
+            println!(
+                "nodes: skipped the rolling upgrade: set {OLD_BINARY} to a binary of {RELEASE}, or use --long"
+            );
+            return Ok(());
+        }
+    };
+    let dir = run.scratch("upgrade")?;
+    let shape = Shape { metadata: 3, clients: 1, ..Shape::for_tests() };
+    let lab = Lab::start(&dir.join("lab"), &old, &shape)?;
+    let mut upgrade = Upgrade { lab, old, new: tree::holdfast() };
+    let right =
+        tally.test("nodes", "a rolling upgrade from release 0.1 raises the feature level last", || {
+            upgrade
+                .under_load(run)
+                .and_then(|()| upgrade.old_release_refuses(&dir.join("backup")))
+                .with_context(|| format!("with seed {}; logs are in {}", run.seed, dir.display()))
+        });
+    if right { upgrade.lab.down() } else { Ok(()) }
+}
+
+struct Upgrade {
+    lab: Lab,
+    old: PathBuf,
+    new: PathBuf,
+}
+
+impl Upgrade {
+    /// The client runs the old release throughout.
+    fn under_load(&mut self, run: &Run) -> anyhow::Result<()> {
+        let mount = self.lab.mount(1);
+        let mut load = Load::new(&mount, run.seed)?;
+        let ((), syncs) = load.run(&mount, |running| {
+            self.roll(running)?;
+            running.begin();
+            Ok(())
+        })?;
+        ensure!(syncs > 100, "only {syncs} syncs: the writers did not write");
+        load.check().map(drop)
+    }
+
+    fn roll(&mut self, running: &Running<'_>) -> anyhow::Result<()> {
+        let (old, new) = (self.old.clone(), self.new.clone());
+        self.settle(running)?;
+        let last = self.leader()?;
+        ensure!(
+            self.lab.status(&last)?["metadata"]["supported_level"].is_null(),
+            "void: {} is not release 0.1",
+            old.display()
+        );
+        for name in replicas().filter(|name| *name != last) {
+            self.restart(&name, &new, running)?;
+        }
+
+        // The old leader dies, and returns as the follower of a new one.
+        self.lab.stop(&target(&last)?)?;
+        goes_on(running).context("without the old leader")?;
+        self.lab.set_program(&old)?;
+        self.lab.resume(&target(&last)?)?;
+        self.settle(running)?;
+        for name in ["agent-1", "agent-2", "agent-3"] {
+            self.restart(name, &new, running)?;
+        }
+        if self.leader()? == last {
+            // An unplanned election has made it the leader again; it hands over when it stops.
+            self.restart(&last, &old, running)?;
+        }
+        self.is_blocked_by(&format!("replica at {} runs an older release", self.lab.address(&last)?))?;
+
+        // A rollback is still possible, and an agent alone blocks the raise too.
+        self.restart("agent-3", &old, running)?;
+        self.restart(&last, &new, running)?;
+        self.is_blocked_by("agent on node-3 runs an older release")?;
+
+        self.restart("agent-3", &new, running)?;
+        for name in replicas() {
+            until(REPLACED_WITHIN, &format!("{name} at the new level"), || {
+                let metadata = &self.lab.status(&name)?["metadata"];
+                Ok(metadata["feature_level"].as_u64() > Some(0)
+                    && metadata["feature_level"] == metadata["supported_level"])
+            })?;
+        }
+        goes_on(running).context("at the new level")?;
+        self.lab.kill(&target(&self.leader()?)?)?;
+        self.settle(running).context("after a failover at the new level")
+    }
+
+    fn leader(&self) -> anyhow::Result<String> {
+        until_some(REPLACED_WITHIN, "a leader", || Ok(self.lab.leader().ok()))
+    }
+
+    /// The leader's status; null while there is no leader.
+    fn status(&self) -> Value {
+        self.lab.leader().and_then(|leader| self.lab.status(&leader)).unwrap_or_default()
+    }
+
+    /// Waits until the writers make progress, and the metadata and the data have all their copies.
+    fn settle(&self, running: &Running<'_>) -> anyhow::Result<()> {
+        goes_on(running)?;
+        until(REPLACED_WITHIN, "all copies and replicas", || {
+            let data = &self.status()["data"];
+            Ok(is_whole(&self.lab, 3)? && data["groups"].as_u64() > Some(0) && data["at_risk"] == false)
+        })
+    }
+
+    fn restart(&mut self, name: &str, program: &Path, running: &Running<'_>) -> anyhow::Result<()> {
+        self.lab.set_program(program)?;
+        self.lab.restart(&target(name)?)?;
+        self.settle(running).with_context(|| format!("after restarting {name} with {}", program.display()))
+    }
+
+    /// Checks that the leader names this blocker alone, and that the level stays 0.
+    fn is_blocked_by(&self, expected: &str) -> anyhow::Result<()> {
+        let at_level_0 = || {
+            let metadata = self.status()["metadata"].clone();
+            ensure!(
+                metadata["feature_level"].as_u64() <= Some(0),
+                "the level was raised although the {expected}"
+            );
+            Ok(metadata)
+        };
+        until(REPLACED_WITHIN, &format!("a status that says: {expected}"), || {
+            let metadata = at_level_0()?;
+            let blockers = metadata["level_blockers"].as_array().map(Vec::as_slice);
+            Ok(matches!(blockers, Some([Value::String(only)]) if only.contains(expected)))
+        })?;
+        let began = Instant::now();
+        until(REPLACED_WITHIN, "a leader at level 0", || {
+            Ok(at_level_0()?["feature_level"] == 0 && began.elapsed() > STAYS_FOR)
+        })
+    }
+
+    /// The old release refuses the directories of the leader and the followers, and a backup. None of them is harmed.
+    fn old_release_refuses(&mut self, backup: &Path) -> anyhow::Result<()> {
+        self.lab.ask_leader(&["metadata", "backup", &backup.display().to_string()])?;
+        for name in replicas() {
+            let part = target(&name)?;
+            self.lab.stop(&part)?;
+            let data = self.lab.data(&name)?.to_path_buf();
+            let mut restore = Command::new(&self.old);
+            let restored =
+                shell::output(restore.args(["metadata", "restore", "--data"]).arg(&data).arg(backup))?;
+            let printed = shell::printed(&restored);
+            ensure!(
+                !restored.status.success() && printed.contains("written by a newer release"),
+                "the old release did not refuse the backup: {printed}"
+            );
+
+            self.lab.set_program(&self.old)?;
+            ensure!(self.lab.resume(&part).is_err(), "the old release started on the directory of {name}");
+            let log = std::fs::read_to_string(self.lab.home(&name).join("log")).context("read a log")?;
+            ensure!(
+                log.contains("raft.log has format 3"),
+                "the old release failed on {name} for another reason"
+            );
+            self.lab.set_program(&self.new)?;
+            self.lab.kill(&part)?;
+            until(REPLACED_WITHIN, "three replicas again", || is_whole(&self.lab, 3))?;
+        }
+        Ok(())
+    }
+}
+
+fn replicas() -> impl Iterator<Item = String> {
+    (1..=3).map(|number| format!("metadata-{number}"))
+}
