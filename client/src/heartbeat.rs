@@ -1,4 +1,4 @@
-//! The session's heartbeat: once a second it does the mount's background work, and sends the settled mark of extent ids.
+//! A mount's periodic tasks: its background work, the settled mark of its extent IDs, and its volume's number of copies.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,13 +6,16 @@ use std::time::Duration;
 use clock::Clock;
 use extents::Extents;
 use meta_client::{Session, SessionError};
+use namespace::{Answer, Query};
 use tokio::task::JoinHandle;
 
-/// The interval of heartbeats.
+/// The interval of each task.
 const BEAT: Duration = Duration::from_secs(1);
 
-/// Runs `work`, then sends the mark if it has grown, until the session is over. Aborting the task is safe if that is so of `work`: the
-/// mark only grows, and the next heartbeat has it too.
+/// Runs the tasks until the session is over. They run side by side, because `work` may wait for a placement group that only a
+/// new number of copies or freed garbage makes available.
+///
+/// Aborting the task is safe if that is so of `work`: the mark only grows, and the next heartbeat has it too.
 pub(crate) fn spawn<S: Send + Sync + 'static, W: Future<Output = ()> + Send + 'static>(
     (client, session_of): (Arc<S>, fn(&S) -> &Session),
     extents: Arc<Extents>,
@@ -20,21 +23,52 @@ pub(crate) fn spawn<S: Send + Sync + 'static, W: Future<Output = ()> + Send + 's
     work: impl Fn() -> W + Send + Sync + 'static,
 ) -> JoinHandle<()> {
     tokio::spawn(async move {
-        // An earlier engine may have sent a smaller mark.
-        let mut told = 0;
-        loop {
-            clock.sleep(BEAT).await;
-            work().await;
-            let mark = extents.settled();
-            if mark == told {
-                continue;
+        let session = session_of(&client);
+        let works = async {
+            loop {
+                clock.sleep(BEAT).await;
+                work().await;
             }
-            match session_of(&client).settle(mark).await {
-                Ok(()) => told = mark,
-                // The mark is an optimization: without it the space of garbage is reclaimed later.
-                Err(SessionError::Call(_)) => {}
-                Err(_) => return,
-            }
+        };
+        tokio::select! {
+            () = works => {}
+            () = follow_copies(session, &extents, clock.as_ref()) => {}
+            () = settle(session, &extents, clock.as_ref()) => {}
         }
     })
+}
+
+/// Sends the settled mark whenever it has grown, and then reports the discarded extents below it.
+async fn settle(session: &Session, extents: &Extents, clock: &dyn Clock) {
+    // An earlier engine may have sent a smaller mark.
+    let mut sent = 0;
+    loop {
+        clock.sleep(BEAT).await;
+        let mark = extents.settled();
+        if mark == sent {
+            continue;
+        }
+        match session.settle(mark).await {
+            Ok(()) => {
+                sent = mark;
+                extents.report_discarded(mark);
+            }
+            // The mark is an optimization: without it the space of garbage is reclaimed later.
+            Err(SessionError::Call(_)) => {}
+            Err(_) => return,
+        }
+    }
+}
+
+/// Reads the volume's number of copies from the service, never from the mount's cached rows.
+async fn follow_copies(session: &Session, extents: &Extents, clock: &dyn Clock) {
+    loop {
+        clock.sleep(BEAT).await;
+        // After an error the mount keeps its number, and `settle` notices if the session is over.
+        if let Ok(Answer::Volume(volume)) =
+            session.read(Query::Volume { volume: session.info().volume }).await
+        {
+            extents.set_copies(volume.options.copies);
+        }
+    }
 }

@@ -3,13 +3,23 @@
 //! [`Extents`] is the writer and reader of one session. It allocates extent IDs in order, makes an extent durable on every
 //! present slot of a placement group before a commit may refer to it, and tracks the *settled* mark, below which no ID is in
 //! flight. It gets the groups from a [`Placement`] and reports failed disks and bad copies to it.
-//! [`memory::MemoryStore`] is a store for tests.
+//!
+//! | module | has |
+//! |---|---|
+//! | `extents`, `counters`, `pieces` | sealing, reading and discarding extents; their IDs; short extents for fragmented disks |
+//! | `placement` | placement groups, and the interface to the placement driver |
+//! | `targets`, `packing` | which groups take new extents; how to spread data over them, and how much fits |
+//! | [`memory`] | a store and a placement for tests |
 
 mod counters;
 mod extents;
 pub mod memory;
+mod packing;
 mod pieces;
 mod placement;
+mod targets;
 
-pub use extents::{Extents, ReadExtentError, SealError};
-pub use placement::{BadCopy, FixedPlacement, Group, Placement, Slot, Stores, capacity, join, space};
+pub use extents::{CurrentRow, Extents, ReadExtentError, SealError};
+pub use packing::capacity;
+pub use placement::{BadCopy, Discarded, FixedPlacement, Group, Placement, Slot, Stores, find_group, join};
+pub use targets::space;

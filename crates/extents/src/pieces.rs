@@ -30,14 +30,14 @@ impl Extents {
         let (mut rest, mut len) = (plaintext, plaintext.len());
         loop {
             len = len.min(rest.len());
-            let groups = self.groups();
+            let seen = self.seen();
             match self.seal(&rest[..len]).await {
                 Ok(piece) => sealed.pieces.push(piece),
                 Err(SealError::NoSpace(_)) if len > least => {
                     len = (len / 2).next_multiple_of(BLOCK as usize).max(least);
                     continue;
                 }
-                Err(SealError::NoSpace(_)) if self.room_may_come(&groups).await => continue,
+                Err(SealError::NoSpace(_)) if self.room_may_come(&seen).await => continue,
                 Err(error) => {
                     for piece in &sealed.pieces {
                         self.discard(piece).await;

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `command`, `wanted`, `reply` | commands, their parameters and their replies |
 //! | `apply`, `tx`, `overlay` | applying an entry: one transaction per command, rolled back if the command is refused |
+//! | `located` | the current row of an extent, for mounts |
 //! | `slots`, `sessions`, `opened` | exactly-once commands; opening, closing and fencing sessions; the open sessions |
 //! | `names`, `remove`, `rename` | directories: lookup, create, link; unlink, rmdir; renameat2 |
 //! | `attrs`, `xattrs`, `acl` | attributes, extended attributes, access control lists |
@@ -46,6 +47,7 @@ mod keys;
 mod leaving;
 mod level;
 pub mod limits;
+mod located;
 mod lock;
 mod locks;
 mod map;
@@ -101,6 +103,7 @@ pub use journal::{
 };
 pub use keys::{NAMESPACE_TABLE, RAFT_TABLE, is_of_disks, volume_of_range};
 pub use level::{FEATURE_LEVEL, feature_level};
+pub use located::{live_extent, row_of_extent};
 pub use lock::{Lock, LockInfo, LockKind, LockOwner, LockRange};
 pub use locks::answer::{LockedFile, granted_requests, granted_to, is_granted_to, locked_by, locked_files};
 pub use memory::MemoryRows;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use budget::MemoryPlan;
 use device::IoVec;
@@ -58,6 +58,8 @@ pub struct Map {
     bad_copies: mpsc::Sender<BadCopy>,
     /// Notified at each answer of the metadata service, at least once a second.
     beats: watch::Sender<()>,
+    /// When the last completed refresh began. Locked during a refresh, so that concurrent ones share a request.
+    refreshed: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl Map {
@@ -77,6 +79,7 @@ impl Map {
             groups: watch::Sender::new(Arc::default()),
             bad_copies,
             beats: watch::Sender::new(()),
+            refreshed: tokio::sync::Mutex::default(),
         });
         map.ask().await?;
         let follower = Arc::downgrade(&map);
@@ -114,6 +117,28 @@ impl Map {
         self.take(&answer.head);
         self.beats.send_replace(());
         Ok(())
+    }
+
+    /// Fetches the leader's map without waiting for a change, unless a request that began after `since` has done so.
+    async fn fetch(&self, since: Instant) {
+        let mut refreshed = self.refreshed.lock().await;
+        if refreshed.is_some_and(|began| began > since) {
+            return;
+        }
+        let began = Instant::now();
+        // No leader has life 0, so its map counts as new and is sent at once.
+        let head = MapCall { life: 0, number: 0 }.encode_to_vec();
+        match self
+            .metadata
+            .call(Message { kind: kind::MAP, head, bulk: IoVec::new() }, Repeat::UntilAnswered)
+            .await
+        {
+            Ok(answer) => {
+                self.take(&answer.head);
+                *refreshed = Some(began);
+            }
+            Err(error) => tracing::error!(%error, "cannot fetch the cluster map"),
+        }
     }
 
     fn take(&self, head: &[u8]) {
@@ -166,7 +191,9 @@ impl Map {
         }
         kept.retain(|disk| !here.contains_key(disk) && stores.contains_key(disk));
         here.extend(kept.iter().map(|disk| (*disk, Arc::clone(&stores[disk]))));
-        let groups: Vec<Group> = map.groups.iter().map(|one| group(one, &here)).collect::<Result<_, _>>()?;
+        let mut groups: Vec<Group> =
+            map.groups.iter().map(|one| group(one, &here)).collect::<Result<_, _>>()?;
+        groups.sort_by_key(|group| group.id);
         let is_used = |node: &Node| here.values().any(|store| Arc::ptr_eq(store.link(), &node.link));
         nodes.retain(|name, node| map.nodes.iter().any(|node| node.name == *name) || is_used(node));
         (known.life, known.number, known.stores) = (map.life, map.number, here);
@@ -257,6 +284,15 @@ impl Placement for Map {
     fn bad_copy(&self, copy: BadCopy) {
         // If the queue is full, the next read finds it again.
         let _ = self.bad_copies.try_send(copy);
+    }
+
+    fn refresh(&self) -> StoreFuture<()> {
+        let (me, since) = (Weak::clone(&self.me), Instant::now());
+        Box::pin(async move {
+            if let Some(map) = me.upgrade() {
+                map.fetch(since).await;
+            }
+        })
     }
 
     fn changed(&self, seen: &Arc<Vec<Group>>) -> StoreFuture<bool> {

@@ -79,7 +79,7 @@ impl Through {
             bytes += segment.len;
             let len = segment.len as u32;
             from.push(Segment { start: segment.start, len, extent: extent.id, offset });
-            reads.push(async move { self.extents.read(&extent, offset..offset + len).await });
+            reads.push(async move { self.read_extent(&extent, offset..offset + len).await });
         }
         if from.len() < 2 {
             return Ok(());

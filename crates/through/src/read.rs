@@ -4,8 +4,7 @@ use std::ops::Range;
 
 use extents::ReadExtentError;
 use futures_util::future::join_all;
-use namespace::{Answer, Attr, MapSegment, Query};
-use store::ReadError;
+use namespace::{Answer, Attr, ExtentRow, MapSegment, Query};
 use types::{Errno, Ino};
 use vfs::{Handle, Outcome, errno};
 
@@ -19,6 +18,9 @@ const READS: usize = 16;
 
 /// The retries for a consistent map of a file that is changed all the time. After them, the parts may be of different versions.
 const TRIES: u32 = 8;
+
+/// How often a map is read again because one of its extents was freed. Each try loses only to another change of the same range.
+const FREED_TRIES: u32 = 1_000;
 
 /// A part of a file's map.
 pub(crate) struct Map {
@@ -76,23 +78,28 @@ impl Through {
 
     /// The bytes of a range, up to the end of the file.
     pub(crate) async fn bytes(&self, ino: Ino, offset: u64, len: u64) -> Result<Vec<u8>, Errno> {
-        let (mut seen, mut tries) = (None, 0);
+        let mut tries = 0;
         loop {
             let map = self.whole_map(ino, offset..offset.saturating_add(len)).await?;
             match self.read_map(&map, offset, len).await {
                 Ok(bytes) => return Ok(bytes),
-                // An extent that was overwritten, or compacted, since the map was read may be reclaimed: the map is read again. If the
-                // file does not change, and the extent is still missing after several tries, it is lost.
-                Err(error) if is_missing(&error) && (seen != Some(map.attr.change) || tries < TRIES) => {
-                    tries = if seen == Some(map.attr.change) { tries + 1 } else { 0 };
-                    seen = Some(map.attr.change);
-                }
+                // The range was overwritten or compacted after the map was read.
+                Err(ReadExtentError::Freed { .. }) if tries < FREED_TRIES => tries += 1,
                 Err(error) => {
                     tracing::error!(ino = ino.0, %error, "cannot read a file");
                     return Err(errno::of_read(&error));
                 }
             }
         }
+    }
+
+    /// Reads a range of an extent; see [`vfs::read_extent`].
+    pub(crate) async fn read_extent(
+        &self,
+        row: &ExtentRow,
+        range: Range<u32>,
+    ) -> Result<Vec<u8>, ReadExtentError> {
+        vfs::read_extent(&self.extents, self.session.session(), row, range).await
     }
 
     async fn read_map(&self, map: &Map, offset: u64, len: u64) -> Result<Vec<u8>, ReadExtentError> {
@@ -112,17 +119,13 @@ impl Through {
         });
         let parts: Vec<_> = parts.collect();
         for parts in parts.chunks(READS) {
-            let reads = parts.iter().map(|(_, extent, within)| self.extents.read(extent, within.clone()));
+            let reads = parts.iter().map(|(_, extent, within)| self.read_extent(extent, within.clone()));
             for ((part, ..), read) in parts.iter().zip(join_all(reads).await) {
                 bytes[place(part)].copy_from_slice(&read?);
             }
         }
         Ok(bytes)
     }
-}
-
-fn is_missing(error: &ReadExtentError) -> bool {
-    matches!(error, ReadExtentError::Damaged { source: Some(ReadError::NotFound(_)), .. })
 }
 
 /// The intersection of two ranges.

@@ -37,7 +37,10 @@ impl Removed {
 impl Through {
     pub(crate) async fn volume_info(&self) -> Result<VolumeInfo, Errno> {
         match self.ask(Query::Volume { volume: self.volume() }).await? {
-            Answer::Volume(volume) => Ok(volume),
+            Answer::Volume(volume) => {
+                self.extents.set_copies(volume.options.copies);
+                Ok(volume)
+            }
             other => Err(errno::of_wrong_answer(&other)),
         }
     }

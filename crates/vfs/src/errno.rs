@@ -42,6 +42,7 @@ pub fn of_read(error: &ReadExtentError) -> Errno {
         | ReadExtentError::UnknownGroup { .. }
         | ReadExtentError::UnknownCodec { .. }
         | ReadExtentError::Damaged { .. }
+        | ReadExtentError::Freed { .. }
         | ReadExtentError::Io { .. } => Errno::EIO,
     }
 }

@@ -258,7 +258,14 @@ impl Vfs {
                 }
             };
             let (before, content) = if size <= INLINE_MAX {
-                (asks.await, self.small_content(node, through, size).await)
+                let before = asks.await;
+                match self.small_content(node, through, size).await {
+                    // The old bytes are in an extent that is lost, so they cannot move into the row.
+                    Err(Errno::EIO) => {
+                        (before, Box::pin(self.seal_all(node, through, records, inline as u64, size)).await)
+                    }
+                    content => (before, content),
+                }
             } else {
                 tokio::join!(asks, self.seal_all(node, through, records, inline as u64, size))
             };
@@ -316,18 +323,18 @@ impl Vfs {
                 let (dirty, gave_up) = (&dirty, &gave_up);
                 async move {
                     match gave_up.load(Ordering::Relaxed) {
-                        true => (pack, Ok(Vec::new())),
-                        false => (pack, self.seal(node, through, dirty, pack).await),
+                        true => Ok((Vec::new(), Vec::new())),
+                        false => self.seal(node, through, dirty, pack).await,
                     }
                 }
             })
             .collect();
         // After a failure those that were begun are waited for: what they stored is to be given back.
         let mut sealed = pin!(stream::iter(seals).buffered(SEALS));
-        while let Some((pack, sealed)) = sealed.next().await {
+        while let Some(sealed) = sealed.next().await {
             match sealed {
-                Ok(extents) => {
-                    content.1.extend(pack::segments(pack, &extents));
+                Ok((extents, segments)) => {
+                    content.1.extend(segments);
                     content.0.extend(extents);
                 }
                 Err(errno) => {
@@ -340,7 +347,9 @@ impl Vfs {
         match failed {
             None => Ok(Content::Segments { extents, segments }),
             Some(errno) => {
-                extents.iter().for_each(|extent| self.volume.extents.abandoned(extent.id));
+                for extent in &extents {
+                    self.volume.extents.discard(extent).await;
+                }
                 Err(errno)
             }
         }
@@ -353,24 +362,41 @@ impl Vfs {
         through: Dseq,
         dirty: &[Range<u64>],
         pack: &[Range<u64>],
-    ) -> Result<Vec<ExtentRow>, Errno> {
+    ) -> Result<(Vec<ExtentRow>, Vec<Segment>), Errno> {
         let len: u64 = pack.iter().map(|range| range.end - range.start).sum();
         let _memory = self.seals.begin(len).await;
-        let mut bytes = vec![0; len as usize];
-        let mut rest = bytes.as_mut_slice();
+        let (mut bytes, mut ranges) = (Vec::with_capacity(len as usize), Vec::with_capacity(pack.len()));
         for range in pack {
-            let (part, behind) = rest.split_at_mut((range.end - range.start) as usize);
+            let first = bytes.len();
+            let place = |part: &Range<u64>| {
+                first + (part.start - range.start) as usize..first + (part.end - range.start) as usize
+            };
+            bytes.resize(place(range).end, 0);
+            let mut lost = Vec::new();
             for gap in layout::gaps(range, dirty) {
-                let hole = (gap.start - range.start) as usize..(gap.end - range.start) as usize;
-                self.read_rows(node.ino, gap.start, &mut part[hole]).await?;
+                // The first block is read by itself: it may be inline, and then none of it may be left out.
+                let middle = INLINE_MAX.clamp(gap.start, gap.end);
+                for gap in [gap.start..middle, middle..gap.end].into_iter().filter(|gap| !gap.is_empty()) {
+                    match self.read_rows(node.ino, gap.start, &mut bytes[place(&gap)]).await {
+                        Ok(_) => {}
+                        // Lost bytes next to a write must not make it fail. They keep their map rows.
+                        Err(Errno::EIO) if self.volume.broken().is_none() => lost.push(gap),
+                        Err(errno) => return Err(errno),
+                    }
+                }
             }
-            self.lay_over(node, through, range.start, part)?;
-            rest = behind;
+            self.lay_over(node, through, range.start, &mut bytes[first..])?;
+            for gap in lost.iter().rev() {
+                bytes.drain(place(gap));
+            }
+            ranges.extend(layout::gaps(range, &lost));
         }
-        self.compaction.seal_when_there_is_room(&bytes).await.map_err(|error| {
+        let extents = self.compaction.seal_when_there_is_room(&bytes).await.map_err(|error| {
             tracing::warn!(ino = node.ino.0, %error, "cannot store an extent");
             errno::of_seal(&error)
-        })
+        })?;
+        let segments = pack::segments(&ranges, &extents);
+        Ok((extents, segments))
     }
 
     fn lay_over(&self, node: &Node, through: Dseq, offset: u64, bytes: &mut [u8]) -> Result<(), Errno> {

@@ -11,7 +11,7 @@
 //! | `names`, `name_locks`, `dir`, `open`, `attr`, `xattr`, `caller` | names and attributes; permission checks that the kernel does not make |
 //! | `write`, `flusher`, `flush`, `pending_commits` | buffered writes; flush scheduling; flushing; commits that are not durable yet |
 //! | `layout`, `pack` | how dirty ranges become extents |
-//! | `read`, `read_ahead`, `seek`, `copy` | reads and read-ahead, holes, copy_file_range(2) |
+//! | `read`, `read_ahead`, `follow`, `seek`, `copy` | reads and read-ahead, extents that have moved, holes, copy_file_range(2) |
 //! | `space`, `charge`, `quota`, `room`, `statfs` | space reservation: `ENOSPC` and `EDQUOT`; free space |
 //! | `memory` | the memory budget of all mounts |
 //! | `compact` | compaction |
@@ -30,6 +30,7 @@ pub mod errno;
 mod filesystem;
 mod flush;
 mod flusher;
+mod follow;
 mod handle;
 mod interrupt;
 mod layout;
@@ -64,6 +65,7 @@ pub use caller::{CHECKED, UNNAMED};
 pub use compact::CompactionFigures;
 pub use filesystem::{Filesystem, OpFuture};
 pub use flusher::FlushAllError;
+pub use follow::read_extent;
 pub use memory::Memory;
 pub use names::{check_name, rename_mode};
 pub use node::without_set_id;

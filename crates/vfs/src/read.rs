@@ -6,7 +6,6 @@ use std::sync::Arc;
 use extents::ReadExtentError;
 use futures_util::future::join_all;
 use namespace::{Answer, Attr, ExtentRow, MapSegment, Query};
-use store::ReadError;
 use types::{Errno, Ino};
 
 use crate::errno;
@@ -23,8 +22,8 @@ const READS: usize = 16;
 /// How many segments are read ahead at once: those of a file that was written from front to back.
 const AHEAD_SEGMENTS: u32 = 16;
 
-/// How often a map is asked for anew because an extent that it named is not there any more.
-const MAP_TRIES: u32 = 4;
+/// How often a map is read again because one of its extents was freed. Each try loses only to another change of the same range.
+const MAP_TRIES: u32 = 1_000;
 
 /// How often a read starts again because records were freed under it, before it keeps them from being freed.
 const READ_TRIES: u32 = 3;
@@ -48,9 +47,17 @@ impl Vfs {
         if let Some(range) = ahead.clone().filter(|range| range.start < Vfs::size_shown(&attr, None)) {
             self.read_ahead(ino, range).await;
         }
+        let mut has_flushed = false;
         let bytes = loop {
             match self.read_shown(&node, offset, len, ahead.is_some()).await {
                 Err(Errno::ENOSPC) => self.volume.until_takes_changes().await,
+                // Buffered writes may cover the bytes that are lost. Once they are flushed, the map does not name those.
+                Err(Errno::EIO)
+                    if !has_flushed && self.arena.has_any(ino, offset..offset.saturating_add(len.into())) =>
+                {
+                    has_flushed = true;
+                    Box::pin(self.flush_node(&node)).await.map_err(|_| Errno::EIO)?;
+                }
                 read => break read?,
             }
         };
@@ -131,9 +138,8 @@ impl Vfs {
         let mut tries = 0;
         loop {
             match self.read_rows_once(ino, offset, bytes, sequential).await {
-                Err(RowsError::Moved(_)) if tries < MAP_TRIES => tries += 1,
-                // The same map again and again: the extent is lost, and not replaced.
-                Err(RowsError::Moved(error)) => {
+                Err(RowsError::Freed(_)) if tries < MAP_TRIES => tries += 1,
+                Err(RowsError::Freed(error)) => {
                     tracing::error!(ino = ino.0, %error, "cannot read a file");
                     return Err(errno::of_read(&error));
                 }
@@ -200,16 +206,14 @@ impl Vfs {
         };
         let within = part.within.start as usize..part.within.end as usize;
         if let Some(slot) = kept {
-            match slot.get(&self.volume.extents).await {
+            match slot.get(&self.volume).await {
                 Ok(bytes) => to.copy_from_slice(&bytes[within]),
                 // A block of it that was not asked for may be the bad one.
-                Err(_) => {
-                    to.copy_from_slice(&self.volume.extents.read(&part.extent, part.within.clone()).await?)
-                }
+                Err(_) => to.copy_from_slice(&self.volume.read(&part.extent, part.within.clone()).await?),
             }
             return Ok(());
         }
-        to.copy_from_slice(&self.volume.extents.read(&part.extent, part.within.clone()).await?);
+        to.copy_from_slice(&self.volume.read(&part.extent, part.within.clone()).await?);
         Ok(())
     }
 
@@ -231,15 +235,15 @@ impl Vfs {
         for (extent, _) in segments.iter().filter_map(|segment| segment.data) {
             let (slot, fresh) = self.extent_cache.keep(&extent);
             if fresh {
-                let extents = Arc::clone(&self.volume.extents);
-                runtime.spawn(async move { slot.get(&extents).await.map(drop) });
+                let volume = Arc::clone(&self.volume);
+                runtime.spawn(async move { slot.get(&volume).await.map(drop) });
             }
         }
     }
 
     fn not_read(&self, ino: Ino, error: &ReadExtentError) -> RowsError {
-        if matches!(error, ReadExtentError::Damaged { source: Some(ReadError::NotFound(_)), .. }) {
-            return RowsError::Moved(Box::new(error.clone()));
+        if matches!(error, ReadExtentError::Freed { .. }) {
+            return RowsError::Freed(Box::new(error.clone()));
         }
         tracing::error!(ino = ino.0, %error, "cannot read a file");
         RowsError::Failed(errno::of_read(error))
@@ -248,8 +252,8 @@ impl Vfs {
 
 /// Why the rows did not give a file's bytes.
 enum RowsError {
-    /// An extent is not there: the file was changed after its map was read.
-    Moved(Box<ReadExtentError>),
+    /// An extent was freed: the file was changed after its map was read.
+    Freed(Box<ReadExtentError>),
     Failed(Errno),
 }
 

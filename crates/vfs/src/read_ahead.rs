@@ -7,10 +7,12 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use budget::{Budget, Share};
-use extents::{Extents, ReadExtentError};
+use extents::ReadExtentError;
 use namespace::ExtentRow;
 use tokio::sync::OnceCell;
 use types::{EXTENT_MAX, ExtentId};
+
+use crate::volume::Volume;
 
 /// How far ahead of a reader extents are read, at most.
 const AHEAD_MAX: u64 = 8 << 20;
@@ -92,8 +94,8 @@ pub(crate) struct CachedExtent {
 impl CachedExtent {
     /// The extent's bytes, verified; read by the first caller. After an error, or if that call is dropped, the next
     /// caller reads.
-    pub(crate) async fn get(&self, extents: &Extents) -> Result<&[u8], ReadExtentError> {
-        let read = self.bytes.get_or_try_init(|| extents.read(&self.row, 0..self.row.plain_len));
+    pub(crate) async fn get(&self, volume: &Volume) -> Result<&[u8], ReadExtentError> {
+        let read = self.bytes.get_or_try_init(|| volume.read(&self.row, 0..self.row.plain_len));
         read.await.map(Vec::as_slice)
     }
 }

@@ -234,6 +234,7 @@ impl Space {
                 Answer::Volume(info) => info,
                 other => return Err(errno::of_wrong_answer(&other)),
             };
+            volume.extents.set_copies(info.options.copies);
             let mut known = self.known();
             looks += 1;
             if known.moves != moves && looks < LOOKS {

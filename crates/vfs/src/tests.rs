@@ -5,6 +5,7 @@ mod copies;
 mod files;
 mod full;
 mod interrupted;
+mod lost;
 mod model;
 mod names;
 mod programs;

@@ -1,15 +1,17 @@
 //! A mount's access to its volume: rows through the session, extents on the disks, the time.
 
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use clock::Clock;
-use extents::Extents;
+use extents::{Extents, ReadExtentError};
 use meta_client::{SessionError, WriteBackClient};
-use namespace::{Answer, Command, Query, Reply};
+use namespace::{Answer, Command, ExtentRow, Query, Reply};
 use tokio::sync::Notify;
 use types::{Errno, Nanos, VolumeId};
 
 use crate::errno;
+use crate::follow::read_extent;
 
 /// The way to the rows and extents of one volume.
 pub(crate) struct Volume {
@@ -61,6 +63,11 @@ impl Volume {
             Ok(answer) => Ok(answer),
             Err(error) => Err(self.session_failed(&error)),
         }
+    }
+
+    /// Reads a range of an extent; see [`read_extent`].
+    pub(crate) async fn read(&self, row: &ExtentRow, range: Range<u32>) -> Result<Vec<u8>, ReadExtentError> {
+        read_extent(&self.extents, self.session.session(), row, range).await
     }
 
     /// Waits for a service that refuses changes. For reads that met `ENOSPC`: the service lacks a change that it has

@@ -1,23 +1,50 @@
-//! Extents that lost are taken back at once.
+//! Frees the space of extents that will never be committed, long before the next sweep would.
+
+use std::sync::{MutexGuard, PoisonError};
 
 use namespace::ExtentRow;
 
 use super::Extents;
+use crate::placement::{Discarded, find_group};
+
+/// The most extents that wait to be reported. Further ones are left to the sweep.
+const DISCARDED_MAX: usize = 4_096;
 
 impl Extents {
-    /// Gives up an extent of this session that no row names and none ever will, and frees what it takes now instead of at
-    /// the next sweep. What cannot be deleted, or lies on a disk that is away, is left to that.
+    /// Gives up an extent of this session that no row names and none ever will, and frees its space: at once on local disks, and
+    /// after [`Extents::report_discarded`] on other nodes. Fragments on a disk that is away are left to the sweep.
     pub async fn discard(&self, extent: &ExtentRow) {
         // While it counts as in flight, reclaim does not touch its fragments.
-        for group in self.placement.groups().iter().filter(|group| group.id == extent.group) {
-            for (index, slot) in group.present() {
-                let Some(store) = &slot.store else { continue };
-                let id = group.fragment(extent.id, extent.layout, index);
-                if let Err(error) = store.delete(vec![id]).await {
-                    tracing::debug!(extent = %extent.id, %error, "cannot delete an unreferenced extent");
-                }
-            }
-        }
+        self.delete_fragments(extent).await;
         self.abandoned(extent.id);
+    }
+
+    /// Asks the placement driver to delete the discarded extents below `mark`, which the metadata service has recorded as the
+    /// session's settled mark. The driver checks against that mark that they are garbage.
+    pub fn report_discarded(&self, mark: u64) {
+        let settled: Vec<Discarded> =
+            self.discarded().extract_if(.., |one| one.extent.counter < mark).collect();
+        if !settled.is_empty() {
+            self.placement.discard(settled);
+        }
+    }
+
+    /// Deletes the fragments of an extent that is in flight, or notes it for the placement driver.
+    pub(super) async fn delete_fragments(&self, extent: &ExtentRow) {
+        let groups = self.placement.groups();
+        let Some(group) = find_group(&groups, extent.group) else { return };
+        let mut is_deleted = true;
+        for (index, slot) in group.present() {
+            let Some(store) = &slot.store else { continue };
+            is_deleted &= store.delete(vec![group.fragment(extent.id, extent.layout, index)]).await.is_ok();
+        }
+        let mut discarded = self.discarded();
+        if !is_deleted && discarded.len() < DISCARDED_MAX {
+            discarded.push(Discarded { extent: extent.id, group: group.id });
+        }
+    }
+
+    fn discarded(&self) -> MutexGuard<'_, Vec<Discarded>> {
+        self.discarded.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

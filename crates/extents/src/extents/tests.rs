@@ -17,6 +17,9 @@ use super::{Extents, Group, ReadExtentError, SealError};
 use crate::memory::{MemoryPlacement, MemoryStore};
 use crate::placement::{FixedPlacement, Slot};
 
+mod moved;
+mod spread;
+
 const MIB: usize = 1 << 20;
 
 /// Every group has disks of its own.
@@ -96,7 +99,7 @@ async fn a_full_group_sends_the_extent_to_the_next() {
     let large = Arc::new(MemoryStore::new(40 << 10));
     let extents = over(vec![group(1, &[&small]), group(2, &[&large])]);
     assert_eq!(extents.space(), Space { total: 60 << 10, free: 60 << 10 });
-    // 8 KiB with their header: the one with more space first.
+    // 8 KiB with their header.
     let mut groups = Vec::new();
     let full = loop {
         match extents.seal(&[1; 4096]).await {
@@ -106,7 +109,6 @@ async fn a_full_group_sends_the_extent_to_the_next() {
     };
     assert_eq!(full, SealError::NoSpace(4096));
     assert_eq!(groups.iter().filter(|group| **group == 1).count(), 2);
-    assert_eq!(groups[..3], [2, 2, 2]);
     assert_eq!(groups.len(), 7);
     assert_eq!(extents.space().free, 4 << 10);
 }

@@ -45,9 +45,8 @@ impl Compaction {
         };
         let mut plain = Vec::with_capacity(bytes as usize);
         for rows in rows.chunks(16) {
-            let reads = rows
-                .iter()
-                .map(|(_, len, extent, offset)| self.volume.extents.read(extent, *offset..*offset + *len));
+            let reads =
+                rows.iter().map(|(_, len, extent, offset)| self.volume.read(extent, *offset..*offset + *len));
             for read in join_all(reads).await {
                 match read {
                     Ok(read) => plain.extend_from_slice(&read),

@@ -1,0 +1,132 @@
+//! The choice of a group for new extents, and the space that it makes usable.
+
+use std::sync::Arc;
+
+use futures_util::future::poll_immediate;
+use random::Random;
+use store::{DiskId, FragmentStore, Space};
+use types::{Epoch, GroupId, SessionId, VolumeId};
+
+use super::{group, moving, over};
+use crate::memory::{MemoryPlacement, MemoryStore};
+use crate::{Extents, FixedPlacement, Group, SealError, Slot};
+
+/// What a one-byte extent takes of each disk.
+const UNIT: u64 = 8192;
+
+/// Disks with room for so many one-byte extents.
+fn disks(units: &[u64]) -> Vec<Arc<MemoryStore>> {
+    units.iter().map(|units| Arc::new(MemoryStore::new(units * UNIT))).collect()
+}
+
+/// Groups of the disks with these indexes.
+fn groups(disks: &[Arc<MemoryStore>], members: impl IntoIterator<Item = Vec<usize>>) -> Vec<Group> {
+    let slot = |at: usize| Slot::held(DiskId((at as u128).to_be_bytes()), disks[at].clone());
+    let group = |(members, id): (Vec<usize>, u32)| Group {
+        id: GroupId(id),
+        epoch: Epoch(1),
+        slots: members.into_iter().map(slot).collect(),
+    };
+    members.into_iter().zip(1..).map(group).collect()
+}
+
+#[tokio::test]
+async fn closed_groups_take_nothing_and_offer_no_space() {
+    let disks = disks(&[1000, 10]);
+    let (open, small) = (group(1, &[&disks[0]]), group(2, &[&disks[1]]));
+    let closed = Group { epoch: Epoch(0), ..open.clone() };
+    let (extents, placement) = moving(vec![closed.clone(), small]);
+    assert_eq!(extents.space(), Space { total: 10 * UNIT, free: 10 * UNIT });
+    for _ in 0..10 {
+        assert_eq!(extents.seal(b"x").await.map(|row| row.group), Ok(GroupId(2)));
+    }
+    assert_eq!(extents.seal(b"x").await, Err(SealError::NoSpace(1)));
+    placement.set(vec![closed]);
+    let mut seal = Box::pin(extents.seal(b"x"));
+    assert!(poll_immediate(&mut seal).await.is_none());
+    placement.set(vec![open]);
+    assert_eq!(seal.await.map(|row| row.group), Ok(GroupId(1)));
+}
+
+#[tokio::test]
+async fn a_new_number_of_copies_applies_to_a_write_that_waits() {
+    let disks = disks(&[100, 100, 100]);
+    let mut groups = groups(&disks, [vec![0], vec![0, 1, 2]]);
+    let placement = MemoryPlacement::of(groups.clone());
+    let extents = Extents::new(VolumeId(3), SessionId(9), 1, placement.clone(), Some(1));
+    assert_eq!(extents.seal(b"x").await.map(|row| row.group), Ok(GroupId(1)));
+    groups[0].epoch = Epoch(0);
+    placement.set(groups);
+    let mut seal = Box::pin(extents.seal(b"x"));
+    assert!(poll_immediate(&mut seal).await.is_none());
+    extents.set_copies(Some(3));
+    assert_eq!(poll_immediate(seal).await.expect("it is woken").map(|row| row.group), Ok(GroupId(2)));
+    assert_eq!(extents.space().free, 98 * UNIT);
+}
+
+#[tokio::test]
+async fn writers_choose_groups_in_proportion_to_free_space() {
+    let disks = disks(&[200_000, 100_000, 100_000, 2_000]);
+    let placement = FixedPlacement::of(groups(&disks, (0..4).map(|disk| vec![disk])));
+    for session in 1..=1000 {
+        let extents = Extents::new(VolumeId(3), SessionId(session), 1, placement.clone(), None);
+        extents.seal(b"x").await.expect("sealed");
+    }
+    let got: Vec<usize> = disks.iter().map(|disk| disk.fragments()).collect();
+    assert!((450..550).contains(&got[0]) && (200..300).contains(&got[1]) && got[3] < 15, "{got:?}");
+}
+
+#[tokio::test]
+async fn the_free_space_can_be_written_whatever_the_groups() {
+    for seed in 0..12 {
+        let mut random = Random::new(seed);
+        let (count, width) = (5 + random.below(8) as usize, 2 + random.below(2) as usize);
+        let disks = disks(&(0..count).map(|_| 100 + random.below(500)).collect::<Vec<_>>());
+        let members = (0..=random.below(2 * count as u64)).map(|_| {
+            let mut left: Vec<usize> = (0..count).collect();
+            (0..width).map(|_| left.swap_remove(random.below(left.len() as u64) as usize)).collect()
+        });
+        let extents = over(groups(&disks, members));
+        let (promised, mut stored) = (extents.grown_space().free, 0);
+        while extents.seal(b"x").await.is_ok() {
+            stored += UNIT;
+        }
+        let percent = stored * 100 / promised;
+        assert!((96..=104).contains(&percent), "seed {seed}: {stored} of {promised}");
+        assert_eq!(extents.space().free, 0, "seed {seed}");
+        let fragments: usize = disks.iter().map(|disk| disk.fragments()).sum();
+        assert_eq!(fragments as u64, stored / UNIT * width as u64, "seed {seed}: no garbage");
+    }
+}
+
+#[tokio::test]
+async fn a_put_that_meets_a_full_disk_leaves_no_garbage() {
+    let disks = disks(&[1000, 1000, 10]);
+    // It reports free space, but takes nothing.
+    disks[1].set_longest(0);
+    let extents = over(groups(&disks, [vec![0, 1], vec![0, 2]]));
+    for _ in 0..5 {
+        let row = extents.seal(b"x").await.expect("sealed");
+        assert_eq!(extents.read(&row, 0..1).await, Ok(b"x".to_vec()));
+        extents.committed(row.id);
+    }
+    assert!(extents.settled() > 6, "some puts were repeated under a new ID");
+    assert_eq!((disks[0].fragments(), extents.in_flight()), (5, 0));
+}
+
+#[tokio::test]
+async fn thousands_of_groups_fill_all_disks_evenly() {
+    let disks = disks(&(0..400).map(|disk| 1000 + disk % 2 * 2000).collect::<Vec<_>>());
+    let members = (0..8192).map(|n| [0, 1 + n / 400, 50 + n / 400 * 7].map(|step| (n + step) % 400).to_vec());
+    let extents = over(groups(&disks, members));
+    for _ in 0..4000 {
+        extents.seal(b"x").await.expect("sealed");
+    }
+    let used =
+        |odd| disks.iter().skip(odd).step_by(2).map(|disk| 3000 * UNIT - disk.space().free).sum::<u64>();
+    let (small, large) = (used(0) - 200 * 2000 * UNIT, used(1));
+    assert!(
+        (25..=35).contains(&(large * 10 / small)),
+        "{small} on the small disks, {large} on the large ones"
+    );
+}

@@ -1,0 +1,57 @@
+//! Files with an extent of which no copy is left.
+
+use namespace::{Answer, Query};
+use store::FragmentStore;
+use types::{EXTENT_MAX, Errno, Ino};
+
+use super::bench::Bench;
+use crate::Handle;
+
+/// A file of two extents, of which the first is lost.
+async fn damaged(bench: &Bench) -> (Ino, Handle) {
+    let (ino, handle) = bench.create("file").await;
+    for offset in [0, EXTENT_MAX] {
+        bench.write(ino, handle, offset, &vec![1; EXTENT_MAX as usize]).await.expect("write");
+    }
+    bench.fsync(ino, handle).await.expect("fsync");
+    let query = Query::Map { volume: bench.volume, ino, start: 0, end: 1, max: 1 };
+    let Answer::Map { segments, .. } = bench.service.query(&query) else { panic!("no map") };
+    let (row, _) = segments[0].data.expect("an extent");
+    let id = extents::Group::numbered(row.group, Vec::new()).fragment(row.id, row.layout, 0);
+    bench.store.delete(vec![id]).await.expect("deleted");
+    (ino, handle)
+}
+
+#[tokio::test]
+async fn only_lost_bytes_fail_and_they_can_be_overwritten() {
+    let bench = Bench::new().await;
+    let (ino, handle) = damaged(&bench).await;
+    assert_eq!(bench.read(ino, handle, 5000, 10).await, Err(Errno::EIO));
+    assert_eq!(bench.read(ino, handle, EXTENT_MAX, 10).await, Ok(vec![1; 10]));
+
+    bench.write(ino, handle, 5000, &[2; 10]).await.expect("write");
+    bench.write(ino, handle, 5020, &[3; 10]).await.expect("write");
+    bench.fsync(ino, handle).await.expect("the lost rest of the block is not needed");
+    assert_eq!(bench.read(ino, handle, 5000, 10).await, Ok(vec![2; 10]));
+    assert_eq!(bench.read(ino, handle, 5020, 10).await, Ok(vec![3; 10]));
+    assert_eq!(bench.read(ino, handle, 5010, 1).await, Err(Errno::EIO), "lost bytes never become zeros");
+
+    // Not flushed yet, and read together with bytes of the good extent.
+    bench.write(ino, handle, EXTENT_MAX - 2, &[4; 2]).await.expect("write");
+    assert_eq!(bench.read(ino, handle, EXTENT_MAX - 2, 4).await, Ok(vec![4, 4, 1, 1]));
+    bench.service.check(bench.volume);
+}
+
+#[tokio::test]
+async fn a_damaged_file_can_be_truncated_and_written_again() {
+    let bench = Bench::new().await;
+    let (ino, handle) = damaged(&bench).await;
+    bench.truncate(ino, 100).await.expect("truncate");
+    for (offset, len) in [(100, 20), (0, 100)] {
+        bench.write(ino, handle, offset, &vec![2; len]).await.expect("write");
+        bench.fsync(ino, handle).await.expect("fsync");
+    }
+    assert_eq!(bench.read(ino, handle, 0, 200).await, Ok(vec![2; 120]));
+    bench.service.check(bench.volume);
+    assert_eq!(bench.unlink(Ino::ROOT, "file").await, Ok(()));
+}
