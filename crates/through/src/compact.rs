@@ -1,118 +1,153 @@
 //! Compaction of small writes. Each has an extent of its own at first, because it was durable when its call returned.
 //!
-//! Once a second a mount checks what it has written in pieces. If a window of 1 MiB has more or emptier extents than it needs, its
-//! bytes are rewritten as one, which replaces them only if none of the window's map rows has changed meanwhile.
+//! Once a second a mount checks the windows of 1 MiB that it has written in pieces, and rewrites those that have more or emptier
+//! extents than they need. While a window is still being written, it must be much worse for that. A mount that writes also walks
+//! slowly over the whole volume, to find what it or other mounts have missed.
 
-use std::collections::BTreeSet;
+mod rewrite;
+
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use futures_util::future::join_all;
-use namespace::{Answer, Attr, Command, Query, Reply, Scattered, Segment};
+use namespace::{Answer, Attr, Query, Scattered};
 use types::{BLOCK, EXTENT_MAX, Errno, Ino};
 use vfs::errno;
 
 use crate::through::Through;
 
-/// The most windows that are noted for compaction; further ones are left as they are.
+/// The most windows that are noted for compaction; further ones are left to the walk.
 const WINDOWS_MAX: usize = 1_024;
 
-/// The most map rows of a window that are read.
-const ROWS: u32 = 8_192;
+/// The most windows that one call rewrites, so that the mount's other maintenance gets its turn.
+const REWRITES_MAX: usize = 16;
+
+/// The map rows that one query weighs.
+const LOOK: u32 = 1_024;
 
 /// A window with this many more map rows than one extent needs is compacted, whatever space that saves.
 const NEEDLESS_ROWS: u32 = 32;
 
-/// Windows that this mount has written in pieces since the last compaction: inode, and number of the MiB.
+/// The same for a window that is still being written.
+const NEEDLESS_ROWS_BUSY: u32 = 256;
+
+/// The calls of [`Through::compact`] before each walk.
+const WALK_REST: u32 = 60;
+
+/// A window of a file, by its first byte.
+type Window = (Ino, u64);
+
+/// The windows that may be worth compacting.
 #[derive(Default)]
-pub(crate) struct Pieces(Mutex<BTreeSet<(Ino, u64)>>);
+pub(crate) struct Pieces(Mutex<Noted>);
+
+#[derive(Default)]
+struct Noted {
+    /// Written in pieces during this round, and during the previous one.
+    written: BTreeSet<Window>,
+    written_before: BTreeSet<Window>,
+    /// To be checked in the next round, even if nobody writes to them.
+    again: BTreeSet<Window>,
+    /// The rest of this round, each window with whether it is still being written.
+    due: VecDeque<(Window, bool)>,
+    /// Where the walk goes on, if there is one.
+    walk: Option<(Ino, u64)>,
+    /// Calls since the last walk, and whether this mount has written since it began.
+    rested: u32,
+    has_written: bool,
+}
 
 impl Pieces {
-    fn windows(&self) -> MutexGuard<'_, BTreeSet<(Ino, u64)>> {
+    fn noted(&self) -> MutexGuard<'_, Noted> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Notes a write of `len` bytes at an offset, or without one an append to a file that now has these attributes.
     pub(crate) fn note(&self, attr: &Attr, at: Option<u64>, len: u64) {
-        let mut windows = self.windows();
+        let mut noted = self.noted();
+        noted.has_written = true;
         // Inline data has no extent.
-        if len < EXTENT_MAX / 2 && attr.size > BLOCK && windows.len() < WINDOWS_MAX {
-            windows.insert((attr.ino, at.unwrap_or(attr.size.saturating_sub(len)) / EXTENT_MAX));
+        if len < EXTENT_MAX / 2 && attr.size > BLOCK && noted.written.len() < WINDOWS_MAX {
+            noted.written.insert(window_at(attr.ino, at.unwrap_or(attr.size.saturating_sub(len))));
         }
     }
 }
 
-fn is_worth_it(window: &Scattered) -> bool {
-    window.needless_rows > NEEDLESS_ROWS || window.waste >= BLOCK && 2 * window.waste >= window.bytes
+impl Noted {
+    /// Begins the next round, unless this one has windows left.
+    fn begin_round(&mut self) {
+        if !self.due.is_empty() {
+            return;
+        }
+        let (written, again) = (std::mem::take(&mut self.written), std::mem::take(&mut self.again));
+        let is_busy = |window| written.contains(window) && self.written_before.contains(window);
+        self.due = written.union(&again).map(|window| (*window, is_busy(window))).collect();
+        self.written_before = written;
+    }
+
+    /// Where the walk looks now, if it is time for that and there is room for what it finds.
+    fn walk_from(&mut self) -> Option<(Ino, u64)> {
+        if self.walk.is_none() {
+            self.rested = self.rested.saturating_add(1);
+            if self.rested >= WALK_REST && self.has_written {
+                (self.walk, self.rested, self.has_written) = (Some((Ino(0), 0)), 0, false);
+            }
+        }
+        self.walk.filter(|_| self.again.len() < WINDOWS_MAX)
+    }
+}
+
+fn window_at(ino: Ino, offset: u64) -> Window {
+    (ino, offset / EXTENT_MAX * EXTENT_MAX)
+}
+
+fn is_worth_it(window: &Scattered, is_busy: bool) -> bool {
+    let (rows, part) = if is_busy { (NEEDLESS_ROWS_BUSY, 1) } else { (NEEDLESS_ROWS, 2) };
+    window.needless_rows > rows || window.waste >= BLOCK && part * window.waste >= window.bytes
 }
 
 impl Through {
-    /// Compacts windows that were written in pieces since the last time.
+    /// Compacts some of the windows that need it, and takes one step of the walk.
     pub(crate) async fn compact(&self) -> Result<(), Errno> {
-        let written = std::mem::take(&mut *self.pieces.windows());
-        for (ino, number) in written {
-            let (volume, start) = (self.volume(), number * EXTENT_MAX);
-            let scattered = match self.ask(Query::Scattered { volume, ino, start, look: ROWS }).await? {
-                Answer::Scattered { windows, .. } => windows,
-                other => return Err(errno::of_wrong_answer(&other)),
+        self.walk().await?;
+        self.pieces.noted().begin_round();
+        let mut rewrites = 0;
+        while rewrites < REWRITES_MAX {
+            let Some((window, is_busy)) = self.pieces.noted().due.pop_front() else { break };
+            let (weighed, _) = self.scattered(window).await?;
+            let Some(weighed) = weighed.into_iter().find(|one| window_at(one.ino, one.start) == window)
+            else {
+                continue;
             };
-            let is_it = |window: &&Scattered| window.ino == ino && window.start / EXTENT_MAX == number;
-            if let Some(window) = scattered.iter().find(is_it).filter(|window| is_worth_it(window)) {
-                self.join_pieces(window).await?;
+            if is_worth_it(&weighed, is_busy) {
+                rewrites += 1;
+                self.rewrite_window(window.0, window.1).await?;
+            }
+            // Writes may have come during the rewrite, or may be the last ones.
+            if is_busy {
+                self.pieces.noted().again.insert(window);
             }
         }
         Ok(())
     }
 
-    /// Rewrites the bytes of a window as one extent, unless they are changed or removed meanwhile.
-    async fn join_pieces(&self, window: &Scattered) -> Result<(), Errno> {
-        let ino = window.ino;
-        let map = match self.map(ino, window.start..window.end, ROWS).await {
-            Err(Errno::ESTALE) => return Ok(()),
-            map => map?,
-        };
-        let (mut from, mut reads, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for segment in map.segments.iter().filter(|segment| segment.start >= window.start) {
-            let Some((extent, offset)) = segment.data else { continue };
-            if bytes + segment.len > EXTENT_MAX {
-                break;
-            }
-            bytes += segment.len;
-            let len = segment.len as u32;
-            from.push(Segment { start: segment.start, len, extent: extent.id, offset });
-            reads.push(async move { self.read_extent(&extent, offset..offset + len).await });
-        }
-        if from.len() < 2 {
-            return Ok(());
-        }
-        let mut plain = Vec::with_capacity(bytes as usize);
-        for read in join_all(reads).await {
-            // The extent was replaced since the map was read, or is damaged, which the next read(2) of the file reports.
-            let Ok(read) = read else { return Ok(()) };
-            plain.extend_from_slice(&read);
-        }
-        let Some(_room) = self.room.take(bytes, || self.extents.space()) else { return Ok(()) };
-        let Ok(extent) = self.extents.seal(&plain).await else { return Ok(()) };
-        let mut to: Vec<Segment> = Vec::new();
-        let mut offset = 0;
-        for Segment { start, len, .. } in &from {
-            match to.last_mut() {
-                Some(last) if last.start + u64::from(last.len) == *start => last.len += len,
-                _ => to.push(Segment { start: *start, len: *len, extent: extent.id, offset }),
-            }
-            offset += len;
-        }
-        let command = Command::Rewrite { ino, from, extents: vec![extent], to };
-        match self.session.session().call(command).await {
-            Ok(Reply::Attr(_)) => self.extents.committed(extent.id),
-            Ok(Reply::Failed(_)) => self.extents.discard(&extent).await,
-            Ok(other) => return Err(errno::of_wrong_reply(&other)),
-            Err(error) => {
-                if errno::session_goes_on(&error) {
-                    self.extents.discard(&extent).await;
-                }
-                return Err(self.no_answer(&error));
-            }
-        }
+    async fn walk(&self) -> Result<(), Errno> {
+        let Some(from) = self.pieces.noted().walk_from() else { return Ok(()) };
+        let (weighed, next) = self.scattered(from).await?;
+        let found = weighed.iter().filter(|one| is_worth_it(one, false));
+        let mut noted = self.pieces.noted();
+        noted.again.extend(found.map(|one| window_at(one.ino, one.start)));
+        noted.walk = next;
         Ok(())
+    }
+
+    /// Weighs some windows from this place on. Also returns where the next ones begin.
+    async fn scattered(
+        &self,
+        (ino, start): (Ino, u64),
+    ) -> Result<(Vec<Scattered>, Option<(Ino, u64)>), Errno> {
+        match self.ask(Query::Scattered { volume: self.volume(), ino, start, look: LOOK }).await? {
+            Answer::Scattered { windows, next } => Ok((windows, next)),
+            other => Err(errno::of_wrong_answer(&other)),
+        }
     }
 }

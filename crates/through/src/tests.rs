@@ -1,6 +1,7 @@
 //! Several mounts of one volume, over the real state machine and extents, in memory.
 
 mod coherence;
+mod compact;
 mod files;
 mod locks;
 mod races;
