@@ -1,11 +1,11 @@
 //! The metadata service together with the placement driver and its background tasks: repair, reclaim and scrub.
 
+mod admin;
 pub(crate) mod replicas;
 pub mod report;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use clock::{Clock, SystemClock};
@@ -13,13 +13,13 @@ use daemon::data_dir::{DataDir, SetupState};
 use daemon::stream::{Parts as BodyParts, Streamed, streamed};
 use daemon::tuning::Tuning;
 use meta_client::MetaService;
-use placement::{Background, Driver, DriverError, Pace, Providing, Scrubbing};
-use store::DiskId;
+use placement::{Background, Driver, Pace, Providing, Scrubbing};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
-use uuid::Uuid;
 
 use crate::{Backup, OnFailure, Options, Service};
+
+pub use admin::Admin;
 
 /// The metadata service, and what looks after the disks.
 pub struct Backend {
@@ -31,6 +31,8 @@ pub struct Backend {
     pub background: Background,
     /// The periodic scrub.
     pub scrub: Scrubbing,
+    /// The number of copies of volumes that do not set their own.
+    default_copies: u8,
     /// One backup at a time: each keeps tables of its moment on the disk.
     backups: Arc<Semaphore>,
 }
@@ -46,10 +48,10 @@ impl Backend {
     ) -> Backend {
         let background =
             Background::start(driver.clone(), bad_copies, service.clone(), clock.clone(), Pace::default());
-        let period = Duration::from_secs(u64::from(scrub_days) * 86_400);
         let path = dir.path().join("scrub.json");
-        let scrub = Scrubbing::start(driver.clone(), service.clone(), clock.clone(), path, period);
-        Backend { service, driver, background, scrub, backups: Arc::new(Semaphore::new(1)) }
+        let scrub = Scrubbing::start(driver.clone(), service.clone(), clock.clone(), path, scrub_days);
+        let default_copies = dir.identity().copies;
+        Backend { service, driver, background, scrub, default_copies, backups: Arc::new(Semaphore::new(1)) }
     }
 
     /// The metadata service as mounts and drivers ask it: a volume that wants copies of its own gets groups for them.
@@ -71,10 +73,10 @@ impl Backend {
         }
     }
 
-    /// Retires a disk permanently. The error is a message for the user.
-    pub async fn fail_disk(&self, disk: Uuid) -> Result<(), String> {
-        let retired = self.driver.retire(DiskId(*disk.as_bytes())).await;
-        retired.map_err(|error: DriverError| error.to_string())
+    /// The handler of administrative requests.
+    pub fn admin(&self) -> Admin {
+        let (service, driver) = (self.service.clone(), self.driver.clone());
+        Admin { service, driver, scrub: self.scrub.control(), default_copies: self.default_copies }
     }
 
     /// Takes the permit for a backup. Further backups are rejected until it is dropped.

@@ -26,11 +26,11 @@ use daemon::tuning::Tuning;
 use identity::Role;
 use remote::{Redirect, node_number};
 use rpc::Limits;
+use status::admin::{AdminAnswer, AdminCall};
 use status::quota::{Page, QuotaRequest};
 use status::{DataReport, LockReport, MetadataReport, Report, SessionReport};
 use store::DiskId;
 use tokio::sync::RwLock;
-use uuid::Uuid;
 use volumes::locks;
 use volumes::sessions::{self, NodeState};
 
@@ -267,7 +267,8 @@ impl Pages for MetadataPages {
                 why,
                 data,
                 disks: about::disks(&dir, backend, &[], elsewhere).await,
-                scrub: Some(about::scrub(backend)),
+                scrub: Some(backend.scrub.report()),
+                placement: Some(backend.driver.report()),
                 metadata: Some(MetadataReport {
                     fenced_sessions: fencing.fenced(),
                     level_blockers: level.blockers(),
@@ -298,11 +299,12 @@ impl Pages for MetadataPages {
         })
     }
 
-    fn fail_disk(&self, disk: Uuid) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+    fn admin(&self, call: AdminCall) -> Pin<Box<dyn Future<Output = AdminAnswer> + Send + '_>> {
         Box::pin(async move {
-            match &*self.leading.read().await {
-                Some(leading) => leading.backend.fail_disk(disk).await,
-                None => Err(self.elsewhere()),
+            let admin = self.leading.read().await.as_ref().map(|leading| leading.backend.admin());
+            match admin {
+                Some(admin) => admin.call(call).await,
+                None => AdminAnswer::later(self.elsewhere()),
             }
         })
     }

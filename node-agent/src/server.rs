@@ -173,10 +173,6 @@ impl Pages for AgentPages {
         Box::pin(std::future::ready(Some(Err(anyhow!(QUOTAS_ELSEWHERE)))))
     }
 
-    fn fail_disk(&self, _: Uuid) -> Later<'_, Result<(), String>> {
-        Box::pin(std::future::ready(elsewhere()))
-    }
-
     fn checkpoint(&self) -> Later<'_, Result<(), String>> {
         Box::pin(std::future::ready(Ok(())))
     }

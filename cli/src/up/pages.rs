@@ -11,12 +11,12 @@ use client::volume_server::{Engine, MountsGuard};
 use client::{OpFigures, mount_report, quotas};
 use daemon::http::{Live, Pages};
 use daemon::stream::Streamed;
-use metadata::backend::report as about;
+use metadata::backend::{Backend, report as about};
+use status::admin::{AdminAnswer, AdminCall};
 use status::quota::{Page, QuotaRequest};
 use status::{LockReport, Report, SessionReport, UpState};
 use tokio::sync::{RwLock, RwLockReadGuard};
 use types::VolumeId;
-use uuid::Uuid;
 use volumes::locks;
 use volumes::sessions::{self, NodeState};
 
@@ -93,10 +93,14 @@ impl Pages for LivePages {
         })
     }
 
-    fn fail_disk(&self, disk: Uuid) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+    fn admin(&self, call: AdminCall) -> Pin<Box<dyn Future<Output = AdminAnswer> + Send + '_>> {
         Box::pin(async move {
-            let parts = self.parts().await.ok_or("stopping")?;
-            parts.backend.as_ref().ok_or(ELSEWHERE)?.fail_disk(disk).await
+            let admin = self.parts().await.map(|parts| parts.backend.as_ref().map(Backend::admin));
+            match admin {
+                Some(Some(admin)) => admin.call(call).await,
+                Some(None) => AdminAnswer::refused(ELSEWHERE),
+                None => AdminAnswer::later("the server is stopping"),
+            }
         })
     }
 
@@ -178,7 +182,8 @@ async fn report(parts: &Parts, since: Instant) -> Report {
             Some(backend) => about::disks(&parts.dir, backend, &local, |_| about::Elsewhere::default()).await,
             None => Vec::new(),
         },
-        scrub: backend.map(about::scrub),
+        scrub: backend.map(|backend| backend.scrub.report()),
+        placement: backend.map(|backend| backend.driver.report()),
         memory: Some(parts.mounts.memory().into()),
         metadata: backend.map(|backend| {
             about::with_volumes(about::metadata(&parts.dir, &backend.service.figures(), None), backend)

@@ -8,10 +8,42 @@ use hyper::body::Bytes;
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use status::Report;
+use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use tokio::net::UnixStream;
 use uuid::Uuid;
 
-use crate::routes::{FAIL_DISK, LEAVE, STATUS};
+use crate::routes::{ADMIN, FAIL_DISK, LEAVE, STATUS};
+
+/// The error of a request that the server's release does not have.
+#[derive(Debug)]
+pub struct OldServer;
+
+impl std::fmt::Display for OldServer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the server runs an older release that does not support this command; upgrade it first")
+    }
+}
+
+impl std::error::Error for OldServer {}
+
+/// Sends an administrative request in the name of the current user. A refusal is an error, and so is [`OldServer`].
+pub async fn admin(socket: &Path, request: AdminRequest) -> anyhow::Result<AdminAnswer> {
+    let call = serde_json::to_string(&AdminCall { by: user_name(), request })?;
+    let answer = post(socket, ADMIN, call).await?;
+    match serde_json::from_str(&answer).context("cannot parse the server's answer")? {
+        AdminAnswer::Refused { why, .. } => bail!(why),
+        answer => Ok(answer),
+    }
+}
+
+/// The name for audit trails. It is not authenticated: whoever can open the socket may do everything.
+fn user_name() -> String {
+    let named = |variable: &&str| std::env::var(variable).ok().filter(|name| !name.is_empty());
+    ["SUDO_USER", "USER", "LOGNAME"].iter().find_map(named).unwrap_or_else(|| {
+        let uid = rustix::process::getuid();
+        if uid.is_root() { "root".to_string() } else { format!("uid {}", uid.as_raw()) }
+    })
+}
 
 /// The status of the server behind the admin socket at `path`.
 pub async fn status(path: &Path) -> anyhow::Result<Report> {
@@ -33,7 +65,7 @@ pub async fn post(path: &Path, page: &str, body: String) -> anyhow::Result<Strin
     send(path, request(Method::POST, page, body)?).await
 }
 
-/// Asks the server behind the admin socket at `path` to retire a disk.
+/// Asks the server behind the admin socket at `path` to retire a disk, by the route of release 0.1.
 pub async fn fail_disk(path: &Path, disk: Uuid) -> anyhow::Result<()> {
     post(path, &format!("{FAIL_DISK}{disk}"), String::new()).await.map(drop)
 }
@@ -89,6 +121,9 @@ async fn receive(
         let why = String::from_utf8_lossy(&why);
         if status == StatusCode::CONFLICT {
             bail!("{}", why.trim());
+        }
+        if status == StatusCode::METHOD_NOT_ALLOWED {
+            bail!(OldServer);
         }
         bail!("the server returned {status}: {}", why.trim());
     }

@@ -1,7 +1,23 @@
 //! Test data.
 
+use status::admin::{JobKind, JobReport, JobState};
 use status::{DataReport, MetadataReport, Report, ScrubReport, UpState};
 use uuid::Uuid;
+
+/// A drain that has moved 3 of 10 bytes.
+pub fn job(id: u64, state: JobState) -> JobReport {
+    JobReport {
+        id,
+        kind: JobKind::Drain,
+        target: Uuid::nil().to_string(),
+        state,
+        done_bytes: 3,
+        total_bytes: 10,
+        remaining_seconds: Some(7),
+        message: None,
+        history: Vec::new(),
+    }
+}
 
 /// A report without mounts or disks.
 pub fn blank_report() -> Report {
@@ -35,6 +51,7 @@ pub fn blank_report() -> Report {
         data: DataReport::default(),
         disks: Vec::new(),
         scrub: Some(ScrubReport::default()),
+        placement: None,
         metadata: Some(metadata),
         memory: None,
         refused: [("no certificate".to_string(), 4)].into(),

@@ -13,24 +13,28 @@ use http_body_util::{BodyExt, Either, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use status::admin::{AdminAnswer, AdminCall};
 use status::quota::{Page, QuotaRequest};
 use status::{LockReport, Report, SessionReport, UpState};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
-use uuid::Uuid;
 
 use crate::metrics;
 use crate::routes::{
-    BACKUP, CHECKPOINT, EVICT, FAIL_DISK, HEALTHZ, LEAVE, LOCKS, METRICS, QUOTA, READYZ, SESSIONS, STATUS,
+    ADMIN, BACKUP, CHECKPOINT, EVICT, FAIL_DISK, HEALTHZ, LEAVE, LOCKS, METRICS, QUOTA, READYZ, SESSIONS,
+    STATUS,
 };
 use crate::stream::Streamed;
 
 /// The most connections that are served at a time; further ones wait to be accepted.
 const CONNECTIONS_MAX: usize = 64;
 
-/// Why a process does not know the sessions.
+/// The largest administrative request, in bytes.
+const ADMIN_BODY_MAX: usize = 1 << 20;
+
+/// The error for requests that need the metadata service.
 const NO_METADATA: &str = "this process does not store metadata; use the --data directory of the cluster's `holdfast metadata serve`";
 
 /// What the pages show at one moment.
@@ -52,8 +56,10 @@ pub trait Pages: Send + Sync + 'static {
         request: QuotaRequest,
     ) -> Pin<Box<dyn Future<Output = Option<anyhow::Result<Page>>> + Send + '_>>;
 
-    /// Retires a disk permanently. The error is a message for the user.
-    fn fail_disk(&self, disk: Uuid) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>>;
+    /// Carries out an administrative request.
+    fn admin(&self, _call: AdminCall) -> Pin<Box<dyn Future<Output = AdminAnswer> + Send + '_>> {
+        Box::pin(std::future::ready(AdminAnswer::refused(NO_METADATA)))
+    }
 
     /// Makes the metadata rows durable now, so that the next start is quick. An error says why not, in a sentence.
     fn checkpoint(&self) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>>;
@@ -201,6 +207,10 @@ async fn answer(request: Request<Incoming>, pages: &dyn Pages, admin: bool) -> A
                 },
             },
         },
+        (&Method::POST, ADMIN) if admin => match read_body(request.into_body(), ADMIN_BODY_MAX).await {
+            Ok(call) => (StatusCode::OK, "application/json", crate::admin::answer(Some(pages), &call).await),
+            Err(error) => (StatusCode::BAD_REQUEST, text, format!("{error:#}\n")),
+        },
         (&Method::GET, LOCKS) if admin => match pages.locks().await {
             Ok(locks) => match serde_json::to_string(&locks) {
                 Ok(body) => (StatusCode::OK, "application/json", body),
@@ -238,7 +248,7 @@ async fn answer(request: Request<Incoming>, pages: &dyn Pages, admin: bool) -> A
         }
         (&Method::POST, path) if admin && path.starts_with(FAIL_DISK) => {
             let failed = match path[FAIL_DISK.len()..].parse() {
-                Ok(disk) => pages.fail_disk(disk).await,
+                Ok(disk) => crate::admin::fail_disk(pages, disk).await,
                 Err(_) => Err("invalid disk ID: expected a UUID".to_string()),
             };
             match failed {
@@ -259,12 +269,14 @@ async fn answer(request: Request<Incoming>, pages: &dyn Pages, admin: bool) -> A
     response
 }
 
+async fn read_body(body: Incoming, limit: usize) -> anyhow::Result<Bytes> {
+    let body = http_body_util::Limited::new(body, limit).collect().await;
+    Ok(body.map_err(|error| anyhow::anyhow!("cannot read the request: {error}"))?.to_bytes())
+}
+
 /// A request of at most 4 KiB.
 async fn read_quota_request(body: Incoming) -> anyhow::Result<QuotaRequest> {
-    const BODY_MAX: usize = 4096;
-    let body = http_body_util::Limited::new(body, BODY_MAX).collect().await;
-    let body = body.map_err(|error| anyhow::anyhow!("cannot read the request: {error}"))?.to_bytes();
-    serde_json::from_slice(&body).context("cannot parse the request")
+    serde_json::from_slice(&read_body(body, 4096).await?).context("cannot parse the request")
 }
 
 /// Why a process without mounts sets no quota.
@@ -275,8 +287,9 @@ pub const QUOTAS_ELSEWHERE: &str =
 mod tests {
     use super::{Live, Page, Pages, QuotaRequest, Report, Streamed, UpState, bind_admin, serve_admin};
     use crate::admin_client::{self, fail_disk, is_served};
-    use crate::fixtures::blank_report;
+    use crate::fixtures::{blank_report, job};
     use crate::stream::streamed;
+    use status::admin::{AdminAnswer, AdminCall, AdminRequest, JobReport, JobState};
     use status::quota::What;
     use std::future::Future;
     use std::os::unix::fs::PermissionsExt;
@@ -304,9 +317,24 @@ mod tests {
             Box::pin(std::future::ready(Some(Ok(page))))
         }
 
-        fn fail_disk(&self, disk: Uuid) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
-            let refused = Err("files are whole nowhere else".to_string());
-            Box::pin(std::future::ready(if disk.is_nil() { Ok(()) } else { refused }))
+        /// Disk 0 is retired at once. The job for disk 1 succeeds, and that for any other disk fails.
+        fn admin(&self, call: AdminCall) -> Pin<Box<dyn Future<Output = AdminAnswer> + Send + '_>> {
+            assert!(!call.by.is_empty());
+            let failed = JobReport {
+                message: Some("files are whole nowhere else".into()),
+                ..job(2, JobState::Failed)
+            };
+            Box::pin(std::future::ready(match call.request {
+                AdminRequest::FailDisk { disk, accept_data_loss: false } => match disk.as_u128() {
+                    0 => AdminAnswer::Done,
+                    1 => AdminAnswer::Job(job(1, JobState::Running)),
+                    _ => AdminAnswer::Job(job(2, JobState::Running)),
+                },
+                AdminRequest::Jobs => {
+                    AdminAnswer::Jobs { jobs: vec![job(1, JobState::Done), failed], bytes_per_second: None }
+                }
+                _ => AdminAnswer::later("not now"),
+            }))
         }
 
         fn checkpoint(&self) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
@@ -352,6 +380,17 @@ mod tests {
         fail_disk(&path, Uuid::nil()).await.expect("given up");
         let why = format!("{:#}", fail_disk(&path, Uuid::max()).await.expect_err("refused"));
         assert_eq!(why, "files are whole nowhere else");
+        fail_disk(&path, Uuid::from_u128(1)).await.expect("retired by a job");
+        let jobs = admin_client::admin(&path, AdminRequest::Jobs).await.expect("answered");
+        assert!(matches!(&jobs, AdminAnswer::Jobs { jobs, .. } if jobs.len() == 2), "{jobs:?}");
+        let why = admin_client::admin(&path, AdminRequest::Rebalance).await.expect_err("refused");
+        assert_eq!(format!("{why:#}"), "not now");
+        let call = r#"{"by":"me","request":{"type":"from-the-future"}}"#;
+        let answer = admin_client::post(&path, "/admin", call.into()).await.expect("answered");
+        assert!(answer.contains("does not understand the request"), "{answer}");
+        // A server of release 0.1 answers /admin like any other unknown path.
+        let why = admin_client::post(&path, "/unknown", String::new()).await.expect_err("no such route");
+        assert!(why.is::<admin_client::OldServer>(), "{why:#}");
         server.abort();
     }
 

@@ -6,13 +6,14 @@
 //! | `data_dir` | the layout of a data directory, and its lock |
 //! | `member`, `registration` | cluster membership: the certificate, the metadata connection, the node's incarnation |
 //! | `http`, `routes`, `stream` | the HTTP server of the metrics port and the admin socket; its paths; streamed bodies |
-//! | `admin_client` | the client of the admin socket |
+//! | `admin`, `admin_client` | administrative requests on the server; the client of the admin socket |
 //! | `metrics`, `rejections` | `/metrics`, built from the status document; counters of rejected peers |
 //! | `tuning` | sizes and timeouts that tests override |
 
 // Both panic when the reader has closed the pipe: see `stdout`.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+pub mod admin;
 pub mod admin_client;
 pub mod data_dir;
 #[cfg(test)]

@@ -25,7 +25,10 @@ pub const BACKUP: &str = "/backup";
 /// Makes durable what another start would have to replay.
 pub const CHECKPOINT: &str = "/settle";
 
-/// Gives a disk up; the disk's id follows.
+/// Takes an `AdminCall` and returns an `AdminAnswer`: jobs, drains, policies and the scrub.
+pub const ADMIN: &str = "/admin";
+
+/// Retires a disk, for callers of release 0.1; the disk's ID follows.
 pub const FAIL_DISK: &str = "/disks/fail/";
 
 /// Lists the open sessions of all volumes.

@@ -43,6 +43,6 @@ pub use presence::AbsenceTimeouts;
 pub use providing::Providing;
 pub use reclaim::{Reclaim, ReclaimError};
 pub use repair::{Repair, RepairError, Repaired};
-pub use scrub::{Scrub, ScrubError, ScrubState, Scrubbed, Scrubbing};
+pub use scrub::{Scrub, ScrubControl, ScrubError, ScrubState, Scrubbed, Scrubbing};
 pub use strays::StrayFragments;
 pub use sweep::{Sweep, SweepError};

@@ -1,21 +1,25 @@
 //! Scrub: reads every stored copy within a period, so that bit rot is found while another copy can repair it.
 
+mod control;
+mod schedule;
+mod state;
 mod task;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use device::IoError;
 use extents::{BadCopy, Group, Placement, Slot};
 use meta_client::{CallError, MetaService};
 use namespace::{Answer, ExtentRow, Query, SlotState};
-use serde::{Deserialize, Serialize};
-use store::{FragmentInfo, FragmentStore, ListError, ReadError};
+use store::{DiskId, FragmentStore, ReadError};
 use types::{ExtentId, FragmentId};
 
 use crate::copies;
 
+pub use control::ScrubControl;
+pub use state::ScrubState;
 pub use task::Scrubbing;
 
 /// Fragments that are listed, and whose extent rows are read, per call.
@@ -24,72 +28,18 @@ const BATCH: usize = 64;
 /// Bytes that one step reads; the last fragment may exceed it.
 const STEP_BYTES: u64 = 1 << 20;
 
-/// The minimum rate in bytes per second, so that a nearly empty disk is done in minutes.
-const RATE_MIN: u64 = 1 << 20;
+/// For this many seconds after an error, a disk is not asked whether it has the copies found on other disks.
+const AVOID_SECONDS: u64 = 300;
 
 /// Why a step of a scrub failed. It can be retried.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ScrubError {
-    /// A store did not list its fragments.
-    #[error("cannot list fragments")]
-    List(#[from] ListError),
     /// The metadata service did not answer.
     #[error(transparent)]
     Ask(#[from] CallError),
     /// The type of the metadata service's answer is not that of the query.
     #[error("unexpected response from the metadata service")]
     Protocol,
-}
-
-/// The progress of a scrub, which survives a restart.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct ScrubState {
-    /// Completed passes.
-    pub passes: u64,
-    /// The end of the last one, in seconds since 1970.
-    pub last_pass: Option<u64>,
-    /// Bad fragments of the current pass, or of the last one.
-    pub bad_in_pass: u64,
-    /// Fragments that the current pass has read.
-    pub fragments: u64,
-    /// Their stored bytes.
-    pub bytes: u64,
-    /// The position of the current pass: the group.
-    pub group: u32,
-    /// The position: the slot in the group.
-    pub slot: u32,
-    /// The position: the fragment that was read last, in hexadecimal.
-    pub after: Option<String>,
-}
-
-impl ScrubState {
-    /// Whether no pass is running.
-    pub fn is_between_passes(&self) -> bool {
-        (self.fragments, self.group, self.slot) == (0, 0, 0) && self.after.is_none()
-    }
-
-    /// Loads the progress. Without a file that can be read the scrub starts from the beginning, which costs only time.
-    pub fn load(path: &Path) -> ScrubState {
-        let text = match std::fs::read(path) {
-            Ok(text) => text,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return ScrubState::default(),
-            Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "cannot read the saved scrub progress; starting from the beginning");
-                return ScrubState::default();
-            }
-        };
-        serde_json::from_slice(&text).unwrap_or_else(|error| {
-            tracing::warn!(path = %path.display(), %error, "cannot read the saved scrub progress; starting from the beginning");
-            ScrubState::default()
-        })
-    }
-
-    /// Replaces the file atomically. Not synced: after a power cut, an older state makes the scrub read some bytes again.
-    pub fn save(&self, path: &Path) -> std::io::Result<()> {
-        let beside = path.with_extension("new");
-        std::fs::write(&beside, serde_json::to_vec(self).map_err(std::io::Error::other)?)?;
-        std::fs::rename(&beside, path)
-    }
 }
 
 /// The result of a step.
@@ -107,29 +57,35 @@ pub enum Scrubbed {
 /// A bad copy is logged with its extent, once in a pass, and so is a copy that is missing from a complete slot. If there are
 /// other copies it is reported to the placement, which repairs it. Fragments without a row are left to
 /// [`Sweep`](crate::Sweep): their extent may just be committed.
+///
+/// A disk that cannot be read is deferred to a second round at the end of the pass, so it does not hold up the others. If it
+/// fails there too, the pass skips it.
 pub struct Scrub {
     placement: Arc<dyn Placement>,
     service: Arc<dyn MetaService>,
     state: ScrubState,
-    listed: Vec<(FragmentInfo, ExtentRow)>,
-    /// Copies that are missing from other slots.
-    missing: Vec<(usize, ExtentRow)>,
+    batch: Option<Batch>,
+    /// When each disk last failed a call, in seconds since 1970.
+    errors: BTreeMap<DiskId, u64>,
+    /// The disk whose answer is awaited.
+    asking: Option<DiskId>,
 }
 
-/// The result of listing more fragments.
-enum Next {
-    /// Copies were listed, or skipped.
-    Listed,
-    /// The next slot begins.
-    Slot,
-    /// The pass is complete.
-    End,
+/// Listed copies of the slot at the cursor.
+struct Batch {
+    disk: DiskId,
+    /// The copies that are still to be read, in reverse order.
+    rows: Vec<ExtentRow>,
+    /// Copies that are missing from other slots.
+    missing: Vec<BadCopy>,
+    /// The last fragment of the listing.
+    last: FragmentId,
 }
 
 impl Scrub {
     /// A scrub of the groups of `placement` that resumes at `state`.
     pub fn new(placement: Arc<dyn Placement>, service: Arc<dyn MetaService>, state: ScrubState) -> Scrub {
-        Scrub { placement, service, state, listed: Vec::new(), missing: Vec::new() }
+        Scrub { placement, service, state, batch: None, errors: BTreeMap::new(), asking: None }
     }
 
     /// Its progress.
@@ -139,165 +95,228 @@ impl Scrub {
 
     /// The rate in bytes per second at which a pass takes no longer than `period`.
     pub fn rate(&self, period: Duration) -> u64 {
-        // A tenth faster, since reading takes time too, and the machine may be off for a while.
-        (self.stored() / 10 * 11 / period.as_secs().max(1)).max(RATE_MIN)
+        schedule::rate(stored(&self.placement.groups()), period.as_secs())
     }
 
-    /// Bytes that are stored on all disks of the groups.
-    pub fn stored(&self) -> u64 {
+    /// Whether there are groups but none of their disks can be read, as when a new leader has not heard from any agent.
+    fn has_no_disks(&self) -> bool {
         let groups = self.placement.groups();
-        let slots = groups.iter().flat_map(|group| &group.slots);
-        let disks: BTreeMap<_, _> =
-            slots.filter_map(|slot| slot.store.as_ref().map(|store| (slot.disk, store))).collect();
-        let spaces = disks.values().map(|store| store.grown_space());
-        spaces.map(|space| space.total.saturating_sub(space.free)).sum()
+        !groups.is_empty() && slots(&groups).all(|slot| readable(slot).is_none())
     }
 
-    /// Reads about a MiB; `now` is in seconds since 1970. After an error the same fragments are read again.
+    /// A disk that the second round would have to skip now.
+    fn awaited(&self) -> Option<DiskId> {
+        if !self.state.retrying {
+            return None;
+        }
+        let groups = self.placement.groups();
+        let is_awaited = |slot: &&Slot| readable(slot).is_none() && self.state.is_deferred(slot.disk);
+        slots(&groups).find(is_awaited).map(|slot| slot.disk)
+    }
+
+    /// Reads about a MiB; `now` is in seconds since 1970. After an error, or if the future is dropped, the same fragments
+    /// are read again.
     pub async fn step(&mut self, now: u64) -> Result<Scrubbed, ScrubError> {
         let groups = self.placement.groups();
-        let mut read = 0;
-        while read < STEP_BYTES {
-            let group = groups.iter().find(|group| group.id.0 >= self.state.group);
-            if let Some(group) = group {
-                if let Some((index, row)) = self.missing.pop() {
-                    self.tell(group, index, &row, "the copy is missing").await;
-                    continue;
-                }
-                if let Some((fragment, row)) = self.listed.pop() {
-                    self.check(group, &fragment, &row).await;
-                    read += u64::from(fragment.stored_len);
-                    continue;
+        self.state.begin();
+        let ahead = groups.iter().filter(|group| group.id.0 >= self.state.group);
+        let Some(group) = ahead.min_by_key(|group| group.id) else { return Ok(self.end_round(now)) };
+        let batch = self.batch.take().filter(|_| group.id.0 == self.state.group);
+        self.state.enter(group.id.0);
+        let Some(slot) = group.slots.get(self.state.slot as usize) else {
+            let Some(next) = group.id.0.checked_add(1) else { return Ok(self.end_round(now)) };
+            self.state.enter(next);
+            return Ok(Scrubbed::Bytes(0));
+        };
+        let before = self.state.bytes;
+        match readable(slot) {
+            _ if !self.state.is_due(slot.disk) => self.state.next_slot(),
+            None => self.state.put_off(slot.disk),
+            Some(store) => {
+                let batch = match batch.filter(|batch| batch.disk == slot.disk) {
+                    Some(batch) => Some(batch),
+                    None => self.list(group, slot.disk, store, now).await?,
+                };
+                if let Some(batch) = batch {
+                    self.batch = self.read(group, store, batch, now).await?;
                 }
             }
-            match self.list(group).await? {
-                Next::Listed => {}
-                Next::Slot => return Ok(Scrubbed::Bytes(read)),
-                Next::End => {
-                    self.end(now);
-                    return Ok(Scrubbed::Pass);
-                }
+        }
+        Ok(Scrubbed::Bytes(self.state.bytes - before))
+    }
+
+    /// Treats the disk that a dropped step was waiting for as failed.
+    fn timed_out(&mut self, now: u64) {
+        let Some(disk) = self.asking.take() else { return };
+        let groups = self.placement.groups();
+        let group = groups.iter().find(|group| group.id.0 == self.state.group);
+        let slot = group.and_then(|group| group.slots.get(self.state.slot as usize));
+        self.failed(disk, now, &"no answer");
+        if slot.is_some_and(|slot| slot.disk == disk) {
+            self.state.put_off(disk);
+        }
+    }
+
+    fn failed(&mut self, disk: DiskId, now: u64, error: &dyn std::fmt::Display) {
+        tracing::warn!(%disk, %error, "the scrub cannot read a disk; continuing with the others");
+        self.errors.insert(disk, now);
+    }
+
+    fn end_round(&mut self, now: u64) -> Scrubbed {
+        self.batch = None;
+        if self.state.retry() {
+            return Scrubbed::Bytes(0);
+        }
+        let ScrubState { bad_in_pass, fragments, bytes, skipped_disks, .. } = self.state;
+        tracing::info!(fragments, bytes, bad = bad_in_pass, skipped_disks, "a scrub pass is complete");
+        self.state.finish(now);
+        self.errors.clear();
+        Scrubbed::Pass
+    }
+
+    /// Lists the next live copies of the slot at the cursor. Moves on to the next slot if there are none.
+    async fn list(
+        &mut self,
+        group: &Group,
+        disk: DiskId,
+        store: &dyn FragmentStore,
+        now: u64,
+    ) -> Result<Option<Batch>, ScrubError> {
+        self.asking = Some(disk);
+        let listed =
+            store.list(group.id, self.state.after.as_deref().and_then(fragment_of_text), BATCH).await;
+        self.asking = None;
+        let listed = match listed {
+            Ok(listed) => listed,
+            Err(error) => {
+                self.failed(disk, now, &error);
+                self.state.put_off(disk);
+                return Ok(None);
             }
-        }
-        Ok(Scrubbed::Bytes(read))
-    }
-
-    fn end(&mut self, now: u64) {
-        let ScrubState { passes, bad_in_pass, fragments, bytes, .. } = self.state;
-        tracing::info!(fragments, bytes, bad = bad_in_pass, "a scrub pass is complete");
-        let (passes, last_pass) = (passes + 1, Some(now));
-        self.state = ScrubState { passes, last_pass, bad_in_pass, ..ScrubState::default() };
-    }
-
-    /// Lists the next fragments of `group`, the first one that is not done, with live extents. They are in reverse order.
-    async fn list(&mut self, group: Option<&Group>) -> Result<Next, ScrubError> {
-        let Some(group) = group else { return Ok(Next::End) };
-        if group.id.0 > self.state.group {
-            (self.state.group, self.state.slot, self.state.after) = (group.id.0, 0, None);
-        }
-        if self.state.fragments == 0 {
-            self.state.bad_in_pass = 0;
-        }
-        let at = self.state.slot as usize;
-        let Some(slot) = group.slots.get(at) else {
-            (self.state.group, self.state.slot, self.state.after) = (group.id.0 + 1, 0, None);
-            return Ok(Next::Slot);
         };
-        let after = self.state.after.as_deref().and_then(fragment_of_text);
-        let listed = match readable(slot) {
-            Some(store) => store.list(group.id, after, BATCH).await?,
-            // An absent or failed disk: re-replication copies its data to others.
-            None => Vec::new(),
-        };
-        let Some(last) = listed.last() else {
-            (self.state.slot, self.state.after) = (self.state.slot + 1, None);
-            return Ok(Next::Slot);
+        let Some(last) = listed.last().map(|fragment| fragment.id) else {
+            self.state.next_slot();
+            return Ok(None);
         };
         let ids: BTreeSet<ExtentId> = listed.iter().map(|fragment| fragment.id.extent).collect();
-        let query = Query::ExtentRows { ids: ids.into_iter().collect() };
-        let rows: HashMap<ExtentId, ExtentRow> = match self.service.read(query).await? {
-            Answer::Extents(rows) => rows.into_iter().map(|row| (row.id, row)).collect(),
-            _ => return Err(ScrubError::Protocol),
+        let live = self.rows(ids.into_iter().collect()).await?;
+        let live: HashMap<ExtentId, ExtentRow> = live.into_iter().map(|row| (row.id, row)).collect();
+        let at = self.state.slot as usize;
+        let row_of = |id: FragmentId| {
+            let row = *live.get(&id.extent)?;
+            (row.group == group.id && id == group.fragment(row.id, row.layout, at)).then_some(row)
         };
-        let needed = |fragment: &FragmentInfo| {
-            let row = rows.get(&fragment.id.extent)?;
-            (row.group == fragment.id.group && row.layout == fragment.id.layout).then_some((*fragment, *row))
-        };
-        let mut needed: Vec<_> = listed.iter().filter_map(needed).collect();
-        let missing = missing(group, at, &needed).await?;
-        if needed.is_empty() {
-            self.state.after = Some(text_of_fragment(last.id));
-        }
-        needed.reverse();
-        (self.listed, self.missing) = (needed, missing);
-        Ok(Next::Listed)
+        let rows: Vec<ExtentRow> = listed.iter().rev().filter_map(|fragment| row_of(fragment.id)).collect();
+        let missing = self.missing(group, &rows, now).await;
+        Ok(Some(Batch { disk, rows, missing, last }))
     }
 
-    async fn check(&mut self, group: &Group, fragment: &FragmentInfo, row: &ExtentRow) {
-        let index = self.state.slot as usize;
-        let verdict = match group.slots.get(index).and_then(readable) {
-            Some(store) if group.id == row.group => check(store, fragment.id, row).await,
-            // The groups have changed since the fragment was listed.
-            _ => Ok(()),
-        };
-        self.state.after = Some(text_of_fragment(fragment.id));
-        self.state.fragments += 1;
-        self.state.bytes += u64::from(fragment.stored_len);
-        if let Err(why) = verdict {
-            self.tell(group, index, row, &why).await;
+    /// Copies in the slot at the cursor that are missing from other, complete slots. Each is reported once, by the first slot
+    /// that has the extent.
+    async fn missing(&mut self, group: &Group, here: &[ExtentRow], now: u64) -> Vec<BadCopy> {
+        let at = self.state.slot as usize;
+        let (mut missing, mut earlier) = (Vec::new(), vec![false; here.len()]);
+        for (index, slot) in group.present().filter(|(index, _)| *index != at && !here.is_empty()) {
+            let Some(store) = readable(slot).filter(|_| slot.state == SlotState::In) else { continue };
+            if self.errors.get(&slot.disk).is_some_and(|failed| now.abs_diff(*failed) < AVOID_SECONDS) {
+                continue;
+            }
+            self.asking = Some(slot.disk);
+            let have =
+                store.have(here.iter().map(|row| group.fragment(row.id, row.layout, index)).collect()).await;
+            self.asking = None;
+            let have = have.inspect_err(|error| self.failed(slot.disk, now, error)).unwrap_or_default();
+            for ((has, row), earlier) in have.into_iter().zip(here).zip(&mut earlier) {
+                *earlier |= has && index < at;
+                if !has && !*earlier {
+                    missing.push(BadCopy { row: *row, index, disk: slot.disk });
+                }
+            }
         }
+        missing
     }
 
-    async fn tell(&mut self, group: &Group, index: usize, row: &ExtentRow, why: &str) {
-        // An extent that was deleted since the listing is not missing.
-        let alive = self.service.read(Query::ExtentRows { ids: vec![row.id] }).await;
-        if matches!(alive, Ok(Answer::Extents(rows)) if rows.is_empty()) {
-            return;
+    /// Reads a step's worth of the batch, and returns what is left of it.
+    async fn read(
+        &mut self,
+        group: &Group,
+        store: &dyn FragmentStore,
+        mut batch: Batch,
+        now: u64,
+    ) -> Result<Option<Batch>, ScrubError> {
+        while let Some(copy) = batch.missing.pop() {
+            self.report(copy, "the copy is missing").await?;
         }
-        let Some(slot) = group.slots.get(index) else { return };
+        let (index, disk, until) = (self.state.slot as usize, batch.disk, self.state.bytes + STEP_BYTES);
+        while self.state.bytes < until {
+            let Some(row) = batch.rows.pop() else {
+                self.state.after = Some(text_of_fragment(batch.last));
+                return Ok(None);
+            };
+            let id = group.fragment(row.id, row.layout, index);
+            self.asking = Some(disk);
+            let checked = store.check(id).await;
+            self.asking = None;
+            let copy = BadCopy { row, index, disk };
+            match checked {
+                Ok(whole) if copies::is_of(&whole, &row) => {}
+                Ok(_) => self.report(copy, "the content does not match the extent's metadata").await?,
+                Err(error @ ReadError::Io(IoError::Gone)) => {
+                    self.failed(disk, now, &error);
+                    self.state.put_off(disk);
+                    return Ok(None);
+                }
+                Err(error) => self.report(copy, &error.to_string()).await?,
+            }
+            self.state.after = Some(text_of_fragment(id));
+            self.state.fragments += 1;
+            self.state.bytes += u64::from(row.stored_len);
+        }
+        Ok(Some(batch))
+    }
+
+    /// Reports a bad copy, unless its extent was deleted or relocated, or its slot has changed hands, since the listing.
+    async fn report(&mut self, copy: BadCopy, why: &str) -> Result<(), ScrubError> {
+        let BadCopy { row, index, disk } = copy;
+        if self.rows(vec![row.id]).await? != [row] {
+            return Ok(());
+        }
+        let groups = self.placement.groups();
+        let Some(group) = groups.iter().find(|group| group.id == row.group) else { return Ok(()) };
+        if !group.slots.get(index).is_some_and(|slot| slot.disk == disk && slot.is_present()) {
+            return Ok(());
+        }
         self.state.bad_in_pass += 1;
-        tracing::error!(extent = %row.id, group = %row.group, disk = %slot.disk, %why, "a stored copy is bad");
+        tracing::error!(extent = %row.id, group = %row.group, %disk, %why, "a stored copy is bad");
         if group.present().count() > 1 {
-            self.placement.bad_copy(BadCopy { row: *row, index, disk: slot.disk });
+            self.placement.bad_copy(copy);
+        }
+        Ok(())
+    }
+
+    async fn rows(&self, ids: Vec<ExtentId>) -> Result<Vec<ExtentRow>, ScrubError> {
+        match self.service.read(Query::ExtentRows { ids }).await? {
+            Answer::Extents(rows) => Ok(rows),
+            _ => Err(ScrubError::Protocol),
         }
     }
+}
+
+fn slots(groups: &[Group]) -> impl Iterator<Item = &Slot> {
+    groups.iter().flat_map(|group| &group.slots)
+}
+
+/// Bytes that are stored on all reachable disks of the groups.
+fn stored(groups: &[Group]) -> u64 {
+    let disks: BTreeMap<_, _> =
+        slots(groups).filter_map(|slot| slot.store.as_ref().map(|store| (slot.disk, store))).collect();
+    let spaces = disks.values().map(|store| store.grown_space());
+    spaces.map(|space| space.total.saturating_sub(space.free)).sum()
 }
 
 /// The store of a slot that is present and works.
 fn readable(slot: &Slot) -> Option<&dyn FragmentStore> {
     slot.store.as_deref().filter(|store| slot.is_present() && !store.has_failed())
-}
-
-/// Copies in the slot at `at` that are missing from other, complete slots. Each is reported once, by the first slot that has the
-/// extent.
-async fn missing(
-    group: &Group,
-    at: usize,
-    here: &[(FragmentInfo, ExtentRow)],
-) -> Result<Vec<(usize, ExtentRow)>, ScrubError> {
-    let (mut missing, mut earlier) = (Vec::new(), vec![false; here.len()]);
-    for (index, slot) in group.present().filter(|(index, _)| *index != at) {
-        let Some(store) = readable(slot).filter(|_| slot.state == SlotState::In) else { continue };
-        let ids = here.iter().map(|(_, row)| group.fragment(row.id, row.layout, index)).collect();
-        for (n, has) in store.have(ids).await?.into_iter().enumerate() {
-            earlier[n] |= has && index < at;
-            if !has && !earlier[n] {
-                missing.push((index, here[n].1));
-            }
-        }
-    }
-    Ok(missing)
-}
-
-/// Verifies a fragment against its row. The error says what is wrong.
-async fn check(store: &dyn FragmentStore, id: FragmentId, row: &ExtentRow) -> Result<(), String> {
-    match store.check(id).await {
-        Ok(whole) if copies::is_of(&whole, row) => Ok(()),
-        Ok(_) => Err("the content does not match the extent's metadata".to_string()),
-        // The whole disk is gone, which the failure detector reports.
-        Err(ReadError::Io(device::IoError::Gone)) => Ok(()),
-        Err(error) => Err(error.to_string()),
-    }
 }
 
 fn text_of_fragment(id: FragmentId) -> String {

@@ -29,6 +29,9 @@ pub trait Metadata: Send + Sync + 'static {
     /// Handles an operator's request. Request and answer are JSON documents of the crate `volume-api`.
     fn volume_request(&self, document: Vec<u8>) -> Later<Vec<u8>>;
 
+    /// Carries out an operator's `AdminCall` and returns the `AdminAnswer`, both JSON documents of the crate `status`.
+    fn admin(&self, document: Vec<u8>) -> Later<Vec<u8>>;
+
     /// The status report: the document of `holdfast status --json`.
     fn report(&self) -> Later<Vec<u8>>;
 
@@ -101,6 +104,10 @@ impl MetadataServer {
             kind::VOLUME_REQUEST => {
                 let done = self.metadata.volume_request(head);
                 Box::pin(async move { Ok(done.await) })
+            }
+            kind::ADMIN => {
+                let answer = self.metadata.admin(head);
+                Box::pin(async move { Ok(answer.await) })
             }
             kind::REPORT => {
                 let report = self.metadata.report();

@@ -65,6 +65,10 @@ impl Metadata for Counts {
         Box::pin(std::future::ready(document))
     }
 
+    fn admin(&self, document: Vec<u8>) -> Later<Vec<u8>> {
+        Box::pin(std::future::ready(document))
+    }
+
     fn report(&self) -> Later<Vec<u8>> {
         Box::pin(std::future::ready(b"null".to_vec()))
     }

@@ -6,6 +6,8 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::scrub::{ScrubRequest, ScrubStatus};
+
 /// A request together with its author, who is recorded in the history of jobs.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AdminCall {
@@ -83,6 +85,13 @@ pub enum AdminRequest {
         /// [`CheckPage::next`] of the previous page, or `None` to start.
         cursor: Option<String>,
     },
+    /// Shows the storage policy of a volume: [`AdminAnswer::Policy`].
+    Policy {
+        /// The volume's name.
+        volume: String,
+    },
+    /// Shows or controls the scrub: [`AdminAnswer::Scrub`].
+    Scrub(ScrubRequest),
 }
 
 /// The answer to an [`AdminRequest`].
@@ -107,6 +116,13 @@ pub enum AdminAnswer {
     },
     /// A page of a check.
     Checked(CheckPage),
+    /// The storage policy of a volume.
+    Policy {
+        /// The number of copies that new data gets.
+        copies: u8,
+    },
+    /// The scrub, after the request has taken effect.
+    Scrub(ScrubStatus),
     /// Nothing was changed.
     Refused {
         /// What is wrong and what to do.
@@ -114,6 +130,18 @@ pub enum AdminAnswer {
         /// Whether the same request may succeed later, for example after an upgrade has finished.
         temporary: bool,
     },
+}
+
+impl AdminAnswer {
+    /// A refusal that repeating the request will not change.
+    pub fn refused(why: impl Into<String>) -> AdminAnswer {
+        AdminAnswer::Refused { why: why.into(), temporary: false }
+    }
+
+    /// A refusal of a request that may succeed later.
+    pub fn later(why: impl Into<String>) -> AdminAnswer {
+        AdminAnswer::Refused { why: why.into(), temporary: true }
+    }
 }
 
 states! {

@@ -9,6 +9,7 @@
 //! | `sessions`, `locks` | entries of the session and lock listings |
 //! | `quota` | the quota request and its response |
 //! | `admin` | requests that move data, jobs and storage nodes |
+//! | `scrub` | requests to the scrub, and its settings |
 
 #[macro_use]
 mod states;
@@ -17,6 +18,7 @@ pub mod admin;
 mod locks;
 pub mod quota;
 mod report;
+pub mod scrub;
 mod sessions;
 
 pub use locks::LockReport;

@@ -8,6 +8,8 @@ use budget::MemoryPlan;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::admin::PlacementReport;
+
 states! {
     /// The state of a running server.
     UpState {
@@ -79,6 +81,9 @@ pub struct Report {
     /// Its scrub; `None` where other nodes have the disks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scrub: Option<ScrubReport>,
+    /// Jobs, nodes and drains; `None` unless this process places the data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub placement: Option<PlacementReport>,
     /// Its metadata service, unless that is another process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<MetadataReport>,
@@ -182,6 +187,12 @@ pub struct ScrubReport {
     pub fragments: u64,
     /// Their stored bytes.
     pub bytes: u64,
+    /// Disks that the last pass, or the one that is under way, could not read to the end.
+    #[serde(default)]
+    pub skipped_disks: u64,
+    /// Whether it was paused.
+    #[serde(default)]
+    pub paused: bool,
 }
 
 /// A quota of a directory, or the volume's own limits.
@@ -206,11 +217,12 @@ pub struct QuotaReport {
 /// How safe the files' data is.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct DataReport {
-    /// How many copies there should be.
+    /// How many copies there should be: the lowest redundancy of any volume.
     pub copies: u64,
     /// How many every file has at least.
     pub copies_now: u64,
-    /// Some files have fewer copies than they should.
+    /// Some files have fewer copies than they should, or two copies on one node. Meaningless if `groups` is 0, as on a
+    /// metadata follower.
     pub at_risk: bool,
     /// Placement groups.
     pub groups: u64,
@@ -221,9 +233,9 @@ pub struct DataReport {
     pub slots_stuck: u64,
     /// Slots of groups that are being filled.
     pub slots_filling: u64,
-    /// Of the slot that is being filled now: bytes that it got.
+    /// Bytes copied so far to all slots that are being rebuilt.
     pub fill_done_bytes: u64,
-    /// Of the slot that is being filled now: bytes that it lacked.
+    /// Bytes that these slots lacked when their rebuilds began.
     pub fill_total_bytes: u64,
     /// Bytes that slots were filled with since the start.
     pub filled_bytes: u64,
@@ -334,6 +346,7 @@ impl Report {
             data: DataReport::default(),
             disks: Vec::new(),
             scrub: None,
+            placement: None,
             metadata: None,
             memory: None,
             refused: BTreeMap::new(),

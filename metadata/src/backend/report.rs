@@ -8,7 +8,7 @@ use extents::{Group, Slot};
 use meta_client::MetaService;
 use namespace::{Answer, DiskRow, Query, SlotState};
 use placement::Counts;
-use status::{DataReport, DiskReport, DiskState, MetadataReport, ReplicaState, ScrubReport, UpState};
+use status::{DataReport, DiskReport, DiskState, MetadataReport, ReplicaState, UpState};
 use store::DiskId;
 use types::ByteSize;
 use uuid::Uuid;
@@ -150,18 +150,6 @@ pub fn data(groups: &[Group], copies: u64, counts: &Counts) -> DataReport {
         bad_copies: counts.bad_copies,
         repaired: counts.repaired,
         reclaimed: counts.dead_extents,
-    }
-}
-
-/// The scrub's progress.
-pub fn scrub(backend: &Backend) -> ScrubReport {
-    let state = backend.scrub.state();
-    ScrubReport {
-        passes: state.passes,
-        last_pass: state.last_pass,
-        bad: state.bad_in_pass,
-        fragments: state.fragments,
-        bytes: state.bytes,
     }
 }
 

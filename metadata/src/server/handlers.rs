@@ -137,6 +137,11 @@ impl Metadata for Asked {
         })
     }
 
+    fn admin(&self, document: Vec<u8>) -> Later<Vec<u8>> {
+        let pages = self.pages.get().and_then(Weak::upgrade);
+        Box::pin(async move { daemon::admin::answer(pages.as_deref(), &document).await.into_bytes() })
+    }
+
     fn report(&self) -> Later<Vec<u8>> {
         let pages = self.pages.get().and_then(Weak::upgrade);
         Box::pin(async move {

@@ -1,54 +1,89 @@
-//! The scrub's background task: rate limit, schedule, and saved progress.
+//! The scrub's background task: it follows the schedule, waits for disks, and saves the progress.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Clock;
-use extents::Placement;
+use extents::{BadCopy, Group, Placement};
 use meta_client::MetaService;
+use status::ScrubReport;
+use store::{DiskId, StoreFuture};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
-use super::{Scrub, ScrubState, Scrubbed};
+use super::control::Shared;
+use super::schedule::{Schedule, Turn};
+use super::{Scrub, ScrubControl, ScrubState, Scrubbed};
+use crate::Driver;
 
-/// The interval at which the progress is saved: as much is read again after a power cut.
+/// The key of the record with the [`ScrubState`].
+const PROGRESS: &str = "scrub/progress";
+
+/// The interval at which the progress is saved: as much is read again after a crash.
 const SAVE_EVERY: Duration = Duration::from_secs(60);
 
-/// The backoff after a failure.
-const AFTER_FAILURE: Duration = Duration::from_secs(5);
+/// How long a save may take. A deposed leader cannot save, and must not be kept from stopping.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The longest pause before the schedule is checked again.
-const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// A disk that takes longer than this for one step is deferred.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long the end of a pass waits for deferred disks.
+const DISK_PATIENCE: Duration = Duration::from_secs(600);
+
+/// The backoff after a failure, and the interval at which missing disks are looked for.
+const RETRY: Duration = Duration::from_secs(2);
 
 /// A running scrub.
 pub struct Scrubbing {
-    state: Arc<Mutex<ScrubState>>,
+    shared: Arc<Shared>,
     stop: watch::Sender<bool>,
     running: JoinHandle<()>,
 }
 
 impl Scrubbing {
-    /// Starts the task in the current tokio runtime, and resumes at the progress in the file at `path`. Each pass is
-    /// rate-limited so that it takes at most `period`, and scheduled to end a period after the one before.
+    /// Starts the task in the current tokio runtime. It resumes at the progress in the metadata, or else at that in the file
+    /// at `path`, which is used below feature level 1. `default_days` is the period unless another one is set.
     pub fn start(
-        placement: Arc<dyn Placement>,
+        driver: Arc<Driver>,
         service: Arc<dyn MetaService>,
         clock: Arc<dyn Clock>,
         path: PathBuf,
-        period: Duration,
+        default_days: u16,
     ) -> Scrubbing {
-        let loaded = ScrubState::load(&path);
-        let state = Arc::new(Mutex::new(loaded.clone()));
+        let recorded: Option<ScrubState> = driver.record(PROGRESS);
+        let is_recorded = recorded.is_some();
+        let saved = recorded.unwrap_or_else(|| ScrubState::load(&path));
+        let scrub = Scrub::new(Arc::new(Uncounted(Arc::clone(&driver))), service, saved.clone());
+        let shared = Arc::new(Shared::new(driver, clock, default_days, saved.clone()));
         let (stop, stopped) = watch::channel(false);
-        let scrub = Scrub::new(placement, service, loaded);
-        let task = Task { scrub, clock, path, period, shown: Arc::clone(&state), stopped };
-        Scrubbing { state, stop, running: tokio::spawn(task.run()) }
+        let task = Task {
+            scrub,
+            shared: Arc::clone(&shared),
+            path,
+            saved,
+            is_recorded,
+            waiting_since: None,
+            failing: false,
+        };
+        Scrubbing { shared, stop, running: tokio::spawn(task.run(stopped)) }
     }
 
     /// Its progress.
     pub fn state(&self) -> ScrubState {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.shared.shown.borrow().0.clone()
+    }
+
+    /// Its section of the status document.
+    pub fn report(&self) -> ScrubReport {
+        self.shared.report()
+    }
+
+    /// The handle for requests.
+    pub fn control(&self) -> ScrubControl {
+        ScrubControl(Arc::clone(&self.shared))
     }
 
     /// Stops the task, and saves the progress.
@@ -60,74 +95,132 @@ impl Scrubbing {
     }
 }
 
+/// The driver's groups, without counting each access as I/O of applications, to which jobs and rebuilds would yield.
+struct Uncounted(Arc<Driver>);
+
+impl Placement for Uncounted {
+    fn groups(&self) -> Arc<Vec<Group>> {
+        self.0.snapshot()
+    }
+
+    fn changed(&self, seen: &Arc<Vec<Group>>) -> StoreFuture<bool> {
+        Placement::changed(&*self.0, seen)
+    }
+
+    fn lost(&self, disks: Vec<DiskId>) -> StoreFuture<()> {
+        Placement::lost(&*self.0, disks)
+    }
+
+    fn bad_copy(&self, copy: BadCopy) {
+        Placement::bad_copy(&*self.0, copy);
+    }
+}
+
 struct Task {
     scrub: Scrub,
-    clock: Arc<dyn Clock>,
+    shared: Arc<Shared>,
     path: PathBuf,
-    period: Duration,
-    shown: Arc<Mutex<ScrubState>>,
-    stopped: watch::Receiver<bool>,
+    /// The progress that was saved last, and whether it is in the metadata.
+    saved: ScrubState,
+    is_recorded: bool,
+    /// Since when this pass has been waiting for deferred disks.
+    waiting_since: Option<Duration>,
+    /// Whether the last step failed.
+    failing: bool,
 }
 
 impl Task {
-    async fn run(mut self) {
-        let mut saved = self.clock.elapsed();
-        let mut failing = false;
+    async fn run(mut self, mut stopped: watch::Receiver<bool>) {
+        tokio::select! {
+            biased;
+            // The channel keeps its value, and an interrupted step is repeated.
+            _ = stopped.wait_for(|stop| *stop) => {}
+            () = self.work() => {}
+        }
+        self.save().await;
+    }
+
+    async fn work(&mut self) {
+        let shared = Arc::clone(&self.shared);
+        let mut saved_at = shared.clock.elapsed();
         loop {
-            let pause = match self.due_in() {
-                Some(pause) => pause,
-                None => match self.scrub.step(self.seconds()).await {
-                    Ok(Scrubbed::Pass) => Duration::ZERO,
-                    Ok(Scrubbed::Bytes(bytes)) => {
-                        failing = false;
-                        Duration::from_secs_f64(bytes as f64 / self.scrub.rate(self.period) as f64)
-                    }
-                    Err(error) => {
-                        if !std::mem::replace(&mut failing, true) {
-                            tracing::warn!(%error, "a scrub step failed; retrying");
-                        }
-                        AFTER_FAILURE
-                    }
-                },
+            let (schedule, passes) = (shared.schedule(), self.scrub.state().passes);
+            let (pause, waiting) = match schedule.turn(self.scrub.state(), shared.now()) {
+                Turn::Read => self.read(&schedule).await,
+                Turn::Paused => (SAVE_EVERY, None),
+                Turn::NotDue(seconds) | Turn::OutsideWindow(seconds) => (Duration::from_secs(seconds), None),
             };
-            *self.shown.lock().unwrap_or_else(PoisonError::into_inner) = self.scrub.state().clone();
-            if self.clock.elapsed().saturating_sub(saved) >= SAVE_EVERY {
-                saved = self.clock.elapsed();
-                self.save();
+            shared.shown.send_replace((self.scrub.state().clone(), waiting));
+            if self.scrub.state().passes > passes
+                || shared.clock.elapsed().saturating_sub(saved_at) >= SAVE_EVERY
+            {
+                saved_at = shared.clock.elapsed();
+                self.save().await;
             }
             // A simulated clock does not wait: other tasks run here.
             tokio::task::yield_now().await;
-            let sleep = self.clock.sleep(pause.min(PAUSE_MAX));
-            let stopped = tokio::select! {
+            tokio::select! {
                 biased;
-                // Both waits are cancel safe: a pause has no effect, and the channel keeps its value.
-                _ = self.stopped.wait_for(|stop| *stop) => true,
-                () = sleep => false,
-            };
-            if stopped {
-                return self.save();
+                // Both waits are cancel safe: a pause has no effect, and the settings are read again anyway.
+                () = shared.changed.notified() => {}
+                () = shared.clock.sleep(pause.min(SAVE_EVERY)) => {}
             }
         }
     }
 
-    /// The time until the next pass begins; `None` while one is running or due.
-    fn due_in(&self) -> Option<Duration> {
-        let state = self.scrub.state();
-        // An end in the future comes from a wrong clock: how long ago it was is unknown.
-        let last = state.last_pass.filter(|last| state.is_between_passes() && *last <= self.seconds())?;
-        let takes = Duration::from_secs(self.scrub.stored() / self.scrub.rate(self.period));
-        let due = Duration::from_secs(last) + self.period.saturating_sub(takes);
-        due.checked_sub(Duration::from_secs(self.seconds())).filter(|left| !left.is_zero())
-    }
-
-    fn seconds(&self) -> u64 {
-        // A clock before 1970 makes every pass due.
-        u64::try_from(self.clock.now().0 / 1_000_000_000).unwrap_or(u64::MAX)
-    }
-
-    fn save(&self) {
-        if let Err(error) = self.scrub.state().save(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "cannot save the scrub progress");
+    /// Takes a step if possible. Returns the pause until the next one, and what the scrub is waiting for.
+    async fn read(&mut self, schedule: &Schedule) -> (Duration, Option<String>) {
+        if self.scrub.has_no_disks() {
+            return (RETRY, Some("waiting for disks: none can be reached".to_string()));
         }
+        let (began, now) = (self.shared.clock.elapsed(), self.shared.now());
+        if let Some(disk) = self.scrub.awaited()
+            && began.saturating_sub(*self.waiting_since.get_or_insert(began)) < DISK_PATIENCE
+        {
+            return (RETRY, Some(format!("waiting for disk {disk}, which is unavailable")));
+        }
+        let Ok(step) = timeout(STEP_TIMEOUT, self.scrub.step(now)).await else {
+            self.scrub.timed_out(now);
+            return (RETRY, None);
+        };
+        let was_failing = std::mem::replace(&mut self.failing, step.is_err());
+        match step {
+            Ok(Scrubbed::Pass) => {
+                self.waiting_since = None;
+                (Duration::ZERO, None)
+            }
+            Ok(Scrubbed::Bytes(bytes)) => {
+                (schedule.pause(bytes, self.shared.clock.elapsed().saturating_sub(began)), None)
+            }
+            Err(error) => {
+                if !was_failing {
+                    tracing::warn!(%error, "a scrub step failed; retrying");
+                }
+                (RETRY, Some(format!("retrying after an error: {error}")))
+            }
+        }
+    }
+
+    /// Saves the progress if it has changed, or if it can now move from the file into the metadata.
+    async fn save(&mut self) {
+        let (state, replicated) = (self.scrub.state().clone(), self.shared.driver.level() >= 1);
+        if state == self.saved && replicated == self.is_recorded {
+            return;
+        }
+        let saved = match replicated {
+            false => state.save(&self.path).map_err(|error| format!("{}: {error}", self.path.display())),
+            true => match timeout(SAVE_TIMEOUT, self.shared.driver.put_record(PROGRESS, &state)).await {
+                Ok(put) => put.map_err(|error| error.to_string()),
+                Err(_) => Err("the metadata service did not answer in time".to_string()),
+            },
+        };
+        if let Err(error) = saved {
+            return tracing::warn!(%error, "cannot save the scrub progress");
+        }
+        if replicated && !self.is_recorded {
+            // The file may not exist. If it stays, the record takes precedence.
+            let _ = std::fs::remove_file(&self.path);
+        }
+        (self.saved, self.is_recorded) = (state, replicated);
     }
 }

@@ -1,13 +1,23 @@
 //! What a scrub finds, and where it goes on.
 
+use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clock::{Clock, SimClock, SystemClock};
-use types::Nanos;
+use device::IoError;
+use extents::memory::MemoryPlacement;
+use extents::{Group, Slot};
+use meta_client::{MetaFuture, MetaService};
+use namespace::{Answer, Envelope, Query, Reply};
+use status::admin::AdminAnswer;
+use status::scrub::{ScrubIntensity, ScrubPhase, ScrubRequest, ScrubStatus};
+use store::FragmentStore;
+use types::{GroupId, LayoutId, Nanos};
 
 use super::{Cluster, LEN, fragment};
-use crate::{Scrub, ScrubState, Scrubbed, Scrubbing};
+use crate::{AbsenceTimeouts, Driver, Scrub, ScrubState, Scrubbed, Scrubbing};
 
 fn scrub(cluster: &Cluster, state: ScrubState) -> Scrub {
     Scrub::new(cluster.placement(), cluster.service(), state)
@@ -80,24 +90,182 @@ async fn the_rate_follows_what_is_stored() {
 }
 
 #[tokio::test]
+async fn a_failing_disk_is_retried_at_the_end_and_holds_up_no_other() {
+    let cluster = Cluster::new().await;
+    let mount = cluster.mount().await;
+    for (n, group) in cluster.groups.iter().enumerate() {
+        // With the other disk broken, the extent goes into this group.
+        cluster.stores[1 - n].set_broken(true);
+        let extent = mount.seal().await;
+        cluster.stores[1 - n].set_broken(false);
+        mount.file(&format!("f{n}"), &extent).await;
+        cluster.stores[n].rot(fragment(group.id, &extent), 5000);
+    }
+    let mut scrub = scrub(&cluster, ScrubState::default());
+    cluster.stores[0].set_broken(true);
+    pass(&mut scrub).await;
+    assert_eq!((scrub.state().bad_in_pass, scrub.state().skipped_disks), (1, 1));
+    while !scrub.state().retrying {
+        assert_ne!(scrub.step(77).await.expect("a step"), Scrubbed::Pass);
+    }
+    cluster.stores[0].set_broken(false);
+    pass(&mut scrub).await;
+    assert_eq!((scrub.state().bad_in_pass, scrub.state().skipped_disks), (2, 0));
+    cluster.stores[0].fail_reads(Some(IoError::Gone));
+    pass(&mut scrub).await;
+    assert_eq!((scrub.state().bad_in_pass, scrub.state().skipped_disks), (1, 1));
+}
+
+#[tokio::test]
+async fn groups_may_disappear_and_have_any_id() {
+    let cluster = Cluster::new().await;
+    let mount = cluster.mount().await;
+    for n in 0..3 {
+        let extent = mount.extents.seal(&vec![1; 1 << 20]).await.expect("sealed");
+        mount.file(&format!("f{n}"), &extent).await;
+    }
+    let placement = MemoryPlacement::of(cluster.groups.clone());
+    let mut scrub = Scrub::new(placement.clone(), cluster.service(), ScrubState::default());
+    while scrub.state().fragments == 0 {
+        assert_ne!(scrub.step(77).await.expect("a step"), Scrubbed::Pass);
+    }
+    let slots: Vec<Slot> = cluster.groups[0].slots.clone();
+    placement.set(vec![Group { id: GroupId(u32::MAX), slots, ..cluster.groups[0].clone() }]);
+    pass(&mut scrub).await;
+    assert_eq!((scrub.state().passes, scrub.state().bad_in_pass), (1, 0));
+}
+
+/// Relocates every extent just after its row was read for the first time.
+struct Relocating {
+    cluster: Arc<Cluster>,
+    moved: AtomicBool,
+}
+
+impl MetaService for Relocating {
+    fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
+        self.cluster.service.call(envelope)
+    }
+
+    fn read(&self, query: Query) -> MetaFuture<Answer> {
+        let (answer, cluster) = (self.cluster.service.read(query), Arc::clone(&self.cluster));
+        let moved = self.moved.swap(true, Ordering::Relaxed);
+        Box::pin(async move {
+            let Answer::Extents(mut rows) = answer.await? else { panic!("no extents") };
+            for row in &mut rows {
+                for store in &cluster.stores {
+                    store.delete(vec![fragment(row.group, row)]).await.expect("deleted");
+                }
+                row.layout = LayoutId(row.layout.0 + u32::from(moved));
+            }
+            Ok(Answer::Extents(rows))
+        })
+    }
+}
+
+#[tokio::test]
+async fn a_relocated_extent_is_not_a_bad_copy() {
+    let cluster = Arc::new(Cluster::new().await);
+    let mount = cluster.mount().await;
+    mount.file("file", &mount.seal().await).await;
+    let service = Arc::new(Relocating { cluster: Arc::clone(&cluster), moved: AtomicBool::new(false) });
+    let mut scrub = Scrub::new(cluster.placement(), service, ScrubState::default());
+    pass(&mut scrub).await;
+    assert_eq!((cluster.fragments(), scrub.state().bad_in_pass), (0, 0));
+}
+
+/// Starts the task with a new driver, as a restart or a new leader does.
+async fn start(cluster: &Cluster, clock: Arc<dyn Clock>, path: &Path) -> (Scrubbing, Arc<Driver>) {
+    let (driver, _) = cluster.driver(1).await;
+    (Scrubbing::start(Arc::clone(&driver), cluster.service(), clock, path.to_path_buf(), 7), driver)
+}
+
+async fn passes(running: &Scrubbing, passes: u64) {
+    let deadline = std::time::Instant::now() + Duration::from_secs(20);
+    while running.state().passes < passes {
+        assert!(std::time::Instant::now() < deadline, "pass {passes} was not finished");
+        tokio::task::yield_now().await;
+    }
+}
+
+async fn ask(running: &Scrubbing, request: ScrubRequest) -> ScrubStatus {
+    match running.control().handle("ada", request).await {
+        AdminAnswer::Scrub(status) => status,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
 async fn the_task_scrubs_rests_and_leaves_its_state() {
     let cluster = Cluster::new().await;
     let mount = cluster.mount().await;
     mount.file("file", &mount.seal().await).await;
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("scrub.json");
-    let week = Duration::from_secs(7 * 86_400);
     for _ in 0..2 {
-        let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-        let running = Scrubbing::start(cluster.placement(), cluster.service(), clock, path.clone(), week);
-        let deadline = std::time::Instant::now() + Duration::from_secs(20);
-        while running.state().passes == 0 {
-            assert!(std::time::Instant::now() < deadline, "no pass was finished");
-            tokio::task::yield_now().await;
-        }
+        let (running, driver) = start(&cluster, Arc::new(SystemClock::new()), &path).await;
+        passes(&running, 1).await;
+        assert_eq!(ask(&running, ScrubRequest::Resume).await.state, ScrubPhase::Idle);
         running.stop().await;
         assert_eq!(ScrubState::load(&path).passes, 1, "the next one is due in a week");
+        assert_eq!(driver.level(), 0, "a request that changes nothing keeps the level");
     }
+}
+
+#[tokio::test]
+async fn settings_and_progress_move_into_the_metadata_and_reach_the_next_leader() {
+    let cluster = Cluster::new().await;
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = folder.path().join("scrub.json");
+    ScrubState { passes: 4, ..ScrubState::default() }.save(&path).expect("saved");
+    let (running, _) = start(&cluster, Arc::new(SystemClock::new()), &path).await;
+    passes(&running, 5).await;
+    let set =
+        ScrubRequest::Set { period_days: Some(30), window: None, intensity: Some(ScrubIntensity::High) };
+    ask(&running, set.clone()).await;
+    ask(&running, set).await;
+    ask(&running, ScrubRequest::Start).await;
+    passes(&running, 6).await;
+    ask(&running, ScrubRequest::Pause).await;
+    let refused = running.control().handle("ada", ScrubRequest::Start).await;
+    assert!(matches!(refused, AdminAnswer::Refused { .. }), "{refused:?}");
+    running.stop().await;
+    assert!(!path.exists(), "the file was imported");
+
+    let (running, _) = start(&cluster, Arc::new(SystemClock::new()), &path).await;
+    let status = ask(&running, ScrubRequest::Show).await;
+    assert_eq!((status.state, status.period_days, status.progress.passes), (ScrubPhase::Paused, 30, 6));
+    let history: Vec<String> =
+        status.history.iter().map(|event| format!("{}: {}", event.by, event.action)).collect();
+    assert_eq!(history, ["ada: period set to 30 days, intensity set to high", "ada: started", "ada: paused"]);
+    let default = ScrubRequest::Set { period_days: Some(0), window: None, intensity: None };
+    assert_eq!(ask(&running, default).await.period_days, 7);
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn a_new_leader_finishes_no_pass_before_it_has_heard_of_the_disks() {
+    let cluster = Cluster::new().await;
+    let folder = tempfile::tempdir().expect("a folder");
+    let clock = SimClock::new(Nanos(0));
+    let time: Arc<dyn Clock> = Arc::new(clock.clone());
+    // The driver's own clock stands still, so it gives up no disk.
+    let frozen = Arc::new(SimClock::new(Nanos(0)));
+    let driver = Driver::without_disks(cluster.service(), frozen, AbsenceTimeouts::default(), 1).await;
+    let (driver, _) = driver.expect("a driver");
+    let running =
+        Scrubbing::start(Arc::clone(&driver), cluster.service(), time, folder.path().join("scrub.json"), 7);
+    for (n, minutes) in [30, 35].into_iter().enumerate() {
+        while clock.elapsed() < Duration::from_secs(minutes * 60) {
+            tokio::task::yield_now().await;
+        }
+        let status = ask(&running, ScrubRequest::Show).await;
+        assert_eq!((status.state, status.progress.passes), (ScrubPhase::Waiting, 0));
+        let (disk, store) = (cluster.groups[n].slots[0].disk, Arc::clone(&cluster.stores[n]));
+        driver.arrived(disk, &format!("node-{n}"), store).await.expect("arrived");
+    }
+    passes(&running, 1).await;
+    assert_eq!(running.state().skipped_disks, 0);
+    running.stop().await;
 }
 
 /// The last pass ended in the future, so how long ago that was is unknown.
@@ -109,10 +277,9 @@ async fn a_clock_that_was_wrong_keeps_no_pass_away() {
     let year = 365 * 86_400;
     ScrubState { passes: 1, last_pass: Some(30 * year), ..ScrubState::default() }.save(&path).expect("saved");
     let clock = SimClock::new(Nanos::from_parts(29 * year as i64, 0));
-    let (week, time) = (Duration::from_secs(7 * 86_400), Arc::new(clock.clone()));
-    let running = Scrubbing::start(cluster.placement(), cluster.service(), time, path, week);
+    let (running, _) = start(&cluster, Arc::new(clock.clone()), &path).await;
     while running.state().passes == 1 {
-        assert!(clock.elapsed() < week, "no pass began");
+        assert!(clock.elapsed() < Duration::from_secs(7 * 86_400), "no pass began");
         tokio::task::yield_now().await;
     }
     running.stop().await;

@@ -36,6 +36,17 @@ async fn the_metadata_service_counts_what_it_refuses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_an_operator_may_send_admin_calls() {
+    let cluster = Cluster::new();
+    let (_nodes, at) = metadata_with(&cluster, Arc::new(Counts::default())).await;
+    for role in [Role::Agent, Role::Client, Role::Metadata] {
+        let link = cluster.link(at, Role::Metadata, role);
+        assert_eq!(ask(&link, kind::ADMIN, b"{}").await, Some(RefusedCode::NotAllowed), "{role:?}");
+    }
+    assert_eq!(ask(&cluster.link(at, Role::Metadata, Role::Operator), kind::ADMIN, b"{}").await, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_agent_counts_what_it_refuses() {
     let (cluster, counts) = (Cluster::new(), Arc::new(Counts::default()));
     let (who, counted) = (cluster.credentials(Role::Agent, "a"), counts.clone());

@@ -1,0 +1,47 @@
+//! Dispatches administrative requests to the placement driver, the scrub or the metadata service.
+
+use std::sync::Arc;
+
+use placement::{Driver, ScrubControl};
+use status::admin::{AdminAnswer, AdminCall, AdminRequest};
+
+use crate::Service;
+
+/// Answers administrative requests. It does not borrow the [`Backend`](super::Backend), so a slow request delays neither
+/// a shutdown nor a change of leader.
+pub struct Admin {
+    pub(super) service: Arc<Service>,
+    pub(super) driver: Arc<Driver>,
+    pub(super) scrub: ScrubControl,
+    /// The number of copies of volumes that do not set their own.
+    pub(super) default_copies: u8,
+}
+
+impl Admin {
+    /// Carries out a request. It runs to its end even if the caller disconnects.
+    pub async fn call(self, call: AdminCall) -> AdminAnswer {
+        let answer = tokio::spawn(self.dispatch(call)).await;
+        answer.unwrap_or_else(|error| AdminAnswer::later(format!("the request was interrupted: {error}")))
+    }
+
+    async fn dispatch(self, call: AdminCall) -> AdminAnswer {
+        match call.request {
+            AdminRequest::Scrub(request) => self.scrub.handle(&call.by, request).await,
+            AdminRequest::Policy { volume } => self.policy(&volume),
+            _ => self.driver.admin(call).await,
+        }
+    }
+
+    fn policy(&self, name: &str) -> AdminAnswer {
+        let volumes = match self.service.volumes() {
+            Ok(volumes) => volumes,
+            Err(error) => return AdminAnswer::later(format!("cannot list the volumes: {error}")),
+        };
+        match volumes.iter().find(|volume| !volume.is_deleted() && volume.name == name.as_bytes()) {
+            Some(volume) => {
+                AdminAnswer::Policy { copies: volume.options.copies.unwrap_or(self.default_copies) }
+            }
+            None => AdminAnswer::refused(format!("volume {name} does not exist")),
+        }
+    }
+}
