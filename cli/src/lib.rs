@@ -12,7 +12,8 @@
 //! | `commits`, `upgrade` | `holdfast bench-commits`; `holdfast client upgrade` |
 //! | `backup`, `restore`, `replicas` | `holdfast metadata`: backup, restore; listing, removal and recovery of replicas |
 //! | `fsck`, `dump`, `damage` | offline checks, stored formats as text, lost files by name |
-//! | `output`, `table`, `progress`, `logging` | standard output, tables, progress bars, logs |
+//! | `check` | the online check for files that cannot be read |
+//! | `output`, `table`, `text`, `progress`, `logging` | standard output, tables, times and escaped names, progress bars, logs |
 
 // Both panic when their reader has gone away: see `output`.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -21,6 +22,7 @@ pub mod args;
 pub mod backup;
 pub mod bench;
 pub mod cert;
+pub mod check;
 mod commits;
 pub mod damage;
 pub mod disk;
@@ -39,6 +41,7 @@ pub mod session;
 pub mod status;
 pub mod sync;
 pub mod table;
+pub mod text;
 pub mod up;
 pub mod upgrade;
 

@@ -5,6 +5,9 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
+use crate::output::note;
+use crate::text::escaped;
+
 /// A bar that appears when its work has taken a second.
 pub struct Progress {
     bar: ProgressBar,
@@ -37,5 +40,32 @@ impl Progress {
 impl Drop for Progress {
     fn drop(&mut self) {
         self.bar.finish_and_clear();
+    }
+}
+
+/// One line of text that is updated in place, and erased when it is dropped.
+pub struct StatusLine(ProgressBar);
+
+impl StatusLine {
+    /// An empty line.
+    pub fn start() -> StatusLine {
+        let style = ProgressStyle::with_template("{wide_msg}").expect("the template is valid");
+        StatusLine(ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr()).with_style(style))
+    }
+
+    /// Replaces the text.
+    pub fn show(&self, text: &str) {
+        self.0.set_message(escaped(text));
+    }
+
+    /// Prints a note above the line. Unlike the line, it also appears without a terminal.
+    pub fn note(&self, text: &str) {
+        self.0.suspend(|| note(escaped(text)));
+    }
+}
+
+impl Drop for StatusLine {
+    fn drop(&mut self) {
+        self.0.finish_and_clear();
     }
 }

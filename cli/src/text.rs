@@ -1,0 +1,63 @@
+//! Formatting of values for people.
+
+/// Escapes control characters and bidirectional overrides, so that a name cannot alter the terminal or forge a line.
+pub fn escaped(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            true => out.extend(c.escape_default()),
+            false => out.push(c),
+        }
+    }
+    out
+}
+
+/// A duration in a convenient unit.
+pub fn span(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7_200 => format!("{} min", seconds / 60),
+        7_200..172_800 => format!("{} h", seconds / 3_600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}
+
+/// Seconds since 1970 as a date and time in UTC.
+pub fn time(seconds: u64) -> String {
+    // Years are counted from March 1, so that the leap day comes last. The calendar repeats every 146,097 days.
+    let (days, second) = (seconds / 86_400 + 719_468, seconds % 86_400);
+    let (era, day_of_era) = (days / 146_097, days % 146_097);
+    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    let from_march = (5 * day_of_year + 2) / 153;
+    let (month, day) = ((from_march + 2) % 12 + 1, day_of_year - (153 * from_march + 2) / 5 + 1);
+    let year = era * 400 + year_of_era + u64::from(month <= 2);
+    format!("{year}-{month:02}-{day:02} {:02}:{:02}:{:02} UTC", second / 3_600, second / 60 % 60, second % 60)
+}
+
+/// A count with its noun, such as `1 file` or `2 files`.
+pub fn count(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{escaped, span, time};
+
+    #[test]
+    fn a_span_is_shown_in_the_unit_that_fits() {
+        let shown = [0, 119, 120, 7_199, 7_200, 172_799, 172_800].map(span);
+        assert_eq!(shown, ["0 s", "119 s", "2 min", "119 min", "2 h", "47 h", "2 days"]);
+    }
+
+    #[test]
+    fn dates_follow_the_calendar() {
+        let shown = [0, 951_868_799, 4_107_542_400].map(time);
+        assert_eq!(shown, ["1970-01-01 00:00:00 UTC", "2000-02-29 23:59:59 UTC", "2100-03-01 00:00:00 UTC"]);
+    }
+
+    #[test]
+    fn names_cannot_control_the_terminal() {
+        assert_eq!(escaped("é 'a'\n\x1b[2J\u{202e}"), "é 'a'\\n\\u{1b}[2J\\u{202e}");
+    }
+}
