@@ -10,6 +10,8 @@ mod bench;
 mod cert;
 mod cluster;
 mod csi;
+mod disk;
+mod job;
 mod lock;
 mod metadata;
 mod offline;
@@ -21,11 +23,13 @@ mod reference;
 mod session;
 mod up;
 
-pub use admin::{DiskArgs, DiskWhat, StatusArgs, SyncArgs};
+pub use admin::{ServerArg, StatusArgs, SyncArgs};
 pub use bench::{BenchArgs, BenchCommitsArgs, BenchFloorArgs};
 pub use cert::{CertArgs, CertWhat, RoleArg};
 pub use cluster::{AgentArgs, ClusterArgs, EnrollArgs};
 pub use csi::CsiDriverArgs;
+pub use disk::{DiskArgs, DiskWhat, NodeArgs, NodeWhat};
+pub use job::{JobArgs, JobWhat, PolicyArgs, PolicyWhat, Rate, ScrubArgs, ScrubWhat};
 pub use lock::{LockArgs, LockWhat};
 pub use metadata::{BackupArgs, MetadataArgs, MetadataWhat, RestoreArgs, ServeMetadataArgs};
 pub use offline::{DumpArgs, DumpWhat, FsckArgs};
@@ -73,8 +77,16 @@ pub enum Command {
     Operator(OperatorArgs),
     /// Show the status of a running Holdfast process.
     Status(StatusArgs),
-    /// List disks, or mark a disk as permanently failed.
+    /// List, drain, retire and rebalance disks.
     Disk(DiskArgs),
+    /// List storage nodes, prepare them for a shutdown, and set their zones.
+    Node(NodeArgs),
+    /// Follow and control the jobs that move data.
+    Job(JobArgs),
+    /// Show or change the redundancy of a volume.
+    Policy(PolicyArgs),
+    /// Control the scrub, which periodically verifies all stored data.
+    Scrub(ScrubArgs),
     /// List which nodes have mounted each volume, or evict a mount.
     Session(SessionArgs),
     /// Check the metadata and all stored data of a data directory.

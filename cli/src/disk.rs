@@ -1,37 +1,108 @@
-//! `holdfast disk`: lists and retires the disks of a running server.
+//! `holdfast disk`: lists, drains, retires and rebalances the disks of a running server.
 
 use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use daemon::admin_client::fail_disk;
-use daemon::data_dir::admin_socket;
+use daemon::admin_client::{OldServer, fail_disk};
 use daemon::runtime::on_this_thread;
-use status::DiskReport;
+use status::admin::{AdminRequest, FileFault};
+use status::{DiskReport, Report};
+use uuid::Uuid;
 
 use crate::args::{DiskArgs, DiskWhat};
-use crate::output::{print, print_line};
-use crate::status::{ask, disk_table};
+use crate::check;
+use crate::job::follow;
+use crate::output::{note, print, print_line};
+use crate::server::{Server, print_json};
+use crate::status::{ask, disk_table, follower_notice};
+use crate::text::count;
 
-/// Lists the disks, or retires one.
+/// Runs a subcommand of `disk`.
 pub fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
-    let runtime = on_this_thread()?;
-    runtime.block_on(async {
-        let report = ask(&args.data).await?;
+    let server = Server::of(&args.server)?;
+    on_this_thread()?.block_on(async {
+        let report = ask(&server.data).await?;
         match &args.what {
-            DiskWhat::List { json: true } => {
-                print_line(serde_json::to_string(&report.disks).context("cannot encode the disk list")?)?;
+            DiskWhat::List { json } => {
+                follower_notice(&report).into_iter().for_each(note);
+                if *json { print_json(&report.disks) } else { print(disk_table(&report)) }
             }
-            DiskWhat::List { json: false } => print(disk_table(&report.disks))?,
-            DiskWhat::Fail { disk } => {
-                let disk = find(&report.disks, disk)?;
-                fail_disk(&admin_socket(&args.data), disk.uuid).await?;
-                let next = "`holdfast status` shows the progress of the rebuild";
-                print_line(format_args!("{}: retired; {next}", disk.uuid))?;
+            DiskWhat::Drain { disk, wait } => {
+                let disk = in_use(&report, disk)?;
+                match server.start(AdminRequest::DrainDisk { disk }).await? {
+                    Some(job) => follow(&server, job, *wait).await,
+                    None => print_line(format_args!("{disk}: drained")),
+                }
             }
+            DiskWhat::Undrain { disk } => {
+                let disk = in_use(&report, disk)?;
+                server.ask(AdminRequest::UndrainDisk { disk }).await?;
+                print_line(format_args!("{disk}: stores data again"))
+            }
+            // An ID is passed on as it is, so that the command can be repeated once the disk is retired.
+            DiskWhat::Remove { disk, wait } => {
+                remove(&server, disk.parse().or_else(|_| in_use(&report, disk))?, *wait).await
+            }
+            DiskWhat::Fail { disk, accept_data_loss: false } => {
+                fail(&server, in_use(&report, disk)?, false).await
+            }
+            DiskWhat::Fail { disk, accept_data_loss: true } => {
+                fail(&server, disk.parse().or_else(|_| in_use(&report, disk))?, true).await?;
+                list_losses(&server)
+                    .await
+                    .context("the disk is retired; `holdfast fsck` lists the files that lost data")
+            }
+            DiskWhat::Rebalance { wait } => match server.start(AdminRequest::Rebalance).await? {
+                Some(job) => follow(&server, job, *wait).await,
+                None => print_line("the disks are balanced"),
+            },
         }
-        Ok(ExitCode::SUCCESS)
-    })
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn remove(server: &Server, disk: Uuid, wait: bool) -> anyhow::Result<()> {
+    if let Some(job) = server.start(AdminRequest::RemoveDisk { disk }).await? {
+        follow(server, job, wait).await?;
+        if !wait {
+            return Ok(());
+        }
+    }
+    print_line(format_args!("{disk}: retired; take it out of the configuration before the next restart"))
+}
+
+async fn fail(server: &Server, disk: Uuid, accept_data_loss: bool) -> anyhow::Result<()> {
+    match server.start(AdminRequest::FailDisk { disk, accept_data_loss }).await {
+        Ok(Some(job)) => follow(server, job, true).await?,
+        Ok(None) => {}
+        Err(error) if error.is::<OldServer>() && !accept_data_loss => fail_disk(&server.socket, disk).await?,
+        Err(error) => return Err(error),
+    }
+    print_line(format_args!("{disk}: retired; `holdfast status` shows the progress of the rebuild"))
+}
+
+async fn list_losses(server: &Server) -> anyhow::Result<()> {
+    let files = check::all(&server.socket).await?.files;
+    check::print_files(&files)?;
+    match files.iter().filter(|file| file.fault == FileFault::Lost).count() as u64 {
+        0 if files.is_empty() => print_line("no file lost data"),
+        0 => {
+            print_line("no file has lost data yet, but the files above need other disks that are unavailable")
+        }
+        lost => print_line(format_args!(
+            "{} lost data; reading the lost parts fails with EIO until you restore or delete those files",
+            count(lost, "file")
+        )),
+    }
+}
+
+/// The ID of a disk that is not retired.
+fn in_use(report: &Report, meant: &str) -> anyhow::Result<Uuid> {
+    match follower_notice(report) {
+        Some(notice) => bail!(notice),
+        None => Ok(find(&report.disks, meant)?.uuid),
+    }
 }
 
 /// Finds a disk by its ID or its path.

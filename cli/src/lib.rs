@@ -8,7 +8,8 @@
 //! | `args` | commands and flags |
 //! | `up` | `holdfast up`: the holder process, and the engine process that combines metadata, disks and mounts |
 //! | `serve` | `holdfast metadata serve` and `holdfast agent` |
-//! | `cert`, `operator`, `status`, `disk`, `locks`, `quota`, `session`, `sync`, `bench` | the commands of these names |
+//! | `cert`, `operator`, `status`, `locks`, `quota`, `session`, `sync`, `bench` | the commands of these names |
+//! | `disk`, `node`, `job`, `policy`, `scrub`, `server` | the commands that move and verify data; their requests to the server |
 //! | `commits`, `upgrade` | `holdfast bench-commits`; `holdfast client upgrade` |
 //! | `backup`, `restore`, `replicas` | `holdfast metadata`: backup, restore; listing, removal and recovery of replicas |
 //! | `fsck`, `dump`, `damage` | offline checks, stored formats as text, lost files by name |
@@ -28,15 +29,20 @@ pub mod damage;
 pub mod disk;
 pub mod dump;
 pub mod fsck;
+pub mod job;
 pub mod locks;
 pub mod logging;
+pub mod node;
 pub mod operator;
 pub mod output;
+pub mod policy;
 pub mod progress;
 pub mod quota;
 pub mod replicas;
 pub mod restore;
+pub mod scrub;
 pub mod serve;
+pub mod server;
 pub mod session;
 pub mod status;
 pub mod sync;
@@ -70,6 +76,10 @@ pub fn run() -> ExitCode {
         Command::Operator(args) => operator::run(&args.what),
         Command::Status(args) => status::run(&args),
         Command::Disk(args) => disk::run(&args),
+        Command::Node(args) => node::run(&args),
+        Command::Job(args) => job::run(&args),
+        Command::Policy(args) => policy::run(&args),
+        Command::Scrub(args) => scrub::run(&args),
         Command::Session(args) => session::run(&args.what),
         Command::Fsck(args) => fsck::run(&args),
         Command::Dump(args) => dump::run(&args),
@@ -109,7 +119,7 @@ fn sentence(error: &anyhow::Error) -> String {
             text.push_str(&cause);
         }
     }
-    text.replace('\n', " ")
+    crate::text::escaped(&text.replace('\n', " "))
 }
 
 #[cfg(test)]

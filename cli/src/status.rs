@@ -1,5 +1,6 @@
 //! `holdfast status`: queries the server that runs on a data directory.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -7,12 +8,16 @@ use anyhow::Context;
 use daemon::data_dir::{admin_socket, must_be_ours};
 use daemon::runtime::on_this_thread;
 use daemon::{admin_client, routes};
-use status::{DataReport, DiskReport, MetadataReport, MountReport, ReplicaReport, Report};
+use status::admin::{NodeReport, NodeState, PlacementReport};
+use status::{DataReport, MetadataReport, MountReport, ReplicaReport, ReplicaState, Report};
 use types::ByteSize;
 
 use crate::args::StatusArgs;
+use crate::job::job_table;
+use crate::node::node_table;
 use crate::output::{print, print_line};
 use crate::table::Table;
+use crate::text::{escaped, span};
 
 /// Prints the status of the server on the data directory. Fails if none is running.
 pub fn run(args: &StatusArgs) -> anyhow::Result<ExitCode> {
@@ -43,14 +48,20 @@ async fn ask_text(data: &Path) -> anyhow::Result<String> {
 }
 
 /// Formats disks as a table, with their nodes in a cluster and their paths otherwise.
-pub fn disk_table(disks: &[DiskReport]) -> Table {
+pub fn disk_table(report: &Report) -> Table {
+    let disks = &report.disks;
+    let drain = |disk| match &report.placement {
+        Some(placement) if placement.draining_disks.contains(disk) => ",draining",
+        Some(placement) if placement.drained_disks.contains(disk) => ",drained",
+        _ => "",
+    };
     let has_nodes = disks.iter().any(|disk| disk.node.is_some());
     let last = if has_nodes { "NODE" } else { "PATH" };
     let mut table = Table::new(&["DISK", "STATE", "DATA", "FREE", "WITHHELD", "FRAGMENTS", last]);
     for disk in disks {
         table.row([
             disk.uuid.to_string(),
-            disk.state.to_string(),
+            format!("{}{}", disk.state, drain(&disk.uuid)),
             ByteSize(disk.data_bytes).to_string(),
             ByteSize(disk.free_bytes).to_string(),
             ByteSize(disk.withheld_bytes).to_string(),
@@ -78,14 +89,26 @@ fn copies_text(copies: u64) -> String {
     if copies == 1 { "1 copy".to_string() } else { format!("{copies} copies") }
 }
 
-/// Formats an age in a convenient unit.
-fn ago(seconds: u64) -> String {
-    match seconds {
-        0..120 => format!("{seconds} s ago"),
-        120..7_200 => format!("{} min ago", seconds / 60),
-        7_200..172_800 => format!("{} h ago", seconds / 3_600),
-        _ => format!("{} days ago", seconds / 86_400),
-    }
+/// What a metadata replica that is not the leader cannot tell, and where to ask instead.
+pub fn follower_notice(report: &Report) -> Option<String> {
+    // Only the leader runs the scrub.
+    let replicas = &report.metadata.as_ref().filter(|_| report.scrub.is_none())?.replicas;
+    let leader = replicas.iter().find(|replica| replica.state == ReplicaState::Leads);
+    let at = leader.map_or(String::new(), |leader| format!(" at {}", leader.address));
+    Some(format!(
+        "this replica does not know the state of disks, copies or jobs; run the command on the leader{at}"
+    ))
+}
+
+/// The zones, and whether the loss of one is survived. `None` with fewer than two zones.
+fn zones(placement: &PlacementReport) -> Option<String> {
+    let zones: BTreeSet<&str> =
+        placement.nodes.iter().map(|node| node.zone.as_str()).filter(|zone| !zone.is_empty()).collect();
+    let verdict = match placement.survives_zone_loss? {
+        true => "all data survives the loss of any one zone",
+        false => "some data has all its copies in one zone and would not survive its loss",
+    };
+    Some(format!("zones {}: {verdict}", zones.into_iter().collect::<Vec<_>>().join(", ")))
 }
 
 /// Says why a cluster is below the feature level that its process supports. One machine raises its level on demand.
@@ -104,8 +127,12 @@ fn for_people(report: &Report) -> String {
         "holdfast {} (process {}), {}, up for {} s, start number {}\n",
         report.version, report.pid, report.state, report.uptime_seconds, report.starts
     );
-    if let Some(why) = &report.why {
-        text.push_str(&format!("{why}\n"));
+    let placement = report.placement.clone().unwrap_or_default();
+    let paused = report.scrub.as_ref().filter(|scrub| scrub.paused);
+    let paused = paused.map(|_| "the scrub is paused; `holdfast scrub resume` continues it".to_string());
+    for line in [report.why.clone(), follower_notice(report), zones(&placement), paused].into_iter().flatten()
+    {
+        text.push_str(&format!("{}\n", escaped(&line)));
     }
     text.extend(report.metadata.as_ref().and_then(level_text));
     if !report.held {
@@ -144,7 +171,7 @@ fn for_people(report: &Report) -> String {
         bad_copies.to_string(),
         repaired.to_string(),
     ]);
-    let disks = disk_table(&report.disks);
+    let disks = disk_table(report);
     let scrub = report.scrub.clone().unwrap_or_default();
     let mut space = Table::new(&["COMPACTED", "PENDING RECLAIM", "SCRUB PASSES", "THIS PASS", "BAD IN PASS"]);
     let sum = |of: fn(&MountReport) -> u64| ByteSize(report.mounts.iter().map(of).sum()).to_string();
@@ -159,7 +186,7 @@ fn for_people(report: &Report) -> String {
     if let Some(service) = &report.metadata {
         metadata.row([
             copies_text(service.copies),
-            service.backup_age_seconds.map_or("never".to_string(), ago),
+            service.backup_age_seconds.map_or("never".to_string(), |age| format!("{} ago", span(age))),
             service.applied.to_string(),
             service.synced.to_string(),
             ByteSize(service.log_used_bytes).to_string(),
@@ -171,11 +198,15 @@ fn for_people(report: &Report) -> String {
     for (why, times) in &report.refused {
         refused.row([why.clone(), times.to_string()]);
     }
+    // The table of disks says everything about the other nodes.
+    let is_notable = |node: &NodeReport| node.state != NodeState::Active || !node.zone.is_empty();
     // In a cluster, each process has only some of these sections.
     let parts = [
         (!report.mounts.is_empty(), mounts),
         (report.data.groups > 0, data),
         (!report.disks.is_empty(), disks),
+        (placement.nodes.iter().any(is_notable), node_table(&placement.nodes)),
+        (!placement.jobs.is_empty(), job_table(&placement.jobs)),
         (report.scrub.is_some(), space),
         (report.metadata.is_some(), metadata),
         (!replicas.is_empty(), replica_table(replicas)),
@@ -185,17 +216,4 @@ fn for_people(report: &Report) -> String {
         text.push_str(&format!("\n{table}"));
     }
     text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::ago;
-
-    #[test]
-    fn a_span_is_told_in_the_unit_that_fits() {
-        let told = [0, 119, 120, 7_199, 7_200, 172_799, 172_800].map(ago);
-        let expected =
-            ["0 s ago", "119 s ago", "2 min ago", "119 min ago", "2 h ago", "47 h ago", "2 days ago"];
-        assert_eq!(told, expected);
-    }
 }

@@ -1,5 +1,7 @@
 //! Tables for people: columns of text, aligned.
 
+use crate::text::escaped;
+
 /// Rows of cells under a header; a column is as wide as its widest cell.
 pub struct Table {
     rows: Vec<Vec<String>>,
@@ -11,9 +13,9 @@ impl Table {
         Table { rows: vec![header.iter().map(|cell| cell.to_string()).collect()] }
     }
 
-    /// Adds a row; it has as many cells as the header.
+    /// Adds a row; it has as many cells as the header. Control characters are escaped.
     pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        let cells: Vec<String> = cells.into_iter().collect();
+        let cells: Vec<String> = cells.into_iter().map(|cell| escaped(&cell)).collect();
         assert_eq!(cells.len(), self.rows[0].len(), "a row has a cell for each column");
         self.rows.push(cells);
     }

@@ -1,8 +1,9 @@
-//! Arguments of `status`, `disk` and `sync`, which act on a running process.
+//! Arguments of `status` and `sync`, and the flag that names a running server.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use clap::{Parser, Subcommand};
+use clap::Parser;
+use clap::error::ErrorKind;
 
 /// Arguments of `status`.
 #[derive(Parser, Debug)]
@@ -16,35 +17,23 @@ pub struct StatusArgs {
     pub json: bool,
 }
 
-/// Arguments of `disk`.
-#[derive(Parser, Debug)]
-pub struct DiskArgs {
-    /// Data directory of a standalone `holdfast up` or of the metadata leader.
-    #[arg(long, value_name = "DIR")]
-    pub data: PathBuf,
-
-    /// The subcommand.
-    #[command(subcommand)]
-    pub what: DiskWhat,
+/// The server of a command with subcommands. The flag is global so that it may also follow the subcommand, and clap cannot
+/// require a global flag.
+#[derive(clap::Args, Debug)]
+pub struct ServerArg {
+    /// Data directory of a standalone `holdfast up` or of the metadata leader (required).
+    #[arg(long, value_name = "DIR", global = true)]
+    data: Option<PathBuf>,
 }
 
-/// The subcommands of `disk`.
-#[derive(Subcommand, Debug)]
-pub enum DiskWhat {
-    /// List all disks, including missing ones.
-    List {
-        /// Print JSON instead of a table.
-        #[arg(long)]
-        json: bool,
-    },
-    /// Mark a disk as permanently failed and rebuild its data on other disks.
-    ///
-    /// This cannot be undone. The data is rebuilt from the remaining copies, if other disks are available.
-    /// The command is rejected if the disk holds the only complete copy of any data.
-    Fail {
-        /// ID or path of the disk, as shown by `holdfast disk list`.
-        disk: String,
-    },
+impl ServerArg {
+    /// The data directory. Without the flag, exits with a usage error.
+    pub fn data(&self) -> &Path {
+        self.data.as_deref().unwrap_or_else(|| {
+            let why = "the following required arguments were not provided:\n  --data <DIR>\n";
+            clap::Error::raw(ErrorKind::MissingRequiredArgument, why).exit()
+        })
+    }
 }
 
 /// Arguments of `sync`.

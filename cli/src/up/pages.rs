@@ -164,30 +164,27 @@ async fn report(parts: &Parts, since: Instant) -> Report {
         mounts.push(mount_report(&parts.mounts, &one, volume.as_ref()).await);
     }
     let (backend, identity) = (parts.backend.as_ref(), parts.dir.identity());
-    let (groups, copies) = (parts.placement.groups(), u64::from(identity.copies));
-    let counts = backend.map(|backend| backend.background.figures().counts()).unwrap_or_default();
-    let data = about::data(&groups, copies, &counts);
-    let local = parts.agent.disk_reports();
-    let (state, why) = match (failure, backend) {
-        (Some(failure), _) => (UpState::Failed, Some(format!("{failure:#}"))),
-        (None, Some(backend)) => about::state(backend, &local, &data),
-        (None, None) => (UpState::Ready, None),
+    let process = Report::of_process(identity.cluster, identity.starts, since);
+    let mut report = match backend {
+        Some(backend) => {
+            let local = parts.agent.disk_reports();
+            about::placed(&parts.dir, backend, &local, |_| about::Elsewhere::default(), process).await
+        }
+        None => {
+            let data =
+                about::data(&parts.placement.groups(), u64::from(identity.copies), &Default::default());
+            Report { data, ..process }
+        }
     };
+    if let Some(failure) = failure {
+        (report.state, report.why) = (UpState::Failed, Some(format!("{failure:#}")));
+    }
     Report {
-        state,
-        why,
         mounts,
-        data,
-        disks: match backend {
-            Some(backend) => about::disks(&parts.dir, backend, &local, |_| about::Elsewhere::default()).await,
-            None => Vec::new(),
-        },
-        scrub: backend.map(|backend| backend.scrub.report()),
-        placement: backend.map(|backend| backend.driver.report()),
         memory: Some(parts.mounts.memory().into()),
         metadata: backend.map(|backend| {
             about::with_volumes(about::metadata(&parts.dir, &backend.service.figures(), None), backend)
         }),
-        ..Report::of_process(identity.cluster, identity.starts, since)
+        ..report
     }
 }

@@ -1,0 +1,139 @@
+//! Arguments of `disk` and `node`.
+
+use clap::{Parser, Subcommand};
+
+use super::ServerArg;
+
+/// Arguments of `disk`.
+#[derive(Parser, Debug)]
+pub struct DiskArgs {
+    /// The server.
+    #[command(flatten)]
+    pub server: ServerArg,
+
+    /// The subcommand.
+    #[command(subcommand)]
+    pub what: DiskWhat,
+}
+
+/// The subcommands of `disk`.
+#[derive(Subcommand, Debug)]
+pub enum DiskWhat {
+    /// List all disks, including missing ones.
+    List {
+        /// Print JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Move all data off a disk and keep it empty.
+    ///
+    /// The data keeps all its copies meanwhile. The disk stays in the cluster, and `disk undrain` lets it store
+    /// data again.
+    Drain {
+        /// ID or path of the disk, as shown by `holdfast disk list`.
+        disk: String,
+
+        /// Wait until the disk is empty; exit with code 1 if the job fails or is canceled.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Let a draining or drained disk store data again.
+    Undrain {
+        /// ID or path of the disk, as shown by `holdfast disk list`.
+        disk: String,
+    },
+    /// Move all data off a working disk, then retire the disk.
+    ///
+    /// Keep the disk attached until the job is done. A retired disk must be erased before it can be used again.
+    /// For a disk that no longer works, use `disk fail`; for a node that is already gone, use `node remove`.
+    Remove {
+        /// ID or path of the disk, as shown by `holdfast disk list`.
+        disk: String,
+
+        /// Wait until the disk is retired; exit with code 1 if the job fails or is canceled.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Retire a broken disk at once, and rebuild its data from the other copies.
+    ///
+    /// This cannot be undone. If the disk holds the only complete copy of any data, the command first searches
+    /// all other disks for that data, and fails if some of it exists nowhere else. For a disk that still works,
+    /// `disk remove` is safer.
+    Fail {
+        /// ID or path of the disk, as shown by `holdfast disk list`.
+        disk: String,
+
+        /// Retire the disk even if data is lost, and list the affected files.
+        ///
+        /// Reading the lost parts of those files fails with EIO. All other data stays readable.
+        #[arg(long)]
+        accept_data_loss: bool,
+    },
+    /// Move data from fuller disks to emptier ones.
+    ///
+    /// A cluster also does this by itself when the usage of its disks differs by 10 percentage points.
+    Rebalance {
+        /// Wait until the job ends; exit with code 1 if it fails or is canceled.
+        #[arg(long)]
+        wait: bool,
+    },
+}
+
+/// Arguments of `node`.
+#[derive(Parser, Debug)]
+pub struct NodeArgs {
+    /// The server.
+    #[command(flatten)]
+    pub server: ServerArg,
+
+    /// The subcommand.
+    #[command(subcommand)]
+    pub what: NodeWhat,
+}
+
+/// The subcommands of `node`.
+#[derive(Subcommand, Debug)]
+pub enum NodeWhat {
+    /// List the storage nodes, with their zones and what each drain is waiting for.
+    List {
+        /// Print JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Prepare nodes for a reboot or a shutdown.
+    ///
+    /// A node is drained once all data survives its loss. Only data that would not survive is copied, so some
+    /// files lack one copy while the node is off. To move all data off a node, use `disk remove` on its disks.
+    Drain {
+        /// Names of the nodes, as shown by `holdfast node list`.
+        #[arg(value_name = "NODE", required = true)]
+        nodes: Vec<String>,
+
+        /// Wait until the nodes can be stopped; exit with code 1 if the drain is canceled.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Return draining or drained nodes to normal use.
+    Undrain {
+        /// Names of the nodes, as shown by `holdfast node list`.
+        #[arg(value_name = "NODE", required = true)]
+        nodes: Vec<String>,
+    },
+    /// Declare that stopped nodes will not return, so that the rebuild starts now.
+    ///
+    /// This copies nothing from the nodes: their data is rebuilt from the other copies, without the usual wait of
+    /// 10 minutes. A node that is still online is refused. To move data off a working disk, use `disk remove`.
+    Remove {
+        /// Names of the nodes, as shown by `holdfast node list`.
+        #[arg(value_name = "NODE", required = true)]
+        nodes: Vec<String>,
+    },
+    /// Set the zone of a node. The copies of each file are spread over zones.
+    Zone {
+        /// Name of the node, as shown by `holdfast node list`.
+        node: String,
+
+        /// Name of the zone, such as a rack or a data center, or `none`.
+        zone: String,
+    },
+}

@@ -1,0 +1,230 @@
+//! Arguments of `job`, `policy` and `scrub`.
+
+use clap::{Parser, Subcommand};
+use status::scrub::{ScrubIntensity, ScrubWindow};
+use types::ByteSize;
+
+use super::ServerArg;
+use super::parse::copies;
+
+/// Arguments of `job`.
+#[derive(Parser, Debug)]
+pub struct JobArgs {
+    /// The server.
+    #[command(flatten)]
+    pub server: ServerArg,
+
+    /// The subcommand.
+    #[command(subcommand)]
+    pub what: JobWhat,
+}
+
+/// The subcommands of `job`.
+#[derive(Subcommand, Debug)]
+pub enum JobWhat {
+    /// List active and recent jobs.
+    List {
+        /// Print JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show a job with its audit trail.
+    Show {
+        /// Number of the job, as shown by `holdfast job list`.
+        #[arg(value_name = "JOB")]
+        id: u64,
+
+        /// Print JSON instead of text.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Pause a job.
+    Pause {
+        /// Number of the job, as shown by `holdfast job list`.
+        #[arg(value_name = "JOB")]
+        id: u64,
+    },
+    /// Resume a paused job.
+    Resume {
+        /// Number of the job, as shown by `holdfast job list`.
+        #[arg(value_name = "JOB")]
+        id: u64,
+    },
+    /// Cancel a job. Data that has already moved stays where it is.
+    Cancel {
+        /// Number of the job, as shown by `holdfast job list`.
+        #[arg(value_name = "JOB")]
+        id: u64,
+    },
+    /// Wait until a job ends.
+    ///
+    /// Exits with code 1 if the job fails or is canceled. Interrupting the command does not affect the job.
+    Wait {
+        /// Number of the job, as shown by `holdfast job list`.
+        #[arg(value_name = "JOB")]
+        id: u64,
+    },
+    /// Show or set the rate limit of all jobs together.
+    ///
+    /// The limit does not apply to rebuilds or to the scrub.
+    Limit {
+        /// Bytes per second, for example 100MiB, or `none` for no limit.
+        #[arg(value_name = "SIZE", value_parser = rate)]
+        rate: Option<Rate>,
+    },
+}
+
+/// A limit in bytes per second, or none.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Rate(pub Option<u64>);
+
+fn rate(text: &str) -> Result<Rate, String> {
+    if text == "none" {
+        return Ok(Rate(None));
+    }
+    match text.strip_suffix("/s").unwrap_or(text).parse::<ByteSize>().map_err(|error| error.to_string())? {
+        ByteSize(0) => {
+            Err("use `none` to remove the limit, or `holdfast job pause` to stop a job".to_string())
+        }
+        ByteSize(bytes) => Ok(Rate(Some(bytes))),
+    }
+}
+
+/// Arguments of `policy`.
+#[derive(Parser, Debug)]
+pub struct PolicyArgs {
+    /// The server.
+    #[command(flatten)]
+    pub server: ServerArg,
+
+    /// The subcommand.
+    #[command(subcommand)]
+    pub what: PolicyWhat,
+}
+
+/// The subcommands of `policy`.
+#[derive(Subcommand, Debug)]
+pub enum PolicyWhat {
+    /// Show the redundancy of a volume.
+    Get {
+        /// Name of the volume.
+        volume: String,
+
+        /// Print JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Change the redundancy of a volume, which can stay in use.
+    ///
+    /// A job converts the existing data.
+    Set {
+        /// Name of the volume.
+        volume: String,
+
+        /// Number of copies, from replica:1 to replica:8.
+        #[arg(long, value_name = "replica:N", value_parser = copies)]
+        redundancy: u8,
+
+        /// Wait until all data is converted; exit with code 1 if the job fails or is canceled.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Show who changed the redundancy of a volume, and when.
+    History {
+        /// Name of the volume.
+        volume: String,
+
+        /// Print the jobs as JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+/// Arguments of `scrub`.
+#[derive(Parser, Debug)]
+pub struct ScrubArgs {
+    /// The server.
+    #[command(flatten)]
+    pub server: ServerArg,
+
+    /// The subcommand.
+    #[command(subcommand)]
+    pub what: ScrubWhat,
+}
+
+/// The subcommands of `scrub`.
+#[derive(Subcommand, Debug)]
+pub enum ScrubWhat {
+    /// Show the progress, the settings and the latest changes.
+    Status {
+        /// Print JSON instead of text.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Start a pass now, even outside the window.
+    ///
+    /// If a pass is under way, that pass continues instead. The intensity determines how long it takes.
+    Start {
+        /// Wait until the pass ends; exit with code 1 if it finds a bad copy or skips a disk.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Pause the scrub until it is resumed.
+    Pause,
+    /// Resume the scrub where it was paused.
+    Resume,
+    /// Change the period, the window or the intensity.
+    #[command(group = clap::ArgGroup::new("setting").required(true).multiple(true))]
+    Set {
+        /// Verify all data every DAYS days (1 to 365), or `default` for the server's --scrub-days.
+        #[arg(long = "period", value_name = "DAYS", value_parser = days, group = "setting")]
+        period_days: Option<u16>,
+
+        /// Time of day in UTC at which the scrub may run, for example 22:00-06:00, or `always`.
+        #[arg(long, value_name = "FROM-TO", group = "setting")]
+        window: Option<ScrubWindow>,
+
+        /// How fast to read: `low`, `normal` or `high`.
+        ///
+        /// `normal` finishes a pass within the period, `low` reads half as fast, and `high` reads at full speed
+        /// for half of the time.
+        #[arg(long, value_name = "LEVEL", group = "setting")]
+        intensity: Option<ScrubIntensity>,
+    },
+}
+
+/// Parses a period; 0 stands for the default.
+fn days(text: &str) -> Result<u16, String> {
+    match text.strip_suffix('d').unwrap_or(text).parse() {
+        Ok(days @ 1..=365) => Ok(days),
+        _ if text == "default" => Ok(0),
+        _ => Err("expected 1 to 365 days, or `default`".to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Rate, days, rate};
+    use crate::args::Args;
+    use clap::Parser;
+
+    #[test]
+    fn zero_is_neither_a_rate_nor_a_period() {
+        assert_eq!(
+            ["2KiB/s", "none", "0"].map(|text| rate(text).ok()),
+            [Some(Rate(Some(2048))), Some(Rate(None)), None]
+        );
+        assert_eq!(
+            ["30", "7d", "default", "0", "366"].map(|text| days(text).ok()),
+            [Some(30), Some(7), Some(0), None, None]
+        );
+    }
+
+    #[test]
+    fn data_may_come_before_or_after_the_subcommand() {
+        let parses = |line: &str| Args::try_parse_from(line.split(' ')).is_ok();
+        assert!(parses("holdfast disk --data d fail x") && parses("holdfast disk fail x --data d"));
+        assert!(parses("holdfast scrub set --data d --window 22:00-06:00 --intensity low"));
+        assert!(!parses("holdfast scrub set --data d"), "there is nothing to set");
+    }
+}
