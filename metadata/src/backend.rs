@@ -3,6 +3,7 @@
 mod admin;
 pub(crate) mod replicas;
 pub mod report;
+mod safety;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -28,7 +28,7 @@ use remote::{Redirect, node_number};
 use rpc::Limits;
 use status::admin::{AdminAnswer, AdminCall};
 use status::quota::{Page, QuotaRequest};
-use status::{DataReport, LockReport, MetadataReport, Report, SessionReport};
+use status::{LockReport, MetadataReport, Report, SessionReport};
 use store::DiskId;
 use tokio::sync::RwLock;
 use volumes::locks;
@@ -247,35 +247,23 @@ impl Pages for MetadataPages {
                     free: agent.free.get(&disk).copied(),
                 })
             };
-            let counts = backend.background.figures().counts();
-            let groups = backend.driver.snapshot();
-            // Volumes can have different numbers of copies; report the lowest.
-            let copies = groups.iter().map(|group| group.slots.len()).min().unwrap_or(0) as u64;
-            let slots_stuck = backend.driver.stuck_slots() as u64;
-            let data = DataReport { slots_stuck, ..about::data(&groups, copies, &counts) };
-            let (state, why) = about::state(backend, &[], &data);
+            let placed = about::placed(&dir, backend, &[], elsewhere, process).await;
             // Operators of every release look for " is not taken: " in `why` (`about_disks` in the operator's
             // `cluster/advice.rs`). Do not reword that fragment.
             let refused = agents.iter().flat_map(|agent| {
                 agent.refused.iter().map(|why| format!("a disk of {} is not taken: {why}", agent.name))
             });
             let lacking = replicas::lacking(&metadata.replicas);
-            let why =
-                why.into_iter().chain(lacking).chain(refused).reduce(|all, one| format!("{all}; {one}"));
+            let why = placed.why.clone().into_iter().chain(lacking).chain(refused);
             let report = Report {
-                state,
-                why,
-                data,
-                disks: about::disks(&dir, backend, &[], elsewhere).await,
-                scrub: Some(backend.scrub.report()),
-                placement: Some(backend.driver.report()),
+                why: why.reduce(|all, one| format!("{all}; {one}")),
                 metadata: Some(MetadataReport {
                     fenced_sessions: fencing.fenced(),
                     level_blockers: level.blockers(),
                     ..about::with_volumes(metadata, backend)
                 }),
                 refused: answers.refused(),
-                ..process
+                ..placed
             };
             Some(Live { report, operations: Vec::new() })
         })

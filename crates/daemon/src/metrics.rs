@@ -2,6 +2,8 @@
 //!
 //! Names are `holdfast_<part>_<what>_<unit>`; docs/reference/metrics.md lists them, and a test compares it with a scrape.
 
+mod placement;
+
 use std::collections::BTreeMap;
 
 use fuse::{LATENCY_BOUNDS_US, OpFigures};
@@ -229,7 +231,7 @@ fn registry(report: &Report) -> Registry {
     });
     gauges.each(
         "data_at_risk",
-        "1 if files have fewer copies than they should",
+        "1 if files lack copies or have two copies on one node",
         None,
         "groups",
         &data,
@@ -246,12 +248,12 @@ fn registry(report: &Report) -> Registry {
     gauges.each("data_slots_filling", "Placement group slots being rebuilt", None, "groups", &data, |d| {
         all(d.slots_filling)
     });
-    gauges.each("data_fill_done", "Bytes copied to the slot being rebuilt", bytes(), "groups", &data, |d| {
+    gauges.each("data_fill_done", "Bytes copied to the slots being rebuilt", bytes(), "groups", &data, |d| {
         all(d.fill_done_bytes)
     });
     gauges.each(
         "data_fill_total",
-        "Bytes that the slot lacked when its rebuild began",
+        "Bytes that those slots lacked when their rebuilds began",
         bytes(),
         "groups",
         &data,
@@ -304,6 +306,7 @@ fn registry(report: &Report) -> Registry {
     let help = "Highest feature level that this process supports";
     gauges
         .each("supported_feature_level", help, None, "partition", &raft, |m| voter(m.supported_level.into()));
+    placement::register(&mut gauges, report);
     counters(&mut registry, report);
     registry.register(
         "starts",

@@ -8,48 +8,52 @@ use extents::{Group, Slot};
 use meta_client::MetaService;
 use namespace::{Answer, DiskRow, Query, SlotState};
 use placement::Counts;
-use status::{DataReport, DiskReport, DiskState, MetadataReport, ReplicaState, UpState};
+use status::{DataReport, DiskReport, DiskState, MetadataReport, ReplicaState, Report, UpState};
 use store::DiskId;
-use types::ByteSize;
 use uuid::Uuid;
 
+use crate::backend::safety::{self, Demand};
 use crate::backend::{Backend, replicas};
 use crate::{Figures, Replica, last_backup};
 
-/// Whether files can be read and written, and what is wrong if they can, too.
-/// `local` lists the disks that are open in this process.
-pub fn state(backend: &Backend, local: &[DiskReport], data: &DataReport) -> (UpState, Option<String>) {
-    if data.copies_now == 0 && data.groups > 0 {
-        let failed = local.iter().find(|disk| disk.state == DiskState::Failed);
-        let why = match failed {
-            Some(disk) => {
-                format!("disk {} failed and holds the only copy of some files", disk.path.display())
-            }
-            None => "all copies of some files are on unreachable disks".to_string(),
-        };
-        return (UpState::Failed, Some(why));
+/// Fills in what the process that places the data knows: the state, copies, disks, jobs and scrub. `local` lists the disks
+/// that are open in this process, and `elsewhere` describes those of other nodes.
+pub async fn placed(
+    dir: &DataDir,
+    backend: &Backend,
+    local: &[DiskReport],
+    elsewhere: impl Fn(DiskId) -> Elsewhere,
+    process: Report,
+) -> Report {
+    let mut disks = disks(dir, backend, local, elsewhere).await;
+    let demand = Demand::of(backend).await;
+    let (all, placement) = (backend.driver.snapshot(), backend.driver.report());
+    // No agent reports a disk that is away.
+    for disk in disks.iter_mut().filter(|disk| disk.node.is_none()) {
+        disk.node =
+            placement.nodes.iter().find(|node| node.disks.contains(&disk.uuid)).map(|node| node.name.clone());
     }
-    match backend.service.figures().read_only {
+    let groups = demand.relevant(&all, &disks);
+    let copies = demand.copies().or_else(|| groups.iter().map(|group| group.slots.len()).min()).unwrap_or(0);
+    let mut data = data(&groups, copies as u64, &backend.background.figures().counts());
+    (data.groups, data.slots_stuck) =
+        (all.len() as u64, (backend.driver.stuck_slots() as u64).min(data.slots_absent));
+    let warning = safety::at_risk(&data, &groups, placement.groups_colocated);
+    data.at_risk = warning.is_some();
+    let (state, why) = match backend.service.figures().read_only {
+        _ if data.copies_now == 0 && !groups.is_empty() => (UpState::Failed, Some(safety::no_copy(&disks))),
         Some(why) => (UpState::ReadOnly, Some(why)),
-        None => (UpState::Ready, at_risk(data)),
-    }
-}
-
-/// The warning about missing copies, if there are any.
-pub fn at_risk(data: &DataReport) -> Option<String> {
-    let DataReport { copies, copies_now, slots_stuck, slots_filling, .. } = data;
-    let say = match (slots_filling, slots_stuck) {
-        (0, 0) => "add a disk, or retire the unavailable disk with `holdfast disk fail`".to_string(),
-        (0, _) => {
-            "no other node can take over: add a disk on another node, or bring back the unavailable disk"
-                .to_string()
-        }
-        _ => {
-            let (done, total) = (ByteSize(data.fill_done_bytes), ByteSize(data.fill_total_bytes));
-            format!("rebuilding {slots_filling} slots, {done} of {total} copied for the current one")
-        }
+        None => (UpState::Ready, warning),
     };
-    data.at_risk.then(|| format!("data is at risk: some files have {copies_now} of {copies} copies; {say}"))
+    Report {
+        state,
+        why,
+        data,
+        disks,
+        scrub: Some(backend.scrub.report()),
+        placement: Some(placement),
+        ..process
+    }
 }
 
 /// A disk that is not of this process.
@@ -63,7 +67,7 @@ pub struct Elsewhere {
 
 /// The disks that are used, those that are away among them. `local` lists those that are open in this process, and
 /// `elsewhere` describes those of other nodes.
-pub async fn disks(
+async fn disks(
     dir: &DataDir,
     backend: &Backend,
     local: &[DiskReport],

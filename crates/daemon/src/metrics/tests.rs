@@ -1,11 +1,12 @@
 use std::collections::BTreeSet;
 
 use fuse::{BUCKETS, OpKind};
-use status::{DiskReport, DiskState, MountReport, QuotaReport, QuotaState, Report};
+use status::admin::{JobState, PlacementReport};
+use status::{DiskReport, DiskState, MountReport, QuotaReport, QuotaState, Report, ScrubReport};
 use uuid::Uuid;
 
 use super::{OpFigures, text};
-use crate::fixtures::blank_report;
+use crate::fixtures::{blank_report, job};
 
 /// Its tables have a row for each metric: `| name | type | labels | help |`.
 const PAGE: &str = include_str!("../../../../docs/reference/metrics.md");
@@ -60,7 +61,14 @@ fn full() -> Report {
         fragments: 1,
         checkpoints: 1,
     };
-    Report { mounts: vec![mount], disks: vec![disk], ..blank_report() }
+    let placement = PlacementReport {
+        jobs: vec![job(5, JobState::Paused)],
+        draining_disks: vec![Uuid::nil()],
+        survives_zone_loss: Some(true),
+        ..PlacementReport::default()
+    };
+    let scrub = Some(ScrubReport { last_pass: Some(9), ..ScrubReport::default() });
+    Report { mounts: vec![mount], disks: vec![disk], placement: Some(placement), scrub, ..blank_report() }
 }
 
 /// The row that the page has for a family, whose samples are among `lines`.
@@ -107,6 +115,10 @@ fn a_scrape_has_figures_and_histograms() {
         "holdfast_volumes{partition=\"0\"} 3",
         "holdfast_volumes_deleted{partition=\"0\"} 2",
         "holdfast_rpc_refused_total{reason=\"no certificate\"} 4",
+        "holdfast_jobs{kind=\"drain\",state=\"paused\"} 1",
+        "holdfast_jobs{kind=\"drain\",state=\"running\"} 0",
+        "holdfast_job_done_bytes{id=\"5\",kind=\"drain\"} 3",
+        "holdfast_disk_drains{state=\"draining\"} 1",
         "holdfast_ready 1",
         "holdfast_starts_total 3",
         "holdfast_fuse_op_errors_total{op=\"read\",volume=\"default\",result=\"EIO\"} 1",

@@ -1,0 +1,88 @@
+//! Metrics of jobs, drains, zones and the scrub's schedule.
+
+use prometheus_client::registry::Unit;
+use status::Report;
+use status::admin::{JobKind, JobReport, JobState, NodeState};
+
+use super::{Gauges, Labels};
+
+const KINDS: [JobKind; 6] = [
+    JobKind::Drain,
+    JobKind::Remove,
+    JobKind::Fail,
+    JobKind::Rebalance,
+    JobKind::Redundancy,
+    JobKind::Restore,
+];
+
+const NODE_STATES: [NodeState; 4] =
+    [NodeState::Active, NodeState::Draining, NodeState::Drained, NodeState::Removed];
+
+fn label(name: &str, value: impl ToString) -> (String, String) {
+    (name.to_string(), value.to_string())
+}
+
+/// Registers the gauges. A process that does not place data has none of them.
+pub(super) fn register(gauges: &mut Gauges<'_>, report: &Report) {
+    let mut gauge = |name: &str, help: &str, unit: Option<Unit>, samples: Vec<(Labels, u64)>| {
+        gauges.each_labelled(name, help, unit, &samples, Clone::clone);
+    };
+    if let Some(scrub) = &report.scrub {
+        let one =
+            |value: Option<u64>| value.map(|value| (vec![label("node", 0)], value)).into_iter().collect();
+        gauge("scrub_paused", "1 if the scrub is paused", None, one(Some(u64::from(scrub.paused))));
+        let help = "Disks that the latest scrub could not read";
+        gauge("scrub_skipped_disks", help, None, one(Some(scrub.skipped_disks)));
+        let help = "End of the last scrub pass, in seconds since 1970";
+        gauge("scrub_last_pass_timestamp", help, Some(Unit::Seconds), one(scrub.last_pass));
+    }
+    let Some(placement) = &report.placement else { return };
+
+    let count = |kind: JobKind, state: JobState| {
+        let jobs = placement.jobs.iter().filter(|job| (job.kind, job.state) == (kind, state));
+        (vec![label("kind", kind), label("state", state)], jobs.count() as u64)
+    };
+    let counts =
+        KINDS.into_iter().flat_map(|kind| [count(kind, JobState::Running), count(kind, JobState::Paused)]);
+    gauge("jobs", "Jobs that are running or paused", None, counts.collect());
+    // Prometheus reserves the label `job`.
+    let jobs = |value: fn(&JobReport) -> Option<u64>| {
+        let sample =
+            |job: &JobReport| Some((vec![label("id", job.id), label("kind", job.kind)], value(job)?));
+        placement.jobs.iter().filter_map(sample).collect()
+    };
+    gauge(
+        "job_done",
+        "Bytes that an active job has moved",
+        Some(Unit::Bytes),
+        jobs(|job| Some(job.done_bytes)),
+    );
+    let help = "Estimated bytes that an active job moves in total";
+    gauge("job_total", help, Some(Unit::Bytes), jobs(|job| Some(job.total_bytes)));
+    let help = "Estimated time until an active job ends";
+    gauge("job_remaining", help, Some(Unit::Seconds), jobs(|job| job.remaining_seconds));
+
+    let nodes = NODE_STATES.map(|state| {
+        (
+            vec![label("state", state)],
+            placement.nodes.iter().filter(|node| node.state == state).count() as u64,
+        )
+    });
+    gauge("storage_nodes", "Storage nodes that are active, draining, drained or removed", None, nodes.into());
+    let disks = [("draining", &placement.draining_disks), ("drained", &placement.drained_disks)];
+    let disks = disks.map(|(state, disks)| (vec![label("state", state)], disks.len() as u64));
+    gauge("disk_drains", "Disks that are draining or drained", None, disks.into());
+
+    let all =
+        |value: Option<u64>| value.map(|value| (vec![label("groups", "all")], value)).into_iter().collect();
+    gauge(
+        "data_groups_closed",
+        "Placement groups that take no new data",
+        None,
+        all(Some(placement.groups_closed)),
+    );
+    let help = "Placement groups with two copies on one node";
+    gauge("data_groups_colocated", help, None, all(Some(placement.groups_colocated)));
+    let help = "1 if all data survives the loss of any one zone; absent with fewer than two zones";
+    gauge("data_survives_zone_loss", help, None, all(placement.survives_zone_loss.map(u64::from)));
+}

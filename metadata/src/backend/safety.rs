@@ -1,0 +1,177 @@
+//! How safe the files' data is, and what to do about it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use extents::Group;
+use status::admin::{AdminAnswer, AdminCall, AdminRequest, JobKind, JobState};
+use status::{DataReport, DiskReport, DiskState};
+use types::ByteSize;
+
+use crate::backend::Backend;
+
+/// The status does not wait longer than this for the list of jobs.
+const JOBS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The numbers of copies that volumes need.
+pub(super) struct Demand {
+    /// For each number of copies, whether any volume with that many has data.
+    widths: BTreeMap<usize, bool>,
+    /// Whether a change of redundancy is unfinished, so that groups of any width may hold data.
+    converting: bool,
+}
+
+impl Demand {
+    pub async fn of(backend: &Backend) -> Demand {
+        let Ok(volumes) = backend.service.volumes() else {
+            return Demand { widths: BTreeMap::new(), converting: true };
+        };
+        let (mut widths, mut names) = (BTreeMap::new(), BTreeSet::new());
+        for volume in volumes.iter().filter(|volume| !volume.is_deleted()) {
+            let copies = volume.options.copies.unwrap_or(backend.default_copies);
+            *widths.entry(usize::from(copies)).or_default() |= volume.used > 0;
+            names.insert(String::from_utf8_lossy(&volume.name).into_owned());
+        }
+        Demand { widths, converting: backend.driver.level() > 0 && is_converting(backend, &names).await }
+    }
+
+    /// The lowest redundancy of any volume; `None` without volumes.
+    pub fn copies(&self) -> Option<usize> {
+        self.widths.keys().next().copied()
+    }
+
+    /// The groups whose state matters to files. `disks` are the disks that are not retired.
+    pub fn relevant(&self, groups: &[Group], disks: &[DiskReport]) -> Vec<Group> {
+        let disks: BTreeSet<&[u8; 16]> = disks.iter().map(|disk| disk.uuid.as_bytes()).collect();
+        let open = groups.iter().filter(|group| !group.is_closed() && group.held() > 0);
+        let working: BTreeSet<usize> = open.map(|group| group.slots.len()).collect();
+        let matters = |group: &&Group| {
+            let width = group.slots.len();
+            if group.is_closed() && !group.slots.iter().any(|slot| disks.contains(&slot.disk.0)) {
+                // All its disks were retired, so it only awaits removal.
+                return false;
+            }
+            match self.widths.get(&width) {
+                _ if self.converting => true,
+                Some(true) => true,
+                // The group is empty. Its loss matters only if new files have nowhere else to go.
+                Some(false) => !group.is_closed() && (group.held() > 0 || !working.contains(&width)),
+                None => !group.is_closed() && self.widths.is_empty(),
+            }
+        };
+        groups.iter().filter(matters).cloned().collect()
+    }
+}
+
+/// Whether the latest change of redundancy of any of these volumes is not done. `true` if that is unknown.
+async fn is_converting(backend: &Backend, volumes: &BTreeSet<String>) -> bool {
+    let call = AdminCall { by: "holdfast".to_string(), request: AdminRequest::Jobs };
+    let Ok(AdminAnswer::Jobs { jobs, .. }) =
+        tokio::time::timeout(JOBS_TIMEOUT, backend.driver.admin(call)).await
+    else {
+        return true;
+    };
+    let changes = jobs.iter().filter(|job| job.kind == JobKind::Redundancy && volumes.contains(&job.target));
+    let latest: BTreeMap<&String, JobState> = changes.map(|job| (&job.target, job.state)).collect();
+    latest.values().any(|state| *state != JobState::Done)
+}
+
+/// Why some files have no reachable copy, and the way out.
+pub(super) fn no_copy(disks: &[DiskReport]) -> String {
+    let failed =
+        disks.iter().find(|disk| disk.state == DiskState::Failed && !disk.path.as_os_str().is_empty());
+    let what = match failed {
+        Some(disk) => format!("disk {} failed and holds the only copy of some files", disk.path.display()),
+        None => "all copies of some files are on unreachable disks".to_string(),
+    };
+    format!(
+        "{what}; `holdfast fsck` lists those files; bring a disk back, or if it is lost for good, run `holdfast disk \
+         fail`, which first searches the other disks for its data"
+    )
+}
+
+/// The warning about missing copies, or about the `colocated` groups that have two copies on one node.
+pub(super) fn at_risk(data: &DataReport, groups: &[Group], colocated: u64) -> Option<String> {
+    let lacking = groups.iter().filter(|group| group.held() < group.slots.len());
+    let worst = lacking.map(|group| (group.held() as u64, group.slots.len() as u64)).min();
+    let Some((held, copies)) =
+        worst.or(groups.is_empty().then_some((0, data.copies))).filter(|(_, all)| *all > 0)
+    else {
+        return (colocated > 0).then(|| {
+            "data is at risk: some files have two copies on one node; they are moved apart when another node has room, \
+             so add a node if `holdfast job list` shows no progress"
+                .to_string()
+        });
+    };
+    let advice = match (data.slots_filling, data.slots_stuck) {
+        (0, 0) => "bring back the unavailable disk, or retire it with `holdfast disk fail` to rebuild on the other disks \
+             now"
+        .to_string(),
+        (0, _) => "no other node can take over: add a disk on another node, or bring back the unavailable disk".to_string(),
+        (slots, _) => {
+            let (done, total) = (ByteSize(data.fill_done_bytes), ByteSize(data.fill_total_bytes));
+            format!("rebuilding {slots} slots, {done} of {total} copied")
+        }
+    };
+    Some(format!("data is at risk: some files have {held} of {copies} copies; {advice}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use extents::Group;
+    use extents::memory::MemoryStore;
+    use status::{DataReport, DiskReport, DiskState};
+    use types::{Epoch, GroupId};
+    use uuid::Uuid;
+
+    use super::{Demand, at_risk};
+
+    /// A group on the disks 0 to `width - 1`, of which `held` are reachable.
+    fn group(id: u32, width: usize, held: usize) -> Group {
+        let stores = (0..width).map(|_| Arc::new(MemoryStore::new(1 << 20)) as _).collect();
+        let mut group = Group::numbered(GroupId(id), stores);
+        group.slots[held..].iter_mut().for_each(|slot| slot.store = None);
+        group
+    }
+
+    #[test]
+    fn only_groups_that_may_hold_data_or_are_needed_count() {
+        let disk = DiskReport {
+            uuid: Uuid::nil(),
+            node: None,
+            path: "".into(),
+            state: DiskState::Ok,
+            data_bytes: 0,
+            free_bytes: 0,
+            withheld_bytes: 0,
+            fragments: 0,
+            checkpoints: 0,
+        };
+        let closed = |group| Group { epoch: Epoch(0), ..group };
+        let groups =
+            [group(1, 1, 0), group(2, 1, 1), closed(group(3, 2, 2)), group(4, 3, 3), closed(group(5, 3, 0))];
+        let ids = |widths: &[(usize, bool)], converting, groups: &[Group], disks: &[DiskReport]| {
+            let demand = Demand { widths: widths.iter().copied().collect(), converting };
+            demand.relevant(groups, disks).iter().map(|group| group.id.0).collect::<Vec<_>>()
+        };
+        let disks = [disk];
+        assert_eq!(ids(&[(3, true)], false, &groups, &disks), [4, 5]);
+        assert_eq!(ids(&[(3, true)], false, &groups, &[]), [4], "the disks of group 5 are retired");
+        assert_eq!(ids(&[(3, true)], true, &groups, &disks), [1, 2, 3, 4, 5]);
+        assert_eq!(ids(&[(1, false), (3, false)], false, &groups, &disks), [2, 4]);
+        assert_eq!(ids(&[(1, true)], false, &groups, &disks), [1, 2]);
+        assert_eq!(ids(&[(1, false)], false, &groups[..1], &disks), [1], "nothing can be written");
+    }
+
+    #[test]
+    fn the_warning_describes_the_most_endangered_group() {
+        let data = DataReport { copies: 1, copies_now: 1, ..DataReport::default() };
+        assert_eq!(at_risk(&data, &[group(1, 1, 1)], 0), None);
+        let why = at_risk(&data, &[group(1, 1, 1), group(2, 3, 2)], 1).expect("a copy is missing");
+        assert!(why.contains("some files have 2 of 3 copies"), "{why}");
+        let why = at_risk(&data, &[group(1, 2, 2)], 1).expect("copies share a node");
+        assert!(why.contains("two copies on one node"), "{why}");
+    }
+}
