@@ -38,6 +38,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("nodes::quorum", Gate, nodes::quorum::run),
         suite("nodes::growth", Full, nodes::growth::run),
         suite("nodes::upgrade", Full, nodes::upgrade::run),
+        exclusive("nodes::redundancy", Full, nodes::redundancy::run),
         exclusive("nodes::cycles", Full, nodes::cycles::run),
         exclusive("nodes::away", Long, nodes::away::run),
         exclusive("nodes::missed", Long, nodes::missed::run),

@@ -10,6 +10,7 @@ pub mod heal;
 mod lost;
 pub mod missed;
 pub mod quorum;
+pub mod redundancy;
 pub mod replicas;
 mod single_faults;
 pub mod upgrade;

@@ -36,6 +36,7 @@ const CASES: &[Case] = &[
     ("deleted while stopped, then a new one", deleted_then_new),
     ("deleted while stopped, then given up", deleted_then_failed),
     ("errors while running, then given up", errors_then_failed),
+    ("drained, then removed", drained_then_removed),
     ("rotten bytes", rotten),
 ];
 
@@ -168,6 +169,44 @@ fn deleted_then_failed(bench: &Bench) -> anyhow::Result<()> {
     bench.read(&served, FILES + 4)?;
     served.stop()?;
     Ok(())
+}
+
+fn drained_then_removed(bench: &Bench) -> anyhow::Result<()> {
+    const FEW: u64 = 3;
+    let disks: Vec<PathBuf> = (0..3).map(|n| bench.disk(n)).collect();
+    let up = bench.up(&disks);
+    let served = up.start()?;
+    bench.write(&served, 0..FEW)?;
+    let status = served.status()?;
+    let all = status["disks"].as_array().context("the status has no disks")?;
+    let fullest = all.iter().max_by_key(|disk| disk["fragments"].as_u64()).context("there is no disk")?;
+    ensure!(fullest["fragments"].as_u64() > Some(0), "void: no disk has data");
+    let (id, path) = fullest["uuid"].as_str().zip(fullest["path"].as_str()).context("a disk has no name")?;
+    let holdfast =
+        |args: &[&str]| shell::read(Command::new(tree::holdfast()).args(args).arg("--data").arg(&up.data));
+    holdfast(&["disk", "drain", path, "--wait"])?;
+    let listed = holdfast(&["disk", "list"])?;
+    ensure!(
+        listed.lines().any(|line| line.contains(id) && line.contains("drained")),
+        "not drained:\n{listed}"
+    );
+    holdfast(&["disk", "remove", id, "--wait"])?;
+    ensure!(!holdfast(&["disk", "list"])?.contains(id), "the disk is not retired");
+    let jobs: Value = serde_json::from_str(&holdfast(&["job", "list", "--json"])?)?;
+    let drain = &jobs[0];
+    let has_moved =
+        drain["kind"] == "drain" && drain["state"] == "done" && drain["done_bytes"].as_u64() > Some(0);
+    ensure!(has_moved, "the drain moved nothing: {jobs}");
+    let status = served.status()?;
+    ensure!(status["data"]["at_risk"] == false, "a copy is missing: {status}");
+    served.stop()?;
+    fs::remove_file(path).context("delete the retired disk")?;
+    let rest: Vec<PathBuf> = disks.into_iter().filter(|disk| disk.exists()).collect();
+    let up = bench.up(&rest);
+    let served = up.start()?;
+    bench.read(&served, FEW)?;
+    served.stop()?;
+    up.fsck()
 }
 
 fn errors_then_failed(bench: &Bench) -> anyhow::Result<()> {

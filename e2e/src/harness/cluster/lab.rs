@@ -294,6 +294,11 @@ impl Lab {
 
     /// What `holdfast status --json` tells of a part.
     pub fn status(&self, name: &str) -> anyhow::Result<serde_json::Value> {
+        serde_json::from_str(&self.command(name, &["status", "--json"])?).context("read the status")
+    }
+
+    /// Runs a command of `holdfast` with the data directory of a part, and returns its output.
+    pub fn command(&self, name: &str, args: &[&str]) -> anyhow::Result<String> {
         let part = self
             .state
             .parts
@@ -301,9 +306,7 @@ impl Lab {
             .find(|part| part.name == name)
             .with_context(|| format!("there is no {name}"))?;
         let data = part.value("--data").context("a part has data")?;
-        let text =
-            shell::read(Command::new(&self.state.program).args(["status", "--json", "--data"]).arg(data))?;
-        serde_json::from_str(&text).context("read the status")
+        shell::read(Command::new(&self.state.program).args(args).arg("--data").arg(data))
     }
 
     /// Does something on a thread that is in the network of a part.
