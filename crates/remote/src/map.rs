@@ -127,7 +127,7 @@ impl Map {
         }
         let began = Instant::now();
         // No leader has life 0, so its map counts as new and is sent at once.
-        let head = MapCall { life: 0, number: 0 }.encode_to_vec();
+        let head = MapCall { life: 0, number: 0, level: FEATURE_LEVEL }.encode_to_vec();
         match self
             .metadata
             .call(Message { kind: kind::MAP, head, bulk: IoVec::new() }, Repeat::UntilAnswered)
