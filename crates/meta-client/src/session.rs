@@ -124,7 +124,15 @@ impl Session {
                 // The number was another one's meanwhile.
                 Reply::Failed(Errno::EAGAIN) => {}
                 Reply::Failed(Errno::ENOENT) => return Err(OpenSessionError::NoVolume(volume)),
-                Reply::Failed(Errno::ESTALE) => return Err(OpenSessionError::OldIncarnation),
+                // Metadata that was restored from a backup may not know this start of the node. Registering it
+                // fails if there is a later one.
+                Reply::Failed(Errno::ESTALE) => {
+                    let command = Command::RegisterNode { node, incarnation };
+                    let register = || service.call(Envelope { slot: None, command: command.clone() });
+                    if until_answered(&clock, || false, register).await? != Reply::Done {
+                        return Err(OpenSessionError::OldIncarnation);
+                    }
+                }
                 Reply::Failed(errno) => return Err(OpenSessionError::Refused(errno)),
                 _ => return Err(OpenSessionError::Protocol),
             }

@@ -87,4 +87,5 @@ async fn a_session_ends_with_its_node_or_its_close() {
     assert_eq!(open(&service, volume, 1).await.err(), Some(OpenSessionError::OldIncarnation));
     let third = open(&service, volume, 2).await.expect("a session");
     assert_eq!(names(&third).await, 0);
+    open(&service, volume, 3).await.expect("a start that restored metadata does not know registers itself");
 }
