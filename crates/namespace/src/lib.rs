@@ -22,7 +22,7 @@
 //! | `query`, `answer`, `bounds`, `limits`, `files` | reads; limits of queries; limits of files and names; which files use which extents |
 //! | `rows`, `row`, `keys`, `merged`, `memory` | the row store interface; row formats and keys; changes layered over stored rows; a store for tests |
 //! | `encoding`, `wire` | encoding of commands, replies and queries |
-//! | `check`, `describe`, `restored` | fsck; rows as text; ID allocation after a restore |
+//! | `check`, `describe`, `restored`, `skipped` | fsck; rows as text; ID allocation after a restore |
 #![no_std]
 extern crate alloc;
 
@@ -69,6 +69,7 @@ mod row;
 mod rows;
 mod scattered;
 mod sessions;
+mod skipped;
 mod slots;
 #[cfg(test)]
 mod tests;
@@ -118,5 +119,6 @@ pub use query::{
     QuotaState, Scattered, SessionInfo, SlotState, VolumeInfo,
 };
 pub use rows::{Batch, Rows, RowsError, Write};
+pub use skipped::{generation, skip_used_numbers};
 pub use slots::{SlotUse, slots_of, used_slots};
 pub use wire::DecodeError;

@@ -19,16 +19,16 @@ use crate::sessions;
 use crate::tx::Outcome;
 
 /// Sessions and their epochs that are passed over: those that left no trace on a disk. One is a mount.
-const SESSIONS: u64 = 1 << 20;
+pub(crate) const SESSIONS: u64 = 1 << 20;
 
 /// Inode numbers and grants that are passed over: the disks do not tell of them. At a million a second it is 12 days.
-const NUMBERS: u64 = 1 << 40;
+pub(crate) const NUMBERS: u64 = 1 << 40;
 
 /// Epochs of groups that are passed over: a disk that is away may have seen more than those here.
-const EPOCHS: u32 = 1 << 12;
+pub(crate) const EPOCHS: u32 = 1 << 12;
 
 /// Volumes that are passed over.
-const VOLUMES: u32 = 1 << 8;
+pub(crate) const VOLUMES: u32 = 1 << 8;
 
 /// What the disks showed, with a margin, becomes the past. `ENOSPC`, and nothing changes, if a number would run out.
 pub(crate) fn restored(

@@ -112,6 +112,49 @@ fn what_the_backup_does_not_know_is_kept_until_its_time_has_passed() {
     assert_eq!(garbage(&world, free), free);
 }
 
+/// Restores rows as a cluster does, some seconds into 2027. Returns the first numbers that are used afterwards.
+fn restore_in_cluster(backup: &crate::MemoryRows, seconds: i64) -> (World, [u64; 5]) {
+    let mut world = World::new();
+    world.rows = backup.clone();
+    world.time = Nanos((1_798_761_600 + seconds) * 1_000_000_000);
+    for (key, write) in crate::skip_used_numbers(&world.rows, world.time).unwrap().unwrap() {
+        let crate::Write::Put(value) = write else { panic!("a row is deleted") };
+        world.rows.0.insert(key, value);
+    }
+    let command = Command::Restored { epoch: Epoch(0), sessions: Vec::new(), keep_until: Nanos(0) };
+    assert_eq!(world.service(command), Reply::Done);
+    world.open(1);
+    let name = alloc::format!("at-{}", seconds.unsigned_abs());
+    let ino = world.file(&name);
+    let create = Command::CreateVolume {
+        name: name.into(),
+        limit: 1,
+        hash_key: [0; 16],
+        mode: 0o755,
+        cred: super::ROOT,
+    };
+    let Reply::Volume(volume) = world.service(create) else { panic!("no volume") };
+    let (epoch, generation) = (groups(&world)[0].epoch, crate::generation(&world.rows).unwrap());
+    let numbers = [world.session.session.0, ino.0, volume.0.into(), epoch.0.into(), generation.0.into()];
+    (world, numbers)
+}
+
+#[test]
+fn each_restore_of_a_cluster_continues_above_the_previous_one() {
+    let backup = World::new().rows;
+    let is_above = |later: [u64; 5], earlier: [u64; 5]| later.iter().zip(earlier).all(|(a, b)| *a > b + 10);
+    let (_, first) = restore_in_cluster(&backup, 0);
+    let (world, second) = restore_in_cluster(&backup, 10);
+    assert!(is_above(second, first), "the same backup again: {second:?} after {first:?}");
+    let (_, third) = restore_in_cluster(&world.rows, 20);
+    assert!(is_above(third, second), "a backup of the restored cluster: {third:?} after {second:?}");
+    let (_, fourth) = restore_in_cluster(&backup, 30);
+    assert!(is_above(fourth, third), "the first backup after a later one: {fourth:?} after {third:?}");
+    let (_, behind) = restore_in_cluster(&world.rows, -86_400);
+    assert!(is_above(behind, second), "with a clock that is behind: {behind:?} after {second:?}");
+    assert!(crate::skip_used_numbers(&backup, Nanos(0)).unwrap().is_none(), "the clock is not set");
+}
+
 #[test]
 fn numbers_that_would_run_out_refuse_the_restore() {
     let mut world = World::new();
