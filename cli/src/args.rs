@@ -91,8 +91,9 @@ pub enum Command {
     Session(SessionArgs),
     /// Check the metadata and all stored data of a data directory.
     ///
-    /// Stop the process that uses the directory first. The check changes nothing, and exits with code 1 if it
-    /// finds a problem.
+    /// On one machine, stop `holdfast up` first. In a cluster, give the directory of the running metadata leader
+    /// to check that every file has its copies, or that of a stopped replica or agent to check its contents. The
+    /// check changes nothing, and exits with code 1 if it finds a problem.
     Fsck(FsckArgs),
     /// Print the on-disk structures of a data directory.
     ///

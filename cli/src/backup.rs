@@ -5,7 +5,7 @@
 //! complete.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{BufReader, Read, Write};
+use std::io::{BufReader, IsTerminal, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -19,13 +19,23 @@ use daemon::runtime::on_this_thread;
 use metadata::{Backup, Head, Offline, ReadError, Reader, Totals, last_backup};
 use status::Report;
 use types::ByteSize;
+use uuid::Uuid;
 
 use crate::args::BackupArgs;
 use crate::output::print_line;
 use crate::progress::Progress;
 
+/// The file name that stands for standard input or output.
+pub const STANDARD_STREAM: &str = "-";
+
+/// More than the head of a backup.
+const HEAD_MAX: usize = 4096;
+
 /// Backs up the metadata of a running or stopped data directory.
 pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
+    if args.file == Path::new(STANDARD_STREAM) {
+        return to_standard_output(&args.data);
+    }
     let target = Target::check(&args.file)?;
     let runtime = on_this_thread()?;
     let socket = admin_socket(&args.data);
@@ -59,6 +69,43 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
     print_line(format_args!(
         "{}: backed up {} rows up to log entry {}, {}",
         args.file.display(),
+        totals.rows,
+        head.position.index,
+        ByteSize(totals.bytes)
+    ))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Streams a backup to a pipe. It cannot be read back, so the receiver has to verify it.
+fn to_standard_output(data: &Path) -> anyhow::Result<ExitCode> {
+    let mut out = std::io::stdout().lock();
+    ensure!(!out.is_terminal(), "a backup is binary data; redirect standard output to a file");
+    let mut begin = Vec::new();
+    let mut send = |part: &[u8]| {
+        begin.extend(part.iter().take(HEAD_MAX - begin.len()));
+        out.write_all(part)
+    };
+    let (runtime, socket) = (on_this_thread()?, admin_socket(data));
+    if runtime.block_on(is_served(&socket)) {
+        runtime.block_on(admin_client::read(&socket, routes::BACKUP, &mut send))?;
+    } else {
+        let dir = DataDir::open_whole(data)?;
+        of_stopped(&dir)?.write(&mut |part| send(&part)).context("cannot write the backup")?;
+    }
+    out.flush().context("cannot write the backup")?;
+    let head = *Reader::open(begin.as_slice())?.head();
+    last_backup::write(data, &head, Path::new(STANDARD_STREAM))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// `holdfast metadata verify`: reads a whole backup and prints what it is.
+pub fn describe(file: &Path) -> anyhow::Result<ExitCode> {
+    let (head, totals) = verify(file)?;
+    print_line(format_args!(
+        "{}: intact backup of cluster {}, taken {}; {} rows up to log entry {}, {}",
+        file.display(),
+        Uuid::from_bytes(head.cluster),
+        head.time(),
         totals.rows,
         head.position.index,
         ByteSize(totals.bytes)
@@ -170,7 +217,9 @@ impl Drop for Target {
 fn is_backup(path: &Path) -> anyhow::Result<bool> {
     let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
     let mut begin = Vec::new();
-    file.take(4096).read_to_end(&mut begin).with_context(|| format!("cannot read {}", path.display()))?;
+    file.take(HEAD_MAX as u64)
+        .read_to_end(&mut begin)
+        .with_context(|| format!("cannot read {}", path.display()))?;
     // An empty file is what mktemp makes.
     Ok(begin.is_empty() || !matches!(Reader::open(begin.as_slice()), Err(ReadError::Foreign)))
 }

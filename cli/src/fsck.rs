@@ -1,16 +1,21 @@
 //! `holdfast fsck`: checks the metadata rows against each other and against the disks, and verifies all checksums.
 //!
 //! It reads a stopped data directory as the next start would find it, with the log's tail applied in memory and the
-//! disks' journals replayed in memory, and changes nothing.
+//! disks' journals replayed in memory, and changes nothing. In a cluster, a directory holds only the rows or only disks;
+//! [`online`] compares the two through the running leader.
+
+mod online;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use anyhow::Context;
-use daemon::data_dir::{DataDir, DiskRecord, SetupState};
+use daemon::admin_client::is_served;
+use daemon::data_dir::{DataDir, DiskRecord, Found, SetupState, admin_socket, inspect};
 use daemon::tuning::Tuning;
 use extents::Group;
 use metadata::Offline;
+use metadata::owner::{self, Owner};
 use namespace::{Answer, ExtentRow, Query, Rows, query};
 use node_agent::{NodeAgent, offline};
 use placement::verify::Problem;
@@ -42,14 +47,30 @@ pub struct Findings {
     pub garbage_fragments: u64,
     /// Their bytes.
     pub garbage_bytes: u64,
+    /// In a cluster: what this check did not cover, and how to check it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub not_checked: Option<String>,
 }
 
-/// Checks a stopped data directory; the exit code is 0 if all is well and 1 if not.
+/// How to check the files of a cluster.
+const CHECK_ONLINE: &str = "to check that every file has its copies, run `holdfast fsck` on the data directory \
+     of the metadata leader while the cluster is running";
+
+/// Checks a stopped data directory or a running cluster; the exit code is 0 if all is well and 1 if not.
 pub fn run(args: &FsckArgs) -> anyhow::Result<ExitCode> {
     let tuning = Tuning::from_env()?;
-    let dir = DataDir::open(&args.data)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let findings = runtime.context("cannot start a runtime")?.block_on(check(&dir, &tuning))?;
+    let runtime = runtime.context("cannot start a runtime")?;
+    let socket = admin_socket(&args.data);
+    let is_replica = match inspect(&args.data)? {
+        Found::Ours(identity) => owner::of(&args.data, &identity) == Owner::Replica,
+        Found::Blank => false,
+    };
+    let findings = if is_replica && runtime.block_on(is_served(&socket)) {
+        runtime.block_on(online::check(&socket))?
+    } else {
+        runtime.block_on(check(&DataDir::open(&args.data)?, &tuning))?
+    };
     if args.json {
         print_line(serde_json::to_string(&findings).context("cannot encode the results")?)?;
     } else {
@@ -66,15 +87,23 @@ fn for_people(findings: &Findings) -> String {
     for file in &findings.damaged_files {
         text.push_str(&format!("damaged: {file}\n"));
     }
-    text.push_str(&format!(
-        "volumes {}, extents {}, fragments {}, {} read; unreferenced fragments to be freed: {} ({})\n",
-        findings.volumes,
-        findings.extents,
-        findings.fragments,
-        ByteSize(findings.bytes),
-        findings.garbage_fragments,
-        ByteSize(findings.garbage_bytes)
-    ));
+    let Findings { volumes, extents, fragments, .. } = *findings;
+    match &findings.not_checked {
+        Some(rest) => {
+            let counts = [("volumes", volumes), ("extents", extents), ("fragments", fragments)];
+            for (what, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
+                text.push_str(&format!("{what} checked: {count}\n"));
+            }
+            text.push_str(&format!("not checked: {rest}\n"));
+        }
+        None => text.push_str(&format!(
+            "volumes {volumes}, extents {extents}, fragments {fragments}, {} read; unreferenced fragments to \
+             be freed: {} ({})\n",
+            ByteSize(findings.bytes),
+            findings.garbage_fragments,
+            ByteSize(findings.garbage_bytes)
+        )),
+    }
     text.push_str(&match findings.problems.len() {
         0 => "clean\n".to_string(),
         1 => "1 problem\n".to_string(),
@@ -89,13 +118,27 @@ async fn check(dir: &DataDir, tuning: &Tuning) -> anyhow::Result<Findings> {
         // The first start was interrupted, so the directory never held data.
         return Ok(findings);
     }
+    let owner = owner::of(dir.path(), dir.identity());
+    match owner {
+        Owner::OneMachine | Owner::Replica => {}
+        Owner::Agent => return check_agent(dir, tuning).await,
+        Owner::Client => {
+            anyhow::bail!("{} contains neither metadata nor disks; {CHECK_ONLINE}", dir.path().display())
+        }
+    }
     let offline = Offline::open(dir.path()).context("cannot read the metadata")?;
-    if offline.report().last.is_none() && offline.report().synced.is_none() {
+    // A replica that has not joined its group yet has a vote in its log, but no entry.
+    let is_waiting = owner == Owner::Replica && offline.report().records > 0;
+    if offline.report().last.is_none() && offline.report().synced.is_none() && !is_waiting {
         let log = dir.meta().join("raft.log");
         findings.problems.push(format!("the metadata log {} has lost all of its entries", log.display()));
     }
     let rows: &dyn Rows = &offline;
     check_rows(rows, &mut findings)?;
+    if owner == Owner::Replica {
+        findings.not_checked = Some(format!("file data, which is on the agents' disks; {CHECK_ONLINE}"));
+        return Ok(findings);
+    }
 
     let agent = open_disks(rows, dir, tuning, &mut findings).await?;
     check_disks(&agent, &mut findings).await?;
@@ -106,6 +149,19 @@ async fn check(dir: &DataDir, tuning: &Tuning) -> anyhow::Result<Findings> {
     };
     let groups = agent.groups(group_rows);
     check_extents(rows, &groups, &mut findings).await?;
+    agent.close().await.context("cannot close the disks")?;
+    Ok(findings)
+}
+
+/// Verifies the fragments and the space allocation of an agent's disks.
+async fn check_agent(dir: &DataDir, tuning: &Tuning) -> anyhow::Result<Findings> {
+    let rest = format!("files, because this directory has disks but no metadata; {CHECK_ONLINE}");
+    let mut findings = Findings { not_checked: Some(rest), ..Findings::default() };
+    let unavailable = |record: &DiskRecord, why| {
+        findings.problems.push(format!("disk {} is unavailable: {why}", record.uuid));
+    };
+    let agent = offline::open_disks(dir, tuning, |_| true, |_| true, unavailable).await?;
+    check_disks(&agent, &mut findings).await?;
     agent.close().await.context("cannot close the disks")?;
     Ok(findings)
 }

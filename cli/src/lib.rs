@@ -89,6 +89,7 @@ pub fn run() -> ExitCode {
         Command::Metadata(args) => match args.what {
             MetadataWhat::Backup(args) => backup::run(&args),
             MetadataWhat::Restore(args) => restore::run(&args),
+            MetadataWhat::Verify { file } => backup::describe(&file),
             MetadataWhat::Serve(args) => serve::metadata(*args),
             MetadataWhat::Replicas { data, json } => replicas::list(&data, json),
             MetadataWhat::Remove { data, replicas } => replicas::remove(&data, &replicas),

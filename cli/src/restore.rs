@@ -1,8 +1,10 @@
 //! `holdfast metadata restore`: replaces the metadata of a stopped data directory with a backup. The disks are not
 //! changed.
 //!
-//! The new metadata is built next to the old, advanced past every session ID and epoch found on the disks, checked
-//! against the disks, and only then installed. The old metadata is kept.
+//! On one machine, the new metadata is built next to the old, advanced past every session ID and epoch found on the
+//! disks, checked against the disks, and only then installed. The old metadata is kept. [`cluster`] restores a replica.
+
+mod cluster;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -14,10 +16,11 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clock::{Clock, SystemClock};
-use daemon::data_dir::DataDir;
+use daemon::data_dir::{DataDir, Found, inspect};
 use daemon::tuning::Tuning;
 use extents::Group;
 use meta_client::MetaService;
+use metadata::owner::{self, Owner};
 use metadata::{Head, Offline, Reader, Restored, Service};
 use namespace::{Answer, Command, Envelope, ExtentRow, Query, Reply, Rows, SlotState, query};
 use node_agent::{NodeAgent, OpenError, offline};
@@ -25,7 +28,7 @@ use types::{Epoch, ExtentId, Nanos, SessionId, VolumeId};
 use uuid::Uuid;
 
 use crate::args::RestoreArgs;
-use crate::backup::verify;
+use crate::backup::{STANDARD_STREAM, verify};
 use crate::damage::{self, Damaged};
 use crate::output::{print_line, write};
 use crate::progress::Progress;
@@ -36,15 +39,22 @@ const KEEP: Duration = Duration::from_secs(24 * 3600);
 /// Restores a backup into a data directory that is not running.
 pub fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let tuning = Tuning::from_env()?;
+    let is_one_machine = match inspect(&args.data)? {
+        // The directory of a machine that has lost its metadata can look like an agent's.
+        Found::Ours(identity) => matches!(owner::of(&args.data, &identity), Owner::OneMachine | Owner::Agent),
+        Found::Blank => false,
+    };
+    if !is_one_machine {
+        return cluster::run(args, &tuning);
+    }
     let dir = DataDir::open_whole(&args.data)?;
-    let (head, totals) = verify(&args.file)?;
-    let (of, into) = (Uuid::from_bytes(head.cluster), dir.identity().cluster);
     ensure!(
-        of == into,
-        "{} is a backup of cluster {of}, but {} belongs to cluster {into}; use a backup of that cluster",
-        args.file.display(),
+        args.file != Path::new(STANDARD_STREAM),
+        "{} has disks, so its backup cannot come from standard input; save the backup to a file first",
         args.data.display()
     );
+    let (head, totals) = verify(&args.file)?;
+    must_be_of_cluster(args, &head, &dir)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let damaged =
         runtime.context("cannot start a runtime")?.block_on(restore(&dir, &args.file, head, &tuning))?;
@@ -62,6 +72,17 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
         Ok(writeln!(out, "{}", summary(damaged.len()))?)
     })?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn must_be_of_cluster(args: &RestoreArgs, head: &Head, dir: &DataDir) -> anyhow::Result<()> {
+    let (of, into) = (Uuid::from_bytes(head.cluster), dir.identity().cluster);
+    ensure!(
+        of == into,
+        "{} is a backup of cluster {of}, but {} belongs to cluster {into}; use a backup of that cluster",
+        args.file.display(),
+        args.data.display()
+    );
+    Ok(())
 }
 
 fn summary(damaged: usize) -> String {
@@ -122,6 +143,7 @@ async fn restore(dir: &DataDir, file: &Path, head: Head, tuning: &Tuning) -> any
 }
 
 /// The highest session IDs and epoch found on the disks.
+#[derive(Default)]
 struct Seen {
     /// The newest session of each volume.
     sessions: BTreeMap<VolumeId, SessionId>,
@@ -130,7 +152,7 @@ struct Seen {
 }
 
 fn survey(agent: &NodeAgent) -> Seen {
-    let mut seen = Seen { sessions: BTreeMap::new(), epoch: Epoch(0) };
+    let mut seen = Seen::default();
     for disk in agent.disks() {
         seen.epoch = seen.epoch.max(disk.store().highest_epoch());
         disk.store().each_fragment(&mut |id, entry| {

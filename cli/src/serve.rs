@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::ensure;
 use daemon::member::{ClusterOptions, EnrollOptions};
@@ -52,8 +53,16 @@ fn metadata_options(args: ServeMetadataArgs) -> metadata::server::ServerOptions 
         run,
         scrub_days,
         metrics,
+        backup_dir,
+        backup_minutes,
+        backup_keep,
     } = args;
     let enroll = enroll_options(enroll);
+    let backups = backup_dir.map(|dir| metadata::BackupSchedule {
+        dir,
+        interval: Duration::from_secs(u64::from(backup_minutes) * 60),
+        keep: backup_keep.into(),
+    });
     metadata::server::ServerOptions {
         data,
         listen,
@@ -65,6 +74,7 @@ fn metadata_options(args: ServeMetadataArgs) -> metadata::server::ServerOptions 
         run,
         scrub_days,
         metrics,
+        backups,
     }
 }
 

@@ -54,6 +54,12 @@ impl Backup {
         Some(Backup { head: Head { cluster, position, made, level }, visit: Box::new(visit) })
     }
 
+    /// A backup without rows.
+    #[cfg(test)]
+    pub(crate) fn empty(head: Head) -> Backup {
+        Backup { head, visit: Box::new(|_| Ok(())) }
+    }
+
     /// What it will be a backup of.
     pub fn head(&self) -> &Head {
         &self.head
@@ -80,3 +86,20 @@ pub(crate) const FIRST: [u8; 1] = [NAMESPACE_TABLE];
 
 /// The first key behind them.
 pub(crate) const END: [u8; 1] = [NAMESPACE_TABLE + 1];
+
+impl Head {
+    /// When the backup was taken, in the basic format of ISO 8601: `20261226T191743Z`.
+    pub fn time(&self) -> String {
+        let seconds = self.made.0.div_euclid(1_000_000_000);
+        let (days, time) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
+        // Years begin on 1 March, so that a leap day comes last. An era has 400 years.
+        let days = days + 719_468;
+        let (era, day) = (days.div_euclid(146_097), days.rem_euclid(146_097));
+        let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
+        let day = day - (365 * year + year / 4 - year / 100);
+        let month = (5 * day + 2) / 153;
+        let day = day - (153 * month + 2) / 5 + 1;
+        let (year, month) = (era * 400 + year + i64::from(month >= 10), (month + 2) % 12 + 1);
+        format!("{year:04}{month:02}{day:02}T{:02}{:02}{:02}Z", time / 3_600, time / 60 % 60, time % 60)
+    }
+}

@@ -17,6 +17,8 @@
 //! | `space` | read-only mode while the underlying filesystem is nearly full |
 //! | `backup`, `restore`, `recover` | backups, restores, and recovery from the loss of a quorum |
 //! | `last_backup` | the record of the last backup |
+//! | `scheduled` | scheduled backups: when they are due, and which are kept |
+//! | `owner` | which kind of process a data directory belongs to |
 //! | `tuning` | options that tests override |
 //! | `folder` | the `meta/` directory: its creation, and the log header with the feature level |
 //! | `offline`, `map` | reading a stopped service for fsck and dump; which bytes of its files are in use |
@@ -30,11 +32,13 @@ mod folder;
 pub mod last_backup;
 mod map;
 mod offline;
+pub mod owner;
 mod reclaim;
 mod recover;
 mod replica;
 mod restore;
 mod running;
+mod scheduled;
 mod served;
 pub mod server;
 mod service;
@@ -54,6 +58,7 @@ pub use offline::{LogRecord, LogReport, Offline, OfflineError};
 pub use recover::{RecoverError, recover};
 pub use replica::Replica;
 pub use restore::{RestoreError, Restored};
+pub use scheduled::BackupSchedule;
 pub use served::{Caller, Role, Served};
 pub use service::Service;
 pub use space::{Filesystem, FreeSpace};

@@ -3,9 +3,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use meta_client::CallError;
 use meta_raft::{Group, LeaveError, Member, Members, Standing, Stopped};
+use namespace::RowsError;
 use tokio::sync::watch;
+use types::{Epoch, Nanos};
 
+use crate::backup::Backup;
 use crate::figures::Figures;
 use crate::folder::{CreateError, Folder, OpenError, Options};
 use crate::running::Running;
@@ -95,6 +99,16 @@ impl Replica {
     /// done, or after some time.
     pub async fn hand_over(&self) {
         self.0.partition.hand_over().await;
+    }
+
+    /// The [generation](namespace::generation) of its rows.
+    pub(crate) fn generation(&self) -> Result<Epoch, RowsError> {
+        namespace::generation(&self.0.partition.view())
+    }
+
+    /// Its rows as they are now, whether or not it leads. See [`Service::backup`].
+    pub(crate) fn backup(&self, cluster: [u8; 16], made: Nanos) -> Result<Backup, CallError> {
+        Service::of(Arc::clone(&self.0), None).backup(cluster, made)
     }
 
     /// Figures of this moment.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use meta_raft::{Applied, Executor, JournalLog, LogError, LsmRows, RowStore, RowsOpenError, SyncError};
 use namespace::{Batch, NAMESPACE_TABLE, RowsError, Write};
+use types::Nanos;
 
 use crate::backup::{ReadError, Reader};
 use crate::folder::{CreateError, Folder, OpenError, Options, sync_all};
@@ -29,6 +30,9 @@ pub enum RestoreError {
         /// Which.
         table: u8,
     },
+    /// The time of day cannot be right.
+    #[error("the system clock is not set correctly, and a restore derives new IDs from it; set the clock")]
+    Clock,
     /// The filesystem failed.
     #[error("{}: {source}", .path.display())]
     Io {
@@ -87,7 +91,28 @@ impl Restored {
     pub fn build<R: Read>(
         data: &Path,
         options: &Options,
+        backup: Reader<R>,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Restored, RestoreError> {
+        Restored::build_at(data, options, backup, None, progress)
+    }
+
+    /// Like [`Restored::build`], for a cluster, whose disks cannot tell which IDs are in use: see
+    /// [`namespace::skip_used_numbers`]. [`namespace::Command::Restored`] must be applied before [`Restored::install`].
+    pub fn build_for_cluster<R: Read>(
+        data: &Path,
+        options: &Options,
+        backup: Reader<R>,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Restored, RestoreError> {
+        Restored::build_at(data, options, backup, Some(options.clock.now()), progress)
+    }
+
+    fn build_at<R: Read>(
+        data: &Path,
+        options: &Options,
         mut backup: Reader<R>,
+        skip_to: Option<Nanos>,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Restored, RestoreError> {
         let path = data.join(UNFINISHED);
@@ -113,7 +138,11 @@ impl Restored {
             }
             progress(backup.totals().bytes);
         }
-        rows.commit(Batch::new(), meta_raft::seeded(position, id))?;
+        let skipped = match skip_to {
+            Some(now) => namespace::skip_used_numbers(&rows.view(), now)?.ok_or(RestoreError::Clock)?,
+            None => Batch::new(),
+        };
+        rows.commit(skipped, meta_raft::seeded(position, id))?;
         rows.sync()?;
         Executor::new(0).run(async {
             let (mut log, _) = JournalLog::open(disk, shape).await?;

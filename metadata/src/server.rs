@@ -4,6 +4,7 @@ mod handlers;
 mod leader;
 mod level;
 mod peers;
+mod superseded;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -35,10 +36,12 @@ use volumes::locks;
 use volumes::sessions::{self, NodeState};
 
 use crate::backend::{replicas, report as about};
+use crate::scheduled::ScheduledBackups;
 use crate::server::handlers::{VolumeHandler, serve_socket};
 use crate::server::leader::{Common, Leading};
 use crate::server::peers::Places;
-use crate::{Member, Replica, Service};
+use crate::server::superseded::Guard;
+use crate::{BackupSchedule, Member, Replica, Service, owner};
 
 /// The options of the metadata process.
 #[derive(Clone, Debug)]
@@ -63,6 +66,8 @@ pub struct ServerOptions {
     pub scrub_days: u16,
     /// The address of `/metrics`, `/healthz` and `/readyz`.
     pub metrics: Option<SocketAddr>,
+    /// Where and when to write backups.
+    pub backups: Option<BackupSchedule>,
 }
 
 /// Serves until SIGINT or SIGTERM.
@@ -80,11 +85,15 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let places = Places::new(options, at)?;
     let metrics = options.metrics.map(bind_metrics).transpose()?;
     let mut dir = open_data_dir(&options.data, &name, node_number(&name))?;
+    superseded::refuse(&dir)?;
     let cluster = dir.identity().cluster;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let replica =
         peers::open(&mut dir, &places, has_begun(options.enroll.as_ref()), &who, clock.clone(), &tuning);
     let replica = Arc::new(replica.await?);
+    owner::mark_replica(dir.path())?;
+    let guard = Guard::new(&dir, &places, &who, Arc::clone(&replica));
+    let backups = ScheduledBackups::start(options.backups.clone(), &dir, &replica);
     let refusals = Arc::new(Refusals::default());
     let redirect =
         Redirect::new(Arc::new(peers::Asked { replica: replica.clone(), refusals: Arc::clone(&refusals) }));
@@ -102,7 +111,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         pages: Arc::clone(&told),
     };
     let (dir, leading) = (RwLock::new(dir), RwLock::new(None));
-    let pages = Arc::new(MetadataPages { dir, leading, replica, common, since: began });
+    let pages = Arc::new(MetadataPages { dir, leading, replica, guard, backups, common, since: began });
     let for_others: Arc<dyn Pages> = pages.clone();
     let _ = told.set(Arc::downgrade(&for_others)); // set here only
     let socket = reachable(admin_socket(&options.data));
@@ -155,6 +164,8 @@ struct MetadataPages {
     /// As long as the replica leads.
     leading: RwLock<Option<Leading>>,
     replica: Arc<Replica>,
+    guard: Guard,
+    backups: ScheduledBackups,
     common: Common,
     since: Instant,
 }
@@ -170,10 +181,16 @@ impl MetadataPages {
             };
             let service = Arc::new(service);
             tracing::info!("this replica is now the leader");
+            if let Err(error) = self.guard.check_first(is_failover).await {
+                return error;
+            }
             match self.lead(Arc::clone(&service), redirect, is_failover).await {
                 Ok(()) => {
                     greet();
-                    service.deposed().await;
+                    tokio::select! {
+                        () = service.deposed() => {}
+                        error = self.guard.watch() => return error,
+                    }
                 }
                 Err(error) if service.is_ready() => return error,
                 Err(error) => {
@@ -233,6 +250,7 @@ impl Pages for MetadataPages {
             let identity = dir.identity();
             let process = Report::of_process(identity.cluster, identity.starts, self.since);
             let metadata = about::metadata(&dir, &self.replica.figures(), Some(&self.replica));
+            let metadata = self.backups.report(metadata);
             let Some(Leading { backend, nodes, answers, fencing, level, .. }) = &*leading else {
                 let (state, why) = replicas::state_of_follower(&self.replica);
                 let refused = self.common.refusals.counts();
@@ -254,6 +272,7 @@ impl Pages for MetadataPages {
                 agent.refused.iter().map(|why| format!("a disk of {} is not taken: {why}", agent.name))
             });
             let lacking = replicas::lacking(&metadata.replicas);
+            let lacking = lacking.into_iter().chain(self.backups.warning());
             let why = placed.why.clone().into_iter().chain(lacking).chain(refused);
             let report = Report {
                 why: why.reduce(|all, one| format!("{all}; {one}")),

@@ -68,10 +68,16 @@ pub enum MetadataWhat {
     },
     /// Replace the metadata of a data directory with a backup.
     ///
-    /// Files return to their state at the time of the backup. File data is not restored: the command lists
-    /// the files whose data has been freed since. The previous metadata is kept in the data directory as
-    /// meta.replaced-N.
+    /// Files return to their state at the time of the backup, but data that has been freed since is not
+    /// restored. On one machine, the command lists the affected files. In a cluster, stop all replicas, restore
+    /// one, and start the others with empty data directories. The previous metadata is kept in the data
+    /// directory as meta.replaced-N.
     Restore(RestoreArgs),
+    /// Verify the checksums of a backup, and print its cluster and time.
+    Verify {
+        /// Backup file, from `holdfast metadata backup` or --backup-dir.
+        file: PathBuf,
+    },
 }
 
 /// Arguments of `metadata serve`.
@@ -123,12 +129,26 @@ pub struct ServeMetadataArgs {
     /// Serve /metrics, /healthz and /readyz on this address, for example 127.0.0.1:7490.
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub metrics: Option<SocketAddr>,
+
+    /// Write scheduled metadata backups to DIR; created if missing.
+    ///
+    /// Give each replica its own directory, on a different disk from --data.
+    #[arg(long, value_name = "DIR")]
+    pub backup_dir: Option<PathBuf>,
+
+    /// Write a backup every MINUTES minutes (1 to 10080).
+    #[arg(long, value_name = "MINUTES", default_value_t = 60, requires = "backup_dir", value_parser = clap::value_parser!(u16).range(1..=10080))]
+    pub backup_minutes: u16,
+
+    /// Keep the newest N scheduled backups (1 to 1000).
+    #[arg(long, value_name = "N", default_value_t = 24, requires = "backup_dir", value_parser = clap::value_parser!(u16).range(1..=1000))]
+    pub backup_keep: u16,
 }
 
 /// Arguments of `metadata backup`.
 #[derive(Parser, Debug)]
 pub struct BackupArgs {
-    /// Backup file to write; an existing backup is replaced.
+    /// Backup file to write, or - for standard output; an existing backup is replaced.
     ///
     /// Store it on a different disk from the data directory.
     pub file: PathBuf,
@@ -141,10 +161,12 @@ pub struct BackupArgs {
 /// Arguments of `metadata restore`.
 #[derive(Parser, Debug)]
 pub struct RestoreArgs {
-    /// Backup file, from `holdfast metadata backup`.
+    /// Backup file, or - for standard input.
     pub file: PathBuf,
 
     /// Data directory to restore into; stop the process that uses it first.
+    ///
+    /// A missing or empty directory becomes a metadata replica of the backup's cluster.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
 }

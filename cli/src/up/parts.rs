@@ -130,6 +130,7 @@ impl Start<'_> {
         if is_new {
             dir.clear_unfinished()?;
         }
+        metadata::owner::unmark_replica(dir.path())?;
         let on_failure: OnFailure = {
             let link = Arc::clone(link);
             Arc::new(move |why| link.cannot_write(why))

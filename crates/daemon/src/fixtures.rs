@@ -23,8 +23,10 @@ pub fn job(id: u64, state: JobState) -> JobReport {
 pub fn blank_report() -> Report {
     let metadata = MetadataReport {
         copies: 1,
-        backup_age_seconds: None,
-        backup_entry: None,
+        backup_age_seconds: Some(90),
+        backup_entry: Some(4),
+        backup_failures: 0,
+        backup_error: None,
         applied: 7,
         synced: 5,
         log_used_bytes: 4096,

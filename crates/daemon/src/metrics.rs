@@ -307,6 +307,9 @@ fn registry(report: &Report) -> Registry {
     gauges
         .each("supported_feature_level", help, None, "partition", &raft, |m| voter(m.supported_level.into()));
     placement::register(&mut gauges, report);
+    let ages: Vec<u64> = raft.iter().filter_map(|m| m.backup_age_seconds).collect();
+    let help = "Age of the last metadata backup of this process; absent before the first";
+    gauges.each("metadata_backup_age", help, Some(Unit::Seconds), "partition", &ages, |age| voter(*age));
     counters(&mut registry, report);
     registry.register(
         "starts",
@@ -386,6 +389,8 @@ fn counters(registry: &mut Registry, report: &Report) {
     );
     let help = "Sessions fenced after a node failure or evicted manually";
     counter("sessions_fenced", help, None, "partition", raft(|m| m.fenced_sessions));
+    let help = "Scheduled metadata backups that failed since startup";
+    counter("metadata_backup_failures", help, None, "partition", raft(|m| m.backup_failures));
 }
 
 #[cfg(test)]

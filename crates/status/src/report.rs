@@ -283,6 +283,12 @@ pub struct MetadataReport {
     pub backup_age_seconds: Option<u64>,
     /// Log index of the last entry in that backup.
     pub backup_entry: Option<u64>,
+    /// Scheduled backups that have failed since this process started.
+    #[serde(default)]
+    pub backup_failures: u64,
+    /// Why the last scheduled backup failed; `None` if it succeeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_error: Option<String>,
     /// Log index of the last entry in the rows.
     pub applied: u64,
     /// Log index up to which the rows are durable by themselves.

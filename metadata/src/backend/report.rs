@@ -167,6 +167,8 @@ pub fn metadata(dir: &DataDir, figures: &Figures, replica: Option<&Replica>) -> 
         copies: replicas.iter().filter(|one| one.state != ReplicaState::Learns).count().max(1) as u64,
         backup_age_seconds: last.as_ref().map(|note| last_backup::age(note, now)),
         backup_entry: last.map(|note| note.entry),
+        backup_failures: 0,
+        backup_error: None,
         applied: figures.applied.map_or(0, |position| position.index),
         synced: figures.synced.map_or(0, |position| position.index),
         log_used_bytes: figures.log_used,

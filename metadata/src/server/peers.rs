@@ -12,7 +12,7 @@ use identity::Credentials;
 use remote::Replicas;
 use rpc::{Later, Limits, Rejection};
 
-use crate::server::ServerOptions;
+use crate::server::{ServerOptions, superseded};
 use crate::{Group, OnFailure, Options, Replica, Service};
 
 /// Where replicas find each other.
@@ -86,6 +86,10 @@ pub async fn open(
             // Before its first message: with another number it would not know its own votes.
             dir.update(|identity| identity.state = SetupState::Ready)?;
         }
+        SetupState::Ready if Service::was_cut_off(&path) => bail!(
+            "a restore of the metadata in {} was interrupted; run `holdfast metadata restore` again",
+            path.display()
+        ),
         SetupState::Ready if !Service::exists(&path) => {
             bail!(
                 "{} contains no metadata: it is the data directory of an agent or a client; choose \
@@ -116,6 +120,9 @@ pub struct Asked {
 
 impl remote::Replica for Asked {
     fn answer(&self, request: Vec<u8>) -> Later<Option<Vec<u8>>> {
+        if request == superseded::QUESTION {
+            return Box::pin(std::future::ready(superseded::answer(&self.replica)));
+        }
         let replica = Arc::clone(&self.replica);
         Box::pin(async move { replica.answer(request).await.ok() })
     }
@@ -148,6 +155,7 @@ mod tests {
                 run: None,
                 scrub_days: 7,
                 metrics: None,
+                backups: None,
             };
             Places::new(&options, at.parse().expect("an address"))
                 .map(|places| (places.own, places.others.join(" ")))
