@@ -115,6 +115,17 @@ cluster:
       - operator: Exists
     # Priority class of the metadata pods.
     priorityClassName: system-cluster-critical
+    # Scheduled backups of the metadata. They are enabled by `hostPath` or `claimName`.
+    backup:
+      # Directory on the node of each replica, for example `/var/backups/holdfast`.
+      hostPath: ""
+      # PersistentVolumeClaim of another storage system, in the release's namespace. It must be ReadWriteMany if there
+      # are several replicas.
+      claimName: ""
+      # Minutes between two backups, from 1 to 10080. If empty, 60.
+      intervalMinutes: ""
+      # Number of backups that each replica keeps, from 1 to 1000. If empty, 24.
+      keep: ""
   # The agents, which store file data on the disks of their nodes.
   storage:
     # Nodes that store data. If empty, all nodes do.

@@ -107,9 +107,9 @@ nodeSelector:
 {{- /* An empty list means no tolerations, while an omitted field selects the operator's default. */}}
 tolerations:
   {{- toYaml $value | nindent 2 }}
-{{- else if eq $key "replicas" }}
+{{- else if has $key (list "replicas" "intervalMinutes" "keep") }}
 {{- with $value }}
-replicas: {{ int . }}
+{{ $key }}: {{ int . }}
 {{- end }}
 {{- else if and (eq $key "priorityClassName") (kindIs "string" $value) }}
 priorityClassName: {{ $value | quote }}

@@ -6,7 +6,7 @@ use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
 use crate::condition::{Condition, condition_list};
-use crate::{Quantity, Resources, Toleration};
+use crate::{Backup, Quantity, Resources, Toleration};
 
 /// The desired state of a cluster. All fields are optional.
 #[derive(CustomResource, KubeSchema, Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
@@ -38,6 +38,8 @@ use crate::{Quantity, Resources, Toleration};
         .message("storage.directory.size must be a size greater than 0, for example 100Gi"),
     validation = Rule::new("!has(self.metadata) || !has(self.metadata.replicas) || self.metadata.replicas in [1, 3, 5]")
         .message("metadata.replicas must be 1, 3 or 5"),
+    validation = Rule::new("!has(self.metadata) || !has(self.metadata.backup) || !has(self.metadata.backup.hostPath) || !has(self.metadata.backup.claimName)")
+        .message("set only one of metadata.backup.hostPath and metadata.backup.claimName"),
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterSpec {
@@ -96,6 +98,9 @@ pub struct Metadata {
     /// Resource requests and limits of each replica. Default: requests of 100m CPU and 256Mi of memory.
     #[serde(default, skip_serializing_if = "Resources::is_default")]
     pub resources: Resources,
+    /// Scheduled backups of the metadata. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<Backup>,
 }
 
 /// Settings of the storage nodes.

@@ -3,12 +3,14 @@
 //! The custom resource definitions (CRDs) in `crds/` are generated from these types ([`definitions`]), descriptions included. A field
 //! exists only if the operator implements it.
 
+mod backup;
 mod cluster;
 mod condition;
 mod resources;
 mod toleration;
 mod volume;
 
+pub use backup::Backup;
 pub use cluster::{
     Client, Cluster, ClusterPhase, ClusterSpec, ClusterStatus, Directory, Metadata, ReplicaStatus, Storage,
 };

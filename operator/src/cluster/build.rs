@@ -2,6 +2,7 @@
 //!
 //! A change to a pod template restarts pods on upgrade. `golden_tests.rs` compares the objects with those of the last release.
 
+mod backups;
 mod pods;
 mod scheduling;
 mod workloads;

@@ -5,6 +5,7 @@
 mod adopt;
 mod advice;
 pub mod authority;
+mod backup_claim;
 mod build;
 mod erase;
 mod metadata;
@@ -151,6 +152,9 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         .map(|at| at.parse().with_context(|| format!("invalid metadata replica address {at}")));
     service.set_addresses(places.collect::<anyhow::Result<_>>()?);
     let mut blocked = validate::selectors(cluster, &nodes, settings);
+    if blocked.is_none() {
+        blocked = backup_claim::check(cluster, pods.max(wanted), operator).await?;
+    }
     let mut rollouts: Vec<Rollout> = found.iter().map(|(_, set)| set.clone()).collect();
     if blocked.is_none() {
         match roll_out(&plan, found, operator).await {

@@ -18,6 +18,7 @@ const REFUSED: &[(&str, &[&str])] = &[
     ("cluster: {storage: {devices: /dev/sdb}}", &["/cluster/storage/devices", "want array"]),
     ("cluster: {storage: {dir: {size: 1Gi}}}", &["/cluster/storage", "'dir'"]),
     ("cluster: {storage: {directory: {size: 100 GB}}}", &["/cluster/storage/directory/size", "100 GB"]),
+    ("cluster: {metadata: {backup: {hostPath: backups}}}", &["/cluster/metadata/backup/hostPath"]),
     ("cluster: {redundancy: 2}", &["/cluster/redundancy", "want string"]),
     ("cluster: {redundancy: \"replica:0\"}", &["/cluster/redundancy", "replica:0"]),
     ("cluster: {create: \"false\"}", &["/cluster/create", "want boolean"]),

@@ -76,6 +76,9 @@ pub fn pod(plan: &Plan<'_>, component: Component) -> PodSpec {
         ..base_pod(plan.settings)
     };
     schedule(&mut pod, cluster, component, plan.settings);
+    if component == Component::Metadata {
+        super::backups::add(&mut pod, cluster);
+    }
     pod
 }
 
