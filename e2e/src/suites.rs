@@ -39,6 +39,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("nodes::growth", Full, nodes::growth::run),
         suite("nodes::upgrade", Full, nodes::upgrade::run),
         exclusive("nodes::redundancy", Full, nodes::redundancy::run),
+        suite("nodes::restore", Full, nodes::restore::run),
         exclusive("nodes::cycles", Full, nodes::cycles::run),
         exclusive("nodes::away", Long, nodes::away::run),
         exclusive("nodes::missed", Long, nodes::missed::run),
@@ -85,6 +86,7 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::one-node", Full, |_, tally| {
             kubernetes::full(tally, 1, &["claim", "churn", "arenas"])
         }),
+        exclusive("cluster::restore", Full, |_, tally| kubernetes::full(tally, 3, &["restore"])),
         exclusive("cluster::kills", Full, |_, tally| kubernetes::full(tally, 3, &["kills", "leader"])),
         exclusive("cluster::outages", Full, |_, tally| kubernetes::full(tally, 3, &["outages", "machines"])),
         exclusive("cluster::failover", Full, |_, tally| kubernetes::full(tally, 3, &["failover", "drain"])),

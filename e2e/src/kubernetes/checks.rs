@@ -20,6 +20,7 @@ mod other_ways;
 mod ours;
 mod outages;
 mod reinstall;
+mod restore;
 mod rights;
 mod sanity;
 mod secrets;
@@ -63,6 +64,7 @@ const CHECKS: &[(&str, Check)] = &[
 const LONG: &[(&str, Check)] = &[
     ("upgrade", upgrade::run),
     ("reinstall", reinstall::run),
+    ("restore", restore::run),
     ("kills", kills::run),
     ("leader", leader::run),
     ("outages", outages::run),

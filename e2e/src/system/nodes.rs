@@ -12,6 +12,7 @@ pub mod missed;
 pub mod quorum;
 pub mod redundancy;
 pub mod replicas;
+pub mod restore;
 mod single_faults;
 pub mod upgrade;
 mod verified;

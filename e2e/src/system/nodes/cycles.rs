@@ -194,9 +194,7 @@ fn is_clean(lab: &mut Lab) -> anyhow::Result<()> {
         let found: serde_json::Value = serde_json::from_slice(&checked.stdout)
             .with_context(|| format!("check {name}: {}", shell::printed(&checked)))?;
         let problems = found["problems"].as_array().context("it tells what it found")?;
-        let wrong = problems.iter().filter(|text| !text.as_str().unwrap_or("").contains("is unavailable"));
-        let wrong: Vec<_> = wrong.collect();
-        ensure!(wrong.is_empty(), "{name}: {wrong:?}");
+        ensure!(problems.is_empty(), "{name}: {problems:?}");
         ensure!(found["volumes"].as_u64() == Some(2), "void: {name} has no volumes: {found}");
     }
     Ok(())

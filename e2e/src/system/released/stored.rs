@@ -124,7 +124,7 @@ pub fn opens(scratch: &Path, layout: Layout, fixture: &Path) -> anyhow::Result<(
         let found = volume.list(&installation)?;
         listing::compare(expected, &found).with_context(|| format!("{} after a restart", volume.name))?;
     }
-    // fsck cannot check a cluster: it does not see the disks of the agents.
+    // Only on one machine does a stopped data directory have both the metadata and the disks.
     if layout == Layout::OneMachine { stop_and_check(installation) } else { Ok(()) }
 }
 

@@ -54,6 +54,13 @@ impl Lab {
         self.save()
     }
 
+    /// Gives a part one more argument, from its next start on.
+    pub fn add_argument(&mut self, name: &str, argument: String) -> anyhow::Result<()> {
+        let part = self.state.parts.iter_mut().find(|part| part.name == name);
+        part.with_context(|| format!("there is no {name}"))?.args.push(argument);
+        self.save()
+    }
+
     /// The data directory of a part.
     pub fn data(&self, name: &str) -> anyhow::Result<&Path> {
         let part = self.state.parts.iter().find(|part| part.name == name);
