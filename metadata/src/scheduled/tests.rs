@@ -26,7 +26,7 @@ fn directory(data: &Path, free: u64) -> Directory {
 }
 
 fn head(hour: i64, index: u64) -> Head {
-    Head { cluster: [1; 16], position: Position { term: 1, index }, made: Nanos(hour * HOUR) }
+    Head { cluster: [1; 16], position: Position { term: 1, index }, made: Nanos(hour * HOUR), level: 0 }
 }
 
 fn names(directory: &Directory) -> Vec<String> {
