@@ -6,6 +6,8 @@ use anyhow::Context;
 use namespace::{Answer, Query, Rows, query};
 use types::{ByteSize, ExtentId, VolumeId};
 
+use crate::text::escaped;
+
 /// A file that lacks some of its bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Damaged {
@@ -17,14 +19,8 @@ pub struct Damaged {
 
 impl std::fmt::Display for Damaged {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}: {} of its data cannot be read", printable(&self.path), ByteSize(self.bytes))
+        write!(f, "{}: {} of its data cannot be read", escaped(&self.path), ByteSize(self.bytes))
     }
-}
-
-/// A path with its control characters escaped, so that a file name cannot break a line or control the terminal.
-pub fn printable(path: &str) -> String {
-    let escaped = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
-    path.chars().map(escaped).collect()
 }
 
 /// The files of a volume that reference any of `extents`, excluding deleted files that await reclaim.

@@ -33,7 +33,7 @@ use crate::progress::Progress;
 pub struct Findings {
     /// One sentence per problem; empty if there are none.
     pub problems: Vec<String>,
-    /// Files with data that has no intact copy. Each entry begins with the path.
+    /// Files with data that has no intact copy. Each entry begins with the path, or in a cluster with the volume.
     pub damaged_files: Vec<String>,
     /// Volumes whose rows were checked.
     pub volumes: u64,

@@ -119,7 +119,7 @@ fn finish(lab: &mut Lab, set: &str) -> anyhow::Result<()> {
     lab.restart(&client)?;
     until(DEADLINE, "the end of the restore job", || {
         let jobs: Value = serde_json::from_str(&lab.ask_leader(&["job", "list", "--json"])?)?;
-        let jobs = jobs.get("jobs").unwrap_or(&jobs).as_array().context("a list of jobs")?;
+        let jobs = jobs.as_array().context("a list of jobs")?;
         Ok(jobs.iter().rfind(|job| job["kind"] == "restore").is_some_and(|job| job["state"] == "done"))
     })?;
     write_set(&mount, set)?;
