@@ -1,56 +1,138 @@
-//! Administrative requests.
+//! Administrative requests: they are validated, and recorded as jobs or states that the background tasks act on.
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use status::admin::{AdminAnswer, AdminCall, PlacementReport};
+mod disks;
+mod nodes;
+mod redundancy;
+mod report;
+
+use status::admin::{AdminAnswer, AdminCall, AdminRequest, JobState};
 use store::DiskId;
+use types::ByteSize;
 
-use crate::{Driver, DriverError};
+use crate::check::{self, Cursor};
+use crate::driver::{Driver, DriverError};
+use crate::plan::balance;
+use crate::records::{Goal, RATE_LIMIT};
+
+/// The lowest rate limit, in bytes per second. Jobs move several MiB at a time.
+const RATE_MIN: u64 = 1 << 20;
+
+/// Why a request was not carried out.
+enum Refusal {
+    /// The request is wrong, or impossible in this cluster.
+    Invalid(String),
+    /// It may succeed later.
+    Later(String),
+}
+
+impl From<DriverError> for Refusal {
+    fn from(error: DriverError) -> Refusal {
+        match error {
+            DriverError::Ask(_) | DriverError::LevelTooLow => Refusal::Later(error.to_string()),
+            error => Refusal::Invalid(error.to_string()),
+        }
+    }
+}
+
+type Answered = Result<AdminAnswer, Refusal>;
 
 impl Driver {
-    /// The committed feature level.
-    pub fn level(&self) -> u32 {
-        0
+    /// Handles an administrative request. What it changes is durable on return.
+    pub async fn admin(&self, call: AdminCall) -> AdminAnswer {
+        self.answer(&call.by, call.request).await.unwrap_or_else(|refusal| match refusal {
+            Refusal::Invalid(why) => AdminAnswer::refused(why),
+            Refusal::Later(why) => AdminAnswer::later(why),
+        })
     }
 
-    /// Raises the feature level.
-    pub async fn raise_level(&self, _level: u32) -> Result<(), DriverError> {
-        Ok(())
+    async fn answer(&self, by: &str, request: AdminRequest) -> Answered {
+        let id = |disk: uuid::Uuid| DiskId(disk.into_bytes());
+        match request {
+            AdminRequest::Jobs => {
+                let jobs = self.records().jobs.values().map(|job| job.report.clone()).collect();
+                Ok(AdminAnswer::Jobs { jobs, bytes_per_second: self.record(RATE_LIMIT) })
+            }
+            AdminRequest::PauseJob { id } => self.control_job(id, JobState::Paused, by).await,
+            AdminRequest::ResumeJob { id } => self.control_job(id, JobState::Running, by).await,
+            AdminRequest::CancelJob { id } => self.control_job(id, JobState::Canceled, by).await,
+            AdminRequest::SetRateLimit { bytes_per_second } => self.set_rate_limit(bytes_per_second).await,
+            AdminRequest::DrainDisk { disk } => self.drain_disk(id(disk), false, by).await,
+            AdminRequest::RemoveDisk { disk } => self.drain_disk(id(disk), true, by).await,
+            AdminRequest::UndrainDisk { disk } => self.undrain_disk(id(disk), by).await,
+            AdminRequest::FailDisk { disk, accept_data_loss } => {
+                self.fail_disk(id(disk), accept_data_loss, by).await
+            }
+            AdminRequest::Rebalance => self.start_rebalance(by).await,
+            AdminRequest::SetRedundancy { volume, copies } => self.set_redundancy(&volume, copies, by).await,
+            AdminRequest::UpdateNodes { nodes } => self.update_nodes(&nodes).await,
+            AdminRequest::Policy { .. } | AdminRequest::Scrub(_) => {
+                Err(Refusal::Invalid("the placement driver does not handle this request".into()))
+            }
+            AdminRequest::Check { cursor } => {
+                let parsed = cursor.as_deref().map_or(Some(Cursor::default()), Cursor::parse);
+                let cursor =
+                    parsed.ok_or_else(|| Refusal::Invalid("invalid cursor; start the check again".into()))?;
+                Ok(AdminAnswer::Checked(check::page(self, cursor).await?))
+            }
+        }
     }
 
-    /// Fails below feature level 1.
-    pub async fn require_level(&self) -> Result<(), DriverError> {
-        Err(DriverError::Protocol)
+    async fn control_job(&self, id: u64, state: JobState, by: &str) -> Answered {
+        let _changing = self.lock_changes().await;
+        let job = self.records().jobs.get(&id).cloned();
+        let job = job.ok_or_else(|| {
+            Refusal::Invalid(format!("job {id} not found; `holdfast job list` shows the jobs"))
+        })?;
+        if job.report.state == state {
+            return Ok(AdminAnswer::Job(job.report));
+        }
+        if !job.report.state.is_active() {
+            return Err(Refusal::Invalid(format!("job {id} has already ended: it is {}", job.report.state)));
+        }
+        match job.goal {
+            Goal::Redundancy { from, .. } if state == JobState::Canceled => {
+                return Err(Refusal::Invalid(format!(
+                    "a change of redundancy cannot stop halfway; pause the job, or set the volume back to replica:{from}"
+                )));
+            }
+            Goal::Drain { disk, .. } if state == JobState::Canceled => {
+                let view = self.view();
+                if let Some(disk) = view.find_disk(DiskId(disk.into_bytes())) {
+                    self.set_draining(&view, &view.disks[disk], false).await?;
+                }
+            }
+            _ => {}
+        }
+        Ok(AdminAnswer::Job(self.set_job_state(job, state, by, None).await?))
     }
 
-    /// Notes the live clients below feature level 1.
-    pub fn set_old_clients(&self, _nodes: Vec<String>) {}
-
-    /// Notes that the agent of a disk has restarted.
-    pub fn restarted(&self, _disk: DiskId) {}
-
-    /// The disks that are not retired, with their nodes and whether they have a slot.
-    pub async fn disk_nodes(&self) -> Result<Vec<(DiskId, Option<String>, bool)>, DriverError> {
-        Ok(Vec::new())
+    async fn set_rate_limit(&self, bytes_per_second: Option<u64>) -> Answered {
+        if bytes_per_second.is_some_and(|rate| rate < RATE_MIN) {
+            let least = ByteSize(RATE_MIN);
+            return Err(Refusal::Invalid(format!(
+                "the rate limit must be at least {least} per second; to stop a job, pause it"
+            )));
+        }
+        self.require_level().await?;
+        self.write_record(RATE_LIMIT, bytes_per_second.map(|rate| rate.to_string().into_bytes())).await?;
+        self.reset_throttle();
+        Ok(AdminAnswer::Done)
     }
 
-    /// Reads a replicated record.
-    pub fn record<T: DeserializeOwned>(&self, _key: &str) -> Option<T> {
-        None
-    }
-
-    /// Writes a replicated record.
-    pub async fn put_record<T: Serialize>(&self, _key: &str, _value: &T) -> Result<(), DriverError> {
-        self.require_level().await
-    }
-
-    /// Handles an administrative request.
-    pub async fn admin(&self, _call: AdminCall) -> AdminAnswer {
-        AdminAnswer::Refused { why: "the cluster is below feature level 1".into(), temporary: true }
-    }
-
-    /// The placement section of the status document.
-    pub fn report(&self) -> PlacementReport {
-        PlacementReport::default()
+    async fn start_rebalance(&self, by: &str) -> Answered {
+        self.require_level().await?;
+        let _changing = self.lock_changes().await;
+        Ok(AdminAnswer::Job(match self.active_jobs().into_iter().find(|job| job.goal == Goal::Rebalance) {
+            Some(job) => job.report,
+            None => {
+                self.start_job(
+                    Goal::Rebalance,
+                    String::new(),
+                    balance::excess(&self.view()),
+                    (by, "started".into()),
+                )
+                .await?
+            }
+        }))
     }
 }

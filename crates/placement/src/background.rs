@@ -1,19 +1,22 @@
-//! The background tasks (reclaim, sweep, failure detection, re-replication, repair), and their rate limits.
+//! The background tasks (reclaim, sweep, failure detection, re-replication, repair, jobs), and their rate limits.
 
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Clock;
-use extents::{BadCopy, Placement};
+use extents::BadCopy;
 use meta_client::MetaService;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
+use crate::audit::Audit;
 use crate::driver::Driver;
 use crate::figures::{Figures, add};
 use crate::fill::{Fill, FillStep};
+use crate::jobs::{Jobs, JobsStep};
 use crate::reclaim::Reclaim;
+use crate::recovery::Recovery;
 use crate::repair::{Repair, Repaired};
 use crate::strays::StrayFragments;
 use crate::sweep::Sweep;
@@ -33,8 +36,7 @@ pub struct Pace {
     pub watch_every: Duration,
     /// Between two steps of a task.
     pub between_steps: Duration,
-    /// While disks serve clients, re-replication, and what reads copies as it does, pauses for this many times as long as its last
-    /// step took.
+    /// While disks serve clients, the tasks that copy or read data pause for this many times as long as their last step took.
     pub yields: u32,
     /// The backoff after a failure.
     pub after_failure: Duration,
@@ -73,10 +75,11 @@ impl Background {
         let figures = Arc::new(Figures::default());
         let (stop, stopped) = watch::channel(false);
         let loops = Loops { clock, pace, figures: Arc::clone(&figures), stopped };
-        let placement = || Arc::clone(&driver) as Arc<dyn Placement>;
-        let reclaim = Reclaim::new(placement(), Arc::clone(&service), Arc::clone(&figures));
-        let sweep = Sweep::new(placement(), Arc::clone(&service), Arc::clone(&figures));
-        let strays = StrayFragments::new(Arc::clone(&driver), Arc::clone(&service), Arc::clone(&figures));
+        let reclaim = Reclaim::new(Arc::clone(&driver), Arc::clone(&service), Arc::clone(&figures));
+        let sweep = Sweep::new(Arc::clone(&driver), Arc::clone(&figures));
+        let strays = StrayFragments::new(Arc::clone(&driver), Arc::clone(&figures));
+        let jobs = Jobs::new(Arc::clone(&driver), Arc::clone(&figures));
+        let recovery = Recovery::new(Arc::clone(&driver), Arc::clone(&figures));
         let fill = Fill::new(Arc::clone(&driver), Arc::clone(&service), Arc::clone(&figures));
         let repair = Repair::new(Arc::clone(&driver), service, Arc::clone(&figures));
         let loops = vec![
@@ -84,6 +87,10 @@ impl Background {
             tokio::spawn(loops.clone().sweep(sweep)),
             tokio::spawn(loops.clone().strays(strays, Arc::clone(&driver))),
             tokio::spawn(loops.clone().watch(Arc::clone(&driver))),
+            tokio::spawn(loops.clone().measure(Arc::clone(&driver))),
+            tokio::spawn(loops.clone().audit(Audit::new(Arc::clone(&driver)))),
+            tokio::spawn(loops.clone().jobs(jobs, Arc::clone(&driver))),
+            tokio::spawn(loops.clone().recovery(recovery)),
             tokio::spawn(loops.clone().fill(fill, driver)),
             tokio::spawn(loops.repair(repair, bad_copies)),
         ];
@@ -187,6 +194,62 @@ impl Loops {
             if self.pause(pause).await {
                 return;
             }
+        }
+    }
+
+    /// Keeps the usage of the disks current. It is a task of its own, because a disk that hangs holds it up.
+    async fn measure(mut self, driver: Arc<Driver>) {
+        while self.unless_stopped(driver.measure()).await.is_some()
+            && !self.pause(self.pace.watch_every).await
+        {}
+    }
+
+    async fn audit(mut self, mut audit: Audit) {
+        let Pace { watch_every, between_steps, .. } = self.pace;
+        let mut trouble = None;
+        loop {
+            let outcome = audit.step().await.map(|is_idle| if is_idle { watch_every } else { between_steps });
+            let pause = self.judge("comparing the copies of restarted disks", outcome, &mut trouble);
+            if self.pause(pause).await {
+                return;
+            }
+        }
+    }
+
+    async fn jobs(mut self, mut jobs: Jobs, driver: Arc<Driver>) {
+        let Pace { watch_every, between_steps, .. } = self.pace;
+        let mut trouble = None;
+        loop {
+            let (began, served) = (self.clock.elapsed(), driver.served());
+            let outcome = jobs.step().await.map(|step| match step {
+                JobsStep::Idle => watch_every,
+                JobsStep::More => between_steps.max(self.yielding(&driver, began, served)),
+            });
+            let pause = self.judge("moving data", outcome, &mut trouble);
+            if self.pause(pause).await {
+                return;
+            }
+        }
+    }
+
+    async fn recovery(mut self, mut recovery: Recovery) {
+        let mut trouble = None;
+        // A search can take long, and loses only time if it is dropped.
+        while let Some(outcome) = self.unless_stopped(recovery.step()).await {
+            let outcome = outcome.map(|()| self.pace.watch_every);
+            let pause = self.judge("recovering placement groups", outcome, &mut trouble);
+            if self.pause(pause).await {
+                return;
+            }
+        }
+    }
+
+    /// Runs cancel-safe work; `None` if the task has to stop first.
+    async fn unless_stopped<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            _ = self.stopped.wait_for(|stop| *stop) => None,
+            done = work => Some(done),
         }
     }
 

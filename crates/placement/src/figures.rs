@@ -22,6 +22,8 @@ pub struct Figures {
     pub(crate) fill_slots: AtomicU64,
     pub(crate) fill_done: AtomicU64,
     pub(crate) fill_total: AtomicU64,
+    pub(crate) moved_bytes: AtomicU64,
+    pub(crate) recovered_bytes: AtomicU64,
 }
 
 /// A snapshot of the counters.
@@ -53,10 +55,14 @@ pub struct Counts {
     pub unfillable: u64,
     /// Slots that lack copies now (degraded).
     pub fill_slots: u64,
-    /// Progress of the slot that is being filled: bytes copied.
+    /// Progress of the current rebuild, over all slots: bytes copied.
     pub fill_done: u64,
-    /// Progress of the slot that is being filled: bytes that it lacked at the start.
+    /// Progress of the current rebuild: bytes copied and still to copy.
     pub fill_total: u64,
+    /// Stored bytes of the copies that were made to move data.
+    pub moved_bytes: u64,
+    /// Stored bytes of the missing copies that were made from strays.
+    pub recovered_bytes: u64,
 }
 
 impl Figures {
@@ -79,6 +85,8 @@ impl Figures {
             fill_slots: now(&self.fill_slots),
             fill_done: now(&self.fill_done),
             fill_total: now(&self.fill_total),
+            moved_bytes: now(&self.moved_bytes),
+            recovered_bytes: now(&self.recovered_bytes),
         }
     }
 }

@@ -1,29 +1,29 @@
-//! Re-replication (rebuild): slots that lack copies are filled from slots that are complete.
+//! Fills slots from the complete ones: the rebuild of missing copies, and the copy to a slot's successor.
 
+mod slot;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use device::IoError;
-use extents::{Group, Slot};
 use futures_util::future::join_all;
 use meta_client::MetaService;
-use namespace::SlotState;
-use store::{DiskId, Fetch, FetchError, FragmentInfo, FragmentStore, ListError, PutError, ReadError};
-use types::{Epoch, FragmentId, GroupId};
+use store::{DiskId, ListError, PutError};
+use types::GroupId;
 
+use crate::cleanup::SweepError;
 use crate::driver::{Driver, DriverError};
-use crate::figures::{Figures, add};
-use crate::strays::copies_anywhere;
-use crate::sweep::{self, SweepError};
+use crate::figures::Figures;
+use crate::plan::moves::{self, Reason};
+use crate::view::{GroupView, View};
+use slot::{Cursor, SlotFill};
 
-/// Fragments that are compared per call.
-const BATCH: usize = 512;
+/// The most slots that are filled at a time.
+const SLOTS_MAX: usize = 256;
 
-/// Bytes that one step copies; the last fragment may exceed it.
-const STEP_BYTES: u64 = 4 << 20;
-
-/// Fragments that are copied concurrently: group commit makes them durable with one flush.
-const AT_ONCE: usize = 8;
+/// The most of them that read from one disk. One writes to each disk.
+const READERS_MAX: usize = 4;
 
 /// Why a step failed. It can be retried; what was copied stays.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -54,7 +54,7 @@ pub enum FillError {
 }
 
 /// What a step did.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum FillStep {
     /// There is nothing to fill, or no complete slot to copy from.
     Nothing,
@@ -64,248 +64,143 @@ pub enum FillStep {
     Filled,
 }
 
-/// Re-replicates one slot after the other.
-///
-/// First every present store of the group is fenced with the new epoch: from then on every writer knows the slot and writes
-/// to it too, so what it lacks is among what the others list now. The lists are compared from the beginning at each start,
-/// also after a restart: that takes no I/O, so no cursor is stored that could be wrong. After a copy was written, its extent
-/// is checked once more, and the copy deleted if the extent has died meanwhile.
+/// Fills many slots at a time, those of the groups with the fewest copies first.
 pub struct Fill {
     driver: Arc<Driver>,
     service: Arc<dyn MetaService>,
     figures: Arc<Figures>,
-    current: Option<Current>,
-    /// The slot that was started last. The next one is behind it, so that one that cannot be filled does not block others.
-    last: (GroupId, usize),
+    cursors: BTreeMap<(GroupId, DiskId), Cursor>,
+    /// The step in which a slot last failed. It lets others go first.
+    failed: BTreeMap<(GroupId, DiskId), u64>,
+    steps: u64,
 }
 
-/// The slot that is being filled.
-struct Current {
-    group: GroupId,
-    epoch: Epoch,
+/// A slot to be filled.
+struct Task<'a> {
+    group: &'a GroupView,
     index: usize,
-    /// Which of the complete slots is listed now.
-    source: usize,
-    after: Option<FragmentId>,
+    disk: usize,
+    key: (GroupId, DiskId),
+    /// Why it moves, if the disk is a successor.
+    moves: Option<Reason>,
 }
 
 impl Fill {
-    /// Fills the slots that are in state Filling.
+    /// Fills the slots that are in state Filling, and the successors of slots.
     pub fn new(driver: Arc<Driver>, service: Arc<dyn MetaService>, figures: Arc<Figures>) -> Fill {
-        Fill { driver, service, figures, current: None, last: (GroupId(0), 0) }
+        Fill { driver, service, figures, cursors: BTreeMap::new(), failed: BTreeMap::new(), steps: 0 }
     }
 
-    /// Copies about 4 MiB.
+    /// Copies about 4 MiB to each disk that lacks some. Fails only if no slot made progress.
     pub async fn step(&mut self) -> Result<FillStep, FillError> {
-        let groups = self.driver.snapshot();
-        let waiting = groups.iter().map(|group| filling(group).count() as u64).sum();
-        self.figures.fill_slots.store(waiting, Ordering::Relaxed);
-        let current = self.current.take().filter(|current| is_still(current, &groups));
-        let mut current = match current {
-            Some(current) => current,
-            None => match self.begin(&groups).await? {
-                Some(current) => current,
-                None => return Ok(FillStep::Nothing),
-            },
-        };
-        let Some(group) = groups.iter().find(|group| group.id == current.group) else {
-            return Ok(FillStep::Nothing);
-        };
-        let Some((_, from)) = sources(group).nth(current.source) else {
-            let disk = group.slots[current.index].disk;
-            if self.driver.filled(group, disk).await? {
-                tracing::info!(group = %group.id, %disk, "re-replication of a slot is complete");
-                return Ok(FillStep::Filled);
-            }
-            return Ok(FillStep::More);
-        };
-        let (ended, after) = self.copy_some(group, &current, from).await?;
-        current.after = after;
-        if ended {
-            (current.source, current.after) = (current.source + 1, None);
-        }
-        self.current = Some(current);
-        Ok(FillStep::More)
-    }
-
-    /// Chooses the next slot, and fences its group.
-    async fn begin(&mut self, groups: &[Group]) -> Result<Option<Current>, FillError> {
-        let ready = |group: &&Group| group.is_reachable() && sources(group).next().is_some();
-        let slots =
-            groups.iter().filter(ready).flat_map(|group| filling(group).map(move |slot| (group, slot)));
-        let slots: Vec<(&Group, (usize, &Slot))> = slots.collect();
-        let next = slots.iter().find(|(group, (index, _))| (group.id, *index) > self.last);
-        let next = next.or(slots.first()).copied();
-        let Some((group, (index, slot))) = next else { return Ok(None) };
-        self.last = (group.id, index);
-        for (_, present) in group.present() {
-            if let Some(store) = &present.store {
-                store.fence(group.id, group.epoch).await?;
-            }
-        }
-        let current = Current { group: group.id, epoch: group.epoch, index, source: 0, after: None };
-        let mut lacking = 0;
-        if let (Some((_, from)), Some(to)) = (sources(group).next(), &slot.store) {
-            let mut after = None;
-            loop {
-                let listed = list(from, group.id, after).await?;
-                let Some(last) = listed.last() else { break };
-                after = Some(last.id);
-                let missing = missing(to.as_ref(), &listed, index).await?;
-                lacking += missing.iter().map(|fragment| u64::from(fragment.stored_len)).sum::<u64>();
-            }
-        }
-        self.figures.fill_done.store(0, Ordering::Relaxed);
-        self.figures.fill_total.store(lacking, Ordering::Relaxed);
-        tracing::info!(group = %group.id, disk = %slot.disk, bytes = lacking, "re-replication of a slot begins");
-        Ok(Some(current))
-    }
-
-    /// Copies what the slot lacks of the next fragments of a source. Returns whether the source is done, and the fragment up
-    /// to which the slot is complete.
-    async fn copy_some(
-        &self,
-        group: &Group,
-        current: &Current,
-        from: &Slot,
-    ) -> Result<(bool, Option<FragmentId>), FillError> {
-        let slot = &group.slots[current.index];
-        let Some(to) = &slot.store else { return Ok((false, current.after)) };
-        let listed = list(from, group.id, current.after).await?;
-        let Some(last) = listed.last() else { return Ok((true, None)) };
-        let missing = missing(to.as_ref(), &listed, current.index).await?;
-        let mut bytes = 0;
-        let some = missing.iter().take_while(|fragment| {
-            let is_begun = bytes < STEP_BYTES;
-            bytes += u64::from(fragment.stored_len);
-            is_begun
+        let view = self.driver.view();
+        let tasks = tasks(&view);
+        let keys: BTreeSet<(GroupId, DiskId)> = tasks.iter().map(|task| task.key).collect();
+        self.cursors.retain(|key, _| keys.contains(key));
+        self.failed.retain(|key, _| keys.contains(key));
+        self.count(&view, &tasks);
+        self.steps += 1;
+        let chosen = self.choose(&view, tasks);
+        let steps = chosen.iter().map(|task| {
+            let fill = SlotFill {
+                driver: &self.driver,
+                service: self.service.as_ref(),
+                figures: &self.figures,
+                group: view.joined(task.group),
+                index: task.index,
+                target: &view.disks[task.disk],
+                moves: task.moves,
+            };
+            fill.step(self.cursors.get(&task.key).copied())
         });
-        let some = &missing[..some.count()];
-        // Without a rest the slot has everything that was listed.
-        let rest = some.len() < missing.len();
-        let after = some.last().filter(|_| rest).unwrap_or(last).id;
-        for some in some.chunks(AT_ONCE) {
-            let copies = some.iter().map(|fragment| self.copy(group, current.index, to, fragment));
-            join_all(copies).await.into_iter().collect::<Result<(), _>>()?;
-        }
-        // Checked after the copies were written: those of extents that have died meanwhile are deleted again.
-        let made = |fragment: &FragmentInfo| FragmentInfo {
-            id: copy_of(group, fragment, current.index),
-            ..*fragment
-        };
-        let made: Vec<FragmentInfo> = some.iter().map(made).collect();
-        let orphans = sweep::orphans(self.service.as_ref(), &made).await?;
-        if !orphans.is_empty() {
-            let ids = orphans.into_iter().map(|orphan| orphan.id).collect();
-            to.delete(ids).await.map_err(SweepError::from)?;
-        }
-        Ok((false, Some(after)))
-    }
-
-    /// Copies a fragment to the slot at `index`, from the first complete slot that can be read. If there is none, a disk that
-    /// does not count for the group may still have a good copy.
-    async fn copy(
-        &self,
-        group: &Group,
-        index: usize,
-        to: &Arc<dyn FragmentStore>,
-        fragment: &FragmentInfo,
-    ) -> Result<(), FillError> {
-        let mut away = None;
-        for (source, slot) in sources(group) {
-            let Some(store) = &slot.store else { continue };
-            let from = copy_of(group, fragment, source);
-            match self.copy_from(group, index, to, fragment, (store, from)).await? {
-                Ok(()) => return Ok(()),
-                // It may have a good copy, and come back.
-                Err(FetchError::Read(ReadError::Io(IoError::Gone))) => away = Some(slot.disk),
+        let outcomes = join_all(steps).await;
+        let (mut best, mut failure) = (FillStep::Nothing, None);
+        for (task, outcome) in chosen.iter().zip(outcomes) {
+            self.cursors.remove(&task.key);
+            match outcome {
+                Ok(cursor) => {
+                    self.failed.remove(&task.key);
+                    self.cursors.extend(cursor.map(|cursor| (task.key, cursor)));
+                    best = best.max(if cursor.is_some() { FillStep::More } else { FillStep::Filled });
+                }
                 Err(error) => {
-                    tracing::warn!(id = %from, disk = %slot.disk, %error, "cannot read a copy");
+                    if let FillError::Put { disk, source: PutError::NoSpace(_) } = error {
+                        self.driver.presence().set_full(disk, self.driver.elapsed());
+                    }
+                    if self.failed.insert(task.key, self.steps).is_none() {
+                        tracing::warn!(group = %task.key.0, disk = %task.key.1, %error, "cannot fill a slot; retrying");
+                    }
+                    failure = Some(error);
                 }
             }
         }
-        let FragmentId { extent, layout, .. } = fragment.id;
-        for (store, from) in copies_anywhere(&self.driver, group, extent, layout).await {
-            if self.copy_from(group, index, to, fragment, (&store, from)).await?.is_ok() {
-                return Ok(());
-            }
-        }
-        if let Some(disk) = away {
-            return Err(FillError::Away(disk));
-        }
-        add(&self.figures.unfillable, 1);
-        tracing::error!(%extent, "cannot re-replicate the extent: no copy is readable");
-        Ok(())
+        failure.filter(|_| best == FillStep::Nothing).map_or(Ok(best), Err)
     }
 
-    /// Copies a fragment from another store. The inner error: that one does not give it.
-    async fn copy_from(
-        &self,
-        group: &Group,
-        index: usize,
-        to: &Arc<dyn FragmentStore>,
-        fragment: &FragmentInfo,
-        (store, from): (&Arc<dyn FragmentStore>, FragmentId),
-    ) -> Result<Result<(), FetchError>, FillError> {
-        let (id, stored_len) = (copy_of(group, fragment, index), fragment.stored_len);
-        let fetch = Fetch { id, epoch: group.epoch, from, stored_len, content_crc: None, replaces: false };
-        let fetched = Arc::clone(to).fetch(fetch, Arc::clone(store)).await;
-        match fetched {
-            Ok(()) => {
-                add(&self.figures.filled_fragments, 1);
-                add(&self.figures.filled_bytes, u64::from(stored_len));
-                add(&self.figures.fill_done, u64::from(stored_len));
+    /// The tasks of this step.
+    fn choose<'a>(&self, view: &View, mut tasks: Vec<Task<'a>>) -> Vec<Task<'a>> {
+        let is_throttled = !self.driver.throttle().is_zero();
+        tasks.retain(|task| {
+            let is_held_back = match task.moves {
+                None | Some(Reason::Node) => false,
+                Some(Reason::Paused) => true,
+                Some(Reason::Disk | Reason::Spread) => is_throttled,
+            };
+            // A member that cannot be reached cannot be fenced, and may still take the writes of an old epoch.
+            let can_run = view.disks[task.disk].works && view.joined(task.group).is_reachable();
+            !is_held_back && can_run && !view.is_stranded(task.group)
+        });
+        tasks.sort_by_cached_key(|task| {
+            let urgency = (task.moves.map(|reason| reason as u8), view.sources(task.group).count());
+            (self.failed.get(&task.key).copied(), urgency, !self.cursors.contains_key(&task.key))
+        });
+        // A slot that keeps failing would slow down every step.
+        let has_healthy = tasks.first().is_some_and(|task| !self.failed.contains_key(&task.key));
+        let is_due = |task: &Task<'_>| {
+            self.failed.get(&task.key).is_none_or(|at| !has_healthy || self.steps - at > 16)
+        };
+        let (mut writers, mut readers) = (BTreeSet::new(), BTreeMap::<DiskId, usize>::new());
+        tasks.retain(|task| {
+            let has_source = view
+                .sources(task.group)
+                .any(|disk| readers.get(&disk.id).is_none_or(|count| *count < READERS_MAX));
+            let runs = is_due(task) && has_source && writers.len() < SLOTS_MAX && writers.insert(task.disk);
+            if runs {
+                view.sources(task.group).for_each(|disk| *readers.entry(disk.id).or_default() += 1);
             }
-            Err(FetchError::Put(source)) => {
-                return Err(FillError::Put { disk: group.slots[index].disk, source });
-            }
-            Err(_) => {}
-        }
-        Ok(fetched)
+            runs
+        });
+        tasks
     }
-}
 
-/// The name of a fragment's copy in another slot.
-fn copy_of(group: &Group, fragment: &FragmentInfo, index: usize) -> FragmentId {
-    group.fragment(fragment.id.extent, fragment.id.layout, index)
-}
-
-fn filling(group: &Group) -> impl Iterator<Item = (usize, &Slot)> {
-    group.present().filter(|(_, slot)| slot.state == SlotState::Filling)
-}
-
-/// The complete slots that can be reached.
-fn sources(group: &Group) -> impl Iterator<Item = (usize, &Slot)> {
-    group.present().filter(|(_, slot)| slot.state == SlotState::In && slot.store.is_some())
-}
-
-fn is_still(current: &Current, groups: &[Group]) -> bool {
-    let same = |group: &&Group| group.id == current.group && group.epoch == current.epoch;
-    groups
-        .iter()
-        .find(same)
-        .is_some_and(|group| group.is_reachable() && group.slots[current.index].state == SlotState::Filling)
-}
-
-async fn list(
-    from: &Slot,
-    group: GroupId,
-    after: Option<FragmentId>,
-) -> Result<Vec<FragmentInfo>, ListError> {
-    match &from.store {
-        Some(store) => store.list(group, after, BATCH).await,
-        None => Err(IoError::Gone.into()),
+    /// Updates the progress of the rebuild.
+    fn count(&self, view: &View, tasks: &[Task<'_>]) {
+        let rebuilds = || tasks.iter().filter(|task| task.moves.is_none());
+        let left = |task: &Task<'_>| match self.cursors.get(&task.key) {
+            Some(cursor) => cursor.left,
+            None => view.disks[task.disk].lacks(task.group.id, task.group.bytes),
+        };
+        let Figures { fill_slots, fill_done, fill_total, .. } = self.figures.as_ref();
+        let count = rebuilds().count() as u64;
+        if fill_slots.swap(count, Ordering::Relaxed) == 0 && count > 0 {
+            fill_done.store(0, Ordering::Relaxed);
+        }
+        fill_total
+            .store(fill_done.load(Ordering::Relaxed) + rebuilds().map(left).sum::<u64>(), Ordering::Relaxed);
     }
 }
 
-/// Which of the fragments of another slot the slot at `index` lacks.
-async fn missing(
-    to: &dyn FragmentStore,
-    listed: &[FragmentInfo],
-    index: usize,
-) -> Result<Vec<FragmentInfo>, ListError> {
-    let index = u8::try_from(index).expect("a group has at most 256 slots");
-    let ids = listed.iter().map(|fragment| FragmentId { index, ..fragment.id }).collect();
-    let there = to.have(ids).await?;
-    Ok(listed.iter().zip(there).filter(|(_, there)| !there).map(|(fragment, _)| *fragment).collect())
+fn tasks(view: &View) -> Vec<Task<'_>> {
+    let mut tasks = Vec::new();
+    for group in &view.groups {
+        for (index, disk) in group.receivers() {
+            let is_successor = group.slots[index].disk != disk;
+            let moves = if is_successor { moves::reason(view, group, index) } else { None };
+            // Other successors belong to a salvage, or are about to be cleared.
+            if is_successor == moves.is_some() {
+                tasks.push(Task { group, index, disk, key: (group.id, view.disks[disk].id), moves });
+            }
+        }
+    }
+    tasks
 }

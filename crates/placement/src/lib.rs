@@ -7,26 +7,35 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `driver`, `plan` | the placement driver; planning which disk takes over the slots of another |
-//! | `presence` | failure detection: which disks are absent, and how long until they are replaced |
-//! | `draw`, `providing` | the choice of disks on distinct nodes (failure domains); groups for the redundancy of new volumes |
-//! | `fill` | re-replication (rebuild) after the loss of a disk |
+//! | `driver`, `records` | the placement driver; what it stores about disks, nodes and jobs |
+//! | `presence`, `view` | failure detection; a snapshot of the cluster for decisions |
+//! | `plan` | the decisions: groups, rebuilds, moves, node drains and balance |
+//! | `providing` | groups for the redundancy of new volumes |
+//! | `fill`, `audit` | rebuilds and slot moves; the comparison of complete slots after a restart |
+//! | `admin`, `jobs`, `relocate` | administrative requests; the jobs that move data; moving extents between groups |
+//! | `recovery` | groups without a complete slot, the search after a restore, and the removal of empty groups |
 //! | `scrub`, `repair` | scrub: every copy is read within a period, to find bit rot; bad copies are replaced by good ones |
-//! | `reclaim`, `sweep`, `strays` | garbage collection: dead extents; orphaned fragments; fragments of reassigned slots |
+//! | `reclaim`, `cleanup`, `sweep`, `strays` | garbage collection: dead extents; which other fragments may go; the tasks that look for those |
 //! | `background`, `figures` | the background tasks and their rate limits; their counters |
-//! | `verify`, `copies` | the offline check for fsck; a stored copy compared with its row |
+//! | `check`, `verify`, `copies` | fsck of a running and of a stopped cluster; finding and comparing stored copies |
 
 mod admin;
+mod audit;
 mod background;
+mod check;
+mod cleanup;
 mod copies;
-mod draw;
 mod driver;
 mod figures;
 mod fill;
+mod jobs;
 mod plan;
 mod presence;
 mod providing;
 mod reclaim;
+mod records;
+mod recovery;
+mod relocate;
 mod repair;
 mod scrub;
 mod strays;
@@ -34,8 +43,10 @@ mod sweep;
 #[cfg(test)]
 mod tests;
 pub mod verify;
+mod view;
 
 pub use background::{Background, Pace};
+pub use cleanup::SweepError;
 pub use driver::{Driver, DriverError};
 pub use figures::{Counts, Figures};
 pub use fill::{Fill, FillError, FillStep};
@@ -45,4 +56,4 @@ pub use reclaim::{Reclaim, ReclaimError};
 pub use repair::{Repair, RepairError, Repaired};
 pub use scrub::{Scrub, ScrubControl, ScrubError, ScrubState, Scrubbed, Scrubbing};
 pub use strays::StrayFragments;
-pub use sweep::{Sweep, SweepError};
+pub use sweep::Sweep;

@@ -6,6 +6,13 @@ use std::time::Duration;
 
 use extents::Stores;
 use store::{DiskId, FragmentStore, Space};
+use types::GroupId;
+
+/// How long a disk that has refused a copy for lack of space is assigned no more.
+const FULL_FOR: Duration = Duration::from_secs(30);
+
+/// The space that each group takes on a disk.
+pub(crate) type Usage = Arc<BTreeMap<GroupId, u64>>;
 
 /// The timeouts of absent disks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,6 +72,10 @@ struct Seen {
     is_unclean: bool,
     /// Others take over its slots for good.
     is_retired: bool,
+    /// As last reported.
+    usage: Option<Usage>,
+    /// Until when it counts as full, whatever its free space.
+    full_until: Duration,
 }
 
 impl Seen {
@@ -100,6 +111,8 @@ impl Presence {
             useful: now,
             is_unclean: true,
             is_retired: false,
+            usage: None,
+            full_until: Duration::ZERO,
         };
         self.disks.insert(disk, seen);
         self.missed.remove(&disk);
@@ -126,6 +139,47 @@ impl Presence {
         if let Some(seen) = self.disks.get_mut(&disk) {
             seen.is_retired = true;
         }
+    }
+
+    /// Drops a disk whose row was deleted.
+    pub(crate) fn forget(&mut self, disk: DiskId) {
+        self.disks.retain(|known, seen| *known != disk || seen.store.is_some());
+        self.missed.remove(&disk);
+    }
+
+    pub(crate) fn set_usage(&mut self, disk: DiskId, usage: Option<Usage>) {
+        if let Some(seen) = self.disks.get_mut(&disk) {
+            seen.usage = usage;
+        }
+    }
+
+    pub(crate) fn usage(&self, disk: DiskId) -> Option<Usage> {
+        self.disks.get(&disk)?.usage.clone()
+    }
+
+    /// The disk has refused a copy for lack of space.
+    pub(crate) fn set_full(&mut self, disk: DiskId, now: Duration) {
+        if let Some(seen) = self.disks.get_mut(&disk) {
+            seen.full_until = now + FULL_FOR;
+        }
+    }
+
+    pub(crate) fn is_full(&self, disk: DiskId, now: Duration) -> bool {
+        self.disks.get(&disk).is_some_and(|seen| now < seen.full_until)
+    }
+
+    pub(crate) fn is_cluster(&self) -> bool {
+        self.patience.is_some()
+    }
+
+    /// Whether every disk has had the time to report since the start.
+    pub(crate) fn has_waited(&self, now: Duration) -> bool {
+        self.patience
+            .is_none_or(|patience| now.saturating_sub(self.started) >= patience.cold.max(patience.silent))
+    }
+
+    pub(crate) fn store(&self, disk: DiskId) -> Option<Arc<dyn FragmentStore>> {
+        self.disks.get(&disk)?.store.clone()
     }
 
     pub(crate) fn suspect(&mut self, disk: DiskId, is_suspected: bool) {
@@ -156,8 +210,8 @@ impl Presence {
         Some(*disk)
     }
 
-    /// Another disk has taken over one of its slots.
-    pub(crate) fn lost_slot(&mut self, disk: DiskId) {
+    /// It may have fragments of slots that are not its own.
+    pub(crate) fn set_unclean(&mut self, disk: DiskId) {
         if let Some(seen) = self.disks.get_mut(&disk) {
             seen.is_unclean = true;
         }
@@ -180,11 +234,6 @@ impl Presence {
     /// The node of a disk; `None` if it was not seen yet.
     pub(crate) fn node(&self, disk: DiskId) -> Option<&str> {
         self.disks.get(&disk).map(|seen| seen.node.as_str())
-    }
-
-    /// The nodes with a disk that works.
-    pub(crate) fn working_nodes(&self) -> BTreeSet<&str> {
-        self.disks.values().filter(|seen| seen.works()).map(|seen| seen.node.as_str()).collect()
     }
 
     pub(crate) fn space(&self, disk: DiskId) -> Space {
@@ -212,23 +261,21 @@ impl Presence {
         has_failed || self.away_for(disk, now) >= silent
     }
 
-    /// Which disks may take over its slots now.
-    pub(crate) fn successors(&self, disk: DiskId, now: Duration) -> Successors {
+    /// Which disks may take over the slots of a disk that has not worked for this long.
+    pub(crate) fn successors(&self, disk: DiskId, absent_for: Duration) -> Successors {
         match self.patience {
             None if self.disks.get(&disk).is_none_or(|seen| seen.store.is_none()) => Successors::Blank,
-            Some(AbsenceTimeouts { away, .. }) if !self.works(disk) && self.away_for(disk, now) >= away => {
-                Successors::Any
-            }
+            Some(AbsenceTimeouts { away, .. }) if absent_for >= away => Successors::Any,
             Some(_) if self.is_gone(disk) => Successors::BlankOfNode,
             _ => Successors::None,
         }
     }
 
-    fn is_gone(&self, disk: DiskId) -> bool {
+    pub(crate) fn is_gone(&self, disk: DiskId) -> bool {
         self.disks.get(&disk).is_some_and(|seen| seen.is_gone)
     }
 
-    fn away_for(&self, disk: DiskId, now: Duration) -> Duration {
+    pub(crate) fn away_for(&self, disk: DiskId, now: Duration) -> Duration {
         now.saturating_sub(self.disks.get(&disk).map_or(self.started, |seen| seen.useful))
     }
 }

@@ -1,14 +1,16 @@
 //! Reclaim: deletes the fragments of dead extents, which no map row names any more, and then their rows.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use extents::{Group, Placement};
+use futures_util::future::join_all;
 use meta_client::{CallError, MetaService};
 use namespace::{Answer, Command, Envelope, ExtentRow, Query, Reply};
 use store::DeleteError;
-use types::{Errno, ExtentId, FragmentId, VolumeId};
+use types::{Errno, ExtentId, GroupId, VolumeId};
 
+use crate::driver::Driver;
 use crate::figures::{Figures, add};
 
 /// The most dead extents of one volume per step.
@@ -34,42 +36,43 @@ pub enum ReclaimError {
 /// Reclaims the space of dead extents, volume by volume.
 ///
 /// A dead extent never lives again. Its fragments are deleted durably on every present slot of its group, and its row only after
-/// that, so an interrupted step is found again and repeated. Fragments on Absent slots are left to the sweep, when their disk is
-/// back.
+/// that, so an interrupted step is found again and repeated. Fragments on disks that are given up become orphans, which are
+/// deleted if the disk returns.
 pub struct Reclaim {
-    placement: Arc<dyn Placement>,
+    driver: Arc<Driver>,
     service: Arc<dyn MetaService>,
     figures: Arc<Figures>,
 }
 
 impl Reclaim {
-    /// For the groups of `placement`.
-    pub fn new(
-        placement: Arc<dyn Placement>,
-        service: Arc<dyn MetaService>,
-        figures: Arc<Figures>,
-    ) -> Reclaim {
-        Reclaim { placement, service, figures }
+    /// For the groups of `driver`.
+    pub fn new(driver: Arc<Driver>, service: Arc<dyn MetaService>, figures: Arc<Figures>) -> Reclaim {
+        Reclaim { driver, service, figures }
     }
 
-    /// Reclaims at most 512 dead extents of each volume. Returns how many; 0 when there is nothing to do.
+    /// Reclaims at most 512 dead extents of each volume. Returns how many; 0 when there is nothing to do. A disk that fails
+    /// holds up only its own extents, and is reported if nothing else could be done.
     pub async fn step(&self) -> Result<u64, ReclaimError> {
         let volumes = match self.service.read(Query::Volumes).await? {
             Answer::Volumes(volumes) => volumes,
             _ => return Err(ReclaimError::Protocol),
         };
-        let groups = self.placement.groups();
-        let in_reach =
-            |row: &ExtentRow| groups.iter().any(|group| group.id == row.group && group.is_reachable());
-        let (mut freed, mut out_of_reach) = (0, 0);
+        let (mut freed, mut out_of_reach, mut failure) = (0, 0, None);
         for volume in volumes {
-            let dead = self.dead(volume.id).await?;
-            let (here, elsewhere): (Vec<ExtentRow>, Vec<ExtentRow>) = dead.into_iter().partition(in_reach);
-            out_of_reach += elsewhere.len() as u64;
-            for group in groups.iter() {
-                delete(group, &here).await?;
+            let mut groups: BTreeMap<GroupId, Vec<ExtentRow>> = BTreeMap::new();
+            self.dead(volume.id)
+                .await?
+                .into_iter()
+                .for_each(|row| groups.entry(row.group).or_default().push(row));
+            let deleted = join_all(groups.iter().map(|(group, rows)| self.delete(*group, rows))).await;
+            let mut ids = Vec::new();
+            for (rows, deleted) in groups.values().zip(deleted) {
+                match deleted {
+                    Ok(true) => ids.extend(rows.iter().map(|row| row.id)),
+                    Ok(false) => out_of_reach += rows.len() as u64,
+                    Err(error) => failure = Some(error),
+                }
             }
-            let ids: Vec<ExtentId> = here.iter().map(|row| row.id).collect();
             freed += ids.len() as u64;
             if !ids.is_empty() {
                 self.drop_rows(ids).await?;
@@ -77,7 +80,26 @@ impl Reclaim {
         }
         self.figures.out_of_reach.store(out_of_reach, Ordering::Relaxed);
         add(&self.figures.dead_extents, freed);
-        Ok(freed)
+        failure.filter(|_| freed == 0).map_or(Ok(freed), |error| Err(error.into()))
+    }
+
+    /// Deletes the fragments of dead extents of a group. `false` if one of its disks is worth waiting for.
+    async fn delete(&self, group: GroupId, rows: &[ExtentRow]) -> Result<bool, DeleteError> {
+        // A group that was removed had no fragments.
+        let Some(group) = self.driver.group(group) else { return Ok(true) };
+        let mut is_done = true;
+        for (index, slot) in group.slots.iter().enumerate() {
+            let is_given_up = self.driver.presence().is_given_up(slot.disk, self.driver.elapsed());
+            match slot.store.as_ref().filter(|_| slot.is_present() && !is_given_up) {
+                Some(store) => {
+                    store
+                        .delete(rows.iter().map(|row| group.fragment(row.id, row.layout, index)).collect())
+                        .await?
+                }
+                None => is_done &= is_given_up || !slot.is_present(),
+            }
+        }
+        Ok(is_done)
     }
 
     async fn dead(&self, volume: VolumeId) -> Result<Vec<ExtentRow>, ReclaimError> {
@@ -96,17 +118,4 @@ impl Reclaim {
             _ => Err(ReclaimError::Protocol),
         }
     }
-}
-
-/// Deletes the fragments that `group` holds of these extents.
-async fn delete(group: &Group, rows: &[ExtentRow]) -> Result<(), DeleteError> {
-    for (index, slot) in group.present() {
-        let Some(store) = &slot.store else { continue };
-        let fragment = |row: &ExtentRow| group.fragment(row.id, row.layout, index);
-        let ids: Vec<FragmentId> = rows.iter().filter(|row| row.group == group.id).map(fragment).collect();
-        if !ids.is_empty() {
-            store.delete(ids).await?;
-        }
-    }
-    Ok(())
 }

@@ -8,10 +8,9 @@ use namespace::{Answer, ExtentRow, Query};
 use store::{Fetch, FetchError, FragmentStore, PutError};
 use types::{Epoch, FragmentId};
 
-use crate::copies;
+use crate::copies::{self, copies_anywhere};
 use crate::driver::Driver;
 use crate::figures::{Figures, add};
-use crate::strays::copies_anywhere;
 
 /// Why a bad copy was not repaired. The next read finds it again.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -170,11 +170,10 @@ impl Nodes {
         if has_served {
             self.driver.serves_elsewhere();
         }
-        for (disk, store) in arrived {
-            // The driver retries at its next reconcile.
-            if let Err(error) = self.driver.arrived(disk, &peer.node, store).await {
-                tracing::warn!(%disk, node = peer.node, %error, "cannot use a newly added disk yet");
-            }
+        let arrived = arrived.into_iter().map(|(disk, store)| (disk, store as Arc<dyn store::FragmentStore>));
+        // The driver retries at its next reconcile.
+        if let Err(error) = self.driver.arrived_all(&peer.node, arrived.collect()).await {
+            tracing::warn!(node = peer.node, %error, "cannot use a newly added disk yet");
         }
         Ok(())
     }
@@ -381,7 +380,7 @@ impl Nodes {
 
     /// Publishes a new version of the map if anything has changed.
     fn publish(&self) {
-        let groups = self.driver.snapshot();
+        let groups = self.driver.for_writers();
         let mut slots = groups.iter().flat_map(|group| &group.slots);
         let lacks_one = slots.any(|slot| slot.state == SlotState::In && slot.store.is_none());
         if lacks_one && self.map.borrow().number == 0 && self.began.elapsed() < FIRST_MAP_WITHIN {
@@ -454,7 +453,7 @@ async fn watch_over(nodes: Weak<Nodes>) {
         nodes.forget();
         nodes.report_old_clients();
         nodes.publish();
-        let seen = nodes.driver.snapshot();
+        let seen = nodes.driver.for_writers();
         let beat = if nodes.map.borrow().number == 0 { FIRST_MAP_WITHIN / 8 } else { BEAT };
         // Both waits are cancel safe: the next iteration reads the state anew.
         tokio::select! {

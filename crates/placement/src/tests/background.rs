@@ -45,13 +45,8 @@ async fn the_loops_free_what_they_should_and_stop() {
         until("both are counted", || (counts().orphans, counts().dead_extents) == (1, 1)).await;
 
         // A failure is not the end.
-        for store in &cluster.stores {
-            store.set_broken(true);
-        }
+        cluster.service.lose_reads(20);
         until("a failure is counted", || counts().failures > 0).await;
-        for store in &cluster.stores {
-            store.set_broken(false);
-        }
         let rounds = counts().sweeps;
         until("the sweep goes on", || counts().sweeps > rounds).await;
         background.stop().await;

@@ -3,32 +3,32 @@
 use std::sync::Arc;
 
 use checksum::block_crcs;
-use device::{IoBuf, IoError};
-use extents::FixedPlacement;
+use clock::SimClock;
+use device::IoBuf;
 use meta_client::CallError;
 use meta_client::memory::Fault;
 use namespace::{Answer, Command, Query, Reply};
-use store::{DeleteError, FragmentStore, ListError, Put, PutAck};
-use types::Epoch;
+use store::{FragmentStore, Put, PutAck};
+use types::{Epoch, Nanos};
 
 use super::{Cluster, LEN, fragment, row};
-use crate::{Figures, Reclaim, ReclaimError, Sweep, SweepError};
+use crate::{AbsenceTimeouts, Driver, Figures, Reclaim, ReclaimError, Sweep};
 
-fn sweep(cluster: &Cluster) -> (Sweep, Arc<Figures>) {
+async fn sweep(cluster: &Cluster) -> (Sweep, Arc<Figures>) {
     let figures = Arc::new(Figures::default());
-    (Sweep::new(cluster.placement(), cluster.service(), Arc::clone(&figures)), figures)
+    (Sweep::new(cluster.driver(1).await.0, Arc::clone(&figures)), figures)
 }
 
-fn reclaim(cluster: &Cluster) -> (Reclaim, Arc<Figures>) {
+async fn reclaim(cluster: &Cluster) -> (Reclaim, Arc<Figures>) {
     let figures = Arc::new(Figures::default());
-    (Reclaim::new(cluster.placement(), cluster.service(), Arc::clone(&figures)), figures)
+    (Reclaim::new(cluster.driver(1).await.0, cluster.service(), Arc::clone(&figures)), figures)
 }
 
 #[tokio::test]
 async fn only_what_is_settled_and_unnamed_goes() {
     let cluster = Cluster::new().await;
     let mount = cluster.mount().await;
-    let (mut sweep, figures) = sweep(&cluster);
+    let (mut sweep, figures) = sweep(&cluster).await;
     let kept = mount.seal().await;
     mount.file("kept", &kept).await;
     let abandoned = mount.seal().await;
@@ -71,7 +71,7 @@ async fn a_sweep_sees_every_fragment_across_its_batches() {
         mount.extents.abandoned(extent.id);
     }
     mount.advance_mark().await;
-    let (mut sweep, figures) = sweep(&cluster);
+    let (mut sweep, figures) = sweep(&cluster).await;
     sweep.round().await.expect("a round");
     assert_eq!((cluster.fragments(), figures.counts().orphans), (1, 1300));
 }
@@ -93,35 +93,39 @@ async fn what_a_failed_put_left_in_another_group_goes() {
     };
     let ack = cluster.stores[other].put(stray, vec![IoBuf::from_bytes(&stored)]).await;
     assert_eq!((ack, cluster.fragments()), (Ok(PutAck::Stored), 2));
-    let (mut sweep, _) = sweep(&cluster);
+    let (mut sweep, _) = sweep(&cluster).await;
     sweep.round().await.expect("a round");
     assert_eq!((cluster.fragments(), cluster.stores[other].fragments()), (1, 0));
 }
 
 #[tokio::test]
-async fn a_sweep_that_fails_goes_on_where_it_was() {
+async fn a_failed_disk_stops_neither_the_sweep_nor_reclaim_on_other_disks() {
     let cluster = Cluster::new().await;
     let mount = cluster.mount().await;
-    let extent = mount.seal().await;
-    mount.extents.abandoned(extent.id);
+    let (mut sweep, _) = sweep(&cluster).await;
+    let (reclaim, figures) = reclaim(&cluster).await;
+    for n in 0..40 {
+        let (dead, orphan) = (mount.seal().await, mount.seal().await);
+        mount.file(&n.to_string(), &dead).await;
+        mount.remove(&cluster, &n.to_string()).await;
+        mount.extents.abandoned(orphan.id);
+    }
     mount.advance_mark().await;
-    let (mut sweep, _) = sweep(&cluster);
-    for store in &cluster.stores {
-        store.set_broken(true);
-    }
-    assert_eq!(sweep.step().await, Err(SweepError::List(ListError::Io(IoError::Gone))));
-    for store in &cluster.stores {
-        store.set_broken(false);
-    }
+    assert!(cluster.stores.iter().all(|store| store.fragments() > 0));
+    cluster.stores[0].set_broken(true);
+    assert_eq!((reclaim.step().await, figures.counts().out_of_reach), (Ok(40), 0));
     sweep.round().await.expect("a round");
-    assert_eq!(cluster.fragments(), 0);
+    assert_eq!(cluster.stores[1].fragments(), 0);
+    cluster.stores[0].set_broken(false);
+    sweep.round().await.expect("a round");
+    assert_eq!(cluster.fragments(), 0, "what reclaim had to leave are orphans");
 }
 
 #[tokio::test]
 async fn dead_extents_give_their_space_back_and_their_rows_go() {
     let cluster = Cluster::new().await;
     let mount = cluster.mount().await;
-    let (reclaim, figures) = reclaim(&cluster);
+    let (reclaim, figures) = reclaim(&cluster).await;
     let (dead, live) = (mount.seal().await, mount.seal().await);
     mount.file("dead", &dead).await;
     mount.file("live", &live).await;
@@ -129,14 +133,7 @@ async fn dead_extents_give_their_space_back_and_their_rows_go() {
     mount.remove(&cluster, "dead").await;
     let free = mount.extents.space().free;
 
-    // The disk fails, then the service, at each of the steps; nothing is lost by it.
-    for store in &cluster.stores {
-        store.set_broken(true);
-    }
-    assert_eq!(reclaim.step().await, Err(ReclaimError::Delete(DeleteError::Io(IoError::Gone))));
-    for store in &cluster.stores {
-        store.set_broken(false);
-    }
+    // The service fails at each of the steps; nothing is lost by it.
     cluster.service.fail_next([Fault::LoseCall]);
     assert_eq!(reclaim.step().await, Err(ReclaimError::Ask(CallError::Lost("the call".into()))));
     assert_eq!(cluster.fragments(), 1, "the fragment goes before the row");
@@ -154,15 +151,15 @@ async fn dead_extents_give_their_space_back_and_their_rows_go() {
 }
 
 #[tokio::test]
-async fn a_dead_extent_of_a_group_elsewhere_waits() {
+async fn a_dead_extent_waits_for_a_disk_that_has_not_reported_yet() {
     let cluster = Cluster::new().await;
     let mount = cluster.mount().await;
     let dead = mount.seal().await;
     mount.file("dead", &dead).await;
     mount.remove(&cluster, "dead").await;
-    let figures = Arc::new(Figures::default());
-    let others = cluster.groups.iter().filter(|group| group.id != dead.group).cloned().collect();
-    let reclaim = Reclaim::new(FixedPlacement::of(others), cluster.service(), Arc::clone(&figures));
+    let (figures, clock) = (Arc::new(Figures::default()), Arc::new(SimClock::new(Nanos(0))));
+    let started = Driver::without_disks(cluster.service(), clock, AbsenceTimeouts::default(), 1).await;
+    let reclaim = Reclaim::new(started.expect("started").0, cluster.service(), Arc::clone(&figures));
     assert_eq!(reclaim.step().await, Ok(0));
     assert_eq!((cluster.fragments(), figures.counts().out_of_reach), (1, 1));
 }
@@ -175,7 +172,7 @@ async fn a_sweep_leaves_the_dead_to_reclaim() {
     mount.file("dead", &dead).await;
     mount.advance_mark().await;
     mount.remove(&cluster, "dead").await;
-    let (mut sweep, _) = sweep(&cluster);
+    let (mut sweep, _) = sweep(&cluster).await;
     sweep.round().await.expect("a round");
     assert_eq!(cluster.fragments(), 1);
 }
@@ -196,8 +193,8 @@ async fn a_deleted_volume_gives_all_of_its_space_back() {
     assert_eq!(cluster.service.run(delete.clone()), Reply::Failed(types::Errno::EBUSY));
     mount.session.close().await.expect("closed");
     assert_eq!(cluster.service.run(delete.clone()), Reply::Done);
-    let (reclaim, figures) = reclaim(&cluster);
-    let (mut sweep, _) = sweep(&cluster);
+    let (reclaim, figures) = reclaim(&cluster).await;
+    let (mut sweep, _) = sweep(&cluster).await;
     let steps = Command::Reclaim { volume: cluster.volume, steps: 300 };
     // Fragments go while rows are still looked at.
     let mut freed_early = 0;

@@ -314,8 +314,7 @@ async fn others_take_over_after_10_minutes_and_a_disk_that_comes_back_is_one_mor
     nodes.pass(SECOND).await;
     assert_eq!(nodes.state(30), [In, In], "in groups that have no data yet");
     let figures = Arc::new(Figures::default());
-    let mut strays =
-        StrayFragments::new(Arc::clone(&nodes.driver), nodes.cluster.service(), Arc::clone(&figures));
+    let mut strays = StrayFragments::new(Arc::clone(&nodes.driver), Arc::clone(&figures));
     strays.round().await.expect("looked");
     assert_eq!(nodes.disks[&30].fragments(), had, "others do not have everything yet");
     nodes.fill().await;

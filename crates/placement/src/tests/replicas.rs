@@ -87,14 +87,13 @@ impl Bench {
     }
 
     async fn sweep(&self) {
-        let placement = Arc::clone(&self.driver) as Arc<dyn Placement>;
-        let mut sweep = Sweep::new(placement, self.cluster.service(), Arc::clone(&self.figures));
+        let mut sweep = Sweep::new(Arc::clone(&self.driver), Arc::clone(&self.figures));
         sweep.round().await.expect("a round");
     }
 
     async fn reclaim(&self) {
-        let placement = Arc::clone(&self.driver) as Arc<dyn Placement>;
-        let reclaim = Reclaim::new(placement, self.cluster.service(), Arc::clone(&self.figures));
+        let reclaim =
+            Reclaim::new(Arc::clone(&self.driver), self.cluster.service(), Arc::clone(&self.figures));
         while reclaim.step().await.expect("reclaimed") > 0 {}
     }
 

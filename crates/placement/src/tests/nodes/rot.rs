@@ -74,8 +74,7 @@ async fn the_last_good_copy_serves_wherever_it_is_and_stays_until_others_have_it
         nodes.fill().await;
         assert!(nodes.is_whole());
         nodes.arrive(30).await;
-        let service = nodes.cluster.service();
-        let mut strays = StrayFragments::new(Arc::clone(&nodes.driver), service, Arc::default());
+        let mut strays = StrayFragments::new(Arc::clone(&nodes.driver), Arc::default());
         nodes.scrub(&mut strays).await;
         nodes.disks[&30].set_broken(true);
         for extent in &made {
@@ -103,7 +102,7 @@ proptest! {
             let mut mount = nodes.mount().await;
             let mut fill = nodes.filler();
             let cleaning =
-                |nodes: &Nodes| StrayFragments::new(Arc::clone(&nodes.driver), nodes.cluster.service(), Arc::default());
+                |nodes: &Nodes| StrayFragments::new(Arc::clone(&nodes.driver), Arc::default());
             let mut strays = cleaning(&nodes);
             let mut live: Vec<ExtentRow> = Vec::new();
             let mut starts = 1;

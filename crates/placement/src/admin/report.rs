@@ -1,0 +1,54 @@
+//! The placement section of the status document.
+
+use std::collections::BTreeSet;
+
+use namespace::SlotState;
+use status::admin::{NodeReport, NodeState, PlacementReport};
+
+use crate::driver::Driver;
+use crate::records::uuid;
+use crate::view::{GroupView, View};
+
+impl Driver {
+    /// The active jobs, the nodes, and how the copies are spread.
+    pub fn report(&self) -> PlacementReport {
+        let view = self.view();
+        let leaving = || view.disks.iter().filter(|disk| disk.is_draining && !disk.is_retired);
+        let survives = |group: &GroupView| {
+            let complete = group.slots.iter().filter(|slot| slot.state == SlotState::In);
+            complete.map(|slot| view.zone(slot.disk)).collect::<BTreeSet<_>>().len() > 1
+        };
+        // A closed, empty group never gets data.
+        let with_data =
+            || view.groups.iter().filter(|group| !(group.is_closed && group.is_measured && group.bytes == 0));
+        PlacementReport {
+            jobs: self.active_jobs().into_iter().map(|job| job.report).collect(),
+            nodes: self.node_reports(&view),
+            draining_disks: leaving().filter(|disk| disk.job.is_some()).map(|disk| uuid(disk.id)).collect(),
+            drained_disks: leaving().filter(|disk| disk.job.is_none()).map(|disk| uuid(disk.id)).collect(),
+            groups_closed: view.groups.iter().filter(|group| group.is_closed).count() as u64,
+            groups_colocated: with_data().filter(|group| view.colocated_slot(group).is_some()).count() as u64,
+            survives_zone_loss: (view.zones.len() > 1).then(|| with_data().all(survives)),
+        }
+    }
+
+    pub(super) fn node_reports(&self, view: &View) -> Vec<NodeReport> {
+        let waiting_for = self.hints().waiting_for.clone();
+        let nodes = view.nodes.iter().enumerate().filter(|_| view.is_cluster).map(|(at, node)| {
+            let disks = || view.disks.iter().filter(|disk| disk.node == Some(at) && !disk.is_retired);
+            NodeReport {
+                name: node.name.clone(),
+                zone: node.record.zone.clone(),
+                state: node.record.state,
+                online: disks().any(|disk| disk.works),
+                disks: disks().map(|disk| uuid(disk.id)).collect(),
+                has_data: disks().any(|disk| disk.slots > 0),
+                message: match node.record.state {
+                    NodeState::Draining => waiting_for.get(&node.name).cloned(),
+                    _ => node.record.warning.clone(),
+                },
+            }
+        });
+        nodes.filter(|node| !node.disks.is_empty()).collect()
+    }
+}

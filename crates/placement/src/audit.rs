@@ -1,0 +1,158 @@
+//! Compares the complete slots of a group with each other, to find a disk that was put back to an older state.
+//!
+//! It reads only the disks' indexes. A slot that lacks a fragment turns Filling, so that status shows it and a fill mends it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use extents::Group;
+use futures_util::future::join_all;
+use namespace::{ExtentRow, SlotState};
+use store::{DiskId, FragmentStore};
+use types::{ExtentId, FragmentId, GroupId, LayoutId};
+
+use crate::cleanup::SweepError;
+use crate::copies;
+use crate::driver::Driver;
+
+/// Fragments that are listed per slot and step.
+const LISTED: usize = 4_096;
+
+/// Groups that are compared at a time.
+const AT_ONCE: usize = 16;
+
+/// A complete slot on a working disk.
+struct Member<'a> {
+    index: usize,
+    disk: DiskId,
+    store: &'a dyn FragmentStore,
+}
+
+/// Audits the groups that the driver asks for.
+pub(crate) struct Audit {
+    driver: Arc<Driver>,
+    /// For each group in progress, the request that is being served and the cursor.
+    cursors: BTreeMap<GroupId, (u64, FragmentId)>,
+    /// The last group that failed. The next step begins after it.
+    failed: GroupId,
+}
+
+impl Audit {
+    pub(crate) fn new(driver: Arc<Driver>) -> Audit {
+        Audit { driver, cursors: BTreeMap::new(), failed: GroupId(0) }
+    }
+
+    /// Compares the next fragments of some groups. `true` if there is nothing to do.
+    pub(crate) async fn step(&mut self) -> Result<bool, SweepError> {
+        let due: Vec<(GroupId, u64)> = {
+            let hints = self.driver.hints();
+            let later = hints.unaudited.range(GroupId(self.failed.0.saturating_add(1))..);
+            later
+                .chain(hints.unaudited.range(..=self.failed))
+                .take(AT_ONCE)
+                .map(|(id, request)| (*id, *request))
+                .collect()
+        };
+        let steps = due.iter().map(|(group, request)| {
+            let after =
+                self.cursors.get(group).filter(|(served, _)| served == request).map(|(_, after)| *after);
+            compare(&self.driver, *group, after)
+        });
+        let outcomes = join_all(steps).await;
+        let (mut failure, mut has_progressed) = (None, false);
+        for ((group, request), outcome) in due.iter().zip(outcomes) {
+            has_progressed |= outcome.is_ok();
+            match outcome {
+                Ok(Some(after)) => _ = self.cursors.insert(*group, (*request, after)),
+                Ok(None) => {
+                    self.cursors.remove(group);
+                    let unaudited = &mut self.driver.hints().unaudited;
+                    if unaudited.get(group) == Some(request) {
+                        unaudited.remove(group);
+                    }
+                }
+                Err(error) => (self.failed, failure) = (*group, Some(error)),
+            }
+        }
+        failure.filter(|_| !has_progressed).map_or(Ok(due.is_empty()), Err)
+    }
+}
+
+/// Compares the next fragments of a group. Returns the cursor, or `None` when the group is done.
+async fn compare(
+    driver: &Driver,
+    id: GroupId,
+    after: Option<FragmentId>,
+) -> Result<Option<FragmentId>, SweepError> {
+    let Some(group) = driver.group(id) else { return Ok(None) };
+    let complete =
+        group.present().filter(|(_, slot)| slot.state == SlotState::In && driver.presence().works(slot.disk));
+    let members = complete
+        .filter_map(|(index, slot)| Some(Member { index, disk: slot.disk, store: slot.store.as_deref()? }));
+    let members: Vec<Member<'_>> = members.collect();
+    // A disk that returns requests another audit.
+    if members.len() < 2 {
+        return Ok(None);
+    }
+    let (mut lists, mut end) = (Vec::new(), None);
+    for member in &members {
+        let listed = member.store.list(id, after, LISTED).await?;
+        if let Some(last) = listed.last().filter(|_| listed.len() == LISTED) {
+            let last = FragmentId { index: u8::MAX, ..last.id };
+            end = Some(end.map_or(last, |end: FragmentId| end.min(last)));
+        }
+        lists.push(listed);
+    }
+    let mut counts: BTreeMap<(ExtentId, LayoutId), usize> = BTreeMap::new();
+    for (member, listed) in members.iter().zip(&lists) {
+        let own =
+            listed.iter().map(|fragment| fragment.id).filter(|id| usize::from(id.index) == member.index);
+        own.filter(|id| end.is_none_or(|end| *id <= end))
+            .for_each(|id| *counts.entry((id.extent, id.layout)).or_default() += 1);
+    }
+    let uneven: BTreeSet<ExtentId> =
+        counts.iter().filter(|(_, count)| **count < members.len()).map(|((id, _), _)| *id).collect();
+    if uneven.is_empty() {
+        return Ok(end);
+    }
+    let rows = copies::live_rows(driver.service(), uneven.into_iter()).await?;
+    for row in rows.values().filter(|row| row.group == id) {
+        if let Some(disk) = lacking(driver, &group, &members, row).await? {
+            tracing::error!(group = %id, %disk, extent = %row.id, "a disk lacks data that it has acknowledged; it may have been restored from an older image");
+            driver.refill(id, group.epoch, disk).await?;
+            driver.hints().request_audit(id);
+            return Ok(None);
+        }
+    }
+    Ok(end)
+}
+
+/// A disk that lacks its copy of a committed extent, which another one can supply.
+async fn lacking(
+    driver: &Driver,
+    group: &Group,
+    members: &[Member<'_>],
+    row: &ExtentRow,
+) -> Result<Option<DiskId>, SweepError> {
+    let name = |member: &Member<'_>| group.fragment(row.id, row.layout, member.index);
+    let (mut lacking, mut others) = (None, Vec::new());
+    // Asked again after the row was read, because the puts may have been in flight during the listing.
+    for member in members {
+        match member.store.have(vec![name(member)]).await? == [true] {
+            true => others.push(member),
+            false => lacking = lacking.or(Some(member.disk)),
+        }
+    }
+    // And the row again, because the extent may have been deleted or relocated since.
+    if lacking.is_none()
+        || !copies::live_rows(driver.service(), [row.id].into_iter()).await?.values().eq([row])
+    {
+        return Ok(None);
+    }
+    for member in others {
+        if member.store.check(name(member)).await.is_ok() {
+            return Ok(lacking);
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,288 @@
+//! Decides what happens to the fragments on a disk, for the sweep, the cleanup of strays and the search for lost data.
+//!
+//! - An *orphan* has no row and never will. It is deleted.
+//! - A *stray* belongs to a live extent, but is not where the row says: its slot has moved, its extent was relocated, or a put
+//!   or a move failed. It is deleted only after every copy at the row's location was read and found right. A copy that is
+//!   missing there is made from the stray, which also brings back data that has moved since a restored backup was taken.
+//! - Everything else stays.
+//!
+//! The metadata service is always asked after the fragments were listed.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use extents::{BadCopy, Group, Placement};
+use futures_util::future::join_all;
+use meta_client::{CallError, MetaService};
+use namespace::{Answer, ExtentRow, Query, SlotState};
+use store::{
+    DeleteError, DiskId, Fetch, FetchError, FragmentInfo, FragmentStore, ListError, PutError, ReadError,
+};
+use types::{ExtentId, FragmentId, GroupId, LayoutId};
+
+use crate::copies;
+use crate::driver::{Driver, DriverError};
+use crate::figures::{Figures, add};
+
+/// Fragments that are listed per step.
+const LISTED: usize = 512;
+
+/// Strays that are compared with their copies per step, and how many of them at once.
+const COMPARED: usize = 32;
+const AT_ONCE: usize = 8;
+
+/// Why a step of a sweep failed. It can be retried.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum SweepError {
+    /// A store did not list its fragments.
+    #[error("cannot list fragments")]
+    List(#[from] ListError),
+    /// A store did not delete fragments.
+    #[error("cannot delete fragments")]
+    Delete(#[from] DeleteError),
+    /// A copy that was found could not be stored where it belongs.
+    #[error("cannot write a recovered copy to disk {0}")]
+    Put(DiskId, #[source] PutError),
+    /// A copy that was found could not be read for now.
+    #[error("cannot read a copy on disk {0}")]
+    Read(DiskId),
+    /// The metadata service did not answer.
+    #[error(transparent)]
+    Ask(#[from] CallError),
+    /// The driver could not read or change its rows.
+    #[error(transparent)]
+    Driver(#[from] DriverError),
+}
+
+/// Listed fragments, as the metadata service knows their extents. Those in neither list may still be committed, or are
+/// left to reclaim.
+pub(crate) struct Sorted {
+    pub(crate) orphans: Vec<FragmentInfo>,
+    pub(crate) live: Vec<(FragmentInfo, ExtentRow)>,
+}
+
+pub(crate) async fn sort(service: &dyn MetaService, listed: &[FragmentInfo]) -> Result<Sorted, SweepError> {
+    let ids: BTreeSet<ExtentId> = listed.iter().map(|fragment| fragment.id.extent).collect();
+    let Answer::Garbage(garbage) =
+        service.read(Query::Garbage { ids: ids.iter().copied().collect() }).await?
+    else {
+        return Err(DriverError::Protocol.into());
+    };
+    let garbage: BTreeSet<ExtentId> = garbage.into_iter().collect();
+    let rows = copies::live_rows(service, ids.difference(&garbage).copied()).await?;
+    Ok(Sorted {
+        orphans: listed.iter().filter(|fragment| garbage.contains(&fragment.id.extent)).copied().collect(),
+        live: listed
+            .iter()
+            .filter_map(|fragment| Some((*fragment, *rows.get(&fragment.id.extent)?)))
+            .collect(),
+    })
+}
+
+/// Which fragments are looked at.
+#[derive(Clone, Copy)]
+pub(crate) enum Scope<'a> {
+    /// All of them.
+    All,
+    /// Only those of slots that the disk does not have. If there are none, the metadata service is not asked.
+    OtherSlots,
+    /// All of them, and every copy of an extent of these groups goes to the slots that are being filled.
+    Gather(&'a BTreeSet<GroupId>),
+}
+
+/// The result of a step.
+pub(crate) struct Examined {
+    /// The cursor, or `None` at the end of the group.
+    pub(crate) last: Option<FragmentId>,
+    /// Whether strays had to stay.
+    pub(crate) has_left_some: bool,
+}
+
+/// The fragments of one group on one disk.
+pub(crate) struct Cleanup<'a> {
+    pub(crate) driver: &'a Driver,
+    pub(crate) figures: &'a Figures,
+    pub(crate) disk: DiskId,
+    pub(crate) group: GroupId,
+    pub(crate) scope: Scope<'a>,
+}
+
+impl Cleanup<'_> {
+    /// Deals with the next fragments. An interrupted step leaves nothing to undo.
+    pub(crate) async fn step(&self, after: Option<FragmentId>) -> Result<Examined, SweepError> {
+        let store = self.driver.presence().store(self.disk).filter(|store| !store.has_failed());
+        let Some(store) = store else { return Ok(Examined { last: None, has_left_some: false }) };
+        // Read before the successor: setting that raises the epoch, which then makes the deletion fail.
+        let group = self.driver.group(self.group);
+        let own_slot = self.own_slot(group.as_ref());
+        let mut listed = store.list(self.group, after, LISTED).await?;
+        let mut last = listed.last().map(|last| last.id);
+        match self.scope {
+            Scope::OtherSlots => listed.retain(|fragment| Some(fragment.id.index) != own_slot),
+            _ => add(&self.figures.listed, listed.len() as u64),
+        }
+        if listed.is_empty() {
+            return Ok(Examined { last, has_left_some: false });
+        }
+        // Read before the rows: no row moves to a layout that is closed by now.
+        let open = self.driver.open_layout().await?;
+        let Sorted { mut orphans, mut live } = sort(self.driver.service(), &listed).await?;
+        let is_home = |fragment: FragmentId, row: &ExtentRow| {
+            copies::is_at(fragment, row) && Some(fragment.index) == own_slot
+        };
+        self.note_widths(
+            group.as_ref(),
+            live.iter().filter(|(fragment, row)| is_home(fragment.id, row)).map(|(_, row)| row),
+        );
+        live.retain(|(fragment, row)| !is_home(fragment.id, row) || self.gathers(row.group));
+        if live.len() > COMPARED {
+            live.truncate(COMPARED);
+            last = live.last().map(|(fragment, _)| fragment.id);
+        }
+        let mut replaced = Vec::new();
+        for some in live.chunks(AT_ONCE) {
+            let compared =
+                join_all(some.iter().map(|(fragment, row)| self.is_redundant(&store, fragment.id, row)))
+                    .await;
+            for ((fragment, row), is_redundant) in some.iter().zip(compared) {
+                if !is_redundant? || is_home(fragment.id, row) {
+                    continue;
+                }
+                if copies::is_at(fragment.id, row) {
+                    replaced.push(*fragment);
+                } else if self.is_closed(fragment.id.layout, row, open).await? {
+                    orphans.push(*fragment);
+                }
+            }
+        }
+        let ids =
+            |fragments: &[FragmentInfo]| fragments.iter().map(|fragment| fragment.id).collect::<Vec<_>>();
+        if !orphans.is_empty() {
+            store.delete(ids(&orphans)).await?;
+        }
+        if let Some(group) = group.filter(|_| !replaced.is_empty())
+            && self.driver.delete_strays(self.disk, group.id, group.epoch, ids(&replaced)).await?
+        {
+            orphans.append(&mut replaced);
+        }
+        if !orphans.is_empty() {
+            add(&self.figures.orphans, orphans.len() as u64);
+            add(&self.figures.orphan_bytes, orphans.iter().map(|orphan| u64::from(orphan.stored_len)).sum());
+            tracing::debug!(group = %self.group, disk = %self.disk, fragments = orphans.len(), "deleted unneeded fragments");
+        }
+        let has_left_some =
+            live.iter().any(|(fragment, row)| !is_home(fragment.id, row) && !orphans.contains(fragment));
+        Ok(Examined { last, has_left_some })
+    }
+
+    /// The index of the slot that the disk has, or is the successor of.
+    fn own_slot(&self, group: Option<&Group>) -> Option<u8> {
+        let slot = group?.slots.iter().position(|slot| slot.disk == self.disk).map(|index| index as u8);
+        slot.or_else(|| {
+            self.successor(self.group).filter(|(_, disk)| *disk == self.disk).map(|(index, _)| index as u8)
+        })
+    }
+
+    fn successor(&self, group: GroupId) -> Option<(usize, DiskId)> {
+        let state = self.driver.state();
+        let successor = state.closed[state.closed.binary_search_by_key(&group, |(id, _)| *id).ok()?].1?;
+        Some((usize::from(successor.index), DiskId(successor.disk)))
+    }
+
+    fn gathers(&self, group: GroupId) -> bool {
+        matches!(self.scope, Scope::Gather(groups) if groups.contains(&group))
+    }
+
+    /// Reports volumes that ask for another number of copies: a mount was slow to notice a change.
+    fn note_widths<'a>(&self, group: Option<&Group>, rows: impl Iterator<Item = &'a ExtentRow>) {
+        let Some(width) = group.map(|group| group.slots.len()) else { return };
+        for volume in rows.map(|row| row.id.volume).collect::<BTreeSet<_>>() {
+            if self.driver.copies_of(volume).is_some_and(|copies| usize::from(copies) != width) {
+                self.driver.hints().wrong_width.insert(volume);
+            }
+        }
+    }
+
+    /// Whether the row can never come to name fragments of this layout.
+    async fn is_closed(
+        &self,
+        layout: LayoutId,
+        row: &ExtentRow,
+        open: LayoutId,
+    ) -> Result<bool, DriverError> {
+        if layout > open
+            && layout > row.layout
+            && self.driver.level() > 0
+            && self.driver.open_layout().await? < layout
+        {
+            // It was opened after the backup that was restored.
+            self.driver.close_layout(layout).await?;
+        }
+        Ok(layout <= row.layout || layout < open)
+    }
+
+    /// Makes the copies that the row's location lacks from `fragment`, and returns whether that is of no further use.
+    async fn is_redundant(
+        &self,
+        store: &Arc<dyn FragmentStore>,
+        fragment: FragmentId,
+        row: &ExtentRow,
+    ) -> Result<bool, SweepError> {
+        let Some(home) = self.driver.group(row.group) else { return Ok(false) };
+        let (is_whole, gathers) = (home.held() == home.slots.len(), self.gathers(home.id));
+        let wanted = home.present().filter(|(_, slot)| slot.state == SlotState::In || gathers);
+        let mut wanted: Vec<(usize, DiskId)> = wanted.map(|(index, slot)| (index, slot.disk)).collect();
+        wanted.extend(self.successor(home.id).filter(|_| gathers));
+        let (mut has_all, mut is_damaged) = (is_whole, false);
+        for (index, disk) in wanted {
+            let to = self.driver.presence().store(disk).filter(|store| !store.has_failed());
+            let Some(to) = to else {
+                has_all = false;
+                continue;
+            };
+            let id = home.fragment(row.id, row.layout, index);
+            // Nothing is deleted unless the group is whole, so only then is it worth reading the copies.
+            let is_there = match is_whole {
+                true => to.check(id).await.is_ok_and(|copy| copies::is_of(&copy, row)),
+                false => to.have(vec![id]).await.ok().is_none_or(|there| there == [true]),
+            };
+            if is_there
+                || !copies::live_rows(self.driver.service(), [row.id].into_iter()).await?.values().eq([row])
+            {
+                has_all &= is_there;
+                continue;
+            }
+            let (stored_len, content_crc) = (row.stored_len, Some(row.content_crc));
+            let fetch =
+                Fetch { id, epoch: home.epoch, from: fragment, stored_len, content_crc, replaces: true };
+            match to.fetch(fetch, Arc::clone(store)).await {
+                Ok(()) => {
+                    tracing::debug!(extent = %row.id, %disk, from = %self.disk, "restored a missing copy from a stray");
+                    add(&self.figures.recovered_bytes, u64::from(stored_len));
+                    continue;
+                }
+                Err(FetchError::Put(error)) if self.is_search() && self.driver.presence().works(disk) => {
+                    if matches!(error, PutError::NoSpace(_)) {
+                        self.driver.presence().set_full(disk, self.driver.elapsed());
+                    }
+                    return Err(SweepError::Put(disk, error));
+                }
+                Err(FetchError::Read(ReadError::Io(device::IoError::Gone))) if self.is_search() => {
+                    return Err(SweepError::Read(self.disk));
+                }
+                Err(FetchError::Read(ReadError::Damaged { .. }) | FetchError::OtherContent(_)) => {
+                    is_damaged = true
+                }
+                Err(_) => {}
+            }
+            has_all = false;
+            self.driver.bad_copy(BadCopy { row: *row, index, disk });
+        }
+        Ok(has_all || (is_whole && is_damaged))
+    }
+
+    /// Whether the caller concludes from a successful step that all that could be recovered was.
+    fn is_search(&self) -> bool {
+        matches!(self.scope, Scope::Gather(_))
+    }
+}

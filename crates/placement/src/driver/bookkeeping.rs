@@ -1,0 +1,116 @@
+//! Keeps the records of disks and nodes current, and grants the drains of nodes.
+
+use namespace::PlacementChange;
+use status::admin::NodeState;
+
+use super::{Driver, DriverError};
+use crate::plan::release::{self, Verdict};
+use crate::presence::Successors;
+use crate::records::{DiskRecord, NodeRecord, disk_key, node_key};
+use crate::view::{DiskView, View};
+
+impl Driver {
+    /// The caller holds `changing`.
+    pub(super) async fn keep_books(&self) -> Result<(), DriverError> {
+        let view = self.view();
+        if view.level == 0 || !view.is_cluster {
+            return Ok(());
+        }
+        for disk in &view.disks {
+            self.record_disk(&view, disk).await?;
+        }
+        for (at, node) in view.nodes.iter().enumerate() {
+            let works = || view.disks.iter().any(|disk| disk.node == Some(at) && disk.works);
+            if node.record.state == NodeState::Removed && works() {
+                tracing::info!(node = node.name, "a removed node is back");
+                self.set_node_state(&node.name, NodeState::Active, None).await?;
+            }
+        }
+        let is_known = |name: &&String| view.nodes.iter().any(|node| node.name == **name);
+        let stale: Vec<String> =
+            self.records().nodes.keys().filter(|name| !is_known(name)).cloned().collect();
+        for name in stale {
+            self.write_record(&node_key(&name), None).await?;
+        }
+        self.grant_drains().await
+    }
+
+    async fn record_disk(&self, view: &View, disk: &DiskView) -> Result<(), DriverError> {
+        let known = self.records().disks.get(&disk.id).cloned();
+        let is_unused = disk.slots == 0 && disk.store.is_none() && disk.job.is_none();
+        let is_gone = disk.is_retired
+            || view.node_state(disk) == NodeState::Removed
+            || (!disk.is_draining && disk.successors != Successors::None);
+        if is_unused && is_gone {
+            if known.is_some() {
+                self.write_record(&disk_key(disk.id), None).await?;
+            }
+            if !disk.is_retired {
+                self.change(PlacementChange::ForgetDisk { disk: disk.id.0 }).await?;
+                tracing::info!(disk = %disk.id, "forgot an absent disk whose data is on other disks");
+                self.refresh().await?;
+            }
+            self.presence().forget(disk.id);
+            return Ok(());
+        }
+        let Some(node) = disk.node else { return Ok(()) };
+        let since = known.as_ref().and_then(|known| known.absent_since);
+        let absent_since = match (disk.works, disk.is_given_up) {
+            (true, _) => None,
+            (false, true) => since.or(Some(self.wall().saturating_sub(disk.absent_for.as_secs()))),
+            (false, false) => since,
+        };
+        let record =
+            DiskRecord { node: view.nodes[node].name.clone(), draining: disk.is_draining, absent_since };
+        if known.as_ref() != Some(&record) {
+            self.put_record(&disk_key(disk.id), &record).await?;
+        }
+        Ok(())
+    }
+
+    /// Declares draining nodes drained, one at a time, as far as the data survives their loss. The caller holds `changing`.
+    pub(crate) async fn grant_drains(&self) -> Result<(), DriverError> {
+        loop {
+            let view = self.view();
+            let mut draining: Vec<usize> = (0..view.nodes.len()).collect();
+            draining.retain(|node| view.nodes[*node].record.state == NodeState::Draining);
+            draining.sort_by_key(|node| view.nodes[*node].record.since);
+            let unaudited = self.hints().unaudited.keys().copied().collect();
+            let (mut waiting_for, mut granted) = (std::collections::BTreeMap::new(), None);
+            for node in draining {
+                let name = view.nodes[node].name.clone();
+                match release::verdict(&view, node, &unaudited) {
+                    Verdict::Wait(why) => _ = waiting_for.insert(name, why),
+                    Verdict::Go { warning } => granted = granted.or(Some((name, warning))),
+                }
+            }
+            self.hints().waiting_for = waiting_for;
+            let Some((node, warning)) = granted else { return Ok(()) };
+            tracing::info!(node, warning, "a node is drained");
+            self.set_node_state(&node, NodeState::Drained, warning).await?;
+        }
+    }
+
+    /// The caller holds `changing`.
+    pub(crate) async fn set_node_state(
+        &self,
+        node: &str,
+        state: NodeState,
+        warning: Option<String>,
+    ) -> Result<(), DriverError> {
+        let known = self.records().nodes.get(node).cloned().unwrap_or_default();
+        self.put_record(&node_key(node), &NodeRecord { state, since: self.wall(), warning, ..known }).await
+    }
+
+    /// Marks a disk as one that is to be emptied and kept empty, or no longer. The caller holds `changing`.
+    pub(crate) async fn set_draining(
+        &self,
+        view: &View,
+        disk: &DiskView,
+        draining: bool,
+    ) -> Result<(), DriverError> {
+        let node = disk.node.map_or_else(|| disk.id.to_string(), |node| view.nodes[node].name.clone());
+        let known = self.records().disks.get(&disk.id).cloned().unwrap_or_default();
+        self.put_record(&disk_key(disk.id), &DiskRecord { node, draining, ..known }).await
+    }
+}

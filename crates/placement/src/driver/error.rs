@@ -1,0 +1,51 @@
+//! The errors of the placement driver.
+
+use meta_client::CallError;
+use store::DiskId;
+use types::Errno;
+
+/// Why the groups could not be changed. Earlier changes stay; the operation can be retried.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum DriverError {
+    /// The metadata service did not answer.
+    #[error(transparent)]
+    Ask(#[from] CallError),
+    /// A retired disk was added: other disks have taken over its slots.
+    #[error(
+        "disk {0} was retired and its data is now on other disks; remove it from the configuration, or \
+         erase it to reuse it as a new disk"
+    )]
+    Retired(DiskId),
+    /// Groups have all of their data on disks that are missing.
+    #[error("{}", away(.0))]
+    Away(Vec<DiskId>),
+    /// The disk has the last complete copy of some files.
+    #[error(
+        "disk {0} holds the only complete copy of some files; wait for re-replication to finish, or use \
+         `holdfast disk remove` to move its data first"
+    )]
+    LastCopy(DiskId),
+    /// There is no such disk.
+    #[error("disk {0} is not in the cluster")]
+    NoDisk(DiskId),
+    /// Some member of the cluster runs an older release.
+    #[error(
+        "this needs feature level 1, which the cluster reaches once all metadata replicas and agents are \
+         upgraded; `holdfast status` shows which are not"
+    )]
+    LevelTooLow,
+    /// The metadata service refused a change of the groups.
+    #[error("the metadata service refused to change the placement groups: {0}")]
+    Refused(Errno),
+    /// The type of the metadata service's answer is not that of the request.
+    #[error("unexpected response from the metadata service")]
+    Protocol,
+}
+
+fn away(disks: &[DiskId]) -> String {
+    let names: Vec<String> = disks.iter().map(DiskId::to_string).collect();
+    format!(
+        "the only complete copy of some files is on disk {}; add each missing disk and try again",
+        names.join(" and on disk ")
+    )
+}

@@ -1,0 +1,85 @@
+//! What the background tasks tell each other. It is in memory only: a new leader finds all of it again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::MutexGuard;
+use std::time::Duration;
+
+use store::DiskId;
+use types::{GroupId, VolumeId};
+
+use super::{Driver, locked};
+use crate::records::RATE_LIMIT;
+
+#[derive(Default)]
+pub(crate) struct Hints {
+    /// Disks with the groups of which they may have fragments that do not belong there.
+    pub(crate) unclean: BTreeSet<(DiskId, GroupId)>,
+    /// The same, until the change that makes it so has been published.
+    pub(super) lost_slots: Vec<(DiskId, GroupId)>,
+    /// Groups whose complete slots have to be compared, each with the number of its latest request.
+    pub(crate) unaudited: BTreeMap<GroupId, u64>,
+    audit_requests: u64,
+    /// Volumes with extents in groups of another width than they ask for.
+    pub(crate) wrong_width: BTreeSet<VolumeId>,
+    /// Live clients below feature level 1.
+    pub(crate) old_clients: Vec<String>,
+    /// What each draining node is waiting for.
+    pub(crate) waiting_for: BTreeMap<String, String>,
+    /// When each job's progress was last saved.
+    pub(super) saved: BTreeMap<u64, Duration>,
+    /// When each job was first seen running by this driver, and its progress then.
+    pub(super) began: BTreeMap<u64, (Duration, u64)>,
+    /// The records in memory may differ from those in the metadata.
+    pub(super) are_records_stale: bool,
+    /// Until when jobs have used up their rate limit.
+    throttled_until: Duration,
+}
+
+impl Hints {
+    pub(crate) fn request_audit(&mut self, group: GroupId) {
+        self.audit_requests += 1;
+        self.unaudited.insert(group, self.audit_requests);
+    }
+
+    pub(super) fn publish_lost_slots(&mut self) {
+        self.unclean.extend(self.lost_slots.drain(..));
+    }
+}
+
+impl Driver {
+    pub(crate) fn hints(&self) -> MutexGuard<'_, Hints> {
+        locked(&self.hints)
+    }
+
+    /// Sets the nodes with a live client below feature level 1. Such a client would not follow a change of redundancy.
+    pub fn set_old_clients(&self, nodes: Vec<String>) {
+        self.hints().old_clients = nodes;
+    }
+
+    pub(super) fn audit_groups_of(&self, disks: &[DiskId]) {
+        let (state, mut hints) = (self.state(), self.hints());
+        for group in state.groups.iter().filter(|group| group.slots.len() > 1) {
+            if group.slots.iter().any(|slot| disks.contains(&DiskId(slot.disk))) {
+                hints.request_audit(group.id);
+            }
+        }
+    }
+
+    /// Charges bytes that a job has moved against the rate limit.
+    pub(crate) fn charge(&self, bytes: u64) {
+        let Some(rate) = self.record::<u64>(RATE_LIMIT).filter(|rate| *rate > 0) else { return };
+        let (now, mut hints) = (self.elapsed(), self.hints());
+        hints.throttled_until =
+            hints.throttled_until.max(now) + Duration::from_secs_f64(bytes as f64 / rate as f64);
+    }
+
+    /// How long jobs have to wait for the rate limit.
+    pub(crate) fn throttle(&self) -> Duration {
+        self.hints().throttled_until.saturating_sub(self.elapsed())
+    }
+
+    /// Forgets what was charged under an earlier rate limit.
+    pub(crate) fn reset_throttle(&self) {
+        self.hints().throttled_until = Duration::ZERO;
+    }
+}

@@ -1,0 +1,178 @@
+//! The driver's access to the metadata: its rows, its records and the feature level.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use meta_client::MetaService;
+use namespace::{
+    Answer, Command, Envelope, FEATURE_LEVEL, PlacementAnswer, PlacementChange, PlacementQuery, Query, Reply,
+    VolumeInfo,
+};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use store::DiskId;
+use types::{Errno, LayoutId};
+
+use super::{Driver, DriverError, locked};
+use crate::records::{Goal, Records};
+
+/// Marks the records in memory as stale when it is dropped: a write that fails or is canceled may still take effect.
+struct Unsure<'a>(&'a Driver);
+
+impl Drop for Unsure<'_> {
+    fn drop(&mut self) {
+        self.0.hints().are_records_stale = true;
+    }
+}
+
+impl Driver {
+    /// The committed feature level.
+    pub fn level(&self) -> u32 {
+        locked(&self.state).level
+    }
+
+    /// Raises the feature level. The caller has made sure that every replica supports it.
+    pub async fn raise_level(&self, level: u32) -> Result<(), DriverError> {
+        let _changing = self.changing.lock().await;
+        if level > self.level() {
+            self.change(PlacementChange::RaiseLevel { level }).await?;
+            self.refresh().await?;
+            tracing::info!(level, "raised the feature level");
+        }
+        Ok(())
+    }
+
+    /// Fails unless the cluster is at feature level 1. One machine has no other members, so there it raises the level.
+    pub async fn require_level(&self) -> Result<(), DriverError> {
+        match self.patience {
+            _ if self.level() > 0 => Ok(()),
+            None => self.raise_level(FEATURE_LEVEL).await,
+            Some(_) => Err(DriverError::LevelTooLow),
+        }
+    }
+
+    /// Reads a replicated record, from memory.
+    pub fn record<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+        self.records().get(key)
+    }
+
+    /// Writes a replicated record of at most 64 KiB, durably. Needs feature level 1.
+    pub async fn put_record<T: Serialize>(&self, key: &str, value: &T) -> Result<(), DriverError> {
+        let value = serde_json::to_vec(value).map_err(|_| DriverError::Refused(Errno::EINVAL))?;
+        self.write_record(key, Some(value)).await
+    }
+
+    pub(crate) async fn write_record(&self, key: &str, value: Option<Vec<u8>>) -> Result<(), DriverError> {
+        if self.level() == 0 {
+            return Err(DriverError::LevelTooLow);
+        }
+        let unsure = Unsure(self);
+        self.change(PlacementChange::PutRecord { key: key.into(), value: value.clone() }).await?;
+        self.records().set(key, value.as_deref());
+        std::mem::forget(unsure);
+        Ok(())
+    }
+
+    /// Reads the records again if the outcome of a write is unknown. The caller holds `changing`.
+    pub(super) async fn reload_records(&self) -> Result<(), DriverError> {
+        if std::mem::take(&mut self.hints().are_records_stale) {
+            let unsure = Unsure(self);
+            self.load_records().await?;
+            std::mem::forget(unsure);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn load_records(&self) -> Result<(), DriverError> {
+        let PlacementAnswer::Records(records) = self.ask(PlacementQuery::Records).await? else {
+            return Err(DriverError::Protocol);
+        };
+        let mut loaded = Records::default();
+        records.iter().for_each(|(key, value)| loaded.set(&String::from_utf8_lossy(key), Some(value)));
+        *self.records() = loaded;
+        Ok(())
+    }
+
+    /// Reads the groups and disks again, and publishes them. The caller holds `changing`, so that no older state follows.
+    pub(super) async fn refresh(&self) -> Result<(), DriverError> {
+        let PlacementAnswer::State(state) = self.ask(PlacementQuery::State).await? else {
+            return Err(DriverError::Protocol);
+        };
+        for row in state.disks.iter().filter(|row| row.retired) {
+            self.presence().retired(DiskId(row.disk));
+        }
+        *locked(&self.state) = Arc::new(state);
+        self.publish();
+        self.hints().publish_lost_slots();
+        Ok(())
+    }
+
+    /// Reads the numbers of copies of the volumes, for which there have to be groups.
+    pub(super) async fn learn_widths(&self) -> Result<(), DriverError> {
+        let volumes = self.volumes().await?;
+        let mut widths: BTreeSet<usize> =
+            volumes.iter().map(|volume| volume.options.copies.map_or(self.copies, usize::from)).collect();
+        if self.patience.is_none() && (self.level() == 0 || widths.is_empty()) {
+            widths.insert(self.copies);
+        }
+        // Mounts write with the old width until they notice a change.
+        for job in self.records().active_jobs() {
+            if let Goal::Redundancy { from, to, .. } = job.goal {
+                widths.extend([from, to].map(usize::from));
+            }
+        }
+        let mut redundancy = locked(&self.redundancy);
+        redundancy.widths = widths;
+        redundancy.volumes =
+            volumes.iter().filter_map(|volume| Some((volume.id, volume.options.copies?))).collect();
+        Ok(())
+    }
+
+    /// The volumes that are not deleted, in the order of their IDs.
+    pub(crate) async fn volumes(&self) -> Result<Vec<VolumeInfo>, DriverError> {
+        let Answer::Volumes(mut volumes) = self.service.read(Query::Volumes).await? else {
+            return Err(DriverError::Protocol);
+        };
+        volumes.retain(|volume| !volume.is_deleted());
+        volumes.sort_by_key(|volume| volume.id);
+        Ok(volumes)
+    }
+
+    /// The layout number to which extents may be relocated. All lower ones are closed for good.
+    pub(crate) async fn open_layout(&self) -> Result<LayoutId, DriverError> {
+        match self.ask(PlacementQuery::Layout).await? {
+            PlacementAnswer::Layout(layout) => Ok(layout),
+            _ => Err(DriverError::Protocol),
+        }
+    }
+
+    /// Closes `layout` and all below it. Returns the number that was opened for that.
+    pub(crate) async fn close_layout(&self, layout: LayoutId) -> Result<LayoutId, DriverError> {
+        let layout = LayoutId(layout.0.checked_add(1).ok_or(DriverError::Refused(Errno::ENOSPC))?);
+        self.change(PlacementChange::OpenLayout { layout }).await.map(|()| layout)
+    }
+
+    pub(crate) fn service(&self) -> &dyn MetaService {
+        self.service.as_ref()
+    }
+
+    pub(crate) async fn ask(&self, query: PlacementQuery) -> Result<PlacementAnswer, DriverError> {
+        match self.service.read(Query::Placement(query)).await? {
+            Answer::Placement(answer) => Ok(answer),
+            _ => Err(DriverError::Protocol),
+        }
+    }
+
+    /// Sends a change without reading the groups again.
+    pub(crate) async fn change(&self, change: PlacementChange) -> Result<(), DriverError> {
+        self.send(Command::Placement(change)).await
+    }
+
+    pub(super) async fn send(&self, command: Command) -> Result<(), DriverError> {
+        match self.service.call(Envelope { slot: None, command }).await? {
+            Reply::Done | Reply::Group(_) => Ok(()),
+            Reply::Failed(errno) => Err(DriverError::Refused(errno)),
+            _ => Err(DriverError::Protocol),
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! The fill of one slot.
+//!
+//! First every present store of the group is fenced with its epoch. From then on writers either write to the slot too, or,
+//! if the group is closed for a move, not at all; so what the slot lacks is among what the others list now. The lists are
+//! compared from the beginning whenever the epoch changes, and after a restart: that takes no I/O, so no cursor is stored that
+//! could be wrong.
+
+use std::sync::Arc;
+
+use device::IoError;
+use extents::{Group, Slot};
+use futures_util::future::join_all;
+use meta_client::MetaService;
+use namespace::{Command, PlacementChange, SlotState};
+use store::{Fetch, FetchError, FragmentInfo, FragmentStore, ListError, ReadError};
+use types::{Epoch, FragmentId};
+
+use super::FillError;
+use crate::cleanup::{self, SweepError};
+use crate::copies::copies_anywhere;
+use crate::driver::Driver;
+use crate::figures::{Figures, add};
+use crate::plan::moves::Reason;
+use crate::view::DiskView;
+
+/// Fragments that are compared per call.
+const BATCH: usize = 512;
+
+/// Bytes that one step copies; the last fragment may exceed it.
+const STEP_BYTES: u64 = 4 << 20;
+
+/// Fragments that are copied concurrently: group commit makes them durable with one flush.
+const AT_ONCE: usize = 8;
+
+/// How far a slot is filled.
+#[derive(Clone, Copy)]
+pub(super) struct Cursor {
+    epoch: Epoch,
+    /// The index of the complete slot that is being listed. All before it are done.
+    source: usize,
+    after: Option<FragmentId>,
+    /// Bytes that the slot still lacks.
+    pub(super) left: u64,
+}
+
+pub(super) struct SlotFill<'a> {
+    pub(super) driver: &'a Driver,
+    pub(super) service: &'a dyn MetaService,
+    pub(super) figures: &'a Figures,
+    pub(super) group: Group,
+    pub(super) index: usize,
+    pub(super) target: &'a DiskView,
+    /// Why the slot moves, if the target is its successor.
+    pub(super) moves: Option<Reason>,
+}
+
+impl SlotFill<'_> {
+    /// Copies about 4 MiB. Returns `None` once the slot is complete.
+    pub(super) async fn step(self, cursor: Option<Cursor>) -> Result<Option<Cursor>, FillError> {
+        let to = self.target.store.as_ref().ok_or(IoError::Gone)?;
+        let mut cursor = match cursor.filter(|cursor| cursor.epoch == self.group.epoch) {
+            Some(cursor) => cursor,
+            None => self.begin(to.as_ref()).await?,
+        };
+        let Some((source, from)) = self.sources().find(|(index, _)| *index >= cursor.source) else {
+            return Ok((!self.finish().await?).then_some(cursor));
+        };
+        let listed = self.list(from, cursor.after.filter(|_| source == cursor.source)).await?;
+        let Some(last) = listed.last() else {
+            return Ok(Some(Cursor { source: source + 1, after: None, ..cursor }));
+        };
+        let missing = self.missing(to.as_ref(), &listed).await?;
+        let mut bytes = 0;
+        let some = missing.iter().take_while(|fragment| {
+            let is_begun = bytes < STEP_BYTES;
+            bytes += if is_begun { u64::from(fragment.stored_len) } else { 0 };
+            is_begun
+        });
+        let some = &missing[..some.count()];
+        self.copy_all(to, some).await?;
+        // Without a rest the slot has everything that was listed.
+        let after = some.last().filter(|_| some.len() < missing.len()).unwrap_or(last).id;
+        (cursor.source, cursor.after, cursor.left) = (source, Some(after), cursor.left.saturating_sub(bytes));
+        if matches!(self.moves, Some(Reason::Disk | Reason::Spread)) {
+            self.driver.charge(bytes);
+        }
+        Ok(Some(cursor))
+    }
+
+    /// Fences the group, and measures what the slot lacks.
+    async fn begin(&self, to: &dyn FragmentStore) -> Result<Cursor, FillError> {
+        let group = &self.group;
+        let stores = group.present().filter_map(|(_, slot)| slot.store.as_deref());
+        for store in stores.chain(self.moves.map(|_| to)) {
+            store.fence(group.id, group.epoch).await?;
+        }
+        let (mut left, mut after) = (0, None);
+        while let Some((_, from)) = self.sources().next() {
+            let listed = self.list(from, after).await?;
+            let Some(last) = listed.last() else { break };
+            after = Some(last.id);
+            left += self
+                .missing(to, &listed)
+                .await?
+                .iter()
+                .map(|fragment| u64::from(fragment.stored_len))
+                .sum::<u64>();
+        }
+        tracing::info!(group = %group.id, disk = %self.target.id, bytes = left, "re-replication of a slot begins");
+        Ok(Cursor { epoch: group.epoch, source: 0, after: None, left })
+    }
+
+    /// Marks the slot as complete; `false` if the group has changed.
+    async fn finish(&self) -> Result<bool, FillError> {
+        let (group, epoch, disk) = (self.group.id, self.group.epoch, self.target.id);
+        let command = match self.moves {
+            Some(_) => Command::Placement(PlacementChange::CompleteMove { group, epoch }),
+            None => Command::SlotFilled { group, disk: disk.0, epoch },
+        };
+        // A disk that returns may have fragments that the others lack. Requested first, so that no drain is granted before.
+        self.driver.hints().request_audit(group);
+        let is_done = self.driver.try_change(command).await?;
+        self.driver.hints().request_audit(group);
+        if is_done {
+            tracing::info!(%group, %disk, "re-replication of a slot is complete");
+        }
+        Ok(is_done)
+    }
+
+    async fn copy_all(
+        &self,
+        to: &Arc<dyn FragmentStore>,
+        fragments: &[FragmentInfo],
+    ) -> Result<(), FillError> {
+        for some in fragments.chunks(AT_ONCE) {
+            join_all(some.iter().map(|fragment| self.copy(to, fragment)))
+                .await
+                .into_iter()
+                .collect::<Result<(), _>>()?;
+        }
+        if fragments.is_empty() {
+            return Ok(());
+        }
+        // Checked after the copies were written: those of extents that have died meanwhile are deleted again.
+        let made =
+            |fragment: &FragmentInfo| FragmentInfo { id: self.name(fragment, self.index), ..*fragment };
+        let orphans =
+            cleanup::sort(self.service, &fragments.iter().map(made).collect::<Vec<_>>()).await?.orphans;
+        if !orphans.is_empty() {
+            to.delete(orphans.into_iter().map(|orphan| orphan.id).collect())
+                .await
+                .map_err(SweepError::from)?;
+        }
+        Ok(())
+    }
+
+    /// Copies a fragment from the first complete slot that can be read. If there is none, a disk that does not count for the
+    /// group may still have a good copy.
+    async fn copy(&self, to: &Arc<dyn FragmentStore>, fragment: &FragmentInfo) -> Result<(), FillError> {
+        let FragmentId { extent, layout, .. } = fragment.id;
+        let mut sources: Vec<(usize, &Slot)> = self.sources().collect();
+        let first = extent.counter % sources.len().max(1) as u64;
+        sources.rotate_left(first as usize);
+        let (mut away, mut is_deleted) = (None, true);
+        for (source, slot) in sources {
+            let from = self.name(fragment, source);
+            let fetched = match &slot.store {
+                Some(store) => self.copy_from(to, fragment, store, from).await?,
+                None => Err(FetchError::Read(IoError::Gone.into())),
+            };
+            match fetched {
+                Ok(()) => return Ok(()),
+                Err(FetchError::Read(ReadError::NotFound(_))) => continue,
+                // It may have a good copy, and come back.
+                Err(FetchError::Read(ReadError::Io(IoError::Gone))) => away = Some(slot.disk),
+                Err(error) => tracing::warn!(id = %from, disk = %slot.disk, %error, "cannot read a copy"),
+            }
+            is_deleted = false;
+        }
+        // It was reclaimed or relocated since it was listed.
+        if is_deleted {
+            return Ok(());
+        }
+        for (store, from) in copies_anywhere(self.driver, &self.group, extent, layout).await {
+            if self.copy_from(to, fragment, &store, from).await?.is_ok() {
+                return Ok(());
+            }
+        }
+        if let Some(disk) = away {
+            return Err(FillError::Away(disk));
+        }
+        add(&self.figures.unfillable, 1);
+        tracing::error!(%extent, "cannot re-replicate the extent: no copy is readable");
+        Ok(())
+    }
+
+    /// Copies a fragment from another store. The inner error: that one does not give it.
+    async fn copy_from(
+        &self,
+        to: &Arc<dyn FragmentStore>,
+        fragment: &FragmentInfo,
+        store: &Arc<dyn FragmentStore>,
+        from: FragmentId,
+    ) -> Result<Result<(), FetchError>, FillError> {
+        let (id, stored_len) = (self.name(fragment, self.index), fragment.stored_len);
+        let fetch =
+            Fetch { id, epoch: self.group.epoch, from, stored_len, content_crc: None, replaces: false };
+        let fetched = Arc::clone(to).fetch(fetch, Arc::clone(store)).await;
+        let bytes = u64::from(stored_len);
+        match fetched {
+            Ok(()) if self.moves.is_some() => add(&self.figures.moved_bytes, bytes),
+            Ok(()) => {
+                add(&self.figures.filled_fragments, 1);
+                add(&self.figures.filled_bytes, bytes);
+                add(&self.figures.fill_done, bytes);
+            }
+            Err(FetchError::Put(source)) => return Err(FillError::Put { disk: self.target.id, source }),
+            Err(_) => {}
+        }
+        Ok(fetched)
+    }
+
+    /// The name of a fragment's copy in a slot.
+    fn name(&self, fragment: &FragmentInfo, index: usize) -> FragmentId {
+        self.group.fragment(fragment.id.extent, fragment.id.layout, index)
+    }
+
+    /// The complete slots.
+    fn sources(&self) -> impl Iterator<Item = (usize, &Slot)> {
+        self.group.present().filter(|(_, slot)| slot.state == SlotState::In)
+    }
+
+    async fn list(&self, from: &Slot, after: Option<FragmentId>) -> Result<Vec<FragmentInfo>, ListError> {
+        from.store.as_ref().ok_or(IoError::Gone)?.list(self.group.id, after, BATCH).await
+    }
+
+    /// Which of the fragments of another slot this one lacks.
+    async fn missing(
+        &self,
+        to: &dyn FragmentStore,
+        listed: &[FragmentInfo],
+    ) -> Result<Vec<FragmentInfo>, ListError> {
+        let there = to.have(listed.iter().map(|fragment| self.name(fragment, self.index)).collect()).await?;
+        Ok(listed.iter().zip(there).filter(|(_, there)| !there).map(|(fragment, _)| *fragment).collect())
+    }
+}

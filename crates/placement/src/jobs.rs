@@ -1,0 +1,119 @@
+//! Runs the jobs that move data, one bounded step of each at a time, and starts those that the cluster needs.
+//!
+//! Slots are moved by `plan` and `fill`; here such jobs are only watched. Extents are relocated from here.
+
+mod drain;
+mod emptying;
+mod rebalance;
+mod redundancy;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+
+use crate::cleanup::SweepError;
+use crate::driver::Driver;
+use crate::figures::Figures;
+use crate::plan::moves;
+use crate::plan::targets::{Targets, best_group};
+use crate::records::Goal;
+use crate::relocate::Relocator;
+use crate::view::View;
+use emptying::Emptying;
+
+/// Bytes that one step relocates to one group.
+const STEP_BYTES: u64 = 16 << 20;
+
+/// The most groups that are emptied at a time because no disk has space for a whole slot.
+const EMPTIED_MAX: usize = 4;
+
+/// Whether there is more to do right now.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum JobsStep {
+    Idle,
+    More,
+}
+
+/// The runner of jobs. All that it keeps in memory can be lost: a new leader resumes from the jobs' records.
+pub(crate) struct Jobs {
+    driver: Arc<Driver>,
+    relocator: Relocator,
+    emptying: Emptying,
+    rebalance: rebalance::State,
+    passes: BTreeMap<u64, redundancy::Pass>,
+}
+
+impl Jobs {
+    pub(crate) fn new(driver: Arc<Driver>, figures: Arc<Figures>) -> Jobs {
+        Jobs {
+            relocator: Relocator::new(Arc::clone(&driver), figures),
+            emptying: Emptying::default(),
+            rebalance: rebalance::State::new(driver.elapsed()),
+            passes: BTreeMap::new(),
+            driver,
+        }
+    }
+
+    /// Takes one step of every running job. One that fails does not hold up the others.
+    pub(crate) async fn step(&mut self) -> Result<JobsStep, SweepError> {
+        if self.driver.level() == 0 {
+            return Ok(JobsStep::Idle);
+        }
+        let view = self.driver.view();
+        if !view.is_settled {
+            return Ok(JobsStep::Idle);
+        }
+        self.relocator.tidy().await?;
+        self.emptying.expire(&view, self.driver.elapsed());
+        self.start_rebalance(&view).await?;
+        self.start_redundancy().await?;
+        let mut outcomes = vec![self.make_room(&view).await];
+        let jobs = self.driver.active_jobs();
+        self.passes.retain(|id, _| jobs.iter().any(|job| job.id() == *id));
+        for job in jobs.iter().filter(|job| job.is_running()) {
+            let view = self.driver.view();
+            outcomes.push(match job.goal {
+                Goal::Drain { retire, .. } => self.drain(&view, job, retire).await,
+                Goal::Rebalance => self.rebalance(&view, job).await,
+                Goal::Redundancy { volume, to, .. } => {
+                    self.redundancy(&view, job, types::VolumeId(volume), to).await
+                }
+                Goal::Fail { .. } | Goal::Restore => continue,
+            });
+        }
+        if outcomes.contains(&Ok(JobsStep::More)) {
+            return Ok(JobsStep::More);
+        }
+        outcomes.into_iter().find(Result::is_err).unwrap_or(Ok(JobsStep::Idle))
+    }
+
+    /// Relocates extents out of groups with a slot that has to move or be rebuilt, but fits on no disk.
+    async fn make_room(&mut self, view: &View) -> Result<JobsStep, SweepError> {
+        let (targets, exhausted) = (Targets::new(view), self.emptying.exhausted());
+        let is_throttled = !self.driver.throttle().is_zero();
+        let is_drain = |group: &crate::view::GroupView| {
+            (0..group.slots.len()).any(|index| moves::reason(view, group, index) == Some(moves::Reason::Disk))
+        };
+        let stuck = view.groups.iter().filter(|group| group.is_closed && !exhausted.contains(&group.id));
+        let stuck = stuck.filter(|group| {
+            moves::needs_emptying(view, &targets, group) && !(is_throttled && is_drain(group))
+        });
+        let mut stuck: Vec<_> =
+            stuck.filter_map(|from| Some((from, best_group(view, from.slots.len())?))).collect();
+        stuck.sort_by_key(|(from, _)| view.sources(from).count());
+        stuck.truncate(EMPTIED_MAX);
+        let share = stuck.len() as u64;
+        let steps = stuck.iter().map(|(from, (to, room))| {
+            self.emptying.step(&self.driver, &self.relocator, view, from, to, (room / share).min(STEP_BYTES))
+        });
+        let steps = join_all(steps).await;
+        let mut step = JobsStep::Idle;
+        for ((from, _), emptied) in stuck.iter().zip(steps) {
+            let emptied = emptied?;
+            self.driver.charge(if is_drain(from) { emptied.bytes } else { 0 });
+            step = step.max(self.emptying.note(from.id, emptied, self.driver.elapsed()));
+        }
+        Ok(step)
+    }
+}

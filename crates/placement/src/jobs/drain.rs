@@ -1,0 +1,132 @@
+//! Watches the drain of a disk, and retires the disk if it is to be removed.
+
+use status::admin::JobState;
+use store::DiskId;
+
+use super::{Jobs, JobsStep};
+use crate::cleanup::SweepError;
+use crate::copies;
+use crate::driver::Progress;
+use crate::plan::targets::{Purpose, Targets, best_group};
+use crate::records::Job;
+use crate::view::{DiskView, GroupView, View};
+
+/// Fragments that are listed per call.
+const LISTED: usize = 512;
+
+impl Jobs {
+    pub(super) async fn drain(
+        &mut self,
+        view: &View,
+        job: &Job,
+        retire: bool,
+    ) -> Result<JobsStep, SweepError> {
+        let at =
+            job.goal.disk().and_then(|disk| view.find_disk(disk)).filter(|at| !view.disks[*at].is_retired);
+        let Some(at) = at else {
+            self.driver
+                .end_job(job.id(), JobState::Done, Some("the disk has left the cluster".into()))
+                .await?;
+            return Ok(JobsStep::Idle);
+        };
+        let disk = &view.disks[at];
+        if !disk.is_draining {
+            // The leader that started the job has failed before it could do this.
+            let _changing = self.driver.lock_changes().await;
+            if self.driver.running_job(job.id()).is_some() {
+                self.driver.set_draining(view, disk, true).await?;
+            }
+            return Ok(JobsStep::More);
+        }
+        let groups: Vec<&GroupView> =
+            view.groups.iter().filter(|group| group.disks().any(|other| other == at)).collect();
+        let left = |group: &&GroupView| match group
+            .successor
+            .filter(|successor| group.slots[successor.index].disk == at)
+        {
+            Some(successor) => view.disks[successor.disk].lacks(group.id, group.bytes),
+            None => group.bytes,
+        };
+        let remaining: u64 = groups.iter().map(left).sum();
+        let waits_for = match groups.is_empty() {
+            false => obstacle(view, at, &groups),
+            true => self.leftovers(view, disk).await?,
+        };
+        let is_done = disk.slots == 0 && waits_for.is_none();
+        let done = job.report.total_bytes.saturating_sub(remaining).max(job.report.done_bytes);
+        self.driver.note_progress(job.id(), Progress { done, remaining, cursor: None, waits_for }).await?;
+        if is_done && self.driver.running_job(job.id()).is_some() {
+            if retire {
+                self.driver.retire(disk.id).await?;
+            }
+            let result =
+                if retire { "the disk is retired and can be detached" } else { "the disk holds no data" };
+            self.driver.end_job(job.id(), JobState::Done, Some(result.into())).await?;
+        }
+        Ok(JobsStep::Idle)
+    }
+
+    /// Why a disk without slots is still needed. Its old copies are deleted once the new ones are verified.
+    async fn leftovers(&self, view: &View, disk: &DiskView) -> Result<Option<String>, SweepError> {
+        let Some(store) = disk.store.as_ref().filter(|_| disk.works) else {
+            let is_rebuilding =
+                view.groups.iter().any(|group| group.receivers().next().is_some() && !view.is_whole(group));
+            return Ok(
+                is_rebuilding.then(|| "the disk is unavailable, and its copies are being rebuilt".into())
+            );
+        };
+        let Some(usage) = self.driver.measure_disk(disk.id).await else {
+            return Ok(Some("the disk does not report its usage; its agent may need an upgrade".into()));
+        };
+        for group in usage.keys() {
+            let mut after = None;
+            loop {
+                let listed = store.list(*group, after, LISTED).await?;
+                let Some(last) = listed.last() else { break };
+                after = Some(last.id);
+                let rows = copies::live_rows(
+                    self.driver.service(),
+                    listed.iter().map(|fragment| fragment.id.extent),
+                )
+                .await?;
+                if let Some(row) = rows.values().next() {
+                    return Ok(Some(
+                        match view.find_group(row.group).is_some_and(|group| view.is_whole(group)) {
+                            true => "verifying the new copies".into(),
+                            false => {
+                                "some of its data lacks a copy elsewhere; `holdfast status` says what to do"
+                                    .into()
+                            }
+                        },
+                    ));
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Why some slot of a disk cannot move.
+fn obstacle(view: &View, at: usize, groups: &[&GroupView]) -> Option<String> {
+    let id: DiskId = view.disks[at].id;
+    if groups.iter().any(|group| view.is_stranded(group)) {
+        return Some(format!(
+            "all complete copies of some of its data are unavailable; bring them back, or see `holdfast disk fail {id}`"
+        ));
+    }
+    let targets = Targets::new(view);
+    let is_stuck = |group: &&&GroupView| {
+        let index = group.disks().position(|disk| disk == at).unwrap_or(0);
+        let is_going = group.successor.is_some() || (group.is_closed && group.bytes == 0);
+        !is_going
+            && targets.find(group, index, Purpose::Move).is_none()
+            && best_group(view, group.slots.len()).is_none()
+    };
+    groups.iter().find(is_stuck).map(|group| match (view.is_cluster, group.slots.len()) {
+        (_, 1) => "no other disk has space for its data; add a disk".to_owned(),
+        (true, copies) => {
+            format!("{copies} copies need {copies} nodes with space on other disks; add a disk or a node")
+        }
+        (false, copies) => format!("{copies} copies need {copies} other disks with space; add a disk"),
+    })
+}

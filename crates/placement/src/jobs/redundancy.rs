@@ -1,0 +1,156 @@
+//! The job that gives all extents of a volume the number of copies that the volume asks for.
+//!
+//! It ends with a pass over the volume's extents that finds nothing to move, begun after the mounts have had time to notice
+//! the change. Extents of a mount that was even slower are found by the sweep, which starts another job.
+
+use std::time::Duration;
+
+use namespace::{ExtentRow, PlacementAnswer, PlacementChange, PlacementQuery};
+use status::admin::JobState;
+use types::{Errno, VolumeId};
+
+use super::{Jobs, JobsStep, STEP_BYTES};
+use crate::cleanup::SweepError;
+use crate::driver::{BY_CLUSTER, DriverError, Progress};
+use crate::plan::targets::best_group;
+use crate::records::{Goal, Job};
+use crate::relocate::{Relocated, footprint};
+use crate::view::View;
+
+/// Extent rows that are read per step.
+const LOOK: u32 = 2_048;
+
+/// The time that mounts get to notice the change, and to commit what they wrote before.
+const MOUNTS_FOLLOW: Duration = Duration::from_secs(10);
+
+/// The current pass of a job.
+pub(super) struct Pass {
+    /// When this leader began to run the job.
+    first_step: Duration,
+    /// The job ends with this pass unless it finds something.
+    is_final: bool,
+    lost: usize,
+    deferred: usize,
+}
+
+impl Jobs {
+    /// Starts a job for each volume in which the sweep has found extents of another width.
+    pub(super) async fn start_redundancy(&self) -> Result<(), DriverError> {
+        let suspects = std::mem::take(&mut self.driver.hints().wrong_width);
+        if suspects.is_empty() {
+            return Ok(());
+        }
+        let _changing = self.driver.lock_changes().await;
+        for volume in self.driver.volumes().await?.into_iter().filter(|volume| suspects.contains(&volume.id))
+        {
+            let last = self
+                .driver
+                .records()
+                .jobs
+                .values()
+                .rfind(|job| job.goal.volume() == Some(volume.id))
+                .cloned();
+            // A job that ended with a message has left unreadable extents behind, as another one would.
+            let is_needed =
+                last.is_none_or(|job| !job.report.state.is_active() && job.report.message.is_none());
+            if let Some(copies) = volume.options.copies.filter(|_| is_needed) {
+                let goal = Goal::Redundancy { volume: volume.id.0, from: copies, to: copies };
+                let started = (BY_CLUSTER, format!("started: some extents do not have replica:{copies}"));
+                self.driver.start_job(goal, String::from_utf8_lossy(&volume.name).into(), 0, started).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn redundancy(
+        &mut self,
+        view: &View,
+        job: &Job,
+        volume: VolumeId,
+        copies: u8,
+    ) -> Result<JobsStep, SweepError> {
+        if !self.driver.throttle().is_zero() || !self.apply_policy(job, volume, copies).await? {
+            return Ok(JobsStep::Idle);
+        }
+        let query = PlacementQuery::Extents { volume, after: job.cursor(), look: LOOK };
+        let PlacementAnswer::Extents { mut rows, mut next } = self.driver.ask(query).await? else {
+            return Err(DriverError::Protocol.into());
+        };
+        let width = usize::from(copies);
+        rows.retain(|row| self.driver.group(row.group).is_none_or(|group| group.slots.len() != width));
+        let (mut relocated, mut waits_for) = (Relocated::default(), None);
+        if !rows.is_empty() {
+            let target = best_group(view, width).filter(|(_, room)| footprint(&rows[0]) <= *room);
+            match target {
+                Some((to, room)) => {
+                    let count = count_within(&rows, room.min(STEP_BYTES));
+                    next = if count < rows.len() { Some(rows[count - 1].id) } else { next };
+                    relocated = self.relocator.relocate(&rows[..count], &view.joined(to)).await?;
+                    self.driver.charge(relocated.bytes);
+                }
+                None => {
+                    let unit = if view.is_cluster { "nodes" } else { "disks" };
+                    waits_for =
+                        Some(format!("{copies} copies need {copies} available {unit} with free space"));
+                }
+            }
+        }
+        let now = self.driver.elapsed();
+        let pass = self.passes.entry(job.id()).or_insert(Pass {
+            first_step: now,
+            is_final: false,
+            lost: 0,
+            deferred: 0,
+        });
+        pass.is_final &= relocated.bytes == 0 && relocated.deferred == 0 && waits_for.is_none();
+        (pass.lost, pass.deferred) = (pass.lost + relocated.lost, pass.deferred + relocated.deferred);
+        let is_blocked = waits_for.is_some();
+        let is_end = next.is_none() && !is_blocked;
+        if is_end && pass.deferred > 0 {
+            waits_for = Some("some extents are on unavailable disks".into());
+        }
+        let (done, cursor) =
+            (job.report.done_bytes + relocated.bytes, if is_blocked { job.cursor() } else { next });
+        let remaining = job.report.total_bytes.saturating_sub(done);
+        self.driver.note_progress(job.id(), Progress { done, remaining, cursor, waits_for }).await?;
+        if is_end && pass.is_final {
+            let lost =
+                format!("{} extents have no readable copy; `holdfast fsck` lists their files", pass.lost);
+            self.driver.end_job(job.id(), JobState::Done, (pass.lost > 0).then_some(lost)).await?;
+        } else if is_end {
+            let is_final = now.saturating_sub(pass.first_step) >= MOUNTS_FOLLOW;
+            *pass = Pass { is_final, lost: 0, deferred: 0, ..*pass };
+        }
+        Ok(if is_end || is_blocked { JobsStep::Idle } else { JobsStep::More })
+    }
+
+    /// Makes the volume ask for `copies`, which the leader that started the job may not have done. `false` if the job is over.
+    async fn apply_policy(&self, job: &Job, volume: VolumeId, copies: u8) -> Result<bool, DriverError> {
+        if self.driver.copies_of(volume) == Some(copies) {
+            return Ok(true);
+        }
+        let changing = self.driver.lock_changes().await;
+        if self.driver.running_job(job.id()).is_none() {
+            return Ok(false);
+        }
+        match self.driver.change(PlacementChange::SetCopies { volume, copies }).await {
+            Err(DriverError::Refused(Errno::ENOENT)) => {
+                drop(changing);
+                self.driver
+                    .end_job(job.id(), JobState::Canceled, Some("the volume was deleted".into()))
+                    .await?;
+                Ok(false)
+            }
+            done => done.map(|()| true),
+        }
+    }
+}
+
+/// How many of the rows fit into `bytes`; at least one.
+fn count_within(rows: &[ExtentRow], bytes: u64) -> usize {
+    let totals = rows.iter().scan(0, |total, row| {
+        *total += footprint(row);
+        Some(*total)
+    });
+    totals.take_while(|total| *total <= bytes).count().max(1)
+}

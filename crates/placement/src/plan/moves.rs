@@ -1,0 +1,144 @@
+//! Slots that leave a working disk. A slot moves as a whole to a successor; if no disk has space for all of it, its group is
+//! emptied extent by extent instead.
+
+use std::collections::BTreeSet;
+
+use namespace::{Command, PlacementChange, SlotState, Successor};
+use status::admin::{JobState, NodeState};
+
+use super::groups::is_writable;
+use super::slots::cramped_slot;
+use super::targets::{Purpose, Targets};
+use crate::presence::Successors;
+use crate::view::{GroupView, SuccessorView, View};
+
+/// The most slots that move at a time only to improve the spread. Their groups are closed meanwhile.
+const SPREADING_MAX: usize = 32;
+
+/// Why a slot has to move.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Reason {
+    /// Its node is draining, and the group would not survive its loss.
+    Node,
+    /// Its disk is draining.
+    Disk,
+    /// It shares a node, or a zone with too many others.
+    Spread,
+    /// The job that wants it moved is paused.
+    Paused,
+}
+
+/// Why the slot at `index` has to move, if it does.
+pub(crate) fn reason(view: &View, group: &GroupView, index: usize) -> Option<Reason> {
+    let slot = group.slots[index];
+    let disk = &view.disks[slot.disk];
+    if slot.state != SlotState::In || !disk.works {
+        return None;
+    }
+    let leaves_too = |other: usize| {
+        let other = &view.disks[other];
+        other.node == disk.node || view.node_state(other) == NodeState::Drained
+    };
+    let is_sole = group.slots.len() == 1;
+    match view.node_state(disk) {
+        NodeState::Draining if is_sole || group.disks_except(index).any(leaves_too) => {
+            return Some(Reason::Node);
+        }
+        NodeState::Drained if is_sole => return Some(Reason::Node),
+        _ => {}
+    }
+    let unless_paused = |state: Option<JobState>, reason| match state {
+        Some(JobState::Paused) => Reason::Paused,
+        _ => reason,
+    };
+    if disk.is_draining {
+        return Some(unless_paused(disk.job.map(|(_, state)| state), Reason::Disk));
+    }
+    let is_spread = view.rebalance.is_some() && view.misplaced_slot(group) == Some(index);
+    is_spread.then(|| unless_paused(view.rebalance, Reason::Spread))
+}
+
+/// The first slot of a group that is to move now.
+fn wanted(view: &View, group: &GroupView) -> Option<(usize, Reason)> {
+    let reasons = (0..group.slots.len()).filter_map(|index| Some((index, reason(view, group, index)?)));
+    reasons.filter(|(_, reason)| *reason != Reason::Paused).min_by_key(|(_, reason)| *reason as u8)
+}
+
+/// Sets the successors of slots that have to move, and clears those that are of no use any more.
+pub(super) fn commands(view: &View) -> Vec<Command> {
+    let stays_open =
+        |group: &&GroupView| !group.is_closed && is_writable(view, group) && wanted(view, group).is_none();
+    let mut writable: BTreeSet<usize> =
+        view.groups.iter().filter(stays_open).map(|group| group.slots.len()).collect();
+    let mut spreading = view.groups.iter().filter(|group| group.successor.is_some()).count();
+    let (mut targets, mut commands) = (Targets::new(view), Vec::new());
+    let close = |group: &GroupView, successor| {
+        Command::Placement(PlacementChange::CloseGroup { group: group.id, successor })
+    };
+    for group in &view.groups {
+        if let Some(successor) = group.successor {
+            commands.extend((!is_useful(view, group, successor)).then(|| close(group, None)));
+            continue;
+        }
+        let Some((index, reason)) = wanted(view, group) else { continue };
+        let purpose = match reason {
+            Reason::Spread if spreading >= SPREADING_MAX => continue,
+            Reason::Spread => Purpose::Spread,
+            _ => Purpose::Move,
+        };
+        let Some(target) = targets.assign(group, index, purpose) else { continue };
+        spreading += 1;
+        let (width, disk) = (group.slots.len(), view.disks[target].id.0);
+        // Writers need an open group during the move.
+        if view.widths.contains(&width) && writable.insert(width) {
+            let mut disks: Vec<[u8; 16]> = group.disks().map(|disk| view.disks[disk].id.0).collect();
+            disks[index] = disk;
+            commands.extend(
+                group.disks().all(|disk| !view.disks[disk].is_retired).then_some(Command::AddGroup { disks }),
+            );
+        }
+        commands.push(close(group, Some(Successor { index: index as u8, disk })));
+    }
+    commands
+}
+
+fn is_useful(view: &View, group: &GroupView, successor: SuccessorView) -> bool {
+    let (old, new) = (&view.disks[group.slots[successor.index].disk], &view.disks[successor.disk]);
+    let is_salvage = view.is_stranded(group) || old.is_failing();
+    let is_wanted = is_salvage || (reason(view, group, successor.index).is_some() && view.is_in_use(new));
+    is_wanted
+        && new.works
+        && !new.is_full
+        && !new.is_leaving()
+        && group.slots[successor.index].disk != successor.disk
+        && group.disks_except(successor.index).all(|other| view.are_apart(successor.disk, other))
+}
+
+/// Whether a group has a slot that must move or be rebuilt, but for which no disk has space.
+pub(crate) fn needs_emptying(view: &View, targets: &Targets<'_>, group: &GroupView) -> bool {
+    if group.successor.is_some() || group.bytes == 0 {
+        return false;
+    }
+    let has_no_target = |index: usize, purpose| targets.find(group, index, purpose).is_none();
+    let is_lost = |index: &usize| {
+        let slot = group.slots[*index];
+        slot.state == SlotState::Absent && view.disks[slot.disk].successors == Successors::Any
+    };
+    let moving = wanted(view, group).filter(|(_, reason)| *reason != Reason::Spread).map(|(index, _)| index);
+    let is_stuck =
+        moving.into_iter().chain(cramped_slot(view, group)).any(|index| has_no_target(index, Purpose::Move))
+            || (0..group.slots.len())
+                .filter(is_lost)
+                .any(|index| has_no_target(index, Purpose::Rebuild(Successors::Any)));
+    is_stuck && !view.is_stranded(group)
+}
+
+/// The groups with a slot that could move to a better node or zone, or is moving there.
+pub(crate) fn misplaced(view: &View) -> impl Iterator<Item = &GroupView> {
+    let targets = Targets::new(view);
+    view.groups.iter().filter(move |group| {
+        let can_move =
+            |index| group.successor.is_some() || targets.find(group, index, Purpose::Spread).is_some();
+        view.misplaced_slot(group).is_some_and(can_move) && view.is_whole(group)
+    })
+}

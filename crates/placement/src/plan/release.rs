@@ -1,0 +1,107 @@
+//! Whether a node may be rebooted or removed: afterwards each group must still have a complete copy, and lack at most one.
+
+use std::collections::BTreeSet;
+
+use namespace::SlotState;
+use status::admin::NodeState;
+use types::{ByteSize, GroupId};
+
+use super::moves::{self, Reason};
+use super::targets::best_group;
+use crate::view::{DiskView, GroupView, View};
+
+/// The answer to a drain.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Verdict {
+    Go { warning: Option<String> },
+    Wait(String),
+}
+
+/// Decides the drain of a node. `unaudited` are the groups whose slots may lack fragments although they count as complete.
+pub(crate) fn verdict(view: &View, node: usize, unaudited: &BTreeSet<GroupId>) -> Verdict {
+    if !view.is_settled {
+        return Verdict::Wait("the metadata leader has not heard from all disks yet".into());
+    }
+    let is_here = |disk: usize| view.disks[disk].node == Some(node);
+    let groups = || view.groups.iter().filter(|group| group.disks().any(is_here));
+    let is_elsewhere = |disk: &DiskView| disk.node != Some(node) && !disk.is_retired;
+    let is_alone =
+        !view.disks.iter().any(|disk| is_elsewhere(disk) && view.node_state(disk) != NodeState::Removed);
+    if is_alone && groups().all(|group| group.disks().all(is_here)) {
+        let warning = "this is the only storage node: volumes are unavailable while it is down, and lost if it is removed";
+        return Verdict::Go { warning: groups().next().map(|_| warning.into()) };
+    }
+    let exposed: Vec<&GroupView> = groups().filter(|group| !survives(view, group, node)).collect();
+    if let Some(why) = waits_for(view, node, &exposed) {
+        return Verdict::Wait(why);
+    }
+    match groups().any(|group| unaudited.contains(&group.id)) {
+        true => Verdict::Wait("the copies on restarted disks are being compared".into()),
+        false => Verdict::Go { warning: None },
+    }
+}
+
+fn survives(view: &View, group: &GroupView, node: usize) -> bool {
+    let stays = |disk: &&DiskView| disk.node != Some(node) && view.node_state(disk) != NodeState::Drained;
+    let others: BTreeSet<Option<usize>> = view.sources(group).filter(stays).map(|disk| disk.node).collect();
+    let has_copy = |slot: &crate::view::SlotView| {
+        slot.state == SlotState::In && view.disks[slot.disk].node == Some(node)
+    };
+    // A slot that is not complete protects nothing, so its loss needs only one other copy.
+    let needed = if group.slots.iter().any(has_copy) { group.slots.len() - 1 } else { 1 };
+    others.len() >= needed.max(1)
+}
+
+/// Describes the most serious obstacle among the groups that would not survive.
+fn waits_for(view: &View, node: usize, exposed: &[&GroupView]) -> Option<String> {
+    let name =
+        |disk: &DiskView| disk.node.map_or_else(|| disk.id.to_string(), |node| view.nodes[node].name.clone());
+    let disks =
+        || exposed.iter().flat_map(|group| &group.slots).map(|slot| (slot.state, &view.disks[slot.disk]));
+    let must_move = |group: &&&GroupView| {
+        (0..group.slots.len()).any(|index| {
+            view.disks[group.slots[index].disk].node == Some(node)
+                && moves::reason(view, group, index) == Some(Reason::Node)
+        })
+    };
+    let (moving, others): (Vec<&&GroupView>, Vec<&&GroupView>) = exposed.iter().partition(must_move);
+    let is_blocked =
+        |group: &&&GroupView| group.successor.is_none() && best_group(view, group.slots.len()).is_none();
+    if moving.iter().any(is_blocked) {
+        return Some(match disks().find(|(_, disk)| view.node_state(disk) == NodeState::Drained) {
+            Some((_, disk)) => format!(
+                "node {} is drained and holds other copies of the same data; return it to service, or add a node with free space",
+                name(disk)
+            ),
+            None => "it holds the only copy of some data, and no other node has space for it; add a node or a disk".into(),
+        });
+    }
+    if let Some((_, disk)) = disks().find(|(_, disk)| !disk.works).filter(|_| !others.is_empty()) {
+        return Some(match disk.is_retired || view.node_state(disk) == NodeState::Removed {
+            true => format!(
+                "the copies on {} are lost and not rebuilt yet; if this lasts, add a node with free space",
+                name(disk)
+            ),
+            false if disk.node == Some(node) => {
+                format!(
+                    "its disk {} does not work and holds the last copy of some data; see `holdfast disk fail`",
+                    disk.id
+                )
+            }
+            false => format!(
+                "a disk of node {} is unavailable and holds other copies of the same data",
+                name(disk)
+            ),
+        });
+    }
+    let left = |group: &&GroupView| {
+        let receiving = group.receivers().map(|(_, disk)| view.disks[disk].lacks(group.id, group.bytes));
+        receiving.max().unwrap_or(group.bytes)
+    };
+    let bytes = ByteSize(exposed.iter().map(left).sum());
+    match (moving.is_empty(), others.is_empty()) {
+        (true, true) => None,
+        (true, false) => Some(format!("missing copies are being rebuilt, {bytes} to go")),
+        (false, _) => Some(format!("its data is being copied to other nodes, {bytes} to go")),
+    }
+}

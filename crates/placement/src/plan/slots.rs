@@ -1,0 +1,112 @@
+//! Slots of disks that are absent: when they are given up, return, or are rebuilt elsewhere.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use namespace::{Command, SlotState};
+
+use super::targets::{Purpose, Targets};
+use crate::presence::Successors;
+use crate::view::{GroupView, View};
+
+/// Turns the slots of absent and failed disks Absent, each only if another disk that works is complete: else the group could
+/// not be written all the same, and the disk that returns first would not count as complete.
+pub(super) fn give_up(view: &View) -> Vec<Command> {
+    // For each disk, the groups that go on without it, and whether others have to wait.
+    let mut disks: BTreeMap<usize, (Vec<&GroupView>, bool)> = BTreeMap::new();
+    for group in &view.groups {
+        for slot in group.slots.iter().filter(|slot| slot.state != SlotState::Absent) {
+            if !view.disks[slot.disk].is_given_up {
+                continue;
+            }
+            let (without, waits) = disks.entry(slot.disk).or_default();
+            if !view.is_stranded(group) {
+                without.push(group);
+            } else if group.slots.iter().any(|other| other.disk != slot.disk && other.state == SlotState::In)
+            {
+                *waits = true;
+            }
+        }
+    }
+    let mut commands = Vec::new();
+    for (disk, (without, waits)) in disks {
+        let disk = view.disks[disk].id.0;
+        match waits {
+            // The last complete slot of a group stays In all the same.
+            false if !without.is_empty() => commands.push(Command::DiskAbsent { disk }),
+            _ => commands.extend(without.iter().map(|group| Command::SlotAbsent { group: group.id, disk })),
+        }
+    }
+    commands
+}
+
+/// Returns Absent slots to their own disks, once those work again.
+pub(super) fn take_back(view: &View) -> Vec<Command> {
+    let absent =
+        view.groups.iter().flat_map(|group| &group.slots).filter(|slot| slot.state == SlotState::Absent);
+    let back: BTreeSet<usize> = absent.map(|slot| slot.disk).filter(|disk| view.disks[*disk].works).collect();
+    back.into_iter().map(|disk| Command::DiskBack { disk: view.disks[disk].id.0 }).collect()
+}
+
+/// Assigns Absent slots to other disks, if their own was absent for too long, or is retired. One slot of a group at a
+/// time, and only while there is a complete copy to fill it from: without one the old disk may have the only copy.
+pub(super) fn take_over(view: &View) -> Vec<Command> {
+    let mut groups: Vec<&GroupView> = view.groups.iter().filter(|group| !view.is_stranded(group)).collect();
+    // The most endangered groups get the space first.
+    groups.sort_by_cached_key(|group| view.sources(group).count());
+    let (mut targets, mut commands) = (Targets::new(view), Vec::new());
+    for group in groups {
+        for (index, slot) in
+            group.slots.iter().enumerate().filter(|(_, slot)| slot.state == SlotState::Absent)
+        {
+            let old = &view.disks[slot.disk];
+            let Some(new) = targets.assign(group, index, Purpose::Rebuild(old.successors)) else { continue };
+            // On one machine, a blank disk in the place of an old one means that the old one was replaced on purpose. In a
+            // cluster it may only be mounted late.
+            let is_for_good = old.is_retired || (!view.is_cluster && old.successors == Successors::Blank);
+            let (group, old, new) = (group.id, old.id.0, view.disks[new].id.0);
+            commands.push(match is_for_good {
+                true => Command::ReplaceSlot { group, old, new },
+                false => Command::TakeSlot { group, old, new },
+            });
+            break;
+        }
+    }
+    commands
+}
+
+/// A Filling slot whose disk has no space for the rest of the group.
+pub(super) fn cramped_slot(view: &View, group: &GroupView) -> Option<usize> {
+    group.slots.iter().position(|slot| {
+        let disk = &view.disks[slot.disk];
+        let lacks_space =
+            || disk.is_full || (group.is_measured && disk.lacks(group.id, group.bytes) > disk.space.free);
+        slot.state == SlotState::Filling
+            && disk.works
+            && disk.lacks(group.id, group.bytes) > 0
+            && lacks_space()
+    })
+}
+
+/// Assigns Filling slots whose disk is full to disks with space.
+pub(super) fn retarget(view: &View) -> Vec<Command> {
+    let (mut targets, mut commands) = (Targets::new(view), Vec::new());
+    for group in &view.groups {
+        let Some(index) = cramped_slot(view, group).filter(|_| !view.is_stranded(group)) else { continue };
+        let Some(new) = targets.assign(group, index, Purpose::Move) else { continue };
+        let (group, old, new) = (group.id, view.disks[group.slots[index].disk].id.0, view.disks[new].id.0);
+        commands.extend([Command::SlotAbsent { group, disk: old }, Command::TakeSlot { group, old, new }]);
+    }
+    commands
+}
+
+/// The number of Absent slots that no disk could take over.
+pub(crate) fn stuck_slots(view: &View) -> usize {
+    let targets = Targets::new(view);
+    let stuck = |group: &GroupView| {
+        let absent = (0..group.slots.len()).filter(|index| group.slots[*index].state == SlotState::Absent);
+        absent
+            .filter(|index| targets.find(group, *index, Purpose::Rebuild(Successors::Any)).is_none())
+            .count()
+    };
+    view.groups.iter().map(stuck).sum()
+}

@@ -1,0 +1,115 @@
+//! The choice of a disk for a slot, and of a group for extents.
+
+use status::admin::NodeState;
+
+use crate::presence::Successors;
+use crate::view::{DiskView, GroupView, View};
+
+/// Why a slot needs another disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Purpose {
+    /// A copy is missing, and these disks may take over. A node that is about to leave is better than none.
+    Rebuild(Successors),
+    /// The slot is to leave its disk or node.
+    Move,
+    /// The slot is to move to a better node or zone, or not at all.
+    Spread,
+}
+
+/// Chooses disks, and remembers what it has assigned to each.
+pub(crate) struct Targets<'a> {
+    view: &'a View,
+    /// Slots and bytes for each disk.
+    assigned: Vec<(usize, u64)>,
+}
+
+impl<'a> Targets<'a> {
+    pub(crate) fn new(view: &'a View) -> Targets<'a> {
+        Targets { view, assigned: vec![(0, 0); view.disks.len()] }
+    }
+
+    /// As [`Targets::find`], and counts the slot as the disk's.
+    pub(crate) fn assign(&mut self, group: &GroupView, index: usize, purpose: Purpose) -> Option<usize> {
+        let at = self.find(group, index, purpose)?;
+        self.assigned[at].0 += 1;
+        self.assigned[at].1 += self.view.disks[at].lacks(group.id, group.bytes);
+        Some(at)
+    }
+
+    /// The best disk for a slot: on a node without another copy, with space, and if possible in a zone with few copies.
+    pub(crate) fn find(&self, group: &GroupView, index: usize, purpose: Purpose) -> Option<usize> {
+        if purpose == Purpose::Rebuild(Successors::None) {
+            return None;
+        }
+        let view = self.view;
+        let rank = |at: usize| {
+            let (disk, (slots, bytes)) = (&view.disks[at], self.assigned[at]);
+            if !self.is_eligible(group, index, at, purpose) {
+                return None;
+            }
+            let lacks = disk.lacks(group.id, group.bytes);
+            let has_room = lacks == 0 || lacks + bytes <= disk.room();
+            let fits_zones = view.fits_zones(at, group.disks_except(index), group.slots.len());
+            let is_rebuild = matches!(purpose, Purpose::Rebuild(_));
+            // An estimate does not keep a copy from being rebuilt.
+            let may_try = is_rebuild && !group.is_measured && !disk.is_full;
+            if !(has_room || may_try) || (purpose == Purpose::Spread && !fits_zones) {
+                return None;
+            }
+            let node = [NodeState::Active, NodeState::Draining].map(|state| view.node_state(disk) != state);
+            let fullness = (disk.fullness(disk.incoming + bytes + lacks) * 1e6) as u64;
+            // A rebuild is spread over many disks to be quick. A move goes where the space is.
+            let spread = if is_rebuild { slots } else { 0 };
+            Some((
+                (node, !fits_zones, !has_room),
+                lacks > group.bytes / 2,
+                spread,
+                fullness,
+                disk.slots + slots,
+                at,
+            ))
+        };
+        (0..view.disks.len()).filter_map(rank).min().map(|(.., at)| at)
+    }
+
+    fn is_eligible(&self, group: &GroupView, index: usize, at: usize, purpose: Purpose) -> bool {
+        let view = self.view;
+        let (disk, old) = (&view.disks[at], group.slots[index].disk);
+        let is_allowed = match purpose {
+            Purpose::Rebuild(Successors::None) => false,
+            Purpose::Rebuild(Successors::Blank) => disk.in_slots == 0,
+            Purpose::Rebuild(Successors::BlankOfNode) => disk.slots == 0 && disk.node == view.disks[old].node,
+            Purpose::Rebuild(Successors::Any) => true,
+            Purpose::Move | Purpose::Spread => view.is_in_use(disk),
+        };
+        is_allowed
+            && disk.works
+            && !disk.is_leaving()
+            && at != old
+            && group.disks_except(index).all(|other| view.are_apart(at, other))
+    }
+}
+
+/// The open groups of a width to which extents may be relocated, each with the bytes that it can take.
+pub(crate) fn receiving_groups(view: &View, width: usize) -> impl Iterator<Item = (&GroupView, u64)> {
+    // With several copies, an open group has at most one on a drained node.
+    let may_hold = move |disk: &DiskView| !disk.is_leaving() && (width > 1 || view.is_in_use(disk));
+    let receives = move |group: &&GroupView| {
+        group.slots.len() == width
+            && !group.is_closed
+            && view.is_whole(group)
+            && group.disks().all(|disk| may_hold(&view.disks[disk]))
+            && view.colocated_slot(group).is_none()
+    };
+    let room = |group: &GroupView| group.disks().map(|disk| view.disks[disk].room()).min().unwrap_or(0);
+    view.groups.iter().filter(receives).map(move |group| (group, room(group))).filter(|(_, room)| *room > 0)
+}
+
+/// The best of the [`receiving_groups`]: on nodes that stay, and with the emptiest disks.
+pub(crate) fn best_group(view: &View, width: usize) -> Option<(&GroupView, u64)> {
+    receiving_groups(view, width).min_by_key(|(group, _)| {
+        let disks = || group.disks().map(|disk| &view.disks[disk]);
+        let fullness = || disks().map(|disk| (disk.fullness(disk.incoming) * 1e6) as u64);
+        (disks().filter(|disk| !view.is_in_use(disk)).count(), fullness().max(), fullness().sum::<u64>())
+    })
+}

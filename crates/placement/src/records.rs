@@ -1,0 +1,172 @@
+//! The driver's replicated records: what it knows about disks, nodes and jobs, as JSON documents in the metadata.
+//!
+//! The driver is their only writer, so it keeps all of them in memory. They are specified in docs/FORMATS/rows.md.
+
+use std::collections::BTreeMap;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use status::admin::{JobReport, JobState, NodeState};
+use store::DiskId;
+use types::{ExtentId, VolumeId};
+use uuid::Uuid;
+
+const DISK: &str = "disk/";
+const NODE: &str = "node/";
+const JOB: &str = "job/";
+
+/// The key of the rate limit of jobs, in bytes per second.
+pub(crate) const RATE_LIMIT: &str = "rate-limit";
+
+/// The key of the group at which the sweep resumes.
+pub(crate) const SWEEP: &str = "sweep";
+
+/// The key of the last restore for which a job was started.
+pub(crate) const RESTORE: &str = "restore";
+
+/// What outlives a leader about a disk.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct DiskRecord {
+    /// The node on which it was last seen.
+    pub(crate) node: String,
+    /// It is to be emptied and kept empty.
+    pub(crate) draining: bool,
+    /// When it last worked, in seconds since 1970, while it is given up.
+    pub(crate) absent_since: Option<u64>,
+}
+
+/// The settings and the state of a storage node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct NodeRecord {
+    pub(crate) zone: String,
+    pub(crate) state: NodeState,
+    /// When the state was entered, in seconds since 1970. Drains are granted in this order.
+    pub(crate) since: u64,
+    /// The warning with which it was declared drained.
+    pub(crate) warning: Option<String>,
+}
+
+impl Default for NodeRecord {
+    fn default() -> NodeRecord {
+        NodeRecord { zone: String::new(), state: NodeState::Active, since: 0, warning: None }
+    }
+}
+
+/// What a job is to achieve.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "kebab-case")]
+pub(crate) enum Goal {
+    Drain { disk: Uuid, retire: bool },
+    Fail { disk: Uuid, accept_data_loss: bool },
+    Rebalance,
+    Redundancy { volume: u32, from: u8, to: u8 },
+    Restore,
+}
+
+impl Goal {
+    pub(crate) fn disk(self) -> Option<DiskId> {
+        match self {
+            Goal::Drain { disk, .. } | Goal::Fail { disk, .. } => Some(DiskId(disk.into_bytes())),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn volume(self) -> Option<VolumeId> {
+        match self {
+            Goal::Redundancy { volume, .. } => Some(VolumeId(volume)),
+            _ => None,
+        }
+    }
+}
+
+/// A job.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Job {
+    pub(crate) goal: Goal,
+    /// The last extent that a change of redundancy has dealt with.
+    #[serde(default)]
+    pub(crate) cursor: Option<[u8; 16]>,
+    pub(crate) report: JobReport,
+}
+
+impl Job {
+    pub(crate) fn id(&self) -> u64 {
+        self.report.id
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.report.state == JobState::Running
+    }
+
+    pub(crate) fn cursor(&self) -> Option<ExtentId> {
+        self.cursor.as_ref().map(ExtentId::from_bytes)
+    }
+}
+
+pub(crate) fn disk_key(disk: DiskId) -> String {
+    format!("{DISK}{}", uuid(disk))
+}
+
+pub(crate) fn node_key(node: &str) -> String {
+    format!("{NODE}{node}")
+}
+
+pub(crate) fn job_key(id: u64) -> String {
+    format!("{JOB}{id}")
+}
+
+pub(crate) fn uuid(disk: DiskId) -> Uuid {
+    Uuid::from_bytes(disk.0)
+}
+
+/// All records.
+#[derive(Default)]
+pub(crate) struct Records {
+    pub(crate) disks: BTreeMap<DiskId, DiskRecord>,
+    pub(crate) nodes: BTreeMap<String, NodeRecord>,
+    pub(crate) jobs: BTreeMap<u64, Job>,
+    others: BTreeMap<String, Vec<u8>>,
+}
+
+impl Records {
+    /// Takes note of a record that was read, written or deleted.
+    pub(crate) fn set(&mut self, key: &str, value: Option<&[u8]>) {
+        if let Some(disk) = key.strip_prefix(DISK).and_then(|id| Uuid::parse_str(id).ok()) {
+            replace(&mut self.disks, DiskId(disk.into_bytes()), parse(key, value));
+        } else if let Some(node) = key.strip_prefix(NODE) {
+            replace(&mut self.nodes, node.to_owned(), parse(key, value));
+        } else if let Some(id) = key.strip_prefix(JOB).and_then(|id| id.parse().ok()) {
+            replace(&mut self.jobs, id, parse(key, value));
+        } else {
+            replace(&mut self.others, key.to_owned(), value.map(<[u8]>::to_vec));
+        }
+    }
+
+    /// A record that is not about a disk, node or job.
+    pub(crate) fn get<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+        parse(key, self.others.get(key).map(Vec::as_slice))
+    }
+
+    /// The jobs that have not ended, oldest first.
+    pub(crate) fn active_jobs(&self) -> impl Iterator<Item = &Job> {
+        self.jobs.values().filter(|job| job.report.state.is_active())
+    }
+}
+
+fn replace<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
+    match value {
+        Some(value) => map.insert(key, value),
+        None => map.remove(&key),
+    };
+}
+
+fn parse<T: DeserializeOwned>(key: &str, value: Option<&[u8]>) -> Option<T> {
+    let parsed = serde_json::from_slice(value?);
+    parsed
+        .inspect_err(
+            |error| tracing::error!(key, %error, "ignoring a placement record that cannot be parsed"),
+        )
+        .ok()
+}

@@ -1,0 +1,225 @@
+//! The work that has to search all disks or all extents: salvaging groups that have no complete slot on a working disk, finding
+//! moved data after a restore, and removing empty groups. A step can take long, and may be dropped at any time.
+
+mod removal;
+mod salvage;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use namespace::{ExtentRow, PlacementAnswer, PlacementQuery, SlotState};
+use status::admin::JobState;
+use store::DiskId;
+use types::{ByteSize, GroupId};
+
+use crate::cleanup::SweepError;
+use crate::driver::{BY_CLUSTER, Driver, DriverError, Progress};
+use crate::figures::Figures;
+use crate::presence::Successors;
+use crate::records::{Goal, Job, RESTORE};
+use crate::view::{DiskView, GroupView, View};
+use salvage::{Salvage, Salvaged};
+
+/// Extent rows that are read per query.
+const LOOK: u32 = 4_096;
+
+/// A group is salvaged after this time if other disks hold some of it. Otherwise its disks get the time of any absent disk.
+const SALVAGE_AFTER: Duration = Duration::from_secs(30);
+
+/// A salvage that found too little is repeated after this time, or when other disks work.
+const SALVAGE_AGAIN: Duration = Duration::from_secs(600);
+
+pub(crate) struct Recovery {
+    driver: Arc<Driver>,
+    figures: Arc<Figures>,
+    /// The last attempt that left groups stranded: when, which, and with which working disks.
+    failed: Option<(Duration, BTreeSet<GroupId>, Vec<DiskId>)>,
+    removal: removal::State,
+}
+
+impl Recovery {
+    pub(crate) fn new(driver: Arc<Driver>, figures: Arc<Figures>) -> Recovery {
+        Recovery { driver, figures, failed: None, removal: removal::State::default() }
+    }
+
+    /// Does what is due. One part that fails does not hold up the others.
+    pub(crate) async fn step(&mut self) -> Result<(), SweepError> {
+        if self.driver.level() == 0 {
+            return Ok(());
+        }
+        self.start_restore().await?;
+        if !self.driver.view().is_settled {
+            return Ok(());
+        }
+        let mut outcome = Ok(());
+        for job in self.driver.active_jobs().iter().filter(|job| job.is_running()) {
+            let done = match job.goal {
+                Goal::Restore => self.restore(job).await,
+                Goal::Fail { disk, accept_data_loss } => {
+                    self.fail(job, DiskId(disk.into_bytes()), accept_data_loss).await
+                }
+                _ => continue,
+            };
+            if let Err(error) = &done {
+                self.wait(job, format!("{error}; retrying")).await?;
+            }
+            outcome = outcome.and(done);
+        }
+        outcome.and(self.salvage_stranded().await).and(self.remove_empty_groups().await)
+    }
+
+    fn salvage(&self) -> Salvage<'_> {
+        Salvage { driver: &self.driver, figures: &self.figures }
+    }
+
+    async fn wait(&self, job: &Job, why: String) -> Result<(), DriverError> {
+        let progress =
+            Progress { done: job.report.done_bytes, remaining: 0, cursor: None, waits_for: Some(why) };
+        self.driver.note_progress(job.id(), progress).await
+    }
+
+    async fn start_restore(&self) -> Result<(), DriverError> {
+        let restored = self.driver.state().restored;
+        if self.driver.record(RESTORE).unwrap_or(0) == restored {
+            return Ok(());
+        }
+        let _changing = self.driver.lock_changes().await;
+        for job in self
+            .driver
+            .active_jobs()
+            .into_iter()
+            .filter(|job| matches!(job.goal, Goal::Restore | Goal::Fail { .. }))
+        {
+            let why = Some("the metadata was restored from a backup".into());
+            self.driver.set_job_state(job, JobState::Canceled, BY_CLUSTER, why).await?;
+        }
+        self.driver.start_job(Goal::Restore, String::new(), 0, (BY_CLUSTER, "started".into())).await?;
+        self.driver.put_record(RESTORE, &restored).await
+    }
+
+    /// Brings every copy that has moved since the backup to where the restored rows expect it.
+    async fn restore(&self, job: &Job) -> Result<(), SweepError> {
+        let view = self.driver.view();
+        if !view.disks.iter().any(|disk| disk.works) && !view.groups.is_empty() {
+            return Ok(self.wait(job, "no disk has reported yet".into()).await?);
+        }
+        let stranded =
+            view.groups.iter().filter(|group| view.is_stranded(group)).map(|group| group.id).collect();
+        let before = self.figures.counts().recovered_bytes;
+        let Salvaged { missing, without_target, .. } = self.salvage().run(&stranded, true, &|| false).await?;
+        let done = job.report.done_bytes + (self.figures.counts().recovered_bytes - before);
+        self.driver
+            .note_progress(job.id(), Progress { done, remaining: 0, cursor: None, waits_for: None })
+            .await?;
+        let message = match missing > 0 || without_target > 0 {
+            true => "some data is only on unavailable disks; `holdfast fsck` lists the files",
+            false => {
+                "all disks were searched; `holdfast fsck` lists files that were deleted or overwritten after the backup"
+            }
+        };
+        Ok(self.driver.end_job(job.id(), JobState::Done, Some(message.into())).await?)
+    }
+
+    /// Retires a disk that holds the last complete slot of some groups.
+    async fn fail(&self, job: &Job, disk: DiskId, accept_data_loss: bool) -> Result<(), SweepError> {
+        let view = self.driver.view();
+        let is_last = |group: &&GroupView| {
+            let mut complete = group.slots.iter().filter(|slot| slot.state == SlotState::In);
+            complete.all(|slot| view.disks[slot.disk].id == disk)
+        };
+        let groups: BTreeSet<GroupId> = view.groups.iter().filter(is_last).map(|group| group.id).collect();
+        let accepts = || accept_data_loss && self.driver.running_job(job.id()).is_some();
+        let Salvaged { missing, missing_bytes, without_target } =
+            self.salvage().run(&groups, false, &accepts).await?;
+        let loss = format!("{missing} extents ({})", ByteSize(missing_bytes));
+        if missing > 0 && !accept_data_loss {
+            let why = format!(
+                "disk {disk} holds the only complete copy of some files: {loss} are on no other available disk. Bring the disk \
+                 back, or list the files with `holdfast fsck` and give them up with `holdfast disk fail --accept-data-loss`"
+            );
+            return Ok(self.driver.end_job(job.id(), JobState::Failed, Some(why)).await?);
+        }
+        if without_target > 0 {
+            let why = format!(
+                "disk {disk} holds the only complete copy of some groups, and no other disk can take them; add a disk"
+            );
+            return Ok(self.driver.end_job(job.id(), JobState::Failed, Some(why)).await?);
+        }
+        if self.driver.running_job(job.id()).is_none() {
+            return Ok(());
+        }
+        match self.driver.retire(disk).await {
+            // A group has changed during the search, which is repeated.
+            Err(DriverError::LastCopy(_)) => return Ok(()),
+            Err(DriverError::NoDisk(_)) => {}
+            retired => retired?,
+        }
+        let result = match missing {
+            0 => "the disk is retired".to_owned(),
+            _ => format!("the disk is retired, and {loss} are lost; `holdfast fsck` lists the files"),
+        };
+        Ok(self.driver.end_job(job.id(), JobState::Done, Some(result)).await?)
+    }
+
+    /// Salvages the stranded groups of which nothing would be lost.
+    async fn salvage_stranded(&mut self) -> Result<(), SweepError> {
+        let view = self.driver.view();
+        let due = view.groups.iter().filter(|group| view.is_cluster && is_due(&view, group));
+        let groups: BTreeSet<GroupId> = due.map(|group| group.id).collect();
+        let working: Vec<DiskId> = view.disks.iter().filter(|disk| disk.works).map(|disk| disk.id).collect();
+        let now = self.driver.elapsed();
+        let was_tried = self.failed.as_ref().is_some_and(|(at, tried, disks)| {
+            now < *at + SALVAGE_AGAIN
+                && groups.is_subset(tried)
+                && working.iter().all(|disk| disks.contains(disk))
+        });
+        if groups.is_empty() || was_tried {
+            return Ok(());
+        }
+        let salvaged = self.salvage().run(&groups, false, &|| false).await?;
+        self.failed = (salvaged.missing > 0 || salvaged.without_target > 0)
+            .then(|| (self.driver.elapsed(), groups, working));
+        Ok(())
+    }
+}
+
+/// Whether a group has been stranded for long enough.
+fn is_due(view: &View, group: &GroupView) -> bool {
+    if !view.is_stranded(group) {
+        return false;
+    }
+    let is_held_elsewhere =
+        view.disks.iter().any(|disk| disk.works && disk.bytes_of(group.id).is_some_and(|bytes| bytes > 0));
+    let is_lost = |disk: &DiskView| {
+        !disk.is_failing()
+            && (disk.successors == Successors::Any || (is_held_elsewhere && disk.absent_for >= SALVAGE_AFTER))
+    };
+    group.slots.iter().filter(|slot| slot.state == SlotState::In).all(|slot| is_lost(&view.disks[slot.disk]))
+}
+
+/// Visits the live extents of all volumes that lie in one of `groups`, a page at a time.
+async fn each_extent_in<F: Future<Output = Result<(), SweepError>>>(
+    driver: &Driver,
+    groups: &BTreeSet<GroupId>,
+    mut visit: impl FnMut(Vec<ExtentRow>) -> F,
+) -> Result<(), SweepError> {
+    for volume in driver.volumes().await? {
+        let mut after = None;
+        loop {
+            let query = PlacementQuery::Extents { volume: volume.id, after, look: LOOK };
+            let PlacementAnswer::Extents { mut rows, next } = driver.ask(query).await? else {
+                return Err(DriverError::Protocol.into());
+            };
+            rows.retain(|row| groups.contains(&row.group));
+            visit(rows).await?;
+            // The rows are read on this thread.
+            tokio::task::yield_now().await;
+            after = next;
+            if after.is_none() {
+                break;
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,75 @@
+//! Removes closed groups that are empty.
+//!
+//! A fenced, complete slot without fragments shows that no commit can bring an extent into the group any more. The extent rows
+//! are searched as well, because a row may name a group whose fragments are lost, or have moved since a restored backup.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use namespace::{Command, PlacementChange};
+use types::{Epoch, GroupId};
+
+use super::{Recovery, each_extent_in};
+use crate::cleanup::SweepError;
+use crate::view::{GroupView, View};
+
+/// After a search of the rows, the next one waits this many times as long as it took.
+const REST_FACTOR: u32 = 20;
+
+/// How long a group that a row names is left alone.
+const NAMED_FOR: Duration = Duration::from_secs(600);
+
+#[derive(Default)]
+pub(super) struct State {
+    next_search: Duration,
+    /// Until when.
+    named: BTreeMap<GroupId, Duration>,
+}
+
+impl Recovery {
+    pub(super) async fn remove_empty_groups(&mut self) -> Result<(), SweepError> {
+        let (view, began) = (self.driver.view(), self.driver.elapsed());
+        self.removal.named.retain(|_, until| began < *until);
+        if began < self.removal.next_search {
+            return Ok(());
+        }
+        let mut empty: BTreeMap<GroupId, Epoch> = BTreeMap::new();
+        for group in &view.groups {
+            let seems_empty =
+                group.is_closed && group.successor.is_none() && group.is_measured && group.bytes == 0;
+            if seems_empty && !self.removal.named.contains_key(&group.id) && is_empty(&view, group).await {
+                empty.insert(group.id, group.epoch);
+            }
+        }
+        if empty.is_empty() {
+            return Ok(());
+        }
+        let (searched, mut named) = (self.driver.elapsed(), BTreeSet::new());
+        each_extent_in(&self.driver, &empty.keys().copied().collect(), |rows| {
+            named.extend(rows.iter().map(|row| row.group));
+            std::future::ready(Ok(()))
+        })
+        .await?;
+        let now = self.driver.elapsed();
+        self.removal.next_search = now + now.saturating_sub(searched) * REST_FACTOR;
+        self.removal.named.extend(named.iter().map(|group| (*group, now + NAMED_FOR)));
+        let empty = empty.into_iter().filter(|(group, _)| !named.contains(group));
+        let commands =
+            empty.map(|(group, epoch)| Command::Placement(PlacementChange::RemoveGroup { group, epoch }));
+        self.driver.try_changes(commands.collect()).await?;
+        Ok(())
+    }
+}
+
+/// Fences the working, complete slots, and returns whether there are any and all of them are empty.
+async fn is_empty(view: &View, group: &GroupView) -> bool {
+    let stores: Vec<_> = view.sources(group).filter_map(|disk| disk.store.as_ref()).collect();
+    for store in &stores {
+        if store.fence(group.id, group.epoch).await.is_err()
+            || store.list(group.id, None, 1).await != Ok(Vec::new())
+        {
+            return false;
+        }
+    }
+    !stores.is_empty()
+}

@@ -1,0 +1,212 @@
+//! Moves extents from one group to another.
+//!
+//! 1. The target's disks fetch the extent under the open layout number, and verify it against its row.
+//! 2. `Relocate` changes the rows that are still as they were read, if the layout is still open and the target unchanged.
+//! 3. The fragments that the rows no longer name are deleted.
+//!
+//! What an interrupted move leaves behind are strays, which `cleanup.rs` deletes once their layout is closed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use device::IoError;
+use extents::Group;
+use futures_util::future::join_all;
+use namespace::{ExtentRow, PlacementChange, SlotState};
+use store::{Fetch, FetchError, PutError, ReadError};
+use tokio::sync::Mutex;
+use types::{BLOCK, Errno, GroupId, LayoutId};
+
+use crate::copies;
+use crate::driver::{Driver, DriverError};
+use crate::figures::{Figures, add};
+
+/// Extents that are copied concurrently: group commit makes them durable with one flush.
+const AT_ONCE: usize = 8;
+
+/// What became of some extents.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Relocated {
+    /// Stored bytes of those that were moved.
+    pub(crate) bytes: u64,
+    /// Those of which no copy is left.
+    pub(crate) lost: usize,
+    /// Those that may be moved later: a disk is away or full, or a group has changed.
+    pub(crate) deferred: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Copied {
+    Done,
+    Lost,
+    Deferred,
+}
+
+/// The space that one copy of an extent takes on a disk, at most.
+pub(crate) fn footprint(row: &ExtentRow) -> u64 {
+    BLOCK + u64::from(row.stored_len).next_multiple_of(BLOCK)
+}
+
+/// Relocates extents. There is one for each driver.
+pub(crate) struct Relocator {
+    driver: Arc<Driver>,
+    figures: Arc<Figures>,
+    /// The layout that this has opened, unless it may be closed by now.
+    layout: Mutex<Option<LayoutId>>,
+    /// The open layout may have fragments that no row names.
+    has_leftovers: AtomicBool,
+}
+
+impl Relocator {
+    pub(crate) fn new(driver: Arc<Driver>, figures: Arc<Figures>) -> Relocator {
+        // Those of the previous leader, for example.
+        Relocator { driver, figures, layout: Mutex::new(None), has_leftovers: AtomicBool::new(true) }
+    }
+
+    /// Closes the open layout if it may have leftovers, so that those can be deleted. No relocation may be running.
+    pub(crate) async fn tidy(&self) -> Result<(), DriverError> {
+        if self.has_leftovers.load(Ordering::Relaxed) {
+            let open = self.driver.open_layout().await?;
+            *self.layout.lock().await =
+                if open.0 > 0 { Some(self.driver.close_layout(open).await?) } else { None };
+            self.has_leftovers.store(false, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// An open layout that is higher than those of the rows.
+    async fn layout_for(&self, rows: &[ExtentRow]) -> Result<LayoutId, DriverError> {
+        let mut layout = self.layout.lock().await;
+        match layout.take().filter(|layout| rows.iter().all(|row| row.layout < *layout)) {
+            Some(open) => Ok(*layout.insert(open)),
+            None => Ok(*layout.insert(self.driver.close_layout(self.driver.open_layout().await?).await?)),
+        }
+    }
+
+    /// Moves extents to a whole, open group. An extent must not be in two calls at once.
+    pub(crate) async fn relocate(&self, rows: &[ExtentRow], to: &Group) -> Result<Relocated, DriverError> {
+        if rows.is_empty() {
+            return Ok(Relocated::default());
+        }
+        let layout = self.layout_for(rows).await?;
+        let relocated = self.move_under(layout, rows, to).await;
+        if !matches!(relocated, Ok((_, true))) {
+            self.has_leftovers.store(true, Ordering::Relaxed);
+            let groups = rows.iter().filter_map(|row| self.driver.group(row.group)).chain([to.clone()]);
+            let slots: Vec<_> = groups
+                .flat_map(|group| group.slots.into_iter().map(move |slot| (slot.disk, group.id)))
+                .collect();
+            self.driver.hints().unclean.extend(slots);
+        }
+        relocated.map(|(relocated, _)| relocated)
+    }
+
+    /// Also returns whether no fragment was left behind.
+    async fn move_under(
+        &self,
+        layout: LayoutId,
+        rows: &[ExtentRow],
+        to: &Group,
+    ) -> Result<(Relocated, bool), DriverError> {
+        let mut outcomes = Vec::new();
+        for some in rows.chunks(AT_ONCE) {
+            outcomes.extend(join_all(some.iter().map(|row| self.copy(row, to, layout))).await);
+            if to.slots.iter().any(|slot| self.driver.presence().is_full(slot.disk, self.driver.elapsed())) {
+                break;
+            }
+        }
+        outcomes.resize(rows.len(), Copied::Deferred);
+        let copied = rows.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == Copied::Done);
+        let extents: Vec<ExtentRow> = copied.map(|(row, _)| *row).collect();
+        if !extents.is_empty() {
+            match self
+                .driver
+                .change(PlacementChange::Relocate { layout, group: to.id, epoch: to.epoch, extents })
+                .await
+            {
+                Err(DriverError::Refused(Errno::ESTALE)) => *self.layout.lock().await = None,
+                done => done?,
+            }
+        }
+        let now = copies::live_rows(self.driver.service(), rows.iter().map(|row| row.id)).await?;
+        let (mut relocated, mut moved) = (Relocated::default(), BTreeMap::<GroupId, Vec<ExtentRow>>::new());
+        for (row, outcome) in rows.iter().zip(outcomes) {
+            match now.get(&row.id) {
+                Some(now) if now.layout > row.layout => moved.entry(row.group).or_default().push(*row),
+                Some(_) if outcome == Copied::Lost => relocated.lost += 1,
+                Some(_) => relocated.deferred += 1,
+                None => {}
+            }
+        }
+        relocated.bytes = moved.values().flatten().map(|row| u64::from(row.stored_len)).sum();
+        add(&self.figures.moved_bytes, relocated.bytes * to.slots.len() as u64);
+        let deleted = join_all(moved.iter().map(|(group, rows)| self.delete_old(*group, rows))).await;
+        let is_clean = deleted.into_iter().all(|is_done| is_done)
+            && moved.values().map(Vec::len).sum::<usize>() == rows.len();
+        Ok((relocated, is_clean))
+    }
+
+    /// Puts a copy on every slot of the target.
+    async fn copy(&self, row: &ExtentRow, to: &Group, layout: LayoutId) -> Copied {
+        let Some(from) = self.driver.group(row.group) else { return Copied::Lost };
+        let copies = to.slots.iter().enumerate().map(|(index, slot)| {
+            let from = &from;
+            async move {
+                let Some(store) = &slot.store else { return Copied::Deferred };
+                let mut sources: Vec<_> = from.present().collect();
+                let first = (row.id.counter as usize + index) % sources.len().max(1);
+                sources.rotate_left(first);
+                sources.sort_by_key(|(_, source)| (source.state != SlotState::In, source.disk != slot.disk));
+                let mut outcome = Copied::Lost;
+                for (at, source) in sources {
+                    let fetch = Fetch {
+                        id: to.fragment(row.id, layout, index),
+                        epoch: to.epoch,
+                        from: from.fragment(row.id, row.layout, at),
+                        stored_len: row.stored_len,
+                        content_crc: Some(row.content_crc),
+                        replaces: false,
+                    };
+                    let fetched = match &source.store {
+                        Some(source) => Arc::clone(store).fetch(fetch, Arc::clone(source)).await,
+                        None => Err(FetchError::Read(IoError::Gone.into())),
+                    };
+                    match fetched {
+                        Ok(()) => return Copied::Done,
+                        Err(FetchError::Put(error)) => {
+                            if matches!(error, PutError::NoSpace(_)) {
+                                self.driver.presence().set_full(slot.disk, self.driver.elapsed());
+                            }
+                            return Copied::Deferred;
+                        }
+                        Err(FetchError::Read(ReadError::Io(IoError::Gone))) => outcome = Copied::Deferred,
+                        Err(_) => {}
+                    }
+                }
+                // The slot may have moved to another disk meanwhile.
+                let is_same = self.driver.group(from.id).is_some_and(|now| now.epoch == from.epoch);
+                if is_same { outcome } else { Copied::Deferred }
+            }
+        });
+        let copies = join_all(copies).await;
+        [Copied::Deferred, Copied::Lost]
+            .into_iter()
+            .find(|outcome| copies.contains(outcome))
+            .unwrap_or(Copied::Done)
+    }
+
+    /// Deletes the fragments at the old location. `false` if some may be left.
+    async fn delete_old(&self, group: GroupId, rows: &[ExtentRow]) -> bool {
+        let Some(group) = self.driver.group(group) else { return true };
+        let group = &group;
+        let deletes = group.slots.iter().enumerate().map(|(index, slot)| async move {
+            let ids = rows.iter().map(|row| group.fragment(row.id, row.layout, index)).collect();
+            match slot.store.as_ref().filter(|store| !store.has_failed()) {
+                Some(store) => store.delete(ids).await.is_ok(),
+                None => true,
+            }
+        });
+        join_all(deletes).await.into_iter().all(|is_done| is_done)
+    }
+}
