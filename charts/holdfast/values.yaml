@@ -54,6 +54,12 @@ failover:
   # If false, Kubernetes replaces them after about 6 minutes, and never replaces StatefulSet pods.
   enabled: true
 
+# Protection of the data against node drains and autoscalers.
+drainProtection:
+  # Make a drain wait until the data and the metadata survive the loss of the node, and keep the cluster autoscaler and
+  # Karpenter from removing nodes with data. If false, replacing nodes in quick succession loses data.
+  enabled: true
+
 # The CSI controller, which provisions a volume for each claim.
 csiController:
   # Resource requests and limits of each of the pod's three containers.
@@ -138,6 +144,8 @@ cluster:
     # Block devices to use instead of a disk file, for example `[/dev/disk/by-id/...]`. Each node uses the listed devices
     # that it has and that are blank.
     devices: []
+    # Disks to move all data off and keep empty: disk IDs, or node names for all disks of a node.
+    drain: []
     # Resource requests and limits of each agent. If empty, it requests 100m CPU and 128Mi of memory.
     resources: {}
     # Tolerations of the agent pods. The default tolerates all taints.
@@ -145,6 +153,16 @@ cluster:
       - operator: Exists
     # Priority class of the agent pods.
     priorityClassName: system-node-critical
+  # The scrub, which reads all data regularly to find and repair bad copies. An empty value leaves the setting as it is.
+  scrub:
+    # Number of days in which the scrub reads all data once.
+    periodDays: ""
+    # Time of day at which the scrub may run, in UTC, for example `22:00-06:00`; or `always`.
+    window: ""
+    # How fast the scrub reads.
+    intensity: ""
+    # Set to true to pause the scrub, and to false to resume it.
+    paused: ""
   # The clients. One client serves all mounts on its node.
   client:
     # Resource requests and limits of each client. If empty, it requests 100m CPU and 256Mi of memory.

@@ -5,8 +5,9 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `cluster` | the `Cluster` controller: validation, pods, rollouts, status, erasure |
+//! | `cluster` | the `Cluster` controller: validation, pods, rollouts, drain protection, status, erasure |
 //! | `volume` | the `Volume` controller: creation, expansion, deletion |
+//! | `redundancy`, `progress` | changes of a volume's redundancy; the progress of jobs |
 //! | `provisioner`, `static_pv` | dynamic provisioning for the CSI driver, as Volume resources; static provisioning |
 //! | `certificates` | the CA that signs the certificates of pods |
 //! | `metadata_client` | the RPC client for the metadata service |
@@ -14,20 +15,23 @@
 //! | `failover` | moves pods with Holdfast volumes off failed nodes |
 //! | `leader`, `standby` | leader election; standby operators only sign certificates |
 //! | `uninstall_check` | blocks an uninstall while pods use volumes |
-//! | `api` | server-side apply, owner references, status conditions |
+//! | `api`, `events` | server-side apply, owner references, status conditions; Kubernetes Events |
 //! | `http`, `settings` | /metrics, /healthz and /readyz; environment variables |
 
 mod api;
 mod certificates;
 mod cluster;
 pub mod definitions;
+mod events;
 mod failover;
 #[cfg(test)]
 mod golden;
 mod http;
 mod leader;
 mod metadata_client;
+mod progress;
 pub mod provisioner;
+mod redundancy;
 mod settings;
 mod standby;
 pub mod static_pv;
@@ -75,6 +79,16 @@ impl Operator {
         });
         self.has_definitions.store(unknown.is_empty(), Ordering::Relaxed);
         unknown
+    }
+
+    /// A status of this kind without the fields that the installed CRD lacks. Server-side apply would reject it otherwise.
+    async fn known_status(&self, kind: &str, status: &impl serde::Serialize) -> serde_json::Value {
+        let (mut document, prefix) = (serde_json::json!(status), format!("{kind}.status."));
+        for field in self.unknown_fields().await {
+            let field = field.strip_prefix(&prefix).unwrap_or_default();
+            document.as_object_mut().and_then(|fields| fields.remove(field));
+        }
+        document
     }
 }
 

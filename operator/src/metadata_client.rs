@@ -8,11 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use identity::{Credentials, Role};
-use rpc::{CallError, Limits, Link, Message, Repeat};
+use rpc::{CallError, Limits, Link, Message, RefusedCode, Repeat};
+use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use tokio::sync::watch;
 use uuid::Uuid;
 use volume_api::{Answer, Refusal, Request, Volume};
 
+use crate::api::MANAGER;
 use crate::cluster::Report;
 
 /// The timeout of a call, including the time to connect.
@@ -34,6 +36,17 @@ pub enum MetadataError {
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// The request may or may not have taken effect. The caller retries.
+    #[error("the metadata service is unavailable: {0}")]
+    Unavailable(String),
+}
+
+/// A failed administrative request.
+#[derive(Debug, thiserror::Error)]
+pub enum AdminError {
+    /// Nothing was changed.
+    #[error("{0}")]
+    Refused(String),
+    /// The request may or may not have taken effect.
     #[error("the metadata service is unavailable: {0}")]
     Unavailable(String),
 }
@@ -114,6 +127,26 @@ impl MetadataClient {
             Ok(why) if why.is_empty() => Ok(()),
             Ok(why) => Err(String::from_utf8_lossy(&why).into_owned()),
             Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Sends an administrative request to the leader. A refusal is returned as an error.
+    pub async fn admin(&self, request: AdminRequest) -> Result<AdminAnswer, AdminError> {
+        let call = AdminCall { by: MANAGER.to_owned(), request };
+        let document = serde_json::to_vec(&call).expect("requests serialize to JSON");
+        let reply = self.call(message_kinds::ADMIN, document).await.map_err(|error| match error {
+            CallError::Refused(refused)
+                if matches!(refused.code, RefusedCode::UnknownKind | RefusedCode::NotAllowed) =>
+            {
+                AdminError::Refused(
+                    "the metadata leader runs an older release; finish the upgrade".to_owned(),
+                )
+            }
+            error => AdminError::Unavailable(error.to_string()),
+        })?;
+        match serde_json::from_slice(&reply).map_err(|error| AdminError::Unavailable(error.to_string()))? {
+            AdminAnswer::Refused { why, .. } => Err(AdminError::Refused(why)),
+            answer => Ok(answer),
         }
     }
 

@@ -21,6 +21,8 @@ pub struct Settings {
     pub pod: String,
     /// Whether to move pods off failed nodes.
     pub failover: bool,
+    /// Whether drains wait until the data and the metadata survive the loss of the node.
+    pub drain_protection: bool,
 }
 
 impl Settings {
@@ -49,6 +51,7 @@ impl Settings {
             csi_daemonset: get("HOLDFAST_CSI_DAEMONSET"),
             pod: get("POD_NAME").unwrap_or_else(|| uuid::Uuid::new_v4().to_string()),
             failover: get("HOLDFAST_FAILOVER").is_some_and(|wish| wish == "true"),
+            drain_protection: get("HOLDFAST_DRAIN_PROTECTION").is_some_and(|value| value == "true"),
         })
     }
 }

@@ -16,12 +16,16 @@ use volume_api::{Answer, Kind, Refusal, Request};
 use crate::Operator;
 use crate::api::{ApiError, set, set_ready, set_status};
 use crate::metadata_client::{MetadataClient, MetadataError};
+use crate::redundancy::{self, Outcome};
 
 /// The requeue delay for a volume that is not Ready.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The requeue delay for a Ready volume, and so the refresh interval of `status.used`.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
+
+/// The requeue delay while the redundancy changes.
+const CHANGE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The number of volumes that are reconciled concurrently.
 const CONCURRENCY: u16 = 16;
@@ -76,16 +80,33 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
     }
     let known = volume.status.as_ref().and_then(|status| status.redundancy.clone());
     let redundancy = match known {
-        None if done.is_ok() => redundancy(&volume, &operator).await,
+        None if done.is_ok() => initial_redundancy(&volume, &operator).await,
         known => known,
     };
     let service = operator.issuer.metadata_client();
     let cluster = service
         .as_ref()
         .map(|service| ClusterInfo { cluster: service.cluster().to_string(), free: service.free_bytes() });
-    let status = status(&volume, &done, redundancy, cluster.as_ref());
-    set_status(&api, volume.as_ref(), &status).await?;
-    Ok(Action::requeue(if done.is_ok() { RESYNC_INTERVAL } else { RETRY_INTERVAL }))
+    let outcome = match (&done, &service) {
+        (Ok(actual), Some(service)) => redundancy::sync(&volume, &actual.name, service).await,
+        _ => Outcome::Unknown,
+    };
+    let redundancy = match outcome {
+        Outcome::Settled(copies) => Some(format!("replica:{copies}")),
+        _ => redundancy,
+    };
+    let mut status = status(&volume, &done, redundancy, cluster.as_ref());
+    redundancy::record(&mut status, &volume, &outcome);
+    set_status(&api, volume.as_ref(), &operator.known_status("Volume", &status).await).await?;
+    if matches!(outcome, Outcome::Changing(_)) {
+        // New progress in the status triggers the next reconcile at once.
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    Ok(Action::requeue(match done {
+        Ok(_) if status.target_redundancy.is_some() => CHANGE_INTERVAL,
+        Ok(_) => RESYNC_INTERVAL,
+        Err(_) => RETRY_INTERVAL,
+    }))
 }
 
 /// Creates or expands the volume to match the spec.
@@ -107,7 +128,7 @@ async fn provision(
         None => {
             let name = volume.name_any();
             let mut options = volume.spec.options().map_err(|error| invalid(error.to_string()))?;
-            options.copies = redundancy(volume, operator).await.as_deref().and_then(copies);
+            options.copies = initial_redundancy(volume, operator).await.as_deref().and_then(copies);
             // Only the resource stores the claim and the access modes.
             let (claim, access_modes) = (None, Vec::new());
             let request = Request::Create { name: name.clone(), bytes, options, claim, access_modes };
@@ -127,7 +148,7 @@ async fn provision(
 }
 
 /// The redundancy from the Volume's spec, or else the cluster's default.
-async fn redundancy(volume: &Volume, operator: &Operator) -> Option<String> {
+async fn initial_redundancy(volume: &Volume, operator: &Operator) -> Option<String> {
     if let Some(redundancy) = &volume.spec.redundancy {
         return Some(redundancy.clone());
     }

@@ -107,10 +107,12 @@ nodeSelector:
 {{- /* An empty list means no tolerations, while an omitted field selects the operator's default. */}}
 tolerations:
   {{- toYaml $value | nindent 2 }}
-{{- else if has $key (list "replicas" "intervalMinutes" "keep") }}
+{{- else if has $key (list "replicas" "intervalMinutes" "keep" "periodDays") }}
 {{- with $value }}
 {{ $key }}: {{ int . }}
 {{- end }}
+{{- else if and (eq $key "paused") (kindIs "bool" $value) }}
+paused: {{ $value }}
 {{- else if and (eq $key "priorityClassName") (kindIs "string" $value) }}
 priorityClassName: {{ $value | quote }}
 {{- else if kindIs "map" $value }}

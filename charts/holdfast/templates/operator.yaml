@@ -1,5 +1,6 @@
-{{- /* With `helm upgrade --reuse-values`, the values of an older release may lack failover. */}}
-{{- $failover := ne (toString (.Values.failover).enabled) "false" -}}
+{{- /* With `helm upgrade --reuse-values`, the values of an older release may lack failover and drainProtection. */}}
+{{- $failover := ne (toString (.Values.failover).enabled) "false" }}
+{{- $drainProtection := ne (toString (.Values.drainProtection).enabled) "false" -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -46,18 +47,28 @@ rules:
     verbs: [get, create, delete]
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
-    verbs: [create, patch]
+    verbs: [list, create, patch, delete]
   # The claims of the metadata replicas, which the StatefulSet creates.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, delete]
   - apiGroups: [""]
     resources: [events]
-    verbs: [list]
+    verbs: [list, create]
   # The operator updates metadata pods by deleting them one at a time.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, delete]
+  {{- if $drainProtection }}
+  # The guard pods, which make drains wait.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [create, patch]
+  {{- end }}
+  # While a single metadata replica moves, the operator assigns its temporary replicas to their node.
+  - apiGroups: [""]
+    resources: [pods/binding]
+    verbs: [create]
   # Leader election.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -95,7 +106,7 @@ rules:
     verbs: [get, list, create, patch, delete]
   - apiGroups: [""]
     resources: [nodes]
-    verbs: [list]
+    verbs: [list, watch]
   # Authenticates pods that enroll for a certificate.
   - apiGroups: [authentication.k8s.io]
     resources: [tokenreviews]
@@ -213,6 +224,7 @@ spec:
             - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: HOLDFAST_FAILOVER, value: {{ $failover | quote }}}
+            - {name: HOLDFAST_DRAIN_PROTECTION, value: {{ $drainProtection | quote }}}
             # Settings for the pods that the operator creates.
             - {name: HOLDFAST_IMAGE, value: {{ include "holdfast.image" (dict "root" . "image" .Values.image) | quote }}}
             - {name: HOLDFAST_IMAGE_PULL_POLICY, value: {{ .Values.imagePullPolicy }}}

@@ -6,7 +6,7 @@ use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
 use crate::condition::{Condition, condition_list};
-use crate::{Backup, Quantity, Resources, Toleration};
+use crate::{Backup, DiskDrainStatus, DrainStatus, JobStatus, Quantity, Resources, Scrub, Toleration};
 
 /// The desired state of a cluster. All fields are optional.
 #[derive(CustomResource, KubeSchema, Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
@@ -67,6 +67,10 @@ pub struct ClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
 
+    /// Settings of the scrub, which reads all data regularly to find and repair bad copies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scrub: Option<Scrub>,
+
     /// Settings of the clients. One client serves all mounts on its node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<Client>,
@@ -119,6 +123,10 @@ pub struct Storage {
     /// The disk file under `/var/lib/holdfast` on each storage node. It is used when `devices` is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory: Option<Directory>,
+    /// Disks to move all data off and keep empty: disk IDs, or node names for all disks of a node. A disk
+    /// stores data again when its entry is removed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drain: Vec<String>,
     /// Tolerations of the agent pods. Default: tolerate all taints.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
@@ -208,8 +216,17 @@ pub struct ClusterStatus {
     /// same name to adopt it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unmanaged_volumes: Vec<String>,
-    /// Conditions for `kubectl wait` and other tools. `Ready` is true while the cluster serves, including in
-    /// the `Degraded` and `Updating` phases.
+    /// Nodes with data or metadata that are cordoned or marked for removal.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drains: Vec<DrainStatus>,
+    /// Disks that the operator drains because of `spec.storage.drain`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disk_drains: Vec<DiskDrainStatus>,
+    /// Jobs that are moving data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<JobStatus>,
+    /// Conditions for `kubectl wait` and other tools. `Ready` is true while the cluster serves all data,
+    /// including in the `Degraded` and `Updating` phases. `DrainWaiting` is true while a drain has to wait.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "condition_list")]
     pub conditions: Vec<Condition>,

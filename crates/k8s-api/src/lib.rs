@@ -6,6 +6,7 @@
 mod backup;
 mod cluster;
 mod condition;
+mod maintenance;
 mod resources;
 mod toleration;
 mod volume;
@@ -15,6 +16,7 @@ pub use cluster::{
     Client, Cluster, ClusterPhase, ClusterSpec, ClusterStatus, Directory, Metadata, ReplicaStatus, Storage,
 };
 pub use condition::{Condition, set_condition};
+pub use maintenance::{DiskDrainStatus, DrainStatus, JobStatus, Scrub};
 pub use resources::{Quantity, Resources};
 pub use toleration::Toleration;
 pub use volume::{AccessMode, Volume, VolumePhase, VolumeSpec, VolumeStatus};

@@ -32,8 +32,6 @@ use crate::condition::{Condition, condition_list};
 #[x_kube(
     validation = Rule::new("has(self.volumeID) == has(oldSelf.volumeID) && (!has(self.volumeID) || self.volumeID == oldSelf.volumeID)")
         .message("volumeID cannot be changed: it identifies the data of this Volume"),
-    validation = Rule::new("has(self.redundancy) == has(oldSelf.redundancy) && (!has(self.redundancy) || self.redundancy == oldSelf.redundancy)")
-        .message("redundancy cannot be changed; create a new Volume and copy the files to it"),
     validation = Rule::new("quantity(string(self.capacity)).compareTo(quantity(string(oldSelf.capacity))) >= 0")
         .message("capacity cannot be decreased: volumes can only be expanded"),
     validation = Rule::new("isQuantity(string(self.capacity)) && quantity(string(self.capacity)).isGreaterThan(quantity('0'))")
@@ -44,8 +42,8 @@ pub struct VolumeSpec {
     /// Maximum size of the volume's contents, for example `10Gi`. Can be increased but not decreased.
     pub capacity: Quantity,
 
-    /// Number of data copies, each on a different node: `replica:1` to `replica:8`. Immutable. Default: the
-    /// Cluster's `status.redundancy`.
+    /// Number of data copies, each on a different node: `replica:1` to `replica:8`. Editing it converts
+    /// the existing data while the volume is in use. Default: the Cluster's `status.redundancy` at creation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = "^replica:[1-8]$"))]
     pub redundancy: Option<String>,
@@ -144,11 +142,18 @@ pub struct VolumeStatus {
     /// Space that the volume's contents use, before replication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used: Option<String>,
-    /// Number of data copies, as `replica:N`.
+    /// Number of data copies, as `replica:N`. It keeps the old value until a change has finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redundancy: Option<String>,
+    /// Redundancy to which the volume is being converted. Absent if no change is pending.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target_redundancy: Option<String>,
+    /// The `spec.redundancy` that this status describes. The operator uses it to detect edits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub observed_redundancy: Option<String>,
     /// Conditions for `kubectl wait` and other tools. `Ready` is true if the volume can be mounted.
-    /// `CapacityOK` is false if the disks may fill up before the volume does.
+    /// `CapacityOK` is false if the disks may fill up before the volume does. `RedundancyChanging` is true
+    /// until an edit of `spec.redundancy` has taken effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "condition_list")]
     pub conditions: Vec<Condition>,

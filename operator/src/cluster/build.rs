@@ -3,6 +3,7 @@
 //! A change to a pod template restarts pods on upgrade. `golden_tests.rs` compares the objects with those of the last release.
 
 mod backups;
+mod guards;
 mod pods;
 mod scheduling;
 mod workloads;
@@ -20,6 +21,7 @@ use uuid::Uuid;
 use crate::api::string_map;
 use crate::settings::Settings;
 
+pub use self::guards::{GUARDS, LATE, guard, guarded_metadata_budget, operator_budget};
 pub use self::scheduling::{ARCHITECTURE, nodes_with_label, pod_options};
 pub use self::workloads::{daemon_set, erase_daemon_set, stateful_set};
 
@@ -160,7 +162,7 @@ fn service(metadata: ObjectMeta, selector: BTreeMap<String, String>, port: u16) 
     Service { metadata, spec: Some(spec), status: None }
 }
 
-/// The PodDisruptionBudget that makes `kubectl drain` evict one metadata replica at a time.
+/// The PodDisruptionBudget that makes `kubectl drain` evict one metadata replica at a time, if drain protection is off.
 pub fn disruption_budget(cluster: &Cluster) -> PodDisruptionBudget {
     let spec = PodDisruptionBudgetSpec {
         max_unavailable: Some(IntOrString::Int(1)),

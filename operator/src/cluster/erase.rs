@@ -10,7 +10,7 @@ use uuid::Uuid;
 use crate::Operator;
 use crate::api::{ApiError, delete};
 use crate::cluster::status::Observed;
-use crate::cluster::{ReconcileError, apply_owned, build, metadata_volumes};
+use crate::cluster::{ReconcileError, apply_owned, build, guards, metadata_volumes};
 
 /// The maximum number of metadata replicas.
 const REPLICAS_MAX: usize = 5;
@@ -35,6 +35,9 @@ pub async fn reconcile_step(
     let found = secrets.get_opt(&authority).await;
     if found.map_err(|why| ApiError::new::<Secret>("get", &authority, why))?.is_none() {
         return Ok(observed(1, 1));
+    }
+    if let Err(error) = guards::remove_all(cluster, operator).await {
+        tracing::warn!(%error, "cannot remove the guard pods; deleting the Cluster removes them");
     }
     let sets: Api<StatefulSet> = Api::namespaced(client.clone(), namespace);
     let daemons: Api<DaemonSet> = Api::namespaced(client.clone(), namespace);

@@ -7,14 +7,16 @@ use k8s_api::Cluster;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{DeleteParams, ListParams, Preconditions};
+use kube::api::{DeleteParams, ListParams, PostParams, Preconditions};
 use kube::{Api, ResourceExt};
+use serde_json::{Value, json};
 
 use crate::Operator;
 use crate::api::ApiError;
 use crate::cluster::build::{self, Plan};
+use crate::cluster::drains::Host;
 use crate::cluster::metadata_volumes::ReplicaVolumes;
-use crate::cluster::replicas::{Group, Member, MemberState, PodState, Replica, Step};
+use crate::cluster::replicas::{self, Group, Member, MemberState, PodState, Replica, Step};
 use crate::cluster::report::Report;
 use crate::cluster::{ReconcileError, apply_owned, nodes};
 use crate::metadata_client::MetadataClient;
@@ -73,6 +75,8 @@ fn pods_of(operator: &Operator) -> Api<Pod> {
 pub struct Topology<'a> {
     /// All nodes.
     pub nodes: &'a [Node],
+    /// The same nodes, with the state of their drains.
+    pub hosts: &'a [Host],
     /// The nodes that can host a replica.
     pub candidates: &'a [&'a Node],
     /// Where the replicas are.
@@ -80,6 +84,29 @@ pub struct Topology<'a> {
 }
 
 impl Topology<'_> {
+    /// The desired number of replicas, given `pods` existing ones. Also decides whether the single replica relocates.
+    pub fn choose_count(&mut self, cluster: &Cluster, pods: usize) -> usize {
+        let room = nodes::room(self.candidates, &self.pvs.nodes());
+        // A relocation ends with one replica, even if more nodes have joined meanwhile. The group can then grow properly.
+        let wanted = if self.pvs.has_temporary() {
+            1
+        } else {
+            replicas::wanted(requested_replicas(cluster), pods, room)
+        };
+        let must_relocate = self.pvs.all.get(&0).is_some_and(|pv| {
+            let host = self.hosts.iter().find(|host| host.hostname == pv.node);
+            let departure = host.map(|host| host.departure).unwrap_or_default();
+            replicas::must_relocate(
+                wanted,
+                pods,
+                nodes::host(self.nodes, &pv.node, Timestamp::now()),
+                departure,
+            )
+        });
+        self.pvs.is_relocating = must_relocate && self.pvs.initialized && !self.candidates.is_empty();
+        if self.pvs.is_relocating { replicas::RELOCATING } else { wanted }
+    }
+
     /// Observes the replicas. `wanted` is the desired count.
     pub async fn observe(
         &self,
@@ -107,13 +134,27 @@ impl Topology<'_> {
         let replica = |number: usize| {
             let pv = self.pvs.all.get(&number);
             let pod = pods.iter().find(|pod| pod.name_any() == format!("{name}-{number}"));
-            let member =
-                members.iter().filter(|member| member.number == Some(number)).min_by_key(|one| one.state);
+            // While a replica is replaced, the old and the new member have the same address. The new one counts.
+            let member = members.iter().filter(|member| member.number == Some(number));
+            let member = member.min_by_key(|one| (one.state != MemberState::Learns, one.state));
+            let host = pv.and_then(|pv| self.hosts.iter().find(|host| host.hostname == pv.node));
+            let needs_binding = |pod: &Pod| {
+                host.is_some()
+                    && pv.is_some_and(|pv| pv.is_bound)
+                    && self.pvs.shares_node(number)
+                    && pod.metadata.deletion_timestamp.is_none()
+                    && pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_none())
+            };
             Replica {
                 number,
                 node: pv.map(|pv| pv.node.clone()),
                 host: pv.map(|pv| nodes::host(self.nodes, &pv.node, now)).unwrap_or_default(),
-                pod: pod.map(|pod| pod_state(pod, revision.as_deref(), self.nodes, now)),
+                departure: host.map(|host| host.departure).unwrap_or_default(),
+                is_released: host.is_some_and(Host::is_released),
+                pod: pod.map(|pod| PodState {
+                    needs_binding: needs_binding(pod),
+                    ..pod_state(pod, revision.as_deref(), self.nodes, now)
+                }),
                 is_volume_deleted: pv.is_some_and(|pv| pv.is_volume_deleted),
                 has_old_claim: pv.is_some_and(|pv| pv.has_old_claim),
                 state: member.map_or(MemberState::Away, |member| member.state),
@@ -125,7 +166,10 @@ impl Topology<'_> {
             members,
             wanted,
             is_initialized: self.pvs.initialized,
-            has_spare: nodes::choose(self.candidates, &self.pvs.nodes()).is_some(),
+            has_spare: nodes::choose_or_share(self.candidates, &self.pvs.nodes(), self.pvs.is_relocating)
+                .is_some(),
+            has_other_node: nodes::has_other(plan.cluster, self.nodes, &self.pvs.nodes(), plan.settings),
+            is_relocating: self.pvs.is_relocating,
             clients_find_leader: false,
         })
     }
@@ -146,7 +190,7 @@ impl Topology<'_> {
                 // A replica whose PV was deleted may stay on the same node.
                 let others = pvs.filter(|(other, pv)| *other != number || !pv.is_volume_deleted);
                 let taken: BTreeSet<&str> = others.map(|(_, pv)| pv.node.as_str()).collect();
-                if let Some(node) = nodes::choose(self.candidates, &taken) {
+                if let Some(node) = nodes::choose_or_share(self.candidates, &taken, self.pvs.is_relocating) {
                     self.pvs.replace(plan.cluster, *number, node, operator).await?;
                 }
             }
@@ -167,8 +211,26 @@ impl Topology<'_> {
                 let deleted = pods_of(operator).delete(&name, &how).await;
                 deleted.map_err(|why| ApiError::new::<Pod>("delete", &name, why))?;
             }
+            Step::Bind(number) => {
+                // The pods' anti-affinity binds only the scheduler. Dropping it from the template would restart them.
+                let (name, replica) =
+                    (format!("{}-{number}", build::name(plan.cluster, "metadata")), &group.replicas[*number]);
+                let host = self.hosts.iter().find(|host| Some(&host.hostname) == replica.node.as_ref());
+                let binding = json!({
+                    "apiVersion": "v1",
+                    "kind": "Binding",
+                    "metadata": {"name": name, "uid": replica.pod.as_ref().and_then(|pod| pod.uid.as_ref())},
+                    "target": {"apiVersion": "v1", "kind": "Node", "name": host.map(|host| &host.name)},
+                });
+                let bound = pods_of(operator)
+                    .create_subresource::<_, Value>("binding", &name, &PostParams::default(), &binding)
+                    .await;
+                bound.map_err(|why| ApiError::new::<Pod>("bind", &name, why))?;
+            }
             Step::Grow => {
                 let plan = Plan { pods: plan.pods + 1, ..plan.clone() };
+                // A claim binds at once if its PV exists, and otherwise only at the next resync of Kubernetes.
+                self.pvs.assign(plan.cluster, plan.pods, self.candidates, operator).await?;
                 apply_owned(operator, plan.cluster, build::trust_bundle(&plan)).await?;
                 apply_owned(operator, plan.cluster, build::stateful_set(&plan)).await?;
             }
@@ -214,6 +276,7 @@ fn pod_state(pod: &Pod, revision: Option<&str>, nodes: &[Node], now: Timestamp) 
         is_terminating: pod.metadata.deletion_timestamp.is_some(),
         unready_seconds: since.map_or(0, |since| now.as_second() - since.0.as_second()),
         is_node_unready: node.is_some_and(|node| !nodes::is_ready(nodes, node)),
+        needs_binding: false,
     }
 }
 

@@ -32,6 +32,9 @@ const REPLICA: &str = "holdfast.io/replica";
 /// The PV annotation that marks the cluster as initialized.
 const INITIALIZED: &str = "holdfast.io/begun";
 
+/// The PV annotation of a replica that exists only while the single replica moves to another node.
+const TEMPORARY: &str = "holdfast.io/temporary";
+
 /// The host directory of a replica in a new cluster.
 const PATH: &str = "/var/lib/holdfast/metadata";
 
@@ -48,6 +51,10 @@ pub struct ReplicaVolume {
     pub is_volume_deleted: bool,
     /// The replica's claim is bound to an earlier PV, so its pod must be recreated.
     pub has_old_claim: bool,
+    /// The replica's claim is bound to this PV.
+    pub is_bound: bool,
+    /// The replica exists only while the single replica moves.
+    is_temporary: bool,
     /// Namespace, name and UID of the claim in the PersistentVolume.
     claimed: Option<(String, String, Option<String>)>,
 }
@@ -60,6 +67,8 @@ pub struct ReplicaVolumes {
     pub all: BTreeMap<usize, ReplicaVolume>,
     /// Whether metadata exists. If so, no replica may bootstrap a new Raft group.
     pub initialized: bool,
+    /// Whether the single replica is moving. New replicas are then temporary and may share a node.
+    pub is_relocating: bool,
 }
 
 /// The IDs of all clusters that have PVs, for metadata or for claims.
@@ -117,7 +126,7 @@ impl ReplicaVolumes {
             }
         }
         initialized |= all.is_empty() && (is_adopted || has_claims);
-        ReplicaVolumes { id, all, initialized }
+        ReplicaVolumes { id, all, initialized, is_relocating: false }
     }
 
     /// The number of pods that these replicas need; 0 if the cluster has no metadata.
@@ -131,6 +140,19 @@ impl ReplicaVolumes {
         self.all.values().map(|pv| pv.node.as_str()).collect()
     }
 
+    /// Whether replicas remain from moving the single replica.
+    pub fn has_temporary(&self) -> bool {
+        self.all
+            .iter()
+            .any(|(number, pv)| !pv.is_volume_deleted && (pv.is_temporary || self.shares_node(*number)))
+    }
+
+    /// Whether another replica is on the node of this one.
+    pub fn shares_node(&self, number: usize) -> bool {
+        let mut others = self.all.iter().filter(|(other, pv)| **other != number && !pv.is_volume_deleted);
+        self.all.get(&number).is_some_and(|own| others.any(|(_, pv)| pv.node == own.node))
+    }
+
     /// Applies the PVs of the first `pods` replicas. A replica without a PV is placed on a free node from `candidates`,
     /// or stays unplaced if there is none.
     pub async fn assign(
@@ -142,7 +164,7 @@ impl ReplicaVolumes {
     ) -> Result<(), ReconcileError> {
         for number in 0..pods {
             if !self.all.contains_key(&number) {
-                let free = nodes::choose(candidates, &self.nodes());
+                let free = nodes::choose_or_share(candidates, &self.nodes(), self.is_relocating);
                 match free {
                     Some(node) => {
                         let is_first = !self.initialized || self.all.is_empty();
@@ -219,7 +241,16 @@ impl ReplicaVolumes {
                 (format!("{first}-{number}-{token}"), format!("{PATH}-{token}"))
             }
         };
-        ReplicaVolume { volume, node, path, is_volume_deleted: false, has_old_claim: false, claimed: None }
+        ReplicaVolume {
+            volume,
+            node,
+            path,
+            is_volume_deleted: false,
+            has_old_claim: false,
+            is_bound: false,
+            is_temporary: self.is_relocating && number > 0,
+            claimed: None,
+        }
     }
 
     /// Applies a replica's PV and lets its claim bind to it.
@@ -235,6 +266,7 @@ impl ReplicaVolumes {
         let claim = claims(operator).get_opt(&name).await;
         let claim = claim.map_err(|why| ApiError::new::<PersistentVolumeClaim>("get", &name, why))?;
         let bound_to = claim.as_ref().and_then(|claim| claim.spec.as_ref()?.volume_name.clone());
+        pv.is_bound = bound_to.as_ref() == Some(&pv.volume);
         if bound_to.is_some_and(|volume| !volume.is_empty() && volume != pv.volume) {
             // The StatefulSet creates another claim once the pod is gone.
             delete(&claims(operator), &name).await?;
@@ -271,6 +303,8 @@ impl ReplicaVolume {
             path: spec.host_path.as_ref()?.path.clone(),
             is_volume_deleted: is_deleted(volume),
             has_old_claim: false,
+            is_bound: false,
+            is_temporary: volume.annotations().contains_key(TEMPORARY),
             claimed,
         })
     }
@@ -284,6 +318,8 @@ impl ReplicaVolume {
         namespace: &str,
         claim: &str,
     ) -> PersistentVolume {
+        let marks = [(INITIALIZED, initialized), (TEMPORARY, self.is_temporary)];
+        let marks = marks.into_iter().filter(|(_, is_set)| *is_set);
         let metadata = ObjectMeta {
             name: Some(self.volume.clone()),
             labels: Some(string_map([
@@ -292,11 +328,7 @@ impl ReplicaVolume {
                 ("app.kubernetes.io/name", "holdfast"),
                 ("app.kubernetes.io/component", "metadata"),
             ])),
-            annotations: Some(if initialized {
-                string_map([(INITIALIZED, "true")])
-            } else {
-                BTreeMap::new()
-            }),
+            annotations: Some(marks.map(|(key, _)| (key.to_owned(), "true".to_owned())).collect()),
             ..ObjectMeta::default()
         };
         let spec = PersistentVolumeSpec {

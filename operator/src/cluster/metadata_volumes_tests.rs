@@ -19,7 +19,17 @@ fn as_volume(pv: &ReplicaVolume, initialized: bool, number: usize) -> Persistent
 }
 
 fn new(initialized: bool) -> ReplicaVolumes {
-    ReplicaVolumes { id: ID, all: [].into(), initialized }
+    ReplicaVolumes { id: ID, all: [].into(), initialized, is_relocating: false }
+}
+
+#[test]
+fn a_new_operator_recognizes_the_replicas_of_a_relocation() {
+    let pvs = ReplicaVolumes { is_relocating: true, ..new(true) };
+    let volumes = [(0, "a"), (1, "b"), (2, "b")]
+        .map(|(number, node)| as_volume(&pvs.new_volume(number, node.into(), false), true, number));
+    let found = |count: usize| ReplicaVolumes::among(&volumes[..count], ID, false);
+    assert_eq!([1, 2, 3].map(|count| found(count).has_temporary()), [false, true, true]);
+    assert_eq!([0, 1, 2].map(|number| found(3).shares_node(number)), [false, true, true]);
 }
 
 #[test]

@@ -1,21 +1,30 @@
 //! The `Cluster` controller. It validates the spec ([`validate`]), places the metadata replicas ([`metadata_volumes`]),
 //! applies the desired objects ([`build`]), observes the actual state ([`observe`]) and updates the status
-//! ([`status`]).
+//! ([`status`]). [`maintenance`] makes drains wait for the data ([`drains`], [`guards`]) and passes requests on to the
+//! metadata leader ([`storage_nodes`], [`disk_drains`], [`scrub`]).
 
 mod adopt;
 mod advice;
 pub mod authority;
 mod backup_claim;
 mod build;
+mod departure;
+mod disk_drains;
+mod drains;
 mod erase;
+mod guards;
+mod maintenance;
 mod metadata;
 mod metadata_volumes;
+mod node_watch;
 mod nodes;
 mod observe;
 mod quorum;
 mod replicas;
 mod report;
+mod scrub;
 mod status;
+mod storage_nodes;
 mod validate;
 
 use std::fmt::Debug;
@@ -28,6 +37,7 @@ use k8s_api::{Cluster, Volume};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::jiff::Timestamp;
 use kube::api::ListParams;
 use kube::runtime::Controller;
 use kube::runtime::controller::Action;
@@ -35,11 +45,13 @@ use kube::runtime::watcher;
 use kube::{Api, Resource, ResourceExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::json;
 
 use crate::Operator;
 use crate::api::{ApiError, apply, owned_by, set_status};
 use crate::cluster::build::{Component, Plan};
+use crate::cluster::drains::Host;
+use crate::cluster::guards::Guards;
+use crate::cluster::maintenance::Inputs;
 use crate::cluster::metadata::Topology;
 use crate::cluster::metadata_volumes::ReplicaVolumes;
 use crate::cluster::observe::Rollout;
@@ -51,6 +63,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The requeue delay for a Ready cluster.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The shortest time between two reconciles while the status shows progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why reconciling a Cluster stopped.
 #[derive(Debug, thiserror::Error)]
@@ -66,13 +81,14 @@ pub enum ReconcileError {
     Internal(#[from] anyhow::Error),
 }
 
-/// Runs the controller: watches Clusters, and the workloads that they own.
+/// Runs the controller: watches Clusters, the workloads that they own, and Nodes.
 pub async fn reconcile_all(operator: Arc<Operator>) {
     let (client, namespace) = (operator.client.clone(), operator.settings.namespace.clone());
     let clusters: Api<Cluster> = Api::namespaced(client.clone(), &namespace);
     Controller::new(clusters, watcher::Config::default())
         .owns(Api::<StatefulSet>::namespaced(client.clone(), &namespace), watcher::Config::default())
-        .owns(Api::<DaemonSet>::namespaced(client, &namespace), watcher::Config::default())
+        .owns(Api::<DaemonSet>::namespaced(client.clone(), &namespace), watcher::Config::default())
+        .reconcile_all_on(node_watch::changes(client))
         .run(reconcile, |_, error, operator| on_error(error, &operator), operator)
         .for_each(|_| std::future::ready(()))
         .await;
@@ -96,14 +112,14 @@ async fn reconcile(cluster: Arc<Cluster>, operator: Arc<Operator>) -> Result<Act
         Err(error) => return Err(error),
     };
     let status = status::of(&cluster, &observed);
-    let mut document = json!(status);
-    // Server-side apply rejects the whole status if it contains a field that the installed CRD lacks.
-    for field in operator.unknown_fields().await {
-        let field = field.strip_prefix("Cluster.status.").unwrap_or_default();
-        document.as_object_mut().and_then(|fields| fields.remove(field));
+    set_status(&api, cluster.as_ref(), &operator.known_status("Cluster", &status).await).await?;
+    let shows_progress = !status.jobs.is_empty() || status.drains.iter().any(|drain| !drain.allowed);
+    if shows_progress {
+        // New progress in the status triggers the next reconcile at once.
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
     }
-    set_status(&api, cluster.as_ref(), &document).await?;
-    let is_done = status.phase == k8s_api::ClusterPhase::Ready;
+    let is_busy = shows_progress || !status.drains.is_empty() || observed.maintenance.is_unsettled;
+    let is_done = status.phase == k8s_api::ClusterPhase::Ready && !is_busy;
     Ok(Action::requeue(if is_done { RESYNC_INTERVAL } else { RETRY_INTERVAL }))
 }
 
@@ -119,11 +135,14 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     let (id, certificate) = (authority.cluster(), authority.certificate().to_owned());
     let nodes = validate::nodes(operator).await?;
     let candidates = nodes::candidates(cluster, &nodes, settings);
+    let (guards, now) = (Guards::find(operator).await?, Timestamp::now());
+    let hosts = nodes.iter().map(|node| Host::of(node, guards.of(&node.name_any()), cluster, settings, now));
+    let hosts: Vec<Host> = hosts.collect();
     let mut pvs = ReplicaVolumes::find(cluster, id, operator).await?;
     // Count the PersistentVolumes too: a member is still a voter after someone scales down or deletes the StatefulSet.
     let pods = metadata::pods(cluster, pvs.initialized, operator).await?.max(pvs.pods());
-    let wanted =
-        replicas::wanted(metadata::requested_replicas(cluster), pods, nodes::room(&candidates, &pvs.nodes()));
+    let mut topology = Topology { nodes: &nodes, hosts: &hosts, candidates: &candidates, pvs: &mut pvs };
+    let wanted = topology.choose_count(cluster, pods);
     let pods = if pods > 0 { pods } else { wanted };
     pvs.assign(cluster, pods, &candidates, operator).await?;
     let mut addresses = Vec::new();
@@ -145,7 +164,6 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         pods,
     };
     apply_owned(operator, cluster, build::trust_bundle(&plan)).await?;
-    apply_owned(operator, cluster, build::disruption_budget(cluster)).await?;
     let service = operator.issuer.start(authority, &cluster.name_any()).await?;
     let places = replicas
         .iter()
@@ -171,10 +189,21 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     if report.is_ok() && !pvs.initialized {
         pvs.mark_initialized(operator).await?;
     }
-    let mut topology = Topology { nodes: &nodes, candidates: &candidates, pvs: &mut pvs };
+    let mut topology = Topology { nodes: &nodes, hosts: &hosts, candidates: &candidates, pvs: &mut pvs };
     let mut group = topology.observe(&plan, wanted, report.as_ref().ok(), operator).await?;
     group.clients_find_leader =
         rollouts.iter().filter(|set| !set.name.ends_with("-metadata")).all(Rollout::is_updated);
+    let is_rolled_out = rollouts.iter().all(Rollout::is_done);
+    let inputs = Inputs {
+        cluster,
+        nodes: &nodes,
+        hosts: &hosts,
+        guards: &guards,
+        report: report.as_ref().ok(),
+        is_rolled_out,
+    };
+    // Before the next step, which must know the nodes that this releases.
+    let maintenance = maintenance::run(inputs, &mut group, &service, operator).await;
     if let Some(step) = group.next().filter(|_| blocked.is_none())
         && let Err(error) = topology.take(&step, &group, &plan, &service, operator).await
     {
@@ -199,6 +228,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         report: report.map_err(|why| why.to_string()).ok(),
         rollouts,
         problems,
+        maintenance,
         has_volumes: !volumes.items.is_empty(),
         unmanaged,
         unknown_fields: operator.unknown_fields().await,

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{Node, Taint};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
+use crate::cluster::departure::{Departure, REMOVAL_TAINTS};
 use crate::cluster::validate;
 use crate::settings::Settings;
 
@@ -14,7 +15,7 @@ use crate::settings::Settings;
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// The label of a node with its failure domain.
-const ZONE: &str = "topology.kubernetes.io/zone";
+pub const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// The label of a node that is preferred for the metadata.
 const PREFERRED: &str = "holdfast.io/metadata";
@@ -41,6 +42,11 @@ pub fn is_ready(nodes: &[Node], name: &str) -> bool {
     state(nodes.iter().find(|node| node.name_any() == name), Timestamp::UNIX_EPOCH) == NodeState::Ready
 }
 
+/// Whether a node is ready.
+pub fn is_node_ready(node: &Node) -> bool {
+    state(Some(node), Timestamp::UNIX_EPOCH) == NodeState::Ready
+}
+
 fn state(node: Option<&Node>, now: Timestamp) -> NodeState {
     let Some(node) = node else { return NodeState::Deleted };
     let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
@@ -55,22 +61,42 @@ fn state(node: Option<&Node>, now: Timestamp) -> NodeState {
 
 /// The nodes that can host a replica, best first: nodes with the preferred label, then nodes without taints.
 pub fn candidates<'a>(cluster: &Cluster, nodes: &'a [Node], settings: &Settings) -> Vec<&'a Node> {
-    let (nothing, metadata) = (BTreeMap::new(), cluster.spec.metadata.as_ref());
-    let selector = metadata.map_or(&nothing, |metadata| &metadata.node_selector);
-    let tolerations = metadata.and_then(|metadata| metadata.tolerations.as_deref());
-    let can = |node: &&Node| {
-        let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-        is_usable(node)
-            && node.labels().contains_key(HOSTNAME)
-            && validate::fits(node, selector, settings)
-            && taints.into_iter().all(|taint| tolerations.is_none_or(|all| is_tolerated(taint, all)))
-    };
+    let can = |node: &&Node| is_usable(node) && matches_spec(cluster, node, settings, |_| false);
     let mut all: Vec<&Node> = nodes.iter().filter(can).collect();
     all.sort_by_key(|node| {
         let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref()).map_or(0, Vec::len);
         (!node.labels().contains_key(PREFERRED), taints > 0, node.name_any())
     });
     all
+}
+
+/// Whether a node without a replica could host one, now or once it is ready and uncordoned.
+pub fn has_other(cluster: &Cluster, nodes: &[Node], taken: &BTreeSet<&str>, settings: &Settings) -> bool {
+    let is_transient = |key: &str| {
+        key.starts_with("node.kubernetes.io/")
+            || key.starts_with("holdfast.io/")
+            || REMOVAL_TAINTS.contains(&key)
+    };
+    let is_free =
+        |node: &&Node| node.labels().get(HOSTNAME).is_some_and(|name| !taken.contains(name.as_str()));
+    nodes.iter().filter(is_free).any(|node| matches_spec(cluster, node, settings, is_transient))
+}
+
+/// Whether the spec allows a replica on a node, apart from the taints whose keys `is_ignored` accepts.
+fn matches_spec(
+    cluster: &Cluster,
+    node: &Node,
+    settings: &Settings,
+    is_ignored: impl Fn(&str) -> bool,
+) -> bool {
+    let (nothing, metadata) = (BTreeMap::new(), cluster.spec.metadata.as_ref());
+    let selector = metadata.map_or(&nothing, |metadata| &metadata.node_selector);
+    let tolerations = metadata.and_then(|metadata| metadata.tolerations.as_deref());
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    node.labels().contains_key(HOSTNAME)
+        && validate::fits(node, selector, settings)
+        && taints
+            .all(|taint| is_ignored(&taint.key) || tolerations.is_none_or(|all| is_tolerated(taint, all)))
 }
 
 /// The number of nodes that host a replica or could host one.
@@ -95,9 +121,13 @@ pub fn choose(candidates: &[&Node], taken: &BTreeSet<&str>) -> Option<String> {
     candidates.iter().filter(|node| !is_taken(node)).min_by_key(neighbours).and_then(|node| hostname(node))
 }
 
+/// Like [`choose`], but with `may_share` it falls back to a candidate that has a replica.
+pub fn choose_or_share(candidates: &[&Node], taken: &BTreeSet<&str>, may_share: bool) -> Option<String> {
+    choose(candidates, taken).or_else(|| choose(candidates, &BTreeSet::new()).filter(|_| may_share))
+}
+
 fn is_usable(node: &Node) -> bool {
-    let is_ready = state(Some(node), Timestamp::UNIX_EPOCH) == NodeState::Ready;
-    is_ready && node.spec.as_ref().is_none_or(|spec| spec.unschedulable != Some(true))
+    is_node_ready(node) && !Departure::of(node).is_leaving()
 }
 
 /// Whether a pod with these tolerations may be scheduled to a node with this taint.
@@ -125,7 +155,7 @@ mod tests {
     use k8s_openapi::jiff::Timestamp;
     use serde_json::json;
 
-    use super::{NodeState, candidates, choose, host};
+    use super::{NodeState, candidates, choose, choose_or_share, has_other, host};
     use crate::settings::Settings;
 
     fn node(name: &str, ready: &str, zone: &str, taint: Option<&str>) -> Node {
@@ -172,6 +202,17 @@ mod tests {
             cluster.spec.metadata = Some(Metadata { tolerations, ..Metadata::default() });
             assert_eq!(candidates(&cluster, &nodes, &Settings::default()).len(), count, "{key}");
         }
+    }
+
+    #[test]
+    fn a_node_that_is_marked_for_removal_gets_no_replica() {
+        let nodes = [node("a", "True", "1", None), node("b", "True", "1", Some("karpenter.sh/disrupted"))];
+        let (cluster, settings, taken) = (Cluster::default(), Settings::default(), ["a"].into());
+        let all = candidates(&cluster, &nodes, &settings);
+        assert_eq!(choose_or_share(&all, &taken, false), None);
+        assert_eq!(choose_or_share(&all, &taken, true).as_deref(), Some("a"));
+        assert!(has_other(&cluster, &nodes, &taken, &settings));
+        assert!(!has_other(&cluster, &nodes[..1], &taken, &settings));
     }
 
     #[test]

@@ -1,9 +1,14 @@
 //! Pure logic that decides how many metadata replicas to run and which change to make next.
 //!
 //! Changes happen one at a time, and only while the other replicas are caught up, so the group always keeps its quorum.
+//!
+//! A drain moves a replica only if the quorum needs that, or if the node will not return. A single replica cannot be
+//! replaced, so it is *relocated*: the group grows to three, replica 0 is replaced, and the group shrinks again. The two
+//! temporary replicas share a node if they have to.
 
 use status::ReplicaState;
 
+use crate::cluster::departure::Departure;
 use crate::cluster::nodes::NodeState;
 
 /// The default number of replicas, given enough nodes.
@@ -83,6 +88,8 @@ pub struct PodState {
     pub unready_seconds: i64,
     /// The pod's node is NotReady, so only a forced deletion removes the pod.
     pub is_node_unready: bool,
+    /// The pod has no node, and the scheduler will not give it one because another replica is on that node.
+    pub needs_binding: bool,
 }
 
 /// A desired replica.
@@ -94,6 +101,10 @@ pub struct Replica {
     pub node: Option<String>,
     /// The state of that node.
     pub host: NodeState,
+    /// What is about to happen to that node.
+    pub departure: Departure,
+    /// Nothing holds up the drain of that node, so it may vanish at any moment.
+    pub is_released: bool,
     /// Its pod.
     pub pod: Option<PodState>,
     /// Its PersistentVolume was deleted.
@@ -112,8 +123,15 @@ impl Replica {
         matches!(self.state, MemberState::Leads | MemberState::Follows) && self.has_caught_up()
     }
 
+    /// Whether it serves, and can be expected to go on.
+    pub fn is_dependable(&self) -> bool {
+        self.is_healthy() && self.host == NodeState::Ready && !self.is_released && !self.is_volume_deleted
+    }
+
     fn has_caught_up(&self) -> bool {
-        let is_up = self.pod.as_ref().is_some_and(|pod| pod.is_ready && !pod.is_terminating);
+        // A pod with an old claim is the member that is being replaced.
+        let is_up =
+            !self.has_old_claim && self.pod.as_ref().is_some_and(|pod| pod.is_ready && !pod.is_terminating);
         is_up && self.state != MemberState::Away && self.behind.is_some_and(|behind| behind <= LAG_MAX)
     }
 
@@ -141,6 +159,10 @@ pub struct Group {
     pub is_initialized: bool,
     /// Whether a free node could host a replica.
     pub has_spare: bool,
+    /// Whether a node without a replica could host one, at least once it is ready and uncordoned.
+    pub has_other_node: bool,
+    /// Whether the single replica is moving to another node.
+    pub is_relocating: bool,
     /// Whether all agents and clients support leader discovery. Those of a single-replica release do not.
     pub clients_find_leader: bool,
 }
@@ -152,6 +174,8 @@ pub enum Step {
     Replace(usize),
     /// Delete a pod: the next one has the current template and claim.
     Recreate(usize),
+    /// Assign a pod to the node of its volume, bypassing the scheduler.
+    Bind(usize),
     /// Add one pod.
     Grow,
     /// Remove members from the group by ID.
@@ -170,10 +194,66 @@ pub fn wanted(asked: Option<i64>, there: usize, room: usize) -> usize {
     asked.min(possible)
 }
 
+/// The replica count during a relocation.
+pub const RELOCATING: usize = 3;
+
+/// Whether to relocate: the group should have one replica, and that one cannot stay where it is. `pods` is the current
+/// count. A replica whose node is deleted can be replaced only if others exist.
+pub fn must_relocate(wanted: usize, pods: usize, host: NodeState, departure: Departure) -> bool {
+    wanted == 1 && if host == NodeState::Deleted { pods > 1 } else { departure.is_leaving() }
+}
+
 impl Group {
     /// The next step, if one is possible now.
     pub fn next(&self) -> Option<Step> {
-        self.replaced().or_else(|| self.renewed()).or_else(|| self.resized())
+        let unbound =
+            self.replicas.iter().find(|replica| replica.pod.as_ref().is_some_and(|pod| pod.needs_binding));
+        let bound = unbound.map(|replica| Step::Bind(replica.number));
+        bound
+            .or_else(|| self.replaced())
+            .or_else(|| self.evacuated())
+            .or_else(|| self.renewed())
+            .or_else(|| self.resized())
+    }
+
+    /// The ordinals of the replicas on the node with this hostname.
+    pub fn on_node(&self, hostname: &str) -> Vec<usize> {
+        let here = self.replicas.iter().filter(|replica| replica.node.as_deref() == Some(hostname));
+        here.map(|replica| replica.number).collect()
+    }
+
+    /// Whether a majority remains if this node and all released nodes vanish.
+    pub fn survives_loss_of(&self, hostname: &str) -> bool {
+        self.is_majority(|replica| replica.is_dependable() && replica.node.as_deref() != Some(hostname))
+    }
+
+    /// Whether the replicas that `counts` accepts are a majority of the voters. It must accept only voters.
+    fn is_majority(&self, counts: impl Fn(&Replica) -> bool) -> bool {
+        let voters = self.members.iter().filter(|member| member.state != MemberState::Learns).count();
+        voters > 0 && self.replicas.iter().filter(|replica| counts(replica)).count() * 2 > voters
+    }
+
+    /// Moves a replica off a node that is being drained.
+    fn evacuated(&self) -> Option<Step> {
+        let (mut leaving, staying): (Vec<&Replica>, Vec<&Replica>) =
+            self.replicas.iter().partition(|replica| replica.departure.is_leaving());
+        // The previous move must have finished.
+        if !self.has_spare || !staying.iter().all(|replica| replica.is_healthy()) {
+            return None;
+        }
+        let is_needed = self.is_relocating || staying.len() * 2 <= self.replicas.len();
+        let is_safe = |moved: &Replica| {
+            // Moving a replica destroys it, so the quorum must not then depend on a released node. If the replica itself is
+            // released, it may be destroyed anyway.
+            let counts =
+                |other: &Replica| if moved.is_released { other.is_healthy() } else { other.is_dependable() };
+            self.is_majority(|other| other.number != moved.number && counts(other))
+        };
+        leaving.retain(|replica| {
+            replica.number < self.wanted && (is_needed || replica.departure == Departure::Removal)
+        });
+        leaving.sort_by_key(|replica| (!replica.is_released, replica.is_healthy(), replica.number));
+        leaving.into_iter().find(|replica| is_safe(replica)).map(|replica| Step::Replace(replica.number))
     }
 
     /// Whether a majority of the voters is available without this replica.
@@ -253,9 +333,10 @@ impl Group {
             self.members.iter().filter(is_surplus).map(|member| member.id.clone()).collect();
         match pods > self.wanted {
             true if surplus.is_empty() => Some(Step::Shrink(self.wanted)),
-            // The remaining replicas must be caught up first.
+            // The remaining replicas must be caught up first, and not about to vanish.
             true => {
-                self.replicas[..self.wanted].iter().all(Replica::is_healthy).then_some(Step::Leave(surplus))
+                let can_remain = |replica: &Replica| replica.is_healthy() && !replica.is_released;
+                self.replicas[..self.wanted].iter().all(can_remain).then_some(Step::Leave(surplus))
             }
             false => None,
         }
@@ -264,4 +345,4 @@ impl Group {
 
 #[cfg(test)]
 #[path = "replicas_tests.rs"]
-mod tests;
+pub mod tests;

@@ -2,7 +2,7 @@ use super::{Group, Member, MemberState, PodState, Replica, Step, wanted};
 use crate::cluster::nodes::NodeState;
 
 /// A group whose members are all whole; the first one leads.
-fn healthy(pods: usize) -> Group {
+pub fn healthy(pods: usize) -> Group {
     let state = |number| if number == 0 { MemberState::Leads } else { MemberState::Follows };
     let pod = PodState { is_ready: true, is_running: true, is_updated: true, ..PodState::default() };
     let replica = |number| Replica {
@@ -25,12 +25,14 @@ fn healthy(pods: usize) -> Group {
         wanted: pods,
         is_initialized: true,
         has_spare: true,
+        has_other_node: true,
+        is_relocating: false,
         clients_find_leader: true,
     }
 }
 
 /// Takes a replica's node away, as the leader and Kubernetes see it.
-fn lose(group: &mut Group, number: usize, host: NodeState) {
+pub fn lose(group: &mut Group, number: usize, host: NodeState) {
     let replica = &mut group.replicas[number];
     (replica.host, replica.state) = (host, MemberState::Away);
     if let Some(pod) = &mut replica.pod {

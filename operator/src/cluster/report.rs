@@ -5,7 +5,9 @@
 //! stalls a rollout, so the operator must not depend on those fields being present in other releases.
 
 use serde::Deserialize;
+use status::admin::JobReport;
 use status::{DiskState, ReplicaReport, UpState};
+use uuid::Uuid;
 
 /// A subset of [`status::Report`].
 #[derive(Clone, PartialEq, Debug, Deserialize)]
@@ -26,6 +28,21 @@ pub struct Report {
     /// The metadata service.
     #[serde(default)]
     pub metadata: Option<Metadata>,
+    /// Jobs and drained disks.
+    #[serde(default)]
+    pub placement: Placement,
+}
+
+/// A subset of [`status::admin::PlacementReport`].
+#[derive(Clone, PartialEq, Default, Debug, Deserialize)]
+#[serde(default)]
+pub struct Placement {
+    /// The jobs that have not ended.
+    pub jobs: Vec<JobReport>,
+    /// Disks that are being drained.
+    pub draining_disks: Vec<Uuid>,
+    /// Disks that are drained and kept empty.
+    pub drained_disks: Vec<Uuid>,
 }
 
 /// A subset of [`status::MetadataReport`].
@@ -63,16 +80,26 @@ pub struct Disk {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use status::admin::PlacementReport;
     use status::{DataReport, DiskReport, DiskState, ReplicaState, UpState};
     use uuid::Uuid;
 
-    use super::{Data, Disk, Report};
+    use super::{Data, Disk, Placement, Report};
 
     #[test]
     fn the_subsets_use_the_field_names_of_the_full_report() {
         let data = DataReport { at_risk: true, slots_filling: 3, ..DataReport::default() };
         let read: Data = serde_json::from_value(json!(data)).expect("data");
         assert_eq!(read, Data { at_risk: true, slots_filling: 3 });
+        let (jobs, draining_disks, drained_disks) =
+            (vec![crate::progress::tests::job()], vec![Uuid::nil()], vec![Uuid::max()]);
+        let expected = Placement {
+            jobs: jobs.clone(),
+            draining_disks: draining_disks.clone(),
+            drained_disks: drained_disks.clone(),
+        };
+        let placement = PlacementReport { jobs, draining_disks, drained_disks, ..PlacementReport::default() };
+        assert_eq!(serde_json::from_value::<Placement>(json!(placement)).expect("placement"), expected);
         let disk = DiskReport {
             uuid: Uuid::nil(),
             node: Some("a".into()),

@@ -7,8 +7,9 @@ use status::{DiskState, UpState};
 use types::ByteSize;
 use uuid::Uuid;
 
-use crate::api::set_ready;
+use crate::api::{set, set_ready};
 use crate::cluster::advice::{about_disks, capacity_warning, next_action};
+use crate::cluster::maintenance::{self, Maintenance};
 use crate::cluster::observe::{Problem, Rollout};
 use crate::cluster::quorum;
 use crate::cluster::replicas::Group;
@@ -19,6 +20,9 @@ const COPIES_DEFAULT_MAX: usize = 3;
 
 /// The status names at most this many volumes without a resource.
 const UNMANAGED_MAX: usize = 20;
+
+/// The condition that is true while a drain has to wait.
+const DRAIN_WAITING: &str = "DrainWaiting";
 
 /// A problem that the user has to solve.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -48,6 +52,8 @@ pub struct Observed {
     pub rollouts: Vec<Rollout>,
     /// Why pods do not run.
     pub problems: Vec<Problem>,
+    /// The state of node drains, disk drains and the scrub.
+    pub maintenance: Maintenance,
     /// Whether there is any Volume resource.
     pub has_volumes: bool,
     /// Volumes without a Volume resource.
@@ -69,7 +75,7 @@ pub struct Assessment {
 /// Computes the new status. Fields that were not observed keep their previous value.
 pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
     let before = cluster.status.clone().unwrap_or_default();
-    let assessment = assess(cluster, observed);
+    let mut assessment = assess(cluster, observed);
     let disks = observed.report.as_ref().map(|report| &report.disks);
     let sum = |of: fn(&Disk) -> u64| {
         disks.filter(|disks| !disks.is_empty()).map(|disks| ByteSize(disks.iter().map(of).sum()).to_string())
@@ -78,8 +84,35 @@ pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
     let mut conditions = before.conditions;
     let is_ready =
         matches!(assessment.phase, ClusterPhase::Ready | ClusterPhase::Degraded | ClusterPhase::Updating)
-            && observed.report.is_some();
+            && observed.report.as_ref().is_some_and(|report| report.state != UpState::Failed);
+    let drains = match &observed.maintenance.drains {
+        Some(drains) => drains.clone(),
+        None if observed.erasing.is_some() => Vec::new(),
+        None => before.drains,
+    };
+    let waiting = maintenance::waiting(&drains);
+    // A drain is what the user is watching, but an outage or an invalid spec matters more.
+    if is_ready && observed.blocked.is_none() {
+        if let Some((message, next)) = waiting.clone() {
+            (assessment.message, assessment.next) = (message, Some(next));
+        } else if let Some(warning) =
+            maintenance::warning(&drains).filter(|_| assessment.phase == ClusterPhase::Ready)
+        {
+            assessment.message = warning;
+        }
+    }
     set_ready(&mut conditions, is_ready, assessment.reason, assessment.message.clone());
+    if let Some((message, _)) = waiting {
+        set(&mut conditions, DRAIN_WAITING, true, "NotSafeYet".to_owned(), message);
+    } else if !drains.is_empty() || conditions.iter().any(|condition| condition.r#type == DRAIN_WAITING) {
+        set(
+            &mut conditions,
+            DRAIN_WAITING,
+            false,
+            "NoneWaiting".to_owned(),
+            "no drain is waiting".to_owned(),
+        );
+    }
     ClusterStatus {
         observed_generation: cluster.metadata.generation,
         phase: assessment.phase,
@@ -98,6 +131,9 @@ pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
         capacity: sum(|disk| disk.data_bytes),
         used: sum(|disk| disk.data_bytes.saturating_sub(disk.free_bytes)),
         unmanaged_volumes: observed.unmanaged.iter().take(UNMANAGED_MAX).cloned().collect(),
+        drains,
+        disk_drains: observed.maintenance.disk_drains.clone().unwrap_or(before.disk_drains),
+        jobs: observed.report.as_ref().map(maintenance::jobs).unwrap_or_default(),
         conditions,
     }
 }
@@ -175,6 +211,19 @@ fn assess(cluster: &Cluster, observed: &Observed) -> Assessment {
         );
         return assessment(phase, "MetadataAway", message, next);
     };
+    if report.state == UpState::Failed {
+        let why = report.why.as_deref().unwrap_or("the cluster has failed");
+        let cause = problem.map(|problem| format!("; {}", text(problem))).unwrap_or_default();
+        let restore =
+            || "bring back the unavailable nodes or disks; see docs/operate/nodes-and-disks.md".to_owned();
+        let message = format!("data is unavailable: {why}{cause}");
+        return assessment(
+            ClusterPhase::Degraded,
+            "DataUnavailable",
+            message,
+            Some(next.unwrap_or_else(restore)),
+        );
+    }
     if let Some(degraded) = quorum::degraded(&observed.group) {
         return degraded;
     }
@@ -253,6 +302,9 @@ fn assess_serving(
         );
         let next = "kubectl apply --server-side --force-conflicts --filename manifests/crds.yaml".to_owned();
         return assessment(ClusterPhase::Degraded, "OldDefinitions", message, Some(next));
+    }
+    if let Some(Blocked { reason, message, next }) = observed.maintenance.problem.clone() {
+        return assessment(ClusterPhase::Degraded, reason, message, Some(next));
     }
     if let Some(asked) = cluster.spec.erase.as_ref().filter(|asked| !asked.is_empty()) {
         let message = format!(

@@ -1,4 +1,4 @@
-use k8s_api::{Cluster, ClusterPhase, ClusterStatus, Metadata};
+use k8s_api::{Cluster, ClusterPhase, ClusterStatus, DrainStatus, Metadata};
 use kube::api::ObjectMeta;
 use status::{DiskState, UpState};
 use uuid::Uuid;
@@ -7,7 +7,7 @@ use super::{Blocked, Observed, of};
 use crate::cluster::nodes::NodeState;
 use crate::cluster::observe::{Problem, Rollout};
 use crate::cluster::replicas::{Group, Member, MemberState, Replica};
-use crate::cluster::report::{Data, Disk, Report};
+use crate::cluster::report::{Data, Disk, Placement, Report};
 
 fn cluster() -> Cluster {
     let metadata =
@@ -65,6 +65,7 @@ fn serving() -> Observed {
         why: None,
         data: Data::default(),
         metadata: None,
+        placement: Placement::default(),
     };
     Observed {
         id: Some(Uuid::from_u128(7)),
@@ -303,4 +304,37 @@ fn replicas_that_come_or_cannot_be_had_are_told() {
     assert_eq!((status.phase, status.conditions[0].status.as_str()), (ClusterPhase::Degraded, "True"));
     assert!(status.message.expect("a message").contains("spec.metadata.replicas is 3"));
     assert!(status.next_action.expect("something to do").contains("replicas to 1"));
+}
+
+#[test]
+fn a_cluster_with_unavailable_data_is_not_ready() {
+    let with = |state| {
+        let mut observed = serving();
+        observed.report.as_mut().expect("a report").state = state;
+        let ready = of(&cluster(), &observed).conditions.remove(0);
+        format!("{} {}", ready.status, ready.reason)
+    };
+    assert_eq!(with(UpState::Failed), "False DataUnavailable");
+    assert_eq!(with(UpState::ReadOnly), "True NotReady");
+}
+
+#[test]
+fn drains_and_jobs_are_shown() {
+    let (mut cluster, mut observed) = (cluster(), serving());
+    let drain = DrainStatus { node: "b".into(), message: Some("why".into()), ..DrainStatus::default() };
+    observed.maintenance.drains = Some(vec![drain.clone()]);
+    observed.report.as_mut().expect("a report").placement.jobs.push(crate::progress::tests::job());
+    let states = |status: &ClusterStatus| -> Vec<String> {
+        status.conditions.iter().map(|one| format!("{} {}", one.r#type, one.status)).collect()
+    };
+    let status = of(&cluster, &observed);
+    assert_eq!(status.message.as_deref(), Some("the drain of b is waiting: why"));
+    assert_eq!(states(&status), ["Ready True", "DrainWaiting True"]);
+    assert!(status.next_action.as_ref().expect("a way out").ends_with("node b holdfast.io/allow-drain=true"));
+    assert_eq!((status.jobs[0].kind.as_str(), status.jobs[0].target.as_deref()), ("redundancy", Some("a")));
+    cluster.status = Some(status);
+    observed.maintenance.drains = Some(vec![DrainStatus { allowed: true, ..drain }]);
+    let status = of(&cluster, &observed);
+    assert_eq!(status.message.as_deref(), Some("the drain of b is allowed with a warning: why"));
+    assert_eq!(states(&status), ["Ready True", "DrainWaiting False"]);
 }

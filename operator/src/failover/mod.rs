@@ -5,7 +5,6 @@
 //! metadata service cannot hear its client and has closed its sessions. [`pods`] selects the pods, [`rounds`] deletes
 //! them, and [`taint`] keeps new pods off the node.
 
-mod events;
 mod leases;
 mod pods;
 mod rounds;

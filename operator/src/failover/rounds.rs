@@ -9,10 +9,10 @@ use kube::{Api, ResourceExt};
 use volume_api::{Kind, Request};
 
 use super::pods::{self, SkipReason};
-use super::{INTERVAL, events, taint};
-use crate::Operator;
+use super::{INTERVAL, taint};
 use crate::api::{ApiError, with_timeout};
 use crate::metadata_client::{MetadataClient, MetadataError};
+use crate::{Operator, events};
 
 /// How often to recheck a lost node. A pod that tolerates every taint can be scheduled there again.
 const AGAIN: Duration = Duration::from_secs(5);

@@ -7,13 +7,13 @@ use k8s_openapi::api::core::v1::{
     Capabilities, ConfigMapKeySelector, ConfigMapProjection, Container, ContainerPort, EmptyDirVolumeSource,
     EnvVar, EnvVarSource, HTTPGetAction, HostPathVolumeSource, LocalObjectReference, ObjectFieldSelector,
     PodSpec, Probe, ProjectedVolumeSource, ResourceRequirements, SeccompProfile, SecurityContext,
-    ServiceAccountTokenProjection, Volume, VolumeMount, VolumeProjection,
+    ServiceAccountTokenProjection, Toleration, Volume, VolumeMount, VolumeProjection,
 };
 use k8s_openapi::apimachinery::pkg::api::resource;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use uuid::Uuid;
 
-use super::scheduling::{pod_options, schedule, schedule_everywhere};
+use super::scheduling::{pod_options, priority_class, schedule, schedule_everywhere};
 use super::{Component, METADATA_PORT, Plan, SEED_REPLICAS, name};
 use crate::api::quantities;
 use crate::settings::Settings;
@@ -35,6 +35,9 @@ const METRICS_PORT: u16 = 7490;
 
 /// The lifetime of the token. The kubelet rotates it before it expires.
 const TOKEN_SECONDS: i64 = 3600;
+
+/// The user of pods that need no access to the host.
+const NONROOT_USER: i64 = 65532;
 
 /// The pod of a component.
 pub fn pod(plan: &Plan<'_>, component: Component) -> PodSpec {
@@ -106,6 +109,36 @@ pub fn erase_pod(cluster: &Cluster, id: Uuid, settings: &Settings) -> PodSpec {
     };
     schedule_everywhere(&mut pod, settings);
     pod
+}
+
+/// The pod that makes a drain of `node` wait. It only idles.
+pub fn guard_pod(cluster: &Cluster, node: &str, settings: &Settings) -> PodSpec {
+    let guard = Container {
+        command: Some(words("holdfast operator idle")),
+        resources: Some(requests("1m", "8Mi")),
+        security_context: Some(SecurityContext {
+            run_as_user: Some(NONROOT_USER),
+            run_as_non_root: Some(true),
+            ..unprivileged("RuntimeDefault")
+        }),
+        ..base_container("guard", cluster, settings)
+    };
+    // The pod bypasses the scheduler, so only NoExecute taints apply. It must not tolerate more: Karpenter does not wait
+    // for pods that tolerate its NoSchedule taint.
+    let toleration = Toleration {
+        operator: Some("Exists".into()),
+        effect: Some("NoExecute".into()),
+        ..Toleration::default()
+    };
+    PodSpec {
+        node_name: Some(node.into()),
+        tolerations: Some(vec![toleration]),
+        priority_class_name: priority_class(cluster, Component::Agent),
+        // A deletion does not wait for the kubelet, which may be gone.
+        termination_grace_period_seconds: Some(0),
+        containers: vec![guard],
+        ..base_pod(settings)
+    }
 }
 
 /// The fields that all pods share.

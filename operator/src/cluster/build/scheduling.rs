@@ -59,9 +59,7 @@ pub fn schedule(pod: &mut PodSpec, cluster: &Cluster, component: Component, sett
     if let Some(tolerations) = options.tolerations {
         pod.tolerations = Some(tolerations.iter().cloned().map(toleration).collect());
     }
-    let default_priority = if is_metadata { "system-cluster-critical" } else { "system-node-critical" };
-    let priority = options.priority.unwrap_or(default_priority);
-    pod.priority_class_name = (!priority.is_empty()).then(|| priority.to_owned());
+    pod.priority_class_name = priority_class(cluster, component);
     pod.node_selector = options.selector.filter(|labels| !labels.is_empty()).cloned();
     if is_metadata {
         let other_replicas = PodAffinityTerm {
@@ -74,6 +72,14 @@ pub fn schedule(pod: &mut PodSpec, cluster: &Cluster, component: Component, sett
             ..PodAntiAffinity::default()
         });
     }
+}
+
+/// The priority class of a component's pods.
+pub fn priority_class(cluster: &Cluster, component: Component) -> Option<String> {
+    let default =
+        if component == Component::Metadata { "system-cluster-critical" } else { "system-node-critical" };
+    let priority = pod_options(&cluster.spec, component).priority.unwrap_or(default);
+    (!priority.is_empty()).then(|| priority.to_owned())
 }
 
 /// Lets a pod run on every node whose architecture the image supports, regardless of taints.

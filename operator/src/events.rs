@@ -1,4 +1,4 @@
-//! Kubernetes events about failover, as `kubectl describe` shows them.
+//! Kubernetes events, as `kubectl describe` shows them.
 
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
@@ -36,8 +36,18 @@ pub fn of_node(name: &str) -> ObjectReference {
     }
 }
 
-/// Creates a Warning event. A failure is only logged, because the event is informational.
+/// Creates a Warning event.
 pub async fn warn(client: &Client, object: ObjectReference, reason: &str, message: String) {
+    create(client, object, "Warning", reason, message).await;
+}
+
+/// Creates a Normal event.
+pub async fn inform(client: &Client, object: ObjectReference, reason: &str, message: String) {
+    create(client, object, "Normal", reason, message).await;
+}
+
+/// A failure is only logged, because the event is informational.
+async fn create(client: &Client, object: ObjectReference, severity: &str, reason: &str, message: String) {
     // Events for cluster-scoped objects go in the default namespace.
     let namespace = object.namespace.clone().unwrap_or_else(|| "default".to_owned());
     let now = Timestamp::now();
@@ -47,7 +57,7 @@ pub async fn warn(client: &Client, object: ObjectReference, reason: &str, messag
         involved_object: object,
         reason: Some(reason.to_owned()),
         message: Some(message),
-        type_: Some("Warning".to_owned()),
+        type_: Some(severity.to_owned()),
         first_timestamp: Some(Time(now)),
         last_timestamp: Some(Time(now)),
         count: Some(1),

@@ -1,0 +1,168 @@
+//! The part of a reconcile that deals with node drains, disk drains and the scrub, and its entries in the status.
+
+use k8s_api::{Cluster, DiskDrainStatus, DrainStatus, JobStatus};
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::jiff::Timestamp;
+use kube::Resource;
+use status::admin::{JobReport, NodeState};
+
+use crate::cluster::departure::ALLOW_DRAIN;
+use crate::cluster::drains::{self, Data, Decision, Host};
+use crate::cluster::guards::Guards;
+use crate::cluster::replicas::Group;
+use crate::cluster::report::Report;
+use crate::cluster::status::Blocked;
+use crate::cluster::storage_nodes::{self, Listing};
+use crate::cluster::{apply_owned, build, disk_drains, scrub};
+use crate::metadata_client::MetadataClient;
+use crate::{Operator, events, progress};
+
+/// The outcome, for the status.
+#[derive(Default, Debug)]
+pub struct Maintenance {
+    /// `None` if the reconcile did not get this far.
+    pub drains: Option<Vec<DrainStatus>>,
+    /// `None` if the leader did not list the disks.
+    pub disk_drains: Option<Vec<DiskDrainStatus>>,
+    /// Something that could not be applied.
+    pub problem: Option<Blocked>,
+    /// Whether the next reconcile should follow soon, although the cluster is healthy.
+    pub is_unsettled: bool,
+}
+
+/// What the reconcile has observed so far.
+pub struct Inputs<'a> {
+    /// The resource being reconciled.
+    pub cluster: &'a Cluster,
+    /// All nodes.
+    pub nodes: &'a [Node],
+    /// The same nodes, with their guards.
+    pub hosts: &'a [Host],
+    /// The guard pods.
+    pub guards: &'a Guards,
+    /// The leader's status report.
+    pub report: Option<&'a Report>,
+    /// Whether all other pods run the current image.
+    pub is_rolled_out: bool,
+}
+
+/// Talks to the metadata leader and updates the guards. No failure here stops the reconcile, so none blocks an upgrade.
+pub async fn run(
+    inputs: Inputs<'_>,
+    group: &mut Group,
+    service: &MetadataClient,
+    operator: &Operator,
+) -> Maintenance {
+    let Inputs { cluster, nodes, hosts, guards, report, is_rolled_out } = inputs;
+    let listing = match report {
+        Some(_) => storage_nodes::sync(service, nodes, operator.settings.drain_protection).await,
+        None => Listing::Unavailable,
+    };
+    // Before the first start of the metadata service there is nothing to lose.
+    let (decision, budget) = if operator.settings.drain_protection && group.is_initialized {
+        let decision = drains::decide(hosts, Data { listing: &listing, report }, group, Timestamp::now());
+        let budget = build::guarded_metadata_budget(cluster, &decision.evictable);
+        (decision, budget)
+    } else {
+        (Decision::default(), build::disruption_budget(cluster))
+    };
+    // First, because an allowed drain may evict this operator.
+    announce(cluster, &decision.drains, operator).await;
+    let budget = apply_owned(operator, cluster, budget).await.map(drop);
+    let applied = budget.and(guards.apply(cluster, &decision, is_rolled_out, operator).await);
+
+    let mut outcome = Maintenance::default();
+    if let Err(error) = applied
+        && operator.settings.drain_protection
+    {
+        tracing::warn!(%error, "cannot update the drain protection; will retry");
+        outcome.is_unsettled = true;
+        outcome.problem = error.is_refusal().then(|| Blocked {
+            reason: "Unguarded",
+            message: format!("a drain may not wait for the data: {error}"),
+            next: "resolve the problem in the message, and drain no node until then".to_owned(),
+        });
+    }
+    outcome.is_unsettled |= decision.guards.iter().any(|(node, _)| guards.of(node).is_none());
+    outcome.drains = Some(decision.drains);
+    let Some(report) = report else { return outcome };
+    match &listing {
+        Listing::Nodes(known) => {
+            let (disks, problem) = disk_drains::sync(cluster, known, &report.placement, service).await;
+            let is_deleted = |name: &str| hosts.iter().all(|host| host.name != name);
+            outcome.is_unsettled |= disks.iter().any(|disk| !disk.drained)
+                || known.iter().any(|node| node.state != NodeState::Removed && is_deleted(&node.name));
+            outcome.disk_drains = Some(disks);
+            outcome.problem = outcome.problem.or(problem);
+        }
+        Listing::Refused(why) if !disk_drains::requested(cluster).is_empty() => {
+            outcome.problem = outcome.problem.or_else(|| Some(disk_drains::not_applied(why)));
+        }
+        // The leader should learn the zones soon after it starts to accept them.
+        Listing::Refused(_) | Listing::Unavailable => outcome.is_unsettled = true,
+    }
+    if let Some(wanted) = &cluster.spec.scrub {
+        outcome.problem = outcome.problem.or(scrub::sync(wanted, service).await);
+    }
+    outcome
+}
+
+/// Creates an Event for each drain that has begun to wait or has been allowed.
+async fn announce(cluster: &Cluster, drains: &[DrainStatus], operator: &Operator) {
+    let before = cluster.status.as_ref().map_or(&[][..], |status| &status.drains);
+    for drain in drains {
+        if before.iter().any(|old| old.node == drain.node && old.allowed == drain.allowed) {
+            continue;
+        }
+        let (client, object, message) = (&operator.client, cluster.object_ref(&()), describe(drain));
+        tracing::info!("{message}");
+        match (drain.allowed, &drain.message) {
+            (false, _) => events::inform(client, object, "DrainWaiting", message).await,
+            (true, None) => events::inform(client, object, "DrainAllowed", message).await,
+            (true, Some(_)) => events::warn(client, object, "DrainUnsafe", message).await,
+        }
+    }
+}
+
+fn describe(drain: &DrainStatus) -> String {
+    let node = &drain.node;
+    match (drain.allowed, drain.message.as_deref()) {
+        (false, why) => format!("the drain of {node} is waiting: {}", why.unwrap_or_default()),
+        (true, None) => format!("{node} can be rebooted or removed"),
+        (true, Some(warning)) => format!("the drain of {node} is allowed with a warning: {warning}"),
+    }
+}
+
+/// The status message and the next action while drains wait.
+pub fn waiting(drains: &[DrainStatus]) -> Option<(String, String)> {
+    let mut waiting = drains.iter().filter(|drain| !drain.allowed);
+    let first = waiting.next()?;
+    let more = match waiting.count() {
+        0 => String::new(),
+        more => format!(" (and {more} more in status.drains)"),
+    };
+    let next = format!(
+        "wait; if nothing progresses, add a node or uncordon one. To accept the risk of data loss: kubectl \
+         annotate node {} {ALLOW_DRAIN}=true",
+        first.node
+    );
+    Some((describe(first) + &more, next))
+}
+
+/// The status message about a drain that was allowed with a warning.
+pub fn warning(drains: &[DrainStatus]) -> Option<String> {
+    drains.iter().find(|drain| drain.allowed && drain.message.is_some()).map(describe)
+}
+
+/// The active jobs, for the status.
+pub fn jobs(report: &Report) -> Vec<JobStatus> {
+    let status = |job: &JobReport| JobStatus {
+        id: i64::try_from(job.id).unwrap_or(i64::MAX),
+        kind: job.kind.to_string(),
+        target: (!job.target.is_empty()).then(|| job.target.clone()),
+        state: job.state.to_string(),
+        progress: progress::of(job),
+        message: job.message.clone(),
+    };
+    report.placement.jobs.iter().filter(|job| job.state.is_active()).map(status).collect()
+}

@@ -1,0 +1,71 @@
+//! Triggers a reconcile as soon as a Node changes in a way that matters, for example when it is cordoned.
+
+use std::collections::BTreeMap;
+
+use futures_util::{Stream, StreamExt as _};
+use k8s_openapi::api::core::v1::Node;
+use kube::runtime::WatchStreamExt as _;
+use kube::runtime::watcher::{self, Event};
+use kube::{Api, Client, ResourceExt};
+
+use crate::cluster::departure::{self, Departure};
+use crate::cluster::nodes;
+
+/// The last departure, override and readiness of each node. Kubelets update other fields all the time.
+type Seen = BTreeMap<String, (Departure, bool, bool)>;
+
+/// Yields after each relevant change. If the watch fails, the periodic reconcile still finds the change.
+pub fn changes(client: Client) -> impl Stream<Item = ()> + Send + 'static {
+    let mut seen = Seen::new();
+    let events = watcher::watcher(Api::<Node>::all(client), watcher::Config::default()).default_backoff();
+    events.filter_map(move |event| {
+        let is_relevant = event.is_ok_and(|event| note(&mut seen, &event));
+        std::future::ready(is_relevant.then_some(()))
+    })
+}
+
+/// Records an event, and returns whether it needs a reconcile.
+fn note(seen: &mut Seen, event: &Event<Node>) -> bool {
+    match event {
+        Event::Apply(node) | Event::InitApply(node) => {
+            let now = (Departure::of(node), departure::is_overridden(node), nodes::is_node_ready(node));
+            seen.insert(node.name_any(), now) != Some(now) && matches!(event, Event::Apply(_))
+        }
+        Event::Delete(node) => {
+            seen.remove(&node.name_any());
+            true
+        }
+        Event::Init => {
+            seen.clear();
+            false
+        }
+        Event::InitDone => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::Node;
+    use kube::runtime::watcher::Event;
+    use serde_json::json;
+
+    use super::{Seen, note};
+
+    #[test]
+    fn only_relevant_changes_trigger_a_reconcile() {
+        let node = |is_cordoned: bool| -> Node {
+            let node = json!({"metadata": {"name": "a"}, "spec": {"unschedulable": is_cordoned}});
+            serde_json::from_value(node).expect("a node")
+        };
+        let mut seen = Seen::new();
+        let events = [
+            Event::InitApply(node(false)),
+            Event::InitDone,
+            Event::Apply(node(false)),
+            Event::Apply(node(true)),
+            Event::Apply(node(true)),
+            Event::Delete(node(true)),
+        ];
+        assert_eq!(events.map(|event| note(&mut seen, &event)), [false, true, false, true, false, true]);
+    }
+}

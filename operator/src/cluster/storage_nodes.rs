@@ -1,0 +1,118 @@
+//! Tells the metadata leader the zone of each storage node and what is about to happen to it.
+
+use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt;
+use status::admin::{AdminAnswer, AdminRequest, NodeIntent, NodeReport, NodeState, NodeUpdate};
+
+use crate::cluster::departure::Departure;
+use crate::cluster::nodes::{self, ZONE};
+use crate::metadata_client::{AdminError, MetadataClient};
+
+/// The leader's view of the storage nodes.
+#[derive(Clone, PartialEq, Default, Debug)]
+pub enum Listing {
+    /// The nodes that have disks.
+    Nodes(Vec<NodeReport>),
+    /// The leader refuses to list them, usually because an upgrade has not finished.
+    Refused(String),
+    /// No leader answers.
+    #[default]
+    Unavailable,
+}
+
+/// Updates the storage nodes and returns their new states. `nodes` must be a complete and consistent list, because a
+/// node that is missing from it counts as deleted.
+pub async fn sync(service: &MetadataClient, nodes: &[Node], reports_drains: bool) -> Listing {
+    match send(service, Vec::new()).await {
+        Listing::Nodes(known) if !known.is_empty() => {
+            send(service, updates(&known, nodes, reports_drains)).await
+        }
+        listing => listing,
+    }
+}
+
+async fn send(service: &MetadataClient, nodes: Vec<NodeUpdate>) -> Listing {
+    match service.admin(AdminRequest::UpdateNodes { nodes }).await {
+        Ok(AdminAnswer::Nodes { nodes }) => Listing::Nodes(nodes),
+        Err(AdminError::Refused(why)) => Listing::Refused(why),
+        Ok(_) | Err(AdminError::Unavailable(_)) => Listing::Unavailable,
+    }
+}
+
+fn updates(known: &[NodeReport], nodes: &[Node], reports_drains: bool) -> Vec<NodeUpdate> {
+    // The operator itself runs on a node, so an empty list cannot be right.
+    if nodes.is_empty() {
+        return Vec::new();
+    }
+    let update = |report: &NodeReport| {
+        let node = nodes.iter().find(|node| node.name_any() == report.name);
+        let intent = match node {
+            // Its agent still runs. It stops soon, unless the node has joined since the list was read.
+            None if report.online => Some(NodeIntent::Drain),
+            None => Some(NodeIntent::Remove),
+            // An administrator has given it up.
+            Some(node)
+                if report.state == NodeState::Removed && !report.online && !nodes::is_node_ready(node) =>
+            {
+                None
+            }
+            Some(node) if reports_drains && Departure::of(node).is_leaving() => Some(NodeIntent::Drain),
+            Some(_) => Some(NodeIntent::Stay),
+        };
+        // Without the label, a zone that was set by other means stays.
+        let zone = node.and_then(|node| node.labels().get(ZONE)).cloned();
+        NodeUpdate { name: report.name.clone(), zone, intent }
+    };
+    known.iter().map(update).collect()
+}
+
+#[cfg(test)]
+pub mod tests {
+    use k8s_openapi::api::core::v1::Node;
+    use serde_json::json;
+    use status::admin::NodeIntent::{Drain, Remove, Stay};
+    use status::admin::{NodeReport, NodeState};
+    use uuid::Uuid;
+
+    use super::updates;
+
+    /// A working node with data on one disk, whose ID is the first byte of its name.
+    pub fn report(name: &str, state: NodeState) -> NodeReport {
+        NodeReport {
+            name: name.into(),
+            zone: String::new(),
+            state,
+            online: true,
+            disks: vec![Uuid::from_u128(name.as_bytes()[0].into())],
+            has_data: true,
+            message: None,
+        }
+    }
+
+    #[test]
+    fn intents_follow_the_node_objects() {
+        let node = |name: &str, is_cordoned: bool| -> Node {
+            serde_json::from_value(json!({
+                "metadata": {"name": name, "labels": {"topology.kubernetes.io/zone": "z"}},
+                "spec": {"unschedulable": is_cordoned},
+            }))
+            .expect("a node")
+        };
+        let nodes = [node("uncordoned", false), node("cordoned", true), node("given-up", false)];
+        let known = [
+            report("uncordoned", NodeState::Drained),
+            report("cordoned", NodeState::Active),
+            NodeReport { online: false, ..report("given-up", NodeState::Removed) },
+            NodeReport { online: false, ..report("deleted", NodeState::Drained) },
+            report("deleted-but-running", NodeState::Active),
+        ];
+        let intents = |reports_drains| -> Vec<_> {
+            updates(&known, &nodes, reports_drains).into_iter().map(|update| update.intent).collect()
+        };
+        assert_eq!(intents(true), [Some(Stay), Some(Drain), None, Some(Remove), Some(Drain)]);
+        assert_eq!(intents(false)[..2], [Some(Stay), Some(Stay)]);
+        let all = updates(&known, &nodes, true);
+        assert_eq!((all[0].zone.as_deref(), all[3].zone.as_deref()), (Some("z"), None));
+        assert_eq!(updates(&known, &[], true), []);
+    }
+}

@@ -1,0 +1,177 @@
+//! Changes the redundancy of a volume when its `spec.redundancy` is edited.
+//!
+//! Only an edit starts a change. A spec that merely differs from the volume, as after an adoption or after `holdfast
+//! policy set`, moves no data.
+
+use k8s_api::{Volume, VolumeStatus};
+use status::admin::{AdminAnswer, AdminRequest};
+
+use crate::api::set;
+use crate::metadata_client::MetadataClient;
+use crate::progress;
+
+/// The condition that is true while the redundancy changes.
+const CHANGING: &str = "RedundancyChanging";
+
+/// What the metadata leader says about a volume's redundancy.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    /// It was not asked, or is too old to answer.
+    Unknown,
+    /// The volume has this many copies.
+    Settled(u8),
+    /// A job is changing it, with this progress.
+    Changing(String),
+    /// The change has not started, for this reason.
+    Refused(String),
+}
+
+/// The value of `spec.redundancy`, if it was edited and the volume does not have it yet.
+pub fn pending(volume: &Volume) -> Option<&String> {
+    let wanted = volume.spec.redundancy.as_ref()?;
+    let status = volume.status.as_ref().filter(|status| status.volume_id.is_some())?;
+    let is_edited = match &status.observed_redundancy {
+        Some(observed) => observed != wanted,
+        // The spec had no value, or an earlier release wrote the status.
+        None => {
+            status.observed_generation != volume.metadata.generation
+                && status.redundancy.as_ref() != Some(wanted)
+        }
+    };
+    (is_edited || status.target_redundancy.is_some()).then_some(wanted)
+}
+
+/// Requests the pending change of the volume named `name`, or else reads its redundancy.
+pub async fn sync(volume: &Volume, name: &str, service: &MetadataClient) -> Outcome {
+    let Some(copies) = pending(volume).and_then(|wanted| types::copies(wanted)) else {
+        return match service.admin(AdminRequest::Policy { volume: name.to_owned() }).await {
+            Ok(AdminAnswer::Policy { copies }) => Outcome::Settled(copies),
+            _ => Outcome::Unknown,
+        };
+    };
+    match service.admin(AdminRequest::SetRedundancy { volume: name.to_owned(), copies }).await {
+        Ok(AdminAnswer::Done) => Outcome::Settled(copies),
+        Ok(AdminAnswer::Job(job)) => {
+            let detail = job.message.as_ref().map(|message| format!("; {message}")).unwrap_or_default();
+            Outcome::Changing(format!("job {} is {}, {}{detail}", job.id, job.state, progress::of(&job)))
+        }
+        Ok(_) => Outcome::Unknown,
+        Err(error) => Outcome::Refused(error.to_string()),
+    }
+}
+
+/// Adds the outcome to the new `status` of `volume`.
+pub fn record(status: &mut VolumeStatus, volume: &Volume, outcome: &Outcome) {
+    status.observed_redundancy.clone_from(&volume.spec.redundancy);
+    status.target_redundancy = pending(volume).cloned();
+    if let Outcome::Settled(copies) = outcome {
+        let actual = format!("replica:{copies}");
+        if let Some(wanted) = volume.spec.redundancy.as_ref().filter(|wanted| **wanted != actual) {
+            status.message = Some(format!("the volume has {actual}, although spec.redundancy is {wanted}"));
+            status.next_action =
+                Some(format!("to convert it, remove spec.redundancy and then set it to {wanted} again"));
+        }
+        (status.redundancy, status.target_redundancy) = (Some(actual), None);
+    }
+    let Some(target) = status.target_redundancy.clone() else {
+        if status.conditions.iter().any(|condition| condition.r#type == CHANGING) {
+            let message = "no change of the redundancy is pending".to_owned();
+            set(&mut status.conditions, CHANGING, false, "Settled".to_owned(), message);
+        }
+        return;
+    };
+    let (reason, message, next) = match outcome {
+        Outcome::Changing(progress) => ("Copying", format!("changing to {target}: {progress}"), None),
+        Outcome::Refused(why) => (
+            "Refused",
+            format!("cannot change to {target}: {why}"),
+            Some("resolve the problem in the message, or set spec.redundancy back".to_owned()),
+        ),
+        Outcome::Unknown | Outcome::Settled(_) => {
+            let message = format!("the change to {target} is waiting for the metadata service");
+            ("Waiting", message, status.next_action.take())
+        }
+    };
+    set(&mut status.conditions, CHANGING, true, reason.to_owned(), message.clone());
+    (status.message, status.next_action) = (Some(message), next);
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_api::{Volume, VolumeStatus};
+
+    use super::{Outcome, pending, record};
+
+    /// A volume with two copies whose status an earlier release wrote.
+    fn volume(spec: Option<&str>) -> Volume {
+        let mut volume = Volume::default();
+        volume.spec.redundancy = spec.map(str::to_owned);
+        volume.metadata.generation = Some(1);
+        volume.status = Some(VolumeStatus {
+            observed_generation: Some(1),
+            volume_id: Some(7),
+            redundancy: Some(spec.unwrap_or("replica:2").to_owned()),
+            ..VolumeStatus::default()
+        });
+        volume
+    }
+
+    fn edit(volume: &mut Volume, spec: Option<&str>) {
+        volume.spec.redundancy = spec.map(str::to_owned);
+        volume.metadata.generation = volume.metadata.generation.map(|generation| generation + 1);
+    }
+
+    fn reconcile(volume: &mut Volume, outcome: &Outcome) -> VolumeStatus {
+        let mut status = volume.status.clone().expect("a status");
+        (status.observed_generation, status.message) = (volume.metadata.generation, None);
+        record(&mut status, volume, outcome);
+        volume.status = Some(status.clone());
+        status
+    }
+
+    #[test]
+    fn an_edit_stays_pending_until_the_leader_confirms_it() {
+        for spec in [None, Some("replica:2")] {
+            let mut volume = volume(spec);
+            assert_eq!(pending(&volume), None);
+            edit(&mut volume, Some("replica:3"));
+            for outcome in [Outcome::Unknown, Outcome::Refused("why".into()), Outcome::Changing("1%".into())]
+            {
+                let status = reconcile(&mut volume, &outcome);
+                assert_eq!(status.redundancy.as_deref(), Some("replica:2"));
+                assert!(status.message.expect("a message").contains("to replica:3"));
+                assert_eq!(pending(&volume).map(String::as_str), Some("replica:3"));
+            }
+            let status = reconcile(&mut volume, &Outcome::Settled(3));
+            assert_eq!((status.redundancy.as_deref(), status.message), (Some("replica:3"), None));
+            assert_eq!((pending(&volume), status.conditions[0].status.as_str()), (None, "False"));
+        }
+    }
+
+    #[test]
+    fn a_change_can_be_reverted_while_it_runs() {
+        let mut volume = volume(Some("replica:2"));
+        edit(&mut volume, Some("replica:3"));
+        reconcile(&mut volume, &Outcome::Changing("1%".into()));
+        edit(&mut volume, Some("replica:2"));
+        assert_eq!(pending(&volume).map(String::as_str), Some("replica:2"));
+    }
+
+    #[test]
+    fn a_spec_that_differs_without_an_edit_changes_nothing() {
+        let mut volume = volume(Some("replica:1"));
+        let status = reconcile(&mut volume, &Outcome::Settled(3));
+        assert_eq!(status.redundancy.as_deref(), Some("replica:3"));
+        assert!(status.message.expect("a message").contains("although"));
+        // Another field is edited.
+        edit(&mut volume, Some("replica:1"));
+        assert_eq!(pending(&volume), None);
+        edit(&mut volume, None);
+        assert_eq!(pending(&volume), None);
+        reconcile(&mut volume, &Outcome::Settled(3));
+        edit(&mut volume, Some("replica:1"));
+        assert!(pending(&volume).is_some());
+        volume.status = None;
+        assert_eq!(pending(&volume), None, "a new resource");
+    }
+}
