@@ -90,6 +90,9 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::kills", Full, |_, tally| kubernetes::full(tally, 3, &["kills", "leader"])),
         exclusive("cluster::outages", Full, |_, tally| kubernetes::full(tally, 3, &["outages", "machines"])),
         exclusive("cluster::failover", Full, |_, tally| kubernetes::full(tally, 3, &["failover", "drain"])),
+        exclusive("cluster::node-pool", Long, |_, tally| {
+            kubernetes::full(tally, 6, &["node-pool", "node-pool-at-once"])
+        }),
         exclusive("cluster::external-storage", Long, |_, tally| {
             kubernetes::full(tally, 3, &["external-storage"])
         }),

@@ -15,6 +15,7 @@ mod leader;
 mod loads;
 mod machines;
 mod modes;
+mod node_pool;
 mod nodes;
 mod other_ways;
 mod ours;
@@ -71,6 +72,8 @@ const LONG: &[(&str, Check)] = &[
     ("machines", machines::run),
     ("failover", failover::run),
     ("drain", drain::run),
+    ("node-pool", node_pool::one_by_one),
+    ("node-pool-at-once", node_pool::at_once),
     ("api-away", api_away::run),
     ("api-cut", api_cut::run),
     ("external-storage", external_storage::run),

@@ -65,14 +65,29 @@ impl<'a> Apps<'a> {
         image: &str,
         count: usize,
     ) -> anyhow::Result<Apps<'a>> {
-        let script = Value::from(include_str!("load/database.sh")).to_string();
+        Apps::stateful_set(cluster, test, image, count, include_str!("load/database.sh"))
+    }
+
+    /// Starts a StatefulSet whose pods write and verify files.
+    pub fn files(cluster: &'a Cluster, test: &str, image: &str, count: usize) -> anyhow::Result<Apps<'a>> {
+        Apps::stateful_set(cluster, test, image, count, include_str!("load/files.sh"))
+    }
+
+    fn stateful_set(
+        cluster: &'a Cluster,
+        test: &str,
+        image: &str,
+        count: usize,
+        script: &str,
+    ) -> anyhow::Result<Apps<'a>> {
+        let script = Value::from(script).to_string();
         let manifest = include_str!("drain.yaml").replace("IMAGE", image);
         let manifest = manifest.replace("SCRIPT", &script).replace("COUNT", &count.to_string());
         let names = (0..count).map(|number| format!("db-{number}")).collect();
         let selector = "--selector=app=db".to_owned();
         let apps = Apps { cluster, namespace: namespace_of(test), names, selector };
         apps.apply(&manifest)?;
-        wait::until(START_MAX, "did all databases run", || Ok(apps.pods()?.len() == count))?;
+        wait::until(START_MAX, "did all pods run", || Ok(apps.pods()?.len() == count))?;
         Ok(apps)
     }
 
