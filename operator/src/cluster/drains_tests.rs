@@ -165,7 +165,8 @@ fn without_a_spare_node_only_one_of_two_drains_is_allowed() {
     }
     assert!(world.message(2).ends_with("no node is free for another replica"));
     world.hosts[2].is_overridden = true;
-    assert_eq!(world.unguarded(), [0, 2]);
+    // The quorum now depends on node 0, so its drain waits again if it has not finished.
+    assert_eq!(world.unguarded(), [2]);
     assert!(world.message(2).starts_with("holdfast.io/allow-drain overrides"));
 }
 
