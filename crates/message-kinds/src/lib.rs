@@ -25,6 +25,8 @@ pub const LEAVE: u16 = 9;
 pub const NODE_NAME: u16 = 10;
 /// An operator's administrative request, in JSON.
 pub const ADMIN: u16 = 11;
+/// A client reports extents that it has stored and will never commit.
+pub const DISCARD: u16 = 12;
 
 /// To an agent: the calls of a fragment store.
 pub const PUT: u16 = 32;

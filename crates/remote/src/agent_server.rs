@@ -81,7 +81,10 @@ impl AgentServer {
                         Malformed("a put request contains less data than its stored_len".into()).into()
                     );
                 }
-                let done = |already| Ok((PutDone { already }.encode_to_vec(), IoVec::new()));
+                let store = Arc::clone(disk);
+                let done = move |already| {
+                    Ok((PutDone { already, free: Some(store.space().free) }.encode_to_vec(), IoVec::new()))
+                };
                 if kind == kind::PUT {
                     let put = disk.put(put, bulk);
                     Box::pin(async move { done(put.await? == PutAck::AlreadyHave) })

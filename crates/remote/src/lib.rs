@@ -9,7 +9,8 @@
 //! |---|---|
 //! | `nodes`, `announce` | membership: which nodes are alive, by their heartbeats, with their feature levels and restarts; the heartbeat of an agent |
 //! | `redirect`, `metadata_server` | the RPC server of the metadata service: redirects to the leader; calls from clients, agents and operators, authorized by role |
-//! | `map` | the cluster map on a client, by long polling: placement groups and disks |
+//! | `map`, `free_space` | the cluster map on a client, by long polling: placement groups and disks; the free space that a client may count on |
+//! | `discard` | the deletion of extents that clients have stored and will never commit |
 //! | `agent_server`, `others` | the RPC server of an agent's disks; its connections to other agents, for re-replication and repair |
 //! | `remote_store`, `failure` | a disk on another node, with its timeout; store errors on the wire |
 //! | `replicas` | the transport of Raft messages |
@@ -19,7 +20,9 @@
 
 mod agent_server;
 mod announce;
+mod discard;
 mod failure;
+mod free_space;
 mod map;
 mod messages;
 mod metadata_server;

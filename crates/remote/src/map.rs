@@ -5,31 +5,28 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use budget::MemoryPlan;
 use device::IoVec;
-use extents::{BadCopy, Group, Placement, Slot};
+use extents::{BadCopy, Discarded, Group, Placement, Slot};
 use identity::{Credentials, Role};
 use namespace::{FEATURE_LEVEL, SlotState};
 use prost::Message as _;
 use rpc::{CallError, Limits, Link, Message, Repeat};
-use store::{DiskId, FragmentStore, Space, StoreFuture};
+use store::{DiskId, FragmentStore, StoreFuture};
 use tokio::sync::{mpsc, watch};
 use types::{Epoch, GroupId};
 
-use crate::kind;
+use crate::free_space::share;
 use crate::messages::{
     BadCopyCall, GroupHead, LostCall, Malformed, MapCall, MapDone, address, decode, disk_id,
 };
 use crate::remote_store::{RemoteStore, Said};
+use crate::{discard, kind};
 
 /// The queue of bad copies to report. One that does not fit is found again by the next read.
 const BAD_COPIES: usize = 256;
 
 /// The backoff after a request that failed.
 const PAUSE: Duration = Duration::from_secs(1);
-
-/// The most disk space that accepted writes of one client can need: a block may come with a header block.
-const ACCEPTED_MAX: u64 = 2 * MemoryPlan::DEFAULT.writes;
 
 /// The connection to a node that is in the map.
 struct Node {
@@ -175,6 +172,7 @@ impl Map {
                 None => RemoteStore::for_client(id, Arc::clone(&node.link), said),
             };
             store.says(said);
+            store.set_clients(map.clients);
             here.insert(id, store);
         }
         // A new leader has not heard of all disks yet. Those that a slot needs stay: they are written as before, and one that is gone
@@ -207,14 +205,6 @@ impl Map {
         });
         Ok(())
     }
-}
-
-/// The free space of a disk that one of `clients` may reserve, so that the reservations of all can be kept: the others need at most
-/// what their accepted writes take, and of a nearly full disk each client gets an equal share.
-fn share(space: Space, clients: u32) -> Space {
-    let clients = u64::from(clients.max(1));
-    let others = (clients - 1).saturating_mul(ACCEPTED_MAX);
-    Space { free: space.free.saturating_sub(others).max(space.free / clients), ..space }
 }
 
 fn group(head: &GroupHead, stores: &BTreeMap<DiskId, Arc<RemoteStore>>) -> Result<Group, Malformed> {
@@ -286,6 +276,17 @@ impl Placement for Map {
         let _ = self.bad_copies.try_send(copy);
     }
 
+    fn discard(&self, extents: Vec<Discarded>) {
+        let call = Message { kind: kind::DISCARD, head: discard::encode(&extents), bulk: IoVec::new() };
+        let sent = self.metadata.call(call, Repeat::Once);
+        tokio::spawn(async move {
+            // Release 0.1 refuses the call.
+            if let Err(error) = sent.await {
+                tracing::debug!(%error, "cannot report discarded extents; the sweep will free them");
+            }
+        });
+    }
+
     fn refresh(&self) -> StoreFuture<()> {
         let (me, since) = (Weak::clone(&self.me), Instant::now());
         Box::pin(async move {
@@ -306,23 +307,5 @@ impl Placement for Map {
             }
             true
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{ACCEPTED_MAX, share};
-    use store::Space;
-
-    #[test]
-    fn clients_share_what_is_free() {
-        let free = |free, clients| share(Space { total: 1 << 40, free }, clients).free;
-        assert_eq!((free(100, 0), free(100, 1)), (100, 100));
-        assert_eq!(free(100, 4), 25, "nearly full: each volume has its part");
-        assert_eq!(
-            free(1 << 40, 4),
-            (1 << 40) - 3 * ACCEPTED_MAX,
-            "nearly empty: next to nothing is kept for others"
-        );
     }
 }

@@ -100,6 +100,9 @@ pub(crate) struct PutDone {
     /// The fragment existed already, with the same content.
     #[prost(bool, tag = "1")]
     pub already: bool,
+    /// The free bytes of the disk after the put. Release 0.1 does not send it.
+    #[prost(uint64, optional, tag = "2")]
+    pub free: Option<u64>,
 }
 
 /// Of FETCH.
@@ -429,6 +432,20 @@ pub(crate) struct MapDone {
 pub(crate) struct LostCall {
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub disks: Vec<Vec<u8>>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct DiscardCall {
+    #[prost(message, repeated, tag = "1")]
+    pub extents: Vec<DiscardedHead>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct DiscardedHead {
+    #[prost(bytes = "vec", tag = "1")]
+    pub extent: Vec<u8>,
+    #[prost(uint32, tag = "2")]
+    pub group: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]

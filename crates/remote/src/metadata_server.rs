@@ -12,11 +12,11 @@ use rpc::{Later, Message, Refused, RefusedCode, Rejection, Serve};
 use types::{ExtentId, GroupId, LayoutId};
 
 use crate::agent_server::unknown;
-use crate::kind;
 use crate::messages::{
     BadCopyCall, HereCall, LostCall, Malformed, MapCall, NodeNameCall, NodeNameDone, decode, disk_id,
 };
 use crate::nodes::Nodes;
+use crate::{discard, kind};
 
 /// The long-poll timeout of a request for the next map. Each request counts as a heartbeat of its client.
 const POLL: Duration = Duration::from_secs(1);
@@ -37,6 +37,9 @@ pub trait Metadata: Send + Sync + 'static {
 
     /// Removes replicas from the metadata's group, by their numbers there. An error says why not, in a sentence.
     fn leave(&self, replicas: Vec<String>) -> Later<Result<(), String>>;
+
+    /// Those of these extents that no row names and no session can commit any more; none if that cannot be checked now.
+    fn garbage(&self, extents: Vec<ExtentId>) -> Later<Vec<ExtentId>>;
 
     /// Counts a connection or call that was refused.
     fn rejected(&self, why: Rejection);
@@ -101,6 +104,13 @@ impl MetadataServer {
                 nodes.bad_copy(bad_copy(decode(&head)?)?);
                 Box::pin(std::future::ready(Ok(Vec::new())))
             }
+            kind::DISCARD => {
+                let (reported, metadata) = (discard::decode(&head)?, Arc::clone(&self.metadata));
+                Box::pin(async move {
+                    discard::delete(metadata.as_ref(), &nodes.driver().snapshot(), reported).await;
+                    Ok(Vec::new())
+                })
+            }
             kind::VOLUME_REQUEST => {
                 let done = self.metadata.volume_request(head);
                 Box::pin(async move { Ok(done.await) })
@@ -151,7 +161,10 @@ fn may(role: Role, kind: u16) -> bool {
     match role {
         Role::Operator => true,
         Role::Client => {
-            matches!(kind, kind::METADATA | kind::MAP | kind::LOST | kind::BAD_COPY | kind::NODE_NAME)
+            matches!(
+                kind,
+                kind::METADATA | kind::MAP | kind::LOST | kind::BAD_COPY | kind::DISCARD | kind::NODE_NAME
+            )
         }
         Role::Agent => kind == kind::HERE,
         Role::Metadata => false,

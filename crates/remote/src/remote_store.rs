@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use device::{IoError, IoVec};
 use prost::Message as Head;
@@ -14,6 +14,7 @@ use store::{
 use types::{Epoch, FragmentId, GroupId};
 
 use crate::failure::Failure;
+use crate::free_space::Observed;
 use crate::kind;
 use crate::messages::{
     CheckDone, FenceCall, FetchCall, FetchDone, GrowCall, GrowDone, HaveDone, IdsCall, KnownGroup, ListCall,
@@ -46,6 +47,8 @@ pub(crate) struct RemoteStore {
     disk: DiskId,
     link: Arc<Link>,
     said: Arc<Mutex<Said>>,
+    /// Only a client uses it.
+    observed: Arc<Mutex<Observed>>,
     /// In a client the disk counts as failed while its node is silent, and nothing is deleted. The placement driver, which decides
     /// for all, has timeouts of its own.
     is_for_client: bool,
@@ -68,7 +71,7 @@ impl RemoteStore {
     }
 
     fn with(disk: DiskId, link: Arc<Link>, said: Said, is_for_client: bool) -> RemoteStore {
-        RemoteStore { disk, link, said: Arc::new(Mutex::new(said)), is_for_client }
+        RemoteStore { disk, link, said: Arc::new(Mutex::new(said)), observed: Arc::default(), is_for_client }
     }
 
     /// Updates the report of its node.
@@ -78,6 +81,28 @@ impl RemoteStore {
 
     pub(crate) fn said(&self) -> Said {
         *self.said.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sets how many clients share the disk.
+    pub(crate) fn set_clients(&self, clients: u32) {
+        self.observed.lock().unwrap_or_else(PoisonError::into_inner).clients = clients;
+    }
+
+    /// Returns a function that notes the free bytes in an answer of the agent.
+    fn observer(&self) -> impl FnOnce(Option<u64>) + Send + use<> {
+        let observed = self.is_for_client.then(|| Arc::clone(&self.observed));
+        move |free| {
+            if let Some((observed, free)) = observed.zip(free) {
+                observed.lock().unwrap_or_else(PoisonError::into_inner).free = Some((free, Instant::now()));
+            }
+        }
+    }
+
+    /// One of the figures of the last report, less what the disk has taken since.
+    fn corrected(&self, figure: fn(&Said) -> Space) -> Space {
+        let (said, observed) = (self.said(), *self.observed.lock().unwrap_or_else(PoisonError::into_inner));
+        let Space { total, free } = figure(&said);
+        Space { total, free: free.saturating_sub(observed.shortfall(said.space, Instant::now())) }
     }
 
     /// The connection to its node.
@@ -98,7 +123,7 @@ impl RemoteStore {
 
     fn ask_to_delete(&self, call: IdsCall) -> StoreFuture<Result<(), DeleteError>> {
         if self.is_for_client {
-            // The node would refuse: the sweep frees what no row names.
+            // The node would refuse. Clients report their garbage to the metadata service instead.
             return Box::pin(std::future::ready(Err(DeleteError::Io(IoError::Gone))));
         }
         let asked = self.ask::<()>(kind::DELETE, call.encode_to_vec(), IoVec::new());
@@ -174,8 +199,10 @@ impl FragmentStore for RemoteStore {
     fn put(&self, put: Put, data: IoVec) -> StoreFuture<Result<PutAck, PutError>> {
         let id = put.id;
         let asked = self.ask::<PutDone>(kind::PUT, PutCall::new(self.disk, put).encode_to_vec(), data);
+        let observe = self.observer();
         Box::pin(async move {
             let (done, _) = asked.await.map_err(|wrong| wrong.put(id))?;
+            observe(done.free);
             Ok(if done.already { PutAck::AlreadyHave } else { PutAck::Stored })
         })
     }
@@ -313,19 +340,20 @@ impl FragmentStore for RemoteStore {
     }
 
     fn space(&self) -> Space {
-        self.said().space
+        self.corrected(|said| said.space)
     }
 
     fn grown_space(&self) -> Space {
-        self.said().grown
+        self.corrected(|said| said.grown)
     }
 
     fn grow(&self) -> StoreFuture<bool> {
         let call = GrowCall { disk: self.disk.0.to_vec() };
         let asked = self.ask::<GrowDone>(kind::GROW, call.encode_to_vec(), IoVec::new());
-        let said = Arc::clone(&self.said);
+        let (said, observe) = (Arc::clone(&self.said), self.observer());
         Box::pin(async move {
             let Ok((done, _)) = asked.await else { return false };
+            observe(Some(done.free));
             if done.has_grown {
                 // Until the next map, which divides the space among clients.
                 said.lock().unwrap_or_else(PoisonError::into_inner).space.free = done.free;

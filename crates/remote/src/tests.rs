@@ -3,6 +3,7 @@
 mod fetch;
 mod levels;
 mod refused;
+mod space;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -75,6 +76,12 @@ impl Metadata for Counts {
 
     fn leave(&self, _: Vec<String>) -> Later<Result<(), String>> {
         Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Extents with an even counter.
+    fn garbage(&self, mut extents: Vec<ExtentId>) -> Later<Vec<ExtentId>> {
+        extents.retain(|extent| extent.counter.is_multiple_of(2));
+        Box::pin(std::future::ready(extents))
     }
 
     fn rejected(&self, why: Rejection) {

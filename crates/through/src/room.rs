@@ -35,6 +35,7 @@ impl Removed {
 }
 
 impl Through {
+    /// Reads the volume's row, and applies its number of copies.
     pub(crate) async fn volume_info(&self) -> Result<VolumeInfo, Errno> {
         match self.ask(Query::Volume { volume: self.volume() }).await? {
             Answer::Volume(volume) => {
@@ -85,7 +86,7 @@ impl Through {
 
     /// Stores `data` as an extent, or only its first bytes if no placement group has room for all of it.
     pub(crate) async fn seal(&self, mut data: &[u8]) -> Result<ExtentRow, Errno> {
-        let mut waits = 0;
+        let (mut waits, mut has_refreshed) = (0, false);
         loop {
             let len = data.len() as u64;
             let error = match self.room.take(len, || self.extents.space()) {
@@ -95,13 +96,20 @@ impl Through {
                         waits += 1;
                         continue;
                     }
-                    Errno::ENOSPC
+                    SealError::NoSpace(len as u32)
                 }
                 Some(_taken) => match self.extents.seal(data).await {
                     Ok(extent) => return Ok(extent),
-                    Err(error) => not_sealed(&error),
+                    Err(error) => error,
                 },
             };
+            // The volume's number of copies may have changed a moment ago.
+            if matches!(error, SealError::NoGroup | SealError::NoSpace(_)) && !has_refreshed {
+                has_refreshed = true;
+                self.volume_info().await?;
+                continue;
+            }
+            let error = not_sealed(&error);
             if error != Errno::ENOSPC {
                 return Err(error);
             }

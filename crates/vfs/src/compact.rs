@@ -205,10 +205,16 @@ impl Compaction {
     /// Seals bytes. While no disk has room it waits for compaction, as long as that finds something, and a moment longer
     /// for what was found to be reclaimed.
     pub(crate) async fn seal_when_there_is_room(&self, bytes: &[u8]) -> Result<Vec<ExtentRow>, SealError> {
-        let mut hurry = None;
+        let (mut hurry, mut has_refreshed) = (None, false);
         let (walks, mut last_tries) = (self.walks(), RECLAIM_TRIES);
         loop {
             let error = match self.volume.extents.seal_in_pieces(bytes, types::BLOCK as usize).await {
+                // The volume's number of copies may have changed a moment ago.
+                Err(SealError::NoGroup) if !has_refreshed => {
+                    has_refreshed = true;
+                    self.space.refresh(&self.volume).await.map_err(|_| SealError::NoGroup)?;
+                    continue;
+                }
                 Err(error) if errno::of_seal(&error) == Errno::ENOSPC => error,
                 sealed => return sealed,
             };

@@ -15,7 +15,7 @@ use placement::Driver;
 use remote::{Metadata, node_number};
 use rpc::{Later, Rejection};
 use tokio::runtime::Handle;
-use types::VolumeId;
+use types::{ExtentId, VolumeId};
 use volume_api::{Answer, Handler, Kind, Refusal, Request};
 use volumes::{Busy, SOCKET, Volumes, failed};
 
@@ -159,6 +159,17 @@ impl Metadata for Asked {
             match &pages {
                 Some(pages) => pages.leave(replicas).await,
                 None => Err("the service is starting or stopping".to_owned()),
+            }
+        })
+    }
+
+    fn garbage(&self, ids: Vec<ExtentId>) -> Later<Vec<ExtentId>> {
+        let leading = self.volume_handler.leading.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        Box::pin(async move {
+            let Some(Led { service, .. }) = leading else { return Vec::new() };
+            match service.read(namespace::Query::Garbage { ids }).await {
+                Ok(namespace::Answer::Garbage(garbage)) => garbage,
+                _ => Vec::new(),
             }
         })
     }

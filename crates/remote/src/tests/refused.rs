@@ -27,12 +27,12 @@ async fn the_metadata_service_counts_what_it_refuses() {
     let [agent, client] = [Role::Agent, Role::Client].map(|role| cluster.link(at, Role::Metadata, role));
     assert_eq!(ask(&client, kind::METADATA, b"a query").await, None);
     assert_eq!(counts.take(), [], "what is answered is not counted");
-    for kind in [kind::METADATA, kind::MAP, kind::LOST, kind::BAD_COPY] {
+    for kind in [kind::METADATA, kind::MAP, kind::LOST, kind::BAD_COPY, kind::DISCARD] {
         assert_eq!(ask(&agent, kind, &[]).await, Some(RefusedCode::NotAllowed), "{kind}");
     }
     assert_eq!(ask(&client, kind::HERE, &[]).await, Some(RefusedCode::NotAllowed));
     assert_eq!(ask(&client, kind::MAP, &[0xff; 9]).await, Some(RefusedCode::Malformed));
-    assert_eq!(counts.take(), [(Rejection::NotAllowed, 5), (Rejection::Malformed, 1)]);
+    assert_eq!(counts.take(), [(Rejection::NotAllowed, 6), (Rejection::Malformed, 1)]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
