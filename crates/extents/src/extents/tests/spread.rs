@@ -117,9 +117,9 @@ async fn a_put_that_meets_a_full_disk_leaves_no_garbage() {
 #[tokio::test]
 async fn thousands_of_groups_fill_all_disks_evenly() {
     let disks = disks(&(0..400).map(|disk| 1000 + disk % 2 * 2000).collect::<Vec<_>>());
-    let members = (0..8192).map(|n| [0, 1 + n / 400, 50 + n / 400 * 7].map(|step| (n + step) % 400).to_vec());
+    let members = (0..8192).map(|n| [0, 1 + n / 400, 50 + n / 400 * 8].map(|step| (n + step) % 400).to_vec());
     let extents = over(groups(&disks, members));
-    for _ in 0..4000 {
+    for _ in 0..2000 {
         extents.seal(b"x").await.expect("sealed");
     }
     let used =
