@@ -77,9 +77,12 @@ async fn a_silent_agent_is_forgotten_only_without_disks_in_use() {
     let tasks = agent(&cluster, "a", at).await;
     let diskless = HereCall { at: "127.0.0.1:1".into(), ..HereCall::default() };
     send(&cluster.link(at, Role::Metadata, Role::Agent), kind::HERE, diskless.encode_to_vec()).await;
-    while nodes.driver().disk_nodes().await.expect("the disks").is_empty() {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let has_joined = async {
+        while nodes.driver().disk_nodes().await.expect("the disks").is_empty() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), has_joined).await.expect("the disk joins");
     nodes.forget_agents(Duration::ZERO).await;
     assert_eq!(names(), ["a", "other"], "both are alive");
     tasks.iter().for_each(JoinHandle::abort);
