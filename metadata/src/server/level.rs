@@ -75,14 +75,10 @@ impl Raise {
         let mut blockers = Vec::new();
         if driver.level() < FEATURE_LEVEL {
             blockers = self.find_blockers().await;
-            if blockers.is_empty() {
-                match driver.raise_level(FEATURE_LEVEL).await {
-                    Ok(()) => tracing::info!(
-                        level = FEATURE_LEVEL,
-                        "raised the feature level; older releases can no longer open the metadata"
-                    ),
-                    Err(error) => blockers.push(format!("cannot commit the new level: {error}")),
-                }
+            if blockers.is_empty()
+                && let Err(error) = driver.raise_level(FEATURE_LEVEL).await
+            {
+                blockers.push(format!("cannot commit the new level: {error}"));
             }
         }
         let is_done = blockers.is_empty();
