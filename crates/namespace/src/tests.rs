@@ -6,6 +6,7 @@ mod groups;
 mod locks;
 mod model;
 mod namespace;
+mod placement;
 pub(crate) mod projects;
 mod reference;
 mod restored;

@@ -187,8 +187,7 @@ impl Loops {
             let (began, served) = (self.clock.elapsed(), driver.served());
             let outcome = fill.step().await.map(|step| match step {
                 FillStep::Nothing => self.pace.watch_every,
-                FillStep::More => self.yielding(&driver, began, served),
-                FillStep::Filled => Duration::ZERO,
+                FillStep::More | FillStep::Filled => self.yielding(&driver, began, served),
             });
             let pause = self.judge("re-replication", outcome, &mut trouble);
             if self.pause(pause).await {

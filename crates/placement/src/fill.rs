@@ -139,7 +139,7 @@ impl Fill {
 
     /// The tasks of this step.
     fn choose<'a>(&self, view: &View, mut tasks: Vec<Task<'a>>) -> Vec<Task<'a>> {
-        let is_throttled = !self.driver.throttle().is_zero();
+        let is_throttled = self.driver.is_throttled();
         tasks.retain(|task| {
             let is_held_back = match task.moves {
                 None | Some(Reason::Node) => false,

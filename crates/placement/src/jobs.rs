@@ -91,7 +91,7 @@ impl Jobs {
     /// Relocates extents out of groups with a slot that has to move or be rebuilt, but fits on no disk.
     async fn make_room(&mut self, view: &View) -> Result<JobsStep, SweepError> {
         let (targets, exhausted) = (Targets::new(view), self.emptying.exhausted());
-        let is_throttled = !self.driver.throttle().is_zero();
+        let is_throttled = self.driver.is_throttled();
         let is_drain = |group: &crate::view::GroupView| {
             (0..group.slots.len()).any(|index| moves::reason(view, group, index) == Some(moves::Reason::Disk))
         };

@@ -46,7 +46,8 @@ impl Sweep {
                 .groups
                 .iter()
                 .flat_map(|group| group.disks().map(|disk| (group.id, view.disks[disk].id)));
-            let stored = view.disks.iter().filter(|disk| disk.works).flat_map(|disk| {
+            // Retired disks too: one that turns up again may hold data that was given up.
+            let stored = view.disks.iter().flat_map(|disk| {
                 disk.usage.iter().flat_map(|usage| usage.keys()).map(|group| (*group, disk.id))
             });
             self.left = Some(slots.chain(stored).filter(|(group, _)| Some(group.0) >= resumed).collect());

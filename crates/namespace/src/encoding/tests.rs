@@ -442,6 +442,44 @@ fn version_5_as_it_was_written() {
     }
 }
 
+/// The bytes of version 7, which needs feature level 1.
+#[test]
+fn version_7_as_it_was_written() {
+    use crate::{PlacementChange as Change, Successor};
+    let (group, epoch, layout, disk) = (GroupId(7), Epoch(4), LayoutId(5), [3; 16]);
+    let three = "03".repeat(16);
+    let written = [
+        (Change::RaiseLevel { level: 1 }, "01 01000000".to_owned()),
+        (
+            Change::PutRecord { key: b"k".to_vec(), value: Some(b"v".to_vec()) },
+            "02 01000000 6b 01 01000000 76".into(),
+        ),
+        (
+            Change::CloseGroup { group, successor: Some(Successor { index: 2, disk }) },
+            format!("03 07000000 01 02 {three}"),
+        ),
+        (Change::OpenGroup { group }, "04 07000000".into()),
+        (Change::RemoveGroup { group, epoch }, "05 07000000 04000000".into()),
+        (Change::CompleteMove { group, epoch }, "06 07000000 04000000".into()),
+        (Change::Salvage { group, epoch, disk }, format!("07 07000000 04000000 {three}")),
+        (Change::ForgetDisk { disk }, format!("08 {three}")),
+        (Change::OpenLayout { layout }, "09 05000000".into()),
+        (
+            Change::Relocate { layout, group, epoch, extents: Vec::new() },
+            "0a 05000000 07000000 04000000 00000000".into(),
+        ),
+        (Change::SetCopies { volume: VolumeId(1), copies: 3 }, "0b 01000000 03".into()),
+    ];
+    for (change, bytes) in written {
+        let envelope = Envelope { slot: None, command: Command::Placement(change) };
+        let mut older = encode_envelope(&envelope);
+        assert_eq!(hex(&older), format!("070018{}", bytes.replace(' ', "")));
+        assert_eq!(decode_envelope(&older), Ok(envelope));
+        older[0] = 6;
+        assert_eq!(decode_envelope(&older), Err(DecodeError::Version(6)));
+    }
+}
+
 const DIGEST: u64 = 9_273_583_200_746_536_454;
 
 #[test]
@@ -454,8 +492,8 @@ fn bytes_of_no_known_version_are_refused() {
     long.push(0);
     assert_eq!(decode_entry(&long), Err(DecodeError::Trailing(1)));
     let mut newer = good;
-    newer[0] = 7;
-    assert_eq!(decode_entry(&newer), Err(DecodeError::Version(7)));
+    newer[0] = 8;
+    assert_eq!(decode_entry(&newer), Err(DecodeError::Version(8)));
     let many = vec![Envelope { slot: None, command: Command::Touch { ino: Ino(1), at: Nanos(0) } }; 513];
     let many = encode_entry(&Entry { time: Nanos(0), commands: many });
     assert_eq!(decode_entry(&many), Err(DecodeError::Bound("the number of commands")));

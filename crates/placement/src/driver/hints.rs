@@ -10,6 +10,9 @@ use types::{GroupId, VolumeId};
 use super::{Driver, locked};
 use crate::records::RATE_LIMIT;
 
+/// Jobs may be this far ahead of their rate limit, because they look again only once a second when they wait.
+const BURST: Duration = Duration::from_secs(1);
+
 #[derive(Default)]
 pub(crate) struct Hints {
     /// Disks with the groups of which they may have fragments that do not belong there.
@@ -73,9 +76,9 @@ impl Driver {
             hints.throttled_until.max(now) + Duration::from_secs_f64(bytes as f64 / rate as f64);
     }
 
-    /// How long jobs have to wait for the rate limit.
-    pub(crate) fn throttle(&self) -> Duration {
-        self.hints().throttled_until.saturating_sub(self.elapsed())
+    /// Whether jobs have to wait for the rate limit.
+    pub(crate) fn is_throttled(&self) -> bool {
+        self.hints().throttled_until > self.elapsed() + BURST
     }
 
     /// Forgets what was charged under an earlier rate limit.

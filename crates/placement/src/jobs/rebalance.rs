@@ -81,7 +81,7 @@ impl Jobs {
     }
 
     pub(super) async fn rebalance(&mut self, view: &View, job: &Job) -> Result<JobsStep, SweepError> {
-        if self.driver.elapsed() < self.rebalance.next_step || !self.driver.throttle().is_zero() {
+        if self.driver.elapsed() < self.rebalance.next_step || self.driver.is_throttled() {
             return Ok(JobsStep::Idle);
         }
         let exhausted = self.emptying.exhausted();

@@ -69,7 +69,7 @@ impl Jobs {
         volume: VolumeId,
         copies: u8,
     ) -> Result<JobsStep, SweepError> {
-        if !self.driver.throttle().is_zero() || !self.apply_policy(job, volume, copies).await? {
+        if self.driver.is_throttled() || !self.apply_policy(job, volume, copies).await? {
             return Ok(JobsStep::Idle);
         }
         let query = PlacementQuery::Extents { volume, after: job.cursor(), look: LOOK };
