@@ -172,6 +172,11 @@ impl Presence {
         self.patience.is_some()
     }
 
+    /// When the driver started.
+    pub(crate) fn started(&self) -> Duration {
+        self.started
+    }
+
     /// Whether every disk has had the time to report since the start.
     pub(crate) fn has_waited(&self, now: Duration) -> bool {
         self.patience

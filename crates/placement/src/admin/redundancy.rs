@@ -29,7 +29,7 @@ impl Driver {
             _ => {}
         }
         let from = volume.options.copies.unwrap_or(u8::try_from(self.copies()).unwrap_or(u8::MAX));
-        self.check_redundancy(&volume, from, copies)?;
+        self.check_redundancy(&volume, from, copies).await?;
         self.require_level().await?;
         let changing = self.lock_changes().await;
         if let Some(job) = active() {
@@ -48,8 +48,8 @@ impl Driver {
         Ok(AdminAnswer::Job(job))
     }
 
-    fn check_redundancy(&self, volume: &VolumeInfo, from: u8, to: u8) -> Result<(), Refusal> {
-        let old_clients = self.hints().old_clients.join(", ");
+    async fn check_redundancy(&self, volume: &VolumeInfo, from: u8, to: u8) -> Result<(), Refusal> {
+        let old_clients = self.old_clients().await.join(", ");
         if !old_clients.is_empty() {
             return Err(Refusal::Later(format!(
                 "the clients on {old_clients} would not follow the change; upgrade them first"

@@ -13,6 +13,9 @@ use crate::records::RATE_LIMIT;
 /// Jobs may be this far ahead of their rate limit, because they look again only once a second when they wait.
 const BURST: Duration = Duration::from_secs(1);
 
+/// The time in which all live clients have called a new leader.
+const CLIENTS_REPORT: Duration = Duration::from_secs(3);
+
 #[derive(Default)]
 pub(crate) struct Hints {
     /// Disks with the groups of which they may have fragments that do not belong there.
@@ -25,7 +28,7 @@ pub(crate) struct Hints {
     /// Volumes with extents in groups of another width than they ask for.
     pub(crate) wrong_width: BTreeSet<VolumeId>,
     /// Live clients below feature level 1.
-    pub(crate) old_clients: Vec<String>,
+    old_clients: Vec<String>,
     /// What each draining node is waiting for.
     pub(crate) waiting_for: BTreeMap<String, String>,
     /// When each job's progress was last saved.
@@ -57,6 +60,15 @@ impl Driver {
     /// Sets the nodes with a live client below feature level 1. Such a client would not follow a change of redundancy.
     pub fn set_old_clients(&self, nodes: Vec<String>) {
         self.hints().old_clients = nodes;
+    }
+
+    /// The nodes with a live client below feature level 1. A new leader waits until all clients have polled its map.
+    pub(crate) async fn old_clients(&self) -> Vec<String> {
+        let known_at = self.presence().started() + CLIENTS_REPORT;
+        if self.patience.is_some() && self.elapsed() < known_at {
+            self.clock.sleep(known_at.saturating_sub(self.elapsed())).await;
+        }
+        self.hints().old_clients.clone()
     }
 
     pub(super) fn audit_groups_of(&self, disks: &[DiskId]) {

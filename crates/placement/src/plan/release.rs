@@ -7,7 +7,7 @@ use status::admin::NodeState;
 use types::{ByteSize, GroupId};
 
 use super::moves::{self, Reason};
-use super::targets::best_group;
+use super::targets::{Purpose, Targets, receiving_groups};
 use crate::view::{DiskView, GroupView, View};
 
 /// The answer to a drain.
@@ -65,8 +65,14 @@ fn waits_for(view: &View, node: usize, exposed: &[&GroupView]) -> Option<String>
         })
     };
     let (moving, others): (Vec<&&GroupView>, Vec<&&GroupView>) = exposed.iter().partition(must_move);
-    let is_blocked =
-        |group: &&&GroupView| group.successor.is_none() && best_group(view, group.slots.len()).is_none();
+    let targets = Targets::new(view);
+    let is_blocked = |group: &&&GroupView| {
+        let is_here = |disk: usize| view.disks[disk].node == Some(node);
+        let can_move = |index| targets.find(group, index, Purpose::Move).is_some();
+        group.successor.is_none()
+            && !group.disks().position(is_here).is_some_and(can_move)
+            && receiving_groups(view, group.slots.len()).all(|(other, _)| other.disks().any(is_here))
+    };
     if moving.iter().any(is_blocked) {
         return Some(match disks().find(|(_, disk)| view.node_state(disk) == NodeState::Drained) {
             Some((_, disk)) => format!(

@@ -42,6 +42,7 @@ fn without_slot() -> Vec<(Command, Told)> {
         (Command::OpenShared { volume, node: NODE, incarnation: 1, session, nonce: 1 }, NODES),
         (Command::Reopen { volume, session, epoch: Epoch(1), nonce: 1 }, [IF_ITS_SESSION, NONE, YES]),
         (Command::OpenSession { volume, node: NODE, incarnation: 1 }, NO_ROLE),
+        (Command::Placement(namespace::PlacementChange::RaiseLevel { level: 1 }), NO_ROLE),
         (Command::Restored { epoch: Epoch(1), sessions: vec![], keep_until: Nanos(0) }, NO_ROLE),
         (Command::CloseSession { volume, session }, [IF_ITS_SESSION, NONE, YES]),
         (Command::Settle { volume, session, settled: 1 }, [IF_ITS_SESSION, NONE, YES]),
@@ -161,6 +162,7 @@ fn queries() -> Vec<(Query, Told)> {
         (Query::Groups, ALL),
         (Query::Disks, ALL),
         (Query::Time, ALL),
+        (Query::Placement(namespace::PlacementQuery::State), NO_ROLE),
     ]
 }
 

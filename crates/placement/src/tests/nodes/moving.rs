@@ -16,7 +16,7 @@ use crate::audit::Audit;
 use crate::jobs::{Jobs, JobsStep};
 use crate::records::uuid;
 use crate::recovery::Recovery;
-use crate::{FillStep, StrayFragments, copies};
+use crate::{FillStep, StrayFragments, Sweep, copies};
 
 impl Nodes {
     /// A cluster at level 1 with files `f0` and so on, of one extent each.
@@ -54,6 +54,7 @@ impl Nodes {
             while jobs.step().await.expect("a step") == JobsStep::More {}
             recovery.step().await.expect("recovered");
         }
+        Sweep::new(driver(), Arc::default()).round().await.expect("swept");
     }
 
     async fn ask(&self, request: AdminRequest) -> AdminAnswer {
@@ -127,7 +128,7 @@ async fn a_disk_is_removed_only_when_its_data_has_somewhere_to_go() {
         nodes.restart(copies).await;
         nodes.arrive_all().await;
         assert_eq!(nodes.job(remove, 5 * SECOND).await.state, JobState::Done, "a new leader resumes the job");
-        assert_eq!((nodes.disks[&10].fragments(), nodes.groups().len()), (0, 1));
+        assert_eq!((nodes.disks[&10].fragments(), nodes.state(10)), (0, vec![]));
         let mount = Mount {
             extents: extents::Extents::new(
                 nodes.cluster.volume,
