@@ -34,6 +34,15 @@ impl Mounted {
         }
     }
 
+    /// The bytes that count toward [`VolumeInfo::attribute_limit`].
+    pub async fn attribute_bytes(&self, service: &dyn MetaService) -> anyhow::Result<u64> {
+        const WHAT: &str = "cannot read the volume's attribute bytes";
+        match service.read(namespace::attribute_bytes_of(self.volume)).await.context(WHAT)? {
+            Answer::Rows(rows) => namespace::attribute_bytes(&rows).context(WHAT),
+            other => bail!("{WHAT}: unexpected response from the metadata service: {other:?}"),
+        }
+    }
+
     /// Stored bytes of extents that nothing names any more and that are not freed yet, of the first 10,000.
     pub async fn dead_bytes(&self, service: &dyn MetaService) -> anyhow::Result<u64> {
         let query = Query::DeadExtents { volume: self.volume, max: 10_000 };

@@ -16,6 +16,9 @@ pub async fn mount_report(mounts: &Mounts, one: &Mounted, volume: Option<&Volume
         limit_bytes: volume.map_or(0, |volume| volume.limit),
         used_bytes: volume.map_or(0, |volume| volume.used),
         inodes: volume.map_or(0, |volume| volume.inodes),
+        limit_inodes: volume.map_or(0, VolumeInfo::inode_limit),
+        attribute_bytes: one.attribute_bytes(mounts.service()).await.unwrap_or(0),
+        limit_attribute_bytes: volume.map_or(0, VolumeInfo::attribute_limit),
         // A service that does not tell them tells no volume either, which says why.
         quotas: quotas::of_directories(mounts, one.volume).await.unwrap_or_default(),
         dirty_bytes: figures.files.dirty_bytes,

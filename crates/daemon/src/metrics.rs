@@ -128,6 +128,16 @@ fn registry(report: &Report) -> Registry {
     gauges.each("volume_inodes", "Inodes in the volume", None, "volume", mounts, |m| {
         (m.volume.clone(), m.inodes)
     });
+    gauges.each("volume_inodes_limit", "Inode limit of the volume", None, "volume", mounts, |m| {
+        (m.volume.clone(), m.limit_inodes)
+    });
+    let help = "Extended attributes, symlink targets and hard links in the volume";
+    gauges
+        .each("volume_attribute", help, bytes(), "volume", mounts, |m| (m.volume.clone(), m.attribute_bytes));
+    let help = "Limit on the attribute bytes of the volume";
+    gauges.each("volume_attribute_limit", help, bytes(), "volume", mounts, |m| {
+        (m.volume.clone(), m.limit_attribute_bytes)
+    });
     gauges.each("client_dirty", "Written bytes not yet flushed to disk", bytes(), "volume", mounts, |m| {
         (m.volume.clone(), m.dirty_bytes)
     });

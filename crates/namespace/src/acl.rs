@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use types::{Errno, Ino};
 
 use crate::command::Cred;
+use crate::footprint;
 use crate::keys;
 use crate::query::FileKind;
 use crate::row::inode::Inode;
@@ -239,6 +240,7 @@ impl Inherited {
         for (name, value) in [(ACCESS, self.access), (DEFAULT, default)] {
             if let Some(value) = value {
                 tx.edit(ino)?.xattr_bytes += (name.len() + value.len()) as u32;
+                tx.attributes_added += footprint::of_row(name.len() + value.len());
                 let key = keys::xattr(tx.id, ino, name);
                 tx.put(key, &Xattr { value });
             }

@@ -10,8 +10,8 @@ use crate::row::cluster::Clock;
 use crate::rows::{Batch, Rows, RowsError};
 use crate::tx::{Fail, Outcome, Tx};
 use crate::{
-    attrs, cluster, commit, copy, deletion, fallocate, groups, journal, keys, locks, names, placement,
-    projects, reclaim, remove, rename, restored, rewrite, row, sessions, slots, write, xattrs,
+    attrs, cluster, commit, copy, deletion, fallocate, footprint, groups, journal, keys, locks, names,
+    placement, projects, reclaim, remove, rename, restored, rewrite, row, sessions, slots, write, xattrs,
 };
 
 /// The changes that an entry makes to the rows, and the answer to each of its commands.
@@ -129,6 +129,7 @@ pub(crate) fn with<'r>(
 ) -> Outcome<Reply> {
     let mut tx = Tx::begin(over, now, volume)?;
     let reply = work(&mut tx)?;
+    footprint::store(&mut tx)?;
     tx.finish();
     Ok(reply)
 }

@@ -2,6 +2,7 @@
 
 mod data;
 mod deleted;
+mod footprint;
 mod holds;
 mod locks;
 mod projects;
@@ -167,6 +168,7 @@ struct Seen {
     subdirs: u32,
     pointers: u32,
     allocated: u64,
+    xattrs: u64,
     xattr_bytes: u64,
     inline: bool,
     target: bool,
@@ -312,6 +314,7 @@ impl Check<'_> {
             used += seen.allocated;
         }
         self.projects(&volume, &inodes)?;
+        self.attribute_bytes(&inodes)?;
         self.compare(&key, "used", volume.used, used);
         self.compare(&key, "inodes", volume.inodes, inodes.len() as u64);
         Ok(())
@@ -336,6 +339,7 @@ impl Check<'_> {
             kind::RECLAIM,
             kind::PROJECT,
             kind::LOCK,
+            kind::ATTRIBUTE_BYTES,
         ]
         .into();
         let mut from = keys::prefix(self.id, 0);

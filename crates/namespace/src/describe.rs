@@ -19,7 +19,7 @@ use crate::row::placement::{Closed, Level, OpenLayout, Record};
 use crate::row::project::{Project, Unvisited};
 use crate::row::reclaim::{DeadSession, Tail};
 use crate::row::session::{Pinned, Session, Slot, Writer};
-use crate::row::volume::Volume;
+use crate::row::volume::{AttributeBytes, Volume};
 use crate::wire::Wire;
 
 /// A key in hexadecimal.
@@ -65,6 +65,7 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
                 name.escape_ascii()
             )
         }),
+        kind::ATTRIBUTE_BYTES => body::<AttributeBytes>(value),
         kind::INODE => body::<Inode>(value),
         kind::DENTRY => with::<Dentry>(value, |row| {
             format!("ino {} {:?} \"{}\"", row.ino, row.kind, row.name.escape_ascii())
@@ -126,6 +127,7 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
         kind::DISK => format!("disk {}", key_text(rest.rest())),
         kind::NAME => format!("volume name {}", rest.rest().escape_ascii()),
         kind::VOLUME => "volume".to_string(),
+        kind::ATTRIBUTE_BYTES => "attribute bytes".to_string(),
         kind::INODE => format!("inode {}", rest.u64()?),
         kind::DENTRY => format!("dentry dir {} cookie {}", rest.u64()?, rest.u64()?),
         kind::PARENT => format!("parent ino {} dir {} cookie {}", rest.u64()?, rest.u64()?, rest.u64()?),

@@ -145,7 +145,11 @@ pub fn predict(
     command: &Command,
 ) -> Result<(Batch, Reply), RowsError> {
     let mut over = Overlay::once(rows);
-    match with(&mut over, time, slot.volume, |tx| mounted(tx, slot, command)) {
+    let outcome = with(&mut over, time, slot.volume, |tx| {
+        tx.is_prediction = true;
+        mounted(tx, slot, command)
+    });
+    match outcome {
         Ok(reply) => Ok((over.into_batch(), reply)),
         Err(Fail::Errno(errno)) => Ok((Batch::new(), Reply::Failed(errno))),
         Err(Fail::Fenced) => Ok((Batch::new(), Reply::Fenced)),

@@ -43,6 +43,7 @@ pub(crate) mod kind {
     pub(crate) const RECLAIM: u8 = b'G';
     pub(crate) const PROJECT: u8 = b'U';
     pub(crate) const LOCK: u8 = b'L';
+    pub(crate) const ATTRIBUTE_BYTES: u8 = b'B';
 }
 
 /// What a reclaim row is about; the first byte of its key behind the kind.

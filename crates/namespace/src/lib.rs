@@ -13,7 +13,8 @@
 //! | `attrs`, `xattrs`, `acl` | attributes, extended attributes, access control lists |
 //! | `commit`, `write`, `map`, `truncate`, `fallocate`, `copy` | file data: writes of exclusive and shared mounts, the extent map, truncation, preallocation, range copies |
 //! | `rewrite`, `scattered` | compaction: committing it, and finding candidates |
-//! | `projects` | quotas |
+//! | `projects`, `footprint` | quotas; the limits on a volume's inodes and attribute bytes |
+//! | `essential` | the commands that a service without free space still accepts |
 //! | `lock`, `locks` | advisory file locks: request and info types; owners and the wait queue |
 //! | `reclaim`, `leaving`, `deletion` | garbage collection of files and extents; the space that it will free; volume deletion |
 //! | `cluster`, `groups` | nodes and volumes; disks and placement groups |
@@ -39,8 +40,10 @@ mod copy;
 mod deletion;
 mod describe;
 mod encoding;
+mod essential;
 mod fallocate;
 mod files;
+mod footprint;
 mod groups;
 mod journal;
 mod keys;
@@ -97,6 +100,7 @@ pub use encoding::{
     encode_reply,
 };
 pub use files::maps;
+pub use footprint::{attribute_bytes, attribute_bytes_of};
 pub use groups::{GROUPS_MAX, GROUPS_MAX_AT_LEVEL_0};
 pub use journal::{
     Expected, Home, JOURNAL_COMMANDS_MAX, Journaled, Single, any_slot, ends_among_siblings, has_no_map, home,

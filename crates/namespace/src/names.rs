@@ -8,6 +8,7 @@ use types::{Errno, Ino, SessionId, VolumeId};
 
 use crate::acl;
 use crate::command::{Cred, NewKind, Reply};
+use crate::footprint;
 use crate::keys::{self, KeyReader};
 use crate::limits::{NAME_MAX, SYMLINK_MAX};
 use crate::projects;
@@ -200,6 +201,7 @@ pub(crate) fn create(
     if let NewKind::Symlink(path) = kind {
         let key = keys::of_inode(tx.id, keys::kind::SYMLINK, ino);
         tx.put(key, &Target { path: path.clone() });
+        tx.attributes_added += footprint::of_row(path.len());
     }
     Ok(Reply::Attr(tx.inode(ino)?.attr(ino)))
 }
@@ -283,12 +285,14 @@ fn add_pointer(tx: &mut Tx<'_, '_>, ino: Ino, dir: Ino, cookie: u64) -> Outcome<
     }
     let key = keys::parent(tx.id, ino, dir, cookie);
     tx.put(key, &Empty);
+    tx.attributes_added += footprint::LINK;
     Ok(())
 }
 
 /// The inode, not a directory, whose `nlink` of at least 1 does not count it any more, left this name.
 pub(crate) fn drop_pointer(tx: &mut Tx<'_, '_>, ino: Ino, dir: Ino, cookie: u64) -> Outcome<()> {
     tx.over.delete(keys::parent(tx.id, ino, dir, cookie));
+    tx.attributes_removed += footprint::LINK;
     if tx.inode(ino)?.nlink > 1 {
         return projects::names_changed(tx, ino);
     }

@@ -203,7 +203,7 @@ pub struct VolumeInfo {
     pub name: Vec<u8>,
     /// Most bytes of file data: what the disks are meant for, or a smaller limit that was set.
     pub limit: u64,
-    /// Most inodes; `u64::MAX` without a limit.
+    /// Its inode quota; `u64::MAX` without one. [`VolumeInfo::inode_limit`] is the limit in effect.
     pub limit_inodes: u64,
     /// Bytes of file data, in 4 KiB units, unwritten space included.
     pub used: u64,

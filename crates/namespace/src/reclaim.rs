@@ -6,6 +6,7 @@ use types::{ExtentId, Grant, Ino, SessionId};
 
 use crate::command::Reply;
 use crate::deletion;
+use crate::footprint;
 use crate::keys::{self, KeyReader, class, kind};
 use crate::locks;
 use crate::map::MapEdit;
@@ -115,6 +116,9 @@ fn inode_rows(tx: &mut Tx<'_, '_>, ino: Ino, max: usize) -> Outcome<usize> {
         if is_there {
             tx.over.delete(keys::of_inode(tx.id, kind, ino));
         }
+    }
+    if inode.kind == FileKind::Symlink {
+        tx.attributes_removed += footprint::of_row(inode.size as usize);
     }
     if inode.has(inode::TAIL) {
         tx.over.delete(keys::reclaim(tx.id, class::TAIL, ino.0));

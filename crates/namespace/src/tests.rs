@@ -2,6 +2,7 @@
 
 mod data;
 mod deletion;
+mod footprint;
 mod groups;
 mod locks;
 mod model;

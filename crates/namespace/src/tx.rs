@@ -4,6 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use types::{Errno, Ino, Nanos, SessionId, VolumeId};
 
+use crate::footprint;
 use crate::keys;
 use crate::overlay::Overlay;
 use crate::projects;
@@ -66,6 +67,12 @@ pub(crate) struct Tx<'o, 'r> {
     pub(crate) answered: bool,
     /// The command is no part of a journal, so others may have the volume too.
     pub(crate) may_be_shared: bool,
+    /// An exclusive mount runs the command over its cached rows.
+    pub(crate) is_prediction: bool,
+    /// What the command adds to the volume's attribute bytes; see `footprint`.
+    pub(crate) attributes_added: u64,
+    /// What it removes from them.
+    pub(crate) attributes_removed: u64,
 }
 
 impl<'o, 'r> Tx<'o, 'r> {
@@ -81,6 +88,9 @@ impl<'o, 'r> Tx<'o, 'r> {
             inodes: BTreeMap::new(),
             answered: false,
             may_be_shared: false,
+            is_prediction: false,
+            attributes_added: 0,
+            attributes_removed: 0,
         })
     }
 
@@ -160,9 +170,7 @@ impl<'o, 'r> Tx<'o, 'r> {
         let ino = self.volume.next_ino;
         self.volume.next_ino = Ino(ino.0 + 1);
         self.volume.inodes += 1;
-        if !self.answered && self.volume.inodes > self.volume.quota_inodes {
-            return Err(Errno::ENOSPC.into());
-        }
+        footprint::check_inodes(self)?;
         projects::count(self, inode.project, ONE, NOTHING, !self.answered)?;
         self.inodes.insert(ino, (inode, true));
         Ok(ino)

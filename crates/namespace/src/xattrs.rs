@@ -4,6 +4,7 @@ use types::{Errno, Ino};
 
 use crate::acl;
 use crate::command::{Cred, Reply, XattrMode};
+use crate::footprint;
 use crate::keys;
 use crate::limits::{XATTR_NAME_MAX, XATTR_VALUE_MAX, XATTRS_MAX};
 use crate::row::names::Xattr;
@@ -57,11 +58,13 @@ pub(crate) fn set(
     } else {
         value.to_vec()
     };
-    let gone = old.map_or(0, |old| (name.len() + old.value.len()) as u64);
-    let bytes = before.saturating_sub(gone) + (name.len() + value.len()) as u64;
+    let gone = old.map(|old| name.len() + old.value.len());
+    let bytes = before.saturating_sub(gone.unwrap_or(0) as u64) + (name.len() + value.len()) as u64;
     if bytes > XATTRS_MAX {
         return Err(Errno::ENOSPC.into());
     }
+    tx.attributes_added += footprint::of_row(name.len() + value.len());
+    tx.attributes_removed += gone.map_or(0, footprint::of_row);
     tx.put(key, &Xattr { value });
     let now = tx.now;
     let inode = tx.edit(ino)?;
@@ -90,6 +93,7 @@ pub(crate) fn take(tx: &mut Tx<'_, '_>, ino: Ino, name: &[u8]) -> Outcome<bool> 
     let key = keys::xattr(tx.id, ino, name);
     let Some(old) = tx.get::<Xattr>(&key)? else { return Ok(false) };
     tx.over.delete(key);
+    tx.attributes_removed += footprint::of_row(name.len() + old.value.len());
     let now = tx.now;
     let inode = tx.edit(ino)?;
     inode.xattr_bytes = inode.xattr_bytes.saturating_sub((name.len() + old.value.len()) as u32);

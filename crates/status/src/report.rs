@@ -142,6 +142,15 @@ pub struct MountReport {
     pub used_bytes: u64,
     /// Files, directories and the like.
     pub inodes: u64,
+    /// The most inodes that the volume may have; 0 if unknown.
+    #[serde(default)]
+    pub limit_inodes: u64,
+    /// Bytes charged for extended attributes, symlink targets and hard links.
+    #[serde(default)]
+    pub attribute_bytes: u64,
+    /// The limit on those bytes; 0 if unknown.
+    #[serde(default)]
+    pub limit_attribute_bytes: u64,
     /// The quotas of its directories, at most 10,000.
     pub quotas: Vec<QuotaReport>,
     /// Bytes accepted by write(2) and not yet on disk.

@@ -169,7 +169,7 @@ impl Vfs {
         let _name = self.names.lock(parent, &name).await;
         let changing = directory.change();
         let asked = self.table.asked();
-        let reply = self.call_for(ctx, Command::Link { ino, parent, name }).await?;
+        let reply = self.call_for_inode(ctx, Command::Link { ino, parent, name }).await?;
         drop(changing);
         match reply {
             Reply::Attr(attr) => {

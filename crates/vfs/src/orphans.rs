@@ -104,8 +104,8 @@ impl Vfs {
         }
     }
 
-    /// Runs a command that makes an inode. Removed ones count for every limit until they are reclaimed, within a second as a rule:
-    /// where that is why there is no room, it is waited for.
+    /// Runs a command that adds an inode, a link or an attribute. Removed inodes count toward every limit until they are
+    /// reclaimed, usually within a second, so a command that finds no room waits for that.
     pub(crate) async fn call_for_inode(&self, ctx: Ctx, command: Command) -> Result<Reply, Errno> {
         for _ in 0..RECLAIM_WAITS {
             let removed = self.orphans.waiting().removed;

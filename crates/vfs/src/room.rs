@@ -68,7 +68,7 @@ impl StatFs {
         // Removed files count no more: a write that needs their room waits until it is there.
         let used = volume.used - volume.leaving + growth;
         let mut free = volume.limit.saturating_sub(used).min(room);
-        let mut names_free = volume.limit_inodes.saturating_sub(volume.inodes);
+        let mut names_free = volume.inode_limit().saturating_sub(volume.inodes);
         let used_of = |quota: &QuotaInfo| quota.used_bytes + charged(quota.dir);
         for quota in quotas {
             free = free.min(quota.limit_bytes.saturating_sub(used_of(quota)));
@@ -79,9 +79,7 @@ impl StatFs {
         let used = quotas.iter().find(limits_bytes).map_or(used, used_of);
         let names = quotas.iter().find(limits_names).map_or(volume.inodes, |quota| quota.inodes);
         let (used, free) = (used.div_ceil(BLOCK), free / BLOCK);
-        // An inode takes no block of its own: without a limit on inodes, they end only where space does.
-        let files_free = if names_free > u64::MAX / 2 { free } else { names_free };
-        StatFs { blocks: used + free, free, files: names + files_free, files_free }
+        StatFs { blocks: used + free, free, files: names.saturating_add(names_free), files_free: names_free }
     }
 }
 

@@ -69,7 +69,7 @@ impl Vfs {
         }
         // It moves the ctime.
         let changing = node.change();
-        let reply = self.call_for(ctx, command).await?;
+        let reply = self.call_for_inode(ctx, command).await?;
         drop(changing);
         match reply {
             Reply::Done | Reply::Attr(_) => Ok(Outcome::Done),

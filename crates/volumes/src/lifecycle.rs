@@ -140,7 +140,7 @@ impl Volumes<'_> {
             used: volume.used,
             free: volume.limit.saturating_sub(volume.used),
             inodes: volume.inodes,
-            inodes_max: (volume.limit_inodes < u64::MAX).then_some(volume.limit_inodes),
+            inodes_max: Some(volume.inode_limit()),
             dir: (self.dir_of)(volume.id),
             is_fenced: false,
         }

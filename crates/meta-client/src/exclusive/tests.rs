@@ -177,7 +177,9 @@ fn arena_of(info: SessionInfo) -> Arena {
 /// Rows without those that a session leaves for itself, and the cluster's.
 fn content(rows: &MemoryRows) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let of_session = |key: &Vec<u8>| key[1..5] == [0; 4] || matches!(key[5], b'S' | b'T');
-    rows.0.iter().filter(|(key, _)| !of_session(key)).map(|(key, row)| (key.clone(), row.clone())).collect()
+    // At feature level 0, only predictions count attribute bytes.
+    let is_compared = |key: &Vec<u8>| !of_session(key) && key[5] != b'B';
+    rows.0.iter().filter(|(key, _)| is_compared(key)).map(|(key, row)| (key.clone(), row.clone())).collect()
 }
 
 fn reclaim_all(rows: &mut MemoryRows) {

@@ -47,6 +47,7 @@ impl Check<'_> {
                 subdirs: 0,
                 pointers: 0,
                 allocated: 0,
+                xattrs: 0,
                 xattr_bytes: 0,
                 inline: false,
                 target: false,
@@ -80,6 +81,7 @@ impl Check<'_> {
         self.each(kind::XATTR, |check, key, row: Xattr| match inodes.get_mut(&numbers(key).0) {
             Some(seen) => {
                 let name = &key[keys::PREFIX + 8..];
+                seen.xattrs += 1;
                 seen.xattr_bytes += (name.len() + row.value.len()) as u64;
                 if acl::is_acl(name) && !acl::is_sound(&seen.inode, name, &row.value) {
                     check.problem(key, Fault::WrongAcl);

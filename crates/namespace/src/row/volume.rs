@@ -1,4 +1,4 @@
-//! `V`: a volume.
+//! `V`: a volume. `B`: its attribute bytes.
 
 use alloc::vec::Vec;
 use types::{Epoch, Grant, Ino, SessionId, VolumeId, VolumeOptions};
@@ -75,3 +75,10 @@ impl Volume {
         self.limit.min(self.quota_bytes)
     }
 }
+
+/// The bytes of a volume's extended attributes, symlink targets and hard links, as `footprint` counts them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct AttributeBytes {
+    pub(crate) bytes: u64,
+}
+wire_struct!(AttributeBytes { bytes });

@@ -1,0 +1,47 @@
+//! The commands that the service still accepts while it is read-only for lack of space.
+
+use crate::command::Command;
+
+impl Command {
+    /// Whether a command of a mount removes or truncates something.
+    pub fn deletes(&self) -> bool {
+        match self {
+            Command::ForRequest { command, .. } => command.0.deletes(),
+            Command::SetAttr { set, .. } => set.size.is_some(),
+            Command::Unlink { .. }
+            | Command::Rmdir { .. }
+            | Command::RemoveXattr { .. }
+            | Command::Unpin { .. }
+            | Command::UnpinAll { .. } => true,
+            _ => false,
+        }
+    }
+
+    /// Whether the command may use the space reserve: it frees space, is needed to mount a volume in order to free space,
+    /// or keeps stored data safe. None of these lets an application add rows without bound.
+    pub fn is_essential(&self) -> bool {
+        match self {
+            Command::Journal { commands } => commands.iter().all(|item| item.command.deletes()),
+            Command::DeleteVolume { .. }
+            | Command::Reclaim { .. }
+            | Command::DropExtents { .. }
+            | Command::RegisterNode { .. }
+            | Command::OpenSession { .. }
+            | Command::OpenNumbered { .. }
+            | Command::OpenShared { .. }
+            | Command::Reopen { .. }
+            | Command::CloseSession { .. }
+            | Command::AddDisk { .. }
+            | Command::AddGroup { .. }
+            | Command::DiskAbsent { .. }
+            | Command::DiskBack { .. }
+            | Command::SlotFilled { .. }
+            | Command::ReplaceSlot { .. }
+            | Command::SlotAbsent { .. }
+            | Command::TakeSlot { .. }
+            | Command::RetireDisk { .. }
+            | Command::Placement(_) => true,
+            command => command.deletes(),
+        }
+    }
+}
