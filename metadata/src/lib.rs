@@ -14,7 +14,7 @@
 //! | `served` | the server for other processes: authorization by role, deduplication of retried commands |
 //! | `fencing` | fencing: releases the volumes, space and locks of a failed node |
 //! | `reclaim` | garbage collection: deleted files and volumes, spent sessions |
-//! | `space` | read-only mode while the underlying filesystem is nearly full |
+//! | `space` | a nearly full filesystem: the reserve, read-only mode, and the transfer of leadership to a replica with room |
 //! | `backup`, `restore`, `recover` | backups, restores, and recovery from the loss of a quorum |
 //! | `last_backup` | the record of the last backup |
 //! | `scheduled` | scheduled backups: when they are due, and which are kept |

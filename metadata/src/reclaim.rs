@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use meta_raft::Space;
 use namespace::{Answer, Command, Envelope, Query, Reply};
 use types::VolumeId;
 
 use crate::running::Leading;
-use crate::space::ReadOnly;
+use crate::space::Watch;
 
 /// Rows that one command may reclaim.
 const STEPS: u32 = 1000;
@@ -79,13 +80,13 @@ fn may_delete(command: &Command) -> bool {
 }
 
 /// Reclaims as long as this replica leads. It begins with every volume: what was deleted before is not known.
-pub(crate) async fn reclaim(leading: Leading, deleted: Deleted, read_only: ReadOnly) {
+pub(crate) async fn reclaim(leading: Leading, deleted: Deleted, watch: &Watch) {
     deleted.add(EVERY);
     let mut pause = LOOK;
     while !leading.is_over() {
         meta_raft::sleep(pause).await;
         pause = LOOK;
-        if read_only.get().is_some() {
+        if watch.space() == Space::Full {
             continue;
         }
         let mut volumes = deleted.take();

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use meta_client::CallError;
-use meta_raft::{Group, LeaveError, Member, Members, Standing, Stopped};
+use meta_raft::{Group, LeaveError, Member, Members, Space, Standing, Stopped};
 use namespace::RowsError;
 use tokio::sync::watch;
 use types::{Epoch, Nanos};
@@ -85,6 +85,13 @@ impl Replica {
     /// The highest feature level that a member supports; `None` if it does not answer within a second.
     pub async fn level_of(&self, member: &Member) -> Option<u32> {
         self.0.partition.level_of(member).await
+    }
+
+    /// Whether a member's filesystem is nearly full. Only the leader knows that of others.
+    pub fn is_short_of_space(&self, id: u64) -> bool {
+        let watch = &self.0.watch;
+        let space = if id == self.id() { Some(watch.space()) } else { watch.space_of(id) };
+        space.is_some_and(|space| space != Space::Enough)
     }
 
     /// Removes replicas from the group, wherever its leader is.

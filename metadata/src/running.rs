@@ -17,7 +17,7 @@ use crate::figures::{Figures, LatencyCounts};
 use crate::folder::{Folder, OpenError, Options};
 use crate::reclaim::{Deleted, reclaim};
 use crate::service::{GROUP, unanswered};
-use crate::space::{ReadOnly, Watch};
+use crate::space::Watch;
 
 /// A partition that runs. Dropping it stops it at once, as a crash would.
 pub(crate) struct Running {
@@ -87,7 +87,7 @@ impl Running {
         let (opened, ready) = mpsc::channel();
         let thread = std::thread::Builder::new().name("metadata".into());
         let body = {
-            let (read_only, deleted) = (watch.read_only.clone(), deleted.clone());
+            let deleted = deleted.clone();
             move || {
                 // The group has one log: a call that waits for this thread waits for the log.
                 inline_poll::wait_here();
@@ -141,15 +141,13 @@ impl Running {
                         }
                     };
                     *running.lock().unwrap_or_else(PoisonError::into_inner) = Some(partition.clone());
-                    watch.look(&partition).await;
-                    meta_raft::spawn(watch.run(partition.clone()));
+                    watch.look(&partition, &quiet);
+                    meta_raft::spawn(watch.clone().run(partition.clone(), quiet.clone()));
+                    if has_others {
+                        meta_raft::spawn(watch.clone().run_in_group(partition.clone()));
+                    }
                     if options.reclaim {
-                        meta_raft::spawn(reclaim_when_leading(
-                            partition.clone(),
-                            has_others,
-                            deleted,
-                            read_only,
-                        ));
+                        meta_raft::spawn(reclaim_when_leading(partition.clone(), has_others, deleted, watch));
                     }
                     let _ = opened.send(Ok(partition.clone()));
                     partition.wait_stopped().await;
@@ -194,7 +192,7 @@ impl Running {
         Figures {
             partition: self.partition.figures(),
             latency: self.latency.read(),
-            read_only: self.watch.read_only.get(),
+            read_only: self.watch.read_only(),
         }
     }
 
@@ -243,7 +241,7 @@ async fn reclaim_when_leading(
     partition: Partition<LsmRows>,
     has_others: bool,
     deleted: Deleted,
-    read_only: ReadOnly,
+    watch: Arc<Watch>,
 ) {
     let mut standing = partition.standing();
     while partition.stopped().is_none() {
@@ -255,7 +253,7 @@ async fn reclaim_when_leading(
             },
         };
         let leading = Leading { partition: partition.clone(), term };
-        reclaim(leading, deleted.clone(), read_only.clone()).await;
+        reclaim(leading, deleted.clone(), &watch).await;
     }
 }
 

@@ -147,21 +147,22 @@ impl Service {
 
 impl MetaService for Service {
     fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
-        match self.running.watch.read_only.get() {
+        match self.running.watch.read_only() {
+            Some(_) if envelope.command.is_essential() => self.call_promised(envelope),
             Some(why) => Box::pin(ready(Err(CallError::ReadOnly(why)))),
             None => self.running.log(&self.leading, envelope),
         }
     }
 
     fn call_promised(&self, envelope: Envelope) -> MetaFuture<Reply> {
-        match self.running.watch.is_out_of_room(self.running.rows.unsynced_bytes()) {
-            true => self.call(envelope),
-            false => self.running.log(&self.leading, envelope),
+        match self.running.watch.out_of_room(&self.running.rows) {
+            Some(why) => Box::pin(ready(Err(CallError::ReadOnly(why)))),
+            None => self.running.log(&self.leading, envelope),
         }
     }
 
     fn read_only(&self) -> Option<String> {
-        self.running.watch.read_only.get()
+        self.running.watch.read_only()
     }
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {

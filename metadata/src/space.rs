@@ -1,18 +1,30 @@
-//! The watch on free space: the service becomes read-only while the last sync still finds room.
+//! The watch on free space. When the filesystem is nearly full, a reserve file is released and only deletions and other
+//! essential commands may use the room, while the row store is compacted. `group` covers several replicas.
+
+mod group;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use device::create_disk_file;
-use meta_raft::{LsmRows, Partition, Room};
+use meta_raft::{LsmRows, Partition, Room, RowStore, Space};
 use types::ByteSize;
 
+use self::group::Others;
 use crate::folder::{Folder, Options};
 
 /// How often to look.
 const LOOK: Duration = Duration::from_millis(500);
+
+/// The shortest pause between two attempts to shrink the row store.
+const SHRINK_PAUSE: Duration = Duration::from_secs(2);
+
+/// The pause is also at least this many times as long as the last attempt.
+const SHRINK_PAUSE_FACTOR: u32 = 5;
 
 /// Measures how much of a filesystem is free.
 pub trait FreeSpace: Send + Sync + 'static {
@@ -31,18 +43,15 @@ impl FreeSpace for Filesystem {
     }
 }
 
-/// Why changes are refused, if they are.
-#[derive(Clone, Default)]
-pub(crate) struct ReadOnly(Arc<Mutex<Option<String>>>);
-
-impl ReadOnly {
-    pub(crate) fn get(&self) -> Option<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    fn set(&self, why: Option<String>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = why;
-    }
+#[derive(Default)]
+struct State {
+    /// Why this replica is short of space, if it is.
+    short: Option<String>,
+    /// Its reserve was used up at the last look.
+    is_full: bool,
+    /// The next sync is to shrink the row store.
+    shrinks: bool,
+    others: Others,
 }
 
 /// Watches the filesystem of a service.
@@ -52,7 +61,7 @@ pub(crate) struct Watch {
     reserve_bytes: u64,
     below: u64,
     free: Arc<dyn FreeSpace>,
-    pub(crate) read_only: ReadOnly,
+    state: Mutex<State>,
 }
 
 impl Watch {
@@ -63,79 +72,122 @@ impl Watch {
             reserve_bytes: options.reserve_bytes,
             below: options.read_only_below,
             free: options.free.clone(),
-            read_only: ReadOnly::default(),
+            state: Mutex::default(),
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Why changes are refused, if they are. A leader that is about to hand over accepts them out of its reserve, so that
+    /// applications see no error.
+    pub(crate) fn read_only(&self) -> Option<String> {
+        let state = self.state();
+        let own = state.short.as_ref().filter(|_| state.is_full || !state.others.can_take_over);
+        own.or(state.others.no_quorum.as_ref()).cloned()
+    }
+
+    /// The space of this replica at the last look.
+    pub(crate) fn space(&self) -> Space {
+        match &*self.state() {
+            State { short: None, .. } => Space::Enough,
+            State { is_full: false, .. } => Space::Short,
+            State { is_full: true, .. } => Space::Full,
         }
     }
 
     /// Runs until the partition stops.
-    pub(crate) async fn run(self: Arc<Watch>, partition: Partition<LsmRows>) {
+    pub(crate) async fn run(self: Arc<Watch>, partition: Partition<LsmRows>, rows: Arc<LsmRows>) {
+        let mut shrink_at = Instant::now();
         while partition.stopped().is_none() {
-            self.look(&partition).await;
+            self.look(&partition, &rows);
+            let began = Instant::now();
+            let shrinks = self.space() != Space::Enough && began >= shrink_at;
+            if shrinks || rows.is_deferred() {
+                self.state().shrinks = shrinks;
+                // If the partition has stopped, waiting calls get the reason.
+                let _ = partition.sync().await;
+            }
+            if shrinks {
+                shrink_at = Instant::now() + SHRINK_PAUSE.max(began.elapsed() * SHRINK_PAUSE_FACTOR);
+            }
             meta_raft::sleep(LOOK).await;
         }
     }
 
-    /// Called at the start of a sync. A filesystem can fill up between two looks, and a sync that does not find room
-    /// ends the service: so the reserve is given up first, and nothing changes after.
+    /// Called at the start of a sync. A filesystem can fill up between two looks, so the reserve is released here too.
     pub(crate) fn make_room(&self) -> Room {
-        match self.free.free(&self.path) {
-            Ok(free) if free < self.below => {
-                self.refuse(free);
-                Room::Short
-            }
-            // An unknown free space is handled by the next look.
-            _ => Room::Plenty,
+        // The next look reports an unknown free space.
+        let Ok(mut free) = self.free.free(&self.path) else { return Room::Plenty };
+        if free < self.below {
+            self.fall_short(free);
+            free = self.free.free(&self.path).unwrap_or(free);
         }
+        let mut state = self.state();
+        // Compaction must not push the service over the next threshold, not even briefly.
+        let keep = if state.short.is_some() { self.below / 4 } else { self.below };
+        Room::Measured { free, keep, shrink: std::mem::take(&mut state.shrinks) }
     }
 
-    /// Refuses changes from now on, and makes room for what is in memory.
-    fn refuse(&self, free: u64) {
-        if self.read_only.get().is_some() {
-            return;
+    /// Notes that space is short, and releases the reserve.
+    fn fall_short(&self, free: u64) {
+        let mut state = self.state();
+        if state.short.is_none() {
+            let (path, free, below) = (self.path.display(), ByteSize(free), ByteSize(self.below));
+            let enough = ByteSize(self.below.saturating_mul(2).saturating_add(self.reserve_bytes));
+            let why = format!(
+                "the filesystem of {path} fell to {free} free but needs {below}; free up space, or delete files or \
+                 volumes, until it has {enough} free"
+            );
+            tracing::warn!(%why, "the metadata is short of space");
+            state.short = Some(why);
         }
-        let (path, free, below) = (self.path.display(), ByteSize(free), ByteSize(self.below));
-        let why = format!("the filesystem of {path} has {free} free but needs {below}; free up space");
-        tracing::warn!(%why, "metadata service is read-only");
-        self.read_only.set(Some(why));
+        drop(state);
         self.release();
     }
 
-    /// Whether not even what was promised can be taken. Between this and the refusal of changes lies more than all mounts have in
-    /// memory.
-    ///
-    /// `unsynced`: bytes of rows that are only in memory. A sync writes them, and may write others anew with them.
-    pub(crate) fn is_out_of_room(&self, unsynced: u64) -> bool {
-        self.free.free(&self.path).is_ok_and(|free| free < self.below / 4 + 2 * unsynced)
+    /// Why not even promised and essential commands can be taken, if that is so. More room lies between this and the refusal
+    /// of other changes than all mounts have in memory.
+    pub(crate) fn out_of_room(&self, rows: &LsmRows) -> Option<String> {
+        let why = self.state().short.clone()?;
+        self.free.free(&self.path).is_ok_and(|free| self.is_out_of_room(free, rows)).then_some(why)
     }
 
-    /// Looks once, and refuses changes or takes them again.
-    pub(crate) async fn look(&self, partition: &Partition<LsmRows>) {
-        let free = match self.free.free(&self.path) {
-            Ok(free) => free,
+    /// A sync writes the rows that are only in memory, and may rewrite others with them.
+    fn is_out_of_room(&self, free: u64, rows: &LsmRows) -> bool {
+        rows.is_deferred() || free < self.below / 4 + 2 * rows.unsynced_bytes()
+    }
+
+    /// Measures the free space once, and releases or restores the reserve.
+    pub(crate) fn look(&self, partition: &Partition<LsmRows>, rows: &LsmRows) {
+        match self.free.free(&self.path) {
+            Ok(free) => self.measured(free, rows),
             Err(error) => {
                 let path = self.path.display();
-                self.read_only.set(Some(format!("cannot get the free space of {path}: {error}")));
-                return;
+                self.state().short = Some(format!("cannot get the free space of {path}: {error}"));
             }
-        };
-        let refusing = self.read_only.get().is_some();
-        if free < self.below {
-            if !refusing {
-                self.refuse(free);
-                // What is in memory goes to the disk while there is room. If the partition has stopped meanwhile,
-                // waiting calls get the reason.
-                let _ = partition.sync().await;
-            }
-        } else if refusing
+        }
+        partition.set_space(self.space());
+    }
+
+    fn measured(&self, mut free: u64, rows: &LsmRows) {
+        let is_short = self.state().short.is_some();
+        if free < self.below || rows.is_deferred() {
+            self.fall_short(free);
+            free = self.free.free(&self.path).unwrap_or(free);
+        } else if is_short
             && free >= self.below.saturating_mul(2).saturating_add(self.missing())
             && self.restore()
         {
-            tracing::info!(path = %self.path.display(), "metadata service is writable again");
-            self.read_only.set(None);
-        } else if !refusing && self.missing() > 0 && free >= self.below.saturating_add(self.missing()) {
+            tracing::info!(path = %self.path.display(), "the metadata has enough space again");
+            self.state().short = None;
+        } else if !is_short && self.missing() > 0 && free >= self.below.saturating_add(self.missing()) {
             // An earlier process used it.
             self.restore();
         }
+        let is_full = self.is_out_of_room(free, rows);
+        self.state().is_full = is_full;
     }
 
     fn missing(&self) -> u64 {

@@ -196,16 +196,17 @@ impl WriteBackClient {
         // each operation.
         let (fresh, released, slot) = (fresh_extents(&command), released(&command), self.slot());
         let (mut fetched, bytes) = (Fetched::default(), weight(&command));
-        let mut has_drained = false;
+        let (mut has_drained, mut may_delete) = (false, false);
         loop {
             if self.queue.is_full() {
                 Box::pin(self.queue.wait_for_room()).await;
             }
             let mut state = self.lock().await;
             self.check()?;
-            if self.queue.is_refused() {
+            if self.queue.is_refused() && !may_delete {
                 drop(state);
-                Box::pin(self.queue.wait(self.queue.last())).await?;
+                may_delete = command.deletes();
+                Box::pin(self.admit_while_read_only(may_delete)).await?;
                 continue;
             }
             if let Some(barrier) = state.barrier(&self.queue) {
@@ -286,6 +287,20 @@ impl WriteBackClient {
                 Look::Missing(missing) => Box::pin(self.fetch(state, missing, &mut fetched)).await?,
             }
         }
+    }
+
+    /// The service was read-only when it was last heard from. A deletion may go ahead once the queue is empty; any other
+    /// command only if the service is writable again.
+    async fn admit_while_read_only(&self, is_deletion: bool) -> Result<(), SessionError> {
+        if is_deletion {
+            return self.queue.drain_for_deletion().await;
+        }
+        self.queue.wait(self.queue.last()).await?;
+        if self.queue.is_refused() {
+            self.session.check_writable().await?;
+            self.queue.clear_refusal();
+        }
+        Ok(())
     }
 
     /// Promises that the command of the request `unique` is done, even if the service refuses changes for now: its

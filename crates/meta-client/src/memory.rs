@@ -120,7 +120,7 @@ fn stopped(error: RowsError) -> CallError {
 
 impl MetaService for MemoryService {
     fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
-        match self.read_only() {
+        match self.read_only().filter(|_| !envelope.command.is_essential()) {
             Some(why) => Box::pin(std::future::ready(Err(CallError::ReadOnly(why)))),
             None => self.call_promised(envelope),
         }

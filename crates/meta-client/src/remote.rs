@@ -70,7 +70,9 @@ impl MetaService for Remote {
     fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
         let inner = Arc::clone(&self.0);
         Box::pin(async move {
-            inner.check_room().await?;
+            if !envelope.command.is_essential() {
+                inner.check_room().await?;
+            }
             inner.call(envelope).await
         })
     }

@@ -17,7 +17,8 @@ pub enum CallError {
     /// The reply was lost on its way; whether the command was applied is unknown. With a slot it can be repeated.
     #[error("the metadata service's reply was lost: {0}")]
     Lost(String),
-    /// Its disk is nearly full: reads go on, changes are refused before they are logged.
+    /// Its filesystem is nearly full. Reads and [essential](namespace::Command::is_essential) commands go on; other
+    /// changes are refused before they are logged.
     #[error("the metadata service is read-only: {0}")]
     ReadOnly(String),
     /// The service does not do this for this client, and never will. Nothing was applied.

@@ -183,7 +183,22 @@ impl Session {
     /// it waits for its turn, does nothing; later it leaves the command to be applied, and a task of the current tokio
     /// runtime waits for its reply, because the slot must not be used before.
     pub async fn call(&self, command: Command) -> Result<Reply, SessionError> {
-        self.call_and_keep(command, |_| false).await.map(|(reply, _)| reply)
+        self.call_and_keep(command, |_| false, false).await.map(|(reply, _)| reply)
+    }
+
+    /// As [`Session::call`], but through [`MetaService::call_promised`].
+    pub(crate) async fn call_promised(&self, command: Command) -> Result<Reply, SessionError> {
+        self.call_and_keep(command, |_| false, true).await.map(|(reply, _)| reply)
+    }
+
+    /// Why the service is read-only, according to its last reply.
+    pub(crate) fn read_only(&self) -> Option<String> {
+        self.inner.service.read_only()
+    }
+
+    /// Fails while the service is read-only. Sends a command that is not essential and changes nothing.
+    pub(crate) async fn check_writable(&self) -> Result<(), SessionError> {
+        self.settle(0).await
     }
 
     /// As [`Session::call`], and answers which slot was used. It stays taken if its reply is to be `kept`.
@@ -191,6 +206,7 @@ impl Session {
         &self,
         command: Command,
         kept: fn(&Reply) -> bool,
+        is_promised: bool,
     ) -> Result<(Reply, u8), SessionError> {
         let inner = &self.inner;
         let permit = inner.permits.acquire().await.map_err(|_closed| inner.why_over())?;
@@ -199,7 +215,7 @@ impl Session {
         let info = inner.info;
         let slot_ref = SlotRef { volume: info.volume, session: info.session, epoch: info.epoch, slot, seq };
         let envelope = Envelope { slot: Some(slot_ref), command };
-        let slot_use = Arc::clone(inner).use_slot(slot, envelope, kept);
+        let slot_use = Arc::clone(inner).use_slot(slot, envelope, kept, is_promised);
         RunToEnd::new(slot_use).await.map(|reply| (reply, slot))
     }
 
@@ -228,7 +244,7 @@ impl Session {
         if let Some(over) = self.inner.over().clone() {
             return Err(over);
         }
-        match self.inner.send(Envelope { slot: None, command }).await? {
+        match self.inner.send(Envelope { slot: None, command }, false).await? {
             Reply::Done => Ok(()),
             _ => Err(self.inner.end(SessionError::Fenced)),
         }
@@ -243,7 +259,7 @@ impl Session {
         all.forget();
         let SessionInfo { volume, session, .. } = inner.info;
         let command = Command::CloseSession { volume, session };
-        let reply = inner.send(Envelope { slot: None, command }).await;
+        let reply = inner.send(Envelope { slot: None, command }, false).await;
         inner.end(SessionError::Closed);
         match reply? {
             Reply::Done => Ok(()),
@@ -259,8 +275,9 @@ impl Inner {
         slot: u8,
         envelope: Envelope,
         kept: fn(&Reply) -> bool,
+        is_promised: bool,
     ) -> Result<Reply, SessionError> {
-        match self.send(envelope).await {
+        match self.send(envelope, is_promised).await {
             Ok(Reply::Fenced) => Err(self.end(SessionError::Fenced)),
             // An older sequence of a slot is never waited for: it is taken again only after its reply.
             Ok(Reply::SlotMisuse | Reply::ReplyGone) => Err(self.end(SessionError::SlotMisuse)),
@@ -287,13 +304,13 @@ impl Inner {
 
     /// Sends until there is a reply or an error that a repeat does not help. The same envelope each time: the service
     /// knows a repeat by its slot, and those that a session sends without a slot do the same again.
-    async fn send(&self, envelope: Envelope) -> Result<Reply, CallError> {
+    async fn send(&self, envelope: Envelope, is_promised: bool) -> Result<Reply, CallError> {
         // Others may wait for a lock that is given up, whatever room there is. So may a request leave the queue.
         let is_unlock = matches!(
             envelope.command,
             Command::Unlock { .. } | Command::Lock { request: 1.., waits: false, .. }
         );
-        let send = || match is_unlock || self.promises.load(Ordering::Relaxed) {
+        let send = || match is_promised || is_unlock || self.promises.load(Ordering::Relaxed) {
             true => self.service.call_promised(envelope.clone()),
             false => self.service.call(envelope.clone()),
         };

@@ -43,7 +43,7 @@ pub use machine::{Namespace, StateMachine};
 pub use members::Members;
 pub use network::{PeerFuture, Peers, Unreachable};
 pub use partition::{
-    Beat, Deposed, Figures, Group, LeaveError, Member, ONLY, OpenError, Partition, Setup, Standing,
+    Beat, Deposed, Figures, Group, LeaveError, Member, ONLY, OpenError, Partition, Setup, Space, Standing,
     Unanswered, entries, open,
 };
 pub use record::{Ballot, Payload, Position, Record};

@@ -2,7 +2,8 @@
 //! has lost; a second log could disagree with it.
 //!
 //! What the tree lacks is added here: syncs and views of whole batches, and an end of views that live too long
-//! (`generation.rs`); a check of the manifest before the tree is opened (`check.rs`).
+//! (`generation.rs`); a check of the manifest before the tree is opened (`check.rs`); compaction that fits the free space
+//! (`room.rs`).
 //!
 //! A snapshot of another replica becomes a tree of its own beside the one that it replaces (`staged.rs`, `place.rs`).
 
@@ -11,6 +12,7 @@ mod frozen;
 mod generation;
 mod level;
 mod place;
+mod room;
 mod staged;
 
 use std::path::Path;
@@ -28,6 +30,7 @@ pub use generation::LsmView;
 pub use level::LevelGuard;
 use place::Generations;
 pub use place::rows_folder;
+pub use room::Room;
 pub use staged::StagedRows;
 
 /// The first key behind table 0.
@@ -45,15 +48,6 @@ pub struct LsmRows {
     log: [u8; 16],
     room: OnceLock<MakeRoom>,
     level_guard: OnceLock<LevelGuard>,
-}
-
-/// The free space that a sync finds on its filesystem.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Room {
-    /// Enough for everything.
-    Plenty,
-    /// Enough for what must be written; compaction waits.
-    Short,
 }
 
 /// Makes room for a sync if there is little, and says how much there is.
@@ -93,6 +87,11 @@ impl LsmRows {
             (Some(guard), level @ 1..) => guard(level),
             _ => Ok(()),
         }
+    }
+
+    /// Whether the last sync wrote nothing for lack of room; see [`Room::Measured`].
+    pub fn is_deferred(&self) -> bool {
+        self.now().is_deferred()
     }
 
     /// Waits until no sync is under way: nothing is written below the folder then until the next one.

@@ -1,6 +1,7 @@
 //! The messages between the replicas of a group, and their bytes (docs/FORMATS/replica-protocol.md).
 
 use crate::members::Members;
+use crate::partition::Space;
 use crate::reader::{Reader, put_maybe_position, put_text};
 use crate::record::{Ballot, Payload, Position};
 use crate::rows::{FormatError, Row};
@@ -45,6 +46,8 @@ pub(crate) enum Request {
     Leave { ids: Vec<u64> },
     /// The highest feature level that the replica supports. Release 0.1 refuses this request.
     Level,
+    /// The free space of the replica. Release 0.1 refuses this request.
+    Space,
 }
 
 /// A candidate in an election.
@@ -104,6 +107,8 @@ pub(crate) enum Response {
     Refused(String),
     /// The highest feature level that the replica supports.
     Level(u32),
+    /// The free space of the replica.
+    Space(Space),
 }
 
 /// What a replica says about itself.
@@ -201,6 +206,7 @@ impl Request {
             Request::Join { .. } => 7,
             Request::Leave { .. } => 8,
             Request::Level => 9,
+            Request::Space => 11,
             Request::Rows(_) => 10,
         };
         let mut bytes = begin(kind, head);
@@ -222,7 +228,7 @@ impl Request {
                 put_maybe_position(&mut bytes, *last);
             }
             Request::Rows(part) => part.put(&mut bytes),
-            Request::Identity | Request::Level => {}
+            Request::Identity | Request::Level | Request::Space => {}
             Request::Join { id, address } => {
                 bytes.extend_from_slice(&id.to_le_bytes());
                 put_text(&mut bytes, address);
@@ -270,6 +276,7 @@ impl Request {
                 Request::Leave { ids }
             }
             9 => Request::Level,
+            11 => Request::Space,
             10 => match rest.number(4)? as u32 {
                 0 => return Err(FormatError::Unfit { what: WHAT }),
                 level => Request::Rows(Part::take(&mut rest, level)?),
@@ -337,6 +344,7 @@ impl Response {
             Response::Identity(_) => 7,
             Response::Refused(_) => 8,
             Response::Level(_) => 9,
+            Response::Space(_) => 10,
         };
         let mut bytes = begin(kind, head);
         match self {
@@ -352,6 +360,7 @@ impl Response {
                 bytes.push(u8::from(*is_member));
                 put_text(&mut bytes, leader);
             }
+            Response::Space(space) => bytes.push(*space as u8),
             Response::Refused(why) => put_text(&mut bytes, why),
             Response::Level(level) => bytes.extend_from_slice(&level.to_le_bytes()),
         }
@@ -376,6 +385,12 @@ impl Response {
             }
             8 => Response::Refused(rest.text()?),
             9 => Response::Level(rest.number(4)? as u32),
+            10 => Response::Space(match rest.number(1)? {
+                0 => Space::Full,
+                1 => Space::Short,
+                2 => Space::Enough,
+                _ => return Err(rest.reserved()),
+            }),
             kind => return Err(FormatError::Unknown { what: WHAT, kind: u32::from(kind) }),
         };
         rest.end()?;

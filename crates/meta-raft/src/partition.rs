@@ -8,6 +8,7 @@
 //! | `beat` | checkpoints of the rows, and the log purge that follows |
 //! | `membership`, `bootstrap` | membership changes: learners, voters, removal; how a group begins, and how a replica joins it |
 //! | `level` | the feature levels that other replicas support, and the check of a replica that joins |
+//! | `space` | the free space of replicas; when a full follower refuses entries |
 //! | `answers` | requests of other replicas: votes, entries, snapshots; confirmation of reads by a quorum; leadership transfer |
 
 mod answers;
@@ -18,11 +19,13 @@ mod lead;
 mod level;
 mod membership;
 mod open;
+mod space;
 
 pub use answers::LeaveError;
 pub use beat::Beat;
 pub use lead::Standing;
 pub use open::{Group, ONLY, OpenError, Setup, entries, open};
+pub use space::Space;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -165,6 +168,7 @@ pub struct Partition<R> {
     raft: lead::MetricsReceiver,
     leads: Arc<lead::Leadership>,
     asks: mpsc::Sender<answers::Ask>,
+    space: space::OwnSpace,
     stop: Stop,
 }
 
@@ -182,6 +186,7 @@ impl<R> Clone for Partition<R> {
             raft: self.raft.clone(),
             leads: self.leads.clone(),
             asks: self.asks.clone(),
+            space: self.space.clone(),
             stop: self.stop.clone(),
         }
     }
@@ -268,10 +273,32 @@ impl<R: RowStore> Partition<R> {
     /// Transfers leadership to another replica, if this one leads and there is one that can. Returns when that is
     /// done, or after some time.
     pub async fn hand_over(&self) {
+        self.hand_over_except(Vec::new()).await;
+    }
+
+    /// As [`Partition::hand_over`], but only to one of `successors`.
+    pub async fn hand_over_to(&self, successors: &[u64]) {
+        let others = self.replicas().0.nodes.into_keys().filter(|id| !successors.contains(id)).collect();
+        self.hand_over_except(others).await;
+    }
+
+    async fn hand_over_except(&self, ids: Vec<u64>) {
         let (done, is_done) = oneshot::channel();
-        if self.asks.send(answers::Ask::HandOver(done)).await.is_ok() {
+        if self.asks.send(answers::Ask::HandOver(ids, done)).await.is_ok() {
             let _ = is_done.await; // stopped
         }
+    }
+
+    /// Sets the free space that this replica reports to others. A full one refuses snapshots, and in time entries too.
+    pub fn set_space(&self, space: Space) {
+        self.space.set(space);
+    }
+
+    /// The free space of another member; `None` if it does not answer within a second.
+    pub async fn space_of(&self, member: &Member) -> Option<Space> {
+        let (answer, answered) = oneshot::channel();
+        self.asks.send(answers::Ask::Space(member.id, member.address.clone(), answer)).await.ok()?;
+        answered.await.ok()?
     }
 
     /// The highest feature level that a member supports; `None` if it does not answer within a second.

@@ -201,7 +201,8 @@ pub trait RowStore: Send + Sync + 'static {
     fn commit(&self, batch: Batch, applied: Applied) -> Result<(), RowsError>;
 
     /// Makes every batch that was committed before the call durable, and answers how far that is. Blocks on the disk;
-    /// commits and views go on meanwhile. After an error the store must be given up.
+    /// commits and views go on meanwhile. After an error the store must be given up. A store without room for the batches
+    /// writes nothing and answers how far the last sync got.
     fn sync(&self) -> Result<Applied, SyncError>;
 
     /// A snapshot: the rows after the last batch, and how far they are. It does not expire as a view does.

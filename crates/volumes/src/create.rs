@@ -38,7 +38,9 @@ pub async fn open_volume(
     if is_alone {
         // On one machine the data directory sets the number of copies for all volumes.
         options.copies = None;
-    } else {
+    }
+    // A read-only service cannot resize the volume, but must let it be mounted so that files can be deleted.
+    if !is_alone || service.read_only().is_some() {
         let query = Query::VolumeByName { name: name.as_bytes().to_vec() };
         if let Answer::Volume(volume) = service.read(query).await.context("cannot look up the volume")? {
             return Ok(volume.id);

@@ -37,20 +37,27 @@ pub fn all(replica: &Replica) -> Vec<ReplicaReport> {
             Member { .. } => ReplicaState::Learns,
         },
         behind: newest.zip(one.has).map(|(newest, has)| newest - has),
+        short_of_space: replica.is_short_of_space(one.id),
     };
     all.iter().map(one).collect()
 }
 
-/// The warning about unreachable replicas, if there are any.
+/// The warning about replicas that are unreachable or short of space, if there are any.
 pub fn lacking(replicas: &[ReplicaReport]) -> Option<String> {
-    let away: Vec<&str> = replicas
-        .iter()
-        .filter(|one| one.state == ReplicaState::Away)
-        .map(|one| if one.address.is_empty() { one.id.as_str() } else { one.address.as_str() })
-        .collect();
+    let those = |is: fn(&ReplicaReport) -> bool| {
+        let found = replicas.iter().filter(|one| is(one));
+        let names: Vec<&str> = found
+            .map(|one| if one.address.is_empty() { one.id.as_str() } else { one.address.as_str() })
+            .collect();
+        (!names.is_empty()).then(|| names.join(" and "))
+    };
     let say = "restart it, or start an empty replica at the same address";
-    (!away.is_empty())
-        .then(|| format!("metadata: no response from the replica at {}; {say}", away.join(" and ")))
+    let away = those(|one| one.state == ReplicaState::Away)
+        .map(|at| format!("metadata: no response from the replica at {at}; {say}"));
+    let short = those(|one| one.short_of_space).map(|at| {
+        format!("metadata: the replica at {at} is short of space; free up space on its filesystem")
+    });
+    away.into_iter().chain(short).reduce(|away, short| format!("{away}; {short}"))
 }
 
 /// The state of a replica that is not the leader.
@@ -84,11 +91,15 @@ mod tests {
             address: address.into(),
             state,
             behind: None,
+            short_of_space: false,
         };
         let mut all = vec![one("a:1", ReplicaState::Leads), one("b:1", ReplicaState::Follows)];
         assert_eq!(lacking(&all), None);
         all.push(one("c:1", ReplicaState::Away));
         let told = lacking(&all).expect("one is away");
         assert!(told.contains("replica at c:1; restart it"), "{told}");
+        all[1].short_of_space = true;
+        let told = lacking(&all).expect("one is away");
+        assert!(told.contains("c:1; restart it") && told.contains("b:1 is short of space"), "{told}");
     }
 }

@@ -14,6 +14,8 @@ use crate::folder::Options;
 use crate::recover::{RecoverError, recover};
 use crate::service::Service;
 
+mod space;
+
 /// The replicas that run, by address.
 #[derive(Clone, Default)]
 struct Wire(Arc<Mutex<BTreeMap<String, Arc<Replica>>>>);
@@ -30,13 +32,23 @@ impl Peers for Wire {
 
 impl Wire {
     fn start(&self, data: &std::path::Path, address: &str, others: &[&str]) -> Arc<Replica> {
+        self.start_with(data, address, others, small())
+    }
+
+    fn start_with(
+        &self,
+        data: &std::path::Path,
+        address: &str,
+        others: &[&str],
+        options: Options,
+    ) -> Arc<Replica> {
         let group = Group {
             peers: Arc::new(self.clone()),
             address: address.to_owned(),
             others: others.iter().map(|at| (*at).to_owned()).collect(),
             may_begin: true,
         };
-        let replica = Arc::new(Replica::open(data, small(), group).unwrap());
+        let replica = Arc::new(Replica::open(data, options, group).unwrap());
         self.0.lock().unwrap().insert(address.to_owned(), Arc::clone(&replica));
         replica
     }

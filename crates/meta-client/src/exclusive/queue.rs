@@ -65,6 +65,8 @@ pub(super) struct Taken {
     pub(super) first: Seq,
     /// The last of them.
     pub(super) last: Seq,
+    /// A deletion is among them or waits behind them.
+    pub(super) precedes_deletion: bool,
 }
 
 /// A command that was taken out of the order, because the service refused changes and its caller got the error.
@@ -84,6 +86,8 @@ struct State {
     wanted: Seq,
     /// The last command of a batch that an earlier engine may have sent.
     sent: Option<Seq>,
+    /// A deletion needs the commands up to this one to be applied.
+    deletion: Seq,
 }
 
 /// See the module.
@@ -101,7 +105,7 @@ impl Queue {
     /// engine may have sent.
     pub(super) fn new(acked: Seq, sent: Option<Seq>) -> Arc<Queue> {
         let (items, withdrawn) = (VecDeque::new(), Vec::new());
-        let state = State { items, withdrawn, first: acked + 1, bytes: 0, wanted: 0, sent };
+        let state = State { items, withdrawn, first: acked + 1, bytes: 0, wanted: 0, sent, deletion: 0 };
         Arc::new(Queue {
             state: Mutex::new(state),
             progress: watch::Sender::new(Progress { acked, ..Progress::default() }),
@@ -117,6 +121,9 @@ impl Queue {
         assert_eq!(seq, state.first + state.items.len() as u64, "the journal has another order");
         if waiter.is_some() {
             state.wanted = seq;
+        }
+        if journaled.command.deletes() && journaled.command != nothing() {
+            state.deletion = seq;
         }
         let was_empty = state.items.is_empty();
         let tell = was_empty || waiter.is_some() || state.items.len() + 1 == JOURNAL_COMMANDS_MAX;
@@ -160,9 +167,31 @@ impl Queue {
         self.progress.borrow().over.clone()
     }
 
-    /// Whether the service refused the last batch.
+    /// Whether the service was read-only when it was last heard from.
     pub(super) fn is_refused(&self) -> bool {
         self.progress.borrow().refusing.is_some()
+    }
+
+    /// The service accepts all changes again.
+    pub(super) fn clear_refusal(&self) {
+        self.progress.send_modify(|progress| progress.refusing = None);
+    }
+
+    /// Sends all waiting commands, even to a read-only service, so that a deletion can follow them.
+    ///
+    /// # Errors
+    /// If the service has no room even for deletions.
+    pub(super) async fn drain_for_deletion(&self) -> Result<(), SessionError> {
+        let last = self.last();
+        {
+            let mut state = self.state();
+            state.deletion = state.deletion.max(last);
+        }
+        match self.wait(last).await {
+            Ok(()) => Ok(()),
+            // The refused batch may have been sent before this call.
+            Err(_) => self.wait(last).await,
+        }
     }
 
     /// Waits until the command at `seq`, and all before it, are durable at the service.
@@ -263,11 +292,12 @@ impl Queue {
             commands.push(item.journaled.clone());
         }
         let (first, last) = (state.first, state.first + commands.len() as u64 - 1);
-        Taken { commands, wanting, may_be_there: state.sent.is_some(), first, last }
+        let (may_be_there, precedes_deletion) = (state.sent.is_some(), state.deletion >= first);
+        Taken { commands, wanting, may_be_there, first, last, precedes_deletion }
     }
 
-    /// A batch is durable, and these are the replies that were wanted.
-    pub(super) fn ack(&self, last: Seq, replies: Vec<Reply>) {
+    /// A batch is durable, and these are the replies that were wanted. `read_only`: why the service refuses other changes.
+    pub(super) fn ack(&self, last: Seq, replies: Vec<Reply>, read_only: Option<String>) {
         let mut replies = replies.into_iter();
         let mut told = Vec::new();
         let mut state = self.state();
@@ -286,7 +316,7 @@ impl Queue {
         drop(state);
         self.progress.send_modify(|progress| {
             progress.acked = last;
-            progress.refusing = None;
+            progress.refusing = read_only.map(CallError::ReadOnly);
         });
         for (waiter, reply) in told {
             // The receiver may have been dropped.

@@ -29,17 +29,25 @@ pub(super) async fn run(session: Arc<Session>, queue: Arc<Queue>, log: CommandLo
         if !wanted {
             gather(&queue, clock.as_ref()).await;
         }
-        let Taken { commands, wanting, may_be_there, first, last } = queue.take();
+        let Taken { commands, wanting, may_be_there, first, last, precedes_deletion } = queue.take();
         // This task alone uses the slots of the session.
         let seq = session.next_sequence();
         log.sends(seq, first, last).await;
-        match session.call(Command::Journal { commands }).await {
+        let journal = Command::Journal { commands };
+        // A read-only service accepts deletions, but they cannot overtake earlier commands. Those use its reserve too:
+        // there are few, because the mount accepts no more once it knows that the service is read-only.
+        let is_read_only = queue.is_refused() || session.read_only().is_some();
+        let reply = match precedes_deletion && is_read_only && !journal.is_essential() {
+            true => session.call_promised(journal).await,
+            false => session.call(journal).await,
+        };
+        match reply {
             Ok(Reply::Journaled { replies, differs: None }) => {
                 let replies: Vec<Reply> = replies.into_iter().map(|reply| *reply.0).collect();
                 let asked = wanting.iter().zip(&replies).filter(|((_, unique), _)| *unique != 0);
                 let asked: Vec<_> = asked.map(|((seq, _), reply)| (*seq, reply.clone())).collect();
                 log.acked(seq, last, &asked).await;
-                queue.ack(last, replies);
+                queue.ack(last, replies, session.read_only());
             }
             Ok(other) => {
                 let why = SessionError::Diverged(format!("{other:?}"));

@@ -96,7 +96,7 @@ impl SharedSession {
             return self.session.call(command).await;
         }
         let command = Command::ForRequest { request, command: Plain(Box::new(command)) };
-        let (reply, slot) = self.session.call_and_keep(command, shows_a_run).await?;
+        let (reply, slot) = self.session.call_and_keep(command, shows_a_run, false).await?;
         if shows_a_run(&reply)
             && let Some(older) = self.requests().slots.insert(request, slot)
         {

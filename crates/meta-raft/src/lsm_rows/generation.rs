@@ -9,7 +9,7 @@ use lsm_tree::compaction::Leveled;
 use lsm_tree::{AbstractTree, AnyTree, Cache, Config, Guard, SequenceNumberCounter};
 use namespace::{Batch, Rows, RowsError, Write};
 
-use super::{Room, RowsOpenError, check};
+use super::{Room, RowsOpenError, check, room};
 use crate::record::Position;
 use crate::rows::{Applied, INSTALLED_KEY, LOG_KEY, RowView, SyncError, read_position};
 
@@ -32,6 +32,10 @@ pub(super) struct Generation {
     views: Views,
     /// One sync at a time; `true` once one has failed.
     sync: Mutex<bool>,
+    /// How far the durable rows are.
+    synced: Mutex<Applied>,
+    /// The last sync found no room.
+    deferred: AtomicBool,
     /// The last entry of the snapshot that the rows were made from.
     pub(super) installed: Option<Position>,
     /// A newer generation is in use: the folder is deleted with the last reader.
@@ -62,6 +66,7 @@ impl Generation {
         let installed = read_position(&view, &INSTALLED_KEY).map_err(damaged)?;
         drop(view);
         let Some(mut rows) = Arc::into_inner(rows) else { unreachable!("the view was the only other one") };
+        rows.synced = Mutex::new(applied.clone());
         *rows.batch.get_mut().unwrap_or_else(PoisonError::into_inner) = applied;
         rows.installed = installed;
         Ok(rows)
@@ -85,6 +90,8 @@ impl Generation {
             committed: AtomicU64::new(committed),
             views: Views::default(),
             sync: Mutex::new(false),
+            synced: Mutex::default(),
+            deferred: AtomicBool::new(false),
             installed: None,
             replaced: AtomicBool::new(false),
         })
@@ -165,19 +172,73 @@ impl Generation {
         // Until it is done it counts as failed, a panic included.
         *failed = true;
         self.views.end_old();
-        let room = make_room();
-        let applied = {
-            let applied = self.lock();
-            self.tree.rotate_memtable();
-            applied.clone()
-        };
-        let error = |error| self.failed(error);
-        self.tree.flush(&self.tree.get_flush_lock(), self.watermark()).map_err(error)?;
-        if room == Room::Plenty {
-            self.tree.compact(Arc::new(Leveled::default()), self.watermark()).map_err(error)?;
+        let flushed = self.write_tables(make_room()).map_err(|error| self.failed(error))?;
+        self.deferred.store(flushed.is_none(), Ordering::Relaxed);
+        let mut synced = self.synced.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(applied) = flushed {
+            *synced = applied;
         }
         *failed = false;
-        Ok(applied)
+        Ok(synced.clone())
+    }
+
+    /// Flushes and compacts as far as `room` allows. Returns how far the tables are; `None` if the flush does not fit.
+    fn write_tables(&self, room: Room) -> lsm_tree::Result<Option<Applied>> {
+        let Room::Measured { free, keep, shrink } = room else {
+            let (applied, _) = self.flush()?;
+            if room == Room::Plenty {
+                self.tree.compact(Arc::new(Leveled::default()), self.watermark())?;
+            }
+            return Ok(Some(applied));
+        };
+        if !room::takes_a_run(&self.tree) {
+            room::compact(&self.tree, free.saturating_sub(keep), self.watermark())?;
+            self.release_tables()?;
+            // The compaction may have changed the free space, so the next sync measures it again.
+            return Ok(None);
+        }
+        let Some(left) = free.checked_sub(room::flush_bytes(&self.tree)) else { return Ok(None) };
+        let (applied, flushed) = self.flush()?;
+        let budget = left.saturating_sub(keep);
+        let shrinks = shrink && self.tree.tombstone_count() > 0;
+        if shrinks {
+            room::drop_dead_tables(&self.tree, flushed)?;
+        }
+        if !(shrinks && room::rewrite(&self.tree, budget, flushed, self.watermark())?) {
+            room::compact(&self.tree, budget, self.watermark())?;
+        }
+        if shrink {
+            self.release_tables()?;
+        }
+        Ok(Some(applied))
+    }
+
+    /// Writes the memtable. Returns how far the tables are, and the sequence number at which they can be read until the
+    /// next compaction.
+    fn flush(&self) -> lsm_tree::Result<(Applied, u64)> {
+        let (applied, flushed) = {
+            let applied = self.lock();
+            self.tree.rotate_memtable();
+            (applied.clone(), self.committed.load(Ordering::Acquire))
+        };
+        self.tree.flush(&self.tree.get_flush_lock(), self.watermark().min(flushed))?;
+        Ok((applied, flushed))
+    }
+
+    /// Deletes the tables that compaction has replaced, unless a view reads them. The tree itself does that only after
+    /// further commits, which a read-only service may never get.
+    fn release_tables(&self) -> lsm_tree::Result<()> {
+        {
+            // No batch is half inserted, so views may read at the newest version of the tree.
+            let _batch = self.lock();
+            self.committed.fetch_max(self.seqno.get(), Ordering::AcqRel);
+        }
+        let watermark = self.watermark();
+        self.tree.get_version_history_lock().maintenance(&self.path, watermark)
+    }
+
+    pub(super) fn is_deferred(&self) -> bool {
+        self.deferred.load(Ordering::Relaxed)
     }
 
     pub(super) fn unsynced_bytes(&self) -> u64 {

@@ -48,6 +48,7 @@ fn requests() -> Vec<Request> {
         Request::Rows(Part { number: 1, end, ..part }),
         Request::Identity,
         Request::Level,
+        Request::Space,
         Request::Join { id: 9, address: "c:1".into() },
         Request::Leave { ids: vec![3, 4] },
     ]
@@ -62,6 +63,9 @@ fn responses() -> Vec<Response> {
         Response::Vote { ballot, last: Some(at(1, 2)), is_granted: true },
         Response::Taken,
         Response::Level(1),
+        Response::Space(crate::Space::Full),
+        Response::Space(crate::Space::Short),
+        Response::Space(crate::Space::Enough),
         Response::Installed(ballot),
         Response::Identity(Identity { id: 2, is_member: true, leader: "a:1".into() }),
         Response::Refused("no".into()),

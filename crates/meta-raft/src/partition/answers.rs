@@ -15,6 +15,7 @@ use openraft_rt::{AsyncRuntime, WatchReceiver};
 use tokio::sync::{RwLock, mpsc, oneshot};
 
 use super::lead::{LEASE, Leadership, members};
+use super::space::{self, OwnSpace, Space};
 use super::{level, membership};
 use crate::log::LogShared;
 use crate::machine::{Machine, Snapshot, StateMachine};
@@ -54,8 +55,10 @@ pub(super) enum Ask {
     Confirm(u64, oneshot::Sender<bool>),
     /// The feature level that the replica with this number and address supports.
     Level(u64, String, oneshot::Sender<Option<u32>>),
-    /// Leadership transfer.
-    HandOver(oneshot::Sender<()>),
+    /// Leadership transfer, to a replica other than these.
+    HandOver(Vec<u64>, oneshot::Sender<()>),
+    /// The free space of the replica with this number and address.
+    Space(u64, String, oneshot::Sender<Option<Space>>),
     /// Removal of members.
     Leave(Vec<u64>, oneshot::Sender<Result<(), LeaveError>>),
 }
@@ -66,6 +69,7 @@ pub(super) struct Answers<R: RowStore, M: StateMachine> {
     pub(super) client: PeerClient,
     pub(super) leads: Arc<Leadership>,
     pub(super) log: Arc<LogShared>,
+    pub(super) space: OwnSpace,
     pub(super) rows: Arc<R>,
     pub(super) receiving: Receiving<R>,
     /// Shared by appends of entries; exclusive from the last check of a snapshot until it is installed.
@@ -108,8 +112,11 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
             Ask::Level(id, address, answer) => {
                 let _ = answer.send(level::supported_by(&self.client, id, &address).await);
             }
-            Ask::HandOver(done) => {
-                self.hand_over(&[]).await;
+            Ask::Space(id, address, answer) => {
+                let _ = answer.send(space::of(&self.client, id, &address).await);
+            }
+            Ask::HandOver(except, done) => {
+                self.hand_over(&except).await;
                 let _ = done.send(());
             }
             Ask::Leave(ids, done) => {
@@ -153,6 +160,9 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
                 }
                 let _appending = match entries.is_empty() {
                     true => None,
+                    false if !self.space.takes_entries(&self.log, || self.rows.unsynced_bytes()) => {
+                        return Ok(Response::Refused(space::FULL.into()));
+                    }
                     false => {
                         // Heartbeats go on meanwhile, and this replica's beat makes room.
                         self.wait_for_room().await;
@@ -189,6 +199,7 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
                 Response::Refused(level::too_old(level, FEATURE_LEVEL))
             }
             Request::Level => Response::Level(FEATURE_LEVEL),
+            Request::Space => Response::Space(self.space.get()),
             Request::Rows(part) => self.rows(part).await?,
             Request::Identity => {
                 let told = self.raft.metrics();
@@ -238,6 +249,9 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
             && let Some(response) = self.not_needed(ballot, position).await?
         {
             return Ok(response);
+        }
+        if self.space.get() == Space::Full {
+            return Ok(Response::Refused(space::FULL.into()));
         }
         let (staged, applied) = match self.receiving.add(part).await {
             Ok(Received::More) => return Ok(Response::Taken),

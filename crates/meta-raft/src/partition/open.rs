@@ -14,6 +14,7 @@ use super::answers::{ASKS, Answers, votes_from};
 use super::batcher::{Batcher, IN_FLIGHT};
 use super::beat::Beater;
 use super::lead::{LEASE, Leadership};
+use super::space::OwnSpace;
 use super::{Beat, CALLS, Counts, Partition, bootstrap, lead, membership};
 use crate::log::{Contents, GroupLog, LogBackend, LogError, LogShared, QUEUE, Recovered, write_log};
 use crate::machine::{Machine, Progress, StateMachine};
@@ -250,7 +251,9 @@ pub async fn open<R: RowStore, M: StateMachine, B: LogBackend>(
     Rt::spawn(beater.run());
     Rt::spawn(watch_raft(raft.clone(), stop.clone()));
     let (asks, ask_queue) = mpsc::channel(ASKS);
+    let space = OwnSpace::default();
     let answers = Answers {
+        space: space.clone(),
         raft: raft.clone(),
         id,
         client: client.clone(),
@@ -282,6 +285,7 @@ pub async fn open<R: RowStore, M: StateMachine, B: LogBackend>(
         raft: raft.metrics(),
         leads,
         asks,
+        space,
         stop,
     };
     if fresh && is_alone {

@@ -1,0 +1,148 @@
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use namespace::{Batch, Rows, Write};
+
+use super::{MANIFEST_BYTES, RUNS_MAX, Room};
+use crate::lsm_rows::LsmRows;
+use crate::record::Position;
+use crate::rows::{Applied, RowStore};
+
+const LOG: [u8; 16] = [7; 16];
+const MIB: u64 = 1 << 20;
+
+struct Store {
+    rows: LsmRows,
+    room: Arc<Mutex<Room>>,
+    path: PathBuf,
+    index: u64,
+    _folder: tempfile::TempDir,
+}
+
+fn key(number: u32) -> Vec<u8> {
+    [&[1][..], &number.to_be_bytes()].concat()
+}
+
+fn free(free: u64, shrink: bool) -> Room {
+    Room::Measured { free, keep: 0, shrink }
+}
+
+impl Store {
+    fn new() -> Store {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("rows");
+        LsmRows::create(&path, LOG).unwrap();
+        let (rows, room) = (LsmRows::open(&path, LOG).unwrap(), Arc::new(Mutex::new(Room::Plenty)));
+        let told = Arc::clone(&room);
+        rows.before_sync(Box::new(move || *told.lock().unwrap()));
+        Store { rows, room, path, index: 0, _folder: folder }
+    }
+
+    fn commit(&mut self, numbers: impl Iterator<Item = u32>, write: &Write) {
+        self.index += 1;
+        let applied =
+            Applied { position: Some(Position { term: 1, index: self.index }), ..Applied::default() };
+        let batch: Batch = numbers.map(|number| (key(number), write.clone())).collect();
+        self.rows.commit(batch, applied).unwrap();
+    }
+
+    /// Returns the last durable index.
+    fn sync(&self, room: Room) -> u64 {
+        *self.room.lock().unwrap() = room;
+        self.rows.sync().unwrap().position.map_or(0, |position| position.index)
+    }
+
+    fn disk_bytes(&self) -> u64 {
+        let tables = std::fs::read_dir(self.path.join("tables")).unwrap();
+        tables.map(|table| table.unwrap().metadata().unwrap().len()).sum()
+    }
+
+    /// The number of rows after a crash.
+    fn reopen(self) -> usize {
+        drop(self.rows);
+        let mut count = 0;
+        let view = LsmRows::open(&self.path, LOG).unwrap().view();
+        view.scan(&[1], &[2], false, &mut |_, _| {
+            count += 1;
+            true
+        })
+        .unwrap();
+        count
+    }
+}
+
+fn large() -> Write {
+    Write::Put(vec![7; 1 << 16])
+}
+
+#[test]
+fn a_sync_that_does_not_fit_is_deferred() {
+    let mut store = Store::new();
+    store.commit(0..1, &large());
+    assert_eq!(store.sync(free(MIB, false)), 1);
+    store.commit(1..32, &large());
+    assert_eq!((store.sync(free(MIB, true)), store.rows.is_deferred()), (1, true));
+    assert!(store.disk_bytes() < MIB);
+    assert_eq!((store.sync(free(4 * MIB, false)), store.rows.is_deferred()), (2, false));
+    assert_eq!(store.reopen(), 32);
+}
+
+#[test]
+fn deleted_rows_give_their_space_back_if_the_rest_fits() {
+    let mut store = Store::new();
+    store.commit(0..128, &large());
+    store.sync(Room::Plenty);
+    store.commit((0..128).filter(|number| number % 4 != 0), &Write::Delete);
+    store.sync(free(2 * MIB, true));
+    assert!(store.disk_bytes() > 8 * MIB, "2 MiB of rows were rewritten into less room");
+    store.sync(free(4 * MIB, true));
+    assert!(store.disk_bytes() < 3 * MIB, "{}", store.disk_bytes());
+    assert_eq!(store.reopen(), 32);
+}
+
+#[test]
+fn a_table_of_deleted_rows_is_removed_without_room_for_a_rewrite() {
+    let mut store = Store::new();
+    // 80 MiB make two tables, and only the first one contains the applied index.
+    store.commit(0..1280, &large());
+    store.commit(0..1, &Write::Delete);
+    store.sync(free(1024 * MIB, true));
+    store.commit(900..1279, &Write::Delete);
+    store.sync(free(MIB, true));
+    assert!(store.disk_bytes() > 79 * MIB, "the last row is still in use");
+    store.commit(1279..1280, &Write::Delete);
+    store.sync(free(MIB, true));
+    assert!(store.disk_bytes() < 70 * MIB, "{}", store.disk_bytes());
+    assert_eq!(store.reopen(), 899);
+}
+
+#[test]
+fn level_0_stays_short_while_the_regular_compaction_does_not_fit() {
+    let mut store = Store::new();
+    store.commit(0..128, &large());
+    for _ in 0..4 {
+        store.commit(0..1, &large());
+        store.sync(Room::Plenty);
+    }
+    for number in 1..=60 {
+        store.commit(number..number + 1, &Write::Delete);
+        assert_eq!(store.sync(free(MIB, false)), store.index);
+        assert!(lsm_tree::AbstractTree::l0_run_count(&store.rows.now().tree) <= 4);
+    }
+    assert!(store.disk_bytes() > 8 * MIB, "the regular compaction ran");
+    assert_eq!(store.reopen(), 68);
+}
+
+#[test]
+fn syncs_are_deferred_before_level_0_overflows_the_manifest() {
+    let mut store = Store::new();
+    let no_compaction = Room::Measured { free: 2 * MANIFEST_BYTES, keep: u64::MAX, shrink: false };
+    for number in 0..=RUNS_MAX as u32 {
+        store.commit(number..number + 1, &Write::Put(vec![1]));
+        store.sync(no_compaction);
+    }
+    assert!(store.rows.is_deferred());
+    store.sync(free(16 * MIB, false));
+    assert_eq!(store.sync(free(16 * MIB, false)), store.index);
+    assert_eq!(store.reopen(), RUNS_MAX + 1);
+}
