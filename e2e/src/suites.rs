@@ -40,6 +40,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("nodes::upgrade", Full, nodes::upgrade::run),
         exclusive("nodes::redundancy", Full, nodes::redundancy::run),
         suite("nodes::restore", Full, nodes::restore::run),
+        suite("nodes::metadata-space", Full, nodes::metadata_space::run),
         exclusive("nodes::cycles", Full, nodes::cycles::run),
         exclusive("nodes::away", Long, nodes::away::run),
         exclusive("nodes::missed", Long, nodes::missed::run),

@@ -8,6 +8,7 @@ mod fenced;
 pub mod growth;
 pub mod heal;
 mod lost;
+pub mod metadata_space;
 pub mod missed;
 pub mod quorum;
 pub mod redundancy;
