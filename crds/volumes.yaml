@@ -67,7 +67,7 @@ spec:
                 description: Set to true to delete the volume's data and then this resource. This cannot be undone. Deleting only the resource keeps the data.
                 type: boolean
               redundancy:
-                description: 'Number of data copies, each on a different node: `replica:1` to `replica:8`. Immutable. Default: the Cluster''s `status.redundancy`.'
+                description: 'Number of data copies, each on a different node: `replica:1` to `replica:8`. Editing it converts the existing data while the volume is in use. Default: the Cluster''s `status.redundancy` at creation.'
                 nullable: true
                 pattern: ^replica:[1-8]$
                 type: string
@@ -84,8 +84,6 @@ spec:
             x-kubernetes-validations:
             - message: 'volumeID cannot be changed: it identifies the data of this Volume'
               rule: has(self.volumeID) == has(oldSelf.volumeID) && (!has(self.volumeID) || self.volumeID == oldSelf.volumeID)
-            - message: redundancy cannot be changed; create a new Volume and copy the files to it
-              rule: has(self.redundancy) == has(oldSelf.redundancy) && (!has(self.redundancy) || self.redundancy == oldSelf.redundancy)
             - message: 'capacity cannot be decreased: volumes can only be expanded'
               rule: quantity(string(self.capacity)).compareTo(quantity(string(oldSelf.capacity))) >= 0
             - message: capacity must be a size greater than 0, for example 10Gi
@@ -100,7 +98,7 @@ spec:
                 nullable: true
                 type: integer
               conditions:
-                description: Conditions for `kubectl wait` and other tools. `Ready` is true if the volume can be mounted. `CapacityOK` is false if the disks may fill up before the volume does.
+                description: Conditions for `kubectl wait` and other tools. `Ready` is true if the volume can be mounted. `CapacityOK` is false if the disks may fill up before the volume does. `RedundancyChanging` is true until an edit of `spec.redundancy` has taken effect.
                 items:
                   properties:
                     lastTransitionTime:
@@ -147,6 +145,10 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              observedRedundancy:
+                description: The `spec.redundancy` that this status describes. The operator uses it to detect edits.
+                nullable: true
+                type: string
               phase:
                 default: Pending
                 description: 'Summary of the state: not created yet (`Pending`), mountable (`Ready`), or being erased (`Deleting`).'
@@ -156,7 +158,11 @@ spec:
                 - Deleting
                 type: string
               redundancy:
-                description: Number of data copies, as `replica:N`.
+                description: Number of data copies, as `replica:N`. It keeps the old value until a change has finished.
+                nullable: true
+                type: string
+              targetRedundancy:
+                description: Redundancy to which the volume is being converted. Absent if no change is pending.
                 nullable: true
                 type: string
               used:

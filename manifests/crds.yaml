@@ -125,6 +125,37 @@ spec:
                 description: Settings of the metadata service.
                 nullable: true
                 properties:
+                  backup:
+                    description: 'Scheduled backups of the metadata. Default: none.'
+                    nullable: true
+                    properties:
+                      claimName:
+                        description: PersistentVolumeClaim in the Cluster's namespace. It must not be a Holdfast volume, and must be ReadWriteMany if there are several replicas. A replica cannot start while the claim cannot be mounted.
+                        maxLength: 253
+                        minLength: 1
+                        nullable: true
+                        type: string
+                      hostPath:
+                        description: Directory on the node of each replica, for example `/var/backups/holdfast`. Set this or `claimName`; without either, no backups are written.
+                        maxLength: 1024
+                        nullable: true
+                        pattern: ^/.+$
+                        type: string
+                      intervalMinutes:
+                        description: 'Minutes between two backups, from 1 to 10080. Default: 60.'
+                        format: int64
+                        maximum: 10080.0
+                        minimum: 1.0
+                        nullable: true
+                        type: integer
+                      keep:
+                        description: 'Number of backups that each replica keeps, from 1 to 1000. Default: 24.'
+                        format: int64
+                        maximum: 1000.0
+                        minimum: 1.0
+                        nullable: true
+                        type: integer
+                    type: object
                   nodeSelector:
                     additionalProperties:
                       type: string
@@ -191,6 +222,32 @@ spec:
                 nullable: true
                 pattern: ^replica:[1-8]$
                 type: string
+              scrub:
+                description: Settings of the scrub, which reads all data regularly to find and repair bad copies.
+                nullable: true
+                properties:
+                  intensity:
+                    description: 'How fast the scrub reads: `low`, `normal` or `high`.'
+                    nullable: true
+                    pattern: ^(low|normal|high)$
+                    type: string
+                  paused:
+                    description: Set to true to pause the scrub, and to false to resume it.
+                    nullable: true
+                    type: boolean
+                  periodDays:
+                    description: Number of days in which the scrub reads all data once.
+                    format: int64
+                    maximum: 365.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
+                  window:
+                    description: Time of day at which the scrub may run, in UTC, for example `22:00-06:00`; or `always`.
+                    nullable: true
+                    pattern: ^(always|[0-2]?[0-9]:[0-5][0-9]-[0-2]?[0-9]:[0-5][0-9])$
+                    type: string
+                type: object
               storage:
                 description: Settings of the storage nodes and their agents.
                 nullable: true
@@ -212,6 +269,11 @@ spec:
                         nullable: true
                         x-kubernetes-int-or-string: true
                     type: object
+                  drain:
+                    description: 'Disks to move all data off and keep empty: disk IDs, or node names for all disks of a node. A disk stores data again when its entry is removed.'
+                    items:
+                      type: string
+                    type: array
                   nodeSelector:
                     additionalProperties:
                       type: string
@@ -276,6 +338,8 @@ spec:
               rule: '!has(self.storage) || !has(self.storage.directory) || !has(self.storage.directory.size) || isQuantity(string(self.storage.directory.size)) && quantity(string(self.storage.directory.size)).isGreaterThan(quantity(''0''))'
             - message: metadata.replicas must be 1, 3 or 5
               rule: '!has(self.metadata) || !has(self.metadata.replicas) || self.metadata.replicas in [1, 3, 5]'
+            - message: set only one of metadata.backup.hostPath and metadata.backup.claimName
+              rule: '!has(self.metadata) || !has(self.metadata.backup) || !has(self.metadata.backup.hostPath) || !has(self.metadata.backup.claimName)'
           status:
             description: The observed state of a cluster.
             nullable: true
@@ -289,7 +353,7 @@ spec:
                 nullable: true
                 type: string
               conditions:
-                description: Conditions for `kubectl wait` and other tools. `Ready` is true while the cluster serves, including in the `Degraded` and `Updating` phases.
+                description: Conditions for `kubectl wait` and other tools. `Ready` is true while the cluster serves all data, including in the `Degraded` and `Updating` phases. `DrainWaiting` is true while a drain has to wait.
                 items:
                   properties:
                     lastTransitionTime:
@@ -323,6 +387,83 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              diskDrains:
+                description: Disks that the operator drains because of `spec.storage.drain`.
+                items:
+                  description: A disk that is drained because of `spec.storage.drain`.
+                  properties:
+                    disk:
+                      description: ID of the disk.
+                      type: string
+                    drained:
+                      description: Whether all data has moved off the disk.
+                      type: boolean
+                    node:
+                      description: Node of the disk.
+                      type: string
+                  required:
+                  - disk
+                  - drained
+                  - node
+                  type: object
+                type: array
+              drains:
+                description: Nodes with data or metadata that are cordoned or marked for removal.
+                items:
+                  description: A node that is cordoned or marked for removal.
+                  properties:
+                    allowed:
+                      description: Whether the drain may finish. If true, the node can be rebooted or removed.
+                      type: boolean
+                    message:
+                      description: What the drain is waiting for, or the warning with which it was allowed.
+                      nullable: true
+                      type: string
+                    node:
+                      description: Name of the node.
+                      type: string
+                    since:
+                      description: When the operator first saw the drain, in RFC 3339 format.
+                      type: string
+                  required:
+                  - allowed
+                  - node
+                  - since
+                  type: object
+                type: array
+              jobs:
+                description: Jobs that are moving data.
+                items:
+                  description: A job that moves data.
+                  properties:
+                    id:
+                      description: Number of the job, as `holdfast job` shows it.
+                      format: int64
+                      type: integer
+                    kind:
+                      description: What the job does, for example `drain`, `rebalance` or `redundancy`.
+                      type: string
+                    message:
+                      description: What the job is waiting for.
+                      nullable: true
+                      type: string
+                    progress:
+                      description: Progress and estimated time, for example `40% of 10.0 GiB, about 3 min left`.
+                      type: string
+                    state:
+                      description: '`running` or `paused`.'
+                      type: string
+                    target:
+                      description: ID of the disk or name of the volume. Absent for the whole cluster.
+                      nullable: true
+                      type: string
+                  required:
+                  - id
+                  - kind
+                  - progress
+                  - state
+                  type: object
+                type: array
               message:
                 description: Human-readable description of the state.
                 nullable: true
@@ -484,7 +625,7 @@ spec:
                 description: Set to true to delete the volume's data and then this resource. This cannot be undone. Deleting only the resource keeps the data.
                 type: boolean
               redundancy:
-                description: 'Number of data copies, each on a different node: `replica:1` to `replica:8`. Immutable. Default: the Cluster''s `status.redundancy`.'
+                description: 'Number of data copies, each on a different node: `replica:1` to `replica:8`. Editing it converts the existing data while the volume is in use. Default: the Cluster''s `status.redundancy` at creation.'
                 nullable: true
                 pattern: ^replica:[1-8]$
                 type: string
@@ -501,8 +642,6 @@ spec:
             x-kubernetes-validations:
             - message: 'volumeID cannot be changed: it identifies the data of this Volume'
               rule: has(self.volumeID) == has(oldSelf.volumeID) && (!has(self.volumeID) || self.volumeID == oldSelf.volumeID)
-            - message: redundancy cannot be changed; create a new Volume and copy the files to it
-              rule: has(self.redundancy) == has(oldSelf.redundancy) && (!has(self.redundancy) || self.redundancy == oldSelf.redundancy)
             - message: 'capacity cannot be decreased: volumes can only be expanded'
               rule: quantity(string(self.capacity)).compareTo(quantity(string(oldSelf.capacity))) >= 0
             - message: capacity must be a size greater than 0, for example 10Gi
@@ -517,7 +656,7 @@ spec:
                 nullable: true
                 type: integer
               conditions:
-                description: Conditions for `kubectl wait` and other tools. `Ready` is true if the volume can be mounted. `CapacityOK` is false if the disks may fill up before the volume does.
+                description: Conditions for `kubectl wait` and other tools. `Ready` is true if the volume can be mounted. `CapacityOK` is false if the disks may fill up before the volume does. `RedundancyChanging` is true until an edit of `spec.redundancy` has taken effect.
                 items:
                   properties:
                     lastTransitionTime:
@@ -564,6 +703,10 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              observedRedundancy:
+                description: The `spec.redundancy` that this status describes. The operator uses it to detect edits.
+                nullable: true
+                type: string
               phase:
                 default: Pending
                 description: 'Summary of the state: not created yet (`Pending`), mountable (`Ready`), or being erased (`Deleting`).'
@@ -573,7 +716,11 @@ spec:
                 - Deleting
                 type: string
               redundancy:
-                description: Number of data copies, as `replica:N`.
+                description: Number of data copies, as `replica:N`. It keeps the old value until a change has finished.
+                nullable: true
+                type: string
+              targetRedundancy:
+                description: Redundancy to which the volume is being converted. Absent if no change is pending.
                 nullable: true
                 type: string
               used:

@@ -1,4 +1,4 @@
-# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 52b0575d
+# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 64f45f41
 ---
 apiVersion: v1
 kind: Namespace
@@ -96,7 +96,7 @@ rules:
     verbs: [get, list, create, patch, delete]
   - apiGroups: [""]
     resources: [nodes]
-    verbs: [list]
+    verbs: [list, watch]
   # Authenticates pods that enroll for a certificate.
   - apiGroups: [authentication.k8s.io]
     resources: [tokenreviews]
@@ -224,18 +224,26 @@ rules:
     verbs: [get, create, delete]
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
-    verbs: [create, patch]
+    verbs: [list, create, patch, delete]
   # The claims of the metadata replicas, which the StatefulSet creates.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, delete]
   - apiGroups: [""]
     resources: [events]
-    verbs: [list]
+    verbs: [list, create]
   # The operator updates metadata pods by deleting them one at a time.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, delete]
+  # The guard pods, which make drains wait.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [create, patch]
+  # While a single metadata replica moves, the operator assigns its temporary replicas to their node.
+  - apiGroups: [""]
+    resources: [pods/binding]
+    verbs: [create]
   # Leader election.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -560,6 +568,7 @@ spec:
             - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: HOLDFAST_FAILOVER, value: "true"}
+            - {name: HOLDFAST_DRAIN_PROTECTION, value: "true"}
             # Settings for the pods that the operator creates.
             - {name: HOLDFAST_IMAGE, value: "holdfast.test/holdfast:0.1.0"}
             - {name: HOLDFAST_IMAGE_PULL_POLICY, value: IfNotPresent}
