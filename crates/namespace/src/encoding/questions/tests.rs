@@ -141,6 +141,7 @@ impl Parts {
             Query::Rows { from: name.clone(), to: vec![1], max },
             Query::RowsAt { keys: self.list(name) },
             Query::Time,
+            Query::Placement(crate::PlacementQuery::Parts { volume, from: (ino, self.n), look: max }),
         ]
     }
 
@@ -203,6 +204,10 @@ impl Parts {
             Answer::Garbage(self.list(self.extent())),
             Answer::Rows(self.list((bytes.clone(), vec![self.n as u8; 9]))),
             Answer::Time(Nanos(self.n as i64)),
+            Answer::Placement(crate::PlacementAnswer::Extents {
+                rows: self.list(self.extent_row()),
+                next: Some(self.extent()),
+            }),
         ]
     }
 }
