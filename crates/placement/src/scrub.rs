@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use device::IoError;
-use extents::{BadCopy, Group, Placement, Slot};
+use extents::{BadCopy, Group, Placement, Slot, find_group};
 use meta_client::{CallError, MetaService};
 use namespace::{Answer, ExtentRow, Query, SlotState};
 use store::{DiskId, FragmentStore, ReadError};
-use types::{ExtentId, FragmentId};
+use types::{ExtentId, FragmentId, GroupId};
 
 use crate::copies;
 
@@ -119,8 +119,9 @@ impl Scrub {
     pub async fn step(&mut self, now: u64) -> Result<Scrubbed, ScrubError> {
         let groups = self.placement.groups();
         self.state.begin();
-        let ahead = groups.iter().filter(|group| group.id.0 >= self.state.group);
-        let Some(group) = ahead.min_by_key(|group| group.id) else { return Ok(self.end_round(now)) };
+        let Some(group) = groups.get(groups.partition_point(|group| group.id.0 < self.state.group)) else {
+            return Ok(self.end_round(now));
+        };
         let batch = self.batch.take().filter(|_| group.id.0 == self.state.group);
         self.state.enter(group.id.0);
         let Some(slot) = group.slots.get(self.state.slot as usize) else {
@@ -149,7 +150,7 @@ impl Scrub {
     fn timed_out(&mut self, now: u64) {
         let Some(disk) = self.asking.take() else { return };
         let groups = self.placement.groups();
-        let group = groups.iter().find(|group| group.id.0 == self.state.group);
+        let group = find_group(&groups, GroupId(self.state.group));
         let slot = group.and_then(|group| group.slots.get(self.state.slot as usize));
         self.failed(disk, now, &"no answer");
         if slot.is_some_and(|slot| slot.disk == disk) {
@@ -282,7 +283,7 @@ impl Scrub {
             return Ok(());
         }
         let groups = self.placement.groups();
-        let Some(group) = groups.iter().find(|group| group.id == row.group) else { return Ok(()) };
+        let Some(group) = find_group(&groups, row.group) else { return Ok(()) };
         if !group.slots.get(index).is_some_and(|slot| slot.disk == disk && slot.is_present()) {
             return Ok(());
         }

@@ -33,7 +33,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the end of a pass waits for deferred disks.
 const DISK_PATIENCE: Duration = Duration::from_secs(600);
 
-/// The backoff after a failure, and the interval at which missing disks are looked for.
+/// The backoff after a failure, and the interval at which disks and settings are looked at.
 const RETRY: Duration = Duration::from_secs(2);
 
 /// A running scrub.
@@ -143,8 +143,13 @@ impl Task {
     async fn work(&mut self) {
         let shared = Arc::clone(&self.shared);
         let mut saved_at = shared.clock.elapsed();
+        let (mut schedule, mut scheduled_at) = (shared.schedule(), saved_at);
         loop {
-            let (schedule, passes) = (shared.schedule(), self.scrub.state().passes);
+            // Not for every step: it adds up the usage of all slots.
+            if shared.clock.elapsed().saturating_sub(scheduled_at) >= RETRY {
+                (schedule, scheduled_at) = (shared.schedule(), shared.clock.elapsed());
+            }
+            let passes = self.scrub.state().passes;
             let (pause, waiting) = match schedule.turn(self.scrub.state(), shared.now()) {
                 Turn::Read => self.read(&schedule).await,
                 Turn::Paused => (SAVE_EVERY, None),
@@ -161,8 +166,8 @@ impl Task {
             tokio::task::yield_now().await;
             tokio::select! {
                 biased;
-                // Both waits are cancel safe: a pause has no effect, and the settings are read again anyway.
-                () = shared.changed.notified() => {}
+                // Both waits are cancel safe: a pause has no effect, and a notification stays pending.
+                () = shared.changed.notified() => schedule = shared.schedule(),
                 () = shared.clock.sleep(pause.min(SAVE_EVERY)) => {}
             }
         }
