@@ -27,7 +27,7 @@ pub async fn placed(
 ) -> Report {
     let mut disks = disks(dir, backend, local, elsewhere).await;
     let demand = Demand::of(backend).await;
-    let (all, placement) = (backend.driver.snapshot(), backend.driver.report());
+    let (all, placement) = (backend.driver.for_writers(), backend.driver.report());
     // No agent reports a disk that is away.
     for disk in disks.iter_mut().filter(|disk| disk.node.is_none()) {
         disk.node =
