@@ -40,7 +40,7 @@ pub fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
                 server.ask(AdminRequest::UndrainDisk { disk }).await?;
                 print_line(format_args!("{disk}: stores data again"))
             }
-            // An ID is passed on as it is, so that the command can be repeated once the disk is retired.
+            // An ID is passed on as it is, because the status does not list retired disks.
             DiskWhat::Remove { disk, wait } => {
                 remove(&server, disk.parse().or_else(|_| in_use(&report, disk))?, *wait).await
             }

@@ -44,7 +44,11 @@ pub fn run(args: &NodeArgs) -> anyhow::Result<ExitCode> {
                         escaped(&node.name)
                     );
                 }
-                print_states(&server, &intend(&server, nodes, NodeIntent::Remove).await?)
+                let nodes = intend(&server, nodes, NodeIntent::Remove).await?;
+                if let Some(node) = nodes.iter().find(|node| node.state != NodeState::Removed) {
+                    bail!("the leader cannot confirm yet that node {} is down; try again in a minute", node.name);
+                }
+                print_states(&server, &nodes)
             }
             NodeWhat::Zone { node, zone } => {
                 select(&all, std::slice::from_ref(node))?;

@@ -51,6 +51,8 @@ pub enum JobWhat {
         id: u64,
     },
     /// Cancel a job. Data that has already moved stays where it is.
+    ///
+    /// A change of redundancy cannot be canceled; set the old value again instead.
     Cancel {
         /// Number of the job, as shown by `holdfast job list`.
         #[arg(value_name = "JOB")]
@@ -68,7 +70,7 @@ pub enum JobWhat {
     ///
     /// The limit does not apply to rebuilds or to the scrub.
     Limit {
-        /// Bytes per second, for example 100MiB, or `none` for no limit.
+        /// Bytes per second, at least 1MiB, or `none` for no limit.
         #[arg(value_name = "SIZE", value_parser = rate)]
         rate: Option<Rate>,
     },

@@ -26,8 +26,8 @@ pub async fn placed(
     process: Report,
 ) -> Report {
     let mut disks = disks(dir, backend, local, elsewhere).await;
-    let demand = Demand::of(backend).await;
     let (all, placement) = (backend.driver.for_writers(), backend.driver.report());
+    let demand = Demand::of(backend, &placement.jobs);
     // No agent reports a disk that is away.
     for disk in disks.iter_mut().filter(|disk| disk.node.is_none()) {
         disk.node =

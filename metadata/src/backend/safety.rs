@@ -1,17 +1,13 @@
 //! How safe the files' data is, and what to do about it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use extents::Group;
-use status::admin::{AdminAnswer, AdminCall, AdminRequest, JobKind, JobState};
+use status::admin::{JobKind, JobReport};
 use status::{DataReport, DiskReport, DiskState};
 use types::ByteSize;
 
 use crate::backend::Backend;
-
-/// The status does not wait longer than this for the list of jobs.
-const JOBS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The numbers of copies that volumes need.
 pub(super) struct Demand {
@@ -22,17 +18,15 @@ pub(super) struct Demand {
 }
 
 impl Demand {
-    pub async fn of(backend: &Backend) -> Demand {
-        let Ok(volumes) = backend.service.volumes() else {
-            return Demand { widths: BTreeMap::new(), converting: true };
-        };
-        let (mut widths, mut names) = (BTreeMap::new(), BTreeSet::new());
+    /// `jobs` are the active jobs.
+    pub fn of(backend: &Backend, jobs: &[JobReport]) -> Demand {
+        let mut widths = BTreeMap::new();
+        let Ok(volumes) = backend.service.volumes() else { return Demand { widths, converting: true } };
         for volume in volumes.iter().filter(|volume| !volume.is_deleted()) {
             let copies = volume.options.copies.unwrap_or(backend.default_copies);
             *widths.entry(usize::from(copies)).or_default() |= volume.used > 0;
-            names.insert(String::from_utf8_lossy(&volume.name).into_owned());
         }
-        Demand { widths, converting: backend.driver.level() > 0 && is_converting(backend, &names).await }
+        Demand { widths, converting: jobs.iter().any(|job| job.kind == JobKind::Redundancy) }
     }
 
     /// The lowest redundancy of any volume; `None` without volumes.
@@ -61,19 +55,6 @@ impl Demand {
         };
         groups.iter().filter(matters).cloned().collect()
     }
-}
-
-/// Whether the latest change of redundancy of any of these volumes is not done. `true` if that is unknown.
-async fn is_converting(backend: &Backend, volumes: &BTreeSet<String>) -> bool {
-    let call = AdminCall { by: "holdfast".to_string(), request: AdminRequest::Jobs };
-    let Ok(AdminAnswer::Jobs { jobs, .. }) =
-        tokio::time::timeout(JOBS_TIMEOUT, backend.driver.admin(call)).await
-    else {
-        return true;
-    };
-    let changes = jobs.iter().filter(|job| job.kind == JobKind::Redundancy && volumes.contains(&job.target));
-    let latest: BTreeMap<&String, JobState> = changes.map(|job| (&job.target, job.state)).collect();
-    latest.values().any(|state| *state != JobState::Done)
 }
 
 /// Why some files have no reachable copy, and the way out.
