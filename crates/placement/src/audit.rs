@@ -1,6 +1,7 @@
 //! Compares the complete slots of a group with each other, to find a disk that was put back to an older state.
 //!
 //! It reads only the disks' indexes. A slot that lacks a fragment turns Filling, so that status shows it and a fill mends it.
+//! A fragment whose extent is not committed yet is looked at again later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,10 +9,10 @@ use std::sync::Arc;
 use extents::Group;
 use futures_util::future::join_all;
 use namespace::{ExtentRow, SlotState};
-use store::{DiskId, FragmentStore};
+use store::{DiskId, FragmentInfo, FragmentStore};
 use types::{ExtentId, FragmentId, GroupId, LayoutId};
 
-use crate::cleanup::SweepError;
+use crate::cleanup::{self, Sorted, SweepError};
 use crate::copies;
 use crate::driver::Driver;
 
@@ -20,6 +21,9 @@ const LISTED: usize = 4_096;
 
 /// Groups that are compared at a time.
 const AT_ONCE: usize = 16;
+
+/// The most fragments that wait for their commit. Beyond that, the scrub finds a missing copy.
+const UNCOMMITTED_MAX: usize = 4_096;
 
 /// A complete slot on a working disk.
 struct Member<'a> {
@@ -35,15 +39,18 @@ pub(crate) struct Audit {
     cursors: BTreeMap<GroupId, (u64, FragmentId)>,
     /// The last group that failed. The next step begins after it.
     failed: GroupId,
+    /// Fragments that some slots of their group lack, and whose extent may yet be committed.
+    uncommitted: Vec<FragmentInfo>,
 }
 
 impl Audit {
     pub(crate) fn new(driver: Arc<Driver>) -> Audit {
-        Audit { driver, cursors: BTreeMap::new(), failed: GroupId(0) }
+        Audit { driver, cursors: BTreeMap::new(), failed: GroupId(0), uncommitted: Vec::new() }
     }
 
     /// Compares the next fragments of some groups. `true` if there is nothing to do.
     pub(crate) async fn step(&mut self) -> Result<bool, SweepError> {
+        self.check_committed().await?;
         let due: Vec<(GroupId, u64)> = {
             let hints = self.driver.hints();
             let later = hints.unaudited.range(GroupId(self.failed.0.saturating_add(1))..);
@@ -62,6 +69,12 @@ impl Audit {
         let (mut failure, mut has_progressed) = (None, false);
         for ((group, request), outcome) in due.iter().zip(outcomes) {
             has_progressed |= outcome.is_ok();
+            let outcome = outcome.map(|(cursor, mut uncommitted)| {
+                uncommitted.retain(|fragment| !self.uncommitted.contains(fragment));
+                self.uncommitted.append(&mut uncommitted);
+                self.uncommitted.truncate(UNCOMMITTED_MAX);
+                cursor
+            });
             match outcome {
                 Ok(Some(after)) => _ = self.cursors.insert(*group, (*request, after)),
                 Ok(None) => {
@@ -76,23 +89,48 @@ impl Audit {
         }
         failure.filter(|_| !has_progressed).map_or(Ok(due.is_empty()), Err)
     }
+
+    /// Audits a group again if one of its uncommitted fragments has been committed, and a copy is still missing.
+    async fn check_committed(&mut self) -> Result<(), SweepError> {
+        if self.uncommitted.is_empty() {
+            return Ok(());
+        }
+        let Sorted { orphans: mut decided, live } =
+            cleanup::sort(self.driver.service(), &self.uncommitted).await?;
+        for (fragment, row) in live {
+            if let Some(group) = self.driver.group(row.group).filter(|_| copies::is_at(fragment.id, &row))
+                && lacking(&self.driver, &group, &members(&self.driver, &group), &row).await != Ok(None)
+            {
+                self.driver.hints().request_audit(group.id);
+            }
+            decided.push(fragment);
+        }
+        self.uncommitted.retain(|fragment| !decided.contains(fragment));
+        Ok(())
+    }
 }
 
-/// Compares the next fragments of a group. Returns the cursor, or `None` when the group is done.
+/// The complete slots on working disks.
+fn members<'a>(driver: &Driver, group: &'a Group) -> Vec<Member<'a>> {
+    let complete =
+        group.present().filter(|(_, slot)| slot.state == SlotState::In && driver.presence().works(slot.disk));
+    complete
+        .filter_map(|(index, slot)| Some(Member { index, disk: slot.disk, store: slot.store.as_deref()? }))
+        .collect()
+}
+
+/// Compares the next fragments of a group. Returns the cursor, or `None` when the group is done, and the uncommitted
+/// fragments that some slots lack.
 async fn compare(
     driver: &Driver,
     id: GroupId,
     after: Option<FragmentId>,
-) -> Result<Option<FragmentId>, SweepError> {
-    let Some(group) = driver.group(id) else { return Ok(None) };
-    let complete =
-        group.present().filter(|(_, slot)| slot.state == SlotState::In && driver.presence().works(slot.disk));
-    let members = complete
-        .filter_map(|(index, slot)| Some(Member { index, disk: slot.disk, store: slot.store.as_deref()? }));
-    let members: Vec<Member<'_>> = members.collect();
+) -> Result<(Option<FragmentId>, Vec<FragmentInfo>), SweepError> {
+    let Some(group) = driver.group(id) else { return Ok((None, Vec::new())) };
+    let members = members(driver, &group);
     // A disk that returns requests another audit.
     if members.len() < 2 {
-        return Ok(None);
+        return Ok((None, Vec::new()));
     }
     let (mut lists, mut end) = (Vec::new(), None);
     for member in &members {
@@ -113,18 +151,19 @@ async fn compare(
     let uneven: BTreeSet<ExtentId> =
         counts.iter().filter(|(_, count)| **count < members.len()).map(|((id, _), _)| *id).collect();
     if uneven.is_empty() {
-        return Ok(end);
+        return Ok((end, Vec::new()));
     }
-    let rows = copies::live_rows(driver.service(), uneven.into_iter()).await?;
+    let rows = copies::live_rows(driver.service(), uneven.iter().copied()).await?;
     for row in rows.values().filter(|row| row.group == id) {
         if let Some(disk) = lacking(driver, &group, &members, row).await? {
             tracing::error!(group = %id, %disk, extent = %row.id, "a disk lacks data that it has acknowledged; it may have been restored from an older image");
             driver.refill(id, group.epoch, disk).await?;
             driver.hints().request_audit(id);
-            return Ok(None);
+            return Ok((None, Vec::new()));
         }
     }
-    Ok(end)
+    let is_uncommitted = |extent: &ExtentId| uneven.contains(extent) && !rows.contains_key(extent);
+    Ok((end, lists.into_iter().flatten().filter(|fragment| is_uncommitted(&fragment.id.extent)).collect()))
 }
 
 /// A disk that lacks its copy of a committed extent, which another one can supply.
