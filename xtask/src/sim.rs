@@ -1,4 +1,4 @@
-//! `cargo xtask sim`: crash simulation, by the program of crates/sim.
+//! `cargo xtask sim`: crash and fault simulation, by the program of crates/sim.
 
 use std::process::Command;
 
@@ -17,7 +17,7 @@ pub struct Args {
     #[arg(long, value_name = "N|new", default_value = "1", value_parser = tooling::seed::parse)]
     pub seed: u64,
 
-    /// Simulate only this component.
+    /// Simulate only this component: store, metadata, replicas, placement or placement-scale.
     #[arg(long)]
     pub component: Option<String>,
 
@@ -25,24 +25,38 @@ pub struct Args {
     #[arg(long)]
     pub bugs: bool,
 
-    /// Simulate this many groups of metadata replicas instead, one for each seed.
+    /// Simulate this many groups of metadata replicas instead, or clusters with `--component placement`, one for each seed.
     #[arg(long, value_name = "N", conflicts_with_all = ["points", "bugs"])]
     pub seeds: Option<u64>,
 
     /// The simulated minutes for which each group runs.
     #[arg(long, value_name = "M", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..), requires = "seeds")]
     pub minutes: u64,
+
+    /// The number of nodes for `--component placement-scale`; 50 by default.
+    #[arg(long, value_name = "N", requires = "component")]
+    pub nodes: Option<u64>,
 }
 
 impl Args {
     /// So many crash points of each component.
     pub fn points(points: u64, seed: u64) -> Args {
-        Args { points, seed, component: None, bugs: false, seeds: None, minutes: 1 }
+        Args { points, seed, component: None, bugs: false, seeds: None, minutes: 1, nodes: None }
     }
 
     /// So many worlds of replicas, for so many minutes each.
     pub fn worlds(seeds: u64, minutes: u64, seed: u64) -> Args {
         Args { seeds: Some(seeds), minutes, ..Args::points(0, seed) }
+    }
+
+    /// So many small clusters with overlapping faults.
+    pub fn clusters(seeds: u64, seed: u64) -> Args {
+        Args { component: Some("placement".into()), seeds: Some(seeds), ..Args::points(0, seed) }
+    }
+
+    /// One cluster of so many nodes.
+    pub fn large_cluster(nodes: u64, seed: u64) -> Args {
+        Args { component: Some("placement-scale".into()), nodes: Some(nodes), ..Args::points(0, seed) }
     }
 }
 
@@ -65,6 +79,9 @@ pub fn command(args: &Args) -> Command {
     }
     if let Some(seeds) = args.seeds {
         command.args(["--seeds", &seeds.to_string(), "--minutes", &args.minutes.to_string()]);
+    }
+    if let Some(nodes) = args.nodes {
+        command.args(["--nodes", &nodes.to_string()]);
     }
     command
 }

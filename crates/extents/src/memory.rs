@@ -26,7 +26,7 @@ pub struct MemoryStore {
     state: Mutex<State>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct State {
     capacity: u64,
     /// What the capacity may become, and how much of that may still be had.
@@ -43,7 +43,7 @@ struct State {
     epochs: BTreeMap<GroupId, Epoch>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Fragment {
     epoch: Epoch,
     content_crc: u32,
@@ -80,6 +80,11 @@ impl MemoryStore {
                 epochs,
             }),
         }
+    }
+
+    /// Another store with the same fragments and fences, like a snapshot of a disk.
+    pub fn duplicate(&self) -> MemoryStore {
+        MemoryStore { state: Mutex::new(self.state().clone()) }
     }
 
     /// From now on every operation fails with [`IoError::Gone`], or no longer.

@@ -218,7 +218,7 @@ impl Cleanup<'_> {
             // It was opened after the backup that was restored.
             self.driver.close_layout(layout).await?;
         }
-        Ok(layout <= row.layout || layout < open)
+        Ok(layout <= row.layout || layout < open || planted_bugs::is(planted_bugs::Bug::SweepOpenLayout))
     }
 
     /// Makes the copies that the row's location lacks from `fragment`, and returns whether that is of no further use.

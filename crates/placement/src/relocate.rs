@@ -133,7 +133,11 @@ impl Relocator {
         let (mut relocated, mut moved) = (Relocated::default(), BTreeMap::<GroupId, Vec<ExtentRow>>::new());
         for (row, outcome) in rows.iter().zip(outcomes) {
             match now.get(&row.id) {
-                Some(now) if now.layout > row.layout => moved.entry(row.group).or_default().push(*row),
+                Some(now)
+                    if now.layout > row.layout || planted_bugs::is(planted_bugs::Bug::DeleteUnrelocated) =>
+                {
+                    moved.entry(row.group).or_default().push(*row)
+                }
                 Some(_) if outcome == Copied::Lost => relocated.lost += 1,
                 Some(_) => relocated.deferred += 1,
                 None => {}

@@ -37,11 +37,25 @@ pub enum Bug {
     SnapshotWithoutSlots = 14,
     /// A replica that has lost all it had keeps its number.
     SameReplicaId = 15,
+    /// The sweep deletes copies under the open layout, which a relocation may still commit.
+    SweepOpenLayout = 16,
+    /// A slot moves to another disk without a fence against writers with an old map.
+    MoveWithoutFence = 17,
+    /// The old copies of an extent are deleted although it was not relocated.
+    DeleteUnrelocated = 18,
+    /// A node's drain counts copies on other drained nodes as safe.
+    DrainIgnoresDrainedNodes = 19,
+    /// A disk is given up without the check that other disks have its data.
+    SalvageUnchecked = 20,
+    /// A slot is taken over by a disk on a node that has another slot of the group.
+    TakeoverIgnoresNodes = 21,
+    /// A disk is not checked for missing copies after its agent has restarted.
+    NoAuditAfterRestart = 22,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 15] = [
+    pub const ALL: [Bug; 22] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -57,11 +71,23 @@ impl Bug {
         Bug::SnapshotWithoutMembers,
         Bug::SnapshotWithoutSlots,
         Bug::SameReplicaId,
+        Bug::SweepOpenLayout,
+        Bug::MoveWithoutFence,
+        Bug::DeleteUnrelocated,
+        Bug::DrainIgnoresDrainedNodes,
+        Bug::SalvageUnchecked,
+        Bug::TakeoverIgnoresNodes,
+        Bug::NoAuditAfterRestart,
     ];
 
     /// Whether it takes several replicas of a Raft group to show.
     pub fn needs_replicas(self) -> bool {
-        self as u8 >= Bug::ReadUnconfirmed as u8
+        self as u8 >= Bug::ReadUnconfirmed as u8 && !self.is_in_placement()
+    }
+
+    /// Whether it is in the placement driver, and takes a cluster of storage nodes to show.
+    pub fn is_in_placement(self) -> bool {
+        self as u8 >= Bug::SweepOpenLayout as u8
     }
 }
 

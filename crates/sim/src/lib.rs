@@ -4,8 +4,11 @@
 //! workloads, cuts the power after every prefix of every operation's I/O, recovers and compares with what was
 //! acknowledged. What it saw comes back as a [`Report`]. The program (`cargo run --release -p sim`) runs them all,
 //! once as they are and once for each planted bug.
+//!
+//! [`placement`] runs whole clusters instead, one for each seed, through faults of nodes and disks.
 
 pub mod meta;
+pub mod placement;
 pub mod replicas;
 pub mod report;
 pub mod store;

@@ -1,6 +1,11 @@
 //! `sim [--points N] [--seed S] [--component NAME] [--bugs]`: crashes every component, then prints what was seen.
 //!
 //! `sim --seeds N [--minutes M] [--seed S]`: so many worlds of metadata replicas instead, each for M minutes of its time.
+//!
+//! `sim --component placement [--seeds N] [--seed S]`: so many clusters with overlapping faults.
+//! `sim --component placement-scale [--nodes N] [--seed S]`: one large cluster.
+
+mod clusters;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -25,12 +30,21 @@ struct Options {
     /// Worlds of replicas, in the place of points.
     seeds: Option<u64>,
     minutes: u64,
+    /// The size of the large cluster.
+    nodes: u64,
 }
 
 impl Options {
     fn parse(mut args: impl Iterator<Item = String>) -> anyhow::Result<Options> {
-        let mut options =
-            Options { points: 100_000, seed: 1, component: None, bugs: false, seeds: None, minutes: 1 };
+        let mut options = Options {
+            points: 100_000,
+            seed: 1,
+            component: None,
+            bugs: false,
+            seeds: None,
+            minutes: 1,
+            nodes: 50,
+        };
         while let Some(arg) = args.next() {
             let mut value = || args.next().with_context(|| format!("{arg} needs a value"));
             match arg.as_str() {
@@ -40,26 +54,30 @@ impl Options {
                 "--bugs" => options.bugs = true,
                 "--seeds" => options.seeds = Some(value()?.parse().context("read --seeds")?),
                 "--minutes" => options.minutes = value()?.parse().context("read --minutes")?,
+                "--nodes" => options.nodes = value()?.parse().context("read --nodes")?,
                 _ => bail!(
-                    "unknown argument {arg}; there are --points N, --seed S, --component NAME, --bugs, --seeds N, --minutes M"
+                    "unknown argument {arg}; there are --points N, --seed S, --component NAME, --bugs, --seeds N, --minutes M, --nodes N"
                 ),
             }
         }
-        let is_of_replicas = options.component.as_deref().is_none_or(|name| name == REPLICAS);
+        let has_seeds = options.includes(REPLICAS) || options.includes(clusters::FAULTS);
         ensure!(
-            options.seeds.is_none() || is_of_replicas && !options.bugs,
-            "--seeds is for the component {REPLICAS}, without --bugs"
+            options.seeds.is_none() || has_seeds && !options.bugs,
+            "--seeds is for the components {REPLICAS} and {}, without --bugs",
+            clusters::FAULTS
         );
+        ensure!(options.nodes >= 4, "--nodes must be at least 4, so that three copies fit after a loss");
         Ok(options)
     }
 
+    fn includes(&self, component: &str) -> bool {
+        self.component.as_deref().is_none_or(|name| name == component)
+    }
+
     fn components(&self) -> anyhow::Result<Vec<Component>> {
-        let chosen: Vec<Component> = COMPONENTS
-            .iter()
-            .copied()
-            .filter(|component| self.component.as_deref().is_none_or(|name| name == component.name))
-            .collect();
-        ensure!(!chosen.is_empty(), "no such component");
+        let chosen: Vec<Component> =
+            COMPONENTS.iter().copied().filter(|component| self.includes(component.name)).collect();
+        ensure!(!chosen.is_empty() || self.includes(clusters::FAULTS), "no such component");
         Ok(chosen)
     }
 }
@@ -70,11 +88,12 @@ fn main() -> ExitCode {
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
     }
     let done = Options::parse(std::env::args().skip(1)).and_then(|options| {
-        let components = options.components()?;
-        match options.seeds {
-            Some(seeds) => Ok(run_worlds(&options, seeds)),
-            None if options.bugs => find_bugs(&options, &components),
-            None => crash(&options, &components),
+        match (options.component.as_deref(), options.seeds) {
+            _ if options.bugs => find_bugs(&options, &options.components()?),
+            (Some(clusters::FAULTS), seeds) => Ok(clusters::run_faults(options.seed, seeds.unwrap_or(100))),
+            (Some(clusters::SCALE), _) => Ok(clusters::run_scale(options.seed, options.nodes)),
+            (_, Some(seeds)) => Ok(run_worlds(&options, seeds)),
+            (_, None) => crash(&options, &options.components()?),
         }
     });
     match done {
@@ -177,6 +196,13 @@ fn run_worlds(options: &Options, seeds: u64) -> bool {
 fn find_bugs(options: &Options, components: &[Component]) -> anyhow::Result<bool> {
     let (mut missed, mut sought) = (0, 0);
     for bug in Bug::ALL {
+        if bug.is_in_placement() {
+            if options.includes(clusters::FAULTS) {
+                sought += 1;
+                missed += u32::from(!clusters::catch(bug, options.seed));
+            }
+            continue;
+        }
         let fits = |component: &&Component| !bug.needs_replicas() || component.name == REPLICAS;
         let components: Vec<&Component> = components.iter().filter(fits).collect();
         if components.is_empty() {

@@ -40,6 +40,9 @@ fn promises_are_kept_and_planted_bugs_are_caught() {
     let trace = sim::replicas::one(7, Duration::from_secs(10));
     assert_eq!(sim::replicas::one(7, Duration::from_secs(10)), trace, "one seed gives one trace");
     assert_ne!(sim::replicas::one(8, Duration::from_secs(10)).trace, trace.trace);
+    let cluster = sim::placement::faults(7);
+    assert_eq!(sim::placement::faults(7), cluster, "one seed gives one trace");
+    assert_ne!(sim::placement::faults(8).trace, cluster.trace);
 }
 
 #[test]

@@ -9,10 +9,11 @@ use crate::sim;
 
 const CRASHES: &str = "sim::crashes";
 const REPLICAS: &str = "sim::replicas";
+const PLACEMENT: &str = "sim::placement";
 const BUGS: &str = "sim-bugs";
 
 /// The names of the suites.
-pub const SUITES: [&str; 3] = [CRASHES, REPLICAS, BUGS];
+pub const SUITES: [&str; 4] = [CRASHES, REPLICAS, PLACEMENT, BUGS];
 
 /// Runs one of [`SUITES`].
 pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut String) -> anyhow::Result<()> {
@@ -23,6 +24,11 @@ pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut St
         (CRASHES, true) => vec![sim::Args::points(200_000, seed)],
         (REPLICAS, false) => vec![sim::Args::worlds(20, 1, seed)],
         (REPLICAS, true) => vec![sim::Args::worlds(2_000, 1, seed), sim::Args::worlds(50, 10, seed)],
+        (PLACEMENT, true) => vec![sim::Args::clusters(20_000, seed), sim::Args::large_cluster(50, seed)],
+        (PLACEMENT, false) if run.args.full => {
+            vec![sim::Args::clusters(2_000, seed), sim::Args::large_cluster(50, seed)]
+        }
+        (PLACEMENT, false) => vec![sim::Args::clusters(12, seed)],
         _ => vec![sim::Args { bugs: true, ..sim::Args::points(20_000, seed) }],
     };
     for simulation in simulations {

@@ -72,6 +72,9 @@ impl Driver {
     }
 
     pub(super) fn audit_groups_of(&self, disks: &[DiskId]) {
+        if planted_bugs::is(planted_bugs::Bug::NoAuditAfterRestart) {
+            return;
+        }
         let (state, mut hints) = (self.state(), self.hints());
         for group in state.groups.iter().filter(|group| group.slots.len() > 1) {
             if group.slots.iter().any(|slot| disks.contains(&DiskId(slot.disk))) {

@@ -91,7 +91,8 @@ impl SlotFill<'_> {
     async fn begin(&self, to: &dyn FragmentStore) -> Result<Cursor, FillError> {
         let group = &self.group;
         let stores = group.present().filter_map(|(_, slot)| slot.store.as_deref());
-        for store in stores.chain(self.moves.map(|_| to)) {
+        let skips = self.moves.is_some() && planted_bugs::is(planted_bugs::Bug::MoveWithoutFence);
+        for store in stores.chain(self.moves.map(|_| to)).filter(|_| !skips) {
             store.fence(group.id, group.epoch).await?;
         }
         let (mut left, mut after) = (0, None);

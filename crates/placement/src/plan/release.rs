@@ -42,7 +42,11 @@ pub(crate) fn verdict(view: &View, node: usize, unaudited: &BTreeSet<GroupId>) -
 }
 
 fn survives(view: &View, group: &GroupView, node: usize) -> bool {
-    let stays = |disk: &&DiskView| disk.node != Some(node) && view.node_state(disk) != NodeState::Drained;
+    let is_drained = |disk: &DiskView| {
+        view.node_state(disk) == NodeState::Drained
+            && !planted_bugs::is(planted_bugs::Bug::DrainIgnoresDrainedNodes)
+    };
+    let stays = |disk: &&DiskView| disk.node != Some(node) && !is_drained(disk);
     let others: BTreeSet<Option<usize>> = view.sources(group).filter(stays).map(|disk| disk.node).collect();
     let has_copy = |slot: &crate::view::SlotView| {
         slot.state == SlotState::In && view.disks[slot.disk].node == Some(node)

@@ -86,7 +86,10 @@ impl<'a> Targets<'a> {
             && disk.works
             && !disk.is_leaving()
             && at != old
-            && group.disks_except(index).all(|other| view.are_apart(at, other))
+            && group.disks_except(index).all(|other| {
+                view.are_apart(at, other)
+                    || (at != other && planted_bugs::is(planted_bugs::Bug::TakeoverIgnoresNodes))
+            })
     }
 }
 

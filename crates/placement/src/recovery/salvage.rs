@@ -164,7 +164,7 @@ impl Salvage<'_> {
         targets: &BTreeMap<GroupId, Target>,
     ) -> Result<BTreeMap<GroupId, (u64, u64)>, SweepError> {
         let missing = Mutex::new(BTreeMap::new());
-        if !targets.is_empty() {
+        if !targets.is_empty() && !planted_bugs::is(planted_bugs::Bug::SalvageUnchecked) {
             let groups = targets.keys().copied().collect();
             each_extent_in(self.driver, &groups, |rows| self.count_page(targets, rows, &missing)).await?;
         }

@@ -1,0 +1,182 @@
+//! The real placement driver, its background tasks and real writers, through sequences of faults in virtual time.
+//!
+//! One seed is one cluster, and always runs the same way. A model knows where every copy lies. A file may lose its last
+//! copy only to an injected fault, and once the faults stop, the cluster must become whole and hold nothing else.
+//!
+//! | module | has |
+//! |---|---|
+//! | `scenario`, `scale` | a small cluster with overlapping events; a large one with many leader changes |
+//! | `faults`, `operations` | the events: what breaks, and what an administrator does |
+//! | `model`, `verdict` | the checks during a run, and those at its end |
+//! | `world`, `setup`, `time` | the shared state; building a cluster; the virtual clock |
+//! | `leader`, `mount`, `disk`, `meta` | the processes, and the unreliable calls between them |
+
+mod disk;
+mod faults;
+mod leader;
+mod meta;
+mod model;
+mod mount;
+mod operations;
+mod scale;
+mod scenario;
+mod setup;
+mod time;
+mod verdict;
+mod world;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Once};
+use std::time::Duration;
+
+use clock::Clock;
+use planted_bugs::Bug;
+
+use self::world::World;
+
+/// A cluster must be whole this long after the faults have stopped. Some of the driver's retries wait for ten minutes.
+const RECOVERY: Duration = Duration::from_secs(900);
+
+/// Enough for most clusters, and much quicker to wait for.
+const SHORT_RECOVERY: Duration = Duration::from_secs(45);
+
+/// No run takes this much virtual time.
+const LIMIT: Duration = Duration::from_secs(3_600);
+
+/// Events that are all but certain to happen within so many seeds.
+const EXPECTED: [(u64, &[&str]); 2] = [
+    (
+        20,
+        &[
+            "files written",
+            "files read",
+            "files deleted",
+            "slots filled",
+            "late disk calls",
+            "lost disk calls",
+        ],
+    ),
+    (
+        300,
+        &[
+            "node outages",
+            "nodes lost",
+            "disks failed",
+            "disks swapped",
+            "disks rolled back",
+            "leader changes",
+            "full disks",
+            "puts refused by a full disk",
+            "puts refused by a fence",
+            "writes without space",
+            "restores",
+            "nodes added",
+            "disk drains",
+            "disk undrains",
+            "disk removals",
+            "disks given up",
+            "disks given up with their data",
+            "retired disks pulled",
+            "drained nodes destroyed",
+            "drained nodes rebooted",
+            "pools replaced at once",
+            "pools replaced in turn",
+            "redundancy changes",
+            "rebalances",
+            "jobs paused",
+            "jobs canceled",
+            "slots taken over",
+            "slots moved",
+            "relocations",
+            "groups salvaged",
+            "groups removed",
+            "losses accepted",
+            "files lost to faults",
+        ],
+    ),
+];
+
+thread_local! {
+    /// The first panic of this thread's run. Tokio catches those of tasks, which would otherwise go unnoticed.
+    static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
+}
+
+/// The result of one seed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Outcome {
+    /// How often each event happened, and what was measured.
+    pub counts: BTreeMap<&'static str, u64>,
+    /// A fingerprint of all calls and their times.
+    pub trace: u64,
+    /// The virtual time that the run took.
+    pub elapsed: Duration,
+    /// The first check that failed.
+    pub violation: Option<String>,
+}
+
+/// Runs a cluster of 3 to 12 nodes through two to four overlapping events.
+pub fn faults(seed: u64) -> Outcome {
+    simulate(seed, |world| scenario::run(world, &[], RECOVERY))
+}
+
+/// As [`faults`], but the first events are those that reach the code in which `bug` can be planted. The checks are the same,
+/// but the cluster has less time to recover.
+pub fn provoke(seed: u64, bug: Bug) -> Outcome {
+    simulate(seed, |world| scenario::run(world, scenario::events_for(bug), SHORT_RECOVERY))
+}
+
+/// The events that so many runs of [`faults`] should have had, and that their summed `counts` lack.
+pub fn missing_events(counts: &BTreeMap<&str, u64>, seeds: u64) -> Vec<&'static str> {
+    let expected = EXPECTED.iter().filter(|(within, _)| seeds >= *within).flat_map(|(_, events)| *events);
+    expected.copied().filter(|event| !counts.contains_key(event)).collect()
+}
+
+/// Runs a cluster of so many nodes with eight disks each through leader changes and the loss of a node.
+pub fn scale(seed: u64, nodes: u64, leader_changes: u64) -> Outcome {
+    simulate(seed, |world| scale::run(world, nodes, leader_changes))
+}
+
+fn simulate<F>(seed: u64, scenario: impl FnOnce(Arc<World>) -> F) -> Outcome
+where
+    F: Future<Output = Result<(), String>> + Send + 'static,
+{
+    record_panics();
+    let world = World::new(seed);
+    let runtime = world.clock.runtime();
+    let run = runtime.spawn(scenario(Arc::clone(&world)));
+    let violation = runtime.block_on(async {
+        loop {
+            world.clock.sleep(Duration::from_millis(500)).await;
+            if let Some(violation) = PANIC.take().or_else(|| world.state().violation.take()) {
+                return Some(violation);
+            } else if run.is_finished() {
+                return run.await.unwrap_or_else(|error| Err(error.to_string())).err();
+            } else if world.clock.elapsed() > LIMIT {
+                return Some("dead end: a request is never answered".into());
+            }
+        }
+    });
+    if violation.is_some() {
+        let driver = world.with(|state| state.driver.clone());
+        tracing::info!(report = ?driver.map(|driver| driver.report()), "the last report");
+        world.state().log();
+    }
+    drop(runtime);
+    // The driver refers to the world, which would never be freed.
+    let (_driver, counts, trace) =
+        world.with(|state| (state.driver.take(), state.counts.clone(), state.trace));
+    Outcome { counts, trace, elapsed: world.clock.elapsed(), violation }
+}
+
+fn record_panics() {
+    static INSTALLED: Once = Once::new();
+    INSTALLED.call_once(|| {
+        let previous = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            PANIC.with_borrow_mut(|first| _ = first.get_or_insert_with(|| panic.to_string()));
+            previous(panic);
+        }));
+    });
+    PANIC.take();
+}

@@ -1,0 +1,110 @@
+//! The model: which files were acknowledged, where copies of their extents lie, and why the last one disappeared.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use namespace::ExtentRow;
+use types::{ExtentId, FragmentId, Ino};
+
+/// The cluster cannot be blamed for a decision that it takes this soon after a fault, which it may not have noticed yet.
+pub(super) const UNNOTICED: Duration = Duration::from_secs(2);
+
+/// A file of one extent.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct File {
+    pub(super) ino: Ino,
+    /// The number in its name, which is also the seed of its content.
+    pub(super) number: u64,
+    /// Its row when it was committed.
+    pub(super) row: ExtentRow,
+}
+
+impl File {
+    pub(super) fn content(&self) -> Vec<u8> {
+        random::content(self.number, self.row.plain_len as usize)
+    }
+}
+
+/// Why a copy disappears.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Cause {
+    /// An injected fault destroyed it, or the administrator accepted its loss.
+    Fault,
+    /// The cluster deleted it, with a call that was sent at this time.
+    Deleted { sent: Duration },
+    /// Its disk was destroyed after the cluster had declared that safe.
+    Released,
+}
+
+#[derive(Default)]
+struct Copies {
+    /// Disks and names.
+    at: BTreeSet<(usize, FragmentId)>,
+    /// When a fault last destroyed one.
+    harmed: Option<Duration>,
+    /// What the cluster did wrong, if it is to blame that there is none.
+    blame: Option<String>,
+}
+
+/// What must be readable.
+#[derive(Default)]
+pub(super) struct Model {
+    /// The files that were acknowledged and not deleted.
+    pub(super) files: BTreeMap<ExtentId, File>,
+    copies: BTreeMap<ExtentId, Copies>,
+}
+
+impl Model {
+    pub(super) fn stored(&mut self, disk: usize, id: FragmentId) {
+        let copies = self.copies.entry(id.extent).or_default();
+        copies.at.insert((disk, id));
+        copies.blame = None;
+    }
+
+    /// Fails if that was the last copy of a file, and no fault explains it.
+    pub(super) fn removed(
+        &mut self,
+        disk: usize,
+        id: FragmentId,
+        cause: Cause,
+        now: Duration,
+    ) -> Result<(), String> {
+        let copies = self.copies.entry(id.extent).or_default();
+        if matches!(cause, Cause::Fault) {
+            copies.harmed = Some(now);
+        }
+        if !copies.at.remove(&(disk, id)) || !copies.at.is_empty() {
+            return Ok(());
+        }
+        copies.blame = match cause {
+            Cause::Fault => None,
+            Cause::Deleted { sent } if copies.harmed.is_some_and(|harmed| harmed + UNNOTICED > sent) => None,
+            Cause::Deleted { .. } => Some(format!("the cluster deleted the last copy {id} from disk {disk}")),
+            Cause::Released => {
+                Some(format!("the cluster released disk {disk}, which had the last copy {id}"))
+            }
+        };
+        match &copies.blame {
+            Some(blame) if self.files.contains_key(&id.extent) => Err(format!("data lost: {blame}")),
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if the extent has lost all copies since it was written, and no fault explains it.
+    pub(super) fn committed(&mut self, file: File) -> Result<(), String> {
+        self.files.insert(file.row.id, file);
+        match self.copies.get(&file.row.id).and_then(|copies| copies.blame.as_ref()) {
+            Some(blame) => Err(format!("data lost before its commit: {blame}")),
+            None => Ok(()),
+        }
+    }
+
+    /// The copies of an extent, on any disk and under any name.
+    pub(super) fn copies(&self, extent: ExtentId) -> impl Iterator<Item = (usize, FragmentId)> {
+        self.copies.get(&extent).into_iter().flat_map(|copies| copies.at.iter().copied())
+    }
+
+    pub(super) fn survives(&self, extent: ExtentId) -> bool {
+        self.copies(extent).next().is_some()
+    }
+}

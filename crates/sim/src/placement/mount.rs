@@ -1,0 +1,269 @@
+//! Mounts: real writers and readers of extents, whose map of the groups lags and whose commits are delayed.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use clock::Clock;
+use extents::{BadCopy, CurrentRow, Extents, Group, Placement, ReadExtentError, SealError};
+use namespace::{Command, Commit, Content, Cred, Envelope, NewKind, Reply, Segment, SessionInfo, SlotRef};
+use store::{DiskId, FragmentStore, StoreFuture};
+use types::{Dseq, Ino, VolumeId};
+
+use super::disk::{Caller, Disk, Link};
+use super::model::File;
+use super::world::{State, World};
+
+pub(super) const ROOT: Cred = Cred { uid: 0, gid: 0 };
+
+/// A mount gives up a read that waits for longer, and goes on with other work.
+const READ_PATIENCE: Duration = Duration::from_secs(2);
+
+/// A mount's copy of the groups.
+struct Map {
+    me: Weak<Map>,
+    world: Arc<World>,
+    known: Mutex<Known>,
+}
+
+#[derive(Default)]
+struct Known {
+    /// The driver's groups, and the same with this mount's links.
+    source: Arc<Vec<Group>>,
+    groups: Arc<Vec<Group>>,
+    links: BTreeMap<DiskId, Arc<dyn FragmentStore>>,
+}
+
+impl Map {
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Gets the leader's current groups.
+    async fn fetch(&self) {
+        self.world.pause(0..4).await;
+        let source = self.world.driver().await.for_writers();
+        let mut known = self.known();
+        if Arc::ptr_eq(&known.source, &source) {
+            return;
+        }
+        let mut groups = Vec::clone(&source);
+        for slot in groups.iter_mut().flat_map(|group| &mut group.slots).filter(|slot| slot.store.is_some()) {
+            let connect = || Link::connect(&self.world, Disk::number(slot.disk.0), Caller::Mount);
+            slot.store = Some(Arc::clone(known.links.entry(slot.disk).or_insert_with(connect)));
+        }
+        (known.source, known.groups) = (source, Arc::new(groups));
+    }
+
+    fn shared(&self) -> Arc<Map> {
+        self.me.upgrade().expect("the map is in use")
+    }
+}
+
+impl Placement for Map {
+    fn groups(&self) -> Arc<Vec<Group>> {
+        Arc::clone(&self.known().groups)
+    }
+
+    fn changed(&self, _: &Arc<Vec<Group>>) -> StoreFuture<bool> {
+        let retry = self.world.clock.sleep(Duration::from_millis(300));
+        Box::pin(async move {
+            retry.await;
+            true
+        })
+    }
+
+    fn refresh(&self) -> StoreFuture<()> {
+        let map = self.shared();
+        Box::pin(async move { map.fetch().await })
+    }
+
+    fn lost(&self, disks: Vec<DiskId>) -> StoreFuture<()> {
+        let map = self.shared();
+        Box::pin(async move {
+            map.world.driver().await.lost(disks).await;
+            map.fetch().await;
+        })
+    }
+
+    fn bad_copy(&self, copy: BadCopy) {
+        if let Some(driver) = self.world.with(|state| state.driver.clone()) {
+            driver.bad_copy(copy);
+        }
+    }
+}
+
+/// The exclusive mount of a volume.
+pub(super) struct Mount {
+    world: Arc<World>,
+    map: Arc<Map>,
+    extents: Extents,
+    session: SessionInfo,
+    /// The last sequence number of its one command slot.
+    sequence: Mutex<u64>,
+    /// The number of restores before it started. The next one ends it.
+    restores: u64,
+}
+
+impl Mount {
+    /// Mounts a volume, and starts the task that updates its map.
+    pub(super) fn open(world: &Arc<World>, volume: VolumeId) -> Arc<Mount> {
+        let map = Arc::new_cyclic(|me| Map {
+            me: Weak::clone(me),
+            world: Arc::clone(world),
+            known: Mutex::default(),
+        });
+        let (reply, copies, restores) = world.with(|state| {
+            let reply = state.run(Command::OpenSession { volume, node: 1, incarnation: 1 });
+            (reply, state.copies(volume), state.restores)
+        });
+        let Reply::Session(session) = reply else { panic!("cannot open a session: {reply:?}") };
+        let extents = Extents::new(volume, session.session, 1, map.clone(), copies);
+        let mount = Arc::new(Mount {
+            world: Arc::clone(world),
+            map,
+            extents,
+            session,
+            sequence: Mutex::new(0),
+            restores,
+        });
+        tokio::spawn(Arc::clone(&mount).follow());
+        mount
+    }
+
+    fn is_over(&self) -> bool {
+        self.world.state().restores != self.restores
+    }
+
+    /// Follows the groups and the number of copies, and reports the settled mark.
+    async fn follow(self: Arc<Mount>) {
+        let SessionInfo { volume, session, .. } = self.session;
+        let mut reported = 0;
+        while !self.is_over() {
+            self.map.fetch().await;
+            self.extents.set_copies(self.world.with(|state| state.copies(volume)));
+            let settled = self.extents.settled();
+            if std::mem::replace(&mut reported, settled) != settled {
+                self.world.state().run(Command::Settle { volume, session, settled });
+            }
+            let stalls = self.world.with(|state| state.noise.slow > 0 && state.random.percent(10));
+            self.world.pause(if stalls { 1_000..5_000 } else { 100..700 }).await;
+        }
+    }
+
+    /// Creates, reads and deletes files, keeping about `files` of them, until the world is quiet.
+    pub(super) async fn work(self: Arc<Mount>, files: usize) {
+        while !self.world.state().is_quiet {
+            if self.world.with(|state| state.burst.checked_sub(1).map(|left| state.burst = left)).is_some() {
+                self.write_or_count(false).await;
+                continue;
+            }
+            self.world.pause(20..800).await;
+            let (known, file) = self.world.with(|state| {
+                let all = state.model.files.values().filter(|file| file.row.id.volume == self.session.volume);
+                let all: Vec<File> = all.copied().collect();
+                (all.len(), state.pick(&all))
+            });
+            match (self.world.below(10), file) {
+                (0..3, Some(file)) => self.read_while_faults_last(&file).await,
+                (3..5, Some(file)) => self.delete(&file).await,
+                (5..8, Some(file)) if known > files => self.delete(&file).await,
+                _ => self.write_or_count(self.world.percent(15)).await,
+            }
+        }
+    }
+
+    pub(super) async fn write_or_count(&self, delays_commit: bool) {
+        match self.write(delays_commit).await {
+            Ok(()) => {}
+            Err(SealError::NoSpace(_)) => self.world.state().count("writes without space"),
+            Err(error) => self.world.state().violated(format!("a write failed instead of waiting: {error}")),
+        }
+    }
+
+    /// Writes a file of one extent.
+    pub(super) async fn write(&self, delays_commit: bool) -> Result<(), SealError> {
+        let (number, len) = self.world.with(|state| {
+            state.files_created += 1;
+            (state.files_created, 16 + state.random.below(200))
+        });
+        let row = self.extents.seal(&random::content(number, len as usize)).await?;
+        self.world.pause(if delays_commit { 200..5_000 } else { 0..10 }).await;
+        self.world.driver().await;
+        let mut state = self.world.state();
+        let (name, kind) = (name(number), NewKind::File);
+        let create = Command::Create { parent: Ino::ROOT, name, kind, mode: 0o644, umask: 0, cred: ROOT };
+        let Reply::Attr(attr) = self.call(&mut state, create) else { panic!("cannot create a file") };
+        let ino = attr.ino;
+        let Reply::Granted(grant) = self.call(&mut state, Command::GrantWrite { ino }) else {
+            panic!("no grant")
+        };
+        let segments = vec![Segment { start: 0, len: row.plain_len, extent: row.id, offset: 0 }];
+        let content = Content::Segments { extents: vec![row], segments };
+        let commit =
+            Commit { ino, grant, applied: Dseq(1), content, size: len, mtime: None, kill_priv: false };
+        let outcome = match self.call(&mut state, Command::Commit(commit)) {
+            Reply::Attr(_) => state.model.committed(File { ino, number, row }),
+            refused => Err(format!("the commit of extent {} was refused: {refused:?}", row.id)),
+        };
+        tracing::trace!(at = ?state.now(), extent = %row.id, group = %row.group, "commit");
+        state.count("files written");
+        outcome.unwrap_or_else(|text| state.violated(text));
+        self.extents.committed(row.id);
+        Ok(())
+    }
+
+    async fn delete(&self, file: &File) {
+        self.world.driver().await;
+        let mut state = self.world.state();
+        if state.model.files.remove(&file.row.id).is_none() {
+            return;
+        }
+        let unlink =
+            Command::Unlink { parent: Ino::ROOT, name: name(file.number), pinned: false, cred: ROOT };
+        let reply = self.call(&mut state, unlink);
+        assert!(matches!(reply, Reply::Removed(_)), "cannot delete a file: {reply:?}");
+        while state.run(Command::Reclaim { volume: self.session.volume, steps: 1000 }) != Reply::Left(0) {}
+        tracing::trace!(at = ?state.now(), extent = %file.row.id, "unlink");
+        state.count("files deleted");
+    }
+
+    /// Reads a file, starting from the row of its commit, which may be long out of date. Wrong bytes are a violation.
+    pub(super) async fn read(&self, file: &File) -> Result<(), ReadExtentError> {
+        let current = || async {
+            self.world.pause(0..4).await;
+            self.world.driver().await;
+            self.world.state().extent_row(file.row.id).map_or(CurrentRow::Freed, CurrentRow::Live)
+        };
+        let bytes = self.extents.read_following(&file.row, 0..file.row.plain_len, current).await?;
+        let mut state = self.world.state();
+        state.count("files read");
+        if bytes != file.content() {
+            state.violated(format!("a read of extent {} returned wrong bytes", file.row.id));
+        }
+        Ok(())
+    }
+
+    /// A read may wait, but it fails only if the file was deleted or a fault has destroyed copies.
+    async fn read_while_faults_last(&self, file: &File) {
+        let Some(Err(error)) = self.world.within(READ_PATIENCE, self.read(file)).await else { return };
+        let mut state = self.world.state();
+        if state.model.files.contains_key(&file.row.id) && !state.is_harmed {
+            state.violated(format!("a read failed although no fault has destroyed a copy: {error}"));
+        }
+    }
+
+    fn call(&self, state: &mut State, command: Command) -> Reply {
+        let mut sequence = self.sequence.lock().unwrap_or_else(PoisonError::into_inner);
+        *sequence += 1;
+        let SessionInfo { volume, session, epoch, .. } = self.session;
+        state.apply(Envelope {
+            slot: Some(SlotRef { volume, session, epoch, slot: 0, seq: *sequence }),
+            command,
+        })
+    }
+}
+
+fn name(number: u64) -> Vec<u8> {
+    format!("file-{number}").into_bytes()
+}
