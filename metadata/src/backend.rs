@@ -32,8 +32,6 @@ pub struct Backend {
     pub background: Background,
     /// The periodic scrub.
     pub scrub: Scrubbing,
-    /// The number of copies of volumes that do not set their own.
-    default_copies: u8,
     /// One backup at a time: each keeps tables of its moment on the disk.
     backups: Arc<Semaphore>,
 }
@@ -51,8 +49,7 @@ impl Backend {
             Background::start(driver.clone(), bad_copies, service.clone(), clock.clone(), Pace::default());
         let path = dir.path().join("scrub.json");
         let scrub = Scrubbing::start(driver.clone(), service.clone(), clock.clone(), path, scrub_days);
-        let default_copies = dir.identity().copies;
-        Backend { service, driver, background, scrub, default_copies, backups: Arc::new(Semaphore::new(1)) }
+        Backend { service, driver, background, scrub, backups: Arc::new(Semaphore::new(1)) }
     }
 
     /// The metadata service as mounts and drivers ask it: a volume that wants copies of its own gets groups for them.
@@ -77,7 +74,7 @@ impl Backend {
     /// The handler of administrative requests.
     pub fn admin(&self) -> Admin {
         let (service, driver) = (self.service.clone(), self.driver.clone());
-        Admin { service, driver, scrub: self.scrub.control(), default_copies: self.default_copies }
+        Admin { service, driver, scrub: self.scrub.control() }
     }
 
     /// Takes the permit for a backup. Further backups are rejected until it is dropped.

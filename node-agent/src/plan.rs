@@ -26,6 +26,8 @@ pub struct DiskOptions {
     pub capacity: Option<ByteSize>,
     /// The number of copies, on one machine (`--redundancy`).
     pub redundancy: Option<u8>,
+    /// Whether to go on without a disk that may hold the only copy of some files (`--allow-missing-disks`).
+    pub allow_missing: bool,
 }
 
 /// A disk that is asked for.
@@ -196,10 +198,10 @@ pub fn known_disks(dir: &DataDir, options: &DiskOptions) -> anyhow::Result<Vec<D
         // Before any question of size: a disk with files on it is not made anew, whatever room there is.
         match path.exists() {
             true => plans.push(disk(path, options.capacity)?),
-            false if copies > 1 => plans.push(DiskPlan::Away(path.clone())),
+            false if copies > 1 || options.allow_missing => plans.push(DiskPlan::Away(path.clone())),
             false => bail!(
                 "disk {} of this data directory is missing; put it back at that path (it may hold the \
-                 only copy of some files)",
+                 only copy of some files), or use --allow-missing-disks if it is lost",
                 path.display()
             ),
         }

@@ -120,6 +120,7 @@ async fn plans(
     tuning: &Tuning,
 ) -> anyhow::Result<(Vec<DiskPlan>, Vec<String>)> {
     let wanted = |disks| DiskOptions {
+        allow_missing: false,
         data: options.data.clone(),
         disks,
         capacity: options.capacity,

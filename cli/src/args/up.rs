@@ -73,6 +73,12 @@ pub struct UpArgs {
     #[arg(long = "disk", value_name = "FILE_OR_DEVICE")]
     pub disks: Vec<PathBuf>,
 
+    /// Start even if a missing disk holds the only copy of some files.
+    ///
+    /// Those files cannot be read until the disk is back. If it is lost, give it up with `holdfast disk fail`.
+    #[arg(long, conflicts_with = "metadata")]
+    pub allow_missing_disks: bool,
+
     /// Number of copies of file data, from replica:1 to replica:8.
     ///
     /// On one machine, each copy is on a different disk, and the first start fixes the number. In a cluster,

@@ -159,7 +159,10 @@ impl Start<'_> {
         if !goes_on {
             register(dir, service.as_ref()).await?;
         }
-        let started = Driver::start(service.clone(), agent.stores(), usize::from(copies)).await;
+        let started = match args.allow_missing_disks {
+            true => Driver::start_incomplete(service.clone(), agent.stores(), usize::from(copies)).await,
+            false => Driver::start(service.clone(), agent.stores(), usize::from(copies)).await,
+        };
         let driver = started.context("cannot start data placement on the disks")?;
         let placement = driver.0.clone();
         let backend = Backend::start(dir, service.clone(), driver, &clock, args.scrub_days);

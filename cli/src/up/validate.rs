@@ -81,6 +81,7 @@ pub fn disks(args: &UpArgs, dir: Option<&DataDir>) -> anyhow::Result<Disks> {
         disks: args.disks.clone(),
         capacity: args.capacity,
         redundancy: args.redundancy,
+        allow_missing: args.allow_missing_disks,
     };
     let whole = dir.filter(|dir| dir.identity().state == SetupState::Ready);
     let plans = match whole {

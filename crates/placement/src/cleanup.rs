@@ -261,13 +261,15 @@ impl Cleanup<'_> {
                     add(&self.figures.recovered_bytes, u64::from(stored_len));
                     continue;
                 }
-                Err(FetchError::Put(error)) if self.is_search() && self.driver.presence().works(disk) => {
+                Err(FetchError::Put(error)) if gathers && self.driver.presence().works(disk) => {
                     if matches!(error, PutError::NoSpace(_)) {
                         self.driver.presence().set_full(disk, self.driver.elapsed());
                     }
                     return Err(SweepError::Put(disk, error));
                 }
-                Err(FetchError::Read(ReadError::Io(device::IoError::Gone))) if self.is_search() => {
+                Err(FetchError::Read(ReadError::Io(device::IoError::Gone)))
+                    if matches!(self.scope, Scope::Gather(_)) =>
+                {
                     return Err(SweepError::Read(self.disk));
                 }
                 Err(FetchError::Read(ReadError::Damaged { .. }) | FetchError::OtherContent(_)) => {
@@ -279,10 +281,5 @@ impl Cleanup<'_> {
             self.driver.bad_copy(BadCopy { row: *row, index, disk });
         }
         Ok(has_all || (is_whole && is_damaged))
-    }
-
-    /// Whether the caller concludes from a successful step that all that could be recovered was.
-    fn is_search(&self) -> bool {
-        matches!(self.scope, Scope::Gather(_))
     }
 }

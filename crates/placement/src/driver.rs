@@ -92,12 +92,30 @@ impl Driver {
         disks: Vec<(DiskId, Arc<dyn FragmentStore>)>,
         copies: usize,
     ) -> Result<(Arc<Driver>, mpsc::Receiver<BadCopy>), DriverError> {
+        Driver::start_with(service, disks, copies, true).await
+    }
+
+    /// As [`Driver::start`], even if some data is only on missing disks. That data cannot be read.
+    pub async fn start_incomplete(
+        service: Arc<dyn MetaService>,
+        disks: Vec<(DiskId, Arc<dyn FragmentStore>)>,
+        copies: usize,
+    ) -> Result<(Arc<Driver>, mpsc::Receiver<BadCopy>), DriverError> {
+        Driver::start_with(service, disks, copies, false).await
+    }
+
+    async fn start_with(
+        service: Arc<dyn MetaService>,
+        disks: Vec<(DiskId, Arc<dyn FragmentStore>)>,
+        copies: usize,
+        needs_all_data: bool,
+    ) -> Result<(Arc<Driver>, mpsc::Receiver<BadCopy>), DriverError> {
         let (driver, bad_copies) = Driver::open(service, Arc::new(SystemClock::new()), None, copies).await?;
         for (disk, store) in disks {
             driver.presence().arrived(disk, &disk.to_string(), store, driver.elapsed());
             driver.audit_groups_of(&[disk]);
         }
-        driver.check_reach()?;
+        driver.check_reach(needs_all_data)?;
         driver.apply_steps(plan::ALL).await?;
         Ok((driver, bad_copies))
     }
@@ -146,7 +164,7 @@ impl Driver {
     }
 
     /// Checks that no disk is retired, and that each group has a complete slot on one of the disks.
-    fn check_reach(&self) -> Result<(), DriverError> {
+    fn check_reach(&self, needs_all_data: bool) -> Result<(), DriverError> {
         let (state, stores) = (self.state(), self.stores());
         let mut missing = BTreeSet::new();
         for group in &state.groups {
@@ -155,7 +173,7 @@ impl Driver {
                 missing.extend(held().map(|slot| DiskId(slot.disk)).take(1));
             }
         }
-        if !missing.is_empty() {
+        if needs_all_data && !missing.is_empty() {
             return Err(DriverError::Away(missing.into_iter().collect()));
         }
         let retired = state.disks.iter().find(|row| row.retired && stores.contains_key(&DiskId(row.disk)));
@@ -336,9 +354,12 @@ impl Driver {
         self.presence().stores()
     }
 
-    /// The default number of copies.
-    pub(crate) fn copies(&self) -> usize {
-        self.copies
+    /// The number of copies of volumes that set none. In a cluster their mounts write to the widest groups, and the
+    /// setting of the directory in which they were created is unknown to other replicas.
+    pub fn default_copies(&self) -> u8 {
+        let widest =
+            self.patience.and_then(|_| self.state().groups.iter().map(|group| group.slots.len()).max());
+        u8::try_from(self.copies.max(widest.unwrap_or(0))).unwrap_or(u8::MAX)
     }
 
     /// The number of copies that a volume sets.

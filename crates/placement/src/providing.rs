@@ -47,9 +47,9 @@ impl MetaService for Providing {
     fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
         let copies = match envelope.command {
             Command::CreateWithOptions { ref options, .. } => {
-                options.copies.map_or_else(|| self.driver.copies(), usize::from)
+                usize::from(options.copies.unwrap_or_else(|| self.driver.default_copies()))
             }
-            Command::CreateVolume { .. } => self.driver.copies(),
+            Command::CreateVolume { .. } => usize::from(self.driver.default_copies()),
             _ => return self.service.call(envelope),
         };
         Box::pin(make(self.service.call(envelope), Arc::clone(&self.driver), copies))

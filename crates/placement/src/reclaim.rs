@@ -60,16 +60,17 @@ impl Reclaim {
         let (mut freed, mut out_of_reach, mut failure) = (0, 0, None);
         for volume in volumes {
             let mut groups: BTreeMap<GroupId, Vec<ExtentRow>> = BTreeMap::new();
-            self.dead(volume.id)
-                .await?
-                .into_iter()
-                .for_each(|row| groups.entry(row.group).or_default().push(row));
+            let dead = self.dead(volume.id).await?;
+            // Extents on a disk that keeps failing would fill every batch. The sweep deletes their fragments later.
+            let is_blocking = dead.len() == BATCH as usize;
+            dead.into_iter().for_each(|row| groups.entry(row.group).or_default().push(row));
             let deleted = join_all(groups.iter().map(|(group, rows)| self.delete(*group, rows))).await;
             let mut ids = Vec::new();
             for (rows, deleted) in groups.values().zip(deleted) {
                 match deleted {
                     Ok(true) => ids.extend(rows.iter().map(|row| row.id)),
                     Ok(false) => out_of_reach += rows.len() as u64,
+                    Err(_) if is_blocking => ids.extend(rows.iter().map(|row| row.id)),
                     Err(error) => failure = Some(error),
                 }
             }

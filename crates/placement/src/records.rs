@@ -24,6 +24,9 @@ pub(crate) const SWEEP: &str = "sweep";
 /// The key of the last restore for which a job was started.
 pub(crate) const RESTORE: &str = "restore";
 
+/// The key of the last restore after which all groups were found.
+pub(crate) const RESTORE_COMPLETE: &str = "restore-complete";
+
 /// What outlives a leader about a disk.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -17,7 +17,7 @@ use crate::cleanup::SweepError;
 use crate::driver::{BY_CLUSTER, Driver, DriverError, Progress};
 use crate::figures::Figures;
 use crate::presence::Successors;
-use crate::records::{Goal, Job, RESTORE};
+use crate::records::{Goal, Job, RESTORE, RESTORE_COMPLETE};
 use crate::view::{DiskView, GroupView, View};
 use salvage::{Salvage, Salvaged};
 
@@ -112,7 +112,11 @@ impl Recovery {
         self.driver
             .note_progress(job.id(), Progress { done, remaining: 0, cursor: None, waits_for: None })
             .await?;
-        let message = match missing > 0 || without_target > 0 {
+        let is_incomplete = missing > 0 || without_target > 0;
+        if !is_incomplete {
+            self.driver.put_record(RESTORE_COMPLETE, &self.driver.state().restored).await?;
+        }
+        let message = match is_incomplete {
             true => "some data is only on unavailable disks; `holdfast fsck` lists the files",
             false => {
                 "all disks were searched; `holdfast fsck` lists files that were deleted or overwritten after the backup"

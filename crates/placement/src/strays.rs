@@ -61,6 +61,13 @@ impl StrayFragments {
             let wait = if was_whole || examined.is_err() { AGAIN } else { Duration::ZERO };
             self.later.insert((disk, group), self.driver.elapsed() + wait);
         }
+        let is_clean = examined.is_ok() && !self.has_left_some && self.driver.presence().works(disk);
+        let has_slot =
+            self.driver.group(group).is_some_and(|group| group.slots.iter().any(|slot| slot.disk == disk));
+        match is_clean && !has_slot {
+            true => self.driver.hints().cleaned.insert((disk, group)),
+            false => self.driver.hints().cleaned.remove(&(disk, group)),
+        };
         self.queue.pop();
         (self.after, self.has_left_some) = (None, false);
         examined.map(|_| false)
@@ -80,6 +87,8 @@ impl StrayFragments {
     /// Chooses what to look at next: `false` if there is nothing.
     async fn begin(&mut self) -> bool {
         let now = self.driver.elapsed();
+        let groups = self.driver.snapshot();
+        self.driver.hints().cleaned.retain(|(_, id)| extents::find_group(&groups, *id).is_some());
         let mut suspects = std::mem::take(&mut self.driver.hints().unclean);
         suspects.extend(
             self.later

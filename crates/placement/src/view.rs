@@ -187,11 +187,15 @@ impl View {
             successor.iter().for_each(|successor| self.disks[successor.disk].slots += 1);
             self.groups.push(group);
         }
+        let reporting: Vec<usize> =
+            (0..self.disks.len()).filter(|disk| self.disks[*disk].usage.is_some()).collect();
         for at in 0..self.groups.len() {
             let group = &self.groups[at];
             let measured = self.sources(group).filter_map(|disk| disk.bytes_of(group.id)).max();
             let estimated = || self.sources(group).map(|disk| disk.used() / disk.in_slots as u64).min();
-            let (id, bytes) = (group.id, measured.or_else(estimated).unwrap_or(0));
+            // Of a group without a complete slot, any disk may hold the most.
+            let scattered = || reporting.iter().filter_map(|disk| self.disks[*disk].bytes_of(group.id)).max();
+            let (id, bytes) = (group.id, measured.or_else(estimated).or_else(scattered).unwrap_or(0));
             let receivers: Vec<usize> = group.receivers().map(|(_, disk)| disk).collect();
             for disk in receivers {
                 self.disks[disk].incoming += self.disks[disk].lacks(id, bytes);
@@ -243,6 +247,13 @@ impl View {
             (Some(a), Some(b)) => a != b,
             _ => a != b && !self.is_cluster,
         }
+    }
+
+    /// Whether `disk` may take a slot in a group that has `other`. A lost disk on an unknown node is no obstacle: two of
+    /// them would block each other's rebuild.
+    pub(crate) fn may_join(&self, disk: usize, other: usize) -> bool {
+        let is_lost = self.disks[other].node.is_none() && self.disks[other].successors == Successors::Any;
+        is_lost || self.are_apart(disk, other)
     }
 
     /// The most copies that a group of this width may have in one zone.

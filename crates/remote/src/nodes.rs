@@ -231,21 +231,15 @@ impl Nodes {
         for disk in &missing {
             agent.disks.remove(disk);
         }
+        // Every heartbeat announces all disks again: a timeout that raced with an earlier one may have removed them.
         let mut arrived = Vec::new();
         for (disk, said) in &said {
-            match agent.disks.get(disk) {
-                Some(store) => {
-                    store.says(*said);
-                    if !was_here {
-                        arrived.push((*disk, Arc::clone(store)));
-                    }
-                }
-                None => {
-                    let store = RemoteStore::new(*disk, Arc::clone(&agent.link), *said);
-                    agent.disks.insert(*disk, Arc::clone(&store));
-                    arrived.push((*disk, store));
-                }
-            }
+            let store = agent
+                .disks
+                .entry(*disk)
+                .or_insert_with(|| RemoteStore::new(*disk, Arc::clone(&agent.link), *said));
+            store.says(*said);
+            arrived.push((*disk, Arc::clone(store)));
         }
         Changes { arrived, gone: missing, restarted, has_served }
     }

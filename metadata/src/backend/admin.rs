@@ -13,8 +13,6 @@ pub struct Admin {
     pub(super) service: Arc<Service>,
     pub(super) driver: Arc<Driver>,
     pub(super) scrub: ScrubControl,
-    /// The number of copies of volumes that do not set their own.
-    pub(super) default_copies: u8,
 }
 
 impl Admin {
@@ -39,7 +37,7 @@ impl Admin {
         };
         match volumes.iter().find(|volume| !volume.is_deleted() && volume.name == name.as_bytes()) {
             Some(volume) => {
-                AdminAnswer::Policy { copies: volume.options.copies.unwrap_or(self.default_copies) }
+                AdminAnswer::Policy { copies: volume.options.copies.unwrap_or(self.driver.default_copies()) }
             }
             None => AdminAnswer::refused(format!("volume {name} does not exist")),
         }

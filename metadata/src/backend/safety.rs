@@ -23,7 +23,7 @@ impl Demand {
         let mut widths = BTreeMap::new();
         let Ok(volumes) = backend.service.volumes() else { return Demand { widths, converting: true } };
         for volume in volumes.iter().filter(|volume| !volume.is_deleted()) {
-            let copies = volume.options.copies.unwrap_or(backend.default_copies);
+            let copies = volume.options.copies.unwrap_or(backend.driver.default_copies());
             *widths.entry(usize::from(copies)).or_default() |= volume.used > 0;
         }
         Demand { widths, converting: jobs.iter().any(|job| job.kind == JobKind::Redundancy) }

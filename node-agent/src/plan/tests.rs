@@ -16,6 +16,7 @@ const MIB: u64 = 1 << 20;
 
 fn options(data: &Path, capacity: Option<u64>, disks: &[&Path]) -> DiskOptions {
     DiskOptions {
+        allow_missing: false,
         data: data.to_path_buf(),
         capacity: capacity.map(ByteSize),
         redundancy: None,

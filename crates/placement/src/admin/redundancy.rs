@@ -28,10 +28,11 @@ impl Driver {
             None if volume.options.copies == Some(copies) => return Ok(AdminAnswer::Done),
             _ => {}
         }
-        let from = volume.options.copies.unwrap_or(u8::try_from(self.copies()).unwrap_or(u8::MAX));
+        let from = volume.options.copies.unwrap_or_else(|| self.default_copies());
         self.check_redundancy(&volume, from, copies).await?;
         self.require_level().await?;
         let changing = self.lock_changes().await;
+        self.learn_widths().await?;
         if let Some(job) = active() {
             self.set_job_state(job, JobState::Canceled, by, Some("replaced by another job".into())).await?;
         }

@@ -1,12 +1,14 @@
 //! Keeps the records of disks and nodes current, and grants the drains of nodes.
 
+use std::collections::BTreeMap;
+
 use namespace::PlacementChange;
 use status::admin::NodeState;
 
 use super::{Driver, DriverError};
-use crate::plan::release::{self, Verdict};
+use crate::plan::release::{self, Doubts, Verdict};
 use crate::presence::Successors;
-use crate::records::{DiskRecord, NodeRecord, disk_key, node_key};
+use crate::records::{DiskRecord, Goal, Job, NodeRecord, disk_key, node_key};
 use crate::view::{DiskView, View};
 
 impl Driver {
@@ -75,11 +77,14 @@ impl Driver {
             let mut draining: Vec<usize> = (0..view.nodes.len()).collect();
             draining.retain(|node| view.nodes[*node].record.state == NodeState::Draining);
             draining.sort_by_key(|node| view.nodes[*node].record.since);
+            let is_search = |job: &&Job| matches!(job.goal, Goal::Restore | Goal::Fail { .. });
+            let searching = self.records().active_jobs().find(is_search).map(Job::id);
             let unaudited = self.hints().unaudited.keys().copied().collect();
-            let (mut waiting_for, mut granted) = (std::collections::BTreeMap::new(), None);
+            let doubts = Doubts { unaudited, cleaned: self.hints().cleaned.clone(), searching };
+            let (mut waiting_for, mut granted) = (BTreeMap::new(), None);
             for node in draining {
                 let name = view.nodes[node].name.clone();
-                match release::verdict(&view, node, &unaudited) {
+                match release::verdict(&view, node, &doubts) {
                     Verdict::Wait(why) => _ = waiting_for.insert(name, why),
                     Verdict::Go { warning } => granted = granted.or(Some((name, warning))),
                 }

@@ -136,8 +136,7 @@ impl Driver {
         epoch: Epoch,
         ids: Vec<FragmentId>,
     ) -> Result<bool, DeleteError> {
-        // Without the lock the disk could get such a slot meanwhile, and would count as having these fragments.
-        let _changing = self.changing.lock().await;
+        // If the disk gets such a slot meanwhile, the fill fences it first, after which it refuses this epoch.
         let is_same =
             self.group(group).is_some_and(|known| known.epoch == epoch && known.held() == known.slots.len());
         let store = self.presence().store(disk);

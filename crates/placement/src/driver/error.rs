@@ -45,7 +45,8 @@ pub enum DriverError {
 fn away(disks: &[DiskId]) -> String {
     let names: Vec<String> = disks.iter().map(DiskId::to_string).collect();
     format!(
-        "the only complete copy of some files is on disk {}; add each missing disk and try again",
+        "the only complete copy of some files is on disk {}; add each missing disk and try again, or use \
+         --allow-missing-disks if it is lost",
         names.join(" and on disk ")
     )
 }

@@ -20,7 +20,9 @@ const CLIENTS_REPORT: Duration = Duration::from_secs(3);
 pub(crate) struct Hints {
     /// Disks with the groups of which they may have fragments that do not belong there.
     pub(crate) unclean: BTreeSet<(DiskId, GroupId)>,
-    /// The same, until the change that makes it so has been published.
+    /// Disks with the groups in which they have no slot, and were found to hold no live extent.
+    pub(crate) cleaned: BTreeSet<(DiskId, GroupId)>,
+    /// Slots that were lost by changes that are not published yet.
     pub(super) lost_slots: Vec<(DiskId, GroupId)>,
     /// Groups whose complete slots have to be compared, each with the number of its latest request.
     pub(crate) unaudited: BTreeMap<GroupId, u64>,
@@ -48,7 +50,10 @@ impl Hints {
     }
 
     pub(super) fn publish_lost_slots(&mut self) {
-        self.unclean.extend(self.lost_slots.drain(..));
+        for pair in self.lost_slots.drain(..) {
+            self.cleaned.remove(&pair);
+            self.unclean.insert(pair);
+        }
     }
 }
 
@@ -60,6 +65,12 @@ impl Driver {
     /// Sets the nodes with a live client below feature level 1. Such a client would not follow a change of redundancy.
     pub fn set_old_clients(&self, nodes: Vec<String>) {
         self.hints().old_clients = nodes;
+    }
+
+    /// Whether a client below feature level 1 is alive, or may be because this leader is new.
+    pub(crate) fn has_old_clients(&self) -> bool {
+        let is_new = self.patience.is_some() && self.elapsed() < self.presence().started() + CLIENTS_REPORT;
+        is_new || !self.hints().old_clients.is_empty()
     }
 
     /// The nodes with a live client below feature level 1. A new leader waits until all clients have polled its map.

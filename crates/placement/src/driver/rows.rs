@@ -107,11 +107,20 @@ impl Driver {
         Ok(())
     }
 
-    /// Reads the numbers of copies of the volumes, for which there have to be groups.
-    pub(super) async fn learn_widths(&self) -> Result<(), DriverError> {
-        let volumes = self.volumes().await?;
+    /// Reads the numbers of copies of the volumes, for which there have to be groups. The caller holds `changing`.
+    pub(crate) async fn learn_widths(&self) -> Result<(), DriverError> {
+        let (mut volumes, copies) = (self.volumes().await?, self.default_copies());
+        if self.patience.is_none() && self.level() > 0 {
+            // Without a number of its own, a volume would write to the groups of any volume with more copies.
+            for volume in volumes.iter_mut().filter(|volume| volume.options.copies.is_none()) {
+                match self.change(PlacementChange::SetCopies { volume: volume.id, copies }).await {
+                    Err(DriverError::Refused(Errno::ENOENT)) => {}
+                    done => done.map(|()| volume.options.copies = Some(copies))?,
+                }
+            }
+        }
         let mut widths: BTreeSet<usize> =
-            volumes.iter().map(|volume| volume.options.copies.map_or(self.copies, usize::from)).collect();
+            volumes.iter().map(|volume| usize::from(volume.options.copies.unwrap_or(copies))).collect();
         if self.patience.is_none() && (self.level() == 0 || widths.is_empty()) {
             widths.insert(self.copies);
         }

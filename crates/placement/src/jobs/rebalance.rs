@@ -9,7 +9,7 @@ use super::{Jobs, JobsStep, STEP_BYTES};
 use crate::cleanup::SweepError;
 use crate::driver::{BY_CLUSTER, Progress};
 use crate::plan::{balance, moves};
-use crate::records::{Goal, Job};
+use crate::records::{Goal, Job, RATE_LIMIT};
 use crate::view::View;
 
 /// The interval at which the cluster checks whether it needs a rebalance.
@@ -90,7 +90,7 @@ impl Jobs {
         if transfers.is_empty() {
             transfers.extend(balance::merge(view, &exhausted));
         }
-        if self.driver.record::<u64>(crate::records::RATE_LIMIT).is_some() {
+        if self.driver.record::<u64>(RATE_LIMIT).is_some() {
             transfers.truncate(1);
         }
         let steps = transfers.iter().map(|transfer| {

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use namespace::{ExtentRow, PlacementAnswer, PlacementChange, PlacementQuery};
 use status::admin::JobState;
 use types::{Errno, VolumeId};
@@ -12,13 +13,16 @@ use types::{Errno, VolumeId};
 use super::{Jobs, JobsStep, STEP_BYTES};
 use crate::cleanup::SweepError;
 use crate::driver::{BY_CLUSTER, DriverError, Progress};
-use crate::plan::targets::best_group;
-use crate::records::{Goal, Job};
+use crate::plan::targets::best_groups;
+use crate::records::{Goal, Job, RATE_LIMIT};
 use crate::relocate::{Relocated, footprint};
 use crate::view::View;
 
 /// Extent rows that are read per step.
 const LOOK: u32 = 2_048;
+
+/// The most groups that receive extents at a time.
+const TARGETS_MAX: usize = 32;
 
 /// The time that mounts get to notice the change, and to commit what they wrote before.
 const MOUNTS_FOLLOW: Duration = Duration::from_secs(10);
@@ -78,23 +82,29 @@ impl Jobs {
         };
         let width = usize::from(copies);
         rows.retain(|row| self.driver.group(row.group).is_none_or(|group| group.slots.len() != width));
-        let (mut relocated, mut waits_for) = (Relocated::default(), None);
-        if !rows.is_empty() {
-            let target = best_group(view, width).filter(|(_, room)| footprint(&rows[0]) <= *room);
-            match target {
-                Some((to, room)) => {
-                    let count = count_within(&rows, room.min(STEP_BYTES));
-                    next = if count < rows.len() { Some(rows[count - 1].id) } else { next };
-                    relocated = self.relocator.relocate(&rows[..count], &view.joined(to)).await?;
-                    self.driver.charge(relocated.bytes);
-                }
-                None => {
-                    let unit = if view.is_cluster { "nodes" } else { "disks" };
-                    waits_for =
-                        Some(format!("{copies} copies need {copies} available {unit} with free space"));
-                }
-            }
+        let most = if self.driver.record::<u64>(RATE_LIMIT).is_some() { 1 } else { TARGETS_MAX };
+        let (mut batches, mut rest) = (Vec::new(), rows.as_slice());
+        for (to, room) in if rest.is_empty() { Vec::new() } else { best_groups(view, width, most) } {
+            let batch;
+            (batch, rest) = rest.split_at(count_within(rest, room.min(STEP_BYTES)));
+            batches.extend((!batch.is_empty()).then(|| (batch, view.joined(to))));
         }
+        let unit = if view.is_cluster { "nodes" } else { "disks" };
+        let mut waits_for = (batches.is_empty() && !rest.is_empty())
+            .then(|| format!("{copies} copies need {copies} available {unit} with free space"));
+        if let Some((batch, _)) = batches.last().filter(|_| !rest.is_empty()) {
+            next = batch.last().map(|row| row.id);
+        }
+        let mut relocated = Relocated::default();
+        for batch in join_all(batches.iter().map(|(batch, to)| self.relocator.relocate(batch, to))).await {
+            let Relocated { bytes, lost, deferred } = batch?;
+            relocated = Relocated {
+                bytes: relocated.bytes + bytes,
+                lost: relocated.lost + lost,
+                deferred: relocated.deferred + deferred,
+            };
+        }
+        self.driver.charge(relocated.bytes);
         let now = self.driver.elapsed();
         let pass = self.passes.entry(job.id()).or_insert(Pass {
             first_step: now,
@@ -146,11 +156,11 @@ impl Jobs {
     }
 }
 
-/// How many of the rows fit into `bytes`; at least one.
+/// How many of the rows fit into `bytes`.
 fn count_within(rows: &[ExtentRow], bytes: u64) -> usize {
     let totals = rows.iter().scan(0, |total, row| {
         *total += footprint(row);
         Some(*total)
     });
-    totals.take_while(|total| *total <= bytes).count().max(1)
+    totals.take_while(|total| *total <= bytes).count()
 }

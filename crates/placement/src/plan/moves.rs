@@ -111,7 +111,7 @@ fn is_useful(view: &View, group: &GroupView, successor: SuccessorView) -> bool {
         && !new.is_full
         && !new.is_leaving()
         && group.slots[successor.index].disk != successor.disk
-        && group.disks_except(successor.index).all(|other| view.are_apart(successor.disk, other))
+        && group.disks_except(successor.index).all(|other| view.may_join(successor.disk, other))
 }
 
 /// Whether a group has a slot that must move or be rebuilt, but for which no disk has space.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use namespace::SlotState;
 use status::admin::NodeState;
+use store::DiskId;
 use types::{ByteSize, GroupId};
 
 use super::moves::{self, Reason};
@@ -17,8 +18,18 @@ pub(crate) enum Verdict {
     Wait(String),
 }
 
-/// Decides the drain of a node. `unaudited` are the groups whose slots may lack fragments although they count as complete.
-pub(crate) fn verdict(view: &View, node: usize, unaudited: &BTreeSet<GroupId>) -> Verdict {
+/// What the slots alone do not tell.
+pub(crate) struct Doubts {
+    /// Groups whose slots may lack fragments although they count as complete.
+    pub(crate) unaudited: BTreeSet<GroupId>,
+    /// Disks with the groups of which they are known to hold no strays.
+    pub(crate) cleaned: BTreeSet<(DiskId, GroupId)>,
+    /// A job that is searching all disks for data.
+    pub(crate) searching: Option<u64>,
+}
+
+/// Decides the drain of a node.
+pub(crate) fn verdict(view: &View, node: usize, doubts: &Doubts) -> Verdict {
     if !view.is_settled {
         return Verdict::Wait("the metadata leader has not heard from all disks yet".into());
     }
@@ -35,10 +46,42 @@ pub(crate) fn verdict(view: &View, node: usize, unaudited: &BTreeSet<GroupId>) -
     if let Some(why) = waits_for(view, node, &exposed) {
         return Verdict::Wait(why);
     }
-    match groups().any(|group| unaudited.contains(&group.id)) {
+    if let Some(job) = doubts.searching {
+        return Verdict::Wait(format!("job {job} is searching all disks for data"));
+    }
+    if view.groups.iter().any(|group| group.successor.is_some_and(|successor| is_here(successor.disk))) {
+        return Verdict::Wait("it is receiving data".into());
+    }
+    if let Some(why) = needed_strays(view, node, &doubts.cleaned) {
+        return Verdict::Wait(why.into());
+    }
+    match groups().any(|group| doubts.unaudited.contains(&group.id)) {
         true => Verdict::Wait("the copies on restarted disks are being compared".into()),
         false => Verdict::Go { warning: None },
     }
+}
+
+/// Why fragments outside the node's slots may be the only copies.
+fn needed_strays(view: &View, node: usize, cleaned: &BTreeSet<(DiskId, GroupId)>) -> Option<&'static str> {
+    for (at, disk) in view.disks.iter().enumerate().filter(|(_, disk)| disk.works && disk.node == Some(node))
+    {
+        let stored =
+            disk.usage.iter().flat_map(|usage| usage.keys()).filter(|id| !cleaned.contains(&(disk.id, **id)));
+        for group in stored
+            .filter_map(|id| view.find_group(*id))
+            .filter(|group| group.disks().all(|other| other != at))
+        {
+            if view.is_stranded(group) {
+                return Some(
+                    "it holds old copies of data that is otherwise unavailable; `holdfast status` says what to do",
+                );
+            }
+            if group.slots.len() == 1 {
+                return Some("the new copies of its data are being verified");
+            }
+        }
+    }
+    None
 }
 
 fn survives(view: &View, group: &GroupView, node: usize) -> bool {

@@ -1,5 +1,7 @@
 //! The choice of a disk for a slot, and of a group for extents.
 
+use std::collections::BTreeSet;
+
 use status::admin::NodeState;
 
 use crate::presence::Successors;
@@ -48,7 +50,7 @@ impl<'a> Targets<'a> {
                 return None;
             }
             let lacks = disk.lacks(group.id, group.bytes);
-            let has_room = lacks == 0 || lacks + bytes <= disk.room();
+            let has_room = !disk.is_full && (lacks == 0 || lacks + bytes <= disk.room());
             let fits_zones = view.fits_zones(at, group.disks_except(index), group.slots.len());
             let is_rebuild = matches!(purpose, Purpose::Rebuild(_));
             // An estimate does not keep a copy from being rebuilt.
@@ -87,7 +89,7 @@ impl<'a> Targets<'a> {
             && !disk.is_leaving()
             && at != old
             && group.disks_except(index).all(|other| {
-                view.are_apart(at, other)
+                view.may_join(at, other)
                     || (at != other && planted_bugs::is(planted_bugs::Bug::TakeoverIgnoresNodes))
             })
     }
@@ -110,9 +112,24 @@ pub(crate) fn receiving_groups(view: &View, width: usize) -> impl Iterator<Item 
 
 /// The best of the [`receiving_groups`]: on nodes that stay, and with the emptiest disks.
 pub(crate) fn best_group(view: &View, width: usize) -> Option<(&GroupView, u64)> {
-    receiving_groups(view, width).min_by_key(|(group, _)| {
-        let disks = || group.disks().map(|disk| &view.disks[disk]);
-        let fullness = || disks().map(|disk| (disk.fullness(disk.incoming) * 1e6) as u64);
-        (disks().filter(|disk| !view.is_in_use(disk)).count(), fullness().max(), fullness().sum::<u64>())
-    })
+    receiving_groups(view, width).min_by_key(|(group, _)| rank(view, group))
+}
+
+/// The best receiving groups that share no disk, best first.
+pub(crate) fn best_groups(view: &View, width: usize, most: usize) -> Vec<(&GroupView, u64)> {
+    let mut groups: Vec<(&GroupView, u64)> = receiving_groups(view, width).collect();
+    groups.sort_by_cached_key(|(group, _)| rank(view, group));
+    let mut busy = BTreeSet::new();
+    groups.retain(|(group, _)| {
+        let is_free = busy.len() < most * width && group.disks().all(|disk| !busy.contains(&disk));
+        busy.extend(group.disks().filter(|_| is_free));
+        is_free
+    });
+    groups
+}
+
+fn rank(view: &View, group: &GroupView) -> (usize, Option<u64>, u64) {
+    let disks = || group.disks().map(|disk| &view.disks[disk]);
+    let fullness = || disks().map(|disk| (disk.fullness(disk.incoming) * 1e6) as u64);
+    (disks().filter(|disk| !view.is_in_use(disk)).count(), fullness().max(), fullness().sum())
 }

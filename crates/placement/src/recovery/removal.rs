@@ -24,12 +24,19 @@ pub(super) struct State {
     next_search: Duration,
     /// Until when.
     named: BTreeMap<GroupId, Duration>,
+    /// Closed groups that were fenced for old clients, with that epoch.
+    fenced: BTreeMap<GroupId, Epoch>,
 }
 
 impl Recovery {
     pub(super) async fn remove_empty_groups(&mut self) -> Result<(), SweepError> {
         let (view, began) = (self.driver.view(), self.driver.elapsed());
         self.removal.named.retain(|_, until| began < *until);
+        // A client of release 0.1 would wait forever for the group of a row that it has cached.
+        if self.driver.has_old_clients() {
+            self.fence_closed_groups(&view).await;
+            return Ok(());
+        }
         if began < self.removal.next_search {
             return Ok(());
         }
@@ -58,6 +65,22 @@ impl Recovery {
             empty.map(|(group, epoch)| Command::Placement(PlacementChange::RemoveGroup { group, epoch }));
         self.driver.try_changes(commands.collect()).await?;
         Ok(())
+    }
+
+    /// Keeps clients of release 0.1, which do not know that a group is closed, from writing to it.
+    async fn fence_closed_groups(&mut self, view: &View) {
+        self.removal
+            .fenced
+            .retain(|id, epoch| view.find_group(*id).is_some_and(|group| group.epoch == *epoch));
+        for group in view.groups.iter().filter(|group| group.is_closed) {
+            // A put needs every slot, so one fence is enough.
+            if !self.removal.fenced.contains_key(&group.id)
+                && let Some(store) = view.sources(group).find_map(|disk| disk.store.as_ref())
+                && store.fence(group.id, group.epoch).await.is_ok()
+            {
+                self.removal.fenced.insert(group.id, group.epoch);
+            }
+        }
     }
 }
 

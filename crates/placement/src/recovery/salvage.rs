@@ -17,6 +17,7 @@ use crate::driver::Driver;
 use crate::figures::Figures;
 use crate::plan::targets::{Purpose, Targets};
 use crate::presence::Successors;
+use crate::records::RESTORE_COMPLETE;
 use crate::view::View;
 
 /// The result of a salvage.
@@ -64,8 +65,9 @@ impl Salvage<'_> {
                 store.fence(group.id, group.epoch).await.map_err(store::ListError::from)?;
             }
         }
-        // After a restore, copies may lie in any group.
-        let has_moved = search_all || self.driver.state().restored > 0;
+        // Until all data was found after a restore, copies may lie in any group.
+        let has_moved =
+            search_all || self.driver.record(RESTORE_COMPLETE).unwrap_or(0) != self.driver.state().restored;
         self.gather(&view, &targets.keys().copied().collect(), has_moved).await?;
         let missing = self.count_missing(&targets).await?;
         let mut salvaged = Salvaged { without_target: groups.len() - targets.len(), ..Salvaged::default() };
@@ -197,13 +199,14 @@ impl Salvage<'_> {
     }
 }
 
-/// The Filling slot or successor of a group that has most of it.
+/// The Filling slot or successor of a group that has most of it, and space for more.
 fn target(view: &View, id: GroupId) -> Option<Target> {
     let group = view.find_group(id)?;
-    let usable =
-        group.receivers().filter(|(_, disk)| view.disks[*disk].works && !view.disks[*disk].is_failing());
-    let (index, disk) =
-        usable.max_by_key(|(_, disk)| (!view.disks[*disk].is_full, view.disks[*disk].bytes_of(id)))?;
+    let usable = group.receivers().filter(|(_, disk)| {
+        let disk = &view.disks[*disk];
+        disk.works && !disk.is_full && !disk.is_failing()
+    });
+    let (index, disk) = usable.max_by_key(|(_, disk)| view.disks[*disk].bytes_of(id))?;
     let disk = &view.disks[disk];
     Some(Target { group: view.joined(group), index, disk: disk.id, store: disk.store.clone()? })
 }

@@ -40,7 +40,7 @@ fn run(cluster: &Cluster, image: &str, test: &str, batch: usize) -> anyhow::Resu
     let Some(lab) = cluster.lab() else {
         return Ok(Outcome::Skipped("the cluster is no lab of this machine".to_owned()));
     };
-    if lab.run(&format!("ls -d /srv/node{} 2> /dev/null; true", 2 * POOL))?.is_empty() {
+    if lab.run(&format!("ls -d /srv/node{} 2> /dev/null || true", 2 * POOL))?.is_empty() {
         return Ok(Outcome::Skipped(format!("the lab has fewer than {} nodes", 2 * POOL)));
     }
     let pool = Pool { cluster, lab, test };
@@ -152,7 +152,7 @@ impl Pool<'_> {
         ensure!(before.len() == POOL, "only {} of {POOL} writers were running", before.len());
         let moved: Vec<&Pod> = before.iter().filter(|pod| has_moved(pod)).collect();
         let pods = wait::until_some(READY_MAX, "did all writers run", || {
-            let failed = self.lab.run("cat /srv/node*/var/tmp/noted/failed 2> /dev/null; true")?;
+            let failed = self.lab.run("cat /srv/node*/var/tmp/noted/failed 2> /dev/null || true")?;
             ensure!(failed.is_empty(), "a writer has failed: {failed}");
             let pods = apps.pods()?;
             Ok((pods.len() == POOL && pods.iter().all(|pod| !moved.contains(&pod))).then_some(pods))
