@@ -250,6 +250,11 @@ impl Folder {
         self.path.join("reserve")
     }
 
+    /// The file that keeps a superseded replica from starting. It contains the address of the newer replica.
+    pub(crate) fn superseded(&self) -> PathBuf {
+        self.path.join("superseded")
+    }
+
     /// Makes the folder of a new service, durably. A crash leaves nothing or all of it. `has_others`: it gets a number that no
     /// other replica ever had.
     pub(crate) fn create(data: &Path, options: &Options, has_others: bool) -> Result<(), CreateError> {

@@ -1,5 +1,7 @@
 //! Recovery from the loss of a quorum: one replica goes on alone.
 
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -46,6 +48,19 @@ pub enum RecoverError {
         /// How.
         source: device::IoError,
     },
+    /// It was superseded, and the time of day cannot be right.
+    #[error(
+        "the system clock is not set correctly, and abandoning a restore derives new epochs from it; set the clock"
+    )]
+    Clock,
+    /// The file that marks it as superseded cannot be deleted.
+    #[error("cannot delete {}: {source}; fix the cause and run the command again", .path.display())]
+    Marker {
+        /// The file.
+        path: PathBuf,
+        /// How.
+        source: io::Error,
+    },
 }
 
 /// Makes the stopped replica in a data directory the only one of its group, with all that its log has; answers the
@@ -55,31 +70,44 @@ pub enum RecoverError {
 /// it gives out go on above those that the others can have given out without it: disks know these, and refuse them from
 /// new mounts. Mounts that were open have seen what is lost, so their sessions end.
 ///
+/// This also abandons a restore: the epochs and the generation continue above those of the restored replicas, and a
+/// superseded replica may start again.
+///
 /// # Errors
 /// As opening the service; also if it is running.
 pub fn recover(data: &Path) -> Result<Position, RecoverError> {
     let folder = Folder::of(data);
     let (disk, shape, _) = folder.open_log(Backend::Threads)?;
     let installed = LsmRows::open(&folder.rows(), shape.uuid).map_err(OpenError::from)?.installed();
+    let (now, marker) = (SystemClock::new().now(), folder.superseded());
+    let epoch = match namespace::epoch_by_clock(now) {
+        Some(epoch) => epoch,
+        None if marker.exists() => return Err(RecoverError::Clock),
+        // The margin of the command is enough after the loss of a quorum.
+        None => Epoch(0),
+    };
     let (path, id) = (folder.log(), draw_id()?);
     let failed = |source| RecoverError::Log { path: path.clone(), source };
     let last = Executor::new(0).run(async {
         let (mut log, records) = JournalLog::open(disk.clone(), shape).await.map_err(failed)?;
-        let made = meta_raft::make_only(&mut log, GROUP, records, installed, id, pass_over());
+        let made = meta_raft::make_only(&mut log, GROUP, records, installed, id, pass_over(now, epoch));
         made.await.map_err(failed)
     })?;
     let last = last.ok_or_else(|| RecoverError::Blank { path: folder.path.clone() })?;
-    // Last: until then it is one that its group does not know, and does not serve.
+    // After the log: until then it is one that its group does not know, and does not serve.
     let header = Header::read(&disk, &path)?.numbered(id);
     header.write(&disk).map_err(|source| RecoverError::Header { path, source })?;
+    if marker.exists() {
+        let removed = fs::remove_file(&marker).and_then(|()| File::open(&folder.path)?.sync_all());
+        removed.map_err(|source| RecoverError::Marker { path: marker, source })?;
+    }
     Ok(last)
 }
 
-/// A log entry that passes over numbers, as after a restore from a backup. No disk can be asked here, so the margin of
-/// that command has to be enough.
-fn pass_over() -> Vec<u8> {
-    let time = SystemClock::new().now();
+/// A log entry that passes over numbers, as after a restore from a backup. No disk can be asked here, so `epoch` and the
+/// margins of that command have to be enough.
+fn pass_over(time: Nanos, epoch: Epoch) -> Vec<u8> {
     let keep_until = Nanos(time.0.saturating_add(KEEP.as_nanos() as i64));
-    let command = Command::Restored { epoch: Epoch(0), sessions: Vec::new(), keep_until };
+    let command = Command::Restored { epoch, sessions: Vec::new(), keep_until };
     namespace::encode_entry(&Entry { time, commands: vec![Envelope { slot: None, command }] })
 }

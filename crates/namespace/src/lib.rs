@@ -123,6 +123,6 @@ pub use query::{
     QuotaState, Scattered, SessionInfo, SlotState, VolumeInfo,
 };
 pub use rows::{Batch, Rows, RowsError, Write};
-pub use skipped::{generation, skip_used_numbers};
+pub use skipped::{epoch_by_clock, generation, skip_used_numbers};
 pub use slots::{SlotUse, slots_of, used_slots};
 pub use wire::DecodeError;

@@ -61,6 +61,18 @@ impl Counter {
     }
 }
 
+/// Nanoseconds since the origin; `None` if `now` cannot be the real time.
+fn since_origin(now: Nanos) -> Option<i128> {
+    Some(i128::from(now.0) - ORIGIN).filter(|nanos| (0..LIFETIME).contains(nanos))
+}
+
+/// The epoch for a [`Command::Restored`](crate::Command::Restored) that raises the group epochs and the generation above
+/// those of any restore before `now`. Returns `None` if `now` cannot be the real time.
+pub fn epoch_by_clock(now: Nanos) -> Option<Epoch> {
+    let elapsed = Elapsed { since_origin: since_origin(now)?, since_backup: 0 };
+    Some(Epoch(GROUP_EPOCH.before_margin_u32(0, elapsed)))
+}
+
 /// Prepares the rows of a cluster's backup for [`Command::Restored`](crate::Command::Restored), which must follow before
 /// they are used. After both, no session, inode number, volume ID or group epoch from before `now` is used again.
 ///
@@ -69,10 +81,7 @@ impl Counter {
 /// # Errors
 /// If the rows cannot be read.
 pub fn skip_used_numbers(rows: &dyn Rows, now: Nanos) -> Result<Option<Batch>, RowsError> {
-    let since_origin = i128::from(now.0) - ORIGIN;
-    if !(0..LIFETIME).contains(&since_origin) {
-        return Ok(None);
-    }
+    let Some(since_origin) = since_origin(now) else { return Ok(None) };
     let backup = row::get::<Clock>(rows, &keys::clock())?.map_or(now, |clock| clock.last);
     let elapsed = Elapsed { since_origin, since_backup: i128::from(now.0) - i128::from(backup.0) };
     let mut over = Overlay::new(rows);

@@ -137,6 +137,19 @@ async fn a_replica_that_has_just_got_a_snapshot_can_go_on_alone() {
     assert!(alone.figures().partition.applied > Some(SENT));
 }
 
+#[tokio::test]
+async fn a_recovery_abandons_the_restore_that_superseded_a_replica() {
+    let (data, options) = with_snapshot();
+    let marker = Folder::of(data.path()).superseded();
+    std::fs::write(&marker, "restored:7000").expect("written");
+    let by_clock = namespace::epoch_by_clock(options.clock.now()).expect("the clock is set");
+    recover(data.path()).expect("the only one");
+    assert!(!marker.exists());
+    let alone = open(data.path(), options).expect("it starts");
+    alone.leads().await.expect("it leads");
+    assert!(alone.generation().expect("a generation") > by_clock);
+}
+
 struct NoPeers;
 
 impl Peers for NoPeers {

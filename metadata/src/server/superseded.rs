@@ -16,14 +16,12 @@ use rpc::Limits;
 use tokio::task::JoinSet;
 use types::Epoch;
 
+use crate::folder::Folder;
 use crate::server::peers::Places;
 use crate::{Peers, Replica};
 
 /// The request, and the prefix of its answer. Release 0.1 refuses it as an unknown version of the replica protocol.
 pub const QUESTION: &[u8] = b"HFGENERATION";
-
-/// The file in `meta/` that keeps a superseded replica from starting. It contains the address of the newer replica.
-const MARKER: &str = "superseded";
 
 /// How often a leader asks, and how long it waits for the answers.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -42,13 +40,12 @@ fn parse(answer: &[u8]) -> Option<Epoch> {
 
 /// Refuses the directory of a replica that was superseded.
 pub fn refuse(dir: &DataDir) -> anyhow::Result<()> {
-    let marker = dir.meta().join(MARKER);
+    let data = dir.path().display();
     ensure!(
-        !marker.exists(),
-        "{} has the metadata from before a restore or recovery on another replica; start this replica with an \
-         empty data directory or, to abandon the restore, stop the restored replicas and delete {}",
-        dir.path().display(),
-        marker.display()
+        !Folder::of(dir.path()).superseded().exists(),
+        "{data} has the metadata from before a restore or recovery on another replica; start this replica with an \
+         empty data directory or, to abandon the restore, stop all replicas, run `holdfast metadata \
+         recover --data {data} --give-up-others`, and start the other replicas with empty data directories"
     );
     Ok(())
 }
@@ -65,7 +62,7 @@ impl Guard {
     /// The guard of the replica in `dir`. Requires a tokio runtime.
     pub fn new(dir: &DataDir, places: &Places, who: &Arc<Credentials>, replica: Arc<Replica>) -> Guard {
         let peers = Replicas::new(Arc::clone(who), Limits::default());
-        Guard { replica, peers, others: places.others.clone(), marker: dir.meta().join(MARKER) }
+        Guard { replica, peers, others: places.others.clone(), marker: Folder::of(dir.path()).superseded() }
     }
 
     /// Checks before a leader serves. After a failover it does not: the old leader would not answer, and callers wait.

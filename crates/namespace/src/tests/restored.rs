@@ -156,6 +156,21 @@ fn each_restore_of_a_cluster_continues_above_the_previous_one() {
 }
 
 #[test]
+fn a_recovery_continues_between_an_earlier_and_a_later_restore() {
+    let mut old = World::new();
+    let backup = old.rows.clone();
+    let (_, abandoned) = restore_in_cluster(&backup, 0);
+    let epoch = crate::epoch_by_clock(Nanos((1_798_761_600 + 10) * 1_000_000_000)).unwrap();
+    let command = Command::Restored { epoch, sessions: Vec::new(), keep_until: Nanos(0) };
+    assert_eq!(old.service(command), Reply::Done);
+    let (_, later) = restore_in_cluster(&backup, 20);
+    for (at, epoch) in [(3, groups(&old)[0].epoch), (4, crate::generation(&old.rows).unwrap())] {
+        assert!((abandoned[at] + 1..later[at]).contains(&u64::from(epoch.0)), "{epoch:?}");
+    }
+    assert_eq!(crate::epoch_by_clock(Nanos(0)), None, "the clock is not set");
+}
+
+#[test]
 fn numbers_that_would_run_out_refuse_the_restore() {
     let mut world = World::new();
     let before = world.rows.clone();
