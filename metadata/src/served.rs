@@ -36,6 +36,7 @@ pub struct Served(Arc<Inner>);
 
 struct Inner {
     service: Arc<dyn MetaService>,
+    out_of_room: Box<dyn Fn() -> Option<String> + Send + Sync>,
     reads: Arc<Semaphore>,
     /// The nodes of sessions. Numbers of sessions are never used again, so what is here stays true.
     owners: Mutex<HashMap<(VolumeId, SessionId), u64>>,
@@ -47,11 +48,15 @@ struct Inner {
 }
 
 impl Served {
-    /// Answers from this service.
-    pub fn new(service: Arc<dyn MetaService>) -> Served {
+    /// Answers from this service. `out_of_room` says why it refuses even promised commands, if it does.
+    pub fn new(
+        service: Arc<dyn MetaService>,
+        out_of_room: impl Fn() -> Option<String> + Send + Sync + 'static,
+    ) -> Served {
+        let out_of_room = Box::new(out_of_room);
         let (reads, refused) = (Arc::new(Semaphore::new(READS_MAX)), Default::default());
         let (owners, readers, late, polls) = Default::default();
-        Served(Arc::new(Inner { service, reads, owners, readers, late, polls, refused }))
+        Served(Arc::new(Inner { service, out_of_room, reads, owners, readers, late, polls, refused }))
     }
 
     /// The response to a request of `caller`, at most [`MESSAGE_MAX`] bytes and a few. Has to be polled by a tokio
@@ -64,6 +69,7 @@ impl Served {
         async move {
             let response = match request {
                 Ok(Request::Room) => Ok(Response::ReadOnly(inner.service.read_only()).to_bytes()),
+                Ok(Request::Reserve) => Ok(Response::ReadOnly((inner.out_of_room)()).to_bytes()),
                 Ok(Request::Read(query)) => Arc::clone(&inner).read(caller, query).await,
                 Ok(Request::Call(envelope)) => Arc::clone(&inner).call(caller, None, envelope).await,
                 Ok(Request::Numbered(ticket, envelope)) => {

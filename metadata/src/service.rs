@@ -85,6 +85,11 @@ impl Service {
         !self.leading.is_over()
     }
 
+    /// Why it refuses even essential and promised commands, if it does.
+    pub(crate) fn out_of_room(&self) -> Option<String> {
+        self.running.watch.out_of_room(&self.running.rows)
+    }
+
     /// Figures of this moment.
     pub fn figures(&self) -> Figures {
         self.running.figures()
@@ -155,7 +160,7 @@ impl MetaService for Service {
     }
 
     fn call_promised(&self, envelope: Envelope) -> MetaFuture<Reply> {
-        match self.running.watch.out_of_room(&self.running.rows) {
+        match self.out_of_room() {
             Some(why) => Box::pin(ready(Err(CallError::ReadOnly(why)))),
             None => self.running.log(&self.leading, envelope),
         }

@@ -27,6 +27,8 @@ pub enum Request {
     Numbered(Ticket, Envelope),
     /// Whether it takes changes: [`Response::ReadOnly`].
     Room,
+    /// Whether it takes at least essential and promised commands: [`Response::ReadOnly`]. Release 0.1 refuses this request.
+    Reserve,
 }
 
 /// The response to a request.
@@ -107,6 +109,7 @@ impl Request {
                 message(3, &[&client, &number, &namespace::encode_envelope(envelope)])
             }
             Request::Room => message(4, &[]),
+            Request::Reserve => message(5, &[]),
         }
     }
 
@@ -130,6 +133,7 @@ impl Request {
                 }
             }
             (4, []) => Ok(Request::Room),
+            (5, []) => Ok(Request::Reserve),
             _ => Err(ProtocolError::Head),
         }
     }

@@ -70,8 +70,9 @@ impl MetaService for Remote {
     fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
         let inner = Arc::clone(&self.0);
         Box::pin(async move {
-            if !envelope.command.is_essential() {
-                inner.check_room().await?;
+            match envelope.command.is_essential() {
+                true => inner.check_reserve().await?,
+                false => inner.check_room().await?,
             }
             inner.call(envelope).await
         })
@@ -80,6 +81,11 @@ impl MetaService for Remote {
     fn call_promised(&self, envelope: Envelope) -> MetaFuture<Reply> {
         let inner = Arc::clone(&self.0);
         Box::pin(async move { inner.call(envelope).await })
+    }
+
+    fn check_reserve(&self) -> MetaFuture<()> {
+        let inner = Arc::clone(&self.0);
+        Box::pin(async move { inner.check_reserve().await })
     }
 
     fn read_only(&self) -> Option<String> {
@@ -111,6 +117,20 @@ impl Inner {
                 why.map_or(Ok(()), |why| Err(CallError::ReadOnly(why)))
             }
             other => Err(wrong(&other)),
+        }
+    }
+
+    /// As [`Inner::check_room`], for a command that may use the reserve of a read-only service.
+    async fn check_reserve(&self) -> Result<(), CallError> {
+        if self.last_told().is_none() {
+            return Ok(());
+        }
+        match self.ask(&Request::Reserve).await {
+            Ok(Response::ReadOnly(why)) => why.map_or(Ok(()), |why| Err(CallError::ReadOnly(why))),
+            Ok(other) => Err(wrong(&other)),
+            // Release 0.1 cannot tell whether any of its reserve is left.
+            Err(CallError::Refused(_)) => self.check_room().await,
+            Err(error) => Err(error),
         }
     }
 

@@ -37,6 +37,12 @@ pub trait MetaService: Send + Sync + 'static {
         self.call(envelope)
     }
 
+    /// Fails with [`CallError::ReadOnly`] if a promised command would have to wait for space. Only a remote service makes it
+    /// wait; the others refuse the command itself.
+    fn check_reserve(&self) -> MetaFuture<()> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Why it refuses changes at the moment, if it does: those that were not promised.
     fn read_only(&self) -> Option<String> {
         None

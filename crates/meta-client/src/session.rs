@@ -186,7 +186,7 @@ impl Session {
         self.call_and_keep(command, |_| false, false).await.map(|(reply, _)| reply)
     }
 
-    /// As [`Session::call`], but through [`MetaService::call_promised`].
+    /// As [`Session::call`], but through [`MetaService::call_promised`], and refused if the reserve is used up.
     pub(crate) async fn call_promised(&self, command: Command) -> Result<Reply, SessionError> {
         self.call_and_keep(command, |_| false, true).await.map(|(reply, _)| reply)
     }
@@ -310,6 +310,10 @@ impl Inner {
             envelope.command,
             Command::Unlock { .. } | Command::Lock { request: 1.., waits: false, .. }
         );
+        // Before the first sending: afterwards the command may have been applied.
+        if is_promised && !self.promises.load(Ordering::Relaxed) {
+            self.service.check_reserve().await?;
+        }
         let send = || match is_promised || is_unlock || self.promises.load(Ordering::Relaxed) {
             true => self.service.call_promised(envelope.clone()),
             false => self.service.call(envelope.clone()),

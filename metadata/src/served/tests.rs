@@ -57,7 +57,7 @@ fn refusal(response: &Response) -> Option<Refusal> {
 
 /// Two nodes, each with a volume open.
 async fn two() -> (Served, [SessionInfo; 2]) {
-    let served = Served::new(Arc::new(MemoryService::new()));
+    let served = Served::new(Arc::new(MemoryService::new()), || None);
     let mut sessions = Vec::new();
     for node in [1, 2] {
         let Response::Reply { reply: Reply::Volume(volume), .. } =
@@ -81,6 +81,19 @@ async fn two() -> (Served, [SessionInfo; 2]) {
 fn slotted(info: SessionInfo, seq: u64, command: Command) -> Request {
     let SessionInfo { volume, session, epoch, .. } = info;
     Request::Call(Envelope { slot: Some(SlotRef { volume, session, epoch, slot: 0, seq }), command })
+}
+
+#[tokio::test]
+async fn the_reserve_is_reported_apart_from_the_room() {
+    let service = Arc::new(MemoryService::new());
+    service.refuse(Some("short".into()));
+    for why in [None, Some("full")] {
+        let served = Served::new(service.clone(), move || why.map(String::from));
+        assert_eq!(
+            ask(&served, client(1), Request::Reserve).await,
+            Response::ReadOnly(why.map(String::from))
+        );
+    }
 }
 
 #[tokio::test]
@@ -228,7 +241,7 @@ impl MetaService for Stuck {
 #[tokio::test]
 async fn reads_that_block_hold_no_command_up_and_are_bounded() {
     let stuck = Arc::new(Stuck::default());
-    let served = Served::new(stuck.clone());
+    let served = Served::new(stuck.clone(), || None);
     let reads: Vec<_> = (0..READS_MAX + 20)
         .map(|_| {
             let served = served.clone();

@@ -81,12 +81,13 @@ impl Leading {
         let nodes = Nodes::start(driver.0.clone(), Arc::clone(who), Limits::default());
         let nodes = nodes.context("cannot generate a random number")?;
         let level = LevelRaiser::start(replica, Arc::clone(&nodes)).await;
+        let store = Arc::clone(&service);
         let backend = Backend::start(dir, service, driver, clock, *scrub_days);
         let (silent, asked) = (Arc::clone(&nodes), backend.service_for_mounts().await?);
         let fencing = Fencing::new(asked, move |node| silent.silent(node));
         let (watched, clock) = (Arc::clone(&fencing), clock.clone());
         let watching = tokio::spawn(async move { watched.watch(clock).await });
-        let served = Served::new(fencing.clone());
+        let served = Served::new(fencing.clone(), move || store.out_of_room());
         let service: Arc<dyn MetaService> = fencing.clone();
         volume_handler.serve(Some(Led { service, driver: backend.driver.clone(), fencing: fencing.clone() }));
         let (volume_handler, pages, refusals) =

@@ -12,9 +12,15 @@ fn free() -> Envelope {
     Envelope { slot: None, command: Command::DeleteVolume { volume: VolumeId(1) } }
 }
 
-fn requests() -> [Request; 4] {
+fn requests() -> [Request; 5] {
     let ticket = Ticket { client: 0x0102_0304_0506_0708, number: 9 };
-    [Request::Read(Query::Time), Request::Call(slotted()), Request::Numbered(ticket, free()), Request::Room]
+    [
+        Request::Read(Query::Time),
+        Request::Call(slotted()),
+        Request::Numbered(ticket, free()),
+        Request::Room,
+        Request::Reserve,
+    ]
 }
 
 fn responses() -> Vec<Response> {
@@ -64,7 +70,8 @@ fn a_command_has_a_slot_or_a_number() {
 #[test]
 fn version_1_as_it_was_written() {
     let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let [read, call, numbered, room] = requests().map(|request| hex(request.to_bytes()));
+    let [read, call, numbered, room, reserve] = requests().map(|request| hex(request.to_bytes()));
+    assert_eq!(reserve, "0105");
     assert_eq!(read, "0101 012a".replace(' ', ""));
     let slot = "01 01000000 0200000000000000 03000000 04 0500000000000000 25 0600000000000000";
     assert_eq!(call, format!("0102 01 {slot}").replace(' ', ""));

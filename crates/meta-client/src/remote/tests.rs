@@ -1,6 +1,7 @@
 //! Mounts over a line that loses messages, and a service that stops and starts.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use arena::{Arena, Owner};
@@ -11,7 +12,7 @@ use types::{Ino, VolumeId};
 
 use super::{NAMES, Remote, VOLUMES, Wire, WireError, WireFuture};
 use crate::memory::{Fault, MemoryService};
-use crate::protocol::{Request, Response};
+use crate::protocol::{Refusal, Request, Response};
 use crate::{CallError, MetaService, Session, SessionError, WriteBackClient, WriteBackOptions};
 
 const CRED: Cred = Cred { uid: 0, gid: 0 };
@@ -65,6 +66,10 @@ impl Trouble {
 struct Line {
     service: MemoryService,
     trouble: Mutex<Trouble>,
+    /// The service has used up its reserve.
+    is_full: AtomicBool,
+    /// The service is of release 0.1.
+    is_old: AtomicBool,
 }
 
 impl Line {
@@ -74,7 +79,15 @@ impl Line {
 
     async fn answer(&self, request: &[u8]) -> Response {
         let service = &self.service;
+        let is_full = self.is_full.load(Ordering::Relaxed);
         let response = match Request::from_bytes(request).expect("a request") {
+            Request::Call(_) | Request::Numbered(..) if is_full => {
+                panic!("this command would wait for space")
+            }
+            Request::Reserve if self.is_old.load(Ordering::Relaxed) => {
+                Ok(Response::Refused(Refusal::Malformed, "unknown request".into()))
+            }
+            Request::Reserve => Ok(Response::ReadOnly(service.read_only().filter(|_| is_full))),
             Request::Read(query) => service.read(query).await.map(Response::Answer),
             Request::Call(envelope) | Request::Numbered(_, envelope) => {
                 let reply = service.call_promised(envelope).await;
@@ -218,6 +231,33 @@ async fn a_full_service_refuses_only_what_was_not_sent() {
     let reply = session.call(make(Ino::ROOT, "b".into(), NewKind::File)).await;
     assert!(matches!(reply, Ok(Reply::Attr(_))), "{reply:?}");
     assert_eq!(service.read_only(), None);
+}
+
+#[tokio::test]
+async fn deletions_fail_instead_of_waiting_once_the_reserve_is_used_up() {
+    for is_old in [false, true] {
+        let line = Arc::new(Line { is_old: is_old.into(), ..Line::default() });
+        let service = remote(&line);
+        line.service.run(Command::RegisterNode { node: 7, incarnation: 1 });
+        let volume = make_volume(service.as_ref(), "v").await;
+        let session = Session::open(Arc::clone(&service), volume, 7, 1).await.expect("a session");
+        let create = |name: &str| make(Ino::ROOT, name.into(), NewKind::File);
+        let unlink = || Command::Unlink { parent: Ino::ROOT, name: b"a".to_vec(), pinned: false, cred: CRED };
+        line.service.refuse(Some("full".into()));
+        session.call(create("a")).await.expect("the client did not know yet");
+
+        line.is_full.store(true, Ordering::Relaxed);
+        let refused = Err(SessionError::Call(CallError::ReadOnly("full".into())));
+        assert_eq!(session.call(unlink()).await, refused);
+        assert_eq!(session.call_promised(create("b")).await, refused, "a batch in front of a deletion");
+
+        line.is_full.store(false, Ordering::Relaxed);
+        if is_old {
+            line.service.refuse(None);
+        }
+        let reply = session.call(unlink()).await;
+        assert!(matches!(reply, Ok(Reply::Removed(_))), "{reply:?}");
+    }
 }
 
 #[tokio::test]

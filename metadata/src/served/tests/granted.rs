@@ -22,7 +22,7 @@ fn lock(request: u64) -> Command {
 
 /// A volume that two nodes have, the first with a lock for which the second one waits.
 async fn waiting() -> (Served, [SessionInfo; 2]) {
-    let served = Served::new(Arc::new(MemoryService::new()));
+    let served = Served::new(Arc::new(MemoryService::new()), || None);
     let made = free(&served, OPERATOR, volume("v")).await;
     let Response::Reply { reply: Reply::Volume(volume), .. } = made else { panic!("{made:?}") };
     let mut sessions = Vec::new();

@@ -114,7 +114,7 @@ impl Line {
 
 fn open(folder: &tempfile::TempDir) -> (Arc<Service>, Served) {
     let service = Arc::new(Service::open(folder.path(), options()).expect("the service"));
-    let served = Served::new(service.clone());
+    let served = Served::new(service.clone(), || None);
     (service, served)
 }
 
