@@ -34,6 +34,8 @@ pub(crate) struct Packing {
     disks: Vec<u64>,
     /// For each group, the sum of its share and all earlier shares.
     sums: Vec<f64>,
+    /// A change of a disk by up to this many bytes is negligible next to what fits.
+    negligible: u64,
     /// The part of [`capacity`] that the groups can use, from 0 to 1.
     usable: f64,
 }
@@ -64,14 +66,15 @@ impl Packing {
             *share = sum;
         }
         let usable = if most >= PERFECT * bound { 1.0 } else { most / bound };
-        Packing { disks: disks.to_vec(), sums: best, usable }
+        let negligible = (most * width as f64) as u64 / (64 * disks.len().max(1) as u64);
+        Packing { disks: disks.to_vec(), sums: best, negligible, usable }
     }
 
     /// Whether it is still close enough for disks that now have room for so many bytes. Small changes of a nearly full disk do
-    /// not count, so that they do not cause a new packing for each write.
+    /// not count, so that they do not cause a new packing for each write. They are small in relation to what fits, not to the
+    /// free space: full disks may make all of that unusable.
     pub(crate) fn suits(&self, disks: &[u64]) -> bool {
-        let least = self.disks.iter().sum::<u64>() / (64 * self.disks.len().max(1) as u64);
-        self.disks.iter().zip(disks).all(|(then, now)| then.abs_diff(*now) <= (then / 8).max(least))
+        self.disks.iter().zip(disks).all(|(then, now)| then.abs_diff(*now) <= (then / 8).max(self.negligible))
     }
 
     /// How many bytes fit into the groups, on disks that it [suits](Packing::suits).
@@ -144,6 +147,18 @@ mod tests {
         assert!((999..=1000).contains(&shared), "{shared}: both groups need the first disk");
         assert_eq!(fits(&[0, 1000, 0, 1000], &[0, 1, 2, 3]), 0, "each group has a full disk");
         assert_eq!(Packing::of(&[0, 1000, 0, 1000], &[0, 1, 2, 3], 2).pick(7), None);
+    }
+
+    #[test]
+    fn space_freed_on_the_disks_that_limit_all_groups_counts() {
+        let (large, members) = (4 << 40, [0, 1, 2, 3]);
+        for left in [0, 8192] {
+            let packing = Packing::of(&[left, large, left, large], &members, 2);
+            assert!(packing.suits(&[left, large - (1 << 30), left, large]));
+            assert!(!packing.suits(&[1 << 30, large, left, large]), "{left} bytes were left");
+        }
+        let roomy = Packing::of(&[8192, large, large, large], &members, 2);
+        assert!(roomy.suits(&[1 << 20, large, large, large]), "the other group has plenty of room");
     }
 
     proptest! {
