@@ -39,6 +39,8 @@ struct State {
     unread: Option<IoError>,
     /// The longest fragment that is taken.
     longest: u32,
+    /// Calls of `grown_space`.
+    measurements: usize,
     fragments: BTreeMap<FragmentId, Fragment>,
     epochs: BTreeMap<GroupId, Epoch>,
 }
@@ -76,6 +78,7 @@ impl MemoryStore {
                 hung: false,
                 unread: None,
                 longest: u32::MAX,
+                measurements: 0,
                 fragments,
                 epochs,
             }),
@@ -119,6 +122,11 @@ impl MemoryStore {
     /// If there is no such fragment or byte.
     pub fn rot(&self, id: FragmentId, at: usize) {
         self.state().fragments.get_mut(&id).expect("a fragment to damage").stored[at] ^= 1;
+    }
+
+    /// How often it was asked how far it can grow.
+    pub fn measurements(&self) -> usize {
+        self.state().measurements
     }
 
     /// How many fragments there are.
@@ -300,7 +308,8 @@ impl FragmentStore for MemoryStore {
     }
 
     fn grown_space(&self) -> Space {
-        let state = self.state();
+        let mut state = self.state();
+        state.measurements += 1;
         Space { total: state.total, free: state.capacity + state.left - state.used }
     }
 

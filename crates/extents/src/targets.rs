@@ -22,6 +22,9 @@ const PLENTY: u64 = 64 << 30;
 /// While there is plenty of space, each call of [`Targets::space`] pays for a look at this many disks.
 const DISKS_PER_CALL: usize = 8;
 
+/// How many choices of a group rely on one measurement of how far the disks can grow, which asks their filesystems.
+const CHOICES_PER_MEASUREMENT: usize = 64;
+
 /// How much plaintext the groups that are written now can hold in all, and still take: those of so many slots, or the widest.
 ///
 /// Groups with a failed disk count only if all have one: a put will say what is wrong with them, and it is not that they are full.
@@ -48,6 +51,8 @@ pub(crate) struct Targets {
     best: Best,
     /// The last result of [`Targets::space`], and how many more calls may return it.
     recent: (Space, usize),
+    /// The bytes that each disk could grow by when it was last measured, and how many more choices may rely on that.
+    growth: (Vec<u64>, usize),
 }
 
 /// The groups that get all extents while they have room: those without a failed disk, and of these the ones with the most present
@@ -95,7 +100,8 @@ impl Targets {
             });
             open.push(Open { at, disks: numbered.collect() });
         }
-        Targets { disks, open, failed: Vec::new(), best: Best::default(), recent: Default::default() }
+        let (failed, best, recent, growth) = Default::default();
+        Targets { disks, open, failed, best, recent, growth }
     }
 
     /// The space of the best groups.
@@ -140,8 +146,8 @@ impl Targets {
             [only] => return Some(&groups[self.open[only].at]),
             _ => {}
         }
-        let free: Vec<u64> =
-            self.best.disks.iter().map(|disk| self.store(groups, *disk).grown_space().free).collect();
+        let all = self.estimate_free(groups);
+        let free: Vec<u64> = self.best.disks.iter().map(|disk| all[*disk]).collect();
         for _ in 0..DRAWS {
             let drawn = self.best.packing(Measure::FreeWhenGrown, &free).pick(random.draw())?;
             let members = &self.best.members[drawn * self.best.width..][..self.best.width];
@@ -156,8 +162,7 @@ impl Targets {
     /// with a failed disk come last; they are tried so that the disk is reported.
     pub(crate) fn candidates<'a>(&mut self, groups: &'a [Group]) -> Vec<&'a Group> {
         self.note_failures(groups);
-        let free: Vec<u64> =
-            (0..self.disks.len()).map(|disk| self.store(groups, disk).grown_space().free).collect();
+        let free = self.estimate_free(groups);
         let mut candidates: Vec<&Open> =
             self.open.iter().filter(|open| self.may_take(groups, open)).collect();
         candidates.sort_by_cached_key(|open| {
@@ -165,6 +170,20 @@ impl Targets {
             (self.rank(open), Reverse((free().min(), free().sum::<u64>())), open.at)
         });
         candidates.into_iter().map(|open| &groups[open.at]).collect()
+    }
+
+    /// The free bytes of each disk once it has grown. A stale figure only changes the order in which groups are tried.
+    fn estimate_free(&mut self, groups: &[Group]) -> Vec<u64> {
+        let stores: Vec<_> = (0..self.disks.len()).map(|disk| self.store(groups, disk)).collect();
+        let free: Vec<u64> = stores.iter().map(|store| store.space().free).collect();
+        let (growth, left) = &mut self.growth;
+        if *left == 0 {
+            let grown = stores.iter().map(|store| store.grown_space().free);
+            *growth = grown.zip(&free).map(|(grown, free)| grown.saturating_sub(*free)).collect();
+            *left = CHOICES_PER_MEASUREMENT;
+        }
+        *left -= 1;
+        free.iter().zip(growth).map(|(free, growth)| free.saturating_add(*growth)).collect()
     }
 
     fn measure(&mut self, groups: &[Group], free: Measure, of: fn(&dyn FragmentStore) -> Space) -> Space {

@@ -77,6 +77,17 @@ async fn writers_choose_groups_in_proportion_to_free_space() {
 }
 
 #[tokio::test]
+async fn room_to_grow_counts_but_is_not_measured_for_each_write() {
+    let disks = [90_000, 10_000].map(|units| Arc::new(MemoryStore::growing(1000 * UNIT, units * UNIT)));
+    let extents = over(groups(&disks, [vec![0], vec![1]]));
+    for _ in 0..200 {
+        extents.seal(b"x").await.expect("sealed");
+    }
+    assert!(disks[0].fragments() > 150, "{}", disks[0].fragments());
+    assert!((2..=4).contains(&disks[0].measurements()), "{}", disks[0].measurements());
+}
+
+#[tokio::test]
 async fn the_free_space_can_be_written_whatever_the_groups() {
     for seed in 0..12 {
         let mut random = Random::new(seed);
