@@ -449,7 +449,7 @@ fn version_7_as_it_was_written() {
     let (group, epoch, layout, disk) = (GroupId(7), Epoch(4), LayoutId(5), [3; 16]);
     let three = "03".repeat(16);
     let written = [
-        (Change::RaiseLevel { level: 1 }, "01 01000000".to_owned()),
+        (Change::RaiseLevel { level: 1 }, String::from("01 01000000")),
         (
             Change::PutRecord { key: b"k".to_vec(), value: Some(b"v".to_vec()) },
             "02 01000000 6b 01 01000000 76".into(),
