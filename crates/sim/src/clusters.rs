@@ -69,11 +69,11 @@ pub fn catch(bug: Bug, first: u64) -> bool {
     for tried in 1..=BUG_SEEDS {
         let seed = first.wrapping_add(tried - 1);
         planted_bugs::plant(Some(bug));
-        let violation = placement::provoke(seed, bug).violation;
+        let violation = placement::provoke(seed, bug);
         planted_bugs::plant(None);
         let Some(text) = violation else { continue };
         // It counts only if the same run passes without the bug.
-        if placement::provoke(seed, bug).violation.is_some() {
+        if placement::provoke(seed, bug).is_some() {
             continue;
         }
         println!("{bug:?}: caught by {FAULTS} within {tried} seeds: {text}");

@@ -39,7 +39,7 @@ use self::world::World;
 const RECOVERY: Duration = Duration::from_secs(900);
 
 /// Enough for most clusters, and much quicker to wait for.
-const SHORT_RECOVERY: Duration = Duration::from_secs(45);
+const SHORT_RECOVERY: Duration = Duration::from_secs(25);
 
 /// No run takes this much virtual time.
 const LIMIT: Duration = Duration::from_secs(3_600);
@@ -117,13 +117,16 @@ pub struct Outcome {
 
 /// Runs a cluster of 3 to 12 nodes through two to four overlapping events.
 pub fn faults(seed: u64) -> Outcome {
-    simulate(seed, |world| scenario::run(world, &[], RECOVERY))
+    simulate(seed, |world| scenario::run(world, None, RECOVERY))
 }
 
-/// As [`faults`], but the first events are those that reach the code in which `bug` can be planted. The checks are the same,
-/// but the cluster has less time to recover.
-pub fn provoke(seed: u64, bug: Bug) -> Outcome {
-    simulate(seed, |world| scenario::run(world, scenario::events_for(bug), SHORT_RECOVERY))
+/// Runs the events that reach the code in which `bug` can be planted, with the checks of [`faults`]. Returns the violation
+/// if it is the one that this bug causes.
+pub fn provoke(seed: u64, bug: Bug) -> Option<String> {
+    let provocation = scenario::provocation(bug)?;
+    let symptom = provocation.symptom;
+    let outcome = simulate(seed, |world| scenario::run(world, Some(provocation), SHORT_RECOVERY));
+    outcome.violation.filter(|text| text.contains(symptom))
 }
 
 /// The events that so many runs of [`faults`] should have had, and that their summed `counts` lack.

@@ -60,26 +60,45 @@ const EVENTS: &[(u64, Event)] = &[
     (2, INTERRUPT_JOB),
 ];
 
-/// The events that reach the code in which a bug can be planted.
-pub(super) fn events_for(bug: Bug) -> &'static [Event] {
-    match bug {
-        Bug::SweepOpenLayout => &[CHANGE_REDUNDANCY, CHANGE_REDUNDANCY, REBALANCE],
-        Bug::DeleteUnrelocated => &[CHANGE_REDUNDANCY, DRAIN_NODES, OUTAGE],
-        Bug::MoveWithoutFence => &[REMOVE_DISK, REMOVE_DISK],
-        Bug::DrainIgnoresDrainedNodes => &[REPLACE_NODES],
-        Bug::SalvageUnchecked => &[FAIL_ABSENT_DISK],
-        Bug::TakeoverIgnoresNodes => &[NODE_LOSS],
-        Bug::NoAuditAfterRestart => &[ROLLBACK],
-        _ => &[],
-    }
+/// How a planted bug is provoked, and how it shows.
+pub(super) struct Provocation {
+    events: &'static [Event],
+    /// A part of the violation's text. Any other violation may be a coincidence.
+    pub(super) symptom: &'static str,
 }
 
-/// Runs the events `first`, and then random ones. The cluster has the time `recovery` to become whole.
-pub(super) async fn run(world: Arc<World>, first: &[Event], recovery: Duration) -> Result<(), String> {
+pub(super) fn provocation(bug: Bug) -> Option<Provocation> {
+    let (events, symptom): (&[Event], _) = match bug {
+        Bug::SweepOpenLayout => {
+            (&[CHANGE_REDUNDANCY, CHANGE_REDUNDANCY, CHANGE_REDUNDANCY], "deleted the last copy")
+        }
+        Bug::MoveWithoutFence => (&[DRAIN_NODES, REMOVE_DISK, DRAIN_NODES], "the cluster released"),
+        Bug::DeleteUnrelocated => {
+            (&[CHANGE_REDUNDANCY, CHANGE_REDUNDANCY, FULL_DISKS], "deleted the last copy")
+        }
+        Bug::DrainIgnoresDrainedNodes => (&[REPLACE_NODES], "the cluster released"),
+        Bug::SalvageUnchecked => (&[FAIL_ABSENT_DISK], "the cluster released"),
+        Bug::TakeoverIgnoresNodes => (&[NODE_LOSS], "two slots on one node"),
+        Bug::NoAuditAfterRestart => (&[ROLLBACK, WRITE_BURST], "lacks"),
+        _ => return None,
+    };
+    Some(Provocation { events, symptom })
+}
+
+/// Runs random events, or those of a provocation in a small cluster. It has the time `recovery` to become whole.
+pub(super) async fn run(
+    world: Arc<World>,
+    provocation: Option<Provocation>,
+    recovery: Duration,
+) -> Result<(), String> {
     world.with(|state| {
         state.zones = state.random.pick(&[0, 0, 2, 3]);
-        let nodes = state.random.pick(&[3, 3, 3, 3, 4, 4, 4, 4, 5, 5, 5, 6, 6, 7, 8, 10, 12]);
-        for _ in 0..nodes {
+        let sizes: &[u64] = if provocation.is_some() {
+            &[3, 4]
+        } else {
+            &[3, 3, 3, 3, 4, 4, 4, 4, 5, 5, 5, 6, 6, 7, 8, 10, 12]
+        };
+        for _ in 0..state.random.pick(sizes) {
             let node = state.add_random_node();
             tracing::info!(node, disks = ?state.nodes[node].disks, zone = state.nodes[node].zone, "a node");
         }
@@ -97,11 +116,20 @@ pub(super) async fn run(world: Arc<World>, first: &[Event], recovery: Duration) 
         let (slow, copy_millis) = (state.random.pick(&[0, 10, 50]), state.random.pick(&[0, 50, 400]));
         state.noise = Noise { lost, late, slow, copy_millis };
     });
+    let chosen: Vec<Event> = match provocation {
+        Some(provocation) => {
+            world.state().noise = Noise { lost: 10, late: 0, slow: 10, copy_millis: 400 };
+            provocation.events.to_vec()
+        }
+        None => {
+            let weighted: Vec<Event> =
+                EVENTS.iter().flat_map(|(weight, event)| (0..*weight).map(|_| *event)).collect();
+            (0..2 + world.below(3)).map(|_| world.state().random.pick(&weighted)).collect()
+        }
+    };
     let mut events = Vec::new();
-    for at in 0..first.len().max(2 + world.below(3) as usize) {
-        let weighted = EVENTS.iter().flat_map(|(weight, event)| (0..*weight).map(|_| *event));
-        let event = world.state().random.pick(&weighted.collect::<Vec<Event>>());
-        events.push(tokio::spawn(first.get(at).unwrap_or(&event)(Arc::clone(&world))));
+    for event in chosen {
+        events.push(tokio::spawn(event(Arc::clone(&world))));
         wait_for_overlap(&world).await;
     }
     world.pause(2_000..8_000).await;
