@@ -13,6 +13,18 @@ fn find(view: &View, disk: DiskId) -> Result<&DiskView, DriverError> {
     view.find_disk(disk).map(|at| &view.disks[at]).ok_or(DriverError::NoDisk(disk))
 }
 
+/// A disk with a complete slot of a group that would have none on a working disk without `id`. The rows would let `id` be
+/// retired, although that disk may never return.
+fn unavailable_partner(view: &View, id: DiskId) -> Option<DiskId> {
+    view.groups.iter().find_map(|group| {
+        let complete = group.slots.iter().filter(|slot| slot.state == SlotState::In);
+        let (own, others): (Vec<_>, Vec<_>) =
+            complete.map(|slot| &view.disks[slot.disk]).partition(|disk| disk.id == id);
+        let is_exposed = !own.is_empty() && others.iter().all(|disk| !disk.works);
+        others.first().filter(|_| is_exposed).map(|disk| disk.id)
+    })
+}
+
 impl Driver {
     fn job_of(&self, disk: DiskId) -> Option<Job> {
         self.records().active_jobs().find(|job| job.goal.disk() == Some(disk)).cloned()
@@ -80,6 +92,12 @@ impl Driver {
     }
 
     pub(super) async fn fail_disk(&self, id: DiskId, accept_data_loss: bool, by: &str) -> Answered {
+        if let Some(other) = unavailable_partner(&self.view(), id).filter(|_| !accept_data_loss) {
+            return Err(Refusal::Invalid(format!(
+                "disk {id} may hold the only copy of some files, because disk {other} has their other copy and is unavailable; \
+                 bring one of them back, or use `--accept-data-loss`"
+            )));
+        }
         match self.retire(id).await {
             Err(DriverError::LastCopy(_)) => {}
             retired => return Ok(retired.map(|()| AdminAnswer::Done)?),
