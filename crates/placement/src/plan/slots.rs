@@ -53,7 +53,7 @@ pub(super) fn take_over(view: &View) -> Vec<Command> {
     let mut groups: Vec<&GroupView> = view.groups.iter().filter(|group| !view.is_stranded(group)).collect();
     // The most endangered groups get the space first.
     groups.sort_by_cached_key(|group| view.sources(group).count());
-    let (mut targets, mut commands) = (Targets::new(view), Vec::new());
+    let (mut targets, mut commands) = (Targets::for_rebuild(view), Vec::new());
     for group in groups {
         for (index, slot) in
             group.slots.iter().enumerate().filter(|(_, slot)| slot.state == SlotState::Absent)

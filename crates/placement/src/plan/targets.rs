@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use status::admin::NodeState;
+use store::DiskId;
 
 use crate::presence::Successors;
 use crate::view::{DiskView, GroupView, View};
@@ -23,11 +24,20 @@ pub(crate) struct Targets<'a> {
     view: &'a View,
     /// Slots and bytes for each disk.
     assigned: Vec<(usize, u64)>,
+    /// Disks that a rebuild reads from.
+    reading: BTreeSet<DiskId>,
 }
 
 impl<'a> Targets<'a> {
     pub(crate) fn new(view: &'a View) -> Targets<'a> {
-        Targets { view, assigned: vec![(0, 0); view.disks.len()] }
+        Targets { view, assigned: vec![(0, 0); view.disks.len()], reading: BTreeSet::new() }
+    }
+
+    /// Prefers disks that the rebuild does not read from, so that as many disks as possible share its work.
+    pub(crate) fn for_rebuild(view: &'a View) -> Targets<'a> {
+        let degraded = view.groups.iter().filter(|group| !view.is_whole(group));
+        let reading = degraded.flat_map(|group| view.sources(group)).map(|disk| disk.id).collect();
+        Targets { reading, ..Targets::new(view) }
     }
 
     /// As [`Targets::find`], and counts the slot as the disk's.
@@ -61,7 +71,7 @@ impl<'a> Targets<'a> {
             let node = [NodeState::Active, NodeState::Draining].map(|state| view.node_state(disk) != state);
             let fullness = (disk.fullness(disk.incoming + bytes + lacks) * 1e6) as u64;
             // A rebuild is spread over many disks to be quick. A move goes where the space is.
-            let spread = if is_rebuild { slots } else { 0 };
+            let spread = if is_rebuild { (slots, self.reading.contains(&disk.id)) } else { (0, false) };
             Some((
                 (node, !fits_zones, !has_room),
                 lacks > group.bytes / 2,
