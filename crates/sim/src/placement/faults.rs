@@ -84,8 +84,12 @@ pub(super) async fn rollback(world: Arc<World>) {
         (disk.store.duplicate(), disk.fragments.clone(), disk.node)
     });
     world.pause(500..4_000).await;
-    world.state().fault("node outages", node);
-    take_down(&world, node).await;
+    // Without an outage that anybody notices, the disk's slots stay complete.
+    let has_outage = world.percent(50);
+    if has_outage {
+        world.state().fault("node outages", node);
+        take_down(&world, node).await;
+    }
     let mut state = world.state();
     if !state.disks[disk].is_destroyed {
         state.fault("disks rolled back", disk);
@@ -96,7 +100,10 @@ pub(super) async fn rollback(world: Arc<World>) {
         fragments.iter().for_each(|id| state.model.stored(disk, *id));
         (state.disks[disk].store, state.disks[disk].fragments) = (store, fragments);
     }
-    bring_up(&mut state, node, true);
+    state.nodes[node].life += 1;
+    if has_outage {
+        bring_up(&mut state, node, false);
+    }
 }
 
 pub(super) async fn leader_changes(world: Arc<World>) {

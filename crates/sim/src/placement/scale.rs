@@ -52,7 +52,7 @@ pub(super) async fn run(world: Arc<World>, nodes: u64, leader_changes: u64) -> R
         world.state().event("leader changes", ());
         elect(&world);
         // Some leaders are deposed before they have heard from all nodes.
-        world.pause(if world.percent(30) { 500..1_500 } else { 3_000..5_000 }).await;
+        world.pause(if world.percent(30) { 500..1_500 } else { 2_000..4_000 }).await;
     }
     settle(&world).await?;
     let (after, spread) = (groups(), world.state().spread());

@@ -79,7 +79,7 @@ pub(super) fn provocation(bug: Bug) -> Option<Provocation> {
         Bug::DrainIgnoresDrainedNodes => (&[REPLACE_NODES], "the cluster released"),
         Bug::SalvageUnchecked => (&[FAIL_ABSENT_DISK], "the cluster released"),
         Bug::TakeoverIgnoresNodes => (&[NODE_LOSS], "two slots on one node"),
-        Bug::NoAuditAfterRestart => (&[ROLLBACK, WRITE_BURST], "lacks"),
+        Bug::NoAuditAfterRestart => (&[ROLLBACK, ROLLBACK], "lacks"),
         _ => return None,
     };
     Some(Provocation { events, symptom })
