@@ -6,10 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use device::IoError;
 use extents::Group;
 use futures_util::future::join_all;
 use namespace::{ExtentRow, SlotState};
-use store::{DiskId, FragmentInfo, FragmentStore};
+use store::{DiskId, FragmentInfo, FragmentStore, ReadError};
 use types::{ExtentId, FragmentId, GroupId, LayoutId};
 
 use crate::cleanup::{self, Sorted, SweepError};
@@ -189,8 +190,11 @@ async fn lacking(
         return Ok(None);
     }
     for member in others {
-        if member.store.check(name(member)).await.is_ok() {
-            return Ok(lacking);
+        match member.store.check(name(member)).await {
+            Ok(_) => return Ok(lacking),
+            // No answer says nothing about the copy, so the audit is repeated.
+            Err(ReadError::Io(IoError::Gone)) => return Err(SweepError::Read(member.disk)),
+            Err(_) => {}
         }
     }
     Ok(None)
