@@ -12,11 +12,14 @@ pub const FAULTS: &str = "placement";
 /// The component of one large cluster.
 pub const SCALE: &str = "placement-scale";
 
+/// Bugs that show only in a rare race, and so are planted only if the component is named.
+pub const SLOW_BUGS: [Bug; 2] = [Bug::SweepOpenLayout, Bug::MoveWithoutFence];
+
 /// A progress line is printed after this many seeds.
 const PROGRESS_EVERY: u64 = 100;
 
 /// The most seeds that are tried to catch one planted bug.
-const BUG_SEEDS: u64 = 500;
+const BUG_SEEDS: u64 = 2_000;
 
 /// Runs one cluster for each seed; true if all checks passed and the faults really happened.
 pub fn run_faults(first: u64, seeds: u64) -> bool {

@@ -197,7 +197,8 @@ fn find_bugs(options: &Options, components: &[Component]) -> anyhow::Result<bool
     let (mut missed, mut sought) = (0, 0);
     for bug in Bug::ALL {
         if bug.is_in_placement() {
-            if options.includes(clusters::FAULTS) {
+            let is_asked_for = options.component.is_some() || !clusters::SLOW_BUGS.contains(&bug);
+            if options.includes(clusters::FAULTS) && is_asked_for {
                 sought += 1;
                 missed += u32::from(!clusters::catch(bug, options.seed));
             }

@@ -29,6 +29,10 @@ pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut St
             vec![sim::Args::clusters(2_000, seed), sim::Args::large_cluster(50, seed)]
         }
         (PLACEMENT, false) => vec![sim::Args::clusters(12, seed)],
+        _ if run.args.full || run.args.long => {
+            let bugs = sim::Args { bugs: true, ..sim::Args::points(20_000, seed) };
+            vec![bugs.clone(), sim::Args { component: Some("placement".into()), ..bugs }]
+        }
         _ => vec![sim::Args { bugs: true, ..sim::Args::points(20_000, seed) }],
     };
     for simulation in simulations {
