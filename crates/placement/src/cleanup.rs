@@ -127,6 +127,14 @@ impl Cleanup<'_> {
         // Read before the rows: no row moves to a layout that is closed by now.
         let open = self.driver.open_layout().await?;
         let Sorted { mut orphans, mut live } = sort(self.driver.service(), &listed).await?;
+        if let Some(group) = group.as_ref().filter(|group| self.gathers(group.id)) {
+            let is_decided = |fragment: &&FragmentInfo| {
+                orphans.contains(fragment) || live.iter().any(|(live, _)| live.id == fragment.id)
+            };
+            for fragment in listed.iter().filter(|fragment| !is_decided(fragment)) {
+                self.gather_uncommitted(&store, group, fragment).await?;
+            }
+        }
         let is_home = |fragment: FragmentId, row: &ExtentRow| {
             copies::is_at(fragment, row) && Some(fragment.index) == own_slot
         };
@@ -150,7 +158,7 @@ impl Cleanup<'_> {
                 }
                 if copies::is_at(fragment.id, row) {
                     replaced.push(*fragment);
-                } else if self.is_closed(fragment.id.layout, row, open).await? {
+                } else if self.is_closed(fragment.id.layout, row, open) {
                     orphans.push(*fragment);
                 }
             }
@@ -193,6 +201,35 @@ impl Cleanup<'_> {
         matches!(self.scope, Scope::Gather(groups) if groups.contains(&group))
     }
 
+    /// Copies a fragment whose commit may still arrive to the slots that are being filled.
+    async fn gather_uncommitted(
+        &self,
+        store: &Arc<dyn FragmentStore>,
+        group: &Group,
+        fragment: &FragmentInfo,
+    ) -> Result<(), SweepError> {
+        let filling = group.present().filter(|(_, slot)| slot.state == SlotState::Filling);
+        let receivers: Vec<_> =
+            filling.map(|(index, slot)| (index, slot.disk)).chain(self.successor(group.id)).collect();
+        for (index, disk) in receivers {
+            let to = self.driver.presence().store(disk);
+            let Some(to) = to.filter(|_| self.driver.presence().works(disk)) else { continue };
+            let (from, stored_len) = (fragment.id, fragment.stored_len);
+            let id = group.fragment(from.extent, from.layout, index);
+            let fetch =
+                Fetch { id, epoch: group.epoch, from, stored_len, content_crc: None, replaces: false };
+            match to.fetch(fetch, Arc::clone(store)).await {
+                Err(FetchError::Put(PutError::NoSpace(_))) => {}
+                Err(FetchError::Put(error)) => return Err(SweepError::Put(disk, error)),
+                Err(FetchError::Read(ReadError::Io(device::IoError::Gone))) => {
+                    return Err(SweepError::Read(self.disk));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
     /// Reports volumes that ask for another number of copies: a mount was slow to notice a change.
     fn note_widths<'a>(&self, group: Option<&Group>, rows: impl Iterator<Item = &'a ExtentRow>) {
         let Some(width) = group.map(|group| group.slots.len()) else { return };
@@ -204,21 +241,13 @@ impl Cleanup<'_> {
     }
 
     /// Whether the row can never come to name fragments of this layout.
-    async fn is_closed(
-        &self,
-        layout: LayoutId,
-        row: &ExtentRow,
-        open: LayoutId,
-    ) -> Result<bool, DriverError> {
-        if layout > open
-            && layout > row.layout
-            && self.driver.level() > 0
-            && self.driver.open_layout().await? < layout
-        {
-            // It was opened after the backup that was restored.
-            self.driver.close_layout(layout).await?;
+    fn is_closed(&self, layout: LayoutId, row: &ExtentRow, open: LayoutId) -> bool {
+        if layout > row.layout && layout >= open {
+            // It belongs to a move that is running or has failed, or that followed the backup that was restored.
+            let unsettled = &mut self.driver.hints().unsettled_layout;
+            *unsettled = Some(layout).max(*unsettled);
         }
-        Ok(layout <= row.layout || layout < open || planted_bugs::is(planted_bugs::Bug::SweepOpenLayout))
+        layout <= row.layout || layout < open || planted_bugs::is(planted_bugs::Bug::SweepOpenLayout)
     }
 
     /// Makes the copies that the row's location lacks from `fragment`, and returns whether that is of no further use.

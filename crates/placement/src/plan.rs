@@ -1,6 +1,6 @@
 //! The decisions of the placement driver, as pure functions of a [`View`].
 //!
-//! | module | decides |
+//! | module | has |
 //! |---|---|
 //! | `slots` | which slots turn Absent, return or are rebuilt on other disks |
 //! | `groups`, `draw` | which groups are added, opened and closed |

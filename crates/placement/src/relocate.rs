@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use device::IoError;
 use extents::Group;
@@ -54,23 +53,19 @@ pub(crate) struct Relocator {
     figures: Arc<Figures>,
     /// The layout that this has opened, unless it may be closed by now.
     layout: Mutex<Option<LayoutId>>,
-    /// The open layout may have fragments that no row names.
-    has_leftovers: AtomicBool,
 }
 
 impl Relocator {
     pub(crate) fn new(driver: Arc<Driver>, figures: Arc<Figures>) -> Relocator {
-        // Those of the previous leader, for example.
-        Relocator { driver, figures, layout: Mutex::new(None), has_leftovers: AtomicBool::new(true) }
+        Relocator { driver, figures, layout: Mutex::new(None) }
     }
 
     /// Closes the open layout if it may have leftovers, so that those can be deleted. No relocation may be running.
     pub(crate) async fn tidy(&self) -> Result<(), DriverError> {
-        if self.has_leftovers.load(Ordering::Relaxed) {
-            let open = self.driver.open_layout().await?;
-            *self.layout.lock().await =
-                if open.0 > 0 { Some(self.driver.close_layout(open).await?) } else { None };
-            self.has_leftovers.store(false, Ordering::Relaxed);
+        // If this fails, the cleanup finds those fragments again.
+        let Some(unsettled) = self.driver.hints().unsettled_layout.take() else { return Ok(()) };
+        if self.driver.open_layout().await? <= unsettled {
+            *self.layout.lock().await = Some(self.driver.close_layout(unsettled).await?);
         }
         Ok(())
     }
@@ -92,12 +87,13 @@ impl Relocator {
         let layout = self.layout_for(rows).await?;
         let relocated = self.move_under(layout, rows, to).await;
         if !matches!(relocated, Ok((_, true))) {
-            self.has_leftovers.store(true, Ordering::Relaxed);
             let groups = rows.iter().filter_map(|row| self.driver.group(row.group)).chain([to.clone()]);
             let slots: Vec<_> = groups
                 .flat_map(|group| group.slots.into_iter().map(move |slot| (slot.disk, group.id)))
                 .collect();
-            self.driver.hints().unclean.extend(slots);
+            let mut hints = self.driver.hints();
+            hints.unclean.extend(slots);
+            hints.unsettled_layout = hints.unsettled_layout.max(Some(layout));
         }
         relocated.map(|(relocated, _)| relocated)
     }

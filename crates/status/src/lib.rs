@@ -9,6 +9,7 @@
 //! | `sessions`, `locks` | entries of the session and lock listings |
 //! | `quota` | the quota request and its response |
 //! | `admin` | requests that move data, jobs and storage nodes |
+//! | `states` | the macro that defines states with their names in JSON |
 //! | `scrub` | requests to the scrub, and its settings |
 
 #[macro_use]

@@ -5,7 +5,7 @@ use std::sync::MutexGuard;
 use std::time::Duration;
 
 use store::DiskId;
-use types::{GroupId, VolumeId};
+use types::{GroupId, LayoutId, VolumeId};
 
 use super::{Driver, locked};
 use crate::records::RATE_LIMIT;
@@ -27,6 +27,8 @@ pub(crate) struct Hints {
     /// Groups whose complete slots have to be compared, each with the number of its latest request.
     pub(crate) unaudited: BTreeMap<GroupId, u64>,
     audit_requests: u64,
+    /// The highest layout that is to be closed, because it may have fragments that no row will name.
+    pub(crate) unsettled_layout: Option<LayoutId>,
     /// Volumes with extents in groups of another width than they ask for.
     pub(crate) wrong_width: BTreeSet<VolumeId>,
     /// Live clients below feature level 1.

@@ -27,6 +27,9 @@ const TARGETS_MAX: usize = 32;
 /// The time that mounts get to notice the change, and to commit what they wrote before.
 const MOUNTS_FOLLOW: Duration = Duration::from_secs(10);
 
+/// After a job has found unreadable extents, none starts by itself for this many seconds.
+const AFTER_LOSS: u64 = 86_400;
+
 /// The current pass of a job.
 pub(super) struct Pass {
     /// When this leader began to run the job.
@@ -54,9 +57,11 @@ impl Jobs {
                 .values()
                 .rfind(|job| job.goal.volume() == Some(volume.id))
                 .cloned();
-            // A job that ended with a message has left unreadable extents behind, as another one would.
-            let is_needed =
-                last.is_none_or(|job| !job.report.state.is_active() && job.report.message.is_none());
+            // A job that ended with a message has left unreadable extents behind, as the next one may.
+            let is_needed = last.is_none_or(|Job { report, .. }| {
+                let ago = self.driver.wall().abs_diff(report.history.last().map_or(0, |event| event.at));
+                !report.state.is_active() && (report.message.is_none() || ago >= AFTER_LOSS)
+            });
             if let Some(copies) = volume.options.copies.filter(|_| is_needed) {
                 let goal = Goal::Redundancy { volume: volume.id.0, from: copies, to: copies };
                 let started = (BY_CLUSTER, format!("started: some extents do not have replica:{copies}"));
