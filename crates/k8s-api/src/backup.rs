@@ -1,9 +1,11 @@
 //! `Cluster.spec.metadata.backup`: scheduled backups of the metadata.
 
+use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
 /// Scheduled backups of the metadata. Each replica writes its own to the subdirectory `replica-N`.
-#[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize, schemars::JsonSchema)]
+#[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize, KubeSchema)]
+#[x_kube(validation = Rule::new("!has(self.hostPath) || !has(self.claimName)").message("set only one of hostPath and claimName"))]
 #[serde(rename_all = "camelCase")]
 pub struct Backup {
     /// Directory on the node of each replica, for example `/var/backups/holdfast`. Set this or `claimName`;

@@ -38,8 +38,6 @@ use crate::{Backup, DiskDrainStatus, DrainStatus, JobStatus, Quantity, Resources
         .message("storage.directory.size must be a size greater than 0, for example 100Gi"),
     validation = Rule::new("!has(self.metadata) || !has(self.metadata.replicas) || self.metadata.replicas in [1, 3, 5]")
         .message("metadata.replicas must be 1, 3 or 5"),
-    validation = Rule::new("!has(self.metadata) || !has(self.metadata.backup) || !has(self.metadata.backup.hostPath) || !has(self.metadata.backup.claimName)")
-        .message("set only one of metadata.backup.hostPath and metadata.backup.claimName"),
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterSpec {

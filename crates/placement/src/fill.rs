@@ -195,7 +195,9 @@ fn tasks(view: &View) -> Vec<Task<'_>> {
     for group in &view.groups {
         for (index, disk) in group.receivers() {
             let is_successor = group.slots[index].disk != disk;
-            let moves = if is_successor { moves::reason(view, group, index) } else { None };
+            let moves = (is_successor && group.disks_except(index).all(|other| view.may_join(disk, other)))
+                .then(|| moves::reason(view, group, index))
+                .flatten();
             // Other successors belong to a salvage, or are about to be cleared.
             if is_successor == moves.is_some() {
                 tasks.push(Task { group, index, disk, key: (group.id, view.disks[disk].id), moves });

@@ -57,10 +57,12 @@ impl Jobs {
                 .values()
                 .rfind(|job| job.goal.volume() == Some(volume.id))
                 .cloned();
-            // A job that ended with a message has left unreadable extents behind, as the next one may.
-            let is_needed = last.is_none_or(|Job { report, .. }| {
+            // Lost extents may have been found since the last job. If that was such a retry and moved nothing, so would this.
+            let is_needed = last.is_none_or(|Job { goal, report, .. }| {
+                let is_retry = matches!(goal, Goal::Redundancy { from, to, .. } if from == to);
+                let was_in_vain = is_retry && report.done_bytes == 0 && report.message.is_some();
                 let ago = self.driver.wall().abs_diff(report.history.last().map_or(0, |event| event.at));
-                !report.state.is_active() && (report.message.is_none() || ago >= AFTER_LOSS)
+                !report.state.is_active() && (!was_in_vain || ago >= AFTER_LOSS)
             });
             if let Some(copies) = volume.options.copies.filter(|_| is_needed) {
                 let goal = Goal::Redundancy { volume: volume.id.0, from: copies, to: copies };

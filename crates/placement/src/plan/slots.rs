@@ -78,12 +78,10 @@ pub(super) fn take_over(view: &View) -> Vec<Command> {
 pub(super) fn cramped_slot(view: &View, group: &GroupView) -> Option<usize> {
     group.slots.iter().position(|slot| {
         let disk = &view.disks[slot.disk];
+        // Its usage may count copies of another slot, so a refused copy says more.
         let lacks_space =
-            || disk.is_full || (group.is_measured && disk.lacks(group.id, group.bytes) > disk.space.free);
-        slot.state == SlotState::Filling
-            && disk.works
-            && disk.lacks(group.id, group.bytes) > 0
-            && lacks_space()
+            disk.is_full || (group.is_measured && disk.lacks(group.id, group.bytes) > disk.space.free);
+        slot.state == SlotState::Filling && disk.works && group.bytes > 0 && lacks_space
     })
 }
 

@@ -144,6 +144,9 @@ pub(super) async fn restore(world: Arc<World>) {
         let extents = state.disks.iter().flat_map(|disk| &disk.fragments).map(|id| id.extent);
         let mut sessions: Vec<_> =
             extents.map(|ExtentId { volume, session, .. }| (volume, session)).collect();
+        // The restore of a cluster skips sessions by the clock, so a second one repeats none of the first.
+        let by_clock = types::SessionId((state.restores as u64) << 22);
+        sessions.extend(state.volumes.iter().map(|(volume, _)| (*volume, by_clock)));
         sessions.sort_unstable();
         sessions.dedup();
         // Files that were deleted since the backup return, with whatever is left of their data.
