@@ -155,6 +155,9 @@ spec:
                         nullable: true
                         type: integer
                     type: object
+                    x-kubernetes-validations:
+                    - message: set only one of hostPath and claimName
+                      rule: '!has(self.hostPath) || !has(self.claimName)'
                   nodeSelector:
                     additionalProperties:
                       type: string
@@ -337,8 +340,6 @@ spec:
               rule: '!has(self.storage) || !has(self.storage.directory) || !has(self.storage.directory.size) || isQuantity(string(self.storage.directory.size)) && quantity(string(self.storage.directory.size)).isGreaterThan(quantity(''0''))'
             - message: metadata.replicas must be 1, 3 or 5
               rule: '!has(self.metadata) || !has(self.metadata.replicas) || self.metadata.replicas in [1, 3, 5]'
-            - message: set only one of metadata.backup.hostPath and metadata.backup.claimName
-              rule: '!has(self.metadata) || !has(self.metadata.backup) || !has(self.metadata.backup.hostPath) || !has(self.metadata.backup.claimName)'
           status:
             description: The observed state of a cluster.
             nullable: true
