@@ -222,7 +222,8 @@ impl Loops {
             let (began, served) = (self.clock.elapsed(), driver.served());
             let outcome = jobs.step().await.map(|step| match step {
                 JobsStep::Idle => watch_every,
-                JobsStep::More => between_steps.max(self.yielding(&driver, began, served)),
+                // Unlike a rebuild, a job has no copies at stake, and its steps are larger.
+                JobsStep::More => between_steps.max(2 * self.yielding(&driver, began, served)),
             });
             let pause = self.judge("moving data", outcome, &mut trouble);
             if self.pause(pause).await {

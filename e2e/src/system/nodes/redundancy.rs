@@ -78,8 +78,12 @@ fn change(lab: &mut Lab, running: &Running<'_>, copies: u64) -> anyhow::Result<(
         until(WITHIN, "three metadata replicas", || is_whole(lab, 3))?;
     }
     ask(lab, &["job", "limit", "none"])?;
-    let during =
-        sync_rate(running, || until(WITHIN, "the end of the job", || Ok(job(lab)?["state"] != "running")))?;
+    let has_ended = || {
+        // Each look starts processes, which would slow the writers down too.
+        std::thread::sleep(Duration::from_secs(1));
+        Ok(job(lab)?["state"] != "running")
+    };
+    let during = sync_rate(running, || until(WITHIN, "the end of the job", has_ended))?;
     let job = job(lab)?;
     ensure!(job["state"] == "done", "the job did not succeed: {job}");
     let ratio = during / undisturbed;
