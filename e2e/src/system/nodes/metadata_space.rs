@@ -4,11 +4,10 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, ensure};
 use rustix::fs::XattrFlags;
-use tooling::{shell, tree};
+use tooling::tree;
 
 use super::replicas::{REPLACED_WITHIN, is_whole};
 use super::{GOES_ON_WITHIN, Run, Tally};
@@ -75,9 +74,7 @@ fn leader_status(lab: &Lab) -> serde_json::Value {
 
 fn small_volume(lab: &Lab) -> anyhow::Result<()> {
     let tenant = lab.mount(1);
-    shell::read(
-        Command::new(tree::holdfast()).args(["quota", "set"]).arg(&tenant).args(["--bytes", "16MiB"]),
-    )?;
+    lab.command("client-1", &["quota", "set", &tenant.to_string_lossy(), "--bytes", "16MiB"])?;
     let made = (0..100).find(|number| is_full(&put_attributes(&tenant.join(number.to_string()))));
     ensure!(made == Some(34), "34 files fit in 32 MiB, but the first to be refused was {made:?}");
     put(&lab.mount(2).join("beside")).context("write to another volume")?;

@@ -77,6 +77,11 @@ fn change(lab: &mut Lab, running: &Running<'_>, copies: u64) -> anyhow::Result<(
         goes_on(running).with_context(|| format!("after {part} was killed"))?;
         until(WITHIN, "three metadata replicas", || is_whole(lab, 3))?;
     }
+    // The rate is measured beside the job alone, without the rebuild that follows the kills.
+    let data = || lab.leader().and_then(|leader| lab.status(&leader)).map(|status| status["data"].clone());
+    until(WITHIN, "the end of the rebuild", || {
+        Ok(data().is_ok_and(|data| data["slots_filling"] == 0 && data["slots_absent"] == 0))
+    })?;
     ask(lab, &["job", "limit", "none"])?;
     let has_ended = || {
         // Each look starts processes, which would slow the writers down too.
