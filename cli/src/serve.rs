@@ -18,6 +18,9 @@ pub fn metadata(args: ServeMetadataArgs) -> anyhow::Result<ExitCode> {
 pub fn agent(args: AgentArgs) -> anyhow::Result<ExitCode> {
     let AgentArgs { data, disks, devices, capacity, cluster, listen, advertise, metrics } = args;
     must_have_no_metadata(&data)?;
+    let advertise = advertise.map(|advertised| advertised.address(listen)).transpose()?;
+    let listen = cluster.enroll.listening_address(listen);
+    let metrics = metrics.map(|at| cluster.enroll.listening_address(at));
     let cluster = cluster_options(&cluster);
     let options = node_agent::server::ServerOptions {
         data,
@@ -57,6 +60,8 @@ fn metadata_options(args: ServeMetadataArgs) -> metadata::server::ServerOptions 
         backup_minutes,
         backup_keep,
     } = args;
+    let listen = enroll.listening_address(listen);
+    let metrics = metrics.map(|at| enroll.listening_address(at));
     let enroll = enroll_options(enroll);
     let backups = backup_dir.map(|dir| metadata::BackupSchedule {
         dir,
@@ -113,5 +118,18 @@ mod tests {
         assert_eq!((by_index.replica, by_index.advertise), (Some(1), None));
         let by_address = options(["--replicas=a:7,b:7,c:7", "--advertise=c:7"]);
         assert_eq!((by_address.replica, by_address.advertise.as_deref()), (None, Some("c:7")));
+    }
+
+    #[test]
+    fn the_ipv4_wildcard_includes_ipv6_only_in_a_pod() {
+        let bound = |flags: &str| {
+            let words = format!("serve --data=/d --certs=/c --metrics=0.0.0.0:2 {flags}");
+            let options =
+                metadata_options(ServeMetadataArgs::try_parse_from(words.split(' ')).expect("arguments"));
+            format!("{} {}", options.listen, options.metrics.expect("an address"))
+        };
+        assert_eq!(bound("--listen=0.0.0.0:1"), "0.0.0.0:1 0.0.0.0:2");
+        assert_eq!(bound("--listen=0.0.0.0:1 --enroll=a:1 --proof=/p"), "[::]:1 [::]:2");
+        assert_eq!(bound("--listen=10.0.0.1:1 --enroll=a:1 --proof=/p"), "10.0.0.1:1 [::]:2");
     }
 }

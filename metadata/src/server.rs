@@ -81,7 +81,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let who = credentials(&options.certs)?;
     let name = who.name().clone();
     must_have_role(&name, Role::Metadata)?;
-    let (listener, at) = listen(options.listen).await?;
+    let (listener, at) = listen(options.listen)?;
     let places = Places::new(options, at)?;
     let metrics = options.metrics.map(bind_metrics).transpose()?;
     let mut dir = open_data_dir(&options.data, &name, node_number(&name))?;

@@ -70,7 +70,12 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     if let Ok(met) = tokio::time::timeout(MET_WITHIN, member.meet()).await {
         met?;
     }
-    let (listener, at) = listen(options.listen).await?;
+    let (listener, at) = listen(options.listen)?;
+    if options.advertise.unwrap_or(at).ip().is_unspecified() {
+        tracing::warn!(
+            "other nodes cannot reach this agent at a wildcard address; set --advertise to its own address"
+        );
+    }
     let metrics = options.metrics.map(bind_metrics).transpose()?;
     let mut dir = open_data_dir(&options.data, member.name(), member.node())?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());

@@ -69,8 +69,8 @@ impl Issuer {
         let renew = move || -> anyhow::Result<()> { Ok(issuer.issue(&name, VALID)?.save(&dir)?) };
         renew().context("cannot issue the operator's certificate")?;
         let credentials = Credentials::load(&std::env::temp_dir().join("certificate"))?;
-        let listener = TcpListener::bind(("0.0.0.0", PORT))
-            .await
+        let listener = rpc::listen(rpc::all_addresses(PORT))
+            .and_then(TcpListener::from_std)
             .with_context(|| format!("cannot listen on port {PORT}"))?;
         let signer = Signer {
             client: self.client.clone(),

@@ -61,8 +61,8 @@ impl Metrics {
 
 /// Serves the endpoints until the process exits.
 pub async fn serve(operator: Arc<Operator>) -> anyhow::Result<()> {
-    let listener = TcpListener::bind(("0.0.0.0", PORT))
-        .await
+    let listener = rpc::listen(rpc::all_addresses(PORT))
+        .and_then(TcpListener::from_std)
         .with_context(|| format!("cannot listen on port {PORT}"))?;
     tokio::spawn(async move {
         loop {

@@ -1,12 +1,12 @@
 //! Arguments of `agent`, and the flags with which a process joins a cluster.
 
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::Parser;
 use types::ByteSize;
 
-use super::parse::{address, host_and_port, hosts_and_ports};
+use super::parse::{Advertised, address, advertised, host_and_port, hosts_and_ports};
 
 /// The flags with which a process finds its cluster and authenticates to it.
 #[derive(clap::Args, Clone, Debug)]
@@ -34,7 +34,7 @@ pub struct ClusterArgs {
 pub struct EnrollArgs {
     /// Kubernetes only: obtain and renew the certificate from the operator at this address.
     ///
-    /// Requires --proof.
+    /// Requires --proof. With this flag, the address 0.0.0.0 in --listen and --metrics includes IPv6.
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port, requires = "proof")]
     pub enroll: Option<String>,
 
@@ -43,6 +43,17 @@ pub struct EnrollArgs {
     /// Requires --enroll.
     #[arg(long, value_name = "DIR", requires = "enroll")]
     pub proof: Option<PathBuf>,
+}
+
+impl EnrollArgs {
+    /// The address to bind for `--listen` or `--metrics`. In a pod, the wildcard covers both families, as it does for
+    /// Kubernetes' own components. Elsewhere it does not, because a firewall may protect only the IPv4 addresses.
+    pub fn listening_address(&self, at: SocketAddr) -> SocketAddr {
+        match self.enroll.is_some() && at.ip().is_unspecified() {
+            true => (Ipv6Addr::UNSPECIFIED, at.port()).into(),
+            false => at,
+        }
+    }
 }
 
 /// Arguments of `agent`.
@@ -81,13 +92,13 @@ pub struct AgentArgs {
     #[command(flatten)]
     pub cluster: ClusterArgs,
 
-    /// IP address and port to listen on, for example 10.0.0.2:7401.
+    /// IP address and port to listen on, for example 10.0.0.2:7401 or `[fd00::2]:7401`.
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub listen: SocketAddr,
 
     /// IP address and port at which other nodes reach this agent [default: the --listen address].
-    #[arg(long, value_name = "ADDR", value_parser = address)]
-    pub advertise: Option<SocketAddr>,
+    #[arg(long, value_name = "ADDR", value_parser = advertised)]
+    pub advertise: Option<Advertised>,
 
     /// Serve /metrics, /healthz and /readyz on this address, for example 127.0.0.1:7490.
     #[arg(long, value_name = "ADDR", value_parser = address)]

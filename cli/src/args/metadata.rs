@@ -89,7 +89,7 @@ pub struct ServeMetadataArgs {
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
 
-    /// IP address and port to listen on, for example 10.0.0.1:7400.
+    /// IP address and port to listen on, for example 10.0.0.1:7400 or `[fd00::1]:7400`.
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub listen: SocketAddr,
 

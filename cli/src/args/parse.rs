@@ -1,22 +1,91 @@
 //! Value parsers that several commands share.
 
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 
 pub(super) fn copies(text: &str) -> Result<u8, String> {
     types::copies(text).ok_or("expected replica:1 to replica:8".to_string())
 }
 
 pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
-    text.parse().map_err(|_| "expected an IP address and port, for example 127.0.0.1:7490".to_string())
+    text.parse()
+        .map_err(|_| "expected an IP address and port, for example 127.0.0.1:7490 or [::1]:7490".to_string())
+}
+
+/// The value of an agent's `--advertise`.
+#[derive(Clone, Copy, Debug)]
+pub struct Advertised {
+    at: SocketAddr,
+    /// An IPv6 address without brackets, as Kubernetes expands `$(POD_IP):7401`.
+    lacks_brackets: bool,
+}
+
+impl Advertised {
+    /// The address. Without brackets, the last group could also be part of an address whose port was forgotten, so it counts as
+    /// the port only if it is that of `--listen`.
+    pub fn address(self, listen: SocketAddr) -> anyhow::Result<SocketAddr> {
+        anyhow::ensure!(
+            !self.lacks_brackets || self.at.port() == listen.port(),
+            "--advertise is ambiguous; put the IPv6 address in brackets and add the port, as in [fd00::2]:7401"
+        );
+        Ok(self.at)
+    }
+}
+
+pub(super) fn advertised(text: &str) -> Result<Advertised, String> {
+    let without_brackets = || {
+        let (ip, port) = text.rsplit_once(':')?;
+        let at = SocketAddr::from((ip.parse::<Ipv6Addr>().ok()?, port.parse().ok()?));
+        Some(Advertised { at, lacks_brackets: true })
+    };
+    address(text)
+        .map(|at| Advertised { at, lacks_brackets: false })
+        .or_else(|why| without_brackets().ok_or(why))
 }
 
 pub(super) fn host_and_port(text: &str) -> Result<String, String> {
+    // The resolver also takes an IPv6 address without brackets, and a zone such as `%eth0`.
+    let is_host = |host: &str| match host.contains([':', '[', ']']) {
+        true => {
+            text.parse::<SocketAddr>().is_ok()
+                || host.split('%').next().is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok())
+        }
+        false => !host.is_empty(),
+    };
     match text.rsplit_once(':') {
-        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => Ok(text.to_string()),
-        _ => Err("expected a host and port, for example 10.0.0.1:7400".to_string()),
+        Some((host, port)) if is_host(host) && port.parse::<u16>().is_ok() => Ok(text.to_string()),
+        _ => Err("expected a host and port, for example 10.0.0.1:7400 or [fd00::1]:7400".to_string()),
     }
 }
 
 pub(super) fn hosts_and_ports(text: &str) -> Result<String, String> {
     text.split(',').try_for_each(|one| host_and_port(one).map(drop)).map(|()| text.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{advertised, host_and_port};
+
+    #[test]
+    fn an_ipv6_host_needs_a_port() {
+        for good in ["a:1", "10.0.0.1:7400", "[fd00::1]:7400", "fd00::1:7400", "fe80::1%eth0:7400"] {
+            assert_eq!(host_and_port(good).as_deref(), Ok(good));
+        }
+        for bad in ["fd00::1", "::1", "[fd00::1]", "[fd00::1:7400", "[a]:7400", ":7400"] {
+            assert!(host_and_port(bad).is_err_and(|why| why.contains("[fd00::1]:7400")), "{bad}");
+        }
+    }
+
+    #[test]
+    fn an_advertised_address_may_lack_brackets_only_with_the_listening_port() {
+        let listen = "0.0.0.0:7401".parse().expect("an address");
+        let read = |text| Some(advertised(text).ok()?.address(listen).ok()?.to_string());
+        assert_eq!(read("fd00:10:244::5:7401").as_deref(), Some("[fd00:10:244::5]:7401"));
+        assert_eq!(read("1:2:3:4:5:6:7:8:7401").as_deref(), Some("[1:2:3:4:5:6:7:8]:7401"));
+        for same in ["[fd00::5]:9", "10.0.0.5:9"] {
+            assert_eq!(read(same).as_deref(), Some(same));
+        }
+        for without_port in ["fd00::5", "fd00::5:10", "10.0.0.5"] {
+            assert_eq!(read(without_port), None, "{without_port}");
+        }
+    }
 }

@@ -100,6 +100,12 @@ pub struct UpArgs {
 }
 
 impl UpArgs {
+    /// The address to bind for `--metrics`.
+    pub fn metrics_address(&self) -> Option<SocketAddr> {
+        let at = self.metrics?;
+        Some(self.cluster.as_ref().map_or(at, |cluster| cluster.enroll.listening_address(at)))
+    }
+
     /// The path of the holder's socket: in the `--run` directory if there is one, otherwise in the data
     /// directory.
     pub fn holder_socket(&self) -> PathBuf {

@@ -108,7 +108,7 @@ fn join(args: &HolderArgs) -> anyhow::Result<(Start, Vec<(holder::Name, OwnedFd)
     loop {
         match succeed(&socket) {
             Ok(kept) => {
-                let metrics = match args.up.metrics.map(bind_metrics).transpose() {
+                let metrics = match args.up.metrics_address().map(bind_metrics).transpose() {
                     // The previous holder ran in this network namespace. Its socket was handed over with the mounts and
                     // is reused.
                     Err(error) if has_port_taken(&error) => None,

@@ -45,7 +45,7 @@ pub fn plan(args: &UpArgs) -> anyhow::Result<Plan> {
     };
     let mounts = mounts(&args.mounts, &args.data, args.shared)?;
     let disks = disks(args, dir.as_ref())?;
-    let metrics = args.metrics.map(bind_metrics).transpose()?;
+    let metrics = args.metrics_address().map(bind_metrics).transpose()?;
     Ok(Plan { data: args.data.clone(), dir, mounts, disks, metrics })
 }
 

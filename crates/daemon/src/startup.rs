@@ -22,9 +22,10 @@ pub fn run(serve: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()
     served
 }
 
-/// Binds `--listen` and returns the actual address, because the system may choose the port.
-pub async fn listen(at: SocketAddr) -> anyhow::Result<(TcpListener, SocketAddr)> {
-    let listener = TcpListener::bind(at).await.with_context(|| format!("cannot listen on --listen {at}"))?;
+/// Binds `--listen` and returns the actual address, because the system may choose the port. Call it in a tokio runtime.
+pub fn listen(at: SocketAddr) -> anyhow::Result<(TcpListener, SocketAddr)> {
+    let listener = rpc::listen(at).and_then(TcpListener::from_std);
+    let listener = listener.with_context(|| format!("cannot listen on --listen {at}"))?;
     let at = listener.local_addr().context("cannot get the listening address")?;
     Ok((listener, at))
 }
@@ -55,9 +56,7 @@ pub fn open_data_dir(path: &Path, name: &Name, node: u64) -> anyhow::Result<Data
 
 /// Binds the address of `--metrics`.
 pub fn bind_metrics(at: SocketAddr) -> anyhow::Result<std::net::TcpListener> {
-    let bound = std::net::TcpListener::bind(at)
-        .and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
-    bound.with_context(|| {
+    rpc::listen(at).with_context(|| {
         format!("cannot listen on --metrics {at}; choose another port, or stop the process that uses it")
     })
 }

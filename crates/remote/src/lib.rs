@@ -43,7 +43,7 @@ pub use announce::announce;
 pub use map::Map;
 pub use metadata_server::{Metadata, MetadataServer};
 pub use nodes::{NodeStatus, Nodes};
-pub use places::{place, places};
+pub use places::places;
 pub use redirect::{Redirect, Replica};
 pub use replicas::Replicas;
 pub use wire::{MetadataWire, node_name, node_number};

@@ -20,26 +20,6 @@ pub fn places(names: Vec<String>) -> watch::Receiver<Vec<SocketAddr>> {
     found
 }
 
-/// The address behind a name, as [`places`].
-pub fn place(name: String) -> watch::Receiver<Option<SocketAddr>> {
-    let (tell, address) = watch::channel(name.parse().ok());
-    if address.borrow().is_some() {
-        return address;
-    }
-    let mut found = places(vec![name]);
-    tokio::spawn(async move {
-        // Sends each new address at once; an empty result keeps the last one.
-        while !tell.is_closed() {
-            let first = found.borrow_and_update().first().copied();
-            tell.send_if_modified(|now| first.is_some() && std::mem::replace(now, first) != first);
-            if found.changed().await.is_err() {
-                return;
-            }
-        }
-    });
-    address
-}
-
 async fn look_up(names: Vec<String>, tell: watch::Sender<Vec<SocketAddr>>) {
     let mut was_found = true;
     while !tell.is_closed() {

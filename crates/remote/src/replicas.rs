@@ -8,9 +8,10 @@ use identity::{Credentials, Role};
 use meta_raft::{PeerFuture, Peers, Unreachable};
 use rpc::{Limits, Link, Message, Repeat};
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 
 use crate::kind;
-use crate::places::place;
+use crate::places::places;
 
 /// Connections to other replicas, made on first use.
 pub struct Replicas {
@@ -30,7 +31,12 @@ impl Replicas {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         let link = links.entry(address.to_owned()).or_insert_with(|| {
             let _entered = self.runtime.enter();
-            Link::new(place(address.to_owned()), Role::Metadata, Arc::clone(&self.who), self.limits.clone())
+            let (who, limits) = (Arc::clone(&self.who), self.limits.clone());
+            match address.parse() {
+                Ok(at) => Link::new(watch::channel(Some(at)).1, Role::Metadata, who, limits),
+                // A name can have an IPv6 and an IPv4 address, while the replica listens on only one of them.
+                Err(_) => Link::among(places(vec![address.to_owned()]), Role::Metadata, who, limits),
+            }
         });
         Arc::clone(link)
     }

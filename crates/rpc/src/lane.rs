@@ -81,8 +81,8 @@ impl Peer {
         if self.has_others() { SEEK_WITHIN } else { CONNECT_WITHIN }
     }
 
-    /// No replica serves at `address`; at `told` one may.
-    fn not_at(&self, address: SocketAddr, told: Option<SocketAddr>) {
+    /// No replica serves at `address`; one may at the addresses in `told`.
+    fn not_at(&self, address: SocketAddr, told: &[SocketAddr]) {
         if let Some(seek) = &self.seek {
             seek.not_at(address, told);
         }
@@ -96,13 +96,13 @@ impl Peer {
     }
 }
 
-/// Resolves an address that another process has answered.
-async fn find(place: &str) -> Option<SocketAddr> {
+/// Resolves the target of a redirect to all of its addresses.
+async fn find(place: &str) -> Vec<SocketAddr> {
     if place.is_empty() {
-        return None;
+        return Vec::new();
     }
     let found = tokio::time::timeout(CONNECT_WITHIN, tokio::net::lookup_host(place)).await;
-    found.ok()?.ok()?.next()
+    found.ok().and_then(Result::ok).map(Iterator::collect).unwrap_or_default()
 }
 
 /// Why there is no connection.
@@ -213,12 +213,15 @@ impl Lane {
                 Ok((reader, writer)) => {
                     tracing::debug!(%address, role = %peer.role, "connected");
                     told = false;
+                    if let Some(seek) = &peer.seek {
+                        seek.reached(address);
+                    }
                     let began = Instant::now();
                     self.connected.send_replace(true);
                     let end = self.carry(reader, writer, address, &mut peer).await;
                     self.connected.send_replace(false);
                     self.calls().connection_lost();
-                    let mut told = None;
+                    let mut told = Vec::new();
                     match end {
                         Err(Broken::Elsewhere(place)) => {
                             tracing::debug!(%address, role = %peer.role, place, "redirected to another server");
@@ -232,7 +235,7 @@ impl Lane {
                         }
                         Ok(()) => {}
                     }
-                    peer.not_at(address, told);
+                    peer.not_at(address, &told);
                     if began.elapsed() >= GOOD_LIFE {
                         (pause, within) = (PAUSE_MIN, peer.connects_within());
                     }
@@ -248,7 +251,7 @@ impl Lane {
                         tracing::warn!(%address, role = %peer.role, %why, "cannot connect; retrying");
                         told = true;
                     }
-                    peer.not_at(address, None);
+                    peer.not_at(address, &[]);
                 }
             }
             if peer.seek.is_some() {

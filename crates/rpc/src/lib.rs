@@ -12,6 +12,7 @@
 //! | `seek` | leader discovery |
 //! | `calls`, `message` | calls in flight, and retries after a lost connection; messages, errors, retry policies |
 //! | `server`, `connection` | the server: admission by certificate (mutual TLS); a connection of a peer |
+//! | `listen` | listening sockets for IPv4, IPv6 and both |
 //! | `limits`, `room` | limits of connections and calls; backpressure while the memory for messages is used up |
 //! | `liveness` | keepalive |
 //! | `rejected` | why a connection or a call was refused |
@@ -23,6 +24,7 @@ mod frame;
 mod lane;
 mod limits;
 mod link;
+mod listen;
 mod liveness;
 mod message;
 mod rejected;
@@ -33,6 +35,7 @@ mod wire;
 
 pub use limits::Limits;
 pub use link::Link;
+pub use listen::{all_addresses, listen};
 pub use message::{
     BULK_MAX, CallError, HEAD_MAX, Later, Message, Refused, RefusedCode, Repeat, Serve, TooLarge,
 };

@@ -1,5 +1,6 @@
 //! Leader discovery: one of several processes serves, and the others answer where it is.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,13 +20,15 @@ pub(crate) struct Seek {
     is_told: AtomicBool,
     /// The process that was silent last, and when.
     silent: Mutex<Option<(SocketAddr, Instant)>>,
+    /// The remaining addresses of the last redirect. A name can resolve to an IPv6 and an IPv4 address, of which only one works.
+    untried: Mutex<VecDeque<SocketAddr>>,
 }
 
 impl Seek {
     pub(crate) fn new(among: watch::Receiver<Vec<SocketAddr>>) -> Arc<Seek> {
         let first = among.borrow().first().copied();
         let (now, is_told) = (watch::Sender::new(first), AtomicBool::new(false));
-        Arc::new(Seek { among, now, is_told, silent: Mutex::default() })
+        Arc::new(Seek { among, now, is_told, silent: Mutex::default(), untried: Mutex::default() })
     }
 
     /// The address to try, now and from then on.
@@ -41,11 +44,19 @@ impl Seek {
     /// The process at `address` says nothing.
     pub(crate) fn is_silent(&self, address: SocketAddr) {
         *self.silent.lock().unwrap_or_else(PoisonError::into_inner) = Some((address, Instant::now()));
-        self.not_at(address, None);
+        self.not_at(address, &[]);
     }
 
-    /// No replica serves at `address`; at `told` one may. Only the first answer about an address counts.
-    pub(crate) fn not_at(&self, address: SocketAddr, told: Option<SocketAddr>) {
+    /// A connection to `address` succeeded, so the other addresses of the same server need not be tried.
+    pub(crate) fn reached(&self, address: SocketAddr) {
+        let is_current = *self.now.borrow() == Some(address);
+        if is_current {
+            self.untried.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        }
+    }
+
+    /// No replica serves at `address`; one may at the addresses in `told`. Only the first answer about an address counts.
+    pub(crate) fn not_at(&self, address: SocketAddr, told: &[SocketAddr]) {
         let all = self.among.borrow();
         let silent = *self.silent.lock().unwrap_or_else(PoisonError::into_inner);
         let rests = |one: &SocketAddr| silent.is_some_and(|(at, since)| at == *one && since.elapsed() < REST);
@@ -53,7 +64,11 @@ impl Seek {
             if *now != Some(address) {
                 return false;
             }
-            let told = told.filter(|told| *told != address);
+            let mut untried = self.untried.lock().unwrap_or_else(PoisonError::into_inner);
+            if !told.is_empty() {
+                *untried = told.iter().copied().filter(|told| *told != address).collect();
+            }
+            let told = untried.pop_front();
             self.is_told.store(told.is_some(), Ordering::Relaxed);
             let behind = all.iter().position(|one| *one == address).map_or(0, |at| at + 1);
             let others = || all.iter().cycle().skip(behind).take(all.len()).copied();
@@ -95,27 +110,44 @@ mod tests {
         let place = seek.place();
         let check = |port| assert_eq!(*place.borrow(), Some(at(port)));
         check(1);
-        seek.not_at(at(1), None);
+        seek.not_at(at(1), &[]);
         check(2);
         // The other connection says the same later.
-        seek.not_at(at(1), None);
+        seek.not_at(at(1), &[]);
         check(2);
-        seek.not_at(at(2), None);
-        seek.not_at(at(3), None);
+        seek.not_at(at(2), &[]);
+        seek.not_at(at(3), &[]);
         check(1);
-        seek.not_at(at(1), Some(at(9)));
+        seek.not_at(at(1), &[at(9)]);
         check(9);
-        seek.not_at(at(9), None);
+        seek.not_at(at(9), &[]);
         check(1);
-        seek.not_at(at(1), Some(at(1)));
+        seek.not_at(at(1), &[at(1)]);
         check(2);
         // One that is silent is passed over, unless it is named.
         seek.is_silent(at(2));
         check(3);
-        seek.not_at(at(3), None);
-        seek.not_at(at(1), None);
+        seek.not_at(at(3), &[]);
+        seek.not_at(at(1), &[]);
         check(3);
-        seek.not_at(at(3), Some(at(2)));
+        seek.not_at(at(3), &[at(2)]);
         check(2);
+    }
+
+    #[test]
+    fn every_address_of_a_redirect_is_tried_until_one_connects() {
+        let [seed, v6, v4] = ["10.0.0.1:7", "[fd00::2]:7", "10.0.0.2:7"].map(|at| at.parse().unwrap());
+        let (_tell, among) = watch::channel(vec![seed]);
+        let seek = Seek::new(among);
+        let place = seek.place();
+        for (failed, told, next) in [(seed, &[v6, v4][..], v6), (v6, &[], v4), (v4, &[], seed)] {
+            seek.not_at(failed, told);
+            assert_eq!(*place.borrow(), Some(next));
+        }
+        // After a leader that was reached has died, its other address would only delay the failover.
+        seek.not_at(seed, &[v6, v4]);
+        seek.reached(v6);
+        seek.not_at(v6, &[]);
+        assert_eq!(*place.borrow(), Some(seed));
     }
 }

@@ -40,6 +40,8 @@ impl Places {
             (None, None) if at.ip().is_unspecified() => String::new(),
             (None, None) => at.to_string(),
         };
+        // An IPv6 address has many spellings. Use the one in `--replicas`, by which the other replicas know this one.
+        let own = options.replicas.iter().find(|listed| is_same(listed, &own)).cloned().unwrap_or(own);
         let others: Vec<String> = options.replicas.iter().filter(|place| **place != own).cloned().collect();
         ensure!(
             options.replicas.len() != others.len() || others.is_empty(),
@@ -49,6 +51,11 @@ impl Places {
         );
         Ok(Places { own, others })
     }
+}
+
+/// Whether two strings are the same IP address and port.
+fn is_same(one: &str, other: &str) -> bool {
+    one.parse::<SocketAddr>().is_ok_and(|one| other.parse() == Ok(one))
 }
 
 /// Opens the replica in a data directory, and makes it if the directory is new. `has_begun`: the cluster has metadata already, so
@@ -172,6 +179,13 @@ mod tests {
             is("10.0.0.2:7", "10.0.0.1:7 10.0.0.3:7")
         );
         assert_eq!(places(&["a:7"], None, Some(0), "0.0.0.0:7").ok(), is("a:7", ""));
+        let spelled_out = ["[FD00:0::1]:7", "[fd00::0002]:7"];
+        assert_eq!(places(&spelled_out, None, None, "[fd00::1]:7").ok(), is(spelled_out[0], spelled_out[1]));
+        assert_eq!(
+            places(&spelled_out, Some("[fd00::2]:7"), None, "[::]:7").ok(),
+            is(spelled_out[1], spelled_out[0])
+        );
+        assert_eq!(places(&[], None, None, "[::]:7").ok(), is("", ""));
         let refused = places(&three, None, Some(3), "0.0.0.0:7").expect_err("there are three").to_string();
         assert!(refused.contains("lists 3 addresses, numbered from 0"), "{refused}");
         for at in ["0.0.0.0:7", "10.0.0.4:7"] {

@@ -247,6 +247,10 @@ fn words(text: &str) -> Vec<String> {
     text.split(' ').map(str::to_owned).collect()
 }
 
+/// The command line, which is the same for IPv4 and IPv6 pods: with `--enroll`, `0.0.0.0` stands for both families, and
+/// `--advertise` takes an IPv6 address without brackets. The operator cannot choose a family, because a pod's first address
+/// depends on its node. It cannot pass `[::]` either, because `spec.image` may name release 0.1, which then fails on a kernel
+/// without IPv6.
 fn command(plan: &Plan<'_>, component: Component) -> Vec<String> {
     let (directory, seeds) = (component.as_str(), plan.replicas[..SEED_REPLICAS].join(","));
     let mut command = match component {
