@@ -1,9 +1,18 @@
-# The image that `cargo xtask image` writes, made from source: docker build --tag holdfast.test/holdfast:0.1.0 .
-FROM docker.io/library/rust:1-bookworm AS build
+# Builds the image that `cargo xtask image` writes:
+#   docker build --tag holdfast.test/holdfast:0.1.0 .
+#   docker buildx build --platform linux/amd64,linux/arm64 --tag REGISTRY/holdfast:0.1.0 --push .
+# The build stage runs natively and cross-compiles, so no emulator is needed.
+FROM --platform=$BUILDPLATFORM docker.io/library/rust:1-bookworm AS build
+ARG BUILDARCH
+ARG TARGETARCH
 RUN apt-get update && apt-get install --yes --no-install-recommends busybox-static
+RUN if [ "$TARGETARCH" != "$BUILDARCH" ]; then \
+        apt-get install --yes --no-install-recommends "crossbuild-essential-$TARGETARCH" && \
+        rustup target add x86_64-unknown-linux-gnu aarch64-unknown-linux-gnu; \
+    fi
 WORKDIR /source
 COPY . .
-RUN cargo xtask image --files /image
+RUN cargo xtask image --arch "$TARGETARCH" --files /image
 
 FROM scratch
 COPY --from=build /image /

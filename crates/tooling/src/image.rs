@@ -1,6 +1,8 @@
 //! `cargo xtask image`: the container image of Holdfast as one file, which a registry or the nodes of a cluster take.
 
+mod architecture;
 mod archive;
+mod cross;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,6 +12,7 @@ use anyhow::{Context, ensure};
 
 pub use archive::{BUSYBOX, Image, libraries, tar};
 
+use self::architecture::Architecture;
 use crate::{build, shell, tree};
 
 /// Where the image is called what the chart asks for.
@@ -30,9 +33,12 @@ pub struct Args {
     /// The archive to write. [default: target/holdfast-image.tar]
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Use this binary instead of a release build.
+    /// The architectures to build for, separated by commas. [default: that of this machine]
+    #[arg(long, value_delimiter = ',', ignore_case = true, conflicts_with = "binary")]
+    arch: Vec<Architecture>,
+    /// Use this binary instead of a release build. Repeat it to give one for each architecture.
     #[arg(long, value_name = "FILE")]
-    binary: Option<PathBuf>,
+    binary: Vec<PathBuf>,
     /// Write the image's files to a new directory instead of an archive.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["name", "output"])]
     files: Option<PathBuf>,
@@ -44,24 +50,46 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         Path::new(BUSYBOX).exists(),
         "the image needs busybox for its shell: run `apt-get install busybox-static`"
     );
-    let program = program(args.binary.as_deref())?;
     if let Some(folder) = &args.files {
         ensure!(!folder.exists(), "{} already exists: name a new directory", folder.display());
-        return stripped(&program, |program| product(&default_name(), program).fill(folder));
+        ensure!(
+            args.arch.len() + args.binary.len() <= 1,
+            "--files takes one architecture: run it once for each"
+        );
+        return stripped(&programs(args)?, |programs| product(&default_name(), &programs[0]).fill(folder));
     }
+    let programs = programs(args)?;
     let name = args.name.clone().unwrap_or_else(default_name);
     let archive = args.output.clone().unwrap_or_else(|| tree::target().join("holdfast-image.tar"));
-    write_product(&archive, &program, &name)?;
-    let size = fs::metadata(&archive).context("look at the archive")?.len() >> 20;
+    write_products(&archive, &programs, &name)?;
+    let size = fs::metadata(&archive).context("read the size of the archive")?.len() >> 20;
     println!("{name}: {size} MiB in {}", archive.display());
-    println!("load it with `docker load --input`, `podman load --input` or `ctr -n k8s.io images import`");
-    let architecture = archive::architecture();
-    if architecture != OF_CHART {
+    let architectures: Vec<_> = programs.iter().map(|program| architecture::of(program)).collect();
+    if programs.len() == 1 {
         println!(
-            "the image is for {architecture}: install with --set 'image.architectures={{{architecture}}}'"
+            "load it with `docker load --input`, `podman load --input` or `ctr -n k8s.io images import`"
         );
+    } else {
+        println!("push it with `skopeo copy --all`, or load it with `ctr -n k8s.io images import`");
+    }
+    if architectures != [OF_CHART] {
+        println!("install with --set 'image.architectures={{{}}}'", architectures.join(","));
     }
     Ok(())
+}
+
+/// The binaries that the arguments ask for, one for each architecture.
+fn programs(args: &Args) -> anyhow::Result<Vec<PathBuf>> {
+    if !args.binary.is_empty() {
+        return args.binary.iter().map(|binary| program(Some(binary))).collect();
+    }
+    if args.arch.is_empty() {
+        return Ok(vec![program(None)?]);
+    }
+    let wanted = [Architecture::Amd64, Architecture::Arm64].into_iter().filter(|one| args.arch.contains(one));
+    // Before the first build, which takes minutes.
+    wanted.clone().filter(|one| !one.is_native()).try_for_each(cross::check_toolchain)?;
+    wanted.map(|one| if one.is_native() { program(None) } else { cross::build(one) }).collect()
 }
 
 /// What the chart asks for if nothing else is said.
@@ -81,19 +109,36 @@ pub fn program(given: Option<&Path>) -> anyhow::Result<PathBuf> {
 
 /// Writes an image with `program` as `holdfast` into `archive`.
 pub fn write_product(archive: &Path, program: &Path, name: &str) -> anyhow::Result<()> {
-    stripped(program, |program| product(name, program).write(archive))
+    write_products(archive, &[program.to_owned()], name)
+}
+
+fn write_products(archive: &Path, programs: &[PathBuf], name: &str) -> anyhow::Result<()> {
+    stripped(programs, |programs| {
+        let variants: Vec<_> = programs.iter().map(|program| product(name, program)).collect();
+        archive::write_variants(&variants, archive)
+    })
 }
 
 fn product<'a>(name: &'a str, program: &'a Path) -> Image<'a> {
     Image { name, programs: vec![program], shell: true, entrypoint: None }
 }
 
-/// Hands over a copy of `program`, called `holdfast`, without symbols.
-fn stripped(program: &Path, then: impl FnOnce(&Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
+/// Calls `then` with copies of `programs` that have no symbols and are named `holdfast`.
+fn stripped(programs: &[PathBuf], then: impl FnOnce(&[PathBuf]) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let folder = tree::target().join(format!("image-{}", std::process::id()));
-    fs::create_dir_all(&folder).context("make a folder for the program")?;
-    let copy = folder.join("holdfast");
-    let done = shell::read(Command::new("strip").arg("-o").arg(&copy).arg(program)).and_then(|_| then(&copy));
-    fs::remove_dir_all(&folder).context("clear the folder of the program")?;
+    fs::create_dir_all(&folder).context("create a directory for the binaries")?;
+    let strip = |program: &PathBuf| {
+        let architecture = architecture::of(program);
+        let copy = folder.join(architecture).join("holdfast");
+        ensure!(!copy.exists(), "two binaries are for {architecture}: give one for each architecture");
+        fs::create_dir_all(folder.join(architecture))?;
+        let prefix = Architecture::foreign(program).map(|foreign| format!("{}-", foreign.triplet()));
+        let tool = format!("{}strip", prefix.unwrap_or_default());
+        shell::read(Command::new(tool).arg("-o").arg(&copy).arg(program))?;
+        Ok(copy)
+    };
+    let done =
+        programs.iter().map(strip).collect::<anyhow::Result<Vec<_>>>().and_then(|copies| then(&copies));
+    fs::remove_dir_all(&folder).context("remove the stripped binaries")?;
     done
 }

@@ -66,6 +66,8 @@ const ASYNCHRONOUS: &[libc::c_long] = &[
     // io_submit(2) of a 32-bit program.
     #[cfg(target_arch = "x86_64")]
     248,
+    #[cfg(target_arch = "aarch64")]
+    246,
 ];
 
 /// How often it is looked what a caller waits for that is still on its way to sleep, and the interval. On a busy machine it may wait

@@ -1,4 +1,4 @@
-//! Container images without Docker: programs of this machine and the libraries that they need, in one archive.
+//! Container images without Docker: programs and the libraries that they need, in one archive.
 //!
 //! The archive has both forms that tools read: an OCI image layout (`index.json`) and what `docker load` takes
 //! (`manifest.json`), with the same blobs. The same programs give the same bytes.
@@ -12,6 +12,8 @@ use std::process::Command;
 use anyhow::Context;
 use serde_json::{Value, json};
 
+use super::architecture::{self, Architecture};
+use super::cross::Sysroot;
 use crate::shell;
 
 /// Where Debian puts it.
@@ -30,7 +32,8 @@ const GROUP: &str = "root:x:0:\nholdfast:x:65532:\n";
 pub struct Image<'a> {
     /// Its name with its tag.
     pub name: &'a str,
-    /// Programs of this machine, for /bin.
+    /// The programs for /bin, all of one architecture. Those of another architecture than this machine's get libraries
+    /// only together with `shell`.
     pub programs: Vec<&'a Path>,
     /// Whether it has busybox too, for a shell and all that belongs to one.
     pub shell: bool,
@@ -38,36 +41,71 @@ pub struct Image<'a> {
     pub entrypoint: Option<&'a str>,
 }
 
+/// The media type of an index, which lists manifests or other indexes.
+const INDEX: &str = "application/vnd.oci.image.index.v1+json";
+
+/// Writes the variants of one image, each for another architecture, into the file `archive`. Docker's classic image store
+/// has one architecture per name, and loads the first.
+pub fn write_variants(variants: &[Image<'_>], archive: &Path) -> anyhow::Result<()> {
+    let name = variants.first().context("there is no image to write")?.name;
+    let work = archive.with_extension(format!("new-{}", std::process::id()));
+    fs::create_dir_all(&work).with_context(|| format!("create {}", work.display()))?;
+    let written = write_in(name, variants, &work, archive).with_context(|| format!("write the image {name}"));
+    fs::remove_dir_all(&work).context("remove the image's temporary files")?;
+    written
+}
+
+fn write_in(name: &str, variants: &[Image<'_>], work: &Path, archive: &Path) -> anyhow::Result<()> {
+    let layout = work.join("layout");
+    fs::create_dir_all(layout.join("blobs/sha256"))?;
+    let added = variants.iter().map(|variant| variant.add_to(&layout, work));
+    let (manifests, docker): (Vec<Value>, Vec<Value>) = added.collect::<anyhow::Result<_>>()?;
+    let index = |manifests: &[Value]| json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": manifests});
+    // A name refers to one descriptor, so several architectures need an index of their own.
+    let mut named = match manifests.as_slice() {
+        [only] => only.clone(),
+        all => Blob::new(&layout, &index(all))?.described(INDEX),
+    };
+    // containerd reads the name from the first annotation; other tools read the tag from the second.
+    let tag = name.rsplit_once(':').map_or("latest", |(_, tag)| tag);
+    named["annotations"] =
+        json!({"io.containerd.image.name": name, "org.opencontainers.image.ref.name": tag});
+    fs::write(layout.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#)?;
+    fs::write(layout.join("index.json"), index(&[named]).to_string())?;
+    fs::write(layout.join("manifest.json"), json!(docker[..1]).to_string())?;
+    let new = work.join("archive");
+    tar(&new, &layout, &["oci-layout", "index.json", "manifest.json", "blobs"])?;
+    fs::rename(&new, archive).context("move the archive into place")
+}
+
 impl Image<'_> {
     /// Writes it into the file `archive`.
     pub fn write(&self, archive: &Path) -> anyhow::Result<()> {
-        let work = archive.with_extension(format!("new-{}", std::process::id()));
-        let written = self.write_in(&work, archive).with_context(|| format!("write the image {}", self.name));
-        fs::remove_dir_all(&work).context("clear what the image was made of")?;
-        written
+        write_variants(std::slice::from_ref(self), archive)
     }
 
-    fn write_in(&self, work: &Path, archive: &Path) -> anyhow::Result<()> {
-        let (root, layout) = (work.join("root"), work.join("layout"));
+    /// Adds its blobs to `layout`. Returns the descriptor of its manifest, and its entry for `manifest.json`.
+    fn add_to(&self, layout: &Path, work: &Path) -> anyhow::Result<(Value, Value)> {
+        let architecture = self.programs.first().copied().map_or(architecture::native(), architecture::of);
+        let root = work.join(architecture);
         self.fill(&root)?;
-        fs::create_dir_all(layout.join("blobs/sha256"))?;
         tar(&work.join("layer"), &root, &["."])?;
-        let layer = Blob::take(&layout, &work.join("layer"))?;
+        let layer = Blob::take(layout, &work.join("layer"))?;
         let mut run = json!({"Env": ["PATH=/bin"]});
         if let Some(entrypoint) = self.entrypoint {
             run["Entrypoint"] = json!([entrypoint]);
         }
         let config = Blob::new(
-            &layout,
+            layout,
             &json!({
-                "architecture": architecture(),
+                "architecture": architecture,
                 "os": "linux",
                 "config": run,
                 "rootfs": {"type": "layers", "diff_ids": [layer.digest()]},
             }),
         )?;
         let manifest = Blob::new(
-            &layout,
+            layout,
             &json!({
                 "schemaVersion": 2,
                 "mediaType": "application/vnd.oci.image.manifest.v1+json",
@@ -76,42 +114,31 @@ impl Image<'_> {
             }),
         )?;
         let mut described = manifest.described("application/vnd.oci.image.manifest.v1+json");
-        described["platform"] = json!({"architecture": architecture(), "os": "linux"});
-        // By the first one containerd knows the name, by the second one others know the tag.
-        let tag = self.name.rsplit_once(':').map_or("latest", |(_, tag)| tag);
-        described["annotations"] =
-            json!({"io.containerd.image.name": self.name, "org.opencontainers.image.ref.name": tag});
-        let index = json!({
-            "schemaVersion": 2,
-            "mediaType": "application/vnd.oci.image.index.v1+json",
-            "manifests": [described],
-        });
-        let docker = json!([{"Config": config.path(), "RepoTags": [self.name], "Layers": [layer.path()]}]);
-        fs::write(layout.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#)?;
-        fs::write(layout.join("index.json"), index.to_string())?;
-        fs::write(layout.join("manifest.json"), docker.to_string())?;
-        let new = work.join("archive");
-        tar(&new, &layout, &["oci-layout", "index.json", "manifest.json", "blobs"])?;
-        fs::rename(&new, archive).context("put the archive into its place")
+        described["platform"] = json!({"architecture": architecture, "os": "linux"});
+        Ok((described, json!({"Config": config.path(), "RepoTags": [self.name], "Layers": [layer.path()]})))
     }
 
-    /// Makes the folder `root` with all files of the image.
+    /// Creates the directory `root` with all files of the image.
     pub fn fill(&self, root: &Path) -> anyhow::Result<()> {
         for folder in ["bin", "dev", "etc", "proc", "run", "sys", "tmp", "var"] {
             fs::create_dir_all(root.join(folder))?;
         }
         fs::write(root.join("etc/passwd"), PASSWD)?;
         fs::write(root.join("etc/group"), GROUP)?;
+        let foreign = self.programs.first().copied().and_then(Architecture::foreign).filter(|_| self.shell);
+        let downloads = root.with_extension(format!("sysroot-{}", std::process::id()));
+        let sysroot = foreign.map(|architecture| Sysroot::download(architecture, downloads)).transpose()?;
+        let sysroot = sysroot.as_ref();
         if self.shell {
-            let busybox = Path::new(BUSYBOX);
-            add(busybox, root)?;
-            for applet in shell::read(Command::new(busybox).arg("--list"))?.lines() {
+            add(&sysroot.map_or(Ok(BUSYBOX.into()), |sysroot| sysroot.find(BUSYBOX))?, sysroot, root)?;
+            // Debian builds the same applets for every architecture.
+            for applet in shell::read(Command::new(BUSYBOX).arg("--list"))?.lines() {
                 if applet != "busybox" {
                     symlink("busybox", root.join("bin").join(applet))?;
                 }
             }
         }
-        self.programs.iter().try_for_each(|program| add(program, root))?;
+        self.programs.iter().try_for_each(|program| add(program, sysroot, root))?;
         // Whatever this machine's files and its umask say.
         shell::read(Command::new("chmod").args(["--recursive", "u=rwX,go=rX"]).arg(root))?;
         fs::set_permissions(root.join("tmp"), Permissions::from_mode(0o1777))?;
@@ -163,12 +190,15 @@ pub fn tar(archive: &Path, folder: &Path, names: &[&str]) -> anyhow::Result<()> 
 }
 
 /// Copies `program` into /bin below `root`, in the place of an applet of that name, and its libraries to where it looks.
-fn add(program: &Path, root: &Path) -> anyhow::Result<()> {
+fn add(program: &Path, sysroot: Option<&Sysroot>, root: &Path) -> anyhow::Result<()> {
     let place = root.join("bin").join(program.file_name().context("a program has a name")?);
     if place.is_symlink() {
         fs::remove_file(&place)?;
     }
     fs::copy(program, &place).with_context(|| format!("copy {}", program.display()))?;
+    if let Some(sysroot) = sysroot {
+        return sysroot.copy_libraries(program, root);
+    }
     // It fails for what is linked statically, and then there is nothing to copy.
     let needs = shell::output(Command::new("ldd").arg(program))?;
     for library in libraries(&String::from_utf8_lossy(&needs.stdout)) {
@@ -184,15 +214,6 @@ pub fn libraries(ldd: &str) -> impl Iterator<Item = &str> {
     ldd.lines().filter_map(|line| line.split_whitespace().find(|word| word.starts_with('/')))
 }
 
-/// The architecture of this machine, as images and nodes have it.
-pub fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -201,7 +222,7 @@ mod tests {
 
     use serde_json::Value;
 
-    use super::{Image, libraries};
+    use super::{Image, libraries, write_variants};
     use crate::shell;
 
     #[test]
@@ -212,6 +233,39 @@ mod tests {
             ["/lib/x86_64-linux-gnu/libc.so.6", "/lib64/ld-linux-x86-64.so.2"]
         );
         assert_eq!(libraries("\tnot a dynamic executable\n").count(), 0);
+    }
+
+    #[test]
+    fn one_name_leads_to_the_images_of_both_architectures() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let programs = [("arm", 183), ("x86", 62)].map(|(name, machine)| {
+            let program = folder.path().join(name);
+            fs::write(&program, [&b"\x7fELF"[..], &[0; 14], &[machine, 0]].concat()).expect("an ELF header");
+            program
+        });
+        let variants = programs.each_ref().map(|program| Image {
+            name: "tool:1",
+            programs: vec![program],
+            shell: false,
+            entrypoint: None,
+        });
+        let archive = folder.path().join("both.tar");
+        write_variants(&variants, &archive).expect("an archive");
+        let read = |name: &str| -> Value {
+            let text = shell::read(Command::new("tar").arg("-xOf").arg(&archive).arg(name)).expect("a file");
+            serde_json::from_str(&text).expect("JSON")
+        };
+        let blob = |of: &Value| {
+            read(&format!("blobs/{}", of["digest"].as_str().expect("a digest").replace(':', "/")))
+        };
+        let named = read("index.json")["manifests"].take();
+        assert_eq!(named[0]["annotations"]["io.containerd.image.name"], "tool:1");
+        assert!(named[1].is_null() && read("manifest.json")[1].is_null());
+        for (at, architecture) in ["arm64", "amd64"].into_iter().enumerate() {
+            let manifest = &blob(&named[0])["manifests"][at];
+            assert_eq!(manifest["platform"]["architecture"], architecture);
+            assert_eq!(blob(&blob(manifest)["config"])["architecture"], architecture);
+        }
     }
 
     #[test]
