@@ -19,7 +19,7 @@ image:
   # Image tag, optionally with a digest: `0.1.0@sha256:...`. If empty, the chart's `appVersion` is used.
   tag: ""
   # CPU architectures that the image supports. Pods run only on nodes with a matching `kubernetes.io/arch` label;
-  # `[]` allows all nodes. `cargo xtask image` builds for the architecture of the build machine.
+  # `[]` allows all nodes. Use `[amd64, arm64]` for an image that was built for both.
   architectures: [amd64]
 
 # The csi-provisioner sidecar, which calls the CSI driver when a claim is created or deleted.
@@ -177,6 +177,23 @@ cluster:
     priorityClassName: system-node-critical
   # Set to the Cluster's `status.clusterID` to erase the data of all volumes on all nodes. This cannot be undone.
   erase: ""
+
+# The ResourceQuota without which GKE rejects pods with the system priority classes.
+resourceQuota:
+  # Create the quota. It limits nothing. Set to false if you may not create quotas, as in some Argo CD projects.
+  create: true
+
+# Support for OpenShift.
+openShift:
+  # Let OpenShift assign user IDs, and let the pods that need host access use the `privileged` SCC. With `auto`, this is
+  # done if the Kubernetes cluster has the API `security.openshift.io/v1`.
+  enabled: auto
+
+# Support for nodes with SELinux.
+seLinux:
+  # SELinux type of the unprivileged containers that write to host directories. Nodes without SELinux ignore it.
+  # If empty, the container runtime chooses the type.
+  type: spc_t
 
 # NetworkPolicies for the Holdfast pods.
 networkPolicy:

@@ -15,6 +15,10 @@ pub struct Settings {
     pub pull_secrets: Vec<String>,
     /// The architectures that the image supports, as in the label `kubernetes.io/arch`; empty: all.
     pub architectures: Vec<String>,
+    /// The SELinux type of the unprivileged containers that write to host directories.
+    pub selinux_type: Option<String>,
+    /// Whether it runs on OpenShift, which assigns the user IDs of pods without host access.
+    pub openshift: bool,
     /// The CSI driver's DaemonSet. A mount survives only while the driver pod or the client pod is running.
     pub csi_daemonset: Option<String>,
     /// The name of its own pod.
@@ -31,7 +35,8 @@ impl Settings {
         Settings::from(|name| std::env::var(name).ok())
     }
 
-    fn from(get: impl Fn(&str) -> Option<String>) -> anyhow::Result<Settings> {
+    /// Reads the variables through `get`.
+    pub(crate) fn from(get: impl Fn(&str) -> Option<String>) -> anyhow::Result<Settings> {
         let get = |name: &str| get(name).filter(|value| !value.is_empty());
         let needed = |name: &str| {
             get(name).with_context(|| {
@@ -48,6 +53,8 @@ impl Settings {
             pull_policy: get("HOLDFAST_IMAGE_PULL_POLICY").unwrap_or_else(|| "IfNotPresent".to_owned()),
             pull_secrets: list("HOLDFAST_PULL_SECRETS"),
             architectures: list("HOLDFAST_ARCHITECTURES"),
+            selinux_type: get("HOLDFAST_SELINUX_TYPE"),
+            openshift: get("HOLDFAST_OPENSHIFT").is_some_and(|value| value == "true"),
             csi_daemonset: get("HOLDFAST_CSI_DAEMONSET"),
             pod: get("POD_NAME").unwrap_or_else(|| uuid::Uuid::new_v4().to_string()),
             failover: get("HOLDFAST_FAILOVER").is_some_and(|wish| wish == "true"),

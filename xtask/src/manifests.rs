@@ -3,7 +3,8 @@
 //!
 //! `crds/` goes into the chart, since a package of it holds no files from elsewhere, and into `manifests/crds.yaml`. What
 //! `helm template` makes of the chart without values is `manifests/holdfast.yaml`. That file has a checksum of itself and of
-//! all that it was made of: so `verify` sees that it is current, and needs no Helm.
+//! all that it was made of: so `verify` sees that it is current, and needs no Helm. The chart as rendered for
+//! OpenShift is kept in the same way, for the operator's tests.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,6 +21,9 @@ const MANIFEST: &str = "manifests/holdfast.yaml";
 /// What stands before the checksum in the first line of the manifest.
 const SUM: &str =
     "# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum ";
+
+const OPENSHIFT: &str = "operator/testdata/chart-openshift.yaml";
+const OPENSHIFT_SUM: &str = "# The chart on OpenShift. `cargo xtask manifests` generated this file; sum ";
 
 /// Helm leaves the namespace to its user.
 const NAMESPACE_MANIFEST: &str = r#"---
@@ -46,9 +50,16 @@ pub fn run() -> anyhow::Result<()> {
         fs::write(of_chart.join(name), text).with_context(|| format!("write {}", name.display()))?;
     }
     fs::write(tree::root().join(CRDS_MANIFEST), joined(&crds)).context("write the manifest of the CRDs")?;
-    let body = NAMESPACE_MANIFEST.replace("NAMESPACE", NAMESPACE) + &rendered()?;
-    let text = format!("{SUM}{}\n{body}", sum(&body)?);
-    fs::write(tree::root().join(MANIFEST), text).context("write the manifest")
+    let namespace = NAMESPACE_MANIFEST.replace("NAMESPACE", NAMESPACE);
+    for (file, heading, options) in [
+        (MANIFEST, SUM, ["--no-hooks", "--skip-tests"]),
+        (OPENSHIFT, OPENSHIFT_SUM, ["--api-versions", "security.openshift.io/v1"]),
+    ] {
+        let body = format!("{namespace}{}", rendered(&options)?);
+        let text = format!("{heading}{}\n{body}", sum(&body)?);
+        fs::write(tree::root().join(file), text).with_context(|| format!("write {file}"))?;
+    }
+    Ok(())
 }
 
 /// What is not as [`run`] writes it.
@@ -61,19 +72,21 @@ pub fn outdated() -> anyhow::Result<Vec<String>> {
     if read(CRDS_MANIFEST)? != joined(&crds) {
         outdated.push(format!("{CRDS_MANIFEST} is not what lies in {CRDS}"));
     }
-    let manifest = read(MANIFEST)?;
-    let (first, body) = manifest.split_once('\n').unwrap_or_default();
-    if first.strip_prefix(SUM) != Some(&sum(body)?) {
-        outdated.push(format!("{MANIFEST} is not made of this chart"));
+    for (file, heading) in [(MANIFEST, SUM), (OPENSHIFT, OPENSHIFT_SUM)] {
+        let manifest = read(file)?;
+        let (first, body) = manifest.split_once('\n').unwrap_or_default();
+        if first.strip_prefix(heading) != Some(&sum(body)?) {
+            outdated.push(format!("{file} was not generated from this chart"));
+        }
     }
     Ok(outdated)
 }
 
-/// What Helm makes of the chart without values, without what it runs at certain moments only.
-fn rendered() -> anyhow::Result<String> {
+/// Renders the chart with its default values and these options of `helm template`.
+fn rendered(options: &[&str]) -> anyhow::Result<String> {
     let helm = kubernetes::helm()?;
     let mut template = Command::new(helm);
-    template.args(["template", "holdfast", "--namespace", NAMESPACE, "--no-hooks", "--skip-tests"]);
+    template.args(["template", "holdfast", "--namespace", NAMESPACE]).args(options);
     let text = shell::read(template.arg(tree::root().join(CHART)))?;
     let lines = text.lines().filter(|line| !line.starts_with("# Source: "));
     Ok(lines.flat_map(|line| [line.trim_end(), "\n"]).collect())

@@ -29,7 +29,8 @@ app.kubernetes.io/component: {{ .component }}
 
 {{/*
 The scheduling settings, priority class and pull secrets of a pod. Takes a dict with `root` and `of` (the component's values).
-Set `apart` to a component name to spread that component's pods across nodes.
+Set `apart` to a component name to spread that component's pods across nodes. Set `needsHost` to keep a pod off virtual
+nodes, which have no host directories.
 */}}
 {{- define "holdfast.pod" -}}
 {{- with include "holdfast.pullSecrets" .root }}
@@ -49,15 +50,19 @@ nodeSelector:
 tolerations:
   {{- toYaml . | nindent 2 }}
 {{- end }}
-{{- if or .root.Values.image.architectures .apart }}
 affinity:
-  {{- with .root.Values.image.architectures }}
   nodeAffinity:
     requiredDuringSchedulingIgnoredDuringExecution:
       nodeSelectorTerms:
         - matchExpressions:
+            {{- with .root.Values.image.architectures }}
             - {key: kubernetes.io/arch, operator: In, values: [{{ join ", " . }}]}
-  {{- end }}
+            {{- end }}
+            - {key: kubernetes.io/os, operator: In, values: [linux]}
+            {{- if .needsHost }}
+            - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+            - {key: type, operator: NotIn, values: [virtual-kubelet]}
+            {{- end }}
   {{- with .apart }}
   podAntiAffinity:
     preferredDuringSchedulingIgnoredDuringExecution:
@@ -68,7 +73,6 @@ affinity:
             matchLabels:
               {{- include "holdfast.labels" (dict "component" .) | nindent 14 }}
   {{- end }}
-{{- end }}
 {{- end }}
 
 {{/* A container's requests and limits, as strings. Kubernetes treats 1 and "1" as equal, but diff tools do not. */}}
@@ -131,13 +135,32 @@ priorityClassName: {{ $value | quote }}
 {{- end }}
 {{- end }}
 
-{{/* The pod security context for the "restricted" Pod Security level. */}}
+{{/* "true" on OpenShift, otherwise "false". With `helm upgrade --reuse-values`, the values may lack openShift. */}}
+{{- define "holdfast.openShift" -}}
+{{- $enabled := toString (.Values.openShift).enabled }}
+{{- has $enabled (list "true" "false") | ternary $enabled (.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
+{{- end }}
+
+{{/*
+The spec of a ResourceQuota that admits pods with the system priority classes. GKE rejects such pods unless a quota in their
+namespace has a matching scope. The quota sets no limits, so it counts nothing and never rejects a pod.
+*/}}
+{{- define "holdfast.priorityQuota" -}}
+scopeSelector:
+  matchExpressions:
+    - {scopeName: PriorityClass, operator: In, values: [system-node-critical, system-cluster-critical]}
+{{- end }}
+
+{{/* The pod security context for the "restricted" Pod Security level. Takes the root context. */}}
 {{- define "holdfast.restrictedPod" -}}
 securityContext:
   runAsNonRoot: true
+  {{- /* OpenShift assigns IDs from the namespace's range and rejects all others. */}}
+  {{- if ne (include "holdfast.openShift" .) "true" }}
   runAsUser: 65532
   runAsGroup: 65532
   fsGroup: 65532
+  {{- end }}
   seccompProfile: {type: RuntimeDefault}
 {{- end }}
 

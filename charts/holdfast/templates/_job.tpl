@@ -37,6 +37,19 @@ subjects:
   - kind: ServiceAccount
     name: {{ $name }}
     namespace: {{ $namespace }}
+{{- if ne (toString (.root.Values.resourceQuota).create) "false" }}
+---
+# A hook cannot rely on the release's quota: it runs before an upgrade, or the first sync of Argo CD, creates that.
+apiVersion: v1
+kind: ResourceQuota
+metadata:
+  name: {{ $name }}
+  namespace: {{ $namespace }}
+  annotations:
+    {{- include "holdfast.hook" (dict "hook" .hook "weight" "-1") | nindent 4 }}
+spec:
+  {{- include "holdfast.priorityQuota" . | nindent 2 }}
+{{- end }}
 ---
 apiVersion: batch/v1
 kind: Job
@@ -58,7 +71,7 @@ spec:
       serviceAccountName: {{ $name }}
       automountServiceAccountToken: true
       {{- include "holdfast.pod" (dict "root" .root "of" .root.Values.operator) | trim | nindent 6 }}
-      {{- include "holdfast.restrictedPod" . | nindent 6 }}
+      {{- include "holdfast.restrictedPod" .root | nindent 6 }}
       containers:
         - name: {{ .name }}
           image: {{ include "holdfast.image" (dict "root" .root "image" .root.Values.image) }}

@@ -87,8 +87,9 @@ metadata:
     {{- include "holdfast.labels" (dict "component" "csi-controller") | nindent 4 }}
 spec:
   replicas: 1
-  # The controller has no leader election, so two pods must never run at once.
-  strategy: {type: Recreate}
+  # Recreate would wait forever for an old pod on a dead node. Two pods may overlap without leader election: the driver
+  # keeps no state, and all of its calls are idempotent.
+  strategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}
   selector:
     matchLabels:
       {{- include "holdfast.labels" (dict "component" "csi-controller") | nindent 6 }}

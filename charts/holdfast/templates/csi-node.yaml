@@ -11,6 +11,8 @@ spec:
   fsGroupPolicy: File
   # Kubelet repeats NodePublishVolume, which lets the driver report a lost mount as a pod event.
   requiresRepublish: true
+  # The driver takes no `context` mount option. SELinux labels FUSE mounts fusefs_t, which containers may use.
+  seLinuxMount: false
   storageCapacity: false
   volumeLifecycleModes: [Persistent]
 ---
@@ -45,7 +47,7 @@ spec:
     spec:
       serviceAccountName: holdfast-csi
       automountServiceAccountToken: false
-      {{- include "holdfast.pod" (dict "root" . "of" .Values.csiNode) | trim | nindent 6 }}
+      {{- include "holdfast.pod" (dict "root" . "of" .Values.csiNode "needsHost" true) | trim | nindent 6 }}
       # FUSE requests identify their callers by PID in the host's PID namespace.
       hostPID: true
       terminationGracePeriodSeconds: 90

@@ -1,5 +1,6 @@
-{{- /* With `helm upgrade --reuse-values`, the values of an older release may lack failover and drainProtection. */}}
+{{- /* With `helm upgrade --reuse-values`, the values of an older release may lack failover, drainProtection and seLinux. */}}
 {{- $failover := ne (toString (.Values.failover).enabled) "false" }}
+{{- $seLinuxType := dig "type" "spc_t" (.Values.seLinux | default dict) }}
 {{- $drainProtection := ne (toString (.Values.drainProtection).enabled) "false" -}}
 apiVersion: v1
 kind: ServiceAccount
@@ -35,12 +36,10 @@ rules:
   - apiGroups: [apps]
     resources: [statefulsets, daemonsets]
     verbs: [get, list, watch, create, patch, delete]
+  # With OwnerReferencesPermissionEnforcement, as on OpenShift, `delete` is needed to hand an object to a recreated Cluster.
   - apiGroups: [""]
-    resources: [services]
-    verbs: [create, patch]
-  - apiGroups: [""]
-    resources: [serviceaccounts, configmaps]
-    verbs: [create, patch]
+    resources: [services, serviceaccounts, configmaps]
+    verbs: [create, patch, delete]
   # The Secret that contains the cluster's CA.
   - apiGroups: [""]
     resources: [secrets]
@@ -230,6 +229,8 @@ spec:
             - {name: HOLDFAST_IMAGE_PULL_POLICY, value: {{ .Values.imagePullPolicy }}}
             - {name: HOLDFAST_PULL_SECRETS, value: {{ include "holdfast.pullSecrets" . | quote }}}
             - {name: HOLDFAST_ARCHITECTURES, value: {{ join "," .Values.image.architectures | quote }}}
+            - {name: HOLDFAST_SELINUX_TYPE, value: {{ $seLinuxType | quote }}}
+            - {name: HOLDFAST_OPENSHIFT, value: {{ include "holdfast.openShift" . | quote }}}
             # Clients are never updated at the same time as this DaemonSet, because a mount needs one of the two pods to stay open.
             - {name: HOLDFAST_CSI_DAEMONSET, value: holdfast-csi}
           ports:

@@ -48,6 +48,15 @@ pub fn next_action(problem: &Problem, cluster: &Cluster) -> String {
             "kubectl label --overwrite namespace {namespace} pod-security.kubernetes.io/enforce=privileged"
         );
     }
+    if problem.message.contains("insufficient quota to match these scopes") {
+        return "set the chart value `resourceQuota.create` to true, or create a ResourceQuota for the pod's \
+                priority class"
+            .to_owned();
+    }
+    if problem.message.contains("unable to validate against any security context constraint") {
+        let name = cluster.name_any();
+        return format!("set the chart values `openShift.enabled` to true and `cluster.name` to {name}");
+    }
     match problem.reason.as_str() {
         "ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName" => {
             "push the image to your registry or load it on the nodes, and set the chart value `image` \

@@ -189,4 +189,6 @@ pub fn host_and_port(address: &str, port: u16) -> String {
 #[cfg(test)]
 mod golden_tests;
 #[cfg(test)]
+mod platform_tests;
+#[cfg(test)]
 mod tests;

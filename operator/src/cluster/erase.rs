@@ -52,6 +52,7 @@ pub async fn reconcile_step(
     if !left.items.is_empty() {
         return Ok(observed(0, 0));
     }
+    apply_owned(operator, cluster, build::service_account(cluster, build::Component::Agent)).await?;
     apply_owned(operator, cluster, build::erase_daemon_set(cluster, id, &operator.settings)).await?;
     let name = build::name(cluster, "erase");
     let set = daemons.get(&name).await.map_err(|why| ApiError::new::<DaemonSet>("get", &name, why))?;

@@ -22,6 +22,10 @@ metadata:
   annotations:
     {{- include "holdfast.hook" (dict "hook" "test" "weight" (add1 $weight | toString)) | nindent 4 }}
     helm.sh/hook-output-log-policy: hook-failed
+    {{- if eq (include "holdfast.openShift" $) "true" }}
+    # Otherwise OpenShift also considers the SCCs of the administrator who runs the test, which may assign no user ID.
+    openshift.io/required-scc: restricted-v2
+    {{- end }}
 spec:
   restartPolicy: Never
   automountServiceAccountToken: false

@@ -6,8 +6,8 @@ use k8s_api::{Cluster, Quantity, Resources};
 use k8s_openapi::api::core::v1::{
     Capabilities, ConfigMapKeySelector, ConfigMapProjection, Container, ContainerPort, EmptyDirVolumeSource,
     EnvVar, EnvVarSource, HTTPGetAction, HostPathVolumeSource, LocalObjectReference, ObjectFieldSelector,
-    PodSpec, Probe, ProjectedVolumeSource, ResourceRequirements, SeccompProfile, SecurityContext,
-    ServiceAccountTokenProjection, Toleration, Volume, VolumeMount, VolumeProjection,
+    PodSpec, Probe, ProjectedVolumeSource, ResourceRequirements, SELinuxOptions, SeccompProfile,
+    SecurityContext, ServiceAccountTokenProjection, Toleration, Volume, VolumeMount, VolumeProjection,
 };
 use k8s_openapi::apimachinery::pkg::api::resource;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -56,9 +56,9 @@ pub fn pod(plan: &Plan<'_>, component: Component) -> PodSpec {
         }]),
         resources: Some(resources(pod_options(&cluster.spec, component).resources, component)),
         security_context: Some(match component {
-            Component::Metadata => unprivileged("RuntimeDefault"),
+            Component::Metadata => host_writer("RuntimeDefault", plan.settings),
             // The default seccomp profiles of container runtimes block io_uring.
-            Component::Agent if !has_devices => unprivileged("Unconfined"),
+            Component::Agent if !has_devices => host_writer("Unconfined", plan.settings),
             Component::Agent | Component::Client => {
                 SecurityContext { privileged: Some(true), ..SecurityContext::default() }
             }
@@ -89,7 +89,7 @@ pub fn pod(plan: &Plan<'_>, component: Component) -> PodSpec {
 pub fn erase_pod(cluster: &Cluster, id: Uuid, settings: &Settings) -> PodSpec {
     let erase = Container {
         command: Some(words(&format!("holdfast operator erase --cluster={id} --dir={DATA_DIR}"))),
-        security_context: Some(unprivileged("RuntimeDefault")),
+        security_context: Some(host_writer("RuntimeDefault", settings)),
         termination_message_policy: Some("FallbackToLogsOnError".into()),
         volume_mounts: Some(vec![mount("data", DATA_DIR)]),
         ..base_container("erase", cluster, settings)
@@ -101,6 +101,8 @@ pub fn erase_pod(cluster: &Cluster, id: Uuid, settings: &Settings) -> PodSpec {
         ..base_container("done", cluster, settings)
     };
     let mut pod = PodSpec {
+        // OpenShift grants host access by account. The pod gets no token.
+        service_account_name: Some(name(cluster, Component::Agent.as_str())),
         termination_grace_period_seconds: Some(1),
         init_containers: Some(vec![erase]),
         containers: vec![done],
@@ -117,7 +119,7 @@ pub fn guard_pod(cluster: &Cluster, node: &str, settings: &Settings) -> PodSpec 
         command: Some(words("holdfast operator idle")),
         resources: Some(requests("1m", "8Mi")),
         security_context: Some(SecurityContext {
-            run_as_user: Some(NONROOT_USER),
+            run_as_user: (!settings.openshift).then_some(NONROOT_USER),
             run_as_non_root: Some(true),
             ..unprivileged("RuntimeDefault")
         }),
@@ -314,6 +316,13 @@ fn resources(specified: Option<&Resources>, component: Component) -> ResourceReq
 fn requests(cpu: &str, memory: &str) -> ResourceRequirements {
     let requests = Some(quantities([("cpu", cpu), ("memory", memory)]));
     ResourceRequirements { requests, ..ResourceRequirements::default() }
+}
+
+/// An unprivileged container that writes to host directories. Kubernetes does not relabel those, so SELinux denies
+/// them to the default container type.
+fn host_writer(seccomp: &str, settings: &Settings) -> SecurityContext {
+    let options = |type_| SELinuxOptions { type_: Some(type_), ..SELinuxOptions::default() };
+    SecurityContext { se_linux_options: settings.selinux_type.clone().map(options), ..unprivileged(seccomp) }
 }
 
 /// Runs as root, which owns the host directories, but without capabilities.

@@ -1,0 +1,16 @@
+{{- /* With `helm upgrade --reuse-values`, the values of an older release may lack resourceQuota. */}}
+{{- if ne (toString (.Values.resourceQuota).create) "false" }}
+# Admits pods with the system priority classes on GKE. It limits nothing.
+apiVersion: v1
+kind: ResourceQuota
+metadata:
+  name: holdfast-critical-pods
+  namespace: {{ .Release.Namespace }}
+  labels:
+    app.kubernetes.io/name: holdfast
+  annotations:
+    # The Cluster outlives the release, and its pods must still be replaced.
+    helm.sh/resource-policy: keep
+spec:
+  {{- include "holdfast.priorityQuota" . | nindent 2 }}
+{{- end }}

@@ -1,0 +1,1037 @@
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 00000000
+---
+apiVersion: v1
+kind: Namespace
+metadata:
+  name: holdfast-system
+  labels:
+    # Only privileged pods may mount for other pods.
+    pod-security.kubernetes.io/enforce: privileged
+    pod-security.kubernetes.io/audit: privileged
+    pod-security.kubernetes.io/warn: privileged
+---
+# Admits pods with the system priority classes on GKE. It limits nothing.
+apiVersion: v1
+kind: ResourceQuota
+metadata:
+  name: holdfast-critical-pods
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+  annotations:
+    # The Cluster outlives the release, and its pods must still be replaced.
+    helm.sh/resource-policy: keep
+spec:
+  scopeSelector:
+    matchExpressions:
+      - {scopeName: PriorityClass, operator: In, values: [system-node-critical, system-cluster-critical]}
+
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: holdfast-csi-controller
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: csi-controller
+automountServiceAccountToken: false
+---
+# The node plugin needs no API permissions and no token.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: holdfast-csi
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: csi
+automountServiceAccountToken: false
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: holdfast-operator
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: operator
+automountServiceAccountToken: false
+---
+# A StorageClass is immutable, so only the default-class annotation is configurable.
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: holdfast
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: csi
+  annotations:
+    # Claims outlive the release, and need their class to be expanded.
+    helm.sh/resource-policy: keep
+provisioner: csi.holdfast.io
+allowVolumeExpansion: true
+reclaimPolicy: Delete
+volumeBindingMode: Immediate
+
+---
+# The permissions that csi-provisioner 6.3 and csi-resizer 2.2 need for a driver without snapshots, topology or attachments.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-csi-controller
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: csi-controller
+rules:
+  - apiGroups: [""]
+    resources: [persistentvolumes]
+    verbs: [get, list, watch, create, patch, delete]
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    verbs: [get, list, watch, update]
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims/status]
+    verbs: [patch]
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create, update, patch]
+  - apiGroups: [storage.k8s.io]
+    resources: [storageclasses]
+    verbs: [get, list, watch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-operator
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: operator
+rules:
+  - apiGroups: [""]
+    resources: [persistentvolumes]
+    verbs: [get, list, create, patch, delete]
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [list, watch]
+  # Authenticates pods that enroll for a certificate.
+  - apiGroups: [authentication.k8s.io]
+    resources: [tokenreviews]
+    verbs: [create]
+---
+# Failover: the operator taints lost nodes and deletes their pods.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-failover
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: operator
+rules:
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [list, delete]
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [patch]
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: holdfast-csi-controller
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: csi-controller
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: holdfast-csi-controller
+subjects:
+  - kind: ServiceAccount
+    name: holdfast-csi-controller
+    namespace: holdfast-system
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: holdfast-operator
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: operator
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: holdfast-operator
+subjects:
+  - kind: ServiceAccount
+    name: holdfast-operator
+    namespace: holdfast-system
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: holdfast-failover
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: operator
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: holdfast-failover
+subjects:
+  - kind: ServiceAccount
+    name: holdfast-operator
+    namespace: holdfast-system
+---
+# Dynamic provisioning creates a Volume for each claim.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: holdfast-csi-controller
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: csi-controller
+rules:
+  - apiGroups: [holdfast.io]
+    resources: [volumes]
+    verbs: [get, list, watch, create, patch, delete]
+  - apiGroups: [holdfast.io]
+    resources: [clusters]
+    verbs: [list]
+---
+# Lets the pods that need host access use the privileged SCC. No narrower built-in SCC allows host directories together with a
+# seccomp profile and an SELinux type. All other pods run under restricted-v2.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: holdfast-host-access
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+  annotations:
+    # The Cluster outlives the release, and its pods must still be replaced.
+    helm.sh/resource-policy: keep
+rules:
+  - apiGroups: [security.openshift.io]
+    resources: [securitycontextconstraints]
+    resourceNames: [privileged]
+    verbs: [use]
+---
+# Permissions for the objects that make up a Cluster, in the release namespace.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: holdfast-operator
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: operator
+rules:
+  - apiGroups: [holdfast.io]
+    resources: [clusters]
+    verbs: [list, watch]
+  - apiGroups: [holdfast.io]
+    resources: [volumes]
+    verbs: [get, list, watch, create, patch, delete]
+  - apiGroups: [holdfast.io]
+    resources: [clusters/status, volumes/status]
+    verbs: [patch]
+  # Needed to set owner references to the Cluster if the OwnerReferencesPermissionEnforcement admission plugin is enabled.
+  - apiGroups: [holdfast.io]
+    resources: [clusters/finalizers]
+    verbs: [update]
+  - apiGroups: [apps]
+    resources: [statefulsets, daemonsets]
+    verbs: [get, list, watch, create, patch, delete]
+  # With OwnerReferencesPermissionEnforcement, as on OpenShift, `delete` is needed to hand an object to a recreated Cluster.
+  - apiGroups: [""]
+    resources: [services, serviceaccounts, configmaps]
+    verbs: [create, patch, delete]
+  # The Secret that contains the cluster's CA.
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [get, create, delete]
+  - apiGroups: [policy]
+    resources: [poddisruptionbudgets]
+    verbs: [list, create, patch, delete]
+  # The claims of the metadata replicas, which the StatefulSet creates.
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    verbs: [get, delete]
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [list, create]
+  # The operator updates metadata pods by deleting them one at a time.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get, list, delete]
+  # The guard pods, which make drains wait.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [create, patch]
+  # While a single metadata replica moves, the operator assigns its temporary replicas to their node.
+  - apiGroups: [""]
+    resources: [pods/binding]
+    verbs: [create]
+  # Leader election.
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    resourceNames: [holdfast-operator]
+    verbs: [get, update]
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    verbs: [create]
+---
+# Failover: the operator reads node Leases to detect lost nodes.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: holdfast-failover
+  namespace: kube-node-lease
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: operator
+rules:
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    verbs: [list]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: holdfast-csi-controller
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: csi-controller
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: holdfast-csi-controller
+subjects:
+  - kind: ServiceAccount
+    name: holdfast-csi-controller
+    namespace: holdfast-system
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: holdfast-host-access
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+  annotations:
+    helm.sh/resource-policy: keep
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: holdfast-host-access
+subjects:
+  - {kind: ServiceAccount, name: holdfast-csi, namespace: "holdfast-system"}
+  # The operator creates these accounts and names them after the Cluster.
+  - {kind: ServiceAccount, name: holdfast-metadata, namespace: "holdfast-system"}
+  - {kind: ServiceAccount, name: holdfast-agent, namespace: "holdfast-system"}
+  - {kind: ServiceAccount, name: holdfast-client, namespace: "holdfast-system"}
+
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: holdfast-operator
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: operator
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: holdfast-operator
+subjects:
+  - kind: ServiceAccount
+    name: holdfast-operator
+    namespace: holdfast-system
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: holdfast-failover
+  namespace: kube-node-lease
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: operator
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: holdfast-failover
+subjects:
+  - kind: ServiceAccount
+    name: holdfast-operator
+    namespace: holdfast-system
+---
+# A headless Service for all pods that serve /metrics, and its ServiceMonitor.
+apiVersion: v1
+kind: Service
+metadata:
+  name: holdfast-metrics
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: metrics
+spec:
+  clusterIP: None
+  # Pods that are not ready are scraped too.
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: holdfast}
+  ports:
+    - {name: metrics, port: 7490, targetPort: metrics}
+
+---
+# The node plugin mounts volumes for the pods on its node.
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: holdfast-csi
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: csi
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: holdfast
+      app.kubernetes.io/component: csi
+  updateStrategy:
+    rollingUpdate: {maxUnavailable: 10%}
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: holdfast
+        app.kubernetes.io/component: csi
+    spec:
+      serviceAccountName: holdfast-csi
+      automountServiceAccountToken: false
+      priorityClassName: system-node-critical
+      tolerations:
+        - operator: Exists
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              - matchExpressions:
+                  - {key: kubernetes.io/arch, operator: In, values: [amd64]}
+                  - {key: kubernetes.io/os, operator: In, values: [linux]}
+                  - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+                  - {key: type, operator: NotIn, values: [virtual-kubelet]}
+      # FUSE requests identify their callers by PID in the host's PID namespace.
+      hostPID: true
+      terminationGracePeriodSeconds: 90
+      containers:
+        - name: driver
+          image: holdfast.test/holdfast:0.1.0
+          imagePullPolicy: IfNotPresent
+          command:
+            - holdfast
+            - csi-driver
+            - --run=/run/holdfast
+            - --kubelet-dir=/var/lib/kubelet
+            - --endpoint=/var/lib/kubelet/plugins/csi.holdfast.io/csi.sock
+            - --node=$(NODE_NAME)
+          env:
+            - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+          # Only a privileged container can create mounts for other pods.
+          securityContext: {privileged: true}
+          resources:
+            requests:
+              cpu: 10m
+              memory: 32Mi
+          volumeMounts:
+            - {name: kubelet, mountPath: "/var/lib/kubelet", mountPropagation: Bidirectional}
+            - {name: run, mountPath: /run/holdfast}
+      volumes:
+        - {name: kubelet, hostPath: {path: "/var/lib/kubelet", type: Directory}}
+        - {name: run, hostPath: {path: /run/holdfast, type: DirectoryOrCreate}}
+
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: holdfast-csi-controller
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: csi-controller
+spec:
+  replicas: 1
+  # Recreate would wait forever for an old pod on a dead node. Two pods may overlap without leader election: the driver
+  # keeps no state, and all of its calls are idempotent.
+  strategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: holdfast
+      app.kubernetes.io/component: csi-controller
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: holdfast
+        app.kubernetes.io/component: csi-controller
+    spec:
+      serviceAccountName: holdfast-csi-controller
+      automountServiceAccountToken: true
+      priorityClassName: system-cluster-critical
+      tolerations:
+        - effect: NoExecute
+          key: node.kubernetes.io/not-ready
+          operator: Exists
+          tolerationSeconds: 10
+        - effect: NoExecute
+          key: node.kubernetes.io/unreachable
+          operator: Exists
+          tolerationSeconds: 10
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              - matchExpressions:
+                  - {key: kubernetes.io/arch, operator: In, values: [amd64]}
+                  - {key: kubernetes.io/os, operator: In, values: [linux]}
+      securityContext:
+        runAsNonRoot: true
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: driver
+          image: holdfast.test/holdfast:0.1.0
+          imagePullPolicy: IfNotPresent
+          command: [holdfast, operator, claims, --endpoint=/csi/csi.sock]
+          env:
+            - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+          resources:
+            requests:
+              cpu: 10m
+              memory: 32Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            readOnlyRootFilesystem: true
+          volumeMounts:
+            - {name: socket, mountPath: /csi}
+            - {name: tmp, mountPath: /tmp}
+        - name: csi-provisioner
+          image: registry.k8s.io/sig-storage/csi-provisioner:v6.3.0
+          imagePullPolicy: IfNotPresent
+          args:
+            - --csi-address=/csi/csi.sock
+            # Passes the claim's name to the driver, which records it in the Volume.
+            - --extra-create-metadata
+            - --kube-api-qps=50
+            - --kube-api-burst=100
+            - --retry-interval-max=30s
+            - --snapshot-orphan-sweep-interval=0
+            - --timeout=30s
+            - --worker-threads=16
+          resources:
+            requests:
+              cpu: 10m
+              memory: 32Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            readOnlyRootFilesystem: true
+          volumeMounts:
+            - {name: socket, mountPath: /csi}
+        - name: csi-resizer
+          image: registry.k8s.io/sig-storage/csi-resizer:v2.2.0
+          imagePullPolicy: IfNotPresent
+          args:
+            - --csi-address=/csi/csi.sock
+            # Volumes are expanded online, so the resizer need not watch pods for volumes in use.
+            - --handle-volume-inuse-error=false
+            - --kube-api-qps=50
+            - --kube-api-burst=100
+            - --retry-interval-max=30s
+            - --timeout=30s
+          resources:
+            requests:
+              cpu: 10m
+              memory: 32Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            readOnlyRootFilesystem: true
+          volumeMounts:
+            - {name: socket, mountPath: /csi}
+      volumes:
+        - {name: socket, emptyDir: {}}
+        - {name: tmp, emptyDir: {}}
+
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: holdfast-operator
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: operator
+spec:
+  # One replica is the leader. The other takes over if the leader or its node fails.
+  replicas: 2
+  # Replace both replicas at once: an old operator without leader election would undo the changes of a new one.
+  strategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 0, maxUnavailable: 100%}}
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: holdfast
+      app.kubernetes.io/component: operator
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: holdfast
+        app.kubernetes.io/component: operator
+    spec:
+      serviceAccountName: holdfast-operator
+      automountServiceAccountToken: true
+      priorityClassName: system-cluster-critical
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              - matchExpressions:
+                  - {key: kubernetes.io/arch, operator: In, values: [amd64]}
+                  - {key: kubernetes.io/os, operator: In, values: [linux]}
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    app.kubernetes.io/name: holdfast
+                    app.kubernetes.io/component: operator
+      securityContext:
+        runAsNonRoot: true
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: operator
+          image: holdfast.test/holdfast:0.1.0
+          imagePullPolicy: IfNotPresent
+          command: [holdfast, operator, run]
+          env:
+            - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: HOLDFAST_FAILOVER, value: "true"}
+            - {name: HOLDFAST_DRAIN_PROTECTION, value: "true"}
+            # Settings for the pods that the operator creates.
+            - {name: HOLDFAST_IMAGE, value: "holdfast.test/holdfast:0.1.0"}
+            - {name: HOLDFAST_IMAGE_PULL_POLICY, value: IfNotPresent}
+            - {name: HOLDFAST_PULL_SECRETS, value: ""}
+            - {name: HOLDFAST_ARCHITECTURES, value: "amd64"}
+            - {name: HOLDFAST_SELINUX_TYPE, value: "spc_t"}
+            - {name: HOLDFAST_OPENSHIFT, value: "true"}
+            # Clients are never updated at the same time as this DaemonSet, because a mount needs one of the two pods to stay open.
+            - {name: HOLDFAST_CSI_DAEMONSET, value: holdfast-csi}
+          ports:
+            - {name: enroll, containerPort: 7400}
+            - {name: metrics, containerPort: 7490}
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 5
+          livenessProbe:
+            httpGet: {path: /healthz, port: metrics}
+            periodSeconds: 20
+            failureThreshold: 6
+          resources:
+            requests:
+              cpu: 20m
+              memory: 64Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            readOnlyRootFilesystem: true
+          volumeMounts:
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: tmp, emptyDir: {}}
+
+---
+apiVersion: storage.k8s.io/v1
+kind: CSIDriver
+metadata:
+  name: csi.holdfast.io
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: csi
+spec:
+  attachRequired: false
+  podInfoOnMount: true
+  fsGroupPolicy: File
+  # Kubelet repeats NodePublishVolume, which lets the driver report a lost mount as a pod event.
+  requiresRepublish: true
+  # The driver takes no `context` mount option. SELinux labels FUSE mounts fusefs_t, which containers may use.
+  seLinuxMount: false
+  storageCapacity: false
+  volumeLifecycleModes: [Persistent]
+---
+apiVersion: holdfast.io/v1alpha1
+kind: Cluster
+metadata:
+  name: holdfast
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+  annotations:
+    # Keep the Cluster, and the pods that serve its data, when the release is uninstalled.
+    helm.sh/resource-policy: keep
+spec:
+  client:
+    priorityClassName: "system-node-critical"
+    tolerations:
+      - operator: Exists
+  metadata:
+    priorityClassName: "system-cluster-critical"
+    tolerations:
+      - operator: Exists
+  storage:
+    priorityClassName: "system-node-critical"
+    tolerations:
+      - operator: Exists
+
+---
+# The operator watches only its own namespace. Without this policy, a resource in another namespace would never get a status.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: operator
+spec:
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [holdfast.io]
+        apiVersions: ["*"]
+        operations: [CREATE]
+        resources: [clusters, volumes]
+  validations:
+    - expression: object.metadata.namespace == 'holdfast-system'
+      message: Holdfast manages resources only in namespace holdfast-system; add --namespace holdfast-system
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: operator
+spec:
+  policyName: holdfast
+  validationActions: [Deny]
+---
+# A hook cannot rely on the release's quota: it runs before an upgrade, or the first sync of Argo CD, creates that.
+apiVersion: v1
+kind: ResourceQuota
+metadata:
+  name: holdfast-apply-crds
+  namespace: holdfast-system
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+spec:
+  scopeSelector:
+    matchExpressions:
+      - {scopeName: PriorityClass, operator: In, values: [system-node-critical, system-cluster-critical]}
+---
+# A hook cannot rely on the release's quota: it runs before an upgrade, or the first sync of Argo CD, creates that.
+apiVersion: v1
+kind: ResourceQuota
+metadata:
+  name: holdfast-may-uninstall
+  namespace: holdfast-system
+  annotations:
+    helm.sh/hook: pre-delete
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+spec:
+  scopeSelector:
+    matchExpressions:
+      - {scopeName: PriorityClass, operator: In, values: [system-node-critical, system-cluster-critical]}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: holdfast-apply-crds
+  namespace: holdfast-system
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+automountServiceAccountToken: false
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: holdfast-may-uninstall
+  namespace: holdfast-system
+  annotations:
+    helm.sh/hook: pre-delete
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+automountServiceAccountToken: false
+---
+# helm test: one pod writes a file to a claim, and a second pod reads it.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: holdfast-test
+  namespace: holdfast-system
+  annotations:
+    helm.sh/hook: test
+    helm.sh/hook-weight: "0"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  storageClassName: holdfast
+  accessModes: [ReadWriteOnce]
+  resources: {requests: {storage: 16Mi}}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-apply-crds
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+rules:
+  - apiGroups: [apiextensions.k8s.io]
+    resources: [customresourcedefinitions]
+    resourceNames: [clusters.holdfast.io, volumes.holdfast.io]
+    verbs: [create, patch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-may-uninstall
+  annotations:
+    helm.sh/hook: pre-delete
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+rules:
+  - apiGroups: [""]
+    resources: [pods, persistentvolumeclaims, persistentvolumes]
+    verbs: [list]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: holdfast-apply-crds
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: holdfast-apply-crds
+subjects:
+  - kind: ServiceAccount
+    name: holdfast-apply-crds
+    namespace: holdfast-system
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: holdfast-may-uninstall
+  annotations:
+    helm.sh/hook: pre-delete
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: holdfast-may-uninstall
+subjects:
+  - kind: ServiceAccount
+    name: holdfast-may-uninstall
+    namespace: holdfast-system
+---
+apiVersion: v1
+kind: Pod
+metadata:
+  name: holdfast-test-write
+  namespace: holdfast-system
+  annotations:
+    helm.sh/hook: test
+    helm.sh/hook-weight: "1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    # Otherwise OpenShift also considers the SCCs of the administrator who runs the test, which may assign no user ID.
+    openshift.io/required-scc: restricted-v2
+spec:
+  restartPolicy: Never
+  automountServiceAccountToken: false
+  affinity:
+    nodeAffinity:
+      requiredDuringSchedulingIgnoredDuringExecution:
+        nodeSelectorTerms:
+          - matchExpressions:
+              - {key: kubernetes.io/arch, operator: In, values: [amd64]}
+              - {key: kubernetes.io/os, operator: In, values: [linux]}
+  securityContext:
+    runAsNonRoot: true
+    seccompProfile: {type: RuntimeDefault}
+  containers:
+    - name: write
+      image: holdfast.test/holdfast:0.1.0
+      imagePullPolicy: IfNotPresent
+      command: [sh, -ec, "echo holdfast | dd of=/data/test conv=fsync"]
+      securityContext:
+        allowPrivilegeEscalation: false
+        capabilities: {drop: [ALL]}
+        readOnlyRootFilesystem: true
+      volumeMounts:
+        - {name: data, mountPath: /data}
+  volumes:
+    - {name: data, persistentVolumeClaim: {claimName: holdfast-test}}
+---
+apiVersion: v1
+kind: Pod
+metadata:
+  name: holdfast-test-read
+  namespace: holdfast-system
+  annotations:
+    helm.sh/hook: test
+    helm.sh/hook-weight: "2"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    # Otherwise OpenShift also considers the SCCs of the administrator who runs the test, which may assign no user ID.
+    openshift.io/required-scc: restricted-v2
+spec:
+  restartPolicy: Never
+  automountServiceAccountToken: false
+  affinity:
+    nodeAffinity:
+      requiredDuringSchedulingIgnoredDuringExecution:
+        nodeSelectorTerms:
+          - matchExpressions:
+              - {key: kubernetes.io/arch, operator: In, values: [amd64]}
+              - {key: kubernetes.io/os, operator: In, values: [linux]}
+  securityContext:
+    runAsNonRoot: true
+    seccompProfile: {type: RuntimeDefault}
+  containers:
+    - name: read
+      image: holdfast.test/holdfast:0.1.0
+      imagePullPolicy: IfNotPresent
+      command: [sh, -ec, "test \"$(cat /data/test)\" = holdfast"]
+      securityContext:
+        allowPrivilegeEscalation: false
+        capabilities: {drop: [ALL]}
+        readOnlyRootFilesystem: true
+      volumeMounts:
+        - {name: data, mountPath: /data}
+  volumes:
+    - {name: data, persistentVolumeClaim: {claimName: holdfast-test}}
+
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: holdfast-apply-crds
+  namespace: holdfast-system
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-weight: "0"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+    # Helm prints the Job's log if it fails.
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 0
+  activeDeadlineSeconds: 120
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: holdfast-hook}
+    spec:
+      restartPolicy: Never
+      serviceAccountName: holdfast-apply-crds
+      automountServiceAccountToken: true
+      priorityClassName: system-cluster-critical
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              - matchExpressions:
+                  - {key: kubernetes.io/arch, operator: In, values: [amd64]}
+                  - {key: kubernetes.io/os, operator: In, values: [linux]}
+      securityContext:
+        runAsNonRoot: true
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: apply-crds
+          image: holdfast.test/holdfast:0.1.0
+          imagePullPolicy: IfNotPresent
+          command: [holdfast, operator, apply-crds]
+          env:
+            - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+          terminationMessagePolicy: FallbackToLogsOnError
+          resources:
+            requests:
+              cpu: 20m
+              memory: 64Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            readOnlyRootFilesystem: true
+
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: holdfast-may-uninstall
+  namespace: holdfast-system
+  annotations:
+    helm.sh/hook: pre-delete
+    helm.sh/hook-weight: "0"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+    # Helm prints the Job's log if it fails.
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 0
+  activeDeadlineSeconds: 120
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: holdfast-hook}
+    spec:
+      restartPolicy: Never
+      serviceAccountName: holdfast-may-uninstall
+      automountServiceAccountToken: true
+      priorityClassName: system-cluster-critical
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              - matchExpressions:
+                  - {key: kubernetes.io/arch, operator: In, values: [amd64]}
+                  - {key: kubernetes.io/os, operator: In, values: [linux]}
+      securityContext:
+        runAsNonRoot: true
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: may-uninstall
+          image: holdfast.test/holdfast:0.1.0
+          imagePullPolicy: IfNotPresent
+          command: [holdfast, operator, may-uninstall]
+          env:
+            - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+          terminationMessagePolicy: FallbackToLogsOnError
+          resources:
+            requests:
+              cpu: 20m
+              memory: 64Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            readOnlyRootFilesystem: true
+
