@@ -879,6 +879,8 @@ spec:
           - matchExpressions:
               - {key: kubernetes.io/arch, operator: In, values: [amd64]}
               - {key: kubernetes.io/os, operator: In, values: [linux]}
+              - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+              - {key: type, operator: NotIn, values: [virtual-kubelet]}
   securityContext:
     runAsNonRoot: true
     seccompProfile: {type: RuntimeDefault}
@@ -918,6 +920,8 @@ spec:
           - matchExpressions:
               - {key: kubernetes.io/arch, operator: In, values: [amd64]}
               - {key: kubernetes.io/os, operator: In, values: [linux]}
+              - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+              - {key: type, operator: NotIn, values: [virtual-kubelet]}
   securityContext:
     runAsNonRoot: true
     seccompProfile: {type: RuntimeDefault}

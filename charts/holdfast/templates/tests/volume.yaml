@@ -29,7 +29,7 @@ metadata:
 spec:
   restartPolicy: Never
   automountServiceAccountToken: false
-  {{- with include "holdfast.pod" (dict "root" $ "of" (omit $.Values.operator "priorityClassName")) | trim }}
+  {{- with include "holdfast.pod" (dict "root" $ "of" (omit $.Values.operator "priorityClassName") "needsHost" true) | trim }}
   {{- . | nindent 2 }}
   {{- end }}
   {{- include "holdfast.restrictedPod" $ | nindent 2 }}
