@@ -125,10 +125,32 @@ pub enum Command {
 #[cfg(test)]
 mod tests {
     use super::Args;
-    use clap::CommandFactory;
+    use clap::{CommandFactory, Parser};
 
     #[test]
     fn the_command_line_is_consistent() {
         Args::command().debug_assert();
+    }
+
+    #[test]
+    fn other_spellings_of_a_value_mean_the_same() {
+        let parsed = |command: &str, value: &str| {
+            let words = ["holdfast"].into_iter().chain(command.split(' ')).chain([value]);
+            format!("{:?}", Args::try_parse_from(words).unwrap_or_else(|error| panic!("{value}: {error}")))
+        };
+        let serve = "metadata serve --data=d --certs=c --listen=127.0.0.1:1 --backup-dir=b";
+        for (command, usual, other) in [
+            ("up --data=d --mount=m --redundancy", "replica:2", "Replica: 2"),
+            ("up --data=d --mount=m --scrub-days", "14", "2 weeks"),
+            ("up --data=d --mount=m --certs=c --metadata", "a:1,b:2", "a:1, b:2"),
+            (&format!("{serve} --backup-minutes"), "120", "2h"),
+            ("cert create d --ca=c --node=n --role", "agent", "Agent"),
+            ("cert create d --ca=c --node=n --role=agent --days", "730", "2y"),
+            ("quota set d --bytes", "none", "Unlimited"),
+            ("job limit", "2MiB", "2 mib/sec"),
+            ("scrub set --period", "default", " Default"),
+        ] {
+            assert_eq!(parsed(command, other), parsed(command, usual));
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use namespace::is_volume_name;
 use tonic::{Code, Request, Response, Status};
+use types::spelling::is_one_of;
 use types::{ByteSize, VolumeOptions};
 use uuid::Uuid;
 use volume_api::{Answer, Request as VolumeRequest, SHARED};
@@ -224,7 +225,13 @@ fn volume_options(parameters: &HashMap<String, String>) -> Result<VolumeOptions,
     check_parameters(parameters, VolumeOptions::NAMES)?;
     let mut options = VolumeOptions::default();
     for name in VolumeOptions::NAMES {
-        if let Some(value) = parameters.get(*name) {
+        let mut values = parameters.iter().filter(|(key, _)| is_one_of(key, &[name]));
+        if let Some((_, value)) = values.next() {
+            if values.next().is_some() {
+                return Err(Status::invalid_argument(format!(
+                    "the StorageClass sets {name} twice; remove one"
+                )));
+            }
             let set = options.set(name, value);
             set.map_err(|error| Status::invalid_argument(format!("{error} in the StorageClass")))?;
         }
@@ -234,7 +241,7 @@ fn volume_options(parameters: &HashMap<String, String>) -> Result<VolumeOptions,
 
 /// Rejects all parameters except the `allowed` ones and those that csi-provisioner adds.
 fn check_parameters(parameters: &HashMap<String, String>, allowed: &[&str]) -> Result<(), Status> {
-    let is_unknown = |key: &&String| !key.starts_with(ADDED) && !allowed.contains(&key.as_str());
+    let is_unknown = |key: &&String| !key.starts_with(ADDED) && !is_one_of(key, allowed);
     match parameters.keys().filter(is_unknown).min() {
         None => Ok(()),
         Some(key) => Err(Status::invalid_argument(format!(

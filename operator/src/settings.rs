@@ -47,6 +47,11 @@ impl Settings {
             let all = get(name).unwrap_or_default();
             all.split(',').map(str::trim).filter(|one| !one.is_empty()).map(str::to_owned).collect()
         };
+        let switch = |name: &str| match get(name) {
+            Some(value) => types::spelling::boolean(&value)
+                .with_context(|| format!("invalid {name} {value:?}; use true or false")),
+            None => Ok(false),
+        };
         Ok(Settings {
             namespace: needed("POD_NAMESPACE")?,
             image: needed("HOLDFAST_IMAGE")?,
@@ -57,8 +62,8 @@ impl Settings {
             openshift: get("HOLDFAST_OPENSHIFT").is_some_and(|value| value == "true"),
             csi_daemonset: get("HOLDFAST_CSI_DAEMONSET"),
             pod: get("POD_NAME").unwrap_or_else(|| uuid::Uuid::new_v4().to_string()),
-            failover: get("HOLDFAST_FAILOVER").is_some_and(|wish| wish == "true"),
-            drain_protection: get("HOLDFAST_DRAIN_PROTECTION").is_some_and(|value| value == "true"),
+            failover: switch("HOLDFAST_FAILOVER")?,
+            drain_protection: switch("HOLDFAST_DRAIN_PROTECTION")?,
         })
     }
 }
@@ -73,7 +78,7 @@ mod tests {
             "POD_NAMESPACE" => Some("storage".into()),
             "HOLDFAST_IMAGE" => Some("r/holdfast:1".into()),
             "HOLDFAST_PULL_SECRETS" => Some("a, b,".into()),
-            "HOLDFAST_FAILOVER" => Some("true".into()),
+            "HOLDFAST_FAILOVER" => Some("True".into()),
             _ => None,
         });
         let settings = settings.expect("enough");

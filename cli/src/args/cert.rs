@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand, ValueEnum};
 use uuid::Uuid;
 
+use super::parse::days_up_to;
+
 /// Arguments of `cert`.
 #[derive(Parser, Debug)]
 pub struct CertArgs {
@@ -42,7 +44,7 @@ pub enum CertWhat {
         ca: PathBuf,
 
         /// Role of the process, which determines its permissions.
-        #[arg(long)]
+        #[arg(long, ignore_case = true)]
         role: RoleArg,
 
         /// Name of the node on which the process runs.
@@ -50,7 +52,7 @@ pub enum CertWhat {
         node: String,
 
         /// Validity period in days (1 to 3650).
-        #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u16).range(1..=3650))]
+        #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = days_up_to(3650))]
         days: u16,
     },
 }

@@ -2,10 +2,10 @@
 
 use clap::{Parser, Subcommand};
 use status::scrub::{ScrubIntensity, ScrubWindow};
-use types::ByteSize;
+use types::{ByteSize, spelling};
 
 use super::ServerArg;
-use super::parse::copies;
+use super::parse::{copies, days_up_to};
 
 /// Arguments of `job`.
 #[derive(Parser, Debug)]
@@ -81,10 +81,11 @@ pub enum JobWhat {
 pub struct Rate(pub Option<u64>);
 
 fn rate(text: &str) -> Result<Rate, String> {
-    if text == "none" {
+    if spelling::is_unlimited(text) {
         return Ok(Rate(None));
     }
-    match text.strip_suffix("/s").unwrap_or(text).parse::<ByteSize>().map_err(|error| error.to_string())? {
+    let size = text.rsplit_once('/').filter(|(_, per)| spelling::is_one_of(per, &["s", "sec", "second"]));
+    match size.map_or(text, |(size, _)| size).parse::<ByteSize>().map_err(|error| error.to_string())? {
         ByteSize(0) => {
             Err("use `none` to remove the limit, or `holdfast job pause` to stop a job".to_string())
         }
@@ -197,10 +198,9 @@ pub enum ScrubWhat {
 
 /// Parses a period; 0 stands for the default.
 fn days(text: &str) -> Result<u16, String> {
-    match text.strip_suffix('d').unwrap_or(text).parse() {
-        Ok(days @ 1..=365) => Ok(days),
-        _ if text == "default" => Ok(0),
-        _ => Err("expected 1 to 365 days, or `default`".to_string()),
+    match spelling::is_one_of(text, &["default"]) {
+        true => Ok(0),
+        false => days_up_to(365)(text).map_err(|why| format!("{why}, or `default`")),
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 
 use super::EnrollArgs;
-use super::parse::{address, host_and_port};
+use super::parse::{address, days_up_to, host_and_port, minutes_up_to};
 
 /// Arguments of `metadata`.
 #[derive(Parser, Debug)]
@@ -123,7 +123,7 @@ pub struct ServeMetadataArgs {
     pub run: Option<PathBuf>,
 
     /// Scrub all data every DAYS days (1 to 365) and report corruption.
-    #[arg(long, value_name = "DAYS", default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..=365))]
+    #[arg(long, value_name = "DAYS", default_value_t = 7, value_parser = days_up_to(365))]
     pub scrub_days: u16,
 
     /// Serve /metrics, /healthz and /readyz on this address, for example 127.0.0.1:7490.
@@ -137,7 +137,7 @@ pub struct ServeMetadataArgs {
     pub backup_dir: Option<PathBuf>,
 
     /// Write a backup every MINUTES minutes (1 to 10080).
-    #[arg(long, value_name = "MINUTES", default_value_t = 60, requires = "backup_dir", value_parser = clap::value_parser!(u16).range(1..=10080))]
+    #[arg(long, value_name = "MINUTES", default_value_t = 60, requires = "backup_dir", value_parser = minutes_up_to(10080))]
     pub backup_minutes: u16,
 
     /// Keep the newest N scheduled backups (1 to 1000).

@@ -2,12 +2,35 @@
 
 use std::net::{Ipv6Addr, SocketAddr};
 
+use types::spelling;
+
 pub(super) fn copies(text: &str) -> Result<u8, String> {
     types::copies(text).ok_or("expected replica:1 to replica:8".to_string())
 }
 
+/// A parser for 1 to `max` days.
+pub(super) fn days_up_to(max: u16) -> impl Fn(&str) -> Result<u16, String> + Clone {
+    move |text| {
+        up_to(max, spelling::days(text))
+            .ok_or_else(|| format!("expected 1 to {max} whole days, for example 14, 14d or 2w"))
+    }
+}
+
+/// A parser for 1 to `max` minutes.
+pub(super) fn minutes_up_to(max: u16) -> impl Fn(&str) -> Result<u16, String> + Clone {
+    move |text| {
+        up_to(max, spelling::minutes(text))
+            .ok_or_else(|| format!("expected 1 to {max} whole minutes, for example 120, 120min or 2h"))
+    }
+}
+
+fn up_to(max: u16, number: Option<u64>) -> Option<u16> {
+    u16::try_from(number?).ok().filter(|number| (1..=max).contains(number))
+}
+
 pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
-    text.parse()
+    text.trim()
+        .parse()
         .map_err(|_| "expected an IP address and port, for example 127.0.0.1:7490 or [::1]:7490".to_string())
 }
 
@@ -43,6 +66,7 @@ pub(super) fn advertised(text: &str) -> Result<Advertised, String> {
 }
 
 pub(super) fn host_and_port(text: &str) -> Result<String, String> {
+    let text = text.trim();
     // The resolver also takes an IPv6 address without brackets, and a zone such as `%eth0`.
     let is_host = |host: &str| match host.contains([':', '[', ']']) {
         true => {
@@ -58,7 +82,7 @@ pub(super) fn host_and_port(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn hosts_and_ports(text: &str) -> Result<String, String> {
-    text.split(',').try_for_each(|one| host_and_port(one).map(drop)).map(|()| text.to_string())
+    Ok(text.split(',').map(host_and_port).collect::<Result<Vec<_>, _>>()?.join(","))
 }
 
 #[cfg(test)]

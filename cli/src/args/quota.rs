@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
-use types::ByteSize;
+use types::{ByteSize, spelling};
 
 /// Arguments of `quota`.
 #[derive(Parser, Debug)]
@@ -86,15 +86,16 @@ pub struct Limit(pub Option<u64>);
 
 fn bytes(text: &str) -> Result<Limit, String> {
     match text {
-        "none" => Ok(Limit(None)),
+        _ if spelling::is_unlimited(text) => Ok(Limit(None)),
         _ => text.parse().map(|ByteSize(bytes)| Limit(Some(bytes))).map_err(|error| format!("{error}")),
     }
 }
 
 fn inodes(text: &str) -> Result<Limit, String> {
     match text {
-        "none" => Ok(Limit(None)),
+        _ if spelling::is_unlimited(text) => Ok(Limit(None)),
         _ => text
+            .trim()
             .parse()
             .map(|inodes| Limit(Some(inodes)))
             .map_err(|_| "expected a whole number or `none`".to_string()),

@@ -12,7 +12,7 @@ use namespace::{VOLUME_NAME_MAX, is_volume_name};
 use types::ByteSize;
 
 use super::ClusterArgs;
-use super::parse::{address, copies};
+use super::parse::{address, copies, days_up_to};
 
 /// Arguments of `up`.
 #[derive(Parser, Debug)]
@@ -91,7 +91,7 @@ pub struct UpArgs {
     /// Scrub all data every DAYS days (1 to 365) and report corruption.
     ///
     /// In a cluster, set this on `holdfast metadata serve` instead.
-    #[arg(long, value_name = "DAYS", default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..=365))]
+    #[arg(long, value_name = "DAYS", default_value_t = 7, value_parser = days_up_to(365))]
     pub scrub_days: u16,
 
     /// Serve /metrics, /healthz and /readyz on this address, for example 127.0.0.1:7490.

@@ -6,6 +6,7 @@ use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
 use crate::condition::{Condition, condition_list};
+use crate::spelling::{self, cel_is_size};
 use crate::{Backup, DiskDrainStatus, DrainStatus, JobStatus, Quantity, Resources, Scrub, Toleration};
 
 /// The desired state of a cluster. All fields are optional.
@@ -34,7 +35,7 @@ use crate::{Backup, DiskDrainStatus, DrainStatus, JobStatus, Quantity, Resources
 #[x_kube(
     validation = Rule::new("has(self.clusterID) == has(oldSelf.clusterID) && (!has(self.clusterID) || self.clusterID == oldSelf.clusterID)")
         .message("clusterID cannot be changed: it identifies the data that is stored on the nodes"),
-    validation = Rule::new("!has(self.storage) || !has(self.storage.directory) || !has(self.storage.directory.size) || isQuantity(string(self.storage.directory.size)) && quantity(string(self.storage.directory.size)).isGreaterThan(quantity('0'))")
+    validation = Rule::new(format!("!has(self.storage) || !has(self.storage.directory) || !has(self.storage.directory.size) || ({})", cel_is_size("self.storage.directory.size")))
         .message("storage.directory.size must be a size greater than 0, for example 100Gi"),
     validation = Rule::new("!has(self.metadata) || !has(self.metadata.replicas) || self.metadata.replicas in [1, 3, 5]")
         .message("metadata.replicas must be 1, 3 or 5"),
@@ -47,8 +48,8 @@ pub struct ClusterSpec {
 
     /// Number of data copies, each on a different node, for volumes that set none: `replica:1` to
     /// `replica:8`. Default: one copy per storage node, up to 3, fixed when the first volume is created.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = "^replica:[1-8]$"))]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "spelling::redundancy")]
+    #[schemars(regex(pattern = "(?i)^ *replicas? *[:=-]? *[1-8] *$"))]
     pub redundancy: Option<String>,
 
     /// The `status.clusterID` of a previous cluster whose data to adopt. Immutable. Default: the previous
@@ -143,7 +144,7 @@ pub struct Storage {
 pub struct Directory {
     /// Size of the file, for example `100Gi`; allocated immediately. Default: grow on demand, up to half of
     /// the space that was free when the file was created.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "spelling::optional_size")]
     pub size: Option<Quantity>,
 }
 

@@ -8,6 +8,7 @@ mod cluster;
 mod condition;
 mod maintenance;
 mod resources;
+mod spelling;
 mod toleration;
 mod volume;
 

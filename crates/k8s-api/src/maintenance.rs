@@ -12,11 +12,11 @@ pub struct Scrub {
     pub period_days: Option<i64>,
     /// Time of day at which the scrub may run, in UTC, for example `22:00-06:00`; or `always`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = "^(always|[0-2]?[0-9]:[0-5][0-9]-[0-2]?[0-9]:[0-5][0-9])$"))]
+    #[schemars(regex(pattern = "(?i)^ *(always|[0-2]?[0-9]:[0-5][0-9] *- *[0-2]?[0-9]:[0-5][0-9]) *$"))]
     pub window: Option<String>,
     /// How fast the scrub reads: `low`, `normal` or `high`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = "^(low|normal|high)$"))]
+    #[schemars(regex(pattern = "(?i)^ *(low|normal|high) *$"))]
     pub intensity: Option<String>,
     /// Set to true to pause the scrub, and to false to resume it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -6,6 +6,7 @@ use types::{OptionError, VolumeOptions};
 
 use crate::Quantity;
 use crate::condition::{Condition, condition_list};
+use crate::spelling::{self, cel_is_size, cel_size};
 
 /// The desired state of a volume.
 #[derive(CustomResource, KubeSchema, Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
@@ -32,20 +33,21 @@ use crate::condition::{Condition, condition_list};
 #[x_kube(
     validation = Rule::new("has(self.volumeID) == has(oldSelf.volumeID) && (!has(self.volumeID) || self.volumeID == oldSelf.volumeID)")
         .message("volumeID cannot be changed: it identifies the data of this Volume"),
-    validation = Rule::new("quantity(string(self.capacity)).compareTo(quantity(string(oldSelf.capacity))) >= 0")
+    validation = Rule::new(format!("{}.compareTo({}) >= 0", cel_size("self.capacity"), cel_size("oldSelf.capacity")))
         .message("capacity cannot be decreased: volumes can only be expanded"),
-    validation = Rule::new("isQuantity(string(self.capacity)) && quantity(string(self.capacity)).isGreaterThan(quantity('0'))")
+    validation = Rule::new(cel_is_size("self.capacity"))
         .message("capacity must be a size greater than 0, for example 10Gi"),
 )]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeSpec {
     /// Maximum size of the volume's contents, for example `10Gi`. Can be increased but not decreased.
+    #[serde(deserialize_with = "spelling::size")]
     pub capacity: Quantity,
 
     /// Number of data copies, each on a different node: `replica:1` to `replica:8`. Editing it converts
     /// the existing data while the volume is in use. Default: the Cluster's `status.redundancy` at creation.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = "^replica:[1-8]$"))]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "spelling::redundancy")]
+    #[schemars(regex(pattern = "(?i)^ *replicas? *[:=-]? *[1-8] *$"))]
     pub redundancy: Option<String>,
 
     /// Access modes of the PersistentVolume that `holdfast operator pv` prints. `ReadWriteMany` and

@@ -74,7 +74,7 @@ impl FromStr for ScrubIntensity {
     type Err = String;
 
     fn from_str(text: &str) -> Result<ScrubIntensity, String> {
-        match text {
+        match text.trim().to_ascii_lowercase().as_str() {
             "low" => Ok(ScrubIntensity::Low),
             "normal" => Ok(ScrubIntensity::Normal),
             "high" => Ok(ScrubIntensity::High),
@@ -122,7 +122,7 @@ impl FromStr for ScrubWindow {
     type Err = String;
 
     fn from_str(text: &str) -> Result<ScrubWindow, String> {
-        if text == "always" {
+        if text.trim().eq_ignore_ascii_case("always") {
             return Ok(ScrubWindow::default());
         }
         match text.split_once('-').and_then(|(start, end)| minute_of_day(start).zip(minute_of_day(end))) {
@@ -134,7 +134,7 @@ impl FromStr for ScrubWindow {
 
 /// Parses `HH:MM`; `24:00` is midnight.
 fn minute_of_day(text: &str) -> Option<u16> {
-    let (hours, minutes) = text.split_once(':').filter(|(_, minutes)| minutes.len() == 2)?;
+    let (hours, minutes) = text.trim().split_once(':').filter(|(_, minutes)| minutes.len() == 2)?;
     let (hours, minutes) = (u16::from(hours.parse::<u8>().ok()?), minutes.parse::<u16>().ok()?);
     let minute = hours * 60 + minutes;
     (minutes < 60 && minute <= 1_440).then_some(minute % 1_440)
@@ -179,7 +179,7 @@ pub struct ScrubStatus {
 
 #[cfg(test)]
 mod tests {
-    use super::{ScrubRequest, ScrubWindow};
+    use super::{ScrubIntensity, ScrubRequest, ScrubWindow};
     use crate::admin::AdminRequest;
 
     #[test]
@@ -194,6 +194,13 @@ mod tests {
         for bad in ["", "22:00", "22-06", "1:00-1:00", "24:01-01:00", "01:60-03:00", "999:00-01:00"] {
             assert!(bad.parse::<ScrubWindow>().is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn settings_ignore_case_and_blanks() {
+        assert_eq!(" High ".parse(), Ok(ScrubIntensity::High));
+        assert_eq!("Always".parse(), Ok(ScrubWindow::default()));
+        assert_eq!(" 22:00 - 6:00 ".parse::<ScrubWindow>().map(String::from).as_deref(), Ok("22:00-06:00"));
     }
 
     #[test]

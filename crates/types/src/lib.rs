@@ -8,6 +8,7 @@ mod errno;
 mod ids;
 mod redundancy;
 mod size;
+pub mod spelling;
 mod time;
 mod volume_options;
 

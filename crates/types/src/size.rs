@@ -13,8 +13,8 @@ impl fmt::Debug for ByteOffset {
     }
 }
 
-/// An amount of bytes. Parsed as people write it: `K KB M MB G GB T TB P PB` are decimal, `Ki KiB …` binary, a bare number bytes.
-/// Small letters do, and a space before the unit; but `k m g t p` alone mean powers of 1000 to some programs and of 1024 to others.
+/// An amount of bytes. In its text form, `K KB M MB G GB T TB P PB` are decimal, `Ki KiB …` are binary, and a bare number is bytes.
+/// Case and blanks are ignored, except that `k m g t p` alone are refused: programs disagree on whether they mean 1000 or 1024.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ByteSize(pub u64);
 
@@ -50,7 +50,7 @@ impl core::str::FromStr for ByteSize {
             return Err(refuse("a single lowercase letter is ambiguous (1000 or 1024)"));
         }
         let scale = match unit.to_ascii_lowercase().as_str() {
-            "" | "b" => 1,
+            "" | "b" | "byte" | "bytes" => 1,
             "k" | "kb" => 1_000,
             "m" | "mb" => 1_000_000,
             "g" | "gb" => 1_000_000_000,
@@ -120,6 +120,7 @@ mod tests {
             ("10 mb", 10_000_000),
             (" 1.5gb ", 1_500_000_000),
             ("7 b", 7),
+            ("7 Bytes", 7),
         ];
         for (text, bytes) in cases {
             assert_eq!(text.parse::<ByteSize>(), Ok(ByteSize(bytes)), "{text}");

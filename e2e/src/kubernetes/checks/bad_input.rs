@@ -56,7 +56,7 @@ const CASES: &[Case] = &[
     ),
     Case(
         "no size",
-        Apply("{kind: Cluster, metadata: {name: wrong}, spec: {storage: {directory: {size: 100 GB}}}}"),
+        Apply("{kind: Cluster, metadata: {name: wrong}, spec: {storage: {directory: {size: 100g}}}}"),
         "storage.directory.size must be a size greater than 0, for example 100Gi",
     ),
     Case(

@@ -17,7 +17,7 @@ const REFUSED: &[(&str, &[&str])] = &[
     ("operator: {nodeselector: {a: b}}", &["/operator", "nodeselector"]),
     ("cluster: {storage: {devices: /dev/sdb}}", &["/cluster/storage/devices", "want array"]),
     ("cluster: {storage: {dir: {size: 1Gi}}}", &["/cluster/storage", "'dir'"]),
-    ("cluster: {storage: {directory: {size: 100 GB}}}", &["/cluster/storage/directory/size", "100 GB"]),
+    ("cluster: {storage: {directory: {size: 100g}}}", &["/cluster/storage/directory/size", "100g"]),
     ("cluster: {metadata: {backup: {hostPath: backups}}}", &["/cluster/metadata/backup/hostPath"]),
     ("cluster: {redundancy: 2}", &["/cluster/redundancy", "want string"]),
     ("cluster: {redundancy: \"replica:0\"}", &["/cluster/redundancy", "replica:0"]),
