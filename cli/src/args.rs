@@ -22,6 +22,7 @@ mod quota;
 mod reference;
 mod session;
 mod up;
+mod volume;
 
 pub use admin::{ServerArg, StatusArgs, SyncArgs};
 pub use bench::{BenchArgs, BenchCommitsArgs, BenchFloorArgs};
@@ -37,6 +38,7 @@ pub use operator::{OperatorArgs, OperatorWhat};
 pub use quota::{Limit, QuotaArgs, QuotaOf, QuotaWhat};
 pub use session::{SessionArgs, SessionWhat};
 pub use up::{Begin, ClientArgs, ClientWhat, HolderArgs, MountArg, UpArgs};
+pub use volume::{VolumeArgs, VolumeSize, VolumeTarget, VolumeWhat};
 
 /// Holdfast: a shared POSIX filesystem on your own disks.
 #[derive(Parser, Debug)]
@@ -77,6 +79,8 @@ pub enum Command {
     Operator(OperatorArgs),
     /// Show the status of a running Holdfast process.
     Status(StatusArgs),
+    /// List, create, resize and delete volumes.
+    Volume(VolumeArgs),
     /// List, drain, retire and rebalance disks.
     Disk(DiskArgs),
     /// List storage nodes, prepare them for a shutdown, and set their zones.

@@ -17,6 +17,7 @@ use types::ByteSize;
 use crate::args::{Limit, QuotaArgs, QuotaWhat};
 use crate::output::{print, print_line};
 use crate::progress::Progress;
+use crate::status::not_serving;
 use crate::table::Table;
 
 /// The polling interval while a quota's usage is being counted.
@@ -45,7 +46,18 @@ pub fn run(args: &QuotaArgs) -> anyhow::Result<ExitCode> {
         QuotaWhat::Set { of, bytes, inodes } => {
             let place = find(&runtime, data, of.dir.as_deref())?;
             let page = runtime.block_on(change(&place, set_limits(place.dir, *bytes, *inodes)))?;
-            print(for_people(of_dir(&page, &place)))?;
+            let set = of_dir(&page, &place);
+            print(for_people(set))?;
+            // A server of release 0.1 accepts a limit above the volume's size, and ignores it.
+            if let (Some(Limit(Some(wanted))), [QuotaReport { ino: ROOT, limit_bytes: Some(limit), .. }]) =
+                (bytes, set)
+                && limit < wanted
+            {
+                bail!(
+                    "the volume's size is only {}; grow it with `holdfast volume resize`",
+                    ByteSize(*limit)
+                );
+            }
         }
         QuotaWhat::Remove { of } => {
             let place = find(&runtime, data, of.dir.as_deref())?;
@@ -187,10 +199,7 @@ fn find(runtime: &Runtime, data: Option<&Path>, dir: Option<&Path>) -> anyhow::R
         }
     }
     if let (Some(data), Some((_, error)), true) = (data, failed, answered.is_empty()) {
-        let data = data.display();
-        return Err(error.context(format!(
-            "no `holdfast up` is responding on {data}; start it with `holdfast up --data {data}`"
-        )));
+        return Err(error.context(runtime.block_on(not_serving(data))));
     }
     let Some((dev, ino)) = wanted else {
         let mut all = answered.into_iter().flat_map(|(socket, report)| {

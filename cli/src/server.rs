@@ -1,4 +1,4 @@
-//! The running server to which `job`, `disk`, `node`, `policy` and `scrub` send their requests.
+//! The running server to which `volume`, `job`, `disk`, `node`, `policy` and `scrub` send their requests.
 
 use std::path::PathBuf;
 
@@ -10,6 +10,7 @@ use status::admin::{AdminAnswer, AdminRequest, JobReport};
 
 use crate::args::ServerArg;
 use crate::output::print_line;
+use crate::status::not_serving;
 
 /// The error for an answer of the wrong type.
 pub const UNEXPECTED: &str = "unexpected answer from the server; check that it runs the same release";
@@ -34,9 +35,7 @@ impl Server {
     pub async fn ask(&self, request: AdminRequest) -> anyhow::Result<AdminAnswer> {
         let answer = admin(&self.socket, request).await;
         if answer.is_err() && !is_served(&self.socket).await {
-            let data = self.data.display();
-            return answer
-                .context(format!("no `holdfast up` or `holdfast metadata serve` is running on {data}"));
+            return answer.context(not_serving(&self.data).await);
         }
         answer
     }

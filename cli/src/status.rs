@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use anyhow::Context;
-use daemon::data_dir::{admin_socket, must_be_ours};
+use anyhow::bail;
+use daemon::data_dir::{admin_socket, lock_holder, must_be_ours};
 use daemon::runtime::on_this_thread;
-use daemon::{admin_client, routes};
+use daemon::{admin_client, routes, starting};
 use status::admin::{NodeReport, NodeState, PlacementReport};
-use status::{DataReport, MetadataReport, MountReport, ReplicaReport, ReplicaState, Report};
+use status::{DataReport, DiskState, MetadataReport, MountReport, ReplicaReport, ReplicaState, Report};
 use types::ByteSize;
 
 use crate::args::StatusArgs;
@@ -19,32 +20,74 @@ use crate::output::{print, print_line};
 use crate::table::Table;
 use crate::text::{escaped, span};
 
-/// Prints the status of the server on the data directory. Fails if none is running.
+/// How long a server may take to answer.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Prints the status of the server on the data directory. Fails if none is running, or if it is still starting.
 pub fn run(args: &StatusArgs) -> anyhow::Result<ExitCode> {
-    let runtime = on_this_thread()?;
-    let text = runtime.block_on(ask_text(&args.data))?;
+    let (text, code) = match on_this_thread()?.block_on(ask_text(&args.data))? {
+        Status::Serving(text) => (text, ExitCode::SUCCESS),
+        Status::Starting(text) => (text, ExitCode::FAILURE),
+    };
     if args.json {
         // Print the response unchanged: a newer server may report fields that this binary does not know.
         print_line(text)?;
     } else {
         print(for_people(&admin_client::read_report(&text)?))?;
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(code)
 }
 
-/// The status of the server that runs on a data directory.
+/// The status of the server that runs on a data directory. Fails if it is still starting.
 pub async fn ask(data: &Path) -> anyhow::Result<Report> {
-    admin_client::read_report(&ask_text(data).await?)
+    match ask_text(data).await? {
+        Status::Serving(text) => admin_client::read_report(&text),
+        Status::Starting(_) => bail!(not_serving(data).await),
+    }
 }
 
-async fn ask_text(data: &Path) -> anyhow::Result<String> {
+/// A status document, by the socket that it came from.
+enum Status {
+    Serving(String),
+    Starting(String),
+}
+
+async fn ask_text(data: &Path) -> anyhow::Result<Status> {
     must_be_ours(data)?;
-    admin_client::ask(&admin_socket(data), routes::STATUS).await.with_context(|| {
-        format!(
-            "no `holdfast up` is responding on {}; start it with `holdfast up --data {0}`",
+    let socket = admin_socket(data);
+    let asking = async {
+        if let Some(text) = starting::ask(data).await {
+            return Ok(Status::Starting(text));
+        }
+        match admin_client::ask(&socket, routes::STATUS).await {
+            Err(error) if !admin_client::is_served(&socket).await => {
+                Err(error.context(not_serving(data).await))
+            }
+            answer => answer.map(Status::Serving),
+        }
+    };
+    tokio::time::timeout(PATIENCE, asking).await.unwrap_or_else(|_| {
+        bail!(
+            "the process on {} is running, but did not answer within {PATIENCE:?}; check its log",
             data.display()
         )
     })
+}
+
+/// Explains why the admin socket of a data directory is not served.
+pub async fn not_serving(data: &Path) -> String {
+    let starting = starting::ask(data).await.and_then(|text| admin_client::read_report(&text).ok()?.why);
+    let dir = data.display();
+    match (starting, lock_holder(data)) {
+        (Some(step), _) => format!("the process on {dir} is still starting: {step}"),
+        (None, Some(pid)) => format!(
+            "process {pid} is using {dir}, but is not serving: it is starting or stopping, or is an offline command such \
+             as `holdfast fsck`; check its log"
+        ),
+        (None, None) => {
+            format!("no `holdfast up`, `agent` or `metadata serve` is running on {dir}; start it first")
+        }
+    }
 }
 
 /// Formats disks as a table, with their nodes in a cluster and their paths otherwise.
@@ -59,13 +102,17 @@ pub fn disk_table(report: &Report) -> Table {
     let last = if has_nodes { "NODE" } else { "PATH" };
     let mut table = Table::new(&["DISK", "STATE", "DATA", "FREE", "WITHHELD", "FRAGMENTS", last]);
     for disk in disks {
+        let is_here = disk.state != DiskState::Away;
+        // Agents of release 0.1 do not report their counters.
+        let is_counted =
+            disk.fragments > 0 || is_here && (disk.node.is_none() || disk.free_bytes >= disk.data_bytes);
         table.row([
             disk.uuid.to_string(),
             format!("{}{}", disk.state, drain(&disk.uuid)),
             ByteSize(disk.data_bytes).to_string(),
-            ByteSize(disk.free_bytes).to_string(),
-            ByteSize(disk.withheld_bytes).to_string(),
-            disk.fragments.to_string(),
+            known(is_here || disk.free_bytes > 0, ByteSize(disk.free_bytes)),
+            known(is_counted, ByteSize(disk.withheld_bytes)),
+            known(is_counted, disk.fragments),
             match has_nodes {
                 true => disk.node.clone().unwrap_or_default(),
                 false => disk.path.display().to_string(),
@@ -85,6 +132,11 @@ pub fn replica_table(replicas: &[ReplicaReport]) -> Table {
     table
 }
 
+/// A value, or a dash if this process does not know it.
+fn known(is_known: bool, value: impl ToString) -> String {
+    if is_known { value.to_string() } else { "-".to_string() }
+}
+
 fn copies_text(copies: u64) -> String {
     if copies == 1 { "1 copy".to_string() } else { format!("{copies} copies") }
 }
@@ -95,9 +147,7 @@ pub fn follower_notice(report: &Report) -> Option<String> {
     let replicas = &report.metadata.as_ref().filter(|_| report.scrub.is_none())?.replicas;
     let leader = replicas.iter().find(|replica| replica.state == ReplicaState::Leads);
     let at = leader.map_or(String::new(), |leader| format!(" at {}", leader.address));
-    Some(format!(
-        "this replica does not know the state of disks, copies or jobs; run the command on the leader{at}"
-    ))
+    Some(format!("this replica does not know the state of disks or jobs; run the command on the leader{at}"))
 }
 
 /// The zones, and whether the loss of one is survived. `None` with fewer than two zones.
@@ -130,7 +180,11 @@ fn for_people(report: &Report) -> String {
     let placement = report.placement.clone().unwrap_or_default();
     let paused = report.scrub.as_ref().filter(|scrub| scrub.paused);
     let paused = paused.map(|_| "the scrub is paused; `holdfast scrub resume` continues it".to_string());
-    for line in [report.why.clone(), follower_notice(report), zones(&placement), paused].into_iter().flatten()
+    let no_disks = (report.placement.is_some() && report.disks.is_empty())
+        .then(|| "the cluster has no disks yet; start `holdfast agent` on each storage node".to_string());
+    for line in [report.why.clone(), follower_notice(report), no_disks, zones(&placement), paused]
+        .into_iter()
+        .flatten()
     {
         text.push_str(&format!("{}\n", escaped(&line)));
     }
@@ -143,16 +197,20 @@ fn for_people(report: &Report) -> String {
     }
     let mut mounts = Table::new(&["VOLUME", "MOUNT", "SIZE", "USED", "INODES", "UNFLUSHED"]);
     for mount in &report.mounts {
+        // Only the metadata service knows the size and the usage, and it may be unreachable.
+        let is_known = mount.inodes > 0;
         mounts.row([
             mount.volume.clone(),
             mount.dir.display().to_string(),
-            ByteSize(mount.limit_bytes).to_string(),
-            ByteSize(mount.used_bytes).to_string(),
-            mount.inodes.to_string(),
+            known(is_known, ByteSize(mount.limit_bytes)),
+            known(is_known, ByteSize(mount.used_bytes)),
+            known(is_known, mount.inodes),
             ByteSize(mount.dirty_bytes).to_string(),
         ]);
     }
     let DataReport { copies, copies_now, groups, slots_filling, bad_copies, repaired, .. } = &report.data;
+    // Only the process that places the data rebuilds and repairs it.
+    let repairs = report.scrub.is_some();
     let mut data =
         Table::new(&["DATA", "MIN COPIES", "GROUPS", "FILLING", "COPIED", "BAD COPIES", "REPLACED"]);
     data.row([
@@ -161,6 +219,7 @@ fn for_people(report: &Report) -> String {
         groups.to_string(),
         slots_filling.to_string(),
         match slots_filling {
+            _ if !repairs => "-".to_string(),
             0 => "-".to_string(),
             _ => format!(
                 "{} of {}",
@@ -168,13 +227,15 @@ fn for_people(report: &Report) -> String {
                 ByteSize(report.data.fill_total_bytes)
             ),
         },
-        bad_copies.to_string(),
-        repaired.to_string(),
+        known(repairs, bad_copies),
+        known(repairs, repaired),
     ]);
     let disks = disk_table(report);
     let scrub = report.scrub.clone().unwrap_or_default();
     let mut space = Table::new(&["COMPACTED", "PENDING RECLAIM", "SCRUB PASSES", "THIS PASS", "BAD IN PASS"]);
-    let sum = |of: fn(&MountReport) -> u64| ByteSize(report.mounts.iter().map(of).sum()).to_string();
+    let sum = |of: fn(&MountReport) -> u64| {
+        known(!report.mounts.is_empty(), ByteSize(report.mounts.iter().map(of).sum()))
+    };
     space.row([
         sum(|mount| mount.compacted_bytes),
         sum(|mount| mount.to_reclaim_bytes),

@@ -7,9 +7,17 @@ use crate::mounted::Mounted;
 use crate::mounts::Mounts;
 use crate::quotas;
 
-/// Describes one mount. `volume` is `None` if the metadata service did not answer.
+/// Describes one mount. `volume` is `None` if the metadata service did not answer; it is not asked again then.
 pub async fn mount_report(mounts: &Mounts, one: &Mounted, volume: Option<&VolumeInfo>) -> MountReport {
     let figures = one.mount.figures();
+    let (attribute_bytes, quotas, to_reclaim_bytes) = match volume {
+        Some(_) => (
+            one.attribute_bytes(mounts.service()).await.unwrap_or(0),
+            quotas::of_directories(mounts, one.volume).await.unwrap_or_default(),
+            one.dead_bytes(mounts.service()).await.unwrap_or(0),
+        ),
+        None => Default::default(),
+    };
     MountReport {
         volume: one.name.clone(),
         dir: one.mount.dir().to_path_buf(),
@@ -17,10 +25,9 @@ pub async fn mount_report(mounts: &Mounts, one: &Mounted, volume: Option<&Volume
         used_bytes: volume.map_or(0, |volume| volume.used),
         inodes: volume.map_or(0, |volume| volume.inodes),
         limit_inodes: volume.map_or(0, VolumeInfo::inode_limit),
-        attribute_bytes: one.attribute_bytes(mounts.service()).await.unwrap_or(0),
+        attribute_bytes,
         limit_attribute_bytes: volume.map_or(0, VolumeInfo::attribute_limit),
-        // A service that does not tell them tells no volume either, which says why.
-        quotas: quotas::of_directories(mounts, one.volume).await.unwrap_or_default(),
+        quotas,
         dirty_bytes: figures.files.dirty_bytes,
         pending_commands: figures.pending,
         locks: figures.locks,
@@ -33,6 +40,6 @@ pub async fn mount_report(mounts: &Mounts, one: &Mounted, volume: Option<&Volume
         compacted_bytes: figures.files.compaction.bytes,
         compaction_lost: figures.files.compaction.lost,
         compaction_failed: figures.files.compaction.failed,
-        to_reclaim_bytes: one.dead_bytes(mounts.service()).await.unwrap_or(0),
+        to_reclaim_bytes,
     }
 }

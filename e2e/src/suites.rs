@@ -63,6 +63,8 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("manual", Gate, system::manual::run),
         suite("backup", Gate, system::backup::run),
         suite("quota", Gate, system::quota::run),
+        suite("volumes::one-machine", Gate, system::volumes::run),
+        suite("volumes::cluster", Full, system::volumes::in_cluster),
         suite("bad-input", Gate, system::bad_input::run),
         suite("real-work", Gate, system::real_work::run),
         (semantics, system::semantics::run),

@@ -27,6 +27,7 @@ pub mod shared;
 pub mod space;
 pub mod takeover;
 mod tmpfile;
+pub mod volumes;
 pub mod ways;
 
 use std::path::PathBuf;

@@ -1,6 +1,7 @@
 //! The metadata service together with the placement driver and its background tasks: repair, reclaim and scrub.
 
 mod admin;
+mod estimate;
 pub(crate) mod replicas;
 pub mod report;
 mod safety;
@@ -17,6 +18,7 @@ use meta_client::MetaService;
 use placement::{Background, Driver, Pace, Providing, Scrubbing};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
+use volumes::Site;
 
 use crate::{Backup, OnFailure, Options, Service};
 
@@ -72,9 +74,9 @@ impl Backend {
     }
 
     /// The handler of administrative requests.
-    pub fn admin(&self) -> Admin {
+    pub fn admin(&self, site: Site) -> Admin {
         let (service, driver) = (self.service.clone(), self.driver.clone());
-        Admin { service, driver, scrub: self.scrub.control() }
+        Admin { service, driver, scrub: self.scrub.control(), site }
     }
 
     /// Takes the permit for a backup. Further backups are rejected until it is dropped.

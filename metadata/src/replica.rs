@@ -118,6 +118,12 @@ impl Replica {
         Service::of(Arc::clone(&self.0), None).backup(cluster, made)
     }
 
+    /// Answers a query from this replica's own rows, which may be stale. `None` if they cannot be read now.
+    pub(crate) fn peek(&self, query: &namespace::Query) -> Option<namespace::Answer> {
+        let answer = namespace::query(&self.0.partition.view(), query).ok();
+        answer.filter(|_| self.0.partition.stopped().is_none())
+    }
+
     /// Figures of this moment.
     pub fn figures(&self) -> Figures {
         self.0.figures()

@@ -20,6 +20,7 @@ use daemon::http::{self, Live, Pages, QUOTAS_ELSEWHERE};
 use daemon::member::{EnrollOptions, credentials, enroll};
 use daemon::rejections::Refusals;
 use daemon::signals::Signals;
+use daemon::starting::Starting;
 use daemon::startup::{self, bind_metrics, listen, must_have_role, open_data_dir};
 use daemon::stdout::notify;
 use daemon::stream::Streamed;
@@ -86,6 +87,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let metrics = options.metrics.map(bind_metrics).transpose()?;
     let mut dir = open_data_dir(&options.data, &name, node_number(&name))?;
     superseded::refuse(&dir)?;
+    let starting = Starting::announce(&dir, "opening the metadata");
     let cluster = dir.identity().cluster;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let replica =
@@ -111,11 +113,22 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         pages: Arc::clone(&told),
     };
     let (dir, leading) = (RwLock::new(dir), RwLock::new(None));
-    let pages = Arc::new(MetadataPages { dir, leading, replica, guard, backups, common, since: began });
+    let is_kubernetes = options.enroll.is_some() || options.run.is_some();
+    let pages = Arc::new(MetadataPages {
+        dir,
+        leading,
+        replica,
+        guard,
+        backups,
+        common,
+        since: began,
+        is_kubernetes,
+    });
     let for_others: Arc<dyn Pages> = pages.clone();
     let _ = told.set(Arc::downgrade(&for_others)); // set here only
     let socket = reachable(admin_socket(&options.data));
     let servers = http::serve_all(&socket, metrics, pages.clone())?;
+    drop(starting);
     if let Some(run) = &options.run {
         serve_socket(run, volume_handler)?;
     }
@@ -168,6 +181,8 @@ struct MetadataPages {
     backups: ScheduledBackups,
     common: Common,
     since: Instant,
+    /// Whether an operator or a CSI driver manages the volumes.
+    is_kubernetes: bool,
 }
 
 impl MetadataPages {
@@ -253,8 +268,10 @@ impl Pages for MetadataPages {
             let metadata = self.backups.report(metadata);
             let Some(Leading { backend, nodes, answers, fencing, level, .. }) = &*leading else {
                 let (state, why) = replicas::state_of_follower(&self.replica);
+                let (data, warning) = about::seen_by_follower(&self.replica);
+                let why = why.into_iter().chain(warning).reduce(|all, one| format!("{all}; {one}"));
                 let refused = self.common.refusals.counts();
-                let report = Report { state, why, metadata: Some(metadata), refused, ..process };
+                let report = Report { state, why, data, metadata: Some(metadata), refused, ..process };
                 return Some(Live { report, operations: Vec::new() });
             };
             let agents = nodes.agents();
@@ -263,6 +280,7 @@ impl Pages for MetadataPages {
                 agent.map_or_else(about::Elsewhere::default, |agent| about::Elsewhere {
                     node: Some(agent.name.clone()),
                     free: agent.free.get(&disk).copied(),
+                    counters: agent.counters.iter().find(|counters| counters.disk == disk.0).cloned(),
                 })
             };
             let placed = about::placed(&dir, backend, &[], elsewhere, process).await;
@@ -308,7 +326,7 @@ impl Pages for MetadataPages {
 
     fn admin(&self, call: AdminCall) -> Pin<Box<dyn Future<Output = AdminAnswer> + Send + '_>> {
         Box::pin(async move {
-            let admin = self.leading.read().await.as_ref().map(|leading| leading.backend.admin());
+            let admin = self.leading.read().await.as_ref().map(|leading| leading.admin(self.is_kubernetes));
             match admin {
                 Some(admin) => admin.call(call).await,
                 None => AdminAnswer::later(self.elsewhere()),

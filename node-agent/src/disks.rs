@@ -13,7 +13,7 @@ use types::ByteSize;
 use uuid::Uuid;
 
 use crate::NodeAgent;
-use crate::plan::DiskPlan;
+use crate::plan::{DiskPlan, is_same};
 
 /// Checks that the disks of a new data directory are blank. Changes nothing.
 pub async fn look(plans: &[DiskPlan], tuning: &Tuning) -> anyhow::Result<()> {
@@ -166,7 +166,7 @@ pub async fn forget(
 ) -> anyhow::Result<()> {
     let is_retired = |uuid: &Uuid| retired.contains(&DiskId(*uuid.as_bytes()));
     let given = |disk: &&crate::Disk| {
-        retired.contains(&disk.store().disk()) && named.iter().any(|path| path == disk.path())
+        retired.contains(&disk.store().disk()) && named.iter().any(|path| is_same(path, disk.path()))
     };
     let given = agent.disks().iter().find(given).map(|disk| disk.path().to_path_buf());
     if dir.identity().disks.iter().any(|record| is_retired(&record.uuid)) {
@@ -184,7 +184,8 @@ pub async fn forget(
 }
 
 fn same_place(dir: &DataDir, record: &DiskRecord, path: &Path) -> bool {
-    std::path::absolute(dir.disk_path(record)).is_ok_and(|known| known == path)
+    let both = std::path::absolute(dir.disk_path(record)).ok().zip(std::path::absolute(path).ok());
+    both.is_some_and(|(known, path)| known == path)
 }
 
 fn make_file(

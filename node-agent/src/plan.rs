@@ -80,14 +80,15 @@ pub fn full_paths(options: &DiskOptions) -> anyhow::Result<Vec<PathBuf>> {
 }
 
 /// Whether two paths lead to one file or one device.
-fn is_same(one: &Path, other: &Path) -> bool {
+pub(crate) fn is_same(one: &Path, other: &Path) -> bool {
     use std::os::unix::fs::{FileTypeExt, MetadataExt};
     let identity = |path: &Path| {
         let found = std::fs::metadata(path).ok()?;
         let device = found.file_type().is_block_device();
         Some(if device { (true, 0, found.rdev()) } else { (false, found.dev(), found.ino()) })
     };
-    one == other || identity(one).is_some_and(|one| identity(other) == Some(one))
+    let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf());
+    absolute(one) == absolute(other) || identity(one).is_some_and(|one| identity(other) == Some(one))
 }
 
 /// Rejects `--capacity` if all disks are block devices, which are used in full.
@@ -189,8 +190,11 @@ pub fn known_disks(dir: &DataDir, options: &DiskOptions) -> anyhow::Result<Vec<D
              (replica:{copies}), which cannot be changed; omit --redundancy"
         );
     }
-    let named = full_paths(options)?;
     let records: Vec<PathBuf> = dir.identity().disks.iter().map(|record| dir.disk_path(record)).collect();
+    // The command line may reach a known disk by another path: a relative one, or a symbolic link.
+    let as_recorded =
+        |path: PathBuf| records.iter().find(|record| is_same(record, &path)).cloned().unwrap_or(path);
+    let named: Vec<PathBuf> = full_paths(options)?.into_iter().map(as_recorded).collect();
     // With one copy all are needed, named or not.
     let is_used = |path: &&PathBuf| copies == 1 || named.is_empty() || named.contains(path);
     let mut plans = Vec::new();

@@ -14,15 +14,16 @@ use daemon::http::{self, Live, Pages, QUOTAS_ELSEWHERE};
 use daemon::member::{ClusterOptions, Member};
 use daemon::rejections::Refusals;
 use daemon::signals::Signals;
+use daemon::starting::Starting;
 use daemon::startup::{self, bind_metrics, listen, must_have_role, open_data_dir};
 use daemon::stdout::notify;
 use daemon::stream::Streamed;
 use daemon::tuning::Tuning;
 use identity::Role;
-use remote::{AgentServer, announce};
+use remote::{AgentServer, DiskCounters, announce};
 use rpc::Limits;
 use status::quota::{Page, QuotaRequest};
-use status::{DiskState, Report, UpState};
+use status::{DiskReport, DiskState, Report, UpState};
 use tokio::sync::RwLock;
 use types::ByteSize;
 use uuid::Uuid;
@@ -78,6 +79,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     }
     let metrics = options.metrics.map(bind_metrics).transpose()?;
     let mut dir = open_data_dir(&options.data, member.name(), member.node())?;
+    let starting = Starting::announce(&dir, "opening the disks");
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let (plans, refused) = plans(options, &dir, &tuning).await?;
     let agent = disks::open(&mut dir, OTHERS_HAVE_COPIES, &plans, &clock, &tuning).await?;
@@ -93,15 +95,19 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let announcing = tokio::spawn(announce(
         Arc::clone(member.metadata()),
         options.advertise.unwrap_or(at),
-        stores,
-        refused,
+        Arc::clone(&stores),
+        refused.clone(),
     ));
     let identity = dir.identity();
     let (cluster, starts, count) = (identity.cluster, identity.starts, agent.disks().len());
-    let agent = RwLock::new(Some(agent));
-    let pages = Arc::new(AgentPages { agent, refusals, cluster, starts, since: began });
+    let agent = Arc::new(RwLock::new(Some(agent)));
+    let counted_disks = Arc::clone(&agent);
+    stores.status().count_with(move || counters(&counted_disks));
+    let pages =
+        Arc::new(AgentPages { agent, stores, skipped: refused, refusals, cluster, starts, since: began });
     let socket = reachable(admin_socket(&options.data));
     let servers = http::serve_all(&socket, metrics, pages.clone())?;
+    drop(starting);
     let (node, took) = (member.name().node.clone(), began.elapsed().as_secs_f64());
     notify(&format!("ready: {count} disks of {node} on {at} (started in {took:.1} s)"));
     let signal = signals.next().await;
@@ -143,8 +149,23 @@ async fn plans(
     Ok((plans, refused))
 }
 
+/// The counters for a heartbeat; none while the agent stops.
+fn counters(agent: &RwLock<Option<NodeAgent>>) -> Vec<DiskCounters> {
+    let disks = agent.try_read().ok().and_then(|agent| agent.as_ref().map(NodeAgent::disk_reports));
+    let of = |disk: &DiskReport| DiskCounters {
+        disk: disk.uuid.as_bytes().to_vec(),
+        fragments: disk.fragments,
+        withheld: disk.withheld_bytes,
+        checkpoints: disk.checkpoints,
+    };
+    disks.iter().flatten().map(of).collect()
+}
+
 struct AgentPages {
-    agent: RwLock<Option<NodeAgent>>,
+    agent: Arc<RwLock<Option<NodeAgent>>>,
+    stores: Arc<AgentServer>,
+    /// Why devices were left out, in a sentence each.
+    skipped: Vec<String>,
     refusals: Arc<Refusals>,
     cluster: Uuid,
     starts: u64,
@@ -163,10 +184,22 @@ impl Pages for AgentPages {
         Box::pin(async {
             let agent = self.agent.read().await;
             let disks = agent.as_ref()?.disk_reports();
-            let failed = disks.iter().find(|disk| disk.state == DiskState::Failed);
+            let failed = disks.iter().filter(|disk| disk.state == DiskState::Failed);
+            let mut why: Vec<String> =
+                failed.map(|disk| format!("disk {} failed", disk.path.display())).collect();
+            let unused = self.stores.status().unused();
+            why.extend(unused.iter().flatten().cloned());
+            let state = if why.is_empty() { UpState::Ready } else { UpState::Failed };
+            // These are warnings: the disks that are open can still be used.
+            why.extend(
+                unused
+                    .is_none()
+                    .then(|| "the metadata service is not answering this agent's heartbeats".to_string()),
+            );
+            why.extend(self.skipped.iter().map(|why| format!("a device is not used: {why}")));
             let report = Report {
-                state: if failed.is_some() { UpState::Failed } else { UpState::Ready },
-                why: failed.map(|disk| format!("disk {} failed", disk.path.display())),
+                state,
+                why: (!why.is_empty()).then(|| why.join("; ")),
                 disks,
                 refused: self.refusals.counts(),
                 ..Report::of_process(self.cluster, self.starts, self.since)

@@ -59,7 +59,7 @@ impl Settings {
             pull_secrets: list("HOLDFAST_PULL_SECRETS"),
             architectures: list("HOLDFAST_ARCHITECTURES"),
             selinux_type: get("HOLDFAST_SELINUX_TYPE"),
-            openshift: get("HOLDFAST_OPENSHIFT").is_some_and(|value| value == "true"),
+            openshift: switch("HOLDFAST_OPENSHIFT")?,
             csi_daemonset: get("HOLDFAST_CSI_DAEMONSET"),
             pod: get("POD_NAME").unwrap_or_else(|| uuid::Uuid::new_v4().to_string()),
             failover: switch("HOLDFAST_FAILOVER")?,

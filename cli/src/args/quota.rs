@@ -26,6 +26,9 @@ pub enum QuotaWhat {
     ///
     /// Give --bytes, --inodes or both; a limit that you omit stays unchanged. Existing files count toward the
     /// quota, and are kept even if they exceed it. The command returns when they have been counted.
+    ///
+    /// A limit on the volume that exceeds its size also grows the volume. In a cluster, that requires a
+    /// certificate with the role `operator`; otherwise use `holdfast volume resize`.
     Set {
         /// The directory or volume.
         #[command(flatten)]

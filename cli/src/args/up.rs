@@ -82,7 +82,8 @@ pub struct UpArgs {
     /// Number of copies of file data, from replica:1 to replica:8.
     ///
     /// On one machine, each copy is on a different disk, and the first start fixes the number. In a cluster,
-    /// each copy is on a different node, and the flag applies only to volumes that this command creates.
+    /// each copy is on a different node, and the flag applies only to volumes that this command creates;
+    /// it warns about an existing volume that differs, which `holdfast policy set` can convert.
     ///
     /// [default: replica:1]
     #[arg(long, value_name = "replica:N", value_parser = copies)]
@@ -91,8 +92,10 @@ pub struct UpArgs {
     /// Scrub all data every DAYS days (1 to 365) and report corruption.
     ///
     /// In a cluster, set this on `holdfast metadata serve` instead.
-    #[arg(long, value_name = "DAYS", default_value_t = 7, value_parser = days_up_to(365))]
-    pub scrub_days: u16,
+    ///
+    /// [default: 7]
+    #[arg(long, value_name = "DAYS", value_parser = days_up_to(365))]
+    pub scrub_days: Option<u16>,
 
     /// Serve /metrics, /healthz and /readyz on this address, for example 127.0.0.1:7490.
     #[arg(long, value_name = "ADDR", value_parser = address)]

@@ -9,6 +9,8 @@ mod first;
 mod holding;
 mod pages;
 mod parts;
+mod report;
+mod sizes;
 mod validate;
 
 use std::ffi::OsString;

@@ -8,19 +8,20 @@ use std::time::Instant;
 
 use client::holder_link::Link;
 use client::volume_server::{Engine, MountsGuard};
-use client::{OpFigures, mount_report, quotas};
+use client::{OpFigures, quotas};
 use daemon::http::{Live, Pages};
 use daemon::stream::Streamed;
-use metadata::backend::{Backend, report as about};
 use status::admin::{AdminAnswer, AdminCall};
 use status::quota::{Page, QuotaRequest};
-use status::{LockReport, Report, SessionReport, UpState};
+use status::{LockReport, Report, SessionReport};
 use tokio::sync::{RwLock, RwLockReadGuard};
 use types::VolumeId;
 use volumes::locks;
 use volumes::sessions::{self, NodeState};
 
 use crate::up::parts::Parts;
+use crate::up::report::report;
+use crate::up::sizes::grow_for_quota;
 
 /// The pages of running parts, until those are taken away to be stopped.
 pub struct LivePages {
@@ -78,6 +79,9 @@ impl Pages for LivePages {
     ) -> Pin<Box<dyn Future<Output = Option<anyhow::Result<Page>>> + Send + '_>> {
         Box::pin(async move {
             let parts = self.parts().await?;
+            if let Err(error) = grow_for_quota(&parts, &request).await {
+                return Some(Err(error));
+            }
             Some(quotas::handle(&parts.mounts, &request).await)
         })
     }
@@ -95,7 +99,7 @@ impl Pages for LivePages {
 
     fn admin(&self, call: AdminCall) -> Pin<Box<dyn Future<Output = AdminAnswer> + Send + '_>> {
         Box::pin(async move {
-            let admin = self.parts().await.map(|parts| parts.backend.as_ref().map(Backend::admin));
+            let admin = self.parts().await.map(|parts| parts.admin());
             match admin {
                 Some(Some(admin)) => admin.call(call).await,
                 Some(None) => AdminAnswer::refused(ELSEWHERE),
@@ -155,36 +159,3 @@ impl Pages for LivePages {
 
 /// The error for requests that only the metadata server can handle.
 const ELSEWHERE: &str = "this process is a client of a cluster; use the --data directory of the cluster's `holdfast metadata serve`";
-
-async fn report(parts: &Parts, since: Instant) -> Report {
-    let (mut mounts, mut failure) = (Vec::new(), None);
-    for one in parts.mounts.all() {
-        let volume = one.volume(parts.service.as_ref()).await;
-        let volume = volume.map_err(|error| failure = Some(error)).ok();
-        mounts.push(mount_report(&parts.mounts, &one, volume.as_ref()).await);
-    }
-    let (backend, identity) = (parts.backend.as_ref(), parts.dir.identity());
-    let process = Report::of_process(identity.cluster, identity.starts, since);
-    let mut report = match backend {
-        Some(backend) => {
-            let local = parts.agent.disk_reports();
-            about::placed(&parts.dir, backend, &local, |_| about::Elsewhere::default(), process).await
-        }
-        None => {
-            let data =
-                about::data(&parts.placement.groups(), u64::from(identity.copies), &Default::default());
-            Report { data, ..process }
-        }
-    };
-    if let Some(failure) = failure {
-        (report.state, report.why) = (UpState::Failed, Some(format!("{failure:#}")));
-    }
-    Report {
-        mounts,
-        memory: Some(parts.mounts.memory().into()),
-        metadata: backend.map(|backend| {
-            about::with_volumes(about::metadata(&parts.dir, &backend.service.figures(), None), backend)
-        }),
-        ..report
-    }
-}

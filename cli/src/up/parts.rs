@@ -11,21 +11,26 @@ use clock::{Clock, SystemClock};
 use daemon::data_dir::{DataDir, SetupState};
 use daemon::member::Member;
 use daemon::registration::register;
+use daemon::starting::Starting;
 use daemon::tuning::Tuning;
 use extents::Placement;
 use meta_client::MetaService;
 use metadata::OnFailure;
-use metadata::backend::{Backend, make_service, open_service};
+use metadata::backend::{Admin, Backend, make_service, open_service};
 use node_agent::plan::DiskPlan;
 use node_agent::{NodeAgent, disks};
 use placement::Driver;
 use store::DiskId;
 use types::{ByteSize, VolumeOptions};
-use volumes::disk_rows;
+use volumes::{FixedSizes, Site, capacity_for, disk_rows, volume_named};
 
 use crate::args::UpArgs;
 use crate::serve::cluster_options;
+use crate::text::count;
 use crate::up::validate::{self, Disks};
+
+/// The default of `--scrub-days`.
+const SCRUB_DAYS: u16 = 7;
 
 /// Everything that runs.
 pub struct Parts {
@@ -41,6 +46,8 @@ pub struct Parts {
     pub agent: NodeAgent,
     /// The mounts.
     pub mounts: Arc<Mounts>,
+    /// Whether a CSI driver requests the mounts.
+    pub is_kubernetes: bool,
 }
 
 /// The inputs of startup.
@@ -54,6 +61,7 @@ struct Start<'a> {
     /// The connection to a cluster's metadata service.
     metadata: Option<Arc<rpc::Link>>,
     began: Instant,
+    starting: Starting,
 }
 
 impl Parts {
@@ -65,11 +73,33 @@ impl Parts {
             .context("the holder does not have the lock of the data directory")?;
         let dir = DataDir::held(&args.data, lock)?;
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-        let start = Start { args, tuning, link, clock, dir, left: Found::new(), metadata: None, began };
+        let step = match &args.cluster {
+            None => "opening the disks and the metadata".to_string(),
+            Some(cluster) if cluster.enroll.enroll.is_some() => {
+                "waiting for a certificate from the operator".to_string()
+            }
+            Some(_) => "loading the certificate".to_string(),
+        };
+        let starting = Starting::announce(&dir, &step);
+        let start =
+            Start { args, tuning, link, clock, dir, left: Found::new(), metadata: None, began, starting };
         match &args.cluster {
             None => start.alone().await,
-            Some(cluster) => start.in_cluster(Member::load(&cluster_options(cluster)).await?).await,
+            Some(cluster) => {
+                let member = Member::load(&cluster_options(cluster)).await?;
+                start.starting.set(format!("waiting for the metadata service at {}", cluster.metadata));
+                start.in_cluster(member).await
+            }
         }
+    }
+
+    /// The handler of administrative requests; `None` on a client of a cluster.
+    pub fn admin(&self) -> Option<Admin> {
+        Some(self.backend.as_ref()?.admin(Site {
+            fixed_sizes: Some(FixedSizes::of(self.dir.path())),
+            is_kubernetes: self.is_kubernetes,
+            node_name: Box::new(|_| Some("this machine".to_string())),
+        }))
     }
 
     /// The `ready:` line.
@@ -165,8 +195,12 @@ impl Start<'_> {
         };
         let driver = started.context("cannot start data placement on the disks")?;
         let placement = driver.0.clone();
-        let backend = Backend::start(dir, service.clone(), driver, &clock, args.scrub_days);
+        let backend =
+            Backend::start(dir, service.clone(), driver, &clock, args.scrub_days.unwrap_or(SCRUB_DAYS));
         let service = backend.service_for_mounts().await?;
+        for mount in args.mounts.iter().filter(|_| !goes_on) {
+            FixedSizes::of(dir.path()).follow_disks(service.as_ref(), &mount.volume, copies).await?;
+        }
         tracing::info!(?disks_open, ?metadata_open, all_open = ?began.elapsed(), "opened");
         self.serve(service, placement, Some(backend), agent, Some(copies)).await
     }
@@ -190,8 +224,42 @@ impl Start<'_> {
         }
         let placement = member.placement().await?;
         let copies = self.args.redundancy;
+        self.starting.set("opening the volumes; if another node has one mounted, waiting for its release");
+        if self.left.is_empty() {
+            self.check_against_cluster(service.as_ref()).await?;
+        }
         self.metadata = Some(Arc::clone(member.metadata()));
         self.serve(service, placement, None, NodeAgent::default(), copies).await
+    }
+
+    /// Warns about flags that have no effect in this cluster, and notes if a new volume has to wait for disks. These flags are
+    /// not errors, because units written for release 0.1 must still start.
+    async fn check_against_cluster(&self, service: &dyn MetaService) -> anyhow::Result<()> {
+        if self.args.scrub_days.is_some() {
+            tracing::warn!(
+                "--scrub-days has no effect with --metadata; use `holdfast scrub set --period` on the metadata leader"
+            );
+        }
+        let asked = self.args.redundancy;
+        for name in self.args.mounts.iter().map(|mount| &mount.volume) {
+            match volume_named(service, name).await? {
+                Some(volume) if asked.is_some() && volume.options.copies != asked => {
+                    let has = volume.options.get(VolumeOptions::REDUNDANCY);
+                    tracing::warn!(
+                        volume = name,
+                        "--redundancy has no effect on this existing volume, which has {}; to convert it, run `holdfast \
+                         policy set` on the metadata leader",
+                        has.as_deref().unwrap_or("the cluster's default redundancy")
+                    );
+                }
+                None if capacity_for(service, asked.unwrap_or(1)).await? == 0 => self.starting.set(format!(
+                    "waiting for disks to create volume {name}; start `holdfast agent` on {}",
+                    count(asked.unwrap_or(1).into(), "node")
+                )),
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     async fn serve(
@@ -222,7 +290,15 @@ impl Start<'_> {
         let mounts = Mounts::start(common, self.left).await?;
         // Applications wait for this long when an engine has died.
         tracing::info!(served = ?self.began.elapsed(), "started");
-        Ok(Parts { dir: self.dir, service, placement, backend, agent, mounts })
+        Ok(Parts {
+            dir: self.dir,
+            service,
+            placement,
+            backend,
+            agent,
+            mounts,
+            is_kubernetes: self.args.run.is_some(),
+        })
     }
 }
 

@@ -119,7 +119,7 @@ async fn receive(
     if status != StatusCode::OK {
         let why = body.collect().await.context("cannot read the response")?.to_bytes();
         let why = String::from_utf8_lossy(&why);
-        if status == StatusCode::CONFLICT {
+        if matches!(status, StatusCode::CONFLICT | StatusCode::INTERNAL_SERVER_ERROR) {
             bail!("{}", why.trim());
         }
         if status == StatusCode::METHOD_NOT_ALLOWED {

@@ -353,6 +353,19 @@ pub fn is_in_use(path: &Path) -> bool {
     lock.is_ok_and(|lock| flock(&lock, FlockOperation::NonBlockingLockShared).is_err())
 }
 
+/// The process that has locked the directory, if it is visible from here. Unlike [`is_in_use`], this does not touch the lock,
+/// so it cannot make a start fail.
+pub fn lock_holder(path: &Path) -> Option<u32> {
+    let name = path.join(LOCK);
+    let inode = format!(":{}", std::os::unix::fs::MetadataExt::ino(&fs::metadata(&name).ok()?));
+    let pid = fs::read_to_string(name).ok()?;
+    let is_ours = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [_, "FLOCK", _, "WRITE", owner, file, ..] => owner == pid.trim() && file.ends_with(&inode),
+        _ => false,
+    };
+    fs::read_to_string("/proc/locks").ok()?.lines().any(is_ours).then(|| pid.trim().parse().ok())?
+}
+
 /// Makes the names in `dir` durable.
 pub fn sync_dir(dir: &Path) -> anyhow::Result<()> {
     File::open(dir).and_then(|dir| dir.sync_all()).with_context(|| format!("cannot sync {}", dir.display()))

@@ -3,6 +3,7 @@
 //! | module | has |
 //! |---|---|
 //! | `startup`, `runtime`, `signals`, `stdout` | startup steps, tokio runtimes, SIGINT and SIGTERM, the `ready:` line |
+//! | `starting` | the status of a process that is not serving yet |
 //! | `data_dir` | the layout of a data directory, and its lock |
 //! | `member`, `registration` | cluster membership: the certificate, the metadata connection, the node's incarnation |
 //! | `http`, `routes`, `stream` | the HTTP server of the metrics port and the admin socket; its paths; streamed bodies |
@@ -26,6 +27,7 @@ pub mod rejections;
 pub mod routes;
 pub mod runtime;
 pub mod signals;
+pub mod starting;
 pub mod startup;
 pub mod stdout;
 pub mod stream;

@@ -18,7 +18,7 @@ use crate::level::feature_level;
 use crate::query::{Query, VolumeInfo};
 use crate::row;
 use crate::row::project::UNLIMITED;
-use crate::row::volume::AttributeBytes;
+use crate::row::volume::{AttributeBytes, Volume};
 use crate::rows::RowsError;
 use crate::tx::{Outcome, Tx};
 
@@ -71,6 +71,19 @@ pub fn attribute_bytes_of(volume: VolumeId) -> Query {
 /// The row is damaged.
 pub fn attribute_bytes(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<u64, RowsError> {
     rows.first().map_or(Ok(0), |(key, value)| row::parse(key, value).map(|AttributeBytes { bytes }| bytes))
+}
+
+/// The query for [`volume_size`].
+pub fn volume_size_of(volume: VolumeId) -> Query {
+    Query::RowsAt { keys: vec![keys::volume(volume)] }
+}
+
+/// A volume's size regardless of its quota, from the answer to [`volume_size_of`]. `None` if there is no such volume.
+///
+/// # Errors
+/// The row is damaged.
+pub fn volume_size(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Option<u64>, RowsError> {
+    rows.first().map(|(key, value)| row::parse(key, value).map(|volume: Volume| volume.limit)).transpose()
 }
 
 pub(crate) fn key(volume: VolumeId) -> Vec<u8> {

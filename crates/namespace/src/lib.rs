@@ -100,7 +100,7 @@ pub use encoding::{
     encode_reply,
 };
 pub use files::maps;
-pub use footprint::{attribute_bytes, attribute_bytes_of};
+pub use footprint::{attribute_bytes, attribute_bytes_of, volume_size, volume_size_of};
 pub use groups::{GROUPS_MAX, GROUPS_MAX_AT_LEVEL_0};
 pub use journal::{
     Expected, Home, JOURNAL_COMMANDS_MAX, Journaled, Single, any_slot, ends_among_siblings, has_no_map, home,

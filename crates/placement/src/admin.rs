@@ -65,7 +65,7 @@ impl Driver {
             AdminRequest::Rebalance => self.start_rebalance(by).await,
             AdminRequest::SetRedundancy { volume, copies } => self.set_redundancy(&volume, copies, by).await,
             AdminRequest::UpdateNodes { nodes } => self.update_nodes(&nodes).await,
-            AdminRequest::Policy { .. } | AdminRequest::Scrub(_) => {
+            AdminRequest::Volume(_) | AdminRequest::Policy { .. } | AdminRequest::Scrub(_) => {
                 Err(Refusal::Invalid("the placement driver does not handle this request".into()))
             }
             AdminRequest::Check { cursor } => {

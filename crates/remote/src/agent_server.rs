@@ -11,6 +11,7 @@ use rpc::{Later, Limits, Message, Refused, RefusedCode, Rejection, Serve};
 use store::{DiskId, FetchError, FragmentInfo, FragmentStore, PutAck};
 use types::{Epoch, GroupId};
 
+use crate::agent_status::AgentStatus;
 use crate::failure::Failure;
 use crate::kind;
 use crate::messages::{
@@ -28,6 +29,7 @@ pub struct AgentServer {
     disks: BTreeMap<DiskId, Arc<dyn FragmentStore>>,
     others: PeerAgents,
     served: AtomicU64,
+    status: AgentStatus,
     rejected: Box<dyn Fn(Rejection) + Send + Sync>,
 }
 
@@ -46,6 +48,7 @@ impl AgentServer {
             disks: disks.into_iter().collect(),
             others: PeerAgents::new(who, limits),
             served: AtomicU64::new(0),
+            status: AgentStatus::default(),
             rejected: Box::new(rejected),
         })
     }
@@ -53,6 +56,11 @@ impl AgentServer {
     /// The disks.
     pub fn disks(&self) -> &BTreeMap<DiskId, Arc<dyn FragmentStore>> {
         &self.disks
+    }
+
+    /// What its heartbeats report and learn.
+    pub fn status(&self) -> &AgentStatus {
+        &self.status
     }
 
     /// The number of calls by clients.

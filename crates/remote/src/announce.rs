@@ -31,9 +31,18 @@ pub async fn announce(metadata: Arc<Link>, at: SocketAddr, stores: Arc<AgentServ
             DiskHead { disk: disk.0.to_vec(), total, free, failed, node: 0, grown_free }
         });
         let (at, disks, served) = (at.to_string(), disks.collect(), stores.served());
-        let here = HereCall { at, disks, served, refused: refused.clone(), level: FEATURE_LEVEL, life };
+        let here = HereCall {
+            at,
+            disks,
+            served,
+            counters: stores.status().counters(),
+            refused: refused.clone(),
+            level: FEATURE_LEVEL,
+            life,
+        };
         let call = Message { kind: kind::HERE, head: here.encode_to_vec(), bulk: IoVec::new() };
         let heard = metadata.call(call, Repeat::Within(BEAT)).await;
+        stores.status().note(heard.as_ref().ok().map(|answer| &answer.head[..]));
         match &heard {
             Ok(_) if !was_heard => tracing::info!("heartbeats are reaching the metadata service again"),
             Err(error) if was_heard => {

@@ -7,6 +7,7 @@
 //!
 //! | module | has |
 //! |---|---|
+//! | `agent_status` | the counters of disks in heartbeats, and the reasons why the cluster does not use a disk |
 //! | `nodes`, `announce` | membership: which nodes are alive, by their heartbeats, with their feature levels and restarts; the heartbeat of an agent |
 //! | `redirect`, `metadata_server` | the RPC server of the metadata service: redirects to the leader; calls from clients, agents and operators, authorized by role |
 //! | `map`, `free_space` | the cluster map on a client, by long polling: placement groups and disks; the free space that a client may count on |
@@ -19,6 +20,7 @@
 //! | `messages` | the protobuf fields of RPC messages; their numbers are in the crate `message-kinds` |
 
 mod agent_server;
+mod agent_status;
 mod announce;
 mod discard;
 mod failure;
@@ -39,6 +41,7 @@ mod wire;
 use message_kinds as kind;
 
 pub use agent_server::AgentServer;
+pub use agent_status::{AgentStatus, DiskCounters};
 pub use announce::announce;
 pub use map::Map;
 pub use metadata_server::{Metadata, MetadataServer};

@@ -359,6 +359,9 @@ pub(crate) struct HereCall {
     /// Calls of clients since its start.
     #[prost(uint64, tag = "3")]
     pub served: u64,
+    /// The counters of its disks. Release 0.1 sends none.
+    #[prost(message, repeated, tag = "15")]
+    pub counters: Vec<crate::DiskCounters>,
     /// Configured disks that it does not use, with a sentence why for each.
     #[prost(string, repeated, tag = "4")]
     pub refused: Vec<String>,

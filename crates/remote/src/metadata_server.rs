@@ -12,6 +12,7 @@ use rpc::{Later, Message, Refused, RefusedCode, Rejection, Serve};
 use types::{ExtentId, GroupId, LayoutId};
 
 use crate::agent_server::unknown;
+use crate::agent_status::UnusedDisks;
 use crate::messages::{
     BadCopyCall, HereCall, LostCall, Malformed, MapCall, NodeNameCall, NodeNameDone, decode, disk_id,
 };
@@ -72,8 +73,8 @@ impl MetadataServer {
             kind::HERE => {
                 let (call, peer): (HereCall, _) = (decode(&head)?, Arc::clone(peer));
                 Box::pin(async move {
-                    nodes.heartbeat(&peer, call).await?;
-                    Ok(Vec::new())
+                    let unused = UnusedDisks { reasons: nodes.heartbeat(&peer, call).await? };
+                    Ok(unused.encode_to_vec())
                 })
             }
             kind::MAP => {

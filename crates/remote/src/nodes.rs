@@ -1,6 +1,7 @@
 //! Membership: the live nodes, as the metadata service knows them by heartbeats. It is in memory only.
 
 mod restarts;
+mod twins;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -15,10 +16,12 @@ use rpc::{Limits, Link};
 use store::DiskId;
 use tokio::sync::watch;
 
+use crate::agent_status::DiskCounters;
 use crate::messages::{
     DiskHead, GroupHead, HereCall, Malformed, MapDone, NodeHead, SlotHead, address, disk_id,
 };
 use crate::nodes::restarts::Process;
+use crate::nodes::twins::Twins;
 use crate::remote_store::{RemoteStore, Said};
 use crate::wire::node_number;
 
@@ -63,6 +66,8 @@ struct Agent {
     disks: BTreeMap<DiskId, Arc<RemoteStore>>,
     /// Why it does not use other disks, in a sentence each.
     refused: Vec<String>,
+    counters: Vec<DiskCounters>,
+    twins: Twins,
 }
 
 /// What a heartbeat has changed.
@@ -75,6 +80,8 @@ struct Changes {
     restarted: BTreeSet<DiskId>,
     /// Its disks have served clients since the last heartbeat.
     has_served: bool,
+    /// A sentence for each of its disks that another node serves.
+    duplicates: Vec<String>,
 }
 
 /// A node with disks, for `status`.
@@ -94,6 +101,8 @@ pub struct NodeStatus {
     pub free: BTreeMap<DiskId, u64>,
     /// Why it does not use other configured disks, in a sentence each.
     pub refused: Vec<String>,
+    /// The counters of its disks, as of its last heartbeat.
+    pub counters: Vec<DiskCounters>,
 }
 
 /// The membership of a cluster, and the publisher of its map.
@@ -140,8 +149,8 @@ impl Nodes {
         Ok(nodes)
     }
 
-    /// Handles the heartbeat of an agent.
-    pub(crate) async fn heartbeat(&self, peer: &Name, call: HereCall) -> Result<(), Malformed> {
+    /// Handles the heartbeat of an agent. Returns the reasons why disks of it are not used.
+    pub(crate) async fn heartbeat(&self, peer: &Name, call: HereCall) -> Result<Vec<String>, Malformed> {
         self.note_contact();
         let at = address(&call.at)?;
         let mut said = Vec::new();
@@ -157,14 +166,28 @@ impl Nodes {
             ));
         }
         let process = Process { at, life: call.life, level: call.level, served: call.served };
-        let Changes { arrived, gone, restarted, has_served } = self.note(&peer.node, process, &said);
+        if let Some(agent) = locked(&self.agents).get_mut(&peer.node)
+            && agent.twins.ignores(process, agent.process, agent.heard.elapsed() < SILENT)
+        {
+            return Ok(agent.twins.warning(&peer.node).into_iter().collect());
+        }
+        let Changes { arrived, gone, restarted, has_served, duplicates } =
+            self.note(&peer.node, process, &said);
         restarted.into_iter().for_each(|disk| self.driver.restarted(disk));
         for disk in gone {
             tracing::warn!(%disk, node = peer.node, "a disk was removed from its node");
             self.driver.gone(disk);
         }
         if let Some(agent) = locked(&self.agents).get_mut(&peer.node) {
-            agent.refused = call.refused;
+            for why in duplicates.iter().take(REFUSED_MAX).filter(|why| !agent.refused.contains(why)) {
+                tracing::warn!(
+                    node = peer.node,
+                    why,
+                    "two nodes report the same disk; keeping it on the first node"
+                );
+            }
+            agent.counters = call.counters;
+            agent.refused = duplicates.iter().cloned().chain(call.refused).collect();
             agent.refused.truncate(REFUSED_MAX);
         }
         if has_served {
@@ -175,7 +198,7 @@ impl Nodes {
         if let Err(error) = self.driver.arrived_all(&peer.node, arrived.collect()).await {
             tracing::warn!(node = peer.node, %error, "cannot use a newly added disk yet");
         }
-        Ok(())
+        Ok(duplicates)
     }
 
     /// Updates an agent from its heartbeat.
@@ -188,20 +211,33 @@ impl Nodes {
             let link = Link::new(now, Role::Agent, Arc::clone(&self.who), self.limits.clone());
             tracing::info!(node, %at, disks = said.len(), "a storage node has joined");
             let (heard, disks) = (Instant::now(), BTreeMap::new());
-            let agent = Agent { heard, is_here: false, process, at: to, link, disks, refused: Vec::new() };
+            let agent = Agent {
+                heard,
+                is_here: false,
+                process,
+                at: to,
+                link,
+                disks,
+                refused: Vec::new(),
+                counters: Vec::new(),
+                twins: Twins::default(),
+            };
             agents.insert(node.to_string(), agent);
         }
         // A disk that was moved to another node is accepted there once its old node has no heartbeat or no longer has it:
         // a disk is never taken from a node that serves it.
-        let (mut taken, mut restarted) = (BTreeSet::new(), BTreeSet::new());
+        let (mut taken, mut restarted) = (BTreeMap::new(), BTreeSet::new());
         for (other, agent) in agents.iter_mut().filter(|(name, _)| *name != node) {
             for (disk, _) in said {
                 if !agent.disks.contains_key(disk) {
                     continue;
                 }
                 if agent.heard.elapsed() < SILENT {
-                    tracing::warn!(%disk, node, has = other, "two nodes report the same disk; keeping it on the first node");
-                    taken.insert(*disk);
+                    let why = format!(
+                        "disk {disk} is a copy of a disk that {other} serves; stop the agent on {node}, and restart it with \
+                         an empty data directory and empty disks"
+                    );
+                    taken.insert(*disk, why);
                 } else {
                     agent.disks.remove(disk);
                     restarted.insert(*disk);
@@ -210,7 +246,7 @@ impl Nodes {
             }
         }
         let said: Vec<(DiskId, Said)> =
-            said.iter().filter(|(disk, _)| !taken.contains(disk)).copied().collect();
+            said.iter().filter(|(disk, _)| !taken.contains_key(disk)).copied().collect();
         let agent = agents.get_mut(node).expect("it was put there");
         agent.heard = Instant::now();
         agent.at.send_if_modified(|now| now.replace(at) != Some(at));
@@ -241,7 +277,7 @@ impl Nodes {
             store.says(*said);
             arrived.push((*disk, Arc::clone(store)));
         }
-        Changes { arrived, gone: missing, restarted, has_served }
+        Changes { arrived, gone: missing, restarted, has_served, duplicates: taken.into_values().collect() }
     }
 
     /// Notes any call of a client as its heartbeat.
@@ -333,7 +369,8 @@ impl Nodes {
                 silent: agent.heard.elapsed(),
                 level: agent.process.level,
                 disks: agent.disks.keys().copied().collect(),
-                refused: agent.refused.clone(),
+                refused: agent.refused.iter().cloned().chain(agent.twins.warning(name)).collect(),
+                counters: agent.counters.clone(),
                 free: said
                     .filter(|(_, said)| !said.failed)
                     .map(|(disk, said)| (disk, said.grown.free))

@@ -1,5 +1,6 @@
 //! Nodes that find each other over real connections.
 
+mod clones;
 mod fetch;
 mod levels;
 mod refused;

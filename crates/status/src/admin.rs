@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::scrub::{ScrubRequest, ScrubStatus};
+use crate::volume::{VolumeReport, VolumeRequest};
 
 /// A request together with its author, who is recorded in the history of jobs.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -92,6 +93,9 @@ pub enum AdminRequest {
     },
     /// Shows or controls the scrub: [`AdminAnswer::Scrub`].
     Scrub(ScrubRequest),
+    /// Lists volumes ([`AdminAnswer::Volumes`]), creates or resizes one ([`AdminAnswer::Volume`]), or deletes one
+    /// ([`AdminAnswer::Done`]).
+    Volume(VolumeRequest),
 }
 
 /// The answer to an [`AdminRequest`].
@@ -123,6 +127,13 @@ pub enum AdminAnswer {
     },
     /// The scrub, after the request has taken effect.
     Scrub(ScrubStatus),
+    /// All volumes.
+    Volumes {
+        /// Sorted by name.
+        volumes: Vec<VolumeReport>,
+    },
+    /// A volume, after the request has taken effect.
+    Volume(VolumeReport),
     /// Nothing was changed.
     Refused {
         /// What is wrong and what to do.

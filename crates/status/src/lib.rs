@@ -9,6 +9,7 @@
 //! | `sessions`, `locks` | entries of the session and lock listings |
 //! | `quota` | the quota request and its response |
 //! | `admin` | requests that move data, jobs and storage nodes |
+//! | `volume` | requests to list, create, resize and delete volumes |
 //! | `states` | the macro that defines states with their names in JSON |
 //! | `scrub` | requests to the scrub, and its settings |
 
@@ -21,6 +22,7 @@ pub mod quota;
 mod report;
 pub mod scrub;
 mod sessions;
+pub mod volume;
 
 pub use locks::LockReport;
 pub use report::{

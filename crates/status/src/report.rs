@@ -19,6 +19,10 @@ states! {
         ReadOnly = "read-only",
         /// Files cannot be read or written.
         Failed = "failed",
+        /// It is not serving yet.
+        Starting = "starting",
+        /// It cannot reach the metadata service, so applications wait.
+        Waiting = "waiting",
     }
     /// The state of a disk.
     DiskState {
@@ -226,12 +230,12 @@ pub struct QuotaReport {
 /// How safe the files' data is.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct DataReport {
-    /// How many copies there should be: the lowest redundancy of any volume.
+    /// How many copies there should be: the lowest redundancy of any volume; on a client, of any mounted volume.
     pub copies: u64,
     /// How many every file has at least.
     pub copies_now: u64,
-    /// Some files have fewer copies than they should, or two copies on one node. Meaningless if `groups` is 0, as on a
-    /// metadata follower.
+    /// Some files have fewer copies than they should, or two copies on one node. Only the metadata leader knows the
+    /// latter. Meaningless if `groups` is 0, as on an agent.
     pub at_risk: bool,
     /// Placement groups.
     pub groups: u64,

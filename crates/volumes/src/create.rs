@@ -4,13 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use meta_client::MetaService;
-use namespace::{Answer, Command, Cred, Query, Reply};
+use namespace::{Answer, Command, Cred, Query, Reply, VolumeInfo};
 use types::{VolumeId, VolumeOptions};
 
-use crate::calls::{call, disk_rows, done};
-
-/// Of the disks' bytes, the part that is left for content when each whole extent has its header block.
-const CONTENT: (u64, u64) = (256, 257);
+use crate::calls::call;
+use crate::size::capacity_for;
 
 /// How often disks are looked for while there are none.
 const LOOK: Duration = Duration::from_millis(100);
@@ -26,27 +24,31 @@ pub async fn find_volume(service: &dyn MetaService, name: &str) -> anyhow::Resul
     }
 }
 
-/// Looks up a volume to mount, or creates it with the capacity of the disks, which all volumes share. On a single
-/// machine (`is_alone`), the volume grows with the disks.
+/// The volume with this name, if there is one.
+pub async fn volume_named(service: &dyn MetaService, name: &str) -> anyhow::Result<Option<VolumeInfo>> {
+    let query = Query::VolumeByName { name: name.as_bytes().to_vec() };
+    match service.read(query).await.context("cannot look up the volume")? {
+        Answer::Volume(volume) => Ok(Some(volume)),
+        _ => Ok(None),
+    }
+}
+
+/// Looks up a volume to mount, or creates it with the capacity of the disks, which all volumes share.
 pub async fn open_volume(
     service: &dyn MetaService,
     name: &str,
     options: &VolumeOptions,
     is_alone: bool,
 ) -> anyhow::Result<VolumeId> {
+    if let Some(volume) = volume_named(service, name).await? {
+        return Ok(volume.id);
+    }
     let (mut options, copies) = (options.clone(), options.copies.unwrap_or(0));
     if is_alone {
         // On one machine the data directory sets the number of copies for all volumes.
         options.copies = None;
     }
-    // A read-only service cannot resize the volume, but must let it be mounted so that files can be deleted.
-    if !is_alone || service.read_only().is_some() {
-        let query = Query::VolumeByName { name: name.as_bytes().to_vec() };
-        if let Answer::Volume(volume) = service.read(query).await.context("cannot look up the volume")? {
-            return Ok(volume.id);
-        }
-    }
-    let mut limit = size_for(service, copies).await?;
+    let mut limit = capacity_for(service, copies).await?;
     // The agents of a new cluster may come later than its clients, and a volume keeps the size that it is made with.
     if limit == 0 && !is_alone {
         tracing::warn!(
@@ -57,20 +59,9 @@ pub async fn open_volume(
     }
     while limit == 0 && !is_alone {
         tokio::time::sleep(LOOK).await;
-        limit = size_for(service, copies).await?;
+        limit = capacity_for(service, copies).await?;
     }
-    let volume = make_volume(service, name, limit, options).await?;
-    if is_alone {
-        done(service, Command::SetLimit { volume, limit }, "cannot set the volume size").await?;
-    }
-    Ok(volume)
-}
-
-/// The usable capacity with `copies` copies. Unavailable disks count, so that a disk failure does not shrink a volume.
-async fn size_for(service: &dyn MetaService, copies: u8) -> anyhow::Result<u64> {
-    let disks = disk_rows(service).await?.into_iter().filter(|row| !row.retired);
-    let bytes = extents::capacity(disks.map(|row| row.bytes).collect(), usize::from(copies.max(1)));
-    Ok(bytes / CONTENT.1 * CONTENT.0 / types::BLOCK * types::BLOCK)
+    make_volume(service, name, limit, options).await
 }
 
 /// Returns the named volume, creating it with `limit` bytes if it does not exist.

@@ -5,22 +5,28 @@
 //! | module | has |
 //! |---|---|
 //! | `lifecycle` | requests to create, describe, list, expand and delete volumes |
-//! | `create` | lookup by name, creation, and the default size |
+//! | `admin` | the requests of `holdfast volume` |
+//! | `create` | lookup by name, and creation |
+//! | `size` | the size of a volume, and the capacity of the disks |
 //! | `busy` | one attach, detach or delete of a volume at a time |
 //! | `sessions`, `locks` | listing and eviction of sessions; listing of file locks |
 //! | `calls` | checked calls to the metadata service |
 
+mod admin;
 mod busy;
 mod calls;
 mod create;
 mod lifecycle;
 pub mod locks;
 pub mod sessions;
+mod size;
 
+pub use admin::{Site, VolumeAdmin};
 pub use busy::{Busy, Turn};
 pub use calls::disk_rows;
-pub use create::{find_volume, make_volume, open_volume};
+pub use create::{find_volume, make_volume, open_volume, volume_named};
 pub use lifecycle::{Volumes, failed};
+pub use size::{FixedSizes, capacity_for, set_size, size_of};
 
 /// The name of the volume API's socket in the directory of `--run`.
 pub const SOCKET: &str = "client.sock";

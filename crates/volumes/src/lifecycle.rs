@@ -9,9 +9,10 @@ use placement::Driver;
 use types::{ByteSize, Errno, VolumeId, VolumeOptions};
 use volume_api::{Answer, Kind, Refusal, Request, Volume};
 
-use crate::calls::{disk_rows, done};
+use crate::calls::disk_rows;
 use crate::create::make_volume;
 use crate::sessions::close_left;
+use crate::size::{in_blocks, set_size};
 
 /// Volumes that one answer lists.
 const LISTED_MAX: u32 = 128;
@@ -95,10 +96,7 @@ impl Volumes<'_> {
             let why = format!("cannot shrink a volume: its current size is {}", ByteSize(there.limit));
             return Err(Refusal::new(Kind::Invalid, why));
         }
-        let grown =
-            done(self.service, Command::SetLimit { volume, limit: bytes }, "cannot set the volume size")
-                .await;
-        grown.map_err(failed)?;
+        set_size(self.service, volume, bytes).await.map_err(failed)?;
         Ok(Answer::Volume(self.tell(&self.find(volume).await?)))
     }
 
@@ -149,13 +147,7 @@ impl Volumes<'_> {
 
 /// In whole blocks.
 fn size(bytes: u64) -> Result<u64, Refusal> {
-    match bytes.checked_next_multiple_of(types::BLOCK) {
-        Some(bytes) if bytes > 0 && bytes <= i64::MAX as u64 => Ok(bytes),
-        _ => Err(Refusal::new(
-            Kind::Invalid,
-            format!("volume size {bytes} is out of range (at least 1 byte and less than 8 EiB)"),
-        )),
-    }
+    in_blocks(bytes).map_err(|error| Refusal::new(Kind::Invalid, error))
 }
 
 /// The refusal for a valid request that failed.

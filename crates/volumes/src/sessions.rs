@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use meta_client::MetaService;
 use namespace::{
-    Answer, Command, Envelope, Query, Reply, SessionInfo, VolumeInfo, open_sessions, sessions_of,
+    Answer, Command, Envelope, OpenSession, Query, Reply, SessionInfo, VolumeInfo, open_sessions, sessions_of,
 };
 use status::SessionReport;
 use types::{SessionId, VolumeId};
@@ -27,12 +27,8 @@ pub async fn list(
 ) -> anyhow::Result<Vec<SessionReport>> {
     let mut reports = Vec::new();
     for VolumeInfo { id, name, .. } in volumes(service).await? {
-        let Answer::Rows(rows) = service.read(sessions_of(id)).await.context("cannot list the sessions")?
-        else {
-            bail!("cannot list the sessions: unexpected response from the metadata service");
-        };
         let volume = String::from_utf8_lossy(&name).into_owned();
-        for open in open_sessions(id, &rows).context("cannot decode the sessions")? {
+        for open in of_volume(service, id).await? {
             let NodeState { name, silent } = state_of(open.info.node);
             reports.push(SessionReport {
                 id: format!("{volume}/{}", open.info.session.0),
@@ -46,7 +42,17 @@ pub async fn list(
     Ok(reports)
 }
 
-async fn volumes(service: &dyn MetaService) -> anyhow::Result<Vec<VolumeInfo>> {
+pub(crate) async fn of_volume(
+    service: &dyn MetaService,
+    volume: VolumeId,
+) -> anyhow::Result<Vec<OpenSession>> {
+    match service.read(sessions_of(volume)).await.context("cannot list the sessions")? {
+        Answer::Rows(rows) => open_sessions(volume, &rows).context("cannot decode the sessions"),
+        _ => bail!("cannot list the sessions: unexpected response from the metadata service"),
+    }
+}
+
+pub(crate) async fn volumes(service: &dyn MetaService) -> anyhow::Result<Vec<VolumeInfo>> {
     match service.read(Query::Volumes).await.context("cannot list the volumes")? {
         Answer::Volumes(all) => Ok(all.into_iter().filter(|volume| !volume.is_deleted()).collect()),
         other => bail!("cannot list the volumes: unexpected response from the metadata service: {other:?}"),

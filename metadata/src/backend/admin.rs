@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
-use placement::{Driver, ScrubControl};
+use placement::{Driver, Providing, ScrubControl};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
+use status::volume::VolumeRequest;
+use volumes::{Site, VolumeAdmin};
 
 use crate::Service;
 
@@ -13,6 +15,7 @@ pub struct Admin {
     pub(super) service: Arc<Service>,
     pub(super) driver: Arc<Driver>,
     pub(super) scrub: ScrubControl,
+    pub(super) site: Site,
 }
 
 impl Admin {
@@ -25,9 +28,22 @@ impl Admin {
     async fn dispatch(self, call: AdminCall) -> AdminAnswer {
         match call.request {
             AdminRequest::Scrub(request) => self.scrub.handle(&call.by, request).await,
+            AdminRequest::Volume(request) => self.volume(&call.by, request).await,
             AdminRequest::Policy { volume } => self.policy(&volume),
             _ => self.driver.admin(call).await,
         }
+    }
+
+    async fn volume(&self, by: &str, request: VolumeRequest) -> AdminAnswer {
+        let failure_domains = match self.driver.nodes().await {
+            Ok(count) => count,
+            Err(error) => return AdminAnswer::later(format!("cannot list the disks: {error}")),
+        };
+        let service = Providing::start(self.service.clone(), Arc::clone(&self.driver), &[]).await;
+        let (site, default_copies) = (&self.site, self.driver.default_copies());
+        VolumeAdmin { service: service.as_ref(), site, default_copies, failure_domains }
+            .handle(by, request)
+            .await
     }
 
     fn policy(&self, name: &str) -> AdminAnswer {

@@ -8,6 +8,7 @@ use extents::{Group, Slot};
 use meta_client::MetaService;
 use namespace::{Answer, DiskRow, Query, SlotState};
 use placement::Counts;
+use remote::DiskCounters;
 use status::{DataReport, DiskReport, DiskState, MetadataReport, ReplicaState, Report, UpState};
 use store::DiskId;
 use uuid::Uuid;
@@ -15,6 +16,8 @@ use uuid::Uuid;
 use crate::backend::safety::{self, Demand};
 use crate::backend::{Backend, replicas};
 use crate::{Figures, Replica, last_backup};
+
+pub use crate::backend::estimate::{seen_by_client, seen_by_follower};
 
 /// Fills in what the process that places the data knows: the state, copies, disks, jobs and scrub. `local` lists the disks
 /// that are open in this process, and `elsewhere` describes those of other nodes.
@@ -63,6 +66,8 @@ pub struct Elsewhere {
     pub node: Option<String>,
     /// Its free bytes, if it can be used.
     pub free: Option<u64>,
+    /// Its counters, if its agent reports them.
+    pub counters: Option<DiskCounters>,
 }
 
 /// The disks that are used, those that are away among them. `local` lists those that are open in this process, and
@@ -80,13 +85,16 @@ async fn disks(
     };
     let one = |row: &DiskRow| {
         let id = DiskId(row.disk);
-        let known = disk(&groups, row, local.iter().find(|disk| *disk.uuid.as_bytes() == row.disk));
+        let mut known = disk(&groups, row, local.iter().find(|disk| *disk.uuid.as_bytes() == row.disk));
         let record = dir.identity().disks.iter().find(|record| record.uuid == known.uuid);
         let path = match known.path.as_os_str().is_empty() {
             true => record.map(|record| dir.disk_path(record)).unwrap_or_default(),
-            false => known.path,
+            false => known.path.clone(),
         };
-        let Elsewhere { node, free } = elsewhere(id);
+        let Elsewhere { node, free, counters } = elsewhere(id);
+        if let Some(DiskCounters { fragments, withheld, checkpoints, .. }) = counters {
+            (known.fragments, known.withheld_bytes, known.checkpoints) = (fragments, withheld, checkpoints);
+        }
         let is_in_group = groups.iter().flat_map(|group| &group.slots).any(|slot| slot.disk == id);
         match free {
             // Only its node knows it yet.
@@ -117,7 +125,6 @@ fn disk(groups: &[Group], row: &DiskRow, open: Option<&DiskReport>) -> DiskRepor
     let uuid = Uuid::from_bytes(row.disk);
     let known = match open {
         Some(disk) => disk.clone(),
-        // Its node tells more.
         None => DiskReport {
             uuid,
             node: None,
@@ -135,7 +142,7 @@ fn disk(groups: &[Group], row: &DiskRow, open: Option<&DiskReport>) -> DiskRepor
 }
 
 /// How safe the files' data is, as the groups tell. `copies`: how many there should be. Only a placement driver knows which slots are stuck.
-pub fn data(groups: &[Group], copies: u64, counts: &Counts) -> DataReport {
+fn data(groups: &[Group], copies: u64, counts: &Counts) -> DataReport {
     let slots = |state: SlotState| groups.iter().flat_map(|g| &g.slots).filter(|s| s.state == state).count();
     let lacking = |group: &&Group| group.held() < group.slots.len();
     let copies_now = groups.iter().map(Group::held).min().unwrap_or(0) as u64;

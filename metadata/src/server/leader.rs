@@ -16,8 +16,9 @@ use placement::Driver;
 use remote::{MetadataServer, Nodes, node_number};
 use rpc::Limits;
 use tokio::task::JoinHandle;
+use volumes::Site;
 
-use crate::backend::Backend;
+use crate::backend::{Admin, Backend};
 use crate::server::handlers::{Asked, Led, VolumeHandler};
 use crate::server::level::LevelRaiser;
 use crate::{Fencing, Replica, Served, Service};
@@ -95,6 +96,13 @@ impl Leading {
         let answers = Arc::new(Asked { served, volume_handler, pages, refusals });
         let server = MetadataServer::new(answers.clone(), Arc::clone(&nodes));
         Ok(Leading { backend, nodes, answers, server, fencing, level, watching })
+    }
+
+    /// The handler of administrative requests.
+    pub fn admin(&self, is_kubernetes: bool) -> Admin {
+        let nodes = Arc::clone(&self.nodes);
+        let node_name = Box::new(move |node| nodes.name_of(node));
+        self.backend.admin(Site { fixed_sizes: None, is_kubernetes, node_name })
     }
 
     /// Ends all of it. No connection comes in any more.

@@ -153,7 +153,16 @@ mod tests {
 
     fn agent(level: u32, silent: Duration) -> NodeStatus {
         let (name, disks) = ("a".to_owned(), vec![DISK]);
-        NodeStatus { name, at: None, silent, level, disks, free: BTreeMap::new(), refused: Vec::new() }
+        NodeStatus {
+            name,
+            at: None,
+            silent,
+            level,
+            disks,
+            free: BTreeMap::new(),
+            refused: Vec::new(),
+            counters: Vec::new(),
+        }
     }
 
     #[test]

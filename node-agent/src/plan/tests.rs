@@ -147,3 +147,15 @@ fn a_size_for_block_devices_alone_is_refused() {
     let mixed = [device(), DiskPlan::File(PathBuf::from("two"), size)];
     assert!(capacity_is_of_files(&mixed, size).is_ok());
 }
+
+#[test]
+fn a_known_disk_is_planned_once_whatever_path_names_it() {
+    let tmp = tempfile::tempdir().expect("a folder");
+    drop(whole(tmp.path(), CAPACITY_MIN.0));
+    let up: PathBuf = std::env::current_dir().expect("a directory").iter().skip(1).map(|_| "..").collect();
+    let data = up.join(tmp.path().strip_prefix("/").expect("an absolute path")).join("data");
+    let (dir, link) = (DataDir::open(&data).expect("opened"), tmp.path().join("link"));
+    std::os::unix::fs::symlink("beside", &link).expect("a link");
+    let plans = |disks: &[&Path]| known_disks(&dir, &options(&data, None, disks)).expect("planned");
+    assert_eq!(plans(&[&data.join("disks/disk-0"), &link]), plans(&[]));
+}

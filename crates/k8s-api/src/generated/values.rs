@@ -19,7 +19,8 @@ Set these values with `--set` or `--values` when you [install](../install/kubern
 [upgrade](../operate/upgrade.md) the chart. All values are optional, and the chart rejects unknown values.
 
 The types `resources` and `tolerations` have the same format as in a pod spec. `labels` is a map of strings, and
-`quantity` is a Kubernetes quantity, such as `100Gi`. The `cluster` values set the fields of the
+`quantity` is a Kubernetes quantity, such as `100Gi`; a `size` may also be written as `100 GiB`.
+The `cluster` values set the fields of the
 [Cluster resource](resources.md#cluster).
 
 ## General

@@ -1,0 +1,71 @@
+//! The status document of a running `up`.
+
+use std::time::{Duration, Instant};
+
+use client::mount_report;
+use metadata::backend::report as about;
+use status::{Report, UpState};
+use tokio::time::timeout;
+
+use crate::up::parts::Parts;
+
+/// How long a cluster's client waits for the metadata service to describe a volume. Its calls would wait through any outage.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+const UNREACHABLE: &str = "the metadata service is not responding, so applications may block; check the network and the \
+                           metadata replicas";
+
+/// The status of the parts, which have been serving since `since`.
+pub async fn report(parts: &Parts, since: Instant) -> Report {
+    let patience = if parts.backend.is_some() { Duration::MAX } else { PATIENCE };
+    let (mut mounts, mut copies, mut problem) = (Vec::new(), Vec::new(), None);
+    for one in parts.mounts.all() {
+        let asking = async {
+            let volume = one.volume(parts.service.as_ref()).await;
+            (mount_report(&parts.mounts, &one, volume.as_ref().ok()).await, volume)
+        };
+        let is_waiting = matches!(problem, Some((UpState::Waiting, _)));
+        let answer = if is_waiting { None } else { timeout(patience, asking).await.ok() };
+        let Some((mount, volume)) = answer else {
+            problem = Some((UpState::Waiting, UNREACHABLE.to_string()));
+            mounts.push(mount_report(&parts.mounts, &one, None).await);
+            continue;
+        };
+        mounts.push(mount);
+        match volume {
+            Ok(volume) => copies.push(volume.options.copies),
+            Err(error) => problem = Some((UpState::Failed, format!("{error:#}"))),
+        }
+    }
+    let (backend, identity) = (parts.backend.as_ref(), parts.dir.identity());
+    let process = Report::of_process(identity.cluster, identity.starts, since);
+    let mut report = match backend {
+        Some(backend) => {
+            let local = parts.agent.disk_reports();
+            about::placed(&parts.dir, backend, &local, |_| about::Elsewhere::default(), process).await
+        }
+        None => {
+            let (data, why) = about::seen_by_client(&parts.placement.groups(), &copies);
+            Report { data, why, ..process }
+        }
+    };
+    if let Some((state, why)) = problem {
+        (report.state, report.why) = (state, Some(why));
+    }
+    // The other mounts work, so the process stays ready.
+    let lost = parts.mounts.all().into_iter().filter(|one| one.mount.is_over()).map(|one| {
+        format!(
+            "this node has lost its session on volume {}, and the mount returns errors; mount it again",
+            one.name
+        )
+    });
+    Report {
+        why: lost.chain(report.why.take()).reduce(|all, one| format!("{all}; {one}")),
+        mounts,
+        memory: Some(parts.mounts.memory().into()),
+        metadata: backend.map(|backend| {
+            about::with_volumes(about::metadata(&parts.dir, &backend.service.figures(), None), backend)
+        }),
+        ..report
+    }
+}

@@ -1,0 +1,63 @@
+//! What an agent and the metadata leader exchange in heartbeats only for their status documents.
+
+use std::sync::{Mutex, OnceLock, PoisonError};
+
+use prost::Message;
+
+/// The counters of a disk.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct DiskCounters {
+    /// The disk's ID.
+    #[prost(bytes = "vec", tag = "1")]
+    pub disk: Vec<u8>,
+    /// Fragments on it.
+    #[prost(uint64, tag = "2")]
+    pub fragments: u64,
+    /// Bytes withheld from use because corruption was found there.
+    #[prost(uint64, tag = "3")]
+    pub withheld: u64,
+    /// Checkpoints of its index since the agent started.
+    #[prost(uint64, tag = "4")]
+    pub checkpoints: u64,
+}
+
+/// A part of the answer to a heartbeat. Its tag must differ from those of the other parts.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct UnusedDisks {
+    /// Why the cluster does not use disks of the agent, in a sentence each.
+    #[prost(string, repeated, tag = "15")]
+    pub reasons: Vec<String>,
+}
+
+/// The agent's side of the exchange.
+#[derive(Default)]
+pub struct AgentStatus {
+    counters: OnceLock<Box<dyn Fn() -> Vec<DiskCounters> + Send + Sync>>,
+    unused: Mutex<Option<Vec<String>>>,
+}
+
+impl AgentStatus {
+    /// Sets the source of the counters that heartbeats carry. Only the first call has an effect.
+    pub fn count_with(&self, counters: impl Fn() -> Vec<DiskCounters> + Send + Sync + 'static) {
+        self.counters.get_or_init(|| Box::new(counters));
+    }
+
+    /// Why the cluster does not use disks of this agent; `None` if the last heartbeat was not answered.
+    pub fn unused(&self) -> Option<Vec<String>> {
+        self.unused.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn counters(&self) -> Vec<DiskCounters> {
+        self.counters.get().map(|counters| counters()).unwrap_or_default()
+    }
+
+    /// Notes the answer to a heartbeat, or that there was none.
+    pub(crate) fn note(&self, answer: Option<&[u8]>) {
+        let now = answer.map(|head| UnusedDisks::decode(head).unwrap_or_default().reasons);
+        let mut unused = self.unused.lock().unwrap_or_else(PoisonError::into_inner);
+        for why in now.iter().flatten().filter(|_| *unused != now) {
+            tracing::error!(why, "the cluster does not use a disk of this agent");
+        }
+        *unused = now;
+    }
+}

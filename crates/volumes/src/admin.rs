@@ -1,0 +1,213 @@
+//! Answers the requests of `holdfast volume`: list, create, resize and delete.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, bail, ensure};
+use meta_client::{CallError, MetaService};
+use namespace::{Command, Envelope, Reply, VOLUME_NAME_MAX, VolumeInfo, is_volume_name};
+use status::admin::AdminAnswer;
+use status::volume::{VolumeChange, VolumeReport, VolumeRequest};
+use types::{ByteSize, COPIES_MAX, Errno, VolumeId, VolumeOptions};
+
+use crate::create::{make_volume, volume_named};
+use crate::sessions;
+use crate::size::{FixedSizes, capacity_for, in_blocks, set_size, size_of};
+
+/// In a cluster, a new volume has one copy per node up to this number, as on Kubernetes.
+const COPIES_DEFAULT_MAX: u8 = 3;
+
+const MANAGED: &str = "Kubernetes manages these volumes; create, expand or delete the PersistentVolumeClaim or the Volume \
+                       resource instead, or add --bypass-kubernetes for a volume that has neither";
+
+/// The kind of installation that the volumes belong to.
+pub struct Site {
+    /// On one machine, the volumes that do not follow the size of the disks. `None` in a cluster.
+    pub fixed_sizes: Option<FixedSizes>,
+    /// Whether an operator or a CSI driver creates and deletes the volumes.
+    pub is_kubernetes: bool,
+    /// The name of a node by its number, if it is known.
+    pub node_name: Box<dyn Fn(u64) -> Option<String> + Send + Sync>,
+}
+
+/// The volumes, as an administrator manages them.
+pub struct VolumeAdmin<'a> {
+    /// The metadata service. It must not fence silent nodes: a volume that is mounted on one must not be deleted.
+    pub service: &'a dyn MetaService,
+    /// The installation.
+    pub site: &'a Site,
+    /// The number of copies of volumes that set none.
+    pub default_copies: u8,
+    /// The number of nodes with disks, or of disks on one machine.
+    pub failure_domains: usize,
+}
+
+impl VolumeAdmin<'_> {
+    /// Carries out a request by the user `by`.
+    pub async fn handle(&self, by: &str, request: VolumeRequest) -> AdminAnswer {
+        let answer = match request {
+            VolumeRequest::List => self.list().await,
+            VolumeRequest::Change { bypass_kubernetes: false, .. } if self.site.is_kubernetes => {
+                return AdminAnswer::refused(MANAGED);
+            }
+            VolumeRequest::Change { name, change, .. } => {
+                let changed = self.change(&name, change).await;
+                changed.inspect(|_| tracing::info!(volume = name, by, ?change, "changed a volume on request"))
+            }
+        };
+        answer.unwrap_or_else(|error| AdminAnswer::Refused {
+            temporary: error.is::<CallError>(),
+            why: format!("{error:#}"),
+        })
+    }
+
+    async fn list(&self) -> anyhow::Result<AdminAnswer> {
+        let mut volumes = Vec::new();
+        for volume in sessions::volumes(self.service).await? {
+            volumes.push(self.report(&volume).await?);
+        }
+        Ok(AdminAnswer::Volumes { volumes })
+    }
+
+    async fn change(&self, name: &str, change: VolumeChange) -> anyhow::Result<AdminAnswer> {
+        ensure!(
+            is_volume_name(name.as_bytes()),
+            "invalid volume name {name:?}; use 1 to {VOLUME_NAME_MAX} lowercase letters, digits and hyphens"
+        );
+        match change {
+            VolumeChange::Create { bytes, copies } => self.create(name, bytes, copies).await?,
+            VolumeChange::Resize { bytes } => self.resize(name, bytes).await?,
+            VolumeChange::Delete { id } => {
+                return self.delete(name, VolumeId(id)).await.map(|()| AdminAnswer::Done);
+            }
+        }
+        Ok(AdminAnswer::Volume(self.report(&self.find(name).await?).await?))
+    }
+
+    async fn create(&self, name: &str, bytes: Option<u64>, copies: Option<u8>) -> anyhow::Result<()> {
+        let bytes = bytes.map(in_blocks).transpose()?;
+        if volume_named(self.service, name).await?.is_none() {
+            let options = self.options(copies)?;
+            let size = self.size(bytes, options.copies).await?;
+            make_volume(self.service, name, size, options).await?;
+        }
+        // This also catches a volume that another caller has created in the meantime.
+        let volume = self.find(name).await?;
+        let VolumeReport { size_bytes, redundancy, .. } = self.report(&volume).await?;
+        ensure!(
+            bytes.is_none_or(|bytes| bytes == size_bytes),
+            "volume {name} already exists with size {}; change it with `holdfast volume resize`",
+            ByteSize(size_bytes)
+        );
+        ensure!(
+            copies.is_none_or(|copies| Some(copies) == types::copies(&redundancy)),
+            "volume {name} already exists with {redundancy}; change it with `holdfast policy set`"
+        );
+        if bytes.is_some() { self.fix_size(volume.id, true) } else { Ok(()) }
+    }
+
+    /// The options of a new volume.
+    fn options(&self, copies: Option<u8>) -> anyhow::Result<VolumeOptions> {
+        let (domains, is_alone) = (self.failure_domains, self.site.fixed_sizes.is_some());
+        let copies = copies.unwrap_or(match is_alone {
+            true => self.default_copies,
+            false => domains.clamp(1, COPIES_DEFAULT_MAX.into()) as u8,
+        });
+        ensure!(
+            (1..=COPIES_MAX).contains(&copies),
+            "invalid redundancy; use replica:1 to replica:{COPIES_MAX}"
+        );
+        let what = if is_alone { "disks" } else { "storage nodes" };
+        ensure!(domains > 0, "there are no {what} yet; start the agents first");
+        ensure!(
+            usize::from(copies) <= domains,
+            "replica:{copies} needs {copies} {what}, but has {domains}; add {what} or choose a lower --redundancy"
+        );
+        let is_inherited = is_alone && copies == self.default_copies;
+        Ok(VolumeOptions::with_copies((!is_inherited).then_some(copies)))
+    }
+
+    /// The requested size, or else the capacity of the disks.
+    async fn size(&self, bytes: Option<u64>, copies: Option<u8>) -> anyhow::Result<u64> {
+        if let Some(bytes) = bytes {
+            return in_blocks(bytes);
+        }
+        let copies = copies.unwrap_or(self.default_copies);
+        let capacity = capacity_for(self.service, copies).await?;
+        ensure!(capacity > 0, "there are too few disks for replica:{copies}; add disks, or give a size");
+        Ok(capacity)
+    }
+
+    async fn resize(&self, name: &str, bytes: Option<u64>) -> anyhow::Result<()> {
+        let volume = self.find(name).await?;
+        let size = self.size(bytes, volume.options.copies).await?;
+        let VolumeReport { size_bytes, used_bytes, mounted_on, .. } = self.report(&volume).await?;
+        if size < size_bytes {
+            let what =
+                format!("cannot shrink volume {name} from {} to {}", ByteSize(size_bytes), ByteSize(size));
+            ensure!(size >= used_bytes, "{what}: its files use {}; delete some first", ByteSize(used_bytes));
+            // An exclusive mount would accept writes up to the size that it knows.
+            ensure!(
+                mounted_on.is_empty(),
+                "{what} while it is mounted on {}; unmount it first, or limit it with `holdfast quota set`",
+                mounted_on.join(", ")
+            );
+        }
+        // If the process dies between these steps, the next start does not undo a chosen size.
+        self.fix_size(volume.id, bytes.is_some())?;
+        set_size(self.service, volume.id, size).await
+    }
+
+    async fn delete(&self, name: &str, id: VolumeId) -> anyhow::Result<()> {
+        let Some(volume) = volume_named(self.service, name).await? else { return Ok(()) };
+        ensure!(
+            volume.id == id,
+            "volume {name} was deleted and created again in the meantime; the new volume is unchanged"
+        );
+        let envelope = Envelope { slot: None, command: Command::DeleteVolume { volume: id } };
+        // A deletion frees space, so it must also work while the metadata is read-only.
+        match self.service.call_promised(envelope).await.context("cannot delete the volume")? {
+            Reply::Done | Reply::Gone => self.fix_size(id, false),
+            Reply::Failed(Errno::EBUSY) => bail!(
+                "cannot delete volume {name} while it is mounted on {}; unmount it first, or use `holdfast session \
+                 evict` if that node is gone",
+                self.mounted_on(id).await?.join(", ")
+            ),
+            other => {
+                bail!("cannot delete the volume: unexpected response from the metadata service: {other:?}")
+            }
+        }
+    }
+
+    fn fix_size(&self, volume: VolumeId, is_fixed: bool) -> anyhow::Result<()> {
+        self.site.fixed_sizes.as_ref().map_or(Ok(()), |sizes| sizes.set(volume, is_fixed))
+    }
+
+    async fn find(&self, name: &str) -> anyhow::Result<VolumeInfo> {
+        let volume = volume_named(self.service, name).await?;
+        volume.with_context(|| {
+            format!("volume {name} does not exist; `holdfast volume list` shows the volumes")
+        })
+    }
+
+    async fn mounted_on(&self, volume: VolumeId) -> anyhow::Result<Vec<String>> {
+        let name = |node| (self.site.node_name)(node).unwrap_or_else(|| format!("{node:016x}"));
+        let open = sessions::of_volume(self.service, volume).await?;
+        Ok(open.iter().map(|open| name(open.info.node)).collect::<BTreeSet<_>>().into_iter().collect())
+    }
+
+    async fn report(&self, volume: &VolumeInfo) -> anyhow::Result<VolumeReport> {
+        Ok(VolumeReport {
+            name: String::from_utf8_lossy(&volume.name).into_owned(),
+            id: volume.id.0,
+            size_bytes: size_of(self.service, volume.id).await?.unwrap_or(volume.limit),
+            limit_bytes: volume.limit,
+            used_bytes: volume.used,
+            inodes: volume.inodes,
+            redundancy: format!("replica:{}", volume.options.copies.unwrap_or(self.default_copies)),
+            mounted_on: self.mounted_on(volume.id).await?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,120 @@
+use meta_client::memory::MemoryService;
+use namespace::{Command, Reply};
+use status::admin::AdminAnswer;
+use status::volume::VolumeChange::{self, Create, Delete, Resize};
+use status::volume::{VolumeReport, VolumeRequest};
+use types::VolumeId;
+
+use super::{FixedSizes, Site, VolumeAdmin};
+
+const MIB: u64 = 1 << 20;
+
+/// An installation with two disks.
+struct Bench {
+    service: MemoryService,
+    site: Site,
+}
+
+impl Bench {
+    fn new(fixed_sizes: Option<FixedSizes>) -> Bench {
+        let site =
+            Site { fixed_sizes, is_kubernetes: false, node_name: Box::new(|node| Some(format!("n{node}"))) };
+        let bench = Bench { service: MemoryService::new(), site };
+        [1, 2].into_iter().for_each(|disk| bench.add_disk(disk));
+        bench
+    }
+
+    fn add_disk(&self, disk: u8) {
+        assert_eq!(self.service.run(Command::AddDisk { disk: [disk; 16], bytes: 257 * MIB }), Reply::Done);
+    }
+
+    async fn ask(&self, request: VolumeRequest) -> AdminAnswer {
+        let admin =
+            VolumeAdmin { service: &self.service, site: &self.site, default_copies: 1, failure_domains: 2 };
+        admin.handle("test", request).await
+    }
+
+    async fn change(&self, name: &str, change: VolumeChange) -> AdminAnswer {
+        self.ask(VolumeRequest::Change { name: name.into(), change, bypass_kubernetes: false }).await
+    }
+
+    async fn volume(&self, name: &str, change: VolumeChange) -> VolumeReport {
+        match self.change(name, change).await {
+            AdminAnswer::Volume(volume) => volume,
+            other => panic!("{change:?}: {other:?}"),
+        }
+    }
+
+    async fn refuses(&self, name: &str, change: VolumeChange, says: &str) {
+        let before = self.list().await;
+        let answer = self.change(name, change).await;
+        assert!(matches!(&answer, AdminAnswer::Refused { why, .. } if why.contains(says)), "{answer:?}");
+        assert_eq!(self.list().await, before);
+    }
+
+    async fn list(&self) -> Vec<VolumeReport> {
+        let AdminAnswer::Volumes { volumes } = self.ask(VolumeRequest::List).await else { panic!("no list") };
+        volumes
+    }
+}
+
+#[tokio::test]
+async fn a_volume_is_created_once_and_other_settings_are_refused() {
+    let bench = Bench::new(None);
+    let made = bench.volume("v", Create { bytes: None, copies: None }).await;
+    assert_eq!((made.size_bytes, made.redundancy.as_str()), (256 * MIB, "replica:2"));
+    assert_eq!(bench.volume("v", Create { bytes: Some(256 * MIB), copies: Some(2) }).await, made);
+    bench.refuses("v", Create { bytes: Some(MIB), copies: None }, "volume resize").await;
+    bench.refuses("v", Create { bytes: None, copies: Some(1) }, "policy set").await;
+    bench.refuses("w", Create { bytes: None, copies: Some(3) }, "needs 3 storage nodes").await;
+    bench.refuses("w", Create { bytes: Some(0), copies: None }, "out of range").await;
+    bench.refuses("W", Create { bytes: None, copies: None }, "invalid volume name").await;
+    bench.refuses("w", Resize { bytes: None }, "does not exist").await;
+}
+
+#[tokio::test]
+async fn a_mounted_volume_grows_but_is_neither_shrunk_nor_deleted() {
+    let bench = Bench::new(None);
+    let id = bench.volume("v", Create { bytes: Some(9 * MIB), copies: None }).await.id;
+    assert_eq!(bench.volume("v", Resize { bytes: Some(MIB - 1) }).await.size_bytes, MIB);
+    bench.service.run(Command::RegisterNode { node: 7, incarnation: 1 });
+    bench.service.run(Command::OpenSession { volume: VolumeId(id), node: 7, incarnation: 1 });
+    assert_eq!(bench.volume("v", Resize { bytes: None }).await.size_bytes, 256 * MIB);
+    bench.refuses("v", Resize { bytes: Some(MIB) }, "mounted on n7").await;
+    bench.refuses("v", Delete { id }, "mounted on n7").await;
+    bench.service.run(Command::RegisterNode { node: 7, incarnation: 2 });
+    assert_eq!(bench.change("v", Delete { id }).await, AdminAnswer::Done);
+    assert_eq!(bench.list().await, []);
+    bench.volume("v", Create { bytes: None, copies: None }).await;
+    bench.refuses("v", Delete { id }, "created again").await;
+}
+
+#[tokio::test]
+async fn volumes_of_kubernetes_are_changed_only_on_purpose() {
+    let mut bench = Bench::new(None);
+    let id = bench.volume("v", Create { bytes: None, copies: None }).await.id;
+    bench.site.is_kubernetes = true;
+    for change in [Create { bytes: None, copies: None }, Resize { bytes: Some(MIB) }, Delete { id }] {
+        bench.refuses("v", change, "PersistentVolumeClaim").await;
+    }
+    let bypass = VolumeRequest::Change { name: "v".into(), change: Delete { id }, bypass_kubernetes: true };
+    assert_eq!(bench.ask(bypass).await, AdminAnswer::Done);
+}
+
+#[tokio::test]
+async fn on_one_machine_only_a_chosen_size_does_not_follow_the_disks() {
+    let tmp = tempfile::tempdir().expect("a directory");
+    let sizes = FixedSizes::of(tmp.path());
+    let bench = Bench::new(Some(sizes.clone()));
+    for (name, bytes) in [("a", None), ("b", Some(MIB)), ("c", None), ("d", Some(MIB))] {
+        bench.volume(name, Create { bytes, copies: None }).await;
+    }
+    bench.volume("c", Resize { bytes: Some(2 * MIB) }).await;
+    bench.volume("d", Resize { bytes: None }).await;
+    bench.add_disk(3);
+    for name in ["a", "b", "c", "d", "missing"] {
+        sizes.follow_disks(&bench.service, name, 1).await.expect("resized");
+    }
+    let mebibytes: Vec<u64> = bench.list().await.iter().map(|volume| volume.size_bytes / MIB).collect();
+    assert_eq!(mebibytes, [768, 1, 2, 768]);
+}

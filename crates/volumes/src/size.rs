@@ -1,0 +1,99 @@
+//! The size of a volume, and the capacity of the disks from which the default size follows.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use meta_client::MetaService;
+use namespace::{Answer, Command};
+use types::VolumeId;
+
+use crate::calls::{disk_rows, done};
+use crate::create::volume_named;
+
+/// The share of the disks' bytes that is left for content when each full extent has its header block.
+const CONTENT: (u64, u64) = (256, 257);
+
+/// The usable capacity with `copies` copies. Unavailable disks count, so that a disk failure does not shrink a volume.
+pub async fn capacity_for(service: &dyn MetaService, copies: u8) -> anyhow::Result<u64> {
+    let disks = disk_rows(service).await?.into_iter().filter(|row| !row.retired);
+    let bytes = extents::capacity(disks.map(|row| row.bytes).collect(), usize::from(copies.max(1)));
+    Ok(bytes / CONTENT.1 * CONTENT.0 / types::BLOCK * types::BLOCK)
+}
+
+/// The size of a volume regardless of its quota, or `None` if it no longer exists.
+pub async fn size_of(service: &dyn MetaService, volume: VolumeId) -> anyhow::Result<Option<u64>> {
+    const WHAT: &str = "cannot read the volume size";
+    match service.read(namespace::volume_size_of(volume)).await.context(WHAT)? {
+        Answer::Rows(rows) => namespace::volume_size(&rows).context(WHAT),
+        other => bail!("{WHAT}: unexpected response from the metadata service: {other:?}"),
+    }
+}
+
+/// Sets the size of a volume, rounded up to whole blocks. Its mounts see a larger size at once.
+pub async fn set_size(service: &dyn MetaService, volume: VolumeId, bytes: u64) -> anyhow::Result<()> {
+    let limit = in_blocks(bytes)?;
+    done(service, Command::SetLimit { volume, limit }, "cannot set the volume size").await
+}
+
+/// Rounds a size up to whole blocks. Fails if no volume can have it.
+pub(crate) fn in_blocks(bytes: u64) -> anyhow::Result<u64> {
+    let rounded =
+        bytes.checked_next_multiple_of(types::BLOCK).filter(|bytes| (1..=i64::MAX as u64).contains(bytes));
+    rounded
+        .with_context(|| format!("volume size {bytes} is out of range (at least 1 byte and less than 8 EiB)"))
+}
+
+/// The volumes of one machine whose size was chosen by a user. All others follow the capacity of the disks.
+///
+/// Each is an empty file in the data directory, because the volume's row cannot grow while release 0.1 must read it.
+#[derive(Clone, Debug)]
+pub struct FixedSizes(PathBuf);
+
+impl FixedSizes {
+    /// Those of a data directory.
+    pub fn of(data: &Path) -> FixedSizes {
+        FixedSizes(data.join("fixed-sizes"))
+    }
+
+    /// Durably records whether a volume's size is fixed.
+    pub(crate) fn set(&self, volume: VolumeId, is_fixed: bool) -> anyhow::Result<()> {
+        let path = self.path(volume);
+        let write = || -> io::Result<()> {
+            if is_fixed {
+                fs::create_dir_all(&self.0)?;
+                File::create(&path)?.sync_all()?;
+            } else {
+                match fs::remove_file(&path) {
+                    Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+                    removed => removed?,
+                }
+            }
+            [self.0.clone(), self.0.join("..")].iter().try_for_each(|dir| File::open(dir)?.sync_all())
+        };
+        write().with_context(|| format!("cannot update {}", path.display()))
+    }
+
+    /// Gives the named volume the capacity of the disks, unless its size is fixed. `copies` is the default redundancy.
+    pub async fn follow_disks(
+        &self,
+        service: &dyn MetaService,
+        name: &str,
+        copies: u8,
+    ) -> anyhow::Result<()> {
+        let Some(volume) = volume_named(service, name).await? else { return Ok(()) };
+        // A read-only service cannot resize the volume, but must let it be mounted so that files can be deleted.
+        if self.path(volume.id).exists() || service.read_only().is_some() {
+            return Ok(());
+        }
+        match capacity_for(service, volume.options.copies.unwrap_or(copies)).await? {
+            0 => Ok(()),
+            bytes => set_size(service, volume.id, bytes).await,
+        }
+    }
+
+    fn path(&self, volume: VolumeId) -> PathBuf {
+        self.0.join(volume.0.to_string())
+    }
+}
