@@ -52,8 +52,17 @@ impl Issuer {
         self.running().as_ref().map(|running| Arc::clone(&running.metadata))
     }
 
+    /// The CA that is in use, if one has been loaded.
+    pub fn authority(&self) -> Option<Arc<Authority>> {
+        self.running().as_ref().map(|running| Arc::clone(&running.authority))
+    }
+
     /// Starts signing with `authority` for the pods of the Cluster named `resource`. Does nothing if that CA is already in use.
-    pub async fn start(&self, authority: Authority, resource: &str) -> anyhow::Result<Arc<MetadataClient>> {
+    pub async fn start(
+        &self,
+        authority: Arc<Authority>,
+        resource: &str,
+    ) -> anyhow::Result<Arc<MetadataClient>> {
         match &mut *self.running() {
             Some(running) if running.authority.certificate() == authority.certificate() => {
                 return Ok(Arc::clone(&running.metadata));
@@ -61,7 +70,6 @@ impl Issuer {
             // Stop the old listener, because the new one needs the same port.
             running => *running = None,
         }
-        let authority = Arc::new(authority);
         let name = Name { cluster: authority.cluster(), role: Role::Operator, node: NODE.to_owned() };
         let dir = std::env::temp_dir().join("certificate");
         std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;

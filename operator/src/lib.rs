@@ -15,12 +15,14 @@
 //! | `failover` | moves pods with Holdfast volumes off failed nodes |
 //! | `leader`, `standby` | leader election; standby operators only sign certificates |
 //! | `uninstall_check` | blocks an uninstall while pods use volumes |
+//! | `connection` | the client for the API server, and its timeouts |
 //! | `api`, `events` | server-side apply, owner references, status conditions; Kubernetes Events |
 //! | `http`, `settings` | /metrics, /healthz and /readyz; environment variables |
 
 mod api;
 mod certificates;
 mod cluster;
+mod connection;
 pub mod definitions;
 mod events;
 mod failover;
@@ -29,6 +31,8 @@ mod golden;
 mod http;
 mod leader;
 mod metadata_client;
+#[cfg(test)]
+mod mock_api;
 mod progress;
 pub mod provisioner;
 mod redundancy;
@@ -41,13 +45,13 @@ mod volume;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::Context as _;
 use kube::Client;
 
 use crate::certificates::Issuer;
 use crate::http::Metrics;
 use crate::leader::Candidate;
 
+pub use crate::connection::connect;
 pub use crate::settings::Settings;
 
 /// The name of the CSI driver in PersistentVolumes.
@@ -67,16 +71,30 @@ struct Operator {
 }
 
 impl Operator {
+    fn new(client: Client, settings: Settings) -> Operator {
+        Operator {
+            issuer: Issuer::new(client.clone(), settings.namespace.clone()),
+            client,
+            settings,
+            metrics: Metrics::default(),
+            has_definitions: AtomicBool::default(),
+            nodes: failover::NodeLeases::default(),
+        }
+    }
+
     /// The fields that the installed CRDs lack. Helm and `kubectl apply` can leave the CRDs of an earlier release in
     /// place.
     async fn unknown_fields(&self) -> Vec<String> {
         if self.has_definitions.load(Ordering::Relaxed) {
             return Vec::new();
         }
-        let unknown = definitions::unknown_fields(&self.client).await.unwrap_or_else(|error| {
-            tracing::debug!(%error, "cannot compare the installed CRDs with this release");
-            Vec::new()
-        });
+        let unknown = match definitions::unknown_fields(&self.client).await {
+            Ok(unknown) => unknown,
+            Err(error) => {
+                tracing::debug!(%error, "cannot compare the installed CRDs with this release; will retry");
+                return Vec::new();
+            }
+        };
         self.has_definitions.store(unknown.is_empty(), Ordering::Relaxed);
         unknown
     }
@@ -94,16 +112,7 @@ impl Operator {
 
 /// Runs the operator until `end` completes.
 pub async fn run(settings: Settings, end: impl Future) -> anyhow::Result<()> {
-    let client = connect().await?;
-    let issuer = Issuer::new(client.clone(), settings.namespace.clone());
-    let operator = Arc::new(Operator {
-        client,
-        settings,
-        issuer,
-        metrics: Metrics::default(),
-        has_definitions: AtomicBool::default(),
-        nodes: failover::NodeLeases::default(),
-    });
+    let operator = Arc::new(Operator::new(connect().await?, settings));
     http::serve(Arc::clone(&operator)).await?;
     let Settings { namespace, pod, .. } = &operator.settings;
     tracing::info!(namespace, "operator started");
@@ -112,9 +121,11 @@ pub async fn run(settings: Settings, end: impl Future) -> anyhow::Result<()> {
     tokio::select! {
         () = candidate.run(async || lead(&operator).await, async || standby::run(&operator).await) => {}
         () = failover::observe(&operator) => {}
+        () = cluster::authority::keep(&operator) => {}
         _ = end => {}
     }
-    candidate.release().await;
+    // The last chance to save a CA whose Secret was deleted a moment ago.
+    tokio::join!(candidate.release(), cluster::authority::check(&operator));
     Ok(())
 }
 
@@ -127,9 +138,20 @@ async fn lead(operator: &Arc<Operator>) {
     }
 }
 
-/// Creates a Kubernetes client from the in-cluster configuration or the kubeconfig.
-pub async fn connect() -> anyhow::Result<Client> {
-    Client::try_default()
-        .await
-        .context("cannot find the Kubernetes API server; run this command in a pod or set KUBECONFIG")
+#[cfg(test)]
+mod tests {
+    use k8s_api::GROUP;
+    use serde_json::json;
+
+    use crate::mock_api::MockApi;
+
+    #[tokio::test]
+    async fn a_failed_comparison_of_the_crds_is_repeated() {
+        let (api, operator) = MockApi::start().await;
+        let schemas = format!("GET /openapi/v3/apis/{GROUP}/v1alpha1");
+        api.fail(&schemas);
+        assert!(operator.unknown_fields().await.is_empty());
+        api.reply(&schemas, json!({}));
+        assert!(operator.unknown_fields().await.contains(&"Volume.spec.capacity".to_owned()));
+    }
 }

@@ -116,7 +116,11 @@ impl Provisioner {
             // Clean up after a rejected request. Keep a resource that already existed, unless an earlier attempt for
             // the same claim created it.
             if is_new || is_of_claim(&volume, spec.claim.as_deref()) {
-                let _ = self.volumes().delete(name, &Default::default()).await;
+                // If this fails, the caller must retry: the operator could otherwise create the volume later, without a claim.
+                match self.volumes().delete(name, &Default::default()).await {
+                    Err(kube::Error::Api(status)) if status.code == 404 => {}
+                    deleted => drop(deleted.map_err(api_failure)?),
+                }
             }
             return Err(refusal);
         }

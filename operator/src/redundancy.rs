@@ -7,7 +7,7 @@ use k8s_api::{Volume, VolumeStatus};
 use status::admin::{AdminAnswer, AdminRequest};
 
 use crate::api::set;
-use crate::metadata_client::MetadataClient;
+use crate::metadata_client::{AdminError, MetadataClient};
 use crate::progress;
 
 /// The condition that is true while the redundancy changes.
@@ -16,7 +16,7 @@ const CHANGING: &str = "RedundancyChanging";
 /// What the metadata leader says about a volume's redundancy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// It was not asked, or is too old to answer.
+    /// It was not asked, did not reply, or is too old to answer.
     Unknown,
     /// The volume has this many copies.
     Settled(u8),
@@ -55,8 +55,16 @@ pub async fn sync(volume: &Volume, name: &str, service: &MetadataClient) -> Outc
             let detail = job.message.as_ref().map(|message| format!("; {message}")).unwrap_or_default();
             Outcome::Changing(format!("job {} is {}, {}{detail}", job.id, job.state, progress::of(&job)))
         }
-        Ok(_) => Outcome::Unknown,
-        Err(error) => Outcome::Refused(error.to_string()),
+        Ok(_) | Err(AdminError::Unavailable(_)) => Outcome::Unknown,
+        Err(AdminError::Refused(why)) => Outcome::Refused(why),
+    }
+}
+
+/// The redundancy that the metadata service last reported for the volume. It is never inferred from a spec.
+pub fn actual(volume: &Volume, outcome: &Outcome) -> Option<String> {
+    match outcome {
+        Outcome::Settled(copies) => Some(format!("replica:{copies}")),
+        _ => volume.status.as_ref()?.redundancy.clone(),
     }
 }
 
@@ -100,7 +108,7 @@ pub fn record(status: &mut VolumeStatus, volume: &Volume, outcome: &Outcome) {
 mod tests {
     use k8s_api::{Volume, VolumeStatus};
 
-    use super::{Outcome, pending, record};
+    use super::{Outcome, actual, pending, record};
 
     /// A volume with two copies whose status an earlier release wrote.
     fn volume(spec: Option<&str>) -> Volume {
@@ -146,6 +154,15 @@ mod tests {
             assert_eq!((status.redundancy.as_deref(), status.message), (Some("replica:3"), None));
             assert_eq!((pending(&volume), status.conditions[0].status.as_str()), (None, "False"));
         }
+    }
+
+    #[test]
+    fn the_status_has_only_what_the_service_reported() {
+        let mut volume = volume(Some("replica:3"));
+        assert_eq!(actual(&volume, &Outcome::Settled(1)).as_deref(), Some("replica:1"));
+        assert_eq!(actual(&volume, &Outcome::Unknown).as_deref(), Some("replica:3"));
+        volume.status = None;
+        assert_eq!(actual(&volume, &Outcome::Unknown), None);
     }
 
     #[test]

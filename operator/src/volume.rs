@@ -6,17 +6,17 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use k8s_api::{Cluster, Volume, VolumePhase, VolumeStatus};
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
+use kube::runtime::Controller;
 use kube::runtime::controller::{Action, Config};
-use kube::runtime::{Controller, watcher};
 use kube::{Api, ResourceExt};
 use serde_json::json;
 use types::{ByteSize, copies};
 use volume_api::{Answer, Kind, Refusal, Request};
 
-use crate::Operator;
-use crate::api::{ApiError, set, set_ready, set_status};
+use crate::api::{ApiError, reason, set, set_ready, set_status};
 use crate::metadata_client::{MetadataClient, MetadataError};
 use crate::redundancy::{self, Outcome};
+use crate::{Operator, connection};
 
 /// The requeue delay for a volume that is not Ready.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -24,7 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The requeue delay for a Ready volume, and so the refresh interval of `status.used`.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The requeue delay while the redundancy changes.
+/// The requeue delay while the redundancy changes or is unknown.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The number of volumes that are reconciled concurrently.
@@ -36,7 +36,7 @@ pub const NUMBER: &str = "holdfast.io/volume";
 /// Runs the controller.
 pub async fn reconcile_all(operator: Arc<Operator>) {
     let api: Api<Volume> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
-    Controller::new(api, watcher::Config::default())
+    Controller::new(api, connection::watch())
         .with_config(Config::default().concurrency(CONCURRENCY))
         .run(reconcile, |_, error, operator| on_error(error, &operator), operator)
         .for_each(|_| std::future::ready(()))
@@ -57,7 +57,7 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
     }
     let name = volume.name_any();
     let done = match operator.issuer.metadata_client() {
-        None => Err(MetadataError::Unavailable("the cluster has not been created yet".to_owned())),
+        None => Err(MetadataError::unavailable("the cluster has not been created yet, or its CA is missing")),
         Some(service) if volume.spec.erase => match erase(&volume, &service).await {
             Ok(()) => {
                 let deleted = api.delete(&name, &DeleteParams::default()).await;
@@ -78,11 +78,6 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
         let labelled = api.patch_metadata(&name, &PatchParams::default(), &Patch::Merge(patch)).await;
         labelled.map_err(|why| ApiError::new::<Volume>("label", &name, why))?;
     }
-    let known = volume.status.as_ref().and_then(|status| status.redundancy.clone());
-    let redundancy = match known {
-        None if done.is_ok() => initial_redundancy(&volume, &operator).await,
-        known => known,
-    };
     let service = operator.issuer.metadata_client();
     let cluster = service
         .as_ref()
@@ -91,10 +86,7 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
         (Ok(actual), Some(service)) => redundancy::sync(&volume, &actual.name, service).await,
         _ => Outcome::Unknown,
     };
-    let redundancy = match outcome {
-        Outcome::Settled(copies) => Some(format!("replica:{copies}")),
-        _ => redundancy,
-    };
+    let redundancy = redundancy::actual(&volume, &outcome);
     let mut status = status(&volume, &done, redundancy, cluster.as_ref());
     redundancy::record(&mut status, &volume, &outcome);
     set_status(&api, volume.as_ref(), &operator.known_status("Volume", &status).await).await?;
@@ -103,7 +95,7 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
     Ok(Action::requeue(match done {
-        Ok(_) if status.target_redundancy.is_some() => CHANGE_INTERVAL,
+        Ok(_) if status.target_redundancy.is_some() || status.redundancy.is_none() => CHANGE_INTERVAL,
         Ok(_) => RESYNC_INTERVAL,
         Err(_) => RETRY_INTERVAL,
     }))
@@ -128,7 +120,9 @@ async fn provision(
         None => {
             let name = volume.name_any();
             let mut options = volume.spec.options().map_err(|error| invalid(error.to_string()))?;
-            options.copies = initial_redundancy(volume, operator).await.as_deref().and_then(copies);
+            if options.copies.is_none() {
+                options.copies = Some(default_copies(&service.cluster().to_string(), operator).await?);
+            }
             // Only the resource stores the claim and the access modes.
             let (claim, access_modes) = (None, Vec::new());
             let request = Request::Create { name: name.clone(), bytes, options, claim, access_modes };
@@ -147,14 +141,18 @@ async fn provision(
     volume_in(service.send(&Request::Grow { volume: actual.id, bytes }).await?)
 }
 
-/// The redundancy from the Volume's spec, or else the cluster's default.
-async fn initial_redundancy(volume: &Volume, operator: &Operator) -> Option<String> {
-    if let Some(redundancy) = &volume.spec.redundancy {
-        return Some(redundancy.clone());
-    }
+/// The default number of copies in the cluster with this ID. While it is unknown no volume can be created, because the
+/// metadata service would fall back to its own default of one copy.
+async fn default_copies(id: &str, operator: &Operator) -> Result<u8, MetadataError> {
     let api: Api<Cluster> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
-    let all = api.list(&ListParams::default()).await.ok()?;
-    all.items.into_iter().find_map(|cluster| cluster.status?.redundancy)
+    let unknown = |why: &str| MetadataError::unavailable(format!("its default redundancy is unknown: {why}"));
+    let all = api.list(&ListParams::default()).await;
+    let all = all.map_err(|why| unknown(&format!("cannot list the Clusters: {}", reason(&why))))?;
+    let default = all.items.into_iter().find_map(|cluster| {
+        let status = cluster.status.filter(|status| status.cluster_id.as_deref() == Some(id))?;
+        copies(&cluster.spec.redundancy.or(status.redundancy)?)
+    });
+    default.ok_or_else(|| unknown("the Cluster has no storage nodes yet"))
 }
 
 async fn find(service: &MetadataClient, name: &str) -> Result<Option<volume_api::Volume>, MetadataError> {
@@ -265,9 +263,11 @@ fn next_action(kind: Kind) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use super::{ClusterInfo, status};
+    use super::{ClusterInfo, default_copies, status};
     use crate::metadata_client::MetadataError;
+    use crate::mock_api::MockApi;
     use k8s_api::{Volume, VolumePhase};
+    use serde_json::json;
     use volume_api::{Kind, Refusal};
 
     fn actual() -> volume_api::Volume {
@@ -318,6 +318,27 @@ mod tests {
         };
         assert_eq!(states(&warning.conditions), ["CapacityOK False", "Ready True"]);
         assert_eq!(states(&fits.conditions), ["CapacityOK True", "Ready True"]);
+    }
+
+    #[tokio::test]
+    async fn no_volume_is_created_until_the_default_redundancy_is_known() {
+        let (api, operator) = MockApi::start().await;
+        let waits =
+            async || matches!(default_copies("C", &operator).await, Err(MetadataError::Unavailable(_)));
+        api.fail("GET clusters");
+        assert!(waits().await);
+        let cluster = |id: &str, redundancy: Option<&str>| {
+            let status = k8s_api::ClusterStatus {
+                cluster_id: Some(id.to_owned()),
+                redundancy: redundancy.map(str::to_owned),
+                ..Default::default()
+            };
+            k8s_api::Cluster { status: Some(status), ..Default::default() }
+        };
+        api.list("clusters", json!([cluster("other", Some("replica:1")), cluster("C", None)]));
+        assert!(waits().await);
+        api.list("clusters", json!([cluster("other", Some("replica:1")), cluster("C", Some("replica:3"))]));
+        assert_eq!(default_copies("C", &operator).await.expect("a default"), 3);
     }
 
     #[test]

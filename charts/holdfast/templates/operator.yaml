@@ -43,7 +43,7 @@ rules:
   # The Secret that contains the cluster's CA.
   - apiGroups: [""]
     resources: [secrets]
-    verbs: [get, create, delete]
+    verbs: [get, create, patch, delete]
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
     verbs: [list, create, patch, delete]

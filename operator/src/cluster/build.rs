@@ -22,7 +22,7 @@ use crate::api::string_map;
 use crate::settings::Settings;
 
 pub use self::guards::{GUARDS, LATE, guard, guarded_metadata_budget, operator_budget};
-pub use self::scheduling::{ARCHITECTURE, nodes_with_label, pod_options};
+pub use self::scheduling::{is_supported, nodes_with_label, pod_options};
 pub use self::workloads::{daemon_set, erase_daemon_set, stateful_set};
 
 /// The port of the metadata service.
@@ -131,8 +131,11 @@ pub fn trust_bundle(plan: &Plan<'_>) -> ConfigMap {
 pub fn services(cluster: &Cluster, replicas: usize) -> Vec<Service> {
     let operator =
         string_map([("app.kubernetes.io/name", "holdfast"), ("app.kubernetes.io/component", "operator")]);
+    let mut identity = service(component_meta(cluster, "identity"), operator, crate::certificates::PORT);
+    // An operator pod on a dead node can stay Terminating indefinitely, and requests that are sent to it time out.
+    identity.spec.get_or_insert_default().publish_not_ready_addresses = None;
     let shared = [
-        service(component_meta(cluster, "identity"), operator, crate::certificates::PORT),
+        identity,
         service(component_meta(cluster, "metadata"), selector_labels(cluster, "metadata"), METADATA_PORT),
     ];
     let per_replica = (0..replicas).map(|ordinal| {

@@ -10,7 +10,7 @@ use uuid::Uuid;
 use crate::Operator;
 use crate::api::{ApiError, delete};
 use crate::cluster::status::Observed;
-use crate::cluster::{ReconcileError, apply_owned, build, guards, metadata_volumes};
+use crate::cluster::{ReconcileError, apply_owned, build, guards, metadata_volumes, observe};
 
 /// The maximum number of metadata replicas.
 const REPLICAS_MAX: usize = 5;
@@ -29,18 +29,30 @@ pub async fn reconcile_step(
 ) -> Result<Observed, ReconcileError> {
     let (client, namespace) = (operator.client.clone(), &operator.settings.namespace);
     let observed = |done, all| Observed { id: Some(id), erasing: Some((done, all)), ..Observed::default() };
-    // The CA's Secret is deleted last, so its absence means that the erasure is complete.
     let (secrets, authority): (Api<Secret>, _) =
         (Api::namespaced(client.clone(), namespace), build::name(cluster, "ca"));
-    let found = secrets.get_opt(&authority).await;
-    if found.map_err(|why| ApiError::new::<Secret>("get", &authority, why))?.is_none() {
+    let daemons: Api<DaemonSet> = Api::namespaced(client.clone(), namespace);
+    let name = build::name(cluster, "erase");
+    // The CA's Secret is deleted last. Its absence alone proves nothing, because someone else may have deleted it.
+    if secrets
+        .get_opt(&authority)
+        .await
+        .map_err(|why| ApiError::new::<Secret>("get", &authority, why))?
+        .is_none()
+        && daemons
+            .get_opt(&name)
+            .await
+            .map_err(|why| ApiError::new::<DaemonSet>("get", &name, why))?
+            .is_none()
+        && !observe::has_workloads(operator, cluster).await?
+        && metadata_volumes::of_cluster(operator, id).await?.is_empty()
+    {
         return Ok(observed(1, 1));
     }
     if let Err(error) = guards::remove_all(cluster, operator).await {
         tracing::warn!(%error, "cannot remove the guard pods; deleting the Cluster removes them");
     }
     let sets: Api<StatefulSet> = Api::namespaced(client.clone(), namespace);
-    let daemons: Api<DaemonSet> = Api::namespaced(client.clone(), namespace);
     delete(&sets, &build::name(cluster, "metadata")).await?;
     delete(&daemons, &build::name(cluster, "agent")).await?;
     delete(&daemons, &build::name(cluster, "client")).await?;
@@ -54,7 +66,6 @@ pub async fn reconcile_step(
     }
     apply_owned(operator, cluster, build::service_account(cluster, build::Component::Agent)).await?;
     apply_owned(operator, cluster, build::erase_daemon_set(cluster, id, &operator.settings)).await?;
-    let name = build::name(cluster, "erase");
     let set = daemons.get(&name).await.map_err(|why| ApiError::new::<DaemonSet>("get", &name, why))?;
     let (generation, status) = (set.metadata.generation, set.status.unwrap_or_default());
     let (done, all) = (status.number_ready, status.desired_number_scheduled);
@@ -84,9 +95,23 @@ pub async fn reconcile_step(
 
 #[cfg(test)]
 mod tests {
-    use super::confirmed_id;
+    use super::{confirmed_id, reconcile_step};
+    use crate::mock_api::MockApi;
     use k8s_api::{Cluster, ClusterStatus};
+    use serde_json::json;
     use uuid::Uuid;
+
+    #[tokio::test]
+    async fn a_missing_ca_does_not_mean_that_the_data_is_erased() {
+        let ((api, operator), id) = (MockApi::start().await, Uuid::from_u128(7));
+        let cluster = Cluster::new("hf", k8s_api::ClusterSpec::default());
+        let progress = async || reconcile_step(&cluster, id, &operator).await.expect("a step").erasing;
+        api.list("pods", json!([{"metadata": {"name": "hf-agent-x"}}]));
+        api.list("persistentvolumes", json!([{"metadata": {"labels": {"holdfast.io/cluster": id}}}]));
+        assert_eq!(progress().await, Some((0, 0)));
+        api.list("persistentvolumes", json!([]));
+        assert_eq!(progress().await, Some((1, 1)));
+    }
 
     #[test]
     fn only_the_clusters_own_id_erases_it() {

@@ -24,6 +24,8 @@ pub struct Maintenance {
     pub drains: Option<Vec<DrainStatus>>,
     /// `None` if the leader did not list the disks.
     pub disk_drains: Option<Vec<DiskDrainStatus>>,
+    /// The storage nodes that the leader lists as having no data.
+    pub empty_nodes: Vec<String>,
     /// Something that could not be applied.
     pub problem: Option<Blocked>,
     /// Whether the next reconcile should follow soon, although the cluster is healthy.
@@ -93,6 +95,8 @@ pub async fn run(
             outcome.is_unsettled |= disks.iter().any(|disk| !disk.drained)
                 || known.iter().any(|node| node.state != NodeState::Removed && is_deleted(&node.name));
             outcome.disk_drains = Some(disks);
+            outcome.empty_nodes =
+                known.iter().filter(|node| !node.has_data).map(|node| node.name.clone()).collect();
             outcome.problem = outcome.problem.or(problem);
         }
         Listing::Refused(why) if !disk_drains::requested(cluster).is_empty() => {

@@ -388,14 +388,13 @@ fn no_node() -> Blocked {
     }
 }
 
-/// The volumes that have no Volume resource. Empty if the metadata service is unavailable; the next reconcile tries
-/// again.
-pub async fn unmanaged(service: &MetadataClient, resources: &[Volume]) -> Vec<volume_api::Volume> {
+/// The volumes that have no Volume resource. `None` if the metadata service is unavailable.
+pub async fn unmanaged(service: &MetadataClient, resources: &[Volume]) -> Option<Vec<volume_api::Volume>> {
     let known: BTreeSet<i64> = resources.iter().filter_map(Volume::number).collect();
     let pending: BTreeSet<String> = resources.iter().map(ResourceExt::name_any).collect();
-    let mut all = service.volumes().await.unwrap_or_default();
+    let mut all = service.volumes().await.ok()?;
     all.retain(|one| !known.contains(&i64::from(one.id)) && !pending.contains(&one.name));
-    all
+    Some(all)
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! The `Cluster` controller. It validates the spec ([`validate`]), places the metadata replicas ([`metadata_volumes`]),
-//! applies the desired objects ([`build`]), observes the actual state ([`observe`]) and updates the status
+//! applies the desired objects ([`build`], [`rollout`]), observes the actual state ([`observe`]) and updates the status
 //! ([`status`]). [`maintenance`] makes drains wait for the data ([`drains`], [`guards`]) and passes requests on to the
 //! metadata leader ([`storage_nodes`], [`disk_drains`], [`scrub`]).
 
@@ -8,6 +8,7 @@ mod advice;
 pub mod authority;
 mod backup_claim;
 mod build;
+mod daemons;
 mod departure;
 mod disk_drains;
 mod drains;
@@ -22,6 +23,7 @@ mod observe;
 mod quorum;
 mod replicas;
 mod report;
+mod rollout;
 mod scrub;
 mod status;
 mod storage_nodes;
@@ -36,17 +38,15 @@ use futures_util::StreamExt as _;
 use k8s_api::{Cluster, Volume};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::ListParams;
 use kube::runtime::Controller;
 use kube::runtime::controller::Action;
-use kube::runtime::watcher;
 use kube::{Api, Resource, ResourceExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::Operator;
 use crate::api::{ApiError, apply, owned_by, set_status};
 use crate::cluster::build::{Component, Plan};
 use crate::cluster::drains::Host;
@@ -54,9 +54,11 @@ use crate::cluster::guards::Guards;
 use crate::cluster::maintenance::Inputs;
 use crate::cluster::metadata::Topology;
 use crate::cluster::metadata_volumes::ReplicaVolumes;
-use crate::cluster::observe::Rollout;
+use crate::cluster::nodes::NodeState;
+use crate::cluster::observe::{Availability, Rollout};
 pub use crate::cluster::report::Report;
 use crate::cluster::status::{Blocked, Observed};
+use crate::{Operator, connection};
 
 /// The requeue delay for a cluster that is not Ready.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
@@ -85,9 +87,9 @@ pub enum ReconcileError {
 pub async fn reconcile_all(operator: Arc<Operator>) {
     let (client, namespace) = (operator.client.clone(), operator.settings.namespace.clone());
     let clusters: Api<Cluster> = Api::namespaced(client.clone(), &namespace);
-    Controller::new(clusters, watcher::Config::default())
-        .owns(Api::<StatefulSet>::namespaced(client.clone(), &namespace), watcher::Config::default())
-        .owns(Api::<DaemonSet>::namespaced(client.clone(), &namespace), watcher::Config::default())
+    Controller::new(clusters, connection::watch())
+        .owns(Api::<StatefulSet>::namespaced(client.clone(), &namespace), connection::watch())
+        .owns(Api::<DaemonSet>::namespaced(client.clone(), &namespace), connection::watch())
         .reconcile_all_on(node_watch::changes(client))
         .run(reconcile, |_, error, operator| on_error(error, &operator), operator)
         .for_each(|_| std::future::ready(()))
@@ -129,11 +131,11 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     if let Some(id) = erase::confirmed_id(cluster) {
         return erase::reconcile_step(cluster, id, operator).await;
     }
-    let found = owned_rollouts(cluster, operator).await?;
-    let (client, settings) = (&operator.client, &operator.settings);
-    let authority = authority::find_or_create(cluster, operator).await?;
-    let (id, certificate) = (authority.cluster(), authority.certificate().to_owned());
     let nodes = validate::nodes(operator).await?;
+    let found = owned_rollouts(cluster, &nodes, operator).await?;
+    let (client, settings) = (&operator.client, &operator.settings);
+    let authority = authority::find_or_create(cluster, operator.issuer.authority(), operator).await?;
+    let (id, certificate) = (authority.cluster(), authority.certificate().to_owned());
     let candidates = nodes::candidates(cluster, &nodes, settings);
     let (guards, now) = (Guards::find(operator).await?, Timestamp::now());
     let hosts = nodes.iter().map(|node| Host::of(node, guards.of(&node.name_any()), cluster, settings, now));
@@ -174,15 +176,23 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         blocked = backup_claim::check(cluster, pods.max(wanted), operator).await?;
     }
     let mut rollouts: Vec<Rollout> = found.iter().map(|(_, set)| set.clone()).collect();
+    // An update depends on the state of the data. Missing workloads must not wait for the request to time out.
+    let early = if rollouts.iter().all(|set| set.exists) { Some(service.report().await) } else { None };
     if blocked.is_none() {
-        match roll_out(&plan, found, operator).await {
-            Err(ReconcileError::Api(error)) if error.is_refusal() => {
-                blocked = Some(validate::refused(&error, cluster))
-            }
+        let lost =
+            pvs.all.range(..pods).filter(|(_, pv)| nodes::host(&nodes, &pv.node, now) != NodeState::Ready);
+        let lost_replicas: Vec<usize> = lost.map(|(number, _)| *number).collect();
+        let availability = Availability { nodes: &nodes, lost_replicas: &lost_replicas };
+        let report = early.as_ref().and_then(|report| report.as_ref().ok());
+        match rollout::roll_out(&plan, found, availability, report, operator).await {
+            Err(error) if error.is_refusal() => blocked = Some(validate::refused(&error, cluster)),
             done => rollouts = done?,
         }
     }
-    let report = service.report().await;
+    let report = match early {
+        Some(report) => report,
+        None => service.report().await,
+    };
     if let Ok(report) = &report {
         service.set_free_bytes(report.disks.iter().map(|disk| disk.free_bytes).sum());
     }
@@ -213,13 +223,14 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     let volumes = volumes.list(&ListParams::default()).await;
     let volumes = volumes.map_err(|why| ApiError::new::<Volume>("list", "objects in this namespace", why))?;
     let unmanaged = match &report {
-        Ok(_) => {
-            let unmanaged = metadata_volumes::unmanaged(&service, &volumes.items).await;
-            adopt::claimed(operator, id, unmanaged).await?
-        }
-        Err(_) => Vec::new(),
+        Ok(_) => metadata_volumes::unmanaged(&service, &volumes.items).await,
+        Err(_) => None,
     };
-    let problems = observe::problems(operator, &rollouts).await?;
+    let unmanaged = match unmanaged {
+        Some(unmanaged) => Some(adopt::claimed(operator, id, unmanaged).await?),
+        None => None,
+    };
+    let problems = observe::problems(operator, &rollouts, &nodes).await?;
     Ok(Observed {
         blocked,
         id: Some(id),
@@ -240,11 +251,13 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
 /// installation, so finding one blocks all changes.
 async fn owned_rollouts(
     cluster: &Cluster,
+    nodes: &[Node],
     operator: &Operator,
 ) -> Result<Vec<(Component, Rollout)>, ReconcileError> {
     let mut own = Vec::new();
     for part in [Component::Metadata, Component::Agent, Component::Client] {
-        let found = observe::rollout(operator, cluster, part).await?;
+        let found =
+            observe::rollout(operator, cluster, part, Availability { nodes, lost_replicas: &[] }).await?;
         if found.exists && found.is_foreign {
             let kind = if part == Component::Metadata { "statefulset" } else { "daemonset" };
             return Err(ReconcileError::Blocked(Blocked {
@@ -285,38 +298,4 @@ fn address_of(service: &Service) -> anyhow::Result<String> {
         .and_then(|spec| spec.cluster_ip.as_deref())
         .filter(|address| !address.is_empty());
     Ok(address.with_context(|| format!("Service {} has no cluster IP yet", service.name_any()))?.to_owned())
-}
-
-/// Updates one workload at a time: metadata first, clients last. Clients never update at the same time as the CSI
-/// driver, because a mount survives only while one of the two is running. Missing workloads are created immediately.
-async fn roll_out(
-    plan: &Plan<'_>,
-    found: Vec<(Component, Rollout)>,
-    operator: &Operator,
-) -> Result<Vec<Rollout>, ReconcileError> {
-    let mut rollouts = Vec::new();
-    let driver = observe::driver(operator).await?;
-    let mut is_turn = true;
-    for (part, before) in found {
-        if part == Component::Client {
-            is_turn &= driver.as_ref().is_none_or(Rollout::is_done);
-        }
-        if before.exists && !is_turn {
-            rollouts.push(Rollout { is_due: true, ..before });
-            continue;
-        }
-        apply_owned(operator, plan.cluster, build::service_account(plan.cluster, part)).await?;
-        if part == Component::Metadata {
-            apply_owned(operator, plan.cluster, build::stateful_set(plan)).await?;
-        } else {
-            apply_owned(operator, plan.cluster, build::daemon_set(plan, part)).await?;
-        }
-        let after = observe::rollout(operator, plan.cluster, part).await?;
-        // A new workload does not delay the others, unless it takes over the pods of an earlier one.
-        let has_pods = before.exists || part == Component::Metadata && plan.initialized;
-        is_turn &= !has_pods || after.is_done();
-        rollouts.push(after);
-    }
-    rollouts.extend(driver);
-    Ok(rollouts)
 }

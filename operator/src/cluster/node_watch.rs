@@ -10,6 +10,7 @@ use kube::{Api, Client, ResourceExt};
 
 use crate::cluster::departure::{self, Departure};
 use crate::cluster::nodes;
+use crate::connection;
 
 /// The last departure, override and readiness of each node. Kubelets update other fields all the time.
 type Seen = BTreeMap<String, (Departure, bool, bool)>;
@@ -17,7 +18,7 @@ type Seen = BTreeMap<String, (Departure, bool, bool)>;
 /// Yields after each relevant change. If the watch fails, the periodic reconcile still finds the change.
 pub fn changes(client: Client) -> impl Stream<Item = ()> + Send + 'static {
     let mut seen = Seen::new();
-    let events = watcher::watcher(Api::<Node>::all(client), watcher::Config::default()).default_backoff();
+    let events = watcher::watcher(Api::<Node>::all(client), connection::watch()).default_backoff();
     events.filter_map(move |event| {
         let is_relevant = event.is_ok_and(|event| note(&mut seen, &event));
         std::future::ready(is_relevant.then_some(()))

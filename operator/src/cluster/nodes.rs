@@ -131,7 +131,7 @@ fn is_usable(node: &Node) -> bool {
 }
 
 /// Whether a pod with these tolerations may be scheduled to a node with this taint.
-fn is_tolerated(taint: &Taint, tolerations: &[Toleration]) -> bool {
+pub fn is_tolerated(taint: &Taint, tolerations: &[Toleration]) -> bool {
     let is_any = |asked: &Option<String>, there: &str| {
         asked.as_deref().is_none_or(|asked| asked.is_empty() || asked == there)
     };

@@ -1,10 +1,10 @@
 //! Observes a cluster's workloads: the progress of rollouts, and why pods are not running.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_api::Cluster;
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
-use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
+use k8s_openapi::api::core::v1::{ContainerStatus, Event, Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{ListParams, Patch, PatchParams};
@@ -14,6 +14,8 @@ use serde_json::json;
 use crate::Operator;
 use crate::api::ApiError;
 use crate::cluster::build::{self, Component};
+use crate::cluster::daemons::{self, Outdated, Survey};
+use crate::cluster::nodes;
 
 /// An annotation that the operator changes to reset the backoff of a workload whose pods are rejected.
 const BACKOFF_RESET: &str = "holdfast.io/asked-again";
@@ -21,7 +23,19 @@ const BACKOFF_RESET: &str = "holdfast.io/asked-again";
 /// How often the annotation changes.
 const BACKOFF_RESET_SECONDS: i64 = 20;
 
-/// The progress of a rollout, from the status of a StatefulSet or DaemonSet.
+/// The update strategy with which Kubernetes replaces only pods that someone deletes.
+pub const ON_DELETE: &str = "OnDelete";
+
+/// Which nodes are available.
+#[derive(Clone, Copy)]
+pub struct Availability<'a> {
+    /// All nodes.
+    pub nodes: &'a [Node],
+    /// The ordinals of the metadata replicas whose nodes are NotReady or deleted.
+    pub lost_replicas: &'a [usize],
+}
+
+/// The progress of the rollout of a StatefulSet or DaemonSet. The counts leave out nodes that are not Ready.
 #[derive(Clone, PartialEq, Default, Debug)]
 pub struct Rollout {
     /// The StatefulSet or DaemonSet.
@@ -42,6 +56,14 @@ pub struct Rollout {
     pub is_observed: bool,
     /// Whether its update is waiting for another workload.
     pub is_due: bool,
+    /// Whether its update is waiting because the next pod may have the last available copy of some data.
+    pub is_held: bool,
+    /// Whether it is a DaemonSet with the strategy [`ON_DELETE`].
+    pub is_on_delete: bool,
+    /// The nodes that have a pod of this DaemonSet and are not Ready.
+    pub away: BTreeSet<String>,
+    /// The pod of this DaemonSet that the operator has to replace next, because Kubernetes will not.
+    pub next: Option<Outdated>,
 }
 
 impl Rollout {
@@ -69,45 +91,75 @@ pub struct Problem {
     pub message: String,
 }
 
+/// Whether any workload of the cluster exists.
+pub async fn has_workloads(operator: &Operator, cluster: &Cluster) -> Result<bool, ApiError> {
+    Ok(stateful_set(operator, &build::name(cluster, "metadata")).await?.is_some()
+        || daemon_set(operator, &build::name(cluster, "agent")).await?.is_some()
+        || daemon_set(operator, &build::name(cluster, "client")).await?.is_some())
+}
+
+async fn stateful_set(operator: &Operator, name: &str) -> Result<Option<StatefulSet>, ApiError> {
+    let api: Api<StatefulSet> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
+    api.get_opt(name).await.map_err(|why| ApiError::new::<StatefulSet>("get", name, why))
+}
+
+async fn daemon_set(operator: &Operator, name: &str) -> Result<Option<DaemonSet>, ApiError> {
+    let api: Api<DaemonSet> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
+    api.get_opt(name).await.map_err(|why| ApiError::new::<DaemonSet>("get", name, why))
+}
+
+async fn pods(operator: &Operator, labels: &str) -> Result<Vec<Pod>, ApiError> {
+    let api: Api<Pod> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
+    let pods = api.list(&ListParams::default().labels(labels)).await;
+    Ok(pods.map_err(|why| ApiError::new::<Pod>("list", "objects in this namespace", why))?.items)
+}
+
 /// The rollout of a component.
-pub async fn rollout(operator: &Operator, cluster: &Cluster, part: Component) -> Result<Rollout, ApiError> {
+pub async fn rollout(
+    operator: &Operator,
+    cluster: &Cluster,
+    part: Component,
+    availability: Availability<'_>,
+) -> Result<Rollout, ApiError> {
     let name = build::name(cluster, part.as_str());
     if part != Component::Metadata {
-        return daemons(operator, name).await;
+        return daemon_rollout(operator, name, availability.nodes).await;
     }
-    let api: Api<StatefulSet> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
-    let found = api.get_opt(&name).await.map_err(|why| ApiError::new::<StatefulSet>("get", &name, why))?;
-    let Some(set) = found else { return Ok(Rollout { name, ..Rollout::default() }) };
+    let Some(set) = stateful_set(operator, &name).await? else {
+        return Ok(Rollout { name, ..Rollout::default() });
+    };
     let is_foreign = !is_of_cluster(&set.metadata);
     let (generation, status) = (set.metadata.generation, set.status.unwrap_or_default());
-    let updated = match &status.update_revision {
-        Some(revision) => updated(operator, cluster, revision).await?,
-        None => 0,
-    };
+    let replicas = set.spec.and_then(|spec| spec.replicas).unwrap_or(1);
+    let mut lost: Vec<String> =
+        availability.lost_replicas.iter().map(|number| format!("{name}-{number}")).collect();
+    // Without a quorum, the rollout must not move on to the other workloads.
+    if count(lost.iter()) * 2 >= replicas {
+        lost.clear();
+    }
+    // The StatefulSet's own count of updated pods is not valid with the strategy `OnDelete`.
+    let labels =
+        format!("app.kubernetes.io/instance={},app.kubernetes.io/component=metadata", cluster.name_any());
+    let mut pods = pods(operator, &labels).await?;
+    pods.retain(|pod| pod.metadata.deletion_timestamp.is_none() && !lost.contains(&pod.name_any()));
+    let (revision, now) = (status.update_revision.as_ref(), Timestamp::now());
+    let is_updated =
+        |pod: &&Pod| revision.is_some() && pod.labels().get("controller-revision-hash") == revision;
     Ok(Rollout {
         name,
         exists: true,
         is_foreign,
-        wanted: set.spec.and_then(|spec| spec.replicas).unwrap_or(1),
+        wanted: replicas - count(lost.iter()),
         there: status.replicas,
-        updated,
-        ready: status.ready_replicas.unwrap_or(0),
+        updated: count(pods.iter().filter(is_updated)),
+        ready: count(pods.iter().filter_map(|pod| daemons::ready_seconds(pod, now))),
         is_observed: status.observed_generation == generation,
-        is_due: false,
+        ..Rollout::default()
     })
 }
 
-/// The number of metadata pods of a revision. The StatefulSet's own count is not valid with the update strategy `OnDelete`.
-async fn updated(operator: &Operator, cluster: &Cluster, revision: &str) -> Result<i32, ApiError> {
-    let api: Api<Pod> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
-    let name = cluster.name_any();
-    let labels = format!(
-        "app.kubernetes.io/instance={name},app.kubernetes.io/component=metadata,controller-revision-hash={revision}"
-    );
-    let pods = api.list(&ListParams::default().labels(&labels)).await;
-    let pods = pods.map_err(|why| ApiError::new::<Pod>("list", "objects in this namespace", why))?;
-    let stays = pods.items.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
-    Ok(i32::try_from(stays.count()).unwrap_or(i32::MAX))
+fn count(items: impl Iterator) -> i32 {
+    i32::try_from(items.count()).unwrap_or(i32::MAX)
 }
 
 /// Whether a Cluster owns the object. One of an earlier Cluster of the same name counts too: Kubernetes garbage-collects it.
@@ -116,35 +168,53 @@ fn is_of_cluster(metadata: &ObjectMeta) -> bool {
 }
 
 /// The rollout of the CSI driver, if the settings name its DaemonSet.
-pub async fn driver(operator: &Operator) -> Result<Option<Rollout>, ApiError> {
+pub async fn driver(operator: &Operator, nodes: &[Node]) -> Result<Option<Rollout>, ApiError> {
     match &operator.settings.csi_daemonset {
-        Some(name) => daemons(operator, name.clone()).await.map(Some),
+        Some(name) => daemon_rollout(operator, name.clone(), nodes).await.map(Some),
         None => Ok(None),
     }
 }
 
-async fn daemons(operator: &Operator, name: String) -> Result<Rollout, ApiError> {
-    let api: Api<DaemonSet> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
-    let found = api.get_opt(&name).await.map_err(|why| ApiError::new::<DaemonSet>("get", &name, why))?;
-    let Some(set) = found else { return Ok(Rollout { name, ..Rollout::default() }) };
-    let is_foreign = !is_of_cluster(&set.metadata);
-    let (generation, status) = (set.metadata.generation, set.status.unwrap_or_default());
-    Ok(Rollout {
+async fn daemon_rollout(operator: &Operator, name: String, nodes: &[Node]) -> Result<Rollout, ApiError> {
+    let Some(set) = daemon_set(operator, &name).await? else {
+        return Ok(Rollout { name, ..Rollout::default() });
+    };
+    let (spec, status) = (set.spec.clone().unwrap_or_default(), set.status.clone().unwrap_or_default());
+    let rollout = Rollout {
         name,
         exists: true,
-        is_foreign,
+        is_foreign: !is_of_cluster(&set.metadata),
         wanted: status.desired_number_scheduled,
         there: status.current_number_scheduled,
         updated: status.updated_number_scheduled.unwrap_or(0),
         ready: status.number_ready,
-        is_observed: status.observed_generation == generation,
-        is_due: false,
-    })
+        is_observed: status.observed_generation == set.metadata.generation,
+        is_on_delete: spec
+            .update_strategy
+            .is_some_and(|strategy| strategy.type_.as_deref() == Some(ON_DELETE)),
+        ..Rollout::default()
+    };
+    if !rollout.is_on_delete && nodes.iter().all(nodes::is_node_ready) {
+        return Ok(rollout);
+    }
+    let labels = spec.selector.match_labels.iter().flatten().map(|(key, value)| format!("{key}={value}"));
+    let pods = pods(operator, &labels.collect::<Vec<_>>().join(",")).await?;
+    let Survey { away, wanted, there, updated, ready, next } =
+        daemons::survey(&set, &pods, nodes, &operator.settings, Timestamp::now());
+    if !rollout.is_on_delete && away.is_empty() {
+        return Ok(rollout);
+    }
+    // Until the controller has seen the new template, it would recreate a pod from the old one.
+    let next = next.filter(|_| rollout.is_observed);
+    Ok(Rollout { away, wanted, there, updated, ready, next, ..rollout })
 }
 
 /// Why Holdfast pods are not running: rejected pods first, then pods that cannot be scheduled or started.
-pub async fn problems(operator: &Operator, rollouts: &[Rollout]) -> Result<Vec<Problem>, ApiError> {
-    let namespace = &operator.settings.namespace;
+pub async fn problems(
+    operator: &Operator,
+    rollouts: &[Rollout],
+    nodes: &[Node],
+) -> Result<Vec<Problem>, ApiError> {
     let mut problems = Vec::new();
     for set in rollouts.iter().filter(|set| set.exists && set.there < set.wanted.max(1)) {
         let refused = refused(operator, &set.name).await?;
@@ -153,10 +223,10 @@ pub async fn problems(operator: &Operator, rollouts: &[Rollout]) -> Result<Vec<P
         }
         problems.extend(refused);
     }
-    let api: Api<Pod> = Api::namespaced(operator.client.clone(), namespace);
-    let pods = api.list(&ListParams::default().labels("app.kubernetes.io/name=holdfast")).await;
-    let pods = pods.map_err(|why| ApiError::new::<Pod>("list", "objects in this namespace", why))?;
-    problems.extend(pods.items.iter().filter_map(problem));
+    let pods = pods(operator, "app.kubernetes.io/name=holdfast").await?;
+    // The status of a pod on a NotReady node is stale, and the node is the real problem.
+    let is_current = |pod: &&Pod| daemons::node_of(pod).is_none_or(|node| nodes::is_ready(nodes, node));
+    problems.extend(pods.iter().filter(is_current).filter_map(problem));
     Ok(problems)
 }
 

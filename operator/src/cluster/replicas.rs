@@ -315,8 +315,20 @@ impl Group {
             members.len() == 0
                 || members.any(|member| member.number.is_none_or(|number| number == one.number))
         };
-        let mut others = self.replicas.iter().filter(|one| one.number != next.number && is_member(one));
-        others.all(Replica::is_healthy).then_some(Step::Recreate(next.number))
+        let others = self.replicas.iter().filter(|one| one.number != next.number && is_member(one));
+        // A replica on a dead node may never catch up, so it only has to leave a quorum.
+        let mut lagging = others.filter(|one| !one.is_healthy());
+        let is_safe = lagging.all(|one| one.host != NodeState::Ready && self.has_quorum_without(next));
+        is_safe.then_some(Step::Recreate(next.number))
+    }
+
+    /// Whether an update waits because replicas on dead nodes leave no other replica to spare.
+    pub fn is_update_held(&self) -> bool {
+        let (live, dead): (Vec<&Replica>, Vec<&Replica>) =
+            self.replicas.iter().partition(|replica| replica.host == NodeState::Ready);
+        !dead.is_empty()
+            && live.len().saturating_sub(1) * 2 <= self.replicas.len()
+            && live.iter().any(|replica| replica.pod.as_ref().is_some_and(|pod| !pod.is_updated))
     }
 
     fn resized(&self) -> Option<Step> {

@@ -130,6 +130,16 @@ fn followers_are_updated_before_the_leader_and_each_only_while_the_others_are_wh
 }
 
 #[test]
+fn an_update_passes_a_dead_node_only_if_a_quorum_remains() {
+    for (pods, dead, next) in [(3, 1, None), (5, 1, Some(Step::Recreate(1))), (5, 2, None)] {
+        let mut group = healthy(pods);
+        group.replicas.iter_mut().for_each(|replica| replica.pod.as_mut().expect("a pod").is_updated = false);
+        (pods - dead..pods).for_each(|number| lose(&mut group, number, NodeState::NotReady(9)));
+        assert_eq!((group.is_update_held(), group.next()), (next.is_none(), next), "{dead} of {pods}");
+    }
+}
+
+#[test]
 fn it_grows_by_one_replica_at_a_time_once_all_callers_look_for_the_leader() {
     let mut group = healthy(1);
     group.wanted = 3;

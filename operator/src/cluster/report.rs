@@ -61,6 +61,16 @@ pub struct Data {
     pub at_risk: bool,
     /// The number of placement group slots that are being rebuilt.
     pub slots_filling: u64,
+    /// The number of available copies that every file has at least.
+    pub copies_now: u64,
+}
+
+impl Data {
+    /// Whether an agent may restart: no copy is missing, or all data still has two. Data that is meant to have one copy
+    /// is unavailable during any restart of its agent, so waiting would not help it.
+    pub fn can_spare_a_node(&self) -> bool {
+        !self.at_risk || self.copies_now >= 2
+    }
 }
 
 /// A subset of [`status::DiskReport`].
@@ -88,9 +98,9 @@ mod tests {
 
     #[test]
     fn the_subsets_use_the_field_names_of_the_full_report() {
-        let data = DataReport { at_risk: true, slots_filling: 3, ..DataReport::default() };
+        let data = DataReport { at_risk: true, slots_filling: 3, copies_now: 2, ..DataReport::default() };
         let read: Data = serde_json::from_value(json!(data)).expect("data");
-        assert_eq!(read, Data { at_risk: true, slots_filling: 3 });
+        assert_eq!(read, Data { at_risk: true, slots_filling: 3, copies_now: 2 });
         let (jobs, draining_disks, drained_disks) =
             (vec![crate::progress::tests::job()], vec![Uuid::nil()], vec![Uuid::max()]);
         let expected = Placement {

@@ -11,9 +11,9 @@ use crate::api::{set, set_ready};
 use crate::cluster::advice::{about_disks, capacity_warning, next_action};
 use crate::cluster::maintenance::{self, Maintenance};
 use crate::cluster::observe::{Problem, Rollout};
-use crate::cluster::quorum;
 use crate::cluster::replicas::Group;
 use crate::cluster::report::{Disk, Report};
+use crate::cluster::{authority, quorum};
 
 /// The largest default redundancy.
 const COPIES_DEFAULT_MAX: usize = 3;
@@ -56,8 +56,8 @@ pub struct Observed {
     pub maintenance: Maintenance,
     /// Whether there is any Volume resource.
     pub has_volumes: bool,
-    /// Volumes without a Volume resource.
-    pub unmanaged: Vec<String>,
+    /// Volumes without a Volume resource; `None` if the metadata service did not list the volumes.
+    pub unmanaged: Option<Vec<String>>,
     /// The number of erased nodes and the total.
     pub erasing: Option<(i32, i32)>,
     /// Fields that the CRDs of the API server lack.
@@ -90,6 +90,14 @@ pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
         None if observed.erasing.is_some() => Vec::new(),
         None => before.drains,
     };
+    if let Some(why) = held_update(observed) {
+        assessment.message = format!("{}; the update is waiting, because {why}", assessment.message);
+        let next = assessment
+            .next
+            .take()
+            .unwrap_or_else(|| "bring back or replace the unavailable nodes".to_owned());
+        assessment.next = Some(format!("{next}; see docs/operate/upgrade.md#upgrade-while-a-node-is-down"));
+    }
     let waiting = maintenance::waiting(&drains);
     // A drain is what the user is watching, but an outage or an invalid spec matters more.
     if is_ready && observed.blocked.is_none() {
@@ -130,7 +138,11 @@ pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
         nodes: (all > 0).then(|| format!("{here}/{all}")),
         capacity: sum(|disk| disk.data_bytes),
         used: sum(|disk| disk.data_bytes.saturating_sub(disk.free_bytes)),
-        unmanaged_volumes: observed.unmanaged.iter().take(UNMANAGED_MAX).cloned().collect(),
+        unmanaged_volumes: match &observed.unmanaged {
+            Some(unmanaged) => unmanaged.iter().take(UNMANAGED_MAX).cloned().collect(),
+            None if observed.erasing.is_some() => Vec::new(),
+            None => before.unmanaged_volumes,
+        },
         drains,
         disk_drains: observed.maintenance.disk_drains.clone().unwrap_or(before.disk_drains),
         jobs: observed.report.as_ref().map(maintenance::jobs).unwrap_or_default(),
@@ -138,15 +150,39 @@ pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
     }
 }
 
-/// Storage nodes with a working disk, and the desired number of storage nodes.
+/// Ready storage nodes with a working disk, and the desired number of storage nodes.
 fn nodes(observed: &Observed) -> (usize, usize) {
     let wanted = agents(observed).map_or(0, |set| usize::try_from(set.wanted).unwrap_or(0));
+    let is_away = |node: &String| agents(observed).is_some_and(|set| set.away.contains(node));
     let mut here = BTreeMap::new();
-    for disk in observed.report.iter().flat_map(|report| &report.disks) {
+    let disks = observed.report.iter().flat_map(|report| &report.disks);
+    for disk in disks.filter(|disk| !disk.node.as_ref().is_some_and(is_away)) {
         let node: &mut bool = here.entry(&disk.node).or_default();
         *node |= matches!(disk.state, Some(DiskState::Ok | DiskState::Filling));
     }
-    (here.into_values().filter(|is_here| *is_here).count(), wanted)
+    (here.into_values().filter(|is_here| *is_here).count(), wanted + missed_nodes(observed).count())
+}
+
+/// The storage nodes that are not Ready and may hold data. The cluster does not miss the others.
+fn missed_nodes(observed: &Observed) -> impl Iterator<Item = &String> {
+    let may_have_data = |node: &&String| match &observed.report {
+        Some(report) => {
+            report.disks.iter().any(|disk| disk.node.as_ref() == Some(*node))
+                && !observed.maintenance.empty_nodes.contains(node)
+        }
+        None => observed.is_initialized,
+    };
+    agents(observed).into_iter().flat_map(|set| &set.away).filter(may_have_data)
+}
+
+/// Why an update cannot continue safely.
+fn held_update(observed: &Observed) -> Option<&'static str> {
+    observed.report.as_ref()?;
+    if observed.group.is_update_held() {
+        return Some("restarting another metadata replica would lose the quorum");
+    }
+    let is_held = observed.rollouts.iter().any(|set| set.is_held);
+    is_held.then_some("restarting an agent could take down the last available copy of some data")
 }
 
 fn agents(observed: &Observed) -> Option<&Rollout> {
@@ -173,7 +209,8 @@ pub fn assessment(phase: ClusterPhase, reason: &str, message: String, next: Opti
 fn assess(cluster: &Cluster, observed: &Observed) -> Assessment {
     if let Some(blocked) = &observed.blocked {
         // A running cluster continues to serve with its previous configuration.
-        let phase = if observed.report.is_some() { ClusterPhase::Degraded } else { ClusterPhase::Pending };
+        let is_running = observed.report.is_some() || blocked.reason == authority::MISSING;
+        let phase = if is_running { ClusterPhase::Degraded } else { ClusterPhase::Pending };
         return assessment(phase, blocked.reason, blocked.message.clone(), Some(blocked.next.clone()));
     }
     if let Some((done, all)) = observed.erasing {
@@ -270,6 +307,11 @@ fn assess_serving(
     if report.data.at_risk || report.data.slots_filling > 0 {
         let message = "some data is under-replicated and is being rebuilt".to_owned();
         return assessment(ClusterPhase::Degraded, "Copying", message, None);
+    }
+    if let Some(node) = missed_nodes(observed).next() {
+        let message = format!("storage node {node} is NotReady; {here} of {all} storage nodes are available");
+        let next = format!("restart {node}, or run `kubectl delete node {node}` if it will not return");
+        return assessment(ClusterPhase::Degraded, "NodeAway", message, Some(next));
     }
     if here < all {
         let message = format!("{here} of {all} storage nodes are available");

@@ -26,7 +26,7 @@ fn set(name: &str, wanted: i32, ready: i32) -> Rollout {
         updated,
         ready,
         is_observed: true,
-        is_due: false,
+        ..Rollout::default()
     }
 }
 
@@ -92,6 +92,34 @@ fn a_cluster_that_serves_says_what_it_has_and_what_it_lacks() {
     assert_eq!((status.capacity.as_deref(), status.used.as_deref()), (Some("30.0 GiB"), Some("3.0 GiB")));
     assert!(status.message.expect("a message").contains("only on a,"));
     assert_eq!((status.conditions[0].status.as_str(), status.next_action), ("True", None));
+}
+
+#[test]
+fn a_not_ready_node_degrades_the_cluster_only_if_it_holds_data() {
+    let with = |node: &str, ready: i32| {
+        let mut observed = serving();
+        observed.rollouts[1] = Rollout { away: [node.to_owned()].into(), ..set("hf-agent", ready, ready) };
+        observed
+    };
+    let summary = |observed: &Observed| {
+        let status = of(&cluster(), observed);
+        (status.phase, status.nodes.expect("nodes"))
+    };
+    assert_eq!(summary(&with("without-a-disk", 3)), (ClusterPhase::Ready, "3/3".into()));
+    let mut observed = with("c", 2);
+    assert_eq!(summary(&observed), (ClusterPhase::Degraded, "2/3".into()));
+    assert!(says(&observed).1.contains("storage node c is NotReady"));
+    observed.rollouts[1].is_held = true;
+    assert!(says(&observed).1.contains("the update is waiting"));
+    (observed.rollouts[1].is_held, observed.maintenance.empty_nodes) = (false, vec!["c".into()]);
+    assert_eq!(summary(&observed), (ClusterPhase::Ready, "2/2".into()));
+}
+
+#[test]
+fn unmanaged_volumes_stay_in_the_status_while_they_cannot_be_listed() {
+    let mut cluster = cluster();
+    cluster.status = Some(of(&cluster, &Observed { unmanaged: Some(vec!["a".into()]), ..serving() }));
+    assert_eq!(of(&cluster, &serving()).unmanaged_volumes, ["a"]);
 }
 
 #[test]

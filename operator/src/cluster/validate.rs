@@ -10,7 +10,7 @@ use kube::{Api, ResourceExt};
 use crate::Operator;
 use crate::api::ApiError;
 use crate::cluster::ReconcileError;
-use crate::cluster::build::{ARCHITECTURE, Component, pod_options};
+use crate::cluster::build::{Component, is_supported, pod_options};
 use crate::cluster::status::Blocked;
 use crate::settings::Settings;
 
@@ -44,12 +44,10 @@ pub async fn nodes(operator: &Operator) -> Result<Vec<Node>, ApiError> {
     Ok(all.map_err(|why| ApiError::new::<Node>("list", "objects", why))?.items)
 }
 
-/// Whether a node matches the selector, and has an architecture that the image supports.
+/// Whether a node matches the selector, and can run Holdfast.
 pub fn fits(node: &Node, selector: &BTreeMap<String, String>, settings: &Settings) -> bool {
     let labels = node.labels();
-    let is_known = |architecture: &String| settings.architectures.contains(architecture);
-    selector.iter().all(|(key, value)| labels.get(key) == Some(value))
-        && (settings.architectures.is_empty() || labels.get(ARCHITECTURE).is_some_and(is_known))
+    selector.iter().all(|(key, value)| labels.get(key) == Some(value)) && is_supported(labels, settings)
 }
 
 /// Rejects a node selector that matches no node, because the DaemonSet would delete all of its pods.
@@ -158,6 +156,21 @@ mod tests {
                  apply DaemonSet hf-client: {why}"
             )
         );
+    }
+
+    #[test]
+    fn windows_and_virtual_nodes_do_not_fit() {
+        for (key, value, is_fit) in [
+            ("kubernetes.io/os", "linux", true),
+            ("kubernetes.io/os", "windows", false),
+            ("eks.amazonaws.com/compute-type", "ec2", true),
+            ("eks.amazonaws.com/compute-type", "fargate", false),
+            ("type", "virtual-kubelet", false),
+        ] {
+            let mut node = node("amd64", "");
+            node.metadata.labels.get_or_insert_default().insert(key.into(), value.into());
+            assert_eq!(fits(&node, &[].into(), &Settings::default()), is_fit, "{key}={value}");
+        }
     }
 
     #[test]

@@ -13,7 +13,15 @@ use crate::cluster::nodes::HOSTNAME;
 use crate::settings::Settings;
 
 /// The node label that contains the architecture, in Go's spelling (`amd64`).
-pub const ARCHITECTURE: &str = "kubernetes.io/arch";
+const ARCHITECTURE: &str = "kubernetes.io/arch";
+
+/// The node label that contains the operating system.
+const OS: &str = "kubernetes.io/os";
+const LINUX: &str = "linux";
+
+/// The labels of nodes without a host that pods could use: AWS Fargate, and Virtual Kubelet, as in AKS virtual nodes.
+const VIRTUAL_NODES: [(&str, &str); 2] =
+    [("eks.amazonaws.com/compute-type", "fargate"), ("type", "virtual-kubelet")];
 
 /// The optional scheduling and resource settings of a component.
 #[derive(Clone, Copy, Default)]
@@ -82,24 +90,42 @@ pub fn priority_class(cluster: &Cluster, component: Component) -> Option<String>
     (!priority.is_empty()).then(|| priority.to_owned())
 }
 
-/// Lets a pod run on every node whose architecture the image supports, regardless of taints.
+/// Lets a pod run on every node that can run Holdfast, regardless of taints.
 pub fn schedule_everywhere(pod: &mut PodSpec, settings: &Settings) {
     pod.tolerations = Some(vec![Toleration { operator: Some("Exists".into()), ..Toleration::default() }]);
+    let mut all = vec![requirement(OS, "In", vec![LINUX.into()])];
+    all.extend(VIRTUAL_NODES.map(|(key, value)| requirement(key, "NotIn", vec![value.into()])));
     if !settings.architectures.is_empty() {
-        let nodes = nodes_with_label(ARCHITECTURE, settings.architectures.clone());
-        pod.affinity.get_or_insert_default().node_affinity = Some(NodeAffinity {
-            required_during_scheduling_ignored_during_execution: Some(nodes),
-            ..NodeAffinity::default()
-        });
+        all.push(requirement(ARCHITECTURE, "In", settings.architectures.clone()));
     }
+    pod.affinity.get_or_insert_default().node_affinity = Some(NodeAffinity {
+        required_during_scheduling_ignored_during_execution: Some(nodes_with(all)),
+        ..NodeAffinity::default()
+    });
+}
+
+/// Whether a node with these labels can run Holdfast. This mirrors the affinity of [`schedule_everywhere`], and of
+/// `holdfast.pod` in the chart. The kubelet always sets the label of the operating system.
+pub fn is_supported(labels: &BTreeMap<String, String>, settings: &Settings) -> bool {
+    let is_known = |architecture: &String| settings.architectures.contains(architecture);
+    labels.get(OS).is_none_or(|os| os == LINUX)
+        && VIRTUAL_NODES.iter().all(|(key, value)| labels.get(*key).is_none_or(|there| there != value))
+        && (settings.architectures.is_empty() || labels.get(ARCHITECTURE).is_some_and(is_known))
 }
 
 /// Selects the nodes whose label `key` has one of `values`.
 pub fn nodes_with_label(key: &str, values: Vec<String>) -> NodeSelector {
-    let requirement =
-        NodeSelectorRequirement { key: key.into(), operator: "In".into(), values: Some(values) };
-    let term = NodeSelectorTerm { match_expressions: Some(vec![requirement]), match_fields: None };
-    NodeSelector { node_selector_terms: vec![term] }
+    nodes_with(vec![requirement(key, "In", values)])
+}
+
+fn nodes_with(all: Vec<NodeSelectorRequirement>) -> NodeSelector {
+    NodeSelector {
+        node_selector_terms: vec![NodeSelectorTerm { match_expressions: Some(all), match_fields: None }],
+    }
+}
+
+fn requirement(key: &str, operator: &str, values: Vec<String>) -> NodeSelectorRequirement {
+    NodeSelectorRequirement { key: key.into(), operator: operator.into(), values: Some(values) }
 }
 
 fn toleration(specified: k8s_api::Toleration) -> Toleration {
