@@ -91,6 +91,7 @@ fn suites() -> Vec<(Suite, Body)> {
         }),
         exclusive("cluster::restore", Full, |_, tally| kubernetes::full(tally, 3, &["restore"])),
         exclusive("cluster::kills", Full, |_, tally| kubernetes::full(tally, 3, &["kills", "leader"])),
+        exclusive("cluster::ca-secret", Full, |_, tally| kubernetes::full(tally, 3, &["ca-secret"])),
         exclusive("cluster::outages", Full, |_, tally| kubernetes::full(tally, 3, &["outages", "machines"])),
         exclusive("cluster::failover", Full, |_, tally| kubernetes::full(tally, 3, &["failover", "drain"])),
         exclusive("cluster::node-pool", Long, |_, tally| {

@@ -5,6 +5,7 @@ mod api_cut;
 mod apps;
 mod arenas;
 mod bad_input;
+mod ca_secret;
 mod churn;
 mod claim;
 mod drain;
@@ -68,6 +69,7 @@ const LONG: &[(&str, Check)] = &[
     ("restore", restore::run),
     ("kills", kills::run),
     ("leader", leader::run),
+    ("ca-secret", ca_secret::run),
     ("outages", outages::run),
     ("machines", machines::run),
     ("failover", failover::run),
