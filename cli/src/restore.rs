@@ -168,7 +168,10 @@ fn survey(agent: &NodeAgent) -> Seen {
 async fn pass_over(service: &Service, seen: Seen, now: Nanos) -> anyhow::Result<()> {
     let Seen { sessions, epoch } = seen;
     let cannot = "cannot read the time of the last change";
-    // Metadata time is monotonic, so it can be ahead of this machine's clock if either clock was adjusted.
+    // The grace period is measured in the metadata's time, which may be ahead of this machine's clock. An empty command
+    // lets it step back first, if it is going to.
+    let nothing = Command::DropExtents { ids: Vec::new() };
+    service.call(Envelope { slot: None, command: nothing }).await.context(cannot)?;
     let now = match service.read(Query::Time).await.context(cannot)? {
         Answer::Time(last) => now.max(last),
         other => bail!("{cannot}: unexpected response from the metadata service: {other:?}"),

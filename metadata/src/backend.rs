@@ -5,6 +5,7 @@ mod estimate;
 pub(crate) mod replicas;
 pub mod report;
 mod safety;
+mod stored_time;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -51,6 +52,7 @@ impl Backend {
             Background::start(driver.clone(), bad_copies, service.clone(), clock.clone(), Pace::default());
         let path = dir.path().join("scrub.json");
         let scrub = Scrubbing::start(driver.clone(), service.clone(), clock.clone(), path, scrub_days);
+        tokio::spawn(stored_time::watch(Arc::downgrade(&service), Arc::downgrade(&driver), clock.clone()));
         Backend { service, driver, background, scrub, backups: Arc::new(Semaphore::new(1)) }
     }
 

@@ -219,7 +219,7 @@ impl WriteBackClient {
                 Box::pin(self.queue.wait_for_journal(|| !self.log.is_full_for(bytes))).await;
                 continue;
             }
-            let time = Nanos(self.clock.now().0.max(state.last.0.saturating_add(1)));
+            let time = namespace::next_time(state.last, self.clock.now());
             let is_hopeless =
                 inode_with_map(&command).is_some_and(|ino| !state.knows(&self.queue, slot, ino));
             let found = match fresh.as_deref() {

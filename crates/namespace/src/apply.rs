@@ -11,7 +11,8 @@ use crate::rows::{Batch, Rows, RowsError};
 use crate::tx::{Fail, Outcome, Tx};
 use crate::{
     attrs, cluster, commit, copy, deletion, fallocate, footprint, groups, journal, keys, locks, names,
-    placement, projects, reclaim, remove, rename, restored, rewrite, row, sessions, slots, write, xattrs,
+    placement, projects, reclaim, remove, rename, restored, rewrite, row, sessions, slots, time, write,
+    xattrs,
 };
 
 /// The changes that an entry makes to the rows, and the answer to each of its commands.
@@ -23,9 +24,7 @@ use crate::{
 /// Rows that cannot be read or are not what this program writes: the voter stops. A command is never the cause.
 pub fn apply(rows: &dyn Rows, entry: &Entry) -> Result<(Batch, Vec<Reply>), RowsError> {
     let mut over = Overlay::new(rows);
-    let last = row::get::<Clock>(rows, &keys::clock())?.map(|clock| clock.last);
-    // At the end of time it stands still: 2262 is the range of the type.
-    let now = last.map_or(entry.time, |last| entry.time.max(Nanos(last.0.saturating_add(1))));
+    let now = time::of_entry(rows, entry.time)?;
     over.put(keys::clock(), row::value(&Clock { last: now }));
     over.set_savepoint();
     let mut replies = Vec::with_capacity(entry.commands.len());

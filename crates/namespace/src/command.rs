@@ -14,7 +14,7 @@ pub use crate::wanted::{NewKind, RenameMode, SetAttr, SetTime, XattrMode};
 /// One entry of the log: commands that are applied in order, at one time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// The leader's clock. Applied time never runs back: it is the larger of this and the last plus one nanosecond.
+    /// The leader's clock. The entry is applied at [`next_time`](crate::next_time).
     pub time: Nanos,
     /// At most 512.
     pub commands: Vec<Envelope>,

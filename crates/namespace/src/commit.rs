@@ -14,6 +14,7 @@ use crate::row::cluster::Group;
 use crate::row::data::{Extent, Inline, MapData};
 use crate::row::inode;
 use crate::row::session::{Session, Writer};
+use crate::time::is_far_ahead;
 use crate::tx::{Outcome, Tx};
 
 /// Applies a commit, once per `(grant, applied)`.
@@ -60,7 +61,12 @@ pub(crate) fn commit(tx: &mut Tx<'_, '_>, session: SessionId, commit: &Commit) -
     }
     edit.finish_promised(tx)?;
     let now = tx.now;
+    let resets_ctime = is_far_ahead(inode.ctime, now) && tx.has_level_1()?;
     let inode = tx.edit(ino)?;
+    if resets_ctime {
+        // It comes from a wrong clock, and would otherwise hide every write until then.
+        inode.ctime = commit.mtime.map_or(now, |mtime| mtime.min(now));
+    }
     inode.applied = applied;
     inode.size = commit.size;
     // A writer's clock cannot make the file younger than it was; a file from the future is written now.

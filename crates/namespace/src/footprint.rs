@@ -14,7 +14,6 @@ use alloc::vec::Vec;
 use types::{Errno, VolumeId};
 
 use crate::keys::{self, kind};
-use crate::level::feature_level;
 use crate::query::{Query, VolumeInfo};
 use crate::row;
 use crate::row::project::UNLIMITED;
@@ -90,21 +89,17 @@ pub(crate) fn key(volume: VolumeId) -> Vec<u8> {
     keys::prefix(volume, kind::ATTRIBUTE_BYTES)
 }
 
-fn is_active(tx: &Tx<'_, '_>) -> Result<bool, RowsError> {
-    Ok(tx.is_prediction || feature_level(tx.over)? >= 1)
-}
-
 /// `ENOSPC` if the inode that was just added exceeds the volume's limit.
 pub(crate) fn check_inodes(tx: &Tx<'_, '_>) -> Outcome<()> {
     let (inodes, quota) = (tx.volume.inodes, tx.volume.quota_inodes);
     let exceeds = !tx.answered && inodes > inode_limit(tx.volume.most_bytes(), quota);
-    if exceeds && (inodes > quota || is_active(tx)?) { Err(Errno::ENOSPC.into()) } else { Ok(()) }
+    if exceeds && (inodes > quota || tx.has_level_1()?) { Err(Errno::ENOSPC.into()) } else { Ok(()) }
 }
 
 /// Stores the net change of a command's attribute bytes. `ENOSPC` if they grow beyond the volume's limit.
 pub(crate) fn store(tx: &mut Tx<'_, '_>) -> Outcome<()> {
     let (added, removed) = (tx.attributes_added, tx.attributes_removed);
-    if added == removed || !is_active(tx)? {
+    if added == removed || !tx.has_level_1()? {
         return Ok(());
     }
     let key = key(tx.id);

@@ -26,7 +26,7 @@ pub const JOURNAL_COMMANDS_MAX: usize = 512;
 /// A command that a mount has run, or wants to be run in its turn.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Journaled {
-    /// The mount's time: that of everything the command changes. Later commands of a session have larger ones.
+    /// The mount's time, which stamps everything that the command changes; see [`next_time`](crate::next_time).
     pub time: Nanos,
     /// What the mount answered its caller.
     pub expected: Expected,

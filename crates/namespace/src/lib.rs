@@ -7,7 +7,8 @@
 //! |---|---|
 //! | `command`, `wanted`, `reply` | commands, their parameters and their replies |
 //! | `apply`, `tx`, `overlay` | applying an entry: one transaction per command, rolled back if the command is refused |
-//! | `located` | the current row of an extent, for mounts |
+//! | `time` | the time of a change, and what happens when a clock steps back |
+//! | `located`, `orphans` | for mounts: the current row of an extent; the space of removed files that are still kept |
 //! | `slots`, `sessions`, `opened` | exactly-once commands; opening, closing and fencing sessions; the open sessions |
 //! | `names`, `remove`, `rename` | directories: lookup, create, link; unlink, rmdir; renameat2 |
 //! | `attrs`, `xattrs`, `acl` | attributes, extended attributes, access control lists |
@@ -58,6 +59,7 @@ mod memory;
 mod merged;
 mod names;
 mod opened;
+mod orphans;
 mod overlay;
 mod placement;
 mod projects;
@@ -76,6 +78,7 @@ mod skipped;
 mod slots;
 #[cfg(test)]
 mod tests;
+mod time;
 mod truncate;
 mod tx;
 mod wanted;
@@ -114,6 +117,7 @@ pub use locks::answer::{LockedFile, granted_requests, granted_to, is_granted_to,
 pub use memory::MemoryRows;
 pub use merged::Merged;
 pub use opened::{OpenSession, open_sessions, row_of_session, sessions_of};
+pub use orphans::{bytes_kept, rows_of_orphans};
 pub use placement::{
     FilePart, PlacementAnswer, PlacementChange, PlacementQuery, PlacementState, RECORD_KEY_MAX,
     RECORD_VALUE_MAX, Successor,
@@ -125,4 +129,5 @@ pub use query::{
 pub use rows::{Batch, Rows, RowsError, Write};
 pub use skipped::{epoch_by_clock, generation, skip_used_numbers};
 pub use slots::{SlotUse, slots_of, used_slots};
+pub use time::{is_far_ahead, next_time};
 pub use wire::DecodeError;

@@ -14,6 +14,7 @@ mod restored;
 mod rewrite;
 mod service;
 mod shared;
+mod time;
 
 use alloc::collections::BTreeMap;
 use alloc::vec;

@@ -6,6 +6,7 @@ use types::{Errno, Ino, Nanos, SessionId, VolumeId};
 
 use crate::footprint;
 use crate::keys;
+use crate::level::feature_level;
 use crate::overlay::Overlay;
 use crate::projects;
 use crate::row;
@@ -92,6 +93,11 @@ impl<'o, 'r> Tx<'o, 'r> {
             attributes_added: 0,
             attributes_removed: 0,
         })
+    }
+
+    /// Whether the rules of feature level 1 apply. A prediction always follows them, because a mount does not track the level.
+    pub(crate) fn has_level_1(&self) -> Result<bool, RowsError> {
+        Ok(self.is_prediction || feature_level(self.over)? >= 1)
     }
 
     /// Writes the volume and the inodes that changed.

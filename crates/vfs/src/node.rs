@@ -257,6 +257,9 @@ impl NodeState {
                 shown.mtime = dirty.newest.max(attr.mtime).min(now);
             }
             shown.ctime = dirty.newest.max(attr.ctime);
+            if namespace::is_far_ahead(shown.ctime, now) {
+                shown.ctime = dirty.newest.min(now);
+            }
             shown.allocated =
                 (attr.allocated + self.flushing + self.charge.growth).min(shown.size.next_multiple_of(BLOCK));
             shown.allocated = shown.allocated.max(attr.allocated);

@@ -107,6 +107,26 @@ async fn times_of_a_mount_grow_although_its_clock_is_set_back() {
     }
 }
 
+#[tokio::test]
+async fn times_of_a_mount_recover_from_a_clock_that_was_far_ahead() {
+    const JUMP: Duration = Duration::from_secs(20 * 86_400);
+    for ahead in BOTH {
+        let mut bench = apart(ahead).await;
+        clock(&bench, ahead).set_ahead(JUMP);
+        let (old, handle) = bench.create("old").await;
+        bench.fsync(old, handle).await.expect("fsync");
+        clock(&bench, ahead).set_back(JUMP);
+        // The next engine starts from the service's time.
+        bench = bench.taken_over().await.0;
+        bench.write(old, handle, 0, b"data").await.expect("write");
+        let (new, _) = bench.create("new").await;
+        for attr in [bench.attr(old).await, bench.attr(new).await] {
+            let error = attr.mtime.max(attr.ctime).0 - bench.clock.now().0;
+            assert!(error.abs() < 10_000_000_000, "{ahead:?} was ahead: {attr:?}");
+        }
+    }
+}
+
 /// What lies in memory for long enough is stored, although the clock says that it was written in the future.
 #[tokio::test]
 async fn written_data_is_stored_in_time_by_a_clock_that_is_set_back() {
