@@ -230,16 +230,24 @@ impl Extents {
         self.counters().in_flight()
     }
 
-    /// How much plaintext fits on the disks in as many copies as are written now, header blocks not counted.
+    /// How much plaintext this process may reserve on the disks, in as many copies as are written now, header blocks not counted.
+    /// In a cluster that is a share of the free space, and asking for it makes the process count as a writer.
     ///
     /// While no group can be written and that passes, it is what was there before: writes wait then, and are not refused.
     pub fn space(&self) -> Space {
-        self.measured(Targets::space, |last| &mut last.now)
+        self.placement.note_write();
+        self.placement.sharing().reservable(self.measured(Targets::space, |last| &mut last.now))
     }
 
-    /// The same once the disks have grown as far as they may now. This asks their filesystems: not for each write.
+    /// How much it can write over time, once the disks have grown as far as they may now. This asks their filesystems, so it is
+    /// too slow for each write.
     pub fn grown_space(&self) -> Space {
-        self.measured(Targets::grown_space, |last| &mut last.grown)
+        self.placement.sharing().usable(self.measured(Targets::grown_space, |last| &mut last.grown))
+    }
+
+    /// The part of [`Extents::space`] that stands for `bytes` of the disks.
+    pub fn share_of(&self, bytes: u64) -> u64 {
+        self.placement.sharing().share_of(bytes)
     }
 
     fn measured(
@@ -311,7 +319,8 @@ impl Extents {
         while self.space().free < bytes {
             let seen = self.seen();
             let mut has_grown = false;
-            if self.with_targets(&seen, Targets::grown_space).free >= bytes {
+            let grown = self.with_targets(&seen, Targets::grown_space);
+            if self.placement.sharing().reservable(grown).free >= bytes {
                 for store in self.with_targets(&seen, Targets::written_disks) {
                     has_grown |= store.grow().await;
                 }

@@ -9,6 +9,7 @@
 //! | `extents`, `counters`, `pieces` | sealing, reading and discarding extents; their IDs; short extents for fragmented disks |
 //! | `placement` | placement groups, and the interface to the placement driver |
 //! | `targets`, `packing` | which groups take new extents; how to spread data over them, and how much fits |
+//! | `sharing` | how clients share the free space |
 //! | [`memory`] | a store and a placement for tests |
 
 mod counters;
@@ -17,9 +18,11 @@ pub mod memory;
 mod packing;
 mod pieces;
 mod placement;
+mod sharing;
 mod targets;
 
 pub use extents::{CurrentRow, Extents, ReadExtentError, SealError};
 pub use packing::capacity;
 pub use placement::{BadCopy, Discarded, FixedPlacement, Group, Placement, Slot, Stores, find_group, join};
+pub use sharing::{Sharing, margin_of};
 pub use targets::space;

@@ -8,6 +8,8 @@ use namespace::{ExtentRow, GroupRow, GroupSlot, SlotState};
 use store::{DiskId, FragmentStore, StoreFuture};
 use types::{Epoch, ExtentId, FragmentId, FragmentKind, GroupId, LayoutId};
 
+use crate::sharing::Sharing;
+
 /// A slot of a placement group.
 #[derive(Clone)]
 pub struct Slot {
@@ -98,6 +100,14 @@ pub trait Placement: Send + Sync + 'static {
     /// Asks the placement driver to delete the fragments of these extents, which this process may not delete itself. Their
     /// session has settled them. Does not wait; whatever is not deleted is left to the sweep.
     fn discard(&self, _extents: Vec<Discarded>) {}
+
+    /// The other clients of the disks.
+    fn sharing(&self) -> Sharing {
+        Sharing::default()
+    }
+
+    /// Notes that this process is reserving space, so that other clients count it as a writer. Called for each write.
+    fn note_write(&self) {}
 }
 
 /// Groups that never change: for a look at a stopped cluster, and for tests.

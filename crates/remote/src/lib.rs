@@ -10,7 +10,7 @@
 //! | `agent_status` | the counters of disks in heartbeats, and the reasons why the cluster does not use a disk |
 //! | `nodes`, `announce` | membership: which nodes are alive, by their heartbeats, with their feature levels and restarts; the heartbeat of an agent |
 //! | `redirect`, `metadata_server` | the RPC server of the metadata service: redirects to the leader; calls from clients, agents and operators, authorized by role |
-//! | `map`, `free_space` | the cluster map on a client, by long polling: placement groups and disks; the free space that a client may count on |
+//! | `map`, `free_space` | the cluster map on a client, by long polling: placement groups and disks; what a client knows of free space and of other writers |
 //! | `discard` | the deletion of extents that clients have stored and will never commit |
 //! | `agent_server`, `others` | the RPC server of an agent's disks; its connections to other agents, for re-replication and repair |
 //! | `remote_store`, `failure` | a disk on another node, with its timeout; store errors on the wire |

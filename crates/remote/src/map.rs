@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use device::IoVec;
-use extents::{BadCopy, Discarded, Group, Placement, Slot};
+use extents::{BadCopy, Discarded, Group, Placement, Sharing, Slot};
 use identity::{Credentials, Role};
 use namespace::{FEATURE_LEVEL, SlotState};
 use prost::Message as _;
@@ -15,7 +15,7 @@ use store::{DiskId, FragmentStore, StoreFuture};
 use tokio::sync::{mpsc, watch};
 use types::{Epoch, GroupId};
 
-use crate::free_space::share;
+use crate::free_space::Activity;
 use crate::messages::{
     BadCopyCall, GroupHead, LostCall, Malformed, MapCall, MapDone, address, decode, disk_id,
 };
@@ -51,6 +51,7 @@ pub struct Map {
     who: Arc<Credentials>,
     limits: Limits,
     known: Mutex<Known>,
+    activity: Mutex<Activity>,
     groups: watch::Sender<Arc<Vec<Group>>>,
     bad_copies: mpsc::Sender<BadCopy>,
     /// Notified at each answer of the metadata service, at least once a second.
@@ -73,6 +74,7 @@ impl Map {
             who,
             limits,
             known: Mutex::default(),
+            activity: Mutex::default(),
             groups: watch::Sender::new(Arc::default()),
             bad_copies,
             beats: watch::Sender::new(()),
@@ -103,11 +105,20 @@ impl Map {
         Ok(map)
     }
 
+    fn activity(&self) -> MutexGuard<'_, Activity> {
+        self.activity.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The request for a map other than this one.
+    fn call(&self, life: u64, number: u64) -> MapCall {
+        MapCall { life, number, level: FEATURE_LEVEL, is_idle: self.activity().report_idle(Instant::now()) }
+    }
+
     /// Long poll for a newer map; returns after about a second if there is none.
     async fn ask(&self) -> Result<(), CallError> {
         let call = {
             let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-            MapCall { life: known.life, number: known.number, level: FEATURE_LEVEL }
+            self.call(known.life, known.number)
         };
         let call = Message { kind: kind::MAP, head: call.encode_to_vec(), bulk: IoVec::new() };
         let answer = self.metadata.call(call, Repeat::UntilAnswered).await?;
@@ -124,7 +135,7 @@ impl Map {
         }
         let began = Instant::now();
         // No leader has life 0, so its map counts as new and is sent at once.
-        let head = MapCall { life: 0, number: 0, level: FEATURE_LEVEL }.encode_to_vec();
+        let head = self.call(0, 0).encode_to_vec();
         match self
             .metadata
             .call(Message { kind: kind::MAP, head, bulk: IoVec::new() }, Repeat::UntilAnswered)
@@ -165,14 +176,12 @@ impl Map {
             let id = disk_id(&disk.disk)?;
             let node = map.nodes.get(disk.node as usize).and_then(|node| nodes.get(&node.name));
             let node = node.ok_or_else(|| Malformed(format!("disk {id} is on an unknown node")))?;
-            let [space, grown] = [disk.space(), disk.grown_space()].map(|space| share(space, map.clients));
-            let said = Said { space, grown, failed: disk.failed, level: 0 };
+            let said = Said { space: disk.space(), grown: disk.grown_space(), failed: disk.failed, level: 0 };
             let store = match stores.get(&id).filter(|store| Arc::ptr_eq(store.link(), &node.link)) {
                 Some(store) => Arc::clone(store),
                 None => RemoteStore::for_client(id, Arc::clone(&node.link), said),
             };
             store.says(said);
-            store.set_clients(map.clients);
             here.insert(id, store);
         }
         // A new leader has not heard of all disks yet. Those that a slot needs stay: they are written as before, and one that is gone
@@ -195,6 +204,7 @@ impl Map {
         let is_used = |node: &Node| here.values().any(|store| Arc::ptr_eq(store.link(), &node.link));
         nodes.retain(|name, node| map.nodes.iter().any(|node| node.name == *name) || is_used(node));
         (known.life, known.number, known.stores) = (map.life, map.number, here);
+        self.activity().note_map(map.clients, map.idle_clients);
         // Waiters are notified of changed groups only, not of the free space of disks.
         self.groups.send_if_modified(|now| {
             let is_new = !are_same(now, &groups);
@@ -285,6 +295,14 @@ impl Placement for Map {
                 tracing::debug!(%error, "cannot report discarded extents; the sweep will free them");
             }
         });
+    }
+
+    fn sharing(&self) -> Sharing {
+        self.activity().sharing()
+    }
+
+    fn note_write(&self) {
+        self.activity().note_write();
     }
 
     fn refresh(&self) -> StoreFuture<()> {

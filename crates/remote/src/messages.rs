@@ -383,6 +383,9 @@ pub(crate) struct MapCall {
     /// The highest feature level that the client supports.
     #[prost(uint32, tag = "3")]
     pub level: u32,
+    /// The client has not written recently.
+    #[prost(bool, tag = "4")]
+    pub is_idle: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -429,6 +432,9 @@ pub(crate) struct MapDone {
     /// Clients that share the free space of the disks.
     #[prost(uint32, tag = "6")]
     pub clients: u32,
+    /// Those of them that have not written recently.
+    #[prost(uint32, tag = "7")]
+    pub idle_clients: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]

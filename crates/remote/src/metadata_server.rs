@@ -80,6 +80,7 @@ impl MetadataServer {
             kind::MAP => {
                 let call: MapCall = decode(&head)?;
                 nodes.note_level(peer, call.level);
+                nodes.note_idle(peer, call.is_idle);
                 let mut maps = nodes.maps();
                 Box::pin(async move {
                     let is_new = |map: &Arc<crate::messages::MapDone>| {

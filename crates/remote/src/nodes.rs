@@ -28,7 +28,7 @@ use crate::wire::node_number;
 /// A node without a heartbeat for this long is reported to the placement driver as absent; that has timeouts of its own.
 const SILENT: Duration = Duration::from_secs(3);
 
-/// A client that was heard within this counts as writing.
+/// A client that was heard within this time is live, and may write.
 const WRITES: Duration = Duration::from_secs(15);
 
 /// How often silent nodes are looked for, and the map is published.
@@ -53,6 +53,8 @@ struct Client {
     heard: Instant,
     /// The highest feature level that it supports; `None` until it has asked for the map, which the operator never does.
     level: Option<u32>,
+    /// It has not written recently. A client of release 0.1 never says so.
+    is_idle: bool,
 }
 
 /// A node with disks.
@@ -289,6 +291,7 @@ impl Nodes {
             name: client.node.clone(),
             heard: now,
             level: None,
+            is_idle: true,
         });
         known.heard = now;
     }
@@ -299,6 +302,13 @@ impl Nodes {
             locked(&self.clients).get_mut(&node_number(client)).map(|known| known.level.replace(level));
         if before != Some(Some(level)) {
             self.report_old_clients();
+        }
+    }
+
+    /// Notes whether a client is idle, after [`Nodes::hears`].
+    pub(crate) fn note_idle(&self, client: &Name, is_idle: bool) {
+        if let Some(known) = locked(&self.clients).get_mut(&node_number(client)) {
+            known.is_idle = is_idle;
         }
     }
 
@@ -418,11 +428,15 @@ impl Nodes {
             return;
         }
         let (nodes, disks) = self.nodes_and_disks();
-        let writes = |client: &&Client| client.heard.elapsed() < WRITES;
-        let clients = locked(&self.clients).values().filter(writes).count() as u32;
+        let (mut clients, mut idle_clients) = (0, 0);
+        for client in locked(&self.clients).values().filter(|client| client.heard.elapsed() < WRITES) {
+            clients += 1;
+            idle_clients += u32::from(client.is_idle);
+        }
         self.map.send_if_modified(|now| {
             let groups = groups.iter().map(group).collect();
-            let new = MapDone { life: now.life, number: now.number, groups, nodes, disks, clients };
+            let new =
+                MapDone { life: now.life, number: now.number, groups, nodes, disks, clients, idle_clients };
             if new == **now && now.number > 0 {
                 return false;
             }

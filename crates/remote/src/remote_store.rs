@@ -83,11 +83,6 @@ impl RemoteStore {
         *self.said.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sets how many clients share the disk.
-    pub(crate) fn set_clients(&self, clients: u32) {
-        self.observed.lock().unwrap_or_else(PoisonError::into_inner).clients = clients;
-    }
-
     /// Returns a function that notes the free bytes in an answer of the agent.
     fn observer(&self) -> impl FnOnce(Option<u64>) + Send + use<> {
         let observed = self.is_for_client.then(|| Arc::clone(&self.observed));
@@ -355,7 +350,7 @@ impl FragmentStore for RemoteStore {
             let Ok((done, _)) = asked.await else { return false };
             observe(Some(done.free));
             if done.has_grown {
-                // Until the next map, which divides the space among clients.
+                // Until the next map.
                 said.lock().unwrap_or_else(PoisonError::into_inner).space.free = done.free;
             }
             done.has_grown

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use extents::margin_of;
 use namespace::{Answer, Query, VolumeInfo};
 use types::{BLOCK, EXTENT_MAX, Errno, Ino};
 
@@ -20,10 +21,6 @@ const PHYSICAL: u64 = 2;
 
 /// How often the volume is asked for its size because it changed meanwhile.
 pub(crate) const LOOKS: u32 = 4;
-
-/// What stays free on the disks for what was not foreseen: a part of them, at most 16 MiB.
-const RESERVE_PART: u64 = 64;
-const RESERVE_MAX: u64 = 16 << 20;
 
 /// Space that was freed comes back when it was reclaimed: a write that needs it waits for so long.
 pub(crate) const RECLAIM_WAITS: u32 = 20;
@@ -54,7 +51,7 @@ impl DiskReservations {
         let mut shared = self.shared();
         // Asked under the lock, as for every other charge.
         let disks = disks();
-        let needs = shared.bytes.saturating_add(bytes).saturating_add(reserve_of(disks.total));
+        let needs = shared.bytes.saturating_add(bytes).saturating_add(margin_of(disks.total));
         let fits = needs <= disks.free;
         if fits {
             shared.bytes += bytes;
@@ -69,7 +66,7 @@ impl DiskReservations {
 
     /// What has to be free on the disks, which have `total` bytes, for so many more.
     pub(crate) fn needs(&self, bytes: u64, total: u64) -> u64 {
-        self.shared().bytes.saturating_add(bytes).saturating_add(reserve_of(total))
+        self.shared().bytes.saturating_add(bytes).saturating_add(margin_of(total))
     }
 }
 
@@ -134,11 +131,6 @@ impl Charge {
     }
 }
 
-/// What stays free on disks of so many bytes.
-pub(crate) fn reserve_of(total: u64) -> u64 {
-    (total / RESERVE_PART).min(RESERVE_MAX)
-}
-
 /// Bytes of the disks that are lent until this is dropped.
 pub(crate) struct Lent<'a> {
     space: &'a Space,
@@ -161,7 +153,7 @@ impl Space {
         let (mut known, mut reservations) = (self.known(), self.reservations.shared());
         // Asked under the lock: what was given back before it has been taken from the disks, and shows.
         let disks = disks();
-        let reserve = reserve_of(disks.total);
+        let reserve = margin_of(disks.total);
         let fits = known.used.saturating_add(known.charged.growth).saturating_add(new) <= known.limit;
         let room = reservations.bytes.saturating_add(charge.disk).saturating_add(reserve) <= disks.free;
         if fits && room {

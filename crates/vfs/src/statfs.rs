@@ -5,7 +5,7 @@ use std::time::Duration;
 use types::{BLOCK, EXTENT_MAX, Errno, Ino};
 
 use crate::op::{Outcome, StatFs};
-use crate::space::{LOOKS, reserve_of};
+use crate::space::LOOKS;
 use crate::vfs::Vfs;
 
 /// How long statfs(2) waits for flushes to take note of their commits, before it asks again.
@@ -56,7 +56,7 @@ impl Vfs {
 
 /// Bytes of files that disks with so much space have room for; see `Vfs::room_on_disks`.
 pub(crate) fn room_on(disks: store::Space, accepted: u64, coming: u64) -> u64 {
-    let reserve = reserve_of(disks.total);
+    let reserve = extents::margin_of(disks.total);
     let free = (disks.free + coming).min(disks.total).saturating_sub(reserve).saturating_sub(accepted);
     free / (EXTENT_MAX + BLOCK) * EXTENT_MAX + (free % (EXTENT_MAX + BLOCK)).saturating_sub(BLOCK)
 }

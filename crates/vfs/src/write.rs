@@ -272,7 +272,9 @@ impl Vfs {
             _ => return Err(Errno::EFBIG),
         };
         let grows = mode != FallocateMode::PunchHole;
-        let charge = Charge::of_reserve(&range, self.label_of(&node).await?);
+        let mut charge = Charge::of_reserve(&range, self.label_of(&node).await?);
+        // Nothing waits to be stored, so the range may be as large as all free space, not only this client's share.
+        charge.disk = self.volume.extents.share_of(charge.disk);
         let charged = match grows {
             true if self.charge(charge) => charge,
             true => self.wait_for_space(ino, &range, charge).await?,

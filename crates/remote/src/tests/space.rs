@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use extents::{Extents, Group, Placement};
+use extents::{Extents, Group, Placement, margin_of};
 use identity::Role;
 use rpc::Limits;
 use types::{SessionId, VolumeId};
@@ -33,6 +33,19 @@ async fn a_client_sees_the_space_of_its_own_puts_at_once() {
         extents.seal(&[7; 4096]).await.expect("stored");
         assert_eq!([extents.space().free, extents.grown_space().free], [free - puts * 8192; 2]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_clients_take_no_free_space_and_writers_take_their_margin() {
+    let cluster = Cluster::new();
+    let (nodes, extents) = client(&cluster).await;
+    let alone = extents.grown_space();
+    let peers = ["c", "d", "e"].map(|node| cluster.credentials(Role::Client, node).name().clone());
+    peers.iter().for_each(|peer| nodes.hears(peer));
+    until("four clients", || extents.share_of(1 << 40) < (1 << 40) / 3).await;
+    assert_eq!(extents.grown_space(), alone);
+    nodes.note_idle(&peers[0], false);
+    until("a writer", || extents.grown_space().free == alone.free - margin_of(alone.total)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
