@@ -348,6 +348,23 @@ fcntl.flock(there, NOW)
 }
 
 #[test]
+fn sendfile_sends_what_another_mount_has_written_after_fstat() {
+    let Some(mut two) = Two::new() else { return };
+    let [a, b] = two.dirs.clone();
+    let writer = File::create(a.join("file")).expect("create");
+    let reader = File::open(b.join("file")).expect("open");
+    for (round, len) in [3_000, 3_000, 90_000, 90_000].into_iter().enumerate() {
+        writer.write_all_at(&pattern(len, round), 0).expect("write");
+        assert_eq!(reader.metadata().expect("fstat").len(), len as u64);
+        let (sent, mut at) = (File::create(two.world.dir.join("sent")).expect("create"), 0);
+        while rustix::fs::sendfile(&sent, &reader, Some(&mut at), 1 << 20).expect("sendfile") > 0 {}
+        assert!(fs::read(two.world.dir.join("sent")).expect("read") == pattern(len, round), "round {round}");
+    }
+    drop((writer, reader));
+    two.end();
+}
+
+#[test]
 fn some_calls_go_by_the_size_that_the_kernel_knows() {
     let Some(mut two) = Two::new() else { return };
     let [a, b] = two.dirs.clone();

@@ -5,7 +5,7 @@
 //!
 //! | not negotiated | because |
 //! |---|---|
-//! | AUTO_INVAL_DATA | it drops a file's pages after each write |
+//! | AUTO_INVAL_DATA, on exclusive mounts | it drops a file's pages after each write |
 //! | EXPLICIT_INVAL_DATA | without it an unexpected size still drops them, which costs nothing |
 //! | WRITEBACK_CACHE | the kernel would own size and mtime, and accept bytes that no space was reserved for |
 //! | ATOMIC_O_TRUNC | O_TRUNC comes as a truncate |
@@ -63,6 +63,10 @@ const BIG_WRITES: u64 = 1 << 5;
 /// A directory's default ACL takes the place of the umask.
 const DONT_MASK: u64 = 1 << 6;
 const FLOCK_LOCKS: u64 = 1 << 10;
+/// The kernel drops a file's pages when it sees a new mtime. A shared mount needs that for sendfile(2) and splice(2), which use the
+/// page cache even with direct I/O. It changes no request, so it is not recorded in [`Agreed::flags`], where an engine of
+/// release 0.1 would refuse it.
+const AUTO_INVAL_DATA: u64 = 1 << 12;
 /// With READDIRPLUS_AUTO: `ls -l` without a lookup for each name.
 const DO_READDIRPLUS: u64 = 1 << 13;
 const READDIRPLUS_AUTO: u64 = 1 << 14;
@@ -291,7 +295,8 @@ impl Agreed {
         let mut reply = Vec::with_capacity(OUT_HEADER + INIT_OUT);
         push(&mut reply, &[(OUT_HEADER + INIT_OUT) as u32, 0]);
         reply.extend_from_slice(&unique.to_ne_bytes());
-        push(&mut reply, &[MAJOR, MINOR, self.max_readahead, self.flags as u32]);
+        let unrecorded = if self.is_shared() { self.offered & AUTO_INVAL_DATA } else { 0 };
+        push(&mut reply, &[MAJOR, MINOR, self.max_readahead, (self.flags | unrecorded) as u32]);
         reply.extend_from_slice(&BACKGROUND_MAX.to_ne_bytes());
         reply.extend_from_slice(&CONGESTED_FROM.to_ne_bytes());
         push(&mut reply, &[self.max_write, 1]); // times are exact to 1 ns
@@ -324,8 +329,8 @@ fn push(bytes: &mut Vec<u8>, words: &[u32]) {
 #[cfg(test)]
 mod tests {
     use super::{
-        Agreed, EXCLUSIVE, IN_HEADER, INIT_EXT, INIT_IN, InitError, KNOWN, LOCKS, MAJOR, NEEDED, OPCODE_INIT,
-        Offer, SHARED, WANTED, names_of, push, resends_soundly,
+        AUTO_INVAL_DATA, Agreed, EXCLUSIVE, IN_HEADER, INIT_EXT, INIT_IN, InitError, KNOWN, LOCKS, MAJOR,
+        NEEDED, OPCODE_INIT, Offer, SHARED, WANTED, names_of, push, resends_soundly,
     };
 
     const FULL: Agreed = Agreed {
@@ -364,6 +369,16 @@ mod tests {
         let older = Agreed { flags: NEEDED | WANTED | INIT_EXT, ..FULL };
         assert!(older.is_known() && !older.tells_groups(), "a mount that an older program began");
         assert!(!Agreed { flags: KNOWN | 1 << 60, ..FULL }.is_known());
+    }
+
+    #[test]
+    fn only_a_shared_mount_drops_pages_when_the_mtime_changes() {
+        let drops = |flags| {
+            let reply = Agreed { flags, ..FULL }.answer(1);
+            let sent = u32::from_ne_bytes(reply[28..32].try_into().expect("four bytes"));
+            u64::from(sent) & AUTO_INVAL_DATA != 0
+        };
+        assert_eq!((drops(SHARED), drops(EXCLUSIVE)), (true, false));
     }
 
     #[test]

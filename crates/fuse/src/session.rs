@@ -84,7 +84,7 @@ impl Session {
         runtime: Runtime,
     ) -> Result<Session, ResumeError> {
         let figures = Arc::new(Figures::new());
-        // Of a shared volume the kernel keeps nothing that could be old.
+        // On a shared mount, the kernel itself drops the few pages that it caches.
         let filesystem: Arc<dyn Filesystem> = match kept.agreed.is_shared() {
             true => filesystem,
             false => {
