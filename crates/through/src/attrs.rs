@@ -1,9 +1,9 @@
-//! Attributes, extended attributes, and statfs.
+//! Attributes and extended attributes.
 
 use namespace::limits::XATTR_VALUE_MAX;
 use namespace::{Answer, Attr, Command, Cred, FileKind, Query, Reply, SetAttr, XattrMode};
 use types::{Errno, FILE_SIZE_MAX, Ino};
-use vfs::{CHECKED, Ctx, Outcome, StatFs, UNNAMED, check_attribute_name, errno, without_set_id};
+use vfs::{CHECKED, Ctx, Outcome, UNNAMED, check_attribute_name, errno, without_set_id};
 
 use crate::through::{NO_TIME, Through};
 
@@ -12,7 +12,7 @@ const TRUSTED: &[u8] = b"trusted.";
 
 impl Through {
     fn shown(&self, attr: Attr) -> Outcome {
-        self.references.note_size(&attr);
+        self.references.note_attr(&attr);
         Outcome::Attr { attr, ttl: NO_TIME.attr }
     }
 
@@ -44,6 +44,14 @@ impl Through {
     }
 
     async fn set(&self, ctx: Ctx, ino: Ino, set: SetAttr, kill_priv: bool) -> Result<Outcome, Errno> {
+        let kill_priv = match set.size {
+            // The flag applies to the new mode, if there is one.
+            Some(_) if !kill_priv => {
+                let mode = set.mode.unwrap_or(self.attr(ino).await?.mode);
+                self.kill_priv(ino, mode, false).await?
+            }
+            _ => kill_priv,
+        };
         let command = Command::SetAttr { ino, set, kill_priv, applied: None, cred: ctx.cred };
         match self.call_when_there_is_room(ctx, command).await? {
             Reply::Attr(attr) => Ok(self.shown(attr)),
@@ -124,19 +132,5 @@ impl Through {
             }
             other => Err(errno::of_wrong_answer(&other)),
         }
-    }
-
-    /// statfs(2) of an inode: free space of the volume, or of the innermost quota that it is in.
-    pub(crate) async fn statfs(&self, ino: Ino) -> Result<Outcome, Errno> {
-        let quotas = match self.ask(Query::QuotasOf { volume: self.volume(), ino }).await {
-            Ok(Answer::Quotas(quotas)) => quotas,
-            Ok(other) => return Err(errno::of_wrong_answer(&other)),
-            // An orphan, which was removed while it is open, is in no directory: only the volume's limits apply.
-            Err(Errno::ESTALE) => Vec::new(),
-            Err(error) => return Err(error),
-        };
-        let volume = self.volume_info().await?;
-        let room = self.room.left(self.extents.grown_space(), volume.leaving + volume.dead);
-        Ok(Outcome::StatFs(StatFs::of(&volume, &quotas, room, 0, |_| 0)))
     }
 }

@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use namespace::{Answer, Command, Query};
 use types::{Errno, Ino};
@@ -18,6 +19,9 @@ use crate::through::Through;
 
 /// Orphans that are checked per query.
 const INODES: u32 = 1_000;
+
+/// How long to wait for the FUSE_FORGET of a pruned inode.
+const FORGET_TIME: Duration = Duration::from_millis(5);
 
 /// A future of node IDs.
 pub type InodesLater = Pin<Box<dyn Future<Output = Vec<Ino>> + Send>>;
@@ -59,22 +63,31 @@ impl Through {
             }
             pruned.push((id.0, place.map(|Place { parent, name }| (parent.0, name))));
         }
-        if !pruned.is_empty() {
-            (self.prune_kernel)(pruned).await;
-        }
+        (self.prune_kernel)(pruned).await;
         Ok(())
     }
 
-    /// Releases orphans that the kernel has forgotten. Returns how many.
+    /// Releases the orphans that the kernel does not use. Returns how many.
     pub(crate) async fn give_up_forgotten(&self) -> Result<usize, Errno> {
+        let (given_up, has_pruned) = self.release_orphans(true).await?;
+        if !has_pruned {
+            return Ok(given_up);
+        }
+        self.clock.sleep(FORGET_TIME).await;
+        Ok(given_up + self.release_orphans(false).await?.0)
+    }
+
+    /// Releases the orphans that the kernel has forgotten. If it `prunes`, it asks the kernel to forget the others. Returns how
+    /// many were released, and whether it pruned any.
+    async fn release_orphans(&self, prunes: bool) -> Result<(usize, bool), Errno> {
         let (volume, session) = (self.volume(), self.session.session().info().session);
-        let (mut after, mut given_up) = (Ino(0), 0);
+        let (mut after, mut given_up, mut has_pruned) = (Ino(0), 0, false);
         loop {
             let mut inos = match self.ask(Query::Pinned { volume, session, after, max: INODES }).await? {
                 Answer::Inodes(found) => found,
                 other => return Err(errno::of_wrong_answer(&other)),
             };
-            let Some(last) = inos.last().copied() else { return Ok(given_up) };
+            let Some(last) = inos.last().copied() else { return Ok((given_up, has_pruned)) };
             let is_end = inos.len() < INODES as usize;
             // An operation that began earlier may have looked one of them up when it still had its name.
             self.entering.pass().await;
@@ -88,14 +101,18 @@ impl Through {
             let kept: HashSet<Ino> = known.iter().map(|id| id.ino()).collect();
             inos.retain(|ino| !kept.contains(ino));
             used.extend(known);
-            self.prune(used).await?;
+            if prunes && !used.is_empty() {
+                has_pruned = true;
+                self.prune(used).await?;
+            }
             if !inos.is_empty() {
                 given_up += inos.len();
+                self.released.note(&inos, self.clock.elapsed());
                 let unpinned = self.session.session().call(Command::UnpinAll { inos }).await;
                 unpinned.map_err(|error| self.no_answer(&error))?;
             }
             if is_end {
-                return Ok(given_up);
+                return Ok((given_up, has_pruned));
             }
             after = last;
         }

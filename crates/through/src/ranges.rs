@@ -75,7 +75,8 @@ impl Through {
             () if range.end > FILE_SIZE_MAX => return Err(Errno::EFBIG),
             () => {}
         }
-        let kill_priv = kills_priv(ctx, &self.attr(ino).await?);
+        let attr = self.attr(ino).await?;
+        let kill_priv = self.kill_priv(ino, attr.mode, kills_priv(ctx, &attr)).await?;
         let (offset, len) = (range.start, range.end - range.start);
         let command = Command::Fallocate { ino, mode, offset, len, kill_priv };
         match self.call_when_there_is_room(ctx, command).await? {
@@ -105,7 +106,8 @@ impl Through {
         if len == 0 {
             return Ok(Outcome::Written(0));
         }
-        let kill_priv = kills_priv(ctx, &self.attr(to.0).await?);
+        let attr = self.attr(to.0).await?;
+        let kill_priv = self.kill_priv(to.0, attr.mode, kills_priv(ctx, &attr)).await?;
         if len >= SHARE_MIN {
             let command = Command::CopyRange {
                 from: from.0,

@@ -52,6 +52,8 @@ pub(crate) struct Lookup {
 struct Reference {
     /// What a write guesses first.
     size: u64,
+    /// As of the last reply.
+    mode: Option<u32>,
     is_nameless: bool,
     /// Not empty.
     ids: Vec<Known>,
@@ -127,15 +129,15 @@ impl Table {
         &mut ids[at]
     }
 
-    fn note_size(&mut self, attr: &Attr) {
+    fn note_attr(&mut self, attr: &Attr) {
         if let Some(reference) = self.inodes.get_mut(&attr.ino) {
-            reference.size = attr.size;
+            (reference.size, reference.mode) = (attr.size, Some(attr.mode));
         }
     }
 
     fn add(&mut self, id: NodeId, attr: &Attr, place: Option<Place>) -> NodeId {
         self.enter(id).lookups += 1;
-        self.note_size(attr);
+        self.note_attr(attr);
         if place.as_ref().is_some_and(|place| self.places.get(place) != Some(&id)) {
             self.set_place(id, place);
         }
@@ -301,8 +303,12 @@ impl References {
         self.table().inodes.get(&ino).map_or(0, |reference| reference.size)
     }
 
-    pub(crate) fn note_size(&self, attr: &Attr) {
-        self.table().note_size(attr);
+    pub(crate) fn mode_seen(&self, ino: Ino) -> Option<u32> {
+        self.table().inodes.get(&ino)?.mode
+    }
+
+    pub(crate) fn note_attr(&self, attr: &Attr) {
+        self.table().note_attr(attr);
     }
 
     /// Marks an inode that this mount has created without a name (`O_TMPFILE`), or that it has given one.

@@ -50,7 +50,10 @@ impl Through {
     pub(crate) async fn room_comes(&self) -> Result<bool, Errno> {
         let given_up = self.give_up_forgotten().await?;
         let volume = self.volume_info().await?;
-        let comes = given_up > 0 || volume.leaving + volume.dead > 0 || self.removed.may_come();
+        let comes = given_up > 0
+            || volume.leaving + volume.dead > 0
+            || self.removed.may_come()
+            || self.bytes_being_released().await? > 0;
         if comes {
             self.clock.sleep(WAIT).await;
         }

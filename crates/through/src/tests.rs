@@ -4,6 +4,7 @@ mod coherence;
 mod compact;
 mod files;
 mod locks;
+mod privileges;
 mod races;
 mod takeover;
 

@@ -20,6 +20,7 @@ use crate::orphans::{AskKernel, PruneKernel};
 use crate::references::{Place, References};
 use crate::rollback::Rollbacks;
 use crate::room::Removed;
+use crate::statfs::Released;
 
 /// Names and attributes are not cached by the kernel.
 pub(crate) const NO_TIME: TimeToLive = TimeToLive { entry: Duration::ZERO, attr: Duration::ZERO };
@@ -56,6 +57,7 @@ pub struct Through {
     pub(crate) entering: InFlight,
     pub(crate) renaming: InFlight,
     pub(crate) removed: Removed,
+    pub(crate) released: Released,
     pub(crate) rollbacks: Rollbacks,
     pub(crate) pieces: Pieces,
     pub(crate) locks: Locks,
@@ -84,6 +86,7 @@ impl Through {
             entering: InFlight::default(),
             renaming: InFlight::default(),
             removed: Removed::default(),
+            released: Released::default(),
             rollbacks: Rollbacks::default(),
             pieces: Pieces::default(),
             locks: Locks::default(),

@@ -35,7 +35,10 @@ impl Through {
         let is_too_large = at.is_some_and(|at| at.saturating_add(data.len() as u64) > FILE_SIZE_MAX);
         let written = match is_too_large {
             true => Err(Errno::EFBIG),
-            false => self.write_at(ctx, ino, at, data, flags.kill_priv).await,
+            false => match self.kill_priv_of_write(ino, flags.kill_priv).await {
+                Ok(kill_priv) => self.write_at(ctx, ino, at, data, kill_priv).await,
+                Err(error) => Err(error),
+            },
         };
         if flags.direct && written != Ok(data.len() as u32) {
             self.rollbacks.expect(ino, ctx);
@@ -100,7 +103,7 @@ impl Through {
         }
         match written? {
             Reply::Written { attr, bytes } => {
-                self.references.note_size(&attr);
+                self.references.note_attr(&attr);
                 self.pieces.note(&attr, at, bytes.into());
                 Ok(bytes)
             }

@@ -1,7 +1,10 @@
 //! Single calls, and what others see of them.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use namespace::{FallocateMode, SetAttr};
+use store::FragmentStore;
 use types::{Errno, FILE_SIZE_MAX, Ino};
 use vfs::{Handle, Op, OpenFlags, Outcome, RenameFlags, SeekTo, WriteFlags};
 
@@ -214,6 +217,46 @@ async fn limits_refuse_at_once_and_what_is_removed_makes_room() {
     world.check();
     one.create("c").await;
     assert!(world.store.fragments() > 0);
+}
+
+#[tokio::test]
+async fn statfs_shows_a_removed_file_as_free_at_once() {
+    let world = World::of_size(64 << 20);
+    let [one, other] = [world.mount().await, world.mount().await];
+    let free = async || match one.run(Op::StatFs { ino: Ino::ROOT }).await {
+        Ok(Outcome::StatFs(space)) => space.free,
+        other => panic!("{other:?}"),
+    };
+    let empty = free().await;
+    let (ino, _) = one.create("f").await;
+    one.write(ino, 0, &pattern(1 << 20, 0)).await.expect("write");
+    one.run(Op::Unlink { parent: Ino::ROOT, name: b"f".to_vec() }).await.expect("unlink");
+    assert_eq!(free().await, empty - 256, "it is open here");
+    one.forget(ino).await;
+    assert_eq!(free().await, empty);
+    world.clock.advance(Duration::from_secs(3));
+    assert_eq!(free().await, empty - 256, "the other mount still keeps it");
+    other.through.tidy().await;
+    assert_eq!(free().await, empty);
+}
+
+#[tokio::test]
+async fn lost_data_in_a_busy_file_is_an_error() {
+    let world = World::new();
+    let [one, other] = [world.mount().await, world.mount().await];
+    let (ino, _) = one.create("log").await;
+    one.write(ino, 0, &pattern(100_000, 0)).await.expect("write");
+    let stored = world.store.list(world.group, None, 10).await.expect("listed");
+    world.store.delete(stored.iter().map(|fragment| fragment.id).collect()).await.expect("deleted");
+    let busy = async {
+        for _ in 0..100 {
+            other.append(ino, b"line").await.expect("append");
+        }
+    };
+    tokio::select! {
+        read = one.read(ino, 0, 200_000) => assert_eq!(read, Err(Errno::EIO)),
+        () = busy => panic!("the read retries as long as the file changes"),
+    }
 }
 
 /// An asynchronous write with `O_DIRECT` that fails behind the end has the kernel set the size that it knows.
