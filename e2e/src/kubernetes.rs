@@ -91,6 +91,12 @@ pub struct Up {
     /// Build Kubernetes from the Go modules in e2e/tools even if prebuilt binaries are available.
     #[arg(long)]
     pub from_source: bool,
+    /// Give nodes, pods and Services IPv6 addresses instead of IPv4 addresses.
+    #[arg(long)]
+    pub ipv6: bool,
+    /// Admit system priority classes without a ResourceQuota. The chart of release 0.1 needs this.
+    #[arg(long)]
+    pub no_priority_limit: bool,
 }
 
 /// Runs one of the commands.
@@ -132,19 +138,14 @@ fn check_machine() -> anyhow::Result<()> {
     if !missing.is_empty() {
         bail!("Debian packages are missing: apt-get install --no-install-recommends {}", missing.join(" "));
     }
-    let groups = std::fs::read_to_string("/proc/self/cgroup").context("read this process's cgroups")?;
-    ensure!(
-        groups.lines().any(|line| line.split(':').nth(1) == Some("memory")),
-        "the lab needs cgroup v1 hierarchies (systemd.unified_cgroup_hierarchy=0 on the kernel's command line); \
-         `cargo xtask e2e run --kubeconfig FILE` tests any other cluster"
-    );
+    println!("e2e: this machine has cgroup v{}", lab::cgroups::version()?);
     Ok(())
 }
 
 /// Starts a cluster, and Holdfast in it.
 pub fn up(args: &Up) -> anyhow::Result<()> {
     check_machine()?;
-    let lab = Lab::prepare(&args.dir, args.nodes)?;
+    let lab = Lab::prepare(args)?;
     let tools = kubernetes::binaries(args.from_source)?;
     lab.link(&[tools.join("kubectl"), kubernetes::helm()?])?;
     let program = image::program(args.binary.as_deref())?;

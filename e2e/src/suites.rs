@@ -74,6 +74,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("pjdfstest::failover", Full, |run, tally| pjdfstest::run(run, tally, ways::FAILOVER)),
         // Its applications keep both cores busy.
         exclusive("takeover", Gate, takeover::suite),
+        suite("ipv6", Full, system::ipv6::run),
         suite("postgres", Full, system::postgres::run),
         suite("space", Full, system::space::run),
         measuring("memory", system::memory::run),
@@ -89,6 +90,7 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::one-node", Full, |_, tally| {
             kubernetes::full(tally, 1, &["claim", "churn", "arenas"])
         }),
+        exclusive("cluster::platforms", Full, |_, tally| kubernetes::platforms(tally)),
         exclusive("cluster::restore", Full, |_, tally| kubernetes::full(tally, 3, &["restore"])),
         exclusive("cluster::kills", Full, |_, tally| kubernetes::full(tally, 3, &["kills", "leader"])),
         exclusive("cluster::ca-secret", Full, |_, tally| kubernetes::full(tally, 3, &["ca-secret"])),

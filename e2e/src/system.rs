@@ -11,6 +11,7 @@ pub mod flips;
 pub mod fsx;
 pub mod full;
 pub mod interface;
+pub mod ipv6;
 pub mod lives;
 pub mod manual;
 pub mod memory;

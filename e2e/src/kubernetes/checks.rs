@@ -21,6 +21,7 @@ mod nodes;
 mod other_ways;
 mod ours;
 mod outages;
+mod platforms;
 mod reinstall;
 mod restore;
 mod rights;
@@ -65,6 +66,7 @@ const CHECKS: &[(&str, Check)] = &[
 /// These take minutes each, and end what others may use: they run when they are named.
 const LONG: &[(&str, Check)] = &[
     ("upgrade", upgrade::run),
+    ("platforms", platforms::run),
     ("reinstall", reinstall::run),
     ("restore", restore::run),
     ("kills", kills::run),
@@ -87,7 +89,7 @@ const LONG: &[(&str, Check)] = &[
 pub const SECOND_TAG: &str = "2";
 
 /// The checks that need that image.
-pub const NEED_SECOND_IMAGE: [&str; 2] = ["upgrade", "kills"];
+pub const NEED_SECOND_IMAGE: [&str; 3] = ["upgrade", "kills", "platforms"];
 
 /// The results of tests.
 #[derive(Default)]

@@ -1,5 +1,8 @@
 //! A cluster on this machine: everything that runs for it is below one process, and everything that it keeps in one folder.
 
+pub mod cgroups;
+mod network;
+
 use std::fs::{self, File, Permissions};
 use std::io::Read;
 use std::net::TcpListener;
@@ -12,12 +15,15 @@ use anyhow::{Context, bail, ensure};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tooling::{shell, tree};
 
+use self::network::{IPV4, IPV6, Network};
+use super::Up;
 use crate::harness::wait;
 
 /// Files of `lab/` that the lab reads while it runs: copies, so that the tree may change meanwhile.
 const FILES: &[&str] = &[
     "cluster.sh",
     "boot.sh",
+    "cgroups.sh",
     "node.sh",
     "on-node.sh",
     "audit.yaml",
@@ -51,8 +57,9 @@ impl Lab {
         Ok(Lab { dir })
     }
 
-    /// Prepares `dir` for a cluster of `nodes`. Nothing runs yet.
-    pub fn prepare(dir: &Path, nodes: u8) -> anyhow::Result<Lab> {
+    /// Prepares the lab's directory. Nothing runs yet.
+    pub fn prepare(args: &Up) -> anyhow::Result<Lab> {
+        let (dir, nodes) = (args.dir.as_path(), args.nodes);
         if let Ok(lab) = Lab::in_folder(dir) {
             ensure!(
                 lab.process()?.is_none(),
@@ -71,7 +78,7 @@ impl Lab {
         );
         // It holds tokens that may do everything.
         fs::set_permissions(dir, Permissions::from_mode(0o700))?;
-        for name in FILES {
+        for name in FILES.iter().copied().chain((!args.no_priority_limit).then_some("admission.yaml")) {
             fs::copy(tree::root().join("e2e/src/kubernetes/lab").join(name), dir.join(name))
                 .with_context(|| format!("copy {name}"))?;
         }
@@ -87,12 +94,14 @@ impl Lab {
             symlink("/run", lab.dir.join(format!("node{node}/var/run"))).context("link /var/run")?;
         }
         symlink("../on-node.sh", lab.dir.join("bin/on-node")).context("link on-node")?;
-        lab.write_access(nodes)?;
+        let network = if args.ipv6 { &IPV6 } else { &IPV4 };
+        fs::write(lab.dir.join("network.sh"), network.script()).context("write the address plan")?;
+        lab.write_access(nodes, network)?;
         Ok(lab)
     }
 
     /// Writes the key of the cluster, and its tokens with their rights.
-    fn write_access(&self, nodes: u8) -> anyhow::Result<()> {
+    fn write_access(&self, nodes: u8, network: &Network) -> anyhow::Result<()> {
         let certificate = |words: &str| {
             let mut openssl = Command::new("openssl");
             openssl.current_dir(&self.dir).args(["req", "-x509", "-nodes", "-days", "3650"]);
@@ -103,7 +112,7 @@ impl Lab {
         )?;
         // The API server's, for its clients and for kubelets. Some clients refuse an authority that is a server itself.
         let names = "DNS:kubernetes,DNS:kubernetes.default,DNS:kubernetes.default.svc,DNS:localhost";
-        let addresses = "IP:127.0.0.1,IP:10.99.0.1,IP:10.96.0.1";
+        let addresses = format!("IP:127.0.0.1,IP:{},IP:{}", network.api, network.api_service);
         certificate(&format!(
             "-key ca.key -CA ca.crt -CAkey ca.key -out server.crt -subj /O=system:masters/CN=kube-apiserver \
              -extensions usr_cert -addext subjectAltName={names},{addresses}"
@@ -120,7 +129,7 @@ impl Lab {
         };
         let admin = token()?;
         let mut tokens = format!("{admin},admin,admin,system:masters\n");
-        kubeconfig("admin.kubeconfig", "https://10.99.0.1", &admin)?;
+        kubeconfig("admin.kubeconfig", &network.api_url(), &admin)?;
         // A port that is free now; `way_in` takes it.
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         kubeconfig("kubeconfig", &format!("https://127.0.0.1:{port}"), &admin)?;
@@ -128,7 +137,7 @@ impl Lab {
         for node in 1..=nodes {
             let of_node = token()?;
             tokens.push_str(&format!("{of_node},system:node:node{node},node{node},system:nodes\n"));
-            kubeconfig(&format!("node{node}/kubeconfig"), "https://10.99.0.1", &of_node)?;
+            kubeconfig(&format!("node{node}/kubeconfig"), &network.api_url(), &of_node)?;
         }
         write_secret(&self.dir.join("tokens.csv"), &tokens)
     }
@@ -264,7 +273,7 @@ impl Lab {
             wait::until(END_MAX, "was the lab ended", || Ok(start_time(pid) != Some(started)))?;
             let groups = format!("holdfast-e2e-{}", pid.as_raw_nonzero());
             // The last processes leave theirs a little later.
-            wait::until(END_MAX, "were the lab's cgroups empty", || remove_groups(&groups))?;
+            wait::until(END_MAX, "were the lab's cgroups empty", || cgroups::remove(&groups))?;
         }
         // Below a mount the driver leaves an immutable directory.
         let mut free = Command::new("chattr");
@@ -274,27 +283,6 @@ impl Lab {
         shell::read(remove.args(["--recursive", "--force", "--one-file-system"]).arg(&self.dir))?;
         Ok(())
     }
-}
-
-/// Whether no cgroup of this name is left in any hierarchy.
-fn remove_groups(name: &str) -> anyhow::Result<bool> {
-    let mut left = false;
-    for hierarchy in fs::read_dir("/sys/fs/cgroup").context("look for cgroups")? {
-        let group = hierarchy?.path().join(name);
-        left |= group.exists() && remove_group(&group).is_err();
-    }
-    Ok(!left)
-}
-
-/// The files of a cgroup go with its folder; a group within it has to go first.
-fn remove_group(group: &Path) -> std::io::Result<()> {
-    for entry in fs::read_dir(group)? {
-        let entry = entry?;
-        if entry.file_type()?.is_dir() {
-            remove_group(&entry.path())?;
-        }
-    }
-    fs::remove_dir(group)
 }
 
 /// When a process was started, in ticks since the machine was; `None` if there is none.

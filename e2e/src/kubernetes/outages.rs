@@ -8,9 +8,6 @@ use crate::harness::wait;
 /// The kernel ends many processes, and closes what they had open.
 const OFF_MAX: Duration = Duration::from_secs(30);
 
-/// The addresses of the API server: its own, and that of its Service.
-const API: [&str; 2] = ["10.99.0.1", "10.96.0.1"];
-
 impl Lab {
     /// Cuts the power of a node: all that runs on it ends at once, and its disk stays.
     pub fn power_off(&self, node: &str) -> anyhow::Result<()> {
@@ -38,14 +35,18 @@ impl Lab {
 
     /// Partitions a node from the API server alone.
     pub fn cut_from_api(&self, node: &str) -> anyhow::Result<()> {
-        API.iter()
-            .try_for_each(|at| self.run(&format!("ip -netns {node} route add blackhole {at}/32")).map(drop))
+        self.blackhole_api(node, "add")
     }
 
     /// Heals that partition.
     pub fn back_to_api(&self, node: &str) -> anyhow::Result<()> {
-        API.iter()
-            .try_for_each(|at| self.run(&format!("ip -netns {node} route del blackhole {at}/32")).map(drop))
+        self.blackhole_api(node, "del")
+    }
+
+    /// Adds or deletes blackhole routes for the API server's own address and that of its Service.
+    fn blackhole_api(&self, node: &str, verb: &str) -> anyhow::Result<()> {
+        let route = format!("ip -netns {node} route {verb} blackhole");
+        self.run(&format!(". /srv/network.sh; {route} $api; {route} $api_service")).map(drop)
     }
 
     /// Stops the API server from answering, until it is thawed.

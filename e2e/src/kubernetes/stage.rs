@@ -14,26 +14,35 @@ const SMOKE: &[&str] = &["values", "modes", "sanity", "nodes", "shared", "upgrad
 
 /// Runs [`SMOKE`] on three nodes, with prebuilt Kubernetes binaries if they are available.
 pub fn smoke(tally: &mut Tally) -> anyhow::Result<()> {
-    run(tally, 3, false, SMOKE)
+    run(tally, &Up { from_source: false, ..lab(3) }, SMOKE)
 }
 
 /// Runs checks on a lab with this many nodes, built from the Go modules in `e2e/tools`.
 pub fn full(tally: &mut Tally, nodes: u8, checks: &[&str]) -> anyhow::Result<()> {
-    run(tally, nodes, true, checks)
+    run(tally, &lab(nodes), checks)
 }
 
-fn run(tally: &mut Tally, nodes: u8, from_source: bool, checks: &[&str]) -> anyhow::Result<()> {
+/// Runs the check `platforms`, which installs Holdfast itself, on an IPv6 lab.
+pub fn platforms(tally: &mut Tally) -> anyhow::Result<()> {
+    run(tally, &Up { ipv6: true, empty: true, ..lab(3) }, &["platforms"])
+}
+
+fn lab(nodes: u8) -> Up {
     // Outside the scratch directory, which is cleared: this one is needed to stop the lab of an interrupted run.
     let dir = tree::target().join("lab");
+    Up { dir, nodes, binary: None, empty: false, from_source: true, ipv6: false, no_priority_limit: false }
+}
+
+fn run(tally: &mut Tally, up: &Up, checks: &[&str]) -> anyhow::Result<()> {
+    let dir = &up.dir;
     if dir.exists() {
-        super::down(&dir)?;
+        super::down(dir)?;
     }
-    let up = Up { dir: dir.clone(), nodes, binary: None, empty: false, from_source };
-    let tested = super::up(&up).and_then(|()| {
+    let tested = super::up(up).and_then(|()| {
         if checks.iter().any(|name| checks::NEED_SECOND_IMAGE.contains(name)) {
-            super::load(&dir, None, checks::SECOND_TAG)?;
+            super::load(dir, None, checks::SECOND_TAG)?;
         }
-        let cluster = Cluster::new(&Lab::in_folder(&dir)?.kubeconfig())?;
+        let cluster = Cluster::new(&Lab::in_folder(dir)?.kubeconfig())?;
         for name in checks {
             tally.test("cluster", name, || match checks::run_one(&cluster, TEST_IMAGE, name)? {
                 Outcome::Passed => Ok(()),
@@ -43,6 +52,6 @@ fn run(tally: &mut Tally, nodes: u8, from_source: bool, checks: &[&str]) -> anyh
         }
         Ok(())
     });
-    let stopped = if dir.exists() { super::down(&dir) } else { Ok(()) };
+    let stopped = if dir.exists() { super::down(dir) } else { Ok(()) };
     tested.and(stopped)
 }

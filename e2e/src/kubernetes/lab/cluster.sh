@@ -30,27 +30,32 @@ umount --lazy /run/before
 # Only now: readers of this file enter the namespaces.
 mv /srv/pid.new /srv/pid
 
+. /srv/network.sh
+# Duplicate address detection would keep each IPv6 address unusable for a second or two.
+skip_dad='[ ! -d /proc/sys/net/ipv6 ] || echo 0 > /proc/sys/net/ipv6/conf/default/accept_dad'
+sh -c "$skip_dad"
 # A bridge without a way out. The API server has its service address from the start: pods need not wait for kube-proxy.
-echo 1 > /proc/sys/net/ipv4/ip_forward
+echo 1 > "/proc/sys/$forwarding"
 ip -batch - <<NETWORK
 link set lo up
 link add br0 type bridge
-addr add 10.99.0.1/24 dev br0
-addr add 10.96.0.1/32 dev br0
+addr add $api/$node_prefix dev br0
+addr add $api_service dev br0
 link set br0 up
 NETWORK
 for node in $(seq "$nodes"); do
   ip netns add "node$node"
+  nsenter --net="/run/netns/node$node" sh -c "$skip_dad"
   ip link add "node$node" type veth peer name eth0 netns "node$node"
   ip link set "node$node" master br0 up
-  ip route add "10.244.$node.0/24" via "10.99.0.$((10 + node))"
+  ip route add "$(pods_of "$node")" via "$(address_of "$node")"
   {
     echo "link set lo up"
-    echo "addr add 10.99.0.$((10 + node))/24 dev eth0"
+    echo "addr add $(address_of "$node")/$node_prefix dev eth0"
     echo "link set eth0 up"
-    echo "route add default via 10.99.0.1"
+    echo "route add default via $api"
     for other in $(seq "$nodes"); do
-      [ "$other" = "$node" ] || echo "route add 10.244.$other.0/24 via 10.99.0.$((10 + other))"
+      [ "$other" = "$node" ] || echo "route add $(pods_of "$other") via $(address_of "$other")"
     done
   } | ip -netns "node$node" -batch -
 done
@@ -65,15 +70,17 @@ mkdir -m 700 /run/etcd
 run etcd /srv/tools/etcd --data-dir=/run/etcd --unsafe-no-fsync --log-level=warn \
   --listen-client-urls=http://127.0.0.1:2379 --advertise-client-urls=http://127.0.0.1:2379 \
   --listen-peer-urls=http://127.0.0.1:2380
+admission=()
+[ ! -e /srv/admission.yaml ] || admission=(--admission-control-config-file=/srv/admission.yaml)
 run kube-apiserver /srv/tools/kube-apiserver --etcd-servers=http://127.0.0.1:2379 --secure-port=443 \
-  --advertise-address=10.99.0.1 --service-cluster-ip-range=10.96.0.0/16 --allow-privileged=true \
+  --advertise-address="$api" --service-cluster-ip-range="$services" --allow-privileged=true \
   --authorization-mode=Node,RBAC --token-auth-file=/srv/tokens.csv \
   --tls-cert-file=/srv/server.crt --tls-private-key-file=/srv/ca.key \
   --kubelet-client-certificate=/srv/server.crt --kubelet-client-key=/srv/ca.key \
   --kubelet-preferred-address-types=InternalIP \
   --service-account-issuer=https://kubernetes.default.svc.cluster.local \
   --service-account-key-file=/srv/ca.crt --service-account-signing-key-file=/srv/ca.key \
-  --audit-policy-file=/srv/audit.yaml --audit-log-path=/srv/log/audit.log
+  "${admission[@]}" --audit-policy-file=/srv/audit.yaml --audit-log-path=/srv/log/audit.log
 echo $! > /srv/kube-apiserver.pid
 # For programs on the machine, which reach this socket through the folder.
 run way-in socat UNIX-LISTEN:/srv/api.sock,fork,mode=600 TCP:127.0.0.1:443

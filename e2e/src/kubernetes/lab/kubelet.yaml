@@ -2,7 +2,7 @@ apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
 containerRuntimeEndpoint: unix:///run/containerd/containerd.sock
 cgroupDriver: cgroupfs
-# Nodes get the machine's cgroup v1 hierarchies.
+# Nodes use the machine's cgroup version, which may be 1.
 failCgroupV1: false
 authentication: {anonymous: {enabled: false}, webhook: {enabled: true}, x509: {clientCAFile: /srv/ca.crt}}
 authorization: {mode: Webhook}

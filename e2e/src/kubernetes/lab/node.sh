@@ -5,6 +5,8 @@
 set -euo pipefail
 node=$1
 own=/srv/node$node
+. /srv/network.sh
+. /srv/cgroups.sh
 
 # /proc is still the lab's: `bin/on-node` finds the node by this number.
 read -r -a self < /proc/self/stat
@@ -15,11 +17,7 @@ umount --lazy --recursive /sys /run /tmp
 umount --lazy /proc
 mount -t proc proc /proc
 mount -t sysfs sysfs /sys
-mount -t tmpfs -o mode=755 tmpfs /sys/fs/cgroup
-for controllers in $(cut -d: -f2 /proc/self/cgroup); do
-  mkdir "/sys/fs/cgroup/${controllers#name=}"
-  mount -t cgroup -o "$controllers" cgroup "/sys/fs/cgroup/${controllers#name=}"
-done
+mount_cgroups
 mount -t tmpfs tmpfs /run
 mount -t tmpfs -o mode=1777 tmpfs /tmp
 mount -t tmpfs -o mode=1777 tmpfs /dev/shm
@@ -34,7 +32,7 @@ for setting in vm/overcommit_memory=1 kernel/panic=10 kernel/panic_on_oops=1; do
 done
 # Mounts propagate between the pods of this node.
 mount --make-rshared /
-echo 1 > /proc/sys/net/ipv4/ip_forward
+echo 1 > "/proc/sys/$forwarding"
 echo "${self[0]}" > "$own/pid"
 
 run() { # run NAME PROGRAM ARGS... - in the background, with a log of its own
@@ -47,7 +45,7 @@ mkdir -p /run/cni
 cat > /run/cni/lab.conflist <<NETWORK
 {"cniVersion": "0.4.0", "name": "lab", "plugins": [
   {"type": "bridge", "bridge": "cni0", "isDefaultGateway": true, "hairpinMode": true,
-   "ipam": {"type": "host-local", "ranges": [[{"subnet": "10.244.$node.0/24"}]]}}]}
+   "ipam": {"type": "host-local", "ranges": [[{"subnet": "$(pods_of "$node")"}]]}}]}
 NETWORK
 # The databases of the images are the node's own; one mount, or there could be no links.
 store=$own/var/lib/containerd
@@ -58,10 +56,14 @@ if [ ! -d "$store" ]; then
   done
 fi
 run containerd containerd --config=/srv/containerd.toml
-run kube-proxy /srv/tools/kube-proxy --config=/srv/kube-proxy.yaml --hostname-override="node$node"
+cat /srv/kube-proxy.yaml - > /run/kube-proxy.yaml <<NETWORK
+bindAddress: "$any"
+clusterCIDR: "$pods"
+NETWORK
+run kube-proxy /srv/tools/kube-proxy --config=/run/kube-proxy.yaml --hostname-override="node$node"
 until [ -S /run/containerd/containerd.sock ]; do sleep 0.05; done
 # A kubelet that does not find the API server pauses longer each time.
-until (: < /dev/tcp/10.99.0.1/443) 2> /dev/null; do sleep 0.05; done
+until (: < "/dev/tcp/$api/443") 2> /dev/null; do sleep 0.05; done
 run kubelet /srv/tools/kubelet --config=/srv/kubelet.yaml --kubeconfig="$own/kubeconfig" \
-  --node-ip="10.99.0.$((10 + node))"
+  --node-ip="$(address_of "$node")"
 wait
