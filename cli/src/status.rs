@@ -189,6 +189,15 @@ fn for_people(report: &Report) -> String {
         text.push_str(&format!("{}\n", escaped(&line)));
     }
     text.extend(report.metadata.as_ref().and_then(level_text));
+    if let Some(certificate) = &report.certificate {
+        // Warnings are part of `why`.
+        if certificate.warnings.is_empty() {
+            text.push_str(&format!("certificate valid until {}\n", crate::text::time(certificate.expires)));
+        }
+        for failure in &certificate.handshake_failures {
+            text.push_str(&format!("a connection failed in the last minute: {}\n", escaped(failure)));
+        }
+    }
     if !report.held {
         text.push_str(
             "the holder process is not running, so the mounts would not survive an engine failure; run \

@@ -15,9 +15,10 @@ use std::time::Instant;
 
 use anyhow::anyhow;
 use clock::{Clock, SystemClock};
+use daemon::certificate::with_certificate;
 use daemon::data_dir::{DataDir, admin_socket, reachable};
 use daemon::http::{self, Live, Pages, QUOTAS_ELSEWHERE};
-use daemon::member::{EnrollOptions, credentials, enroll};
+use daemon::member::{EnrollOptions, credentials};
 use daemon::rejections::Refusals;
 use daemon::signals::Signals;
 use daemon::starting::Starting;
@@ -78,8 +79,7 @@ pub fn run(options: &ServerOptions) -> anyhow::Result<()> {
 
 async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let (began, mut signals, tuning) = (Instant::now(), Signals::take()?, Tuning::from_env()?);
-    enroll(options.enroll.as_ref(), &options.certs).await;
-    let who = credentials(&options.certs)?;
+    let who = credentials(options.enroll.as_ref(), &options.certs).await?;
     let name = who.name().clone();
     must_have_role(&name, Role::Metadata)?;
     let (listener, at) = listen(options.listen)?;
@@ -272,7 +272,10 @@ impl Pages for MetadataPages {
                 let why = why.into_iter().chain(warning).reduce(|all, one| format!("{all}; {one}"));
                 let refused = self.common.refusals.counts();
                 let report = Report { state, why, data, metadata: Some(metadata), refused, ..process };
-                return Some(Live { report, operations: Vec::new() });
+                return Some(Live {
+                    report: with_certificate(report, &self.common.who),
+                    operations: Vec::new(),
+                });
             };
             let agents = nodes.agents();
             let elsewhere = |disk: DiskId| {
@@ -302,7 +305,7 @@ impl Pages for MetadataPages {
                 refused: answers.refused(),
                 ..placed
             };
-            Some(Live { report, operations: Vec::new() })
+            Some(Live { report: with_certificate(report, &self.common.who), operations: Vec::new() })
         })
     }
 

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use clock::{Clock, SystemClock};
+use daemon::certificate::with_certificate;
 use daemon::data_dir::{DataDir, SetupState, admin_socket, reachable};
 use daemon::http::{self, Live, Pages, QUOTAS_ELSEWHERE};
 use daemon::member::{ClusterOptions, Member};
@@ -19,7 +20,7 @@ use daemon::startup::{self, bind_metrics, listen, must_have_role, open_data_dir}
 use daemon::stdout::notify;
 use daemon::stream::Streamed;
 use daemon::tuning::Tuning;
-use identity::Role;
+use identity::{Credentials, Role};
 use remote::{AgentServer, DiskCounters, announce};
 use rpc::Limits;
 use status::quota::{Page, QuotaRequest};
@@ -103,8 +104,16 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let agent = Arc::new(RwLock::new(Some(agent)));
     let counted_disks = Arc::clone(&agent);
     stores.status().count_with(move || counters(&counted_disks));
-    let pages =
-        Arc::new(AgentPages { agent, stores, skipped: refused, refusals, cluster, starts, since: began });
+    let pages = Arc::new(AgentPages {
+        agent,
+        stores,
+        skipped: refused,
+        refusals,
+        who: Arc::clone(member.credentials()),
+        cluster,
+        starts,
+        since: began,
+    });
     let socket = reachable(admin_socket(&options.data));
     let servers = http::serve_all(&socket, metrics, pages.clone())?;
     drop(starting);
@@ -167,6 +176,7 @@ struct AgentPages {
     /// Why devices were left out, in a sentence each.
     skipped: Vec<String>,
     refusals: Arc<Refusals>,
+    who: Arc<Credentials>,
     cluster: Uuid,
     starts: u64,
     since: Instant,
@@ -204,7 +214,7 @@ impl Pages for AgentPages {
                 refused: self.refusals.counts(),
                 ..Report::of_process(self.cluster, self.starts, self.since)
             };
-            Some(Live { report, operations: Vec::new() })
+            Some(Live { report: with_certificate(report, &self.who), operations: Vec::new() })
         })
     }
 

@@ -20,8 +20,11 @@ use crate::metadata_client::MetadataClient;
 /// The port on which pods enroll for certificates.
 pub const PORT: u16 = 7400;
 
-/// How often the operator renews its own certificate.
+/// The age at which the operator renews its own certificate.
 const RENEW: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// How often that age is checked. A single long sleep would miss a jump of the clock.
+const CHECK_EVERY: Duration = Duration::from_secs(60);
 
 /// The node name in the operator's certificate. The operator is not tied to a node.
 const NODE: &str = "operator";
@@ -38,7 +41,8 @@ struct Running {
     authority: Arc<Authority>,
     /// Authenticates with the certificate that this CA issued to the operator.
     metadata: Arc<MetadataClient>,
-    tasks: [JoinHandle<()>; 2],
+    credentials: Arc<Credentials>,
+    tasks: [JoinHandle<()>; 3],
 }
 
 impl Issuer {
@@ -74,7 +78,12 @@ impl Issuer {
         let dir = std::env::temp_dir().join("certificate");
         std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let issuer = Arc::clone(&authority);
-        let renew = move || -> anyhow::Result<()> { Ok(issuer.issue(&name, VALID)?.save(&dir)?) };
+        let renew = move || -> anyhow::Result<()> {
+            if !identity::is_good(&dir, issuer.certificate(), VALID - RENEW) {
+                issuer.issue(&name, VALID)?.save(&dir)?;
+            }
+            Ok(())
+        };
         renew().context("cannot issue the operator's certificate")?;
         let credentials = Credentials::load(&std::env::temp_dir().join("certificate"))?;
         let listener = rpc::listen(rpc::all_addresses(PORT))
@@ -86,22 +95,45 @@ impl Issuer {
             authority: Arc::clone(&authority),
         };
         let signing = tokio::spawn(enroll::serve(listener, Arc::clone(&credentials), Arc::new(signer)));
+        credentials.note_renewal(None);
+        let renewed = Arc::clone(&credentials);
         let renewing = tokio::spawn(async move {
             loop {
-                tokio::time::sleep(RENEW).await;
-                if let Err(error) = renew() {
-                    tracing::error!(%error, "cannot renew the operator's certificate; will retry");
+                tokio::time::sleep(CHECK_EVERY).await;
+                let error = renew().err().map(|error| error.to_string());
+                if error.is_some() {
+                    tracing::error!(error, "cannot renew the operator's certificate; will retry");
                 }
+                renewed.note_renewal(error);
             }
         });
-        let metadata = Arc::new(MetadataClient::new(authority.cluster(), credentials));
-        *self.running() =
-            Some(Running { authority, metadata: Arc::clone(&metadata), tasks: [signing, renewing] });
+        let tasks = [signing, renewing, tokio::spawn(enroll::monitor(Arc::clone(&credentials)))];
+        let metadata = Arc::new(MetadataClient::new(authority.cluster(), Arc::clone(&credentials)));
+        *self.running() = Some(Running { authority, metadata: Arc::clone(&metadata), credentials, tasks });
         Ok(metadata)
     }
 
     fn running(&self) -> MutexGuard<'_, Option<Running>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Issuer {
+    /// The metrics about the operator's certificate and the CA, in OpenMetrics format. Empty until the CA is loaded.
+    pub fn metrics(&self) -> String {
+        let Some(health) = self.running().as_ref().map(|running| running.credentials.health()) else {
+            return String::new();
+        };
+        let (expiry, warning) =
+            ("holdfast_certificate_expiry_timestamp_seconds", "holdfast_certificate_warning");
+        let mut text =
+            format!("# TYPE {expiry} gauge\n{expiry}{{certificate=\"process\"}} {}\n", health.expires);
+        text.extend(health.ca_expires.map(|at| format!("{expiry}{{certificate=\"ca\"}} {at}\n")));
+        text.push_str(&format!(
+            "# TYPE {warning} gauge\n{warning} {}\n",
+            u8::from(!health.warnings.is_empty())
+        ));
+        text
     }
 }
 

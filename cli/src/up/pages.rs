@@ -9,6 +9,7 @@ use std::time::Instant;
 use client::holder_link::Link;
 use client::volume_server::{Engine, MountsGuard};
 use client::{OpFigures, quotas};
+use daemon::certificate::with_certificate;
 use daemon::http::{Live, Pages};
 use daemon::stream::Streamed;
 use status::admin::{AdminAnswer, AdminCall};
@@ -69,6 +70,10 @@ impl Pages for LivePages {
             }
             let operations = operations.into_iter().collect();
             let report = Report { held: self.link.is_held(), ..report(&parts, self.since).await };
+            let report = match &parts.credentials {
+                Some(credentials) => with_certificate(report, credentials),
+                None => report,
+            };
             Some(Live { report, operations })
         })
     }

@@ -48,6 +48,8 @@ pub struct Parts {
     pub mounts: Arc<Mounts>,
     /// Whether a CSI driver requests the mounts.
     pub is_kubernetes: bool,
+    /// The certificate of a cluster's client.
+    pub credentials: Option<Arc<identity::Credentials>>,
 }
 
 /// The inputs of startup.
@@ -229,7 +231,8 @@ impl Start<'_> {
             self.check_against_cluster(service.as_ref()).await?;
         }
         self.metadata = Some(Arc::clone(member.metadata()));
-        self.serve(service, placement, None, NodeAgent::default(), copies).await
+        let parts = self.serve(service, placement, None, NodeAgent::default(), copies).await?;
+        Ok(Parts { credentials: Some(Arc::clone(member.credentials())), ..parts })
     }
 
     /// Warns about flags that have no effect in this cluster, and notes if a new volume has to wait for disks. These flags are
@@ -298,6 +301,7 @@ impl Start<'_> {
             agent,
             mounts,
             is_kubernetes: self.args.run.is_some(),
+            credentials: None,
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Test data.
 
 use status::admin::{JobKind, JobReport, JobState};
-use status::{DataReport, MetadataReport, Report, ScrubReport, UpState};
+use status::{CertificateReport, DataReport, MetadataReport, Report, ScrubReport, UpState};
 use uuid::Uuid;
 
 /// A drain that has moved 3 of 10 bytes.
@@ -56,6 +56,11 @@ pub fn blank_report() -> Report {
         placement: None,
         metadata: Some(metadata),
         memory: None,
+        certificate: Some(CertificateReport {
+            expires: 8,
+            ca_expires: Some(9),
+            ..CertificateReport::default()
+        }),
         refused: [("no certificate".to_string(), 4)].into(),
     }
 }

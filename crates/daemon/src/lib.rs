@@ -6,6 +6,7 @@
 //! | `starting` | the status of a process that is not serving yet |
 //! | `data_dir` | the layout of a data directory, and its lock |
 //! | `member`, `registration` | cluster membership: the certificate, the metadata connection, the node's incarnation |
+//! | `certificate` | the certificate's part of the status document |
 //! | `http`, `routes`, `stream` | the HTTP server of the metrics port and the admin socket; its paths; streamed bodies |
 //! | `admin`, `admin_client` | administrative requests on the server; the client of the admin socket |
 //! | `metrics`, `rejections` | `/metrics`, built from the status document; counters of rejected peers |
@@ -16,6 +17,7 @@
 
 pub mod admin;
 pub mod admin_client;
+pub mod certificate;
 pub mod data_dir;
 #[cfg(test)]
 mod fixtures;

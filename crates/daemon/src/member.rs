@@ -45,8 +45,7 @@ pub struct Member {
 impl Member {
     /// Loads the certificate and starts connecting to the metadata service. Requires a tokio runtime.
     pub async fn load(options: &ClusterOptions) -> anyhow::Result<Member> {
-        enroll(options.enroll.as_ref(), &options.certs).await;
-        let who = credentials(&options.certs)?;
+        let who = credentials(options.enroll.as_ref(), &options.certs).await?;
         let replicas = places(options.metadata.clone());
         let metadata = Link::among(replicas, Role::Metadata, Arc::clone(&who), Limits::default());
         Ok(Member { who, metadata, is_enrolled: options.enroll.is_some() })
@@ -111,17 +110,25 @@ impl Member {
     }
 }
 
-/// Waits for a certificate of the operator, if that is where it comes from, and keeps it valid from now on.
-pub async fn enroll(options: Option<&EnrollOptions>, certs: &Path) {
-    let Some(EnrollOptions { operator, proof }) = options else { return };
-    let enrollment = Enrollment { operator: operator.clone(), proof: proof.clone(), certs: certs.to_owned() };
-    enrollment.ready().await;
-    tokio::spawn(enrollment.keep());
-}
-
-/// The certificate in a directory.
-pub fn credentials(certs: &Path) -> anyhow::Result<Arc<Credentials>> {
-    Credentials::load(certs).with_context(|| format!("cannot load the certificate from {}", certs.display()))
+/// Loads the certificate in `certs`, and starts the task that warns before it expires. With `enroll`, waits for a
+/// certificate from the operator first, and keeps renewing it.
+pub async fn credentials(enroll: Option<&EnrollOptions>, certs: &Path) -> anyhow::Result<Arc<Credentials>> {
+    let enrollment = enroll.map(|EnrollOptions { operator, proof }| Enrollment {
+        operator: operator.clone(),
+        proof: proof.clone(),
+        certs: certs.to_owned(),
+    });
+    if let Some(enrollment) = &enrollment {
+        enrollment.ready().await;
+    }
+    let who = Credentials::load(certs)
+        .with_context(|| format!("cannot load the certificate from {}", certs.display()))?;
+    if let Some(enrollment) = enrollment {
+        who.note_renewal(None);
+        tokio::spawn(enrollment.keep(Arc::clone(&who)));
+    }
+    tokio::spawn(enroll::monitor(Arc::clone(&who)));
+    Ok(who)
 }
 
 /// Refuses a data directory of another cluster.

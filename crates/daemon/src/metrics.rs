@@ -320,6 +320,24 @@ fn registry(report: &Report) -> Registry {
     let ages: Vec<u64> = raft.iter().filter_map(|m| m.backup_age_seconds).collect();
     let help = "Age of the last metadata backup of this process; absent before the first";
     gauges.each("metadata_backup_age", help, Some(Unit::Seconds), "partition", &ages, |age| voter(*age));
+    let expiries =
+        report.certificate.iter().flat_map(|one| [("process", Some(one.expires)), ("ca", one.ca_expires)]);
+    let expiries: Vec<_> = expiries.filter_map(|(which, at)| Some((which.to_string(), at?))).collect();
+    let help = "When the certificate of this process, or of its CA, expires";
+    gauges.each(
+        "certificate_expiry_timestamp",
+        help,
+        Some(Unit::Seconds),
+        "certificate",
+        &expiries,
+        Clone::clone,
+    );
+    if let Some(certificate) = &report.certificate {
+        let warning = Gauge::<i64>::default();
+        warning.set(i64::from(!certificate.warnings.is_empty()));
+        let help = "1 if the certificate or its CA expires soon, is invalid, or cannot be renewed";
+        registry.register("certificate_warning", help, warning);
+    }
     counters(&mut registry, report);
     registry.register(
         "starts",

@@ -1,9 +1,10 @@
 //! The client: enrolls for a certificate, and renews it long before it expires.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use identity::{Newcomer, is_good};
+use identity::{Credentials, Newcomer, is_good};
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -16,8 +17,8 @@ use crate::{Answer, EXCHANGE_MAX, Request, read};
 /// away for 20 of them before any certificate expires.
 const LEFT_MIN: Duration = Duration::from_secs(20 * 24 * 60 * 60);
 
-/// How often the expiry is checked.
-const LOOK: Duration = Duration::from_secs(60 * 60);
+/// How often the certificate is checked, and a failed renewal is retried.
+const LOOK: Duration = Duration::from_secs(60);
 
 /// Backoff between attempts while there is no certificate at all.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -63,14 +64,19 @@ impl Enrollment {
         }
     }
 
-    /// Renews the certificate before it expires, for ever.
-    pub async fn keep(self) {
+    /// Renews the certificate before it expires, and reports failures to `credentials`. Never returns.
+    pub async fn keep(self, credentials: Arc<Credentials>) {
+        let mut last_error = None;
         loop {
-            if !self.has(LEFT_MIN)
-                && let Err(error) = self.renew().await
-            {
-                tracing::warn!(%error, "cannot renew the certificate; retrying");
+            let error = match self.has(LEFT_MIN) {
+                true => None,
+                false => self.renew().await.err().map(|error| error.to_string()),
+            };
+            if error.is_some() && error != last_error {
+                tracing::warn!(error, "cannot renew the certificate; retrying every minute");
             }
+            credentials.note_renewal(error.clone());
+            last_error = error;
             sleep(LOOK).await;
         }
     }

@@ -2,16 +2,19 @@
 //!
 //! The operator [`serve`]s requests. The name in the certificate comes only from the token, which the API server authenticates, and
 //! never from the request itself. [`Enrollment`] keeps a valid certificate in a directory and renews it.
+//! [`monitor`] warns before any certificate expires.
 //!
 //! The protocol runs over TLS 1.3 with a server certificate only. The client sends a [`Request`] as JSON and closes its side of the
 //! stream; the operator does the same with an [`Answer`]. Each message is limited to 64 KiB.
 
 mod client;
+mod monitor;
 mod server;
 #[cfg(test)]
 mod tests;
 
 pub use client::Enrollment;
+pub use monitor::monitor;
 pub use server::{Sign, VALID, serve};
 
 use std::io;

@@ -96,3 +96,23 @@ async fn silent_and_oversized_requests_delay_no_other() {
     let (_dir, good) = pod(&certificate, "node-1", &at);
     soon(good.ready()).await;
 }
+
+#[tokio::test]
+async fn the_warning_has_the_error_of_a_failed_renewal() {
+    let authority = Authority::new(Uuid::new_v4()).unwrap();
+    let name = Name { cluster: authority.cluster(), role: Role::Agent, node: "node-1".into() };
+    let old = authority.issue_from(&name, std::time::SystemTime::now() - crate::VALID * 9 / 10, crate::VALID);
+    let certificate = authority.certificate().to_owned();
+    let (_keep, at) = operator(authority).await;
+    let (_dir, enrollment) = pod(&certificate, "Not A Node", &at);
+    std::fs::create_dir_all(&enrollment.certs).unwrap();
+    old.unwrap().save(&enrollment.certs).unwrap();
+    let credentials = Credentials::load(&enrollment.certs).unwrap();
+    tokio::spawn(enrollment.keep(Arc::clone(&credentials)));
+    soon(async {
+        while !credentials.health().warnings.concat().contains("the operator refused") {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    })
+    .await;
+}

@@ -191,7 +191,7 @@ impl Authority {
         let issued = self.issue(&name, YEAR)?;
         let leaf = CertificateDer::from_pem_slice(issued.certificate.as_bytes())
             .map_err(|why| AuthorityError::NotOurs(why.to_string()))?;
-        peer::check_chain(&leaf, certificate, UnixTime::now()).map_err(|_| AuthorityError::OtherKey)
+        peer::check_chain(&leaf, &[], certificate, UnixTime::now()).map_err(|_| AuthorityError::OtherKey)
     }
 }
 

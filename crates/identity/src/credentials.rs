@@ -1,20 +1,24 @@
 //! The TLS credentials of a process, and their rotation: they are read again when their files change.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::TLS13;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{AlertDescription, ClientConfig, RootCertStore, ServerConfig};
 
+use crate::failures::Failures;
 use crate::files::{self, FileError};
+use crate::health::{Health, Own, Renewal};
 use crate::name::{Name, Role};
-use crate::peer::{ClientOf, PeerError, ServerOf, name_of};
+use crate::peer::{ClientOf, PeerError, ServerOf, is_signed_by, name_of};
+use crate::validity::{Validity, date};
 
 /// The files' names, as in Kubernetes' secrets of type `kubernetes.io/tls`.
 pub(crate) const CERTIFICATE: &str = "tls.crt";
@@ -29,6 +33,7 @@ pub struct Credentials {
     dir: PathBuf,
     name: Name,
     current: Mutex<Current>,
+    failures: Arc<Failures>,
 }
 
 /// Why files cannot be used.
@@ -61,9 +66,12 @@ pub enum CredentialsError {
 
 struct Current {
     looked: Instant,
-    /// What was read last, whether it could be used or not.
-    read: Files,
+    /// What was read last, whether it could be used or not. `None` after a read error.
+    read: Option<Files>,
+    /// Why the files are not in use.
+    unusable: Option<String>,
     tls: Tls,
+    renewal: Renewal,
 }
 
 #[derive(PartialEq, Eq)]
@@ -80,6 +88,9 @@ struct Tls {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     server: Arc<ServerConfig>,
+    validity: Validity,
+    /// The validity of the trusted CA that signed `chain`.
+    authority: Option<Validity>,
 }
 
 impl Credentials {
@@ -87,9 +98,11 @@ impl Credentials {
     /// exchanged: first the new one beside the old one everywhere, then new certificates, then the old one goes.
     pub fn load(dir: &Path) -> Result<Arc<Credentials>, CredentialsError> {
         let read = Files::read(dir)?;
-        let (name, tls) = read.parse()?;
-        let current = Mutex::new(Current { looked: Instant::now(), read, tls });
-        Ok(Arc::new(Credentials { dir: dir.to_owned(), name, current }))
+        let failures = Arc::default();
+        let (name, tls) = read.parse(&failures)?;
+        let (read, renewal) = (Some(read), Renewal::Manual);
+        let current = Mutex::new(Current { looked: Instant::now(), read, unusable: None, tls, renewal });
+        Ok(Arc::new(Credentials { dir: dir.to_owned(), name, current, failures }))
     }
 
     /// The name in its certificate. It stays the same whatever the files become.
@@ -106,7 +119,7 @@ impl Credentials {
     /// The configuration of a client that accepts only servers of this cluster and of `role`. Ask anew for each
     /// connection, as for [`server`](Self::server).
     pub fn client(&self, role: Role) -> Result<Arc<ClientConfig>, CredentialsError> {
-        self.with_newest(|tls| tls.client(self.name.cluster, role)).map(Arc::new)
+        self.with_newest(|tls| tls.client(self.name.cluster, role, &self.failures)).map(Arc::new)
     }
 
     /// The configuration of a server for processes that have no certificate yet: they verify this side, and are not
@@ -123,37 +136,106 @@ impl Credentials {
         })
     }
 
+    /// The expiry dates, warnings and recent handshake failures. Reloads the files, as [`server`](Self::server) does.
+    pub fn health(&self) -> Health {
+        let current = self.newest();
+        Health {
+            expires: current.tls.validity.not_after,
+            ca_expires: current.tls.authority.map(|authority| authority.not_after),
+            warnings: self.own(&current).warnings(UnixTime::now().as_secs()),
+            handshake_failures: self.failures.list(),
+        }
+    }
+
+    /// Notes that the certificate is renewed automatically, and the error of the last attempt if it failed.
+    pub fn note_renewal(&self, error: Option<String>) {
+        let mut current = self.newest();
+        current.renewal = match (error, &current.renewal) {
+            (None, _) => Renewal::Automatic,
+            (Some(error), Renewal::Failing { since, .. }) => Renewal::Failing { since: *since, error },
+            (Some(error), _) => Renewal::Failing { since: UnixTime::now().as_secs(), error },
+        };
+    }
+
+    /// Explains, records and logs the alert with which `peer` ended a handshake. `None` unless the alert is about the
+    /// dates or the CA of this process's certificate.
+    pub fn rejected_by(&self, peer: IpAddr, alert: AlertDescription) -> Option<String> {
+        let current = self.newest();
+        let Validity { not_before, not_after } = current.tls.validity;
+        let (now, remedy) = (UnixTime::now().as_secs(), self.own(&current).remedy());
+        drop(current);
+        let why = match alert {
+            AlertDescription::CertificateExpired if now > not_after => {
+                format!("it expired on {}; {remedy}", date(not_after))
+            }
+            // TLS has one alert for both ends of the period.
+            AlertDescription::CertificateExpired => format!(
+                "by the peer's clock it has expired or is not yet valid (it is valid from {} to {}); check \
+                 the clocks of both machines",
+                date(not_before),
+                date(not_after)
+            ),
+            AlertDescription::UnknownCA | AlertDescription::DecryptError => {
+                "it was signed by another CA than those in the peer's ca.crt; issue both certificates from \
+                 the cluster's CA"
+                    .to_owned()
+            }
+            _ => return None,
+        };
+        let Name { role, node, .. } = &self.name;
+        let peer = peer.to_canonical();
+        let text = format!("the peer at {peer} rejected this process's certificate ({role} {node}): {why}");
+        self.failures.note(peer.to_string(), &text);
+        Some(text)
+    }
+
+    fn own<'a>(&'a self, current: &'a Current) -> Own<'a> {
+        Own {
+            name: &self.name,
+            dir: &self.dir,
+            validity: current.tls.validity,
+            authority: current.tls.authority,
+            renewal: &current.renewal,
+            unusable: current.unusable.as_deref(),
+        }
+    }
+
     fn with_newest<T>(&self, then: impl FnOnce(&Tls) -> T) -> T {
+        then(&self.newest().tls)
+    }
+
+    fn newest(&self) -> MutexGuard<'_, Current> {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         if current.looked.elapsed() >= LOOK_EVERY {
             self.look(&mut current);
         }
-        then(&current.tls)
+        current
     }
 
-    /// Reads the files again, and keeps what there was if they cannot be used.
+    /// Reloads the files. If they cannot be used, the current certificate stays and [`health`](Self::health) says why.
     fn look(&self, current: &mut Current) {
         current.looked = Instant::now();
         let read = match Files::read(&self.dir) {
-            Ok(read) if read == current.read => return,
+            Ok(read) if Some(&read) == current.read.as_ref() => return,
             Ok(read) => read,
             Err(why) => {
-                return tracing::warn!(%why, "cannot read the certificate files; keeping the current certificate");
+                (current.read, current.unusable) = (None, Some(why.to_string()));
+                return;
             }
         };
-        let parsed = read.parse().and_then(|(new, tls)| match new == self.name {
+        let parsed = read.parse(&self.failures).and_then(|(new, tls)| match new == self.name {
             true => Ok(tls),
             false => Err(CredentialsError::OtherName { new }),
         });
-        current.read = read;
+        current.read = Some(read);
         match parsed {
             Ok(tls) => {
-                tracing::info!(dir = %self.dir.display(), "loaded a new certificate");
-                current.tls = tls;
+                let expires = date(tls.validity.not_after);
+                tracing::info!(dir = %self.dir.display(), expires, "loaded a new certificate");
+                (current.tls, current.unusable) = (tls, None);
+                self.failures.clear();
             }
-            Err(why) => {
-                tracing::warn!(dir = %self.dir.display(), %why, "cannot use the new certificate; keeping the current certificate");
-            }
+            Err(why) => current.unusable = Some(why.to_string()),
         }
     }
 
@@ -178,22 +260,27 @@ impl Files {
         })
     }
 
-    fn parse(&self) -> Result<(Name, Tls), CredentialsError> {
+    fn parse(&self, failures: &Arc<Failures>) -> Result<(Name, Tls), CredentialsError> {
         let chain = certificates(CERTIFICATE, &self.certificate)?;
         let name = name_of(&chain[0])?;
         let key = PrivateKeyDer::from_pem_slice(&self.key)
             .map_err(|why| CredentialsError::Pem { file: KEY, why: why.to_string() })?;
         let mut roots = RootCertStore::empty();
-        for authority in certificates(AUTHORITIES, &self.authorities)? {
+        let authorities = certificates(AUTHORITIES, &self.authorities)?;
+        for authority in &authorities {
             roots
-                .add(authority)
+                .add(authority.clone())
                 .map_err(|why| CredentialsError::Pem { file: AUTHORITIES, why: why.to_string() })?;
         }
         let roots = Arc::new(roots);
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let server = server_config(&name, &provider, &roots, &chain, &key)
+        let server = server_config(&name, &provider, &roots, &chain, &key, failures)
             .map_err(|why| CredentialsError::Tls(why.to_string()))?;
-        Ok((name, Tls { provider, roots, chain, key, server: Arc::new(server) }))
+        let validity = Validity::of(&chain[0])
+            .ok_or_else(|| PeerError::Certificate("its validity period is malformed".into()))?;
+        let signers = authorities.iter().filter(|authority| is_signed_by(&chain, authority, validity));
+        let authority = signers.filter_map(Validity::of).max_by_key(|authority| authority.not_after);
+        Ok((name, Tls { provider, roots, chain, key, server: Arc::new(server), validity, authority }))
     }
 }
 
@@ -218,9 +305,11 @@ fn server_config(
     roots: &Arc<RootCertStore>,
     chain: &[CertificateDer<'static>],
     key: &PrivateKeyDer<'static>,
+    failures: &Arc<Failures>,
 ) -> Result<ServerConfig, Box<dyn std::error::Error>> {
     let chain_check = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?;
-    let verifier = Arc::new(ClientOf { cluster: name.cluster, chain: chain_check });
+    let verifier =
+        Arc::new(ClientOf { cluster: name.cluster, chain: chain_check, failures: Arc::clone(failures) });
     let mut config = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(verifier)
@@ -232,8 +321,19 @@ fn server_config(
 }
 
 impl Tls {
-    fn client(&self, cluster: uuid::Uuid, role: Role) -> Result<ClientConfig, CredentialsError> {
-        let verifier = ServerOf { cluster, role, roots: self.roots.clone(), provider: self.provider.clone() };
+    fn client(
+        &self,
+        cluster: uuid::Uuid,
+        role: Role,
+        failures: &Arc<Failures>,
+    ) -> Result<ClientConfig, CredentialsError> {
+        let verifier = ServerOf {
+            cluster,
+            role,
+            roots: self.roots.clone(),
+            provider: self.provider.clone(),
+            failures: Arc::clone(failures),
+        };
         let build = || {
             ClientConfig::builder_with_provider(self.provider.clone())
                 .with_protocol_versions(&[&TLS13])?

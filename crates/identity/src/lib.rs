@@ -3,16 +3,23 @@
 //! Each process has a [`Name`] that consists of its cluster, role and node. The name is in the certificate that the
 //! cluster's [`Authority`] has [`Issued`], and [`Credentials`] use that certificate for TLS. Both sides of a connection
 //! present a certificate and accept only names from their own cluster. Host names and addresses are not checked.
+//!
+//! [`Credentials::health`] warns before a certificate expires, and explains failed handshakes.
 
 mod authority;
 mod credentials;
+mod failures;
 mod files;
+mod health;
 mod name;
 mod newcomer;
 mod peer;
+mod validity;
 
 pub use authority::{Authority, AuthorityError, Issued};
 pub use credentials::{Credentials, CredentialsError};
+pub use failures::explain_invalid;
+pub use health::Health;
 pub use name::{Name, NameError, Role};
 pub use newcomer::{Newcomer, is_good};
 pub use peer::{PeerError, name_of};

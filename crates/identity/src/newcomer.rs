@@ -49,6 +49,7 @@ impl Newcomer {
             role: Role::Operator,
             roots: Arc::new(roots),
             provider: Arc::clone(&provider),
+            failures: Arc::default(),
         };
         let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
         let builder = builder.map_err(|why| CredentialsError::Tls(why.to_string()))?;
@@ -74,7 +75,7 @@ pub fn is_good(dir: &Path, authorities: &str, span: Duration) -> bool {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).ok()?;
         let valid = |at| {
             let at = UnixTime::since_unix_epoch(at);
-            authorities.iter().any(|authority| check_chain(&leaf[0], authority, at).is_ok())
+            authorities.iter().any(|authority| check_chain(&leaf[0], &[], authority, at).is_ok())
         };
         (valid(now) && valid(now + span)).then_some(())
     };

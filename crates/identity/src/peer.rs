@@ -3,6 +3,7 @@
 //! rustls' own verifiers look for host names. These leave the chain to webpki, as rustls' do, and look for a [`Name`].
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -16,7 +17,9 @@ use rustls::{
 };
 use uuid::Uuid;
 
+use crate::failures::Failures;
 use crate::name::{Name, NameError, Role};
+use crate::validity::Validity;
 
 /// Why a certificate of a trusted authority is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -68,6 +71,7 @@ pub(crate) fn uri_of(certificate: &CertificateDer<'_>) -> Result<String, PeerErr
 /// Whether `leaf` was signed by `authority`, and is valid at that time.
 pub(crate) fn check_chain(
     leaf: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
     authority: &CertificateDer<'static>,
     at: UnixTime,
 ) -> Result<(), Error> {
@@ -77,9 +81,23 @@ pub(crate) fn check_chain(
     verify_server_cert_signed_by_trust_anchor(
         &ParsedCertificate::try_from(leaf)?,
         &roots,
-        &[],
+        intermediates,
         at,
         provider.signature_verification_algorithms.all,
+    )
+}
+
+/// Whether `chain`, whose first certificate has this validity, leads to `authority`. The current time does not matter.
+pub(crate) fn is_signed_by(
+    chain: &[CertificateDer<'_>],
+    authority: &CertificateDer<'static>,
+    validity: Validity,
+) -> bool {
+    let at = UnixTime::since_unix_epoch(Duration::from_secs(validity.not_before));
+    let checked = check_chain(&chain[0], &chain[1..], authority, at);
+    !matches!(
+        checked,
+        Err(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature))
     )
 }
 
@@ -90,6 +108,7 @@ pub(crate) struct ServerOf {
     pub(crate) role: Role,
     pub(crate) roots: Arc<RootCertStore>,
     pub(crate) provider: Arc<CryptoProvider>,
+    pub(crate) failures: Arc<Failures>,
 }
 
 impl ServerCertVerifier for ServerOf {
@@ -101,13 +120,14 @@ impl ServerCertVerifier for ServerOf {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        verify_server_cert_signed_by_trust_anchor(
+        let verified = verify_server_cert_signed_by_trust_anchor(
             &ParsedCertificate::try_from(end_entity)?,
             &self.roots,
             intermediates,
             now,
             self.provider.signature_verification_algorithms.all,
-        )?;
+        );
+        self.failures.verified(end_entity, verified)?;
         let name = of_cluster(end_entity, self.cluster)?;
         if name.role != self.role {
             return Err(refused(PeerError::OtherRole { name, role: self.role }));
@@ -143,6 +163,7 @@ impl ServerCertVerifier for ServerOf {
 pub(crate) struct ClientOf {
     pub(crate) cluster: Uuid,
     pub(crate) chain: Arc<dyn ClientCertVerifier>,
+    pub(crate) failures: Arc<Failures>,
 }
 
 impl ClientCertVerifier for ClientOf {
@@ -156,7 +177,8 @@ impl ClientCertVerifier for ClientOf {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.chain.verify_client_cert(end_entity, intermediates, now)?;
+        let verified = self.chain.verify_client_cert(end_entity, intermediates, now);
+        let verified = self.failures.verified(end_entity, verified)?;
         of_cluster(end_entity, self.cluster)?;
         Ok(verified)
     }

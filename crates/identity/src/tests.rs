@@ -200,7 +200,10 @@ fn files_that_cannot_be_used_change_nothing() {
         assert!(Credentials::load(c.path()).is_err(), "{file} of {} bytes", text.len());
         client.look_now();
         shake(client.client(Role::Agent).unwrap(), agent.server()).unwrap();
+        assert!(client.health().warnings.concat().contains("cannot use the certificate files"));
         fs::write(c.path().join(file), before).unwrap();
+        client.look_now();
+        assert_eq!(client.health().warnings, [""; 0]);
     }
     assert_eq!(fs::read(c.path().join("tls.key")).unwrap(), good);
     // A good certificate of another process is not taken either.
@@ -289,4 +292,17 @@ fn a_newcomer_speaks_with_the_operator_of_its_cluster_alone() {
     assert_eq!(meet(&authority, Role::Operator), Ok(()));
     assert!(meet(&authority, Role::Agent).unwrap_err().contains("OtherRole"));
     assert!(meet(&Authority::new(Uuid::new_v4()).unwrap(), Role::Operator).is_err());
+}
+
+#[test]
+fn health_names_the_ca_that_signed_the_certificate() {
+    let id = Uuid::new_v4();
+    let (ours, other) = (Authority::new(id).unwrap(), Authority::new(id).unwrap());
+    let (dir, agent) = issued(&ours, Role::Agent);
+    let health = agent.health();
+    assert!(health.warnings.is_empty() && health.ca_expires > Some(health.expires), "{health:?}");
+    fs::write(dir.path().join("ca.crt"), other.certificate()).unwrap();
+    agent.look_now();
+    let health = agent.health();
+    assert!(health.ca_expires.is_none() && health.warnings[0].contains("signed by another CA"), "{health:?}");
 }

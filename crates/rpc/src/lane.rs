@@ -19,7 +19,7 @@ use crate::frame::{What, code_from_wire};
 use crate::limits::Limits;
 use crate::liveness::Liveness;
 use crate::message::{CallError, Message, Refused, RefusedCode, Repeat};
-use crate::rejected::explain;
+use crate::rejected::{explain, note_alert, tls_error};
 use crate::seek::Seek;
 use crate::wire::{Broken, Reader, Writer};
 
@@ -119,12 +119,23 @@ enum ConnectError {
 }
 
 impl ConnectError {
+    /// The message for this error. If the peer rejected this process's certificate, `who` records that and knows why.
+    fn report(&self, who: &Credentials, peer: SocketAddr) -> String {
+        let rejected = match self {
+            ConnectError::Io(why) | ConnectError::Broken(Broken::Io(why)) => note_alert(who, peer, why),
+            _ => None,
+        };
+        rejected.unwrap_or_else(|| self.to_string())
+    }
+
     /// Whether one side refuses the other's certificate.
     fn is_mistrust(&self) -> bool {
         match self {
             ConnectError::Io(why) | ConnectError::Broken(Broken::Io(why)) => {
-                let tls = why.get_ref().and_then(|why| why.downcast_ref::<rustls::Error>());
-                matches!(tls, Some(rustls::Error::InvalidCertificate(_) | rustls::Error::AlertReceived(_)))
+                matches!(
+                    tls_error(why),
+                    Some(rustls::Error::InvalidCertificate(_) | rustls::Error::AlertReceived(_))
+                )
             }
             ConnectError::Credentials(_) => true,
             ConnectError::Broken(_) | ConnectError::Late(_) => false,
@@ -217,6 +228,7 @@ impl Lane {
                         seek.reached(address);
                     }
                     let began = Instant::now();
+                    self.mistrust.send_replace(None);
                     self.connected.send_replace(true);
                     let end = self.carry(reader, writer, address, &mut peer).await;
                     self.connected.send_replace(false);
@@ -246,7 +258,8 @@ impl Lane {
                         peer.is_silent(address);
                     }
                     self.calls().unreachable();
-                    self.mistrust.send_replace(why.is_mistrust().then(|| why.to_string()));
+                    let (is_mistrust, why) = (why.is_mistrust(), why.report(&peer.who, address));
+                    self.mistrust.send_replace(is_mistrust.then(|| why.clone()));
                     if !told {
                         tracing::warn!(%address, role = %peer.role, %why, "cannot connect; retrying");
                         told = true;

@@ -1,28 +1,39 @@
 //! Why a server ended a connection, never took it, or refused a call.
 
 use std::io;
+use std::net::SocketAddr;
 
+use identity::{Credentials, explain_invalid};
 use rustls::{AlertDescription, CertificateError, Error};
 
 use crate::frame::FrameError;
 use crate::message::RefusedCode;
 use crate::wire::Broken;
 
+/// The TLS error inside an error of a connection.
+pub(crate) fn tls_error(why: &io::Error) -> Option<&Error> {
+    why.get_ref()?.downcast_ref()
+}
+
 /// What an error of a connection means, and what to do about it.
 pub(crate) fn explain(why: &io::Error) -> String {
-    let tls = why.get_ref().and_then(|why| why.downcast_ref::<Error>());
-    match tls {
-        Some(Error::InvalidCertificate(CertificateError::Other(why))) => why.to_string(),
-        Some(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
-            "the peer's certificate is not signed by a CA in the local ca.crt".into()
-        }
-        Some(Error::AlertReceived(alert)) => {
-            format!(
-                "the peer rejected this process's certificate ({alert:?}); check that tls.crt belongs to \
-                 the peer's cluster and is still valid"
-            )
-        }
-        _ => why.to_string(),
+    let explained = match tls_error(why) {
+        Some(Error::InvalidCertificate(CertificateError::Other(why))) => Some(why.to_string()),
+        Some(Error::InvalidCertificate(why)) => explain_invalid("the peer's certificate", why),
+        Some(Error::AlertReceived(alert)) => Some(format!(
+            "the peer rejected this process's certificate ({alert:?}); check that tls.crt belongs to \
+             the peer's cluster and has the right role"
+        )),
+        _ => None,
+    };
+    explained.unwrap_or_else(|| why.to_string())
+}
+
+/// If `peer` rejected the dates or the CA of this process's certificate, reports that to `who` and returns the explanation.
+pub(crate) fn note_alert(who: &Credentials, peer: SocketAddr, why: &io::Error) -> Option<String> {
+    match tls_error(why)? {
+        Error::AlertReceived(alert) => who.rejected_by(peer.ip(), *alert),
+        _ => None,
     }
 }
 
@@ -79,8 +90,7 @@ impl Rejection {
 
     /// What a failed handshake was; none if the peer just left.
     pub(crate) fn of_handshake(why: &io::Error) -> Option<Rejection> {
-        let why = why.get_ref()?.downcast_ref::<Error>()?;
-        Some(match why {
+        Some(match tls_error(why)? {
             Error::NoCertificatesPresented => Rejection::NoCertificate,
             Error::InvalidCertificate(why) => match why {
                 CertificateError::Expired

@@ -15,7 +15,7 @@ use tokio_rustls::server::TlsStream;
 use crate::connection::{self, Shared};
 use crate::limits::Limits;
 use crate::message::Serve;
-use crate::rejected::Rejection;
+use crate::rejected::{Rejection, note_alert};
 use crate::room::Room;
 
 /// The timeout of a TLS handshake.
@@ -125,6 +125,7 @@ impl Handshakes {
 
 /// A peer's name, proven.
 async fn meet(stream: TcpStream, who: Arc<Credentials>, spoke: Arc<AtomicBool>) -> Known {
+    let address = stream.peer_addr();
     let handshake = async {
         // Until it speaks, a peer costs nothing but its socket.
         stream.readable().await?;
@@ -134,6 +135,9 @@ async fn meet(stream: TcpStream, who: Arc<Credentials>, spoke: Arc<AtomicBool>) 
     };
     let met = tokio::time::timeout(HANDSHAKE_WITHIN, handshake).await;
     let stream = met.map_err(|_| Some(Rejection::Silent))?.map_err(|why: io::Error| {
+        if let Ok(address) = address {
+            note_alert(&who, address, &why);
+        }
         let kind = Rejection::of_handshake(&why);
         tracing::debug!(%why, ?kind, "rejected a peer");
         kind

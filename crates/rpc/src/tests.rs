@@ -1,6 +1,7 @@
 //! Real connections over loopback. What the tests share is here.
 
 mod calling;
+mod certificates;
 mod faults;
 mod seeking;
 mod strangers;

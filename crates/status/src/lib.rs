@@ -6,6 +6,7 @@
 //! | module | has |
 //! |---|---|
 //! | `report` | the status document, [`Report`] |
+//! | `certificate` | the state of a process's certificate |
 //! | `sessions`, `locks` | entries of the session and lock listings |
 //! | `quota` | the quota request and its response |
 //! | `admin` | requests that move data, jobs and storage nodes |
@@ -17,6 +18,7 @@
 mod states;
 
 pub mod admin;
+mod certificate;
 mod locks;
 pub mod quota;
 mod report;
@@ -24,6 +26,7 @@ pub mod scrub;
 mod sessions;
 pub mod volume;
 
+pub use certificate::CertificateReport;
 pub use locks::LockReport;
 pub use report::{
     DataReport, DiskReport, DiskState, MemoryReport, MetadataReport, MountReport, QuotaReport, QuotaState,

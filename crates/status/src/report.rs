@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::admin::PlacementReport;
+use crate::certificate::CertificateReport;
 
 states! {
     /// The state of a running server.
@@ -94,6 +95,9 @@ pub struct Report {
     /// The bounds of its memory, of a process with mounts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemoryReport>,
+    /// Its certificate, in a cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<CertificateReport>,
     /// Connections, calls and requests of other nodes that were refused since the start, by reason.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub refused: BTreeMap<String, u64>,
@@ -371,6 +375,7 @@ impl Report {
             placement: None,
             metadata: None,
             memory: None,
+            certificate: None,
             refused: BTreeMap::new(),
         }
     }

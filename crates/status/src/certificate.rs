@@ -1,0 +1,18 @@
+//! The state of a process's certificate.
+
+use serde::{Deserialize, Serialize};
+
+/// The certificate that a process of a cluster is using.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct CertificateReport {
+    /// The name in it: `holdfast://CLUSTER/ROLE/NODE`.
+    pub identity: String,
+    /// When it expires, in seconds since 1970.
+    pub expires: u64,
+    /// When the certificate of its CA expires; `None` if `ca.crt` does not contain that CA.
+    pub ca_expires: Option<u64>,
+    /// What is wrong with either, or soon will be, and what to do.
+    pub warnings: Vec<String>,
+    /// Why TLS handshakes with peers have failed in the last minute; at most 16.
+    pub handshake_failures: Vec<String>,
+}
