@@ -14,7 +14,7 @@
 //! | `heartbeat`, `figures` | a mount's periodic work, and its counters |
 //! | `mounts`, `mounted` | all mounts of an engine; one of them with its volume |
 //! | `holder_link` | the connection to the holder, which keeps the mounts' descriptors |
-//! | `volume_server` | the server of the volume API: attach and detach for a CSI driver |
+//! | `volume_server` | the server of the volume API: attach, flush and detach for a CSI driver |
 //! | `quotas`, `report` | quota requests; a mount in the status document |
 //! | `unmount` | unmounting at shutdown |
 

@@ -83,7 +83,10 @@ impl Mount {
         let (stop_flusher, stop) = stop_channel();
         let flusher = tokio::spawn(async move { flushed.run_flusher(stop).await });
         let counted = Arc::clone(&vfs);
-        let counting = tokio::spawn(async move { counted.run_counting().await });
+        let counting = tokio::spawn(async move {
+            counted.learn_size().await;
+            counted.run_counting().await;
+        });
         let (stop_compactor, stop) = stop_channel();
         let compactor = tokio::spawn(async move { compacted.run_compactor(stop).await });
         let loops = Loops { heartbeat, flusher, counting, stop_flusher, compactor, stop_compactor };
@@ -119,10 +122,10 @@ impl Mount {
         beside(move || kernel.detach()).await
     }
 
-    /// The processes that use the mount, as far as can be seen.
+    /// The processes that use the mount or a copy of it in another mount namespace, as far as can be seen.
     pub async fn users(&self) -> Vec<User> {
         let kernel = Arc::clone(&self.kernel);
-        beside(move || kernel.users()).await
+        beside(move || kernel.users_of_copies()).await
     }
 
     /// Sets limits of a directory, or of the volume if it is the root. `None` leaves one as it is, `u64::MAX` is none.
@@ -181,6 +184,13 @@ impl Mount {
         // Names and attributes are written back too, and failed data must not keep them from being sent.
         session.sync().await?;
         Ok(flushed?)
+    }
+
+    /// Whether applications have made changes that exist only in this node's memory. Access times do not count.
+    pub fn has_buffered_writes(&self) -> bool {
+        let Volume::Alone(Alone { arena, session, .. }) = &self.volume else { return false };
+        // In this order: data leaves the arena only after its commit was queued.
+        arena.dirty_bytes() > 0 || session.has_pending_changes()
     }
 
     /// Whether the volume is out of reach for good, as after another node has opened it: what is not stored never will be.

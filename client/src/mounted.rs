@@ -1,8 +1,11 @@
 //! A volume with the mount that serves it.
 
+use std::sync::Arc;
+
 use anyhow::{Context, bail};
 use meta_client::MetaService;
 use namespace::{Answer, Query, VolumeInfo};
+use tokio::sync::Mutex;
 use types::VolumeId;
 
 use crate::Mount;
@@ -17,6 +20,8 @@ pub struct Mounted {
     pub volume: VolumeId,
     /// The mount.
     pub mount: Mount,
+    /// Held by the flush that a CSI driver has requested, which goes on after the request has timed out.
+    pub(crate) flushing: Arc<Mutex<()>>,
 }
 
 impl Mounted {

@@ -279,7 +279,8 @@ impl Mounts {
         opened: Opened,
     ) -> anyhow::Result<()> {
         let mount = opened.serve().await?;
-        let one = Arc::new(Mounted { number, name: name.to_string(), volume, mount });
+        let one =
+            Arc::new(Mounted { number, name: name.to_string(), volume, mount, flushing: Arc::default() });
         locked(&self.served).insert(number, Arc::clone(&one));
         let tell = self.tell_ended.clone();
         tokio::spawn(async move {

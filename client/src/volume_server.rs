@@ -1,4 +1,4 @@
-//! The engine's server of the volume API, through which a CSI driver attaches and detaches mounts.
+//! The engine's server of the volume API, through which a CSI driver attaches, flushes and detaches mounts.
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -16,8 +16,21 @@ use volumes::{Busy, SOCKET, failed};
 use crate::mounted::Mounted;
 use crate::mounts::{MountedElsewhere, Mounts};
 
-/// How long the last requests of a mount may take that was taken away.
+/// How long the kernel may take to end the connection of a mount that was unmounted.
 const END_WITHIN: Duration = Duration::from_secs(10);
+
+/// How long a request waits to read from the metadata service. Without a limit, kubelet's periodic calls would occupy all of the
+/// server's threads during an outage.
+const READ_WITHIN: Duration = Duration::from_secs(5);
+
+/// How long a flush request waits for buffered writes to be stored.
+const FLUSH_WITHIN: Duration = Duration::from_secs(20);
+
+/// How long a detach request waits for the last flush and for the session to be closed.
+const CLOSE_WITHIN: Duration = Duration::from_secs(60);
+
+/// How many processes an error message names.
+const USERS_MAX: usize = 5;
 
 /// The process that owns the mounts.
 pub trait Engine: Send + Sync + 'static {
@@ -71,6 +84,7 @@ impl<E: Engine> VolumeHandler<E> {
                 let place = MountPoint { dir, way: Way::Privileged, dev, id: mount };
                 attach(guard, VolumeId(volume), place, device, is_shared).await
             }
+            Request::Flush { volume } => flush(guard, VolumeId(volume)).await,
             Request::Detach { volume } => detach(guard, VolumeId(volume)).await,
             request => {
                 if let Request::Delete { volume } = &request
@@ -78,7 +92,11 @@ impl<E: Engine> VolumeHandler<E> {
                 {
                     return Err(in_use(&one));
                 }
-                let mut done = guard.with_volumes(async |volumes| volumes.handle(&request).await).await?;
+                let done = guard.with_volumes(async |volumes| volumes.handle(&request).await);
+                let mut done = match request {
+                    Request::Volume { .. } | Request::Volumes { .. } => read_in_time(done).await?,
+                    _ => done.await?,
+                };
                 if let Some(Answer::Volume(volume)) = &mut done {
                     volume.is_fenced = guard.of(VolumeId(volume.id)).is_some_and(|one| one.mount.is_over());
                 }
@@ -86,6 +104,17 @@ impl<E: Engine> VolumeHandler<E> {
             }
         }
     }
+}
+
+async fn read_in_time<T>(read: impl Future<Output = Result<T, Refusal>>) -> Result<T, Refusal> {
+    tokio::time::timeout(READ_WITHIN, read).await.unwrap_or_else(|_| {
+        let why = format!(
+            "the metadata service did not answer within {} s; check that a majority of its replicas is running and \
+             that this node can reach them",
+            READ_WITHIN.as_secs()
+        );
+        Err(Refusal::new(Kind::Later, why))
+    })
 }
 
 /// Serves a volume on a new mount, from which no request was read.
@@ -96,15 +125,13 @@ async fn attach(
     device: OwnedFd,
     is_shared: bool,
 ) -> Result<Answer, Refusal> {
-    let info = guard.with_volumes(async |volumes| volumes.find(volume).await).await?;
+    let info = read_in_time(guard.with_volumes(async |volumes| volumes.find(volume).await)).await?;
     let mounts = Arc::clone(&guard);
     // Do not delay shutdown during the slow steps.
     drop(guard);
-    // The last one may be on its way out.
-    if let Some(one) = mounts.of(volume)
-        && tokio::time::timeout(END_WITHIN, mounts.gone(one.number)).await.is_err()
-    {
-        return Err(in_use(&one));
+    // The previous mount may still be shutting down.
+    if let Some(one) = mounts.of(volume) {
+        released(&mounts, &one, END_WITHIN).await?;
     }
     let begun = tokio::task::spawn_blocking(move || {
         let shake_hands = if is_shared { fuse_mount::shake_hands_shared } else { fuse_mount::shake_hands };
@@ -120,17 +147,70 @@ async fn attach(
     }
 }
 
-/// Waits until an unmounted volume's buffered writes are flushed.
+/// Waits until a volume's buffered writes are durable. Needs no other process if there are none.
+async fn flush(guard: MountsGuard<'_>, volume: VolumeId) -> Result<Answer, Refusal> {
+    let one = guard.of(volume);
+    drop(guard);
+    // The loss of a fenced mount's writes is logged when it is unmounted.
+    let is_waiting = |one: &Mounted| one.mount.has_buffered_writes() && !one.mount.is_over();
+    let Some(one) = one.filter(|one| is_waiting(one)) else { return Ok(Answer::Done) };
+    let flushed = async {
+        let (turn, one) = (Arc::clone(&one.flushing).lock_owned().await, Arc::clone(&one));
+        // In a task of its own, because a flush must not be cancelled.
+        let flush = tokio::spawn(async move {
+            let _turn = turn;
+            one.mount.flush().await
+        });
+        anyhow::Ok(flush.await??)
+    };
+    let cause = match tokio::time::timeout(FLUSH_WITHIN, flushed).await {
+        Ok(Ok(())) => return Ok(Answer::Done),
+        _ if !is_waiting(&one) => return Ok(Answer::Done),
+        Ok(Err(error)) => format!("{error:#}"),
+        Err(_) => format!("the flush did not finish within {} s", FLUSH_WITHIN.as_secs()),
+    };
+    let why = format!(
+        "volume {} has writes that exist only in this node's memory ({cause}); its pod terminates once they are \
+         stored, so check the status of the cluster and do not restart this node",
+        one.name
+    );
+    tracing::warn!("{why}");
+    Err(Refusal::new(Kind::Later, why))
+}
+
+/// Waits until an unmounted volume's buffered writes are flushed and its session is closed.
 async fn detach(guard: MountsGuard<'_>, volume: VolumeId) -> Result<Answer, Refusal> {
     let mounts = Arc::clone(&guard);
     drop(guard);
-    let Some(one) = mounts.of(volume) else { return Ok(Answer::Done) };
+    if let Some(one) = mounts.of(volume) {
+        released(&mounts, &one, CLOSE_WITHIN).await?;
+    }
+    Ok(Answer::Done)
+}
+
+/// Waits until the kernel has ended a mount, and then up to `limit` until the engine has stopped it. The engine does that whether
+/// or not a request waits.
+async fn released(mounts: &Mounts, one: &Mounted, limit: Duration) -> Result<(), Refusal> {
     if tokio::time::timeout(END_WITHIN, one.mount.ended()).await.is_err() {
-        let why = format!("the mount of volume {} is still in use; stop the processes that use it", one.name);
+        let users: Vec<_> = one.mount.users().await.iter().take(USERS_MAX).map(ToString::to_string).collect();
+        let users = if users.is_empty() { String::new() } else { format!(" ({})", users.join(", ")) };
+        let why = format!(
+            "the mount of volume {} on {} is still in use{users}; stop the processes on this node that use it, \
+             which may be in a pod that mounts the host's root",
+            one.name,
+            one.mount.dir().display()
+        );
+        // Kubelet creates no event for a failed unstage.
+        tracing::warn!("{why}");
         return Err(Refusal::new(Kind::InUse, why));
     }
-    mounts.gone(one.number).await;
-    Ok(Answer::Done)
+    tokio::time::timeout(limit, mounts.gone(one.number)).await.map_err(|_| {
+        let why = format!(
+            "volume {} is unmounted, but this node has not yet flushed and closed it; check the status of the cluster",
+            one.name
+        );
+        Refusal::new(Kind::Later, why)
+    })
 }
 
 fn in_use(one: &Mounted) -> Refusal {

@@ -34,6 +34,11 @@ impl Engine {
         self.client.ask(request, patience).map_err(status)
     }
 
+    /// As [`Engine::ask`], but returns UNAVAILABLE after `limit` even if the engine has taken the request.
+    pub fn ask_within(&self, request: &Request, limit: Duration) -> Result<Answer, Status> {
+        self.client.ask_within(request, limit).map_err(status)
+    }
+
     /// As [`Engine::ask`], for a request whose answer is a volume.
     pub fn ask_volume(&self, request: &Request) -> Result<Volume, Status> {
         match self.ask(request, PATIENCE)? {
@@ -44,7 +49,12 @@ impl Engine {
 
     /// The id of its cluster. Not cached: the node may serve another cluster later.
     pub fn cluster(&self) -> Result<Uuid, Status> {
-        match self.ask(&Request::Cluster, PATIENCE)? {
+        self.cluster_within(PATIENCE)
+    }
+
+    /// As [`Engine::cluster`], with another time limit. The engine answers without the metadata service.
+    pub fn cluster_within(&self, limit: Duration) -> Result<Uuid, Status> {
+        match self.ask_within(&Request::Cluster, limit)? {
             Answer::Cluster { id } => id
                 .parse()
                 .map_err(|_| Status::internal(format!("the engine's cluster id {id:?} is not a UUID"))),
@@ -55,7 +65,10 @@ impl Engine {
     /// A volume by its handle.
     pub fn find(&self, handle: Handle) -> Result<Volume, Status> {
         self.check_cluster(handle)?;
-        self.ask_volume(&Request::Volume { volume: handle.volume })
+        match self.ask_within(&Request::Volume { volume: handle.volume }, PATIENCE)? {
+            Answer::Volume(volume) => Ok(volume),
+            other => Err(unexpected(&other)),
+        }
     }
 
     /// FAILED_PRECONDITION if the volume is one of another cluster: it may have the number of one that is here.

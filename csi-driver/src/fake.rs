@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use types::VolumeOptions;
 use volume_api::{Answer, Handler, Kind, Refusal, Request, Volume};
 
@@ -24,6 +26,16 @@ pub struct State {
     pub requests: Vec<Request>,
     /// So many more times another node has whatever is to be attached.
     pub elsewhere: usize,
+    /// The metadata service is unreachable: requests that need it wait, as in an engine of release 0.1.
+    pub is_cut_off: bool,
+    /// The engine answers nothing.
+    pub is_stopped: bool,
+    /// How many requests have waited for one of these reasons.
+    pub stalled: usize,
+    /// The answer to a flush, if it is not done.
+    pub flush_refusal: Option<Refusal>,
+    /// A detach is refused while the kernel still has the mount, as by the real engine.
+    pub checks_mounts: bool,
 }
 
 /// The fake engine, which listens in a directory of its own.
@@ -54,6 +66,17 @@ impl Fake {
         Handle { cluster: CLUSTER.parse().expect("an id"), volume: volume.id }.to_string()
     }
 
+    fn stall(&self, request: &Request) {
+        let needs_metadata = !matches!(request, Request::Cluster | Request::Flush { .. });
+        let waits = |state: &State| state.is_stopped || state.is_cut_off && needs_metadata;
+        if waits(&self.state()) {
+            self.state().stalled += 1;
+        }
+        while waits(&self.state()) {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
     /// Ends all mounts, as the death of every process with a copy of their devices does.
     pub fn lose_mounts(&self) {
         let mut state = self.state();
@@ -62,13 +85,22 @@ impl Fake {
     }
 }
 
+/// Whether the kernel ends the mount's connection within half a second.
+fn ends(device: &OwnedFd) -> bool {
+    let within = Timespec { tv_sec: 0, tv_nsec: 500_000_000 };
+    let ended = || poll(&mut [PollFd::new(device, PollFlags::empty())], Some(&within));
+    rustix::io::retry_on_intr(ended).expect("polled") > 0
+}
+
 fn known(volumes: &mut BTreeMap<u32, Volume>, id: u32) -> Result<&mut Volume, Refusal> {
     volumes.get_mut(&id).ok_or_else(|| Refusal::new(Kind::NotFound, format!("there is no volume {id}")))
 }
 
 impl Handler for Fake {
     fn handle(&self, request: Request, device: Option<OwnedFd>) -> Result<Answer, Refusal> {
-        let State { volumes, devices, requests, elsewhere } = &mut *self.state();
+        self.stall(&request);
+        let State { volumes, devices, requests, elsewhere, flush_refusal, checks_mounts, .. } =
+            &mut *self.state();
         if !matches!(request, Request::Cluster | Request::Volume { .. } | Request::Volumes { .. }) {
             requests.push(request.clone());
         }
@@ -124,7 +156,11 @@ impl Handler for Fake {
                 (served.dir, served.is_fenced) = (Some(dir), false);
                 devices.insert(volume, device);
             }
+            Request::Flush { .. } => return flush_refusal.clone().map_or(Ok(Answer::Done), Err),
             Request::Detach { volume } => {
+                if *checks_mounts && devices.get(&volume).is_some_and(|device| !ends(device)) {
+                    return Err(Refusal::new(Kind::InUse, "the mount is still in use"));
+                }
                 known(volumes, volume)?.dir = None;
                 devices.remove(&volume);
             }

@@ -23,6 +23,7 @@ use crate::proto::csi::{
     NodeUnpublishVolumeRequest, NodeUnpublishVolumeResponse, NodeUnstageVolumeRequest,
     NodeUnstageVolumeResponse, VolumeUsage,
 };
+use crate::published::Pending;
 use crate::waiting::{Refused, Turns, blocking};
 use crate::{published, staged, table};
 
@@ -41,8 +42,10 @@ struct Parts {
     kubelet: KubeletDir,
     /// The node's name in Kubernetes.
     node: String,
-    /// One stage, publish, unpublish or unstage at a time for each volume.
+    /// One stage, first publish or unstage at a time for each volume. These may wait for the metadata service.
     turns: Turns,
+    /// Publish calls that an unpublish may cancel.
+    pending: Pending,
     /// One query for statistics at a time for each volume.
     asked: Turns,
     /// Volumes that other nodes have.
@@ -59,8 +62,8 @@ impl Parts {
 impl Mounter {
     /// The service for the pods of one kubelet.
     pub fn new(engine: Engine, kubelet: KubeletDir, node: String) -> Mounter {
-        let (turns, asked, refused) = Default::default();
-        Mounter(Arc::new(Parts { engine, kubelet, node, turns, asked, refused }))
+        let (turns, pending, asked, refused) = Default::default();
+        Mounter(Arc::new(Parts { engine, kubelet, node, turns, pending, asked, refused }))
     }
 
     /// Detaches dead mounts that earlier drivers left because they ended while they mounted. Runs for as long as the process lives,
@@ -133,19 +136,24 @@ impl Node for Mounter {
             }
             let is_shared = is_shared(&request.volume_context, request.volume_capability.as_ref())?;
             let handle = Handle::parse(&request.volume_id)?;
-            let _turn = parts.turns.take(handle.volume)?;
-            if published::is_published(&target)? {
-                published::check_published(&parts.engine, handle)?;
-            } else {
-                // Kubelet takes the volume for staged, also if that mount is lost: so it is staged again if needed.
-                let row = parts.stage(handle, &staging, is_shared)?;
-                published::publish(&staging, &row, &target, access)?;
+            if !published::is_published(&target)? {
+                let call = parts.pending.begin(&target);
+                let _turn = parts.turns.take(handle.volume)?;
+                // The call that had the turn may have published it.
+                if !published::is_published(&target)? {
+                    // Kubelet considers the volume staged even if that mount is lost, so stage it again if needed.
+                    let row = parts.stage(handle, &staging, is_shared)?;
+                    published::publish(&staging, &row, &call, access)?;
+                    return Ok(NodePublishVolumeResponse {});
+                }
             }
+            published::check_published(&parts.engine, handle)?;
             Ok(NodePublishVolumeResponse {})
         })
         .await
     }
 
+    /// Waits for the cluster only if the volume has buffered writes.
     async fn node_unpublish_volume(
         &self,
         request: Request<NodeUnpublishVolumeRequest>,
@@ -154,8 +162,8 @@ impl Node for Mounter {
         self.run(move |parts| {
             let target = parts.kubelet.place("target_path", &request.target_path)?;
             let handle = Handle::parse(&request.volume_id)?;
-            let _turn = parts.turns.take(handle.volume)?;
-            published::unpublish(&target)?;
+            published::unpublish(&parts.pending, &target)?;
+            published::flush(&parts.engine, handle)?;
             Ok(NodeUnpublishVolumeResponse {})
         })
         .await
@@ -183,7 +191,7 @@ impl Node for Mounter {
             }
             // A single thread for each volume waits for an engine that does not answer.
             let _turn = parts.asked.take_within(handle.volume, STATS_WITHIN)?;
-            match parts.engine.ask(&VolumeRequest::Volume { volume: handle.volume }, STATS_WITHIN)? {
+            match parts.engine.ask_within(&VolumeRequest::Volume { volume: handle.volume }, STATS_WITHIN)? {
                 volume_api::Answer::Volume(volume) => {
                     Ok(NodeGetVolumeStatsResponse { usage: usage(&volume) })
                 }

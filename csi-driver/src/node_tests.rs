@@ -15,6 +15,9 @@ use crate::proto::csi::{
     NodeUnstageVolumeRequest, VolumeCapability,
 };
 
+#[path = "teardown_tests.rs"]
+mod teardown;
+
 /// A fake kubelet.
 struct Kubelet {
     dir: tempfile::TempDir,

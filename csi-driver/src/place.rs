@@ -105,7 +105,8 @@ impl KubeletPath<'_> {
         Ok(())
     }
 
-    /// Removes the empty directory if it exists. Nothing may be mounted on it.
+    /// Removes the empty directory if it exists. Nothing may be mounted on it here. The kernel lazily unmounts whatever other mount
+    /// namespaces have on it, see mount_namespaces(7).
     pub fn remove(&self) -> io::Result<()> {
         let parent = match self.parent() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -116,8 +117,24 @@ impl KubeletPath<'_> {
             _ => {}
         }
         let name = self.below.file_name().unwrap_or_default();
-        match rustix::fs::unlinkat(parent, name, AtFlags::REMOVEDIR) {
+        // If this unmounts the last copy of a mount, it may wait for the engine.
+        let remove = || rustix::fs::unlinkat(&parent, name, AtFlags::REMOVEDIR);
+        match fuse_mount::apart(Some(parent.as_fd()), remove)? {
             Ok(()) | Err(Errno::NOENT) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Replaces the empty directory with a new one, if it exists, for the effect that [`KubeletPath::remove`] has on other mount
+    /// namespaces.
+    pub fn recreate(&self) -> io::Result<()> {
+        let mode = match self.open() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            directory => Mode::from_raw_mode(rustix::fs::fstat(directory?)?.st_mode),
+        };
+        self.remove()?;
+        match rustix::fs::mkdirat(self.parent()?, self.below.file_name().unwrap_or_default(), mode) {
+            Ok(()) | Err(Errno::EXIST) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }

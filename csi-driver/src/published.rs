@@ -1,16 +1,22 @@
 //! Publish and unpublish: the bind mount of a staged volume in a pod, with mount options of its own.
+//!
+//! Kubelet runs one mount or unmount of a volume at a time, and repeats NodePublishVolume for every running pod. A repeated call
+//! that waited for the metadata service would therefore keep pods from terminating.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use fuse_mount::{Row, is_dead, mount_of};
 use rustix::mount::MountAttrFlags;
 use tonic::Status;
-use volume_api::{Answer, Request};
+use volume_api::{Answer, AskError, Kind, Request};
 
 use crate::access::Access;
-use crate::engine::Engine;
+use crate::engine::{Engine, status};
 use crate::handle::Handle;
 use crate::place::KubeletPath;
 use crate::{group, table};
@@ -22,6 +28,51 @@ const FENCED: &str = "this pod's mount of the volume was fenced and returns erro
 /// The error that kubelet shows in an event of the pod.
 const LOST: &str = "this pod's mount of the volume is lost because all processes that held it exited at once. Delete the \
     pod; its replacement gets a new mount with all stored data. Recent writes without fsync may be missing";
+
+/// How long a repeated publish waits to learn whether the mount was fenced.
+const CHECK_WITHIN: Duration = Duration::from_secs(1);
+
+/// How long an unpublish waits for an engine before it goes on without a flush.
+const ENGINE_WITHIN: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 5 });
+
+/// How long an unpublish waits for a flush. The engine answers after 20 s at the latest.
+const FLUSH_WITHIN: Duration = Duration::from_secs(30);
+
+/// The targets of publish calls in progress.
+///
+/// Such a call may wait for the metadata service long after kubelet has given up on it. An unpublish cancels it instead of waiting.
+#[derive(Default, Debug)]
+pub struct Pending(Mutex<BTreeSet<PathBuf>>);
+
+/// A publish call in progress.
+#[derive(Debug)]
+pub struct Publishing<'a> {
+    pending: &'a Pending,
+    target: &'a KubeletPath<'a>,
+}
+
+impl Pending {
+    /// Registers a publish call until the result is dropped.
+    pub fn begin<'a>(&'a self, target: &'a KubeletPath<'a>) -> Publishing<'a> {
+        self.targets().insert(target.path.clone());
+        Publishing { pending: self, target }
+    }
+
+    /// After this, no earlier publish call mounts anything on `target`.
+    fn cancel(&self, target: &KubeletPath<'_>) {
+        self.targets().remove(&target.path);
+    }
+
+    fn targets(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Publishing<'_> {
+    fn drop(&mut self) {
+        self.pending.cancel(self.target);
+    }
+}
 
 /// Whether the volume is published there already.
 ///
@@ -35,24 +86,28 @@ pub fn is_published(target: &KubeletPath<'_>) -> Result<bool, Status> {
     }
 }
 
-/// Tells kubelet of a published volume that the engine says was fenced. An engine that does not answer at once is asked the next time.
+/// Reports a published volume whose mount was fenced. Without a quick answer, the check is left to kubelet's next call.
 ///
 /// # Errors
 /// FAILED_PRECONDITION, with what to do.
 pub fn check_published(engine: &Engine, handle: Handle) -> Result<(), Status> {
-    match engine.ask(&Request::Volume { volume: handle.volume }, Duration::ZERO) {
+    match engine.ask_within(&Request::Volume { volume: handle.volume }, CHECK_WITHIN) {
         Ok(Answer::Volume(volume)) if volume.is_fenced => Err(Status::failed_precondition(FENCED)),
         _ => Ok(()),
     }
 }
 
-/// Bind-mounts the volume that is staged on `staged`, as `row`, on `target`.
+/// Bind-mounts the volume that is staged on `staged`, as `row`, on the call's target.
+///
+/// # Errors
+/// ABORTED if the target was unpublished since the call began.
 pub fn publish(
     staged: &KubeletPath<'_>,
     row: &Row,
-    target: &KubeletPath<'_>,
+    call: &Publishing<'_>,
     access: Access,
 ) -> Result<(), Status> {
+    let target = call.target;
     if access.is_alone
         && let Some(other) = table::elsewhere(row)?
     {
@@ -61,15 +116,32 @@ pub fn publish(
             other.dir.display()
         )));
     }
-    copy(staged, row, target, access).map_err(|error| {
+    let failed = |error: io::Error| {
+        Status::internal(format!("cannot mount the volume on {}: {error}", target.path.display()))
+    };
+    let from = prepare(staged, row, access).map_err(failed)?;
+    // Held while mounting, which sends no request to the engine.
+    let targets = call.pending.targets();
+    if !targets.contains(&target.path) {
+        return Err(Status::aborted(format!(
+            "mounting the volume on {} was cancelled by a later call; try again",
+            target.path.display()
+        )));
+    }
+    let copy = || {
+        target.make()?;
+        fuse_mount::copy(from.as_fd(), target.open()?.as_fd(), access.attributes)
+    };
+    copy().map_err(|error| {
         if let Err(error) = target.remove() {
             tracing::warn!(dir = %target.path.display(), %error, "cannot remove an unused mount point");
         }
-        Status::internal(format!("cannot mount the volume on {}: {error}", target.path.display()))
+        failed(error)
     })
 }
 
-fn copy(staged: &KubeletPath<'_>, row: &Row, target: &KubeletPath<'_>, access: Access) -> io::Result<()> {
+/// Opens the staged mount, and applies the pod's fsGroup to it.
+fn prepare(staged: &KubeletPath<'_>, row: &Row, access: Access) -> io::Result<OwnedFd> {
     let from = staged.open()?;
     // Without this check the directory below would be published if the mount was lost meanwhile.
     if mount_of(from.as_fd())? != row.id {
@@ -81,14 +153,41 @@ fn copy(staged: &KubeletPath<'_>, row: &Row, target: &KubeletPath<'_>, access: A
         // This process holds devices of mounts, and must be able to exit while no engine answers.
         fuse_mount::apart(Some(from.as_fd()), || group::give(from.as_fd(), group))??;
     }
-    target.make()?;
-    fuse_mount::copy(from.as_fd(), target.open()?.as_fd(), access.attributes)
+    Ok(from)
 }
 
-/// Unmounts the volume in the pod and removes the mount point. Idempotent.
-pub fn unpublish(target: &KubeletPath<'_>) -> Result<(), Status> {
+/// Unmounts the volume in the pod and removes the mount point, and with it all copies in other mount namespaces. Idempotent.
+pub fn unpublish(pending: &Pending, target: &KubeletPath<'_>) -> Result<(), Status> {
+    pending.cancel(target);
     table::take_away(&target.path)?;
     target.remove().map_err(|error| {
         Status::internal(format!("cannot remove the directory {}: {error}", target.path.display()))
     })
+}
+
+/// Waits until the volume's buffered writes are durable. Kubernetes does not wait for an unstage, so without this a drain could
+/// finish while the only copy of those writes is in the node's memory.
+///
+/// # Errors
+/// UNAVAILABLE while there are such writes and they cannot be stored. The pod then stays Terminating.
+pub fn flush(engine: &Engine, handle: Handle) -> Result<(), Status> {
+    match engine.cluster_within(ENGINE_WITHIN) {
+        Ok(cluster) if cluster == handle.cluster => {}
+        // The engine does not serve a volume of another cluster.
+        Ok(_) => return Ok(()),
+        // Most volumes have nothing buffered, and a node without an engine must remain drainable.
+        Err(error) => {
+            tracing::warn!(
+                volume = %handle,
+                error = error.message(),
+                "unpublished a volume without a flush; any buffered writes stay in this node's memory until an engine runs"
+            );
+            return Ok(());
+        }
+    }
+    match engine.client().ask_within(&Request::Flush { volume: handle.volume }, FLUSH_WITHIN) {
+        // An engine of release 0.1 flushes when the volume is unstaged.
+        Err(AskError::Refused(refusal)) if refusal.kind == Kind::Invalid => Ok(()),
+        flushed => flushed.map(drop).map_err(status),
+    }
 }

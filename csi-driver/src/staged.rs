@@ -35,6 +35,9 @@ pub fn stage(
         // New pods get a new mount. Those that have the old one are told by their next NodePublishVolume.
         tracing::warn!(volume = volume.name, dir = %place.path.display(), "aborting a fenced mount");
         table::abort(&place.path)?;
+    } else if volume.dir.as_deref() == Some(&place.path) {
+        // The engine still serves the previous mount, although it is gone from here: an unstage was interrupted.
+        unmount_copies(place);
     }
     place.open().map_err(|error| {
         Status::failed_precondition(format!("cannot open the directory {}: {error}", place.path.display()))
@@ -82,14 +85,32 @@ pub fn unstage(engine: &Engine, handle: Handle, place: &KubeletPath<'_>) -> Resu
         )));
     }
     table::take_away(&place.path)?;
+    // Also if nothing was mounted: an earlier call may have been interrupted here.
+    unmount_copies(place);
     match engine.check_cluster(handle) {
         // The engine does not serve a volume of another cluster: there is nothing to detach.
         Err(refused) if refused.code() == Code::FailedPrecondition => return Ok(()),
         checked => checked?,
     }
-    match engine.ask(&Request::Detach { volume: handle.volume }, STORED_WITHIN) {
+    match engine.ask_within(&Request::Detach { volume: handle.volume }, STORED_WITHIN) {
         Err(refused) if refused.code() != Code::NotFound => Err(refused),
         _ => Ok(()),
+    }
+}
+
+/// Unmounts the copies of a staging mount in other mount namespaces. A container that mounts the host's `/` without propagation
+/// gets such a copy, which an unmount here does not reach, and the engine cannot release the volume while it exists.
+///
+/// The unmount is lazy: a process that has a file open in a copy can go on using it, and the engine flushes its writes before it
+/// releases the volume.
+fn unmount_copies(place: &KubeletPath<'_>) {
+    // Usually there are no copies. If there are, the engine reports that the volume is in use.
+    if let Err(error) = place.recreate() {
+        tracing::warn!(
+            dir = %place.path.display(),
+            %error,
+            "cannot recreate the staging directory, so pods that mount the host's root may keep the volume on this node"
+        );
     }
 }
 

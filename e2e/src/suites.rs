@@ -96,6 +96,9 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::ca-secret", Full, |_, tally| kubernetes::full(tally, 3, &["ca-secret"])),
         exclusive("cluster::outages", Full, |_, tally| kubernetes::full(tally, 3, &["outages", "machines"])),
         exclusive("cluster::failover", Full, |_, tally| kubernetes::full(tally, 3, &["failover", "drain"])),
+        exclusive("cluster::teardown", Full, |_, tally| {
+            kubernetes::full(tally, 3, &["host-root", "delete-in-outage"])
+        }),
         exclusive("cluster::node-pool", Long, |_, tally| {
             kubernetes::full(tally, 6, &["node-pool", "node-pool-at-once"])
         }),

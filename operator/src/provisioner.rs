@@ -60,11 +60,12 @@ impl Handler for Provisioner {
                 Request::Volumes { after, most } => self.list(after, most).await,
                 Request::Attach { .. }
                 | Request::AttachShared { .. }
+                | Request::Flush { .. }
                 | Request::Detach { .. }
                 | Request::Fence { .. } => Err(Refusal::new(
                     Kind::Invalid,
-                    "the provisioner cannot attach, detach or fence volumes; send this request to the client \
-                     on the node",
+                    "the provisioner cannot attach, flush, detach or fence volumes; send this request to the \
+                     client on the node",
                 )),
             }
         })

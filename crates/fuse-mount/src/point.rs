@@ -120,8 +120,12 @@ pub fn is_dead(dir: &Path) -> bool {
 /// Mounts with a probe that has not ended yet.
 static ASKED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
-/// Probes a mount with statfs(2): `ENOTCONN` if its server is gone. After the timeout the probing thread stays in the system call,
-/// at most until the process ends; while it does, the mount is not probed again.
+/// An extended attribute that no file can have. The kernel passes the request on without checking permissions, and the engine
+/// rejects it without asking the metadata service, for which stat(2) and statfs(2) may wait.
+const PROBE: &str = "system.holdfast";
+
+/// Probes a mount: `ENOTCONN` if its server is gone. After the timeout the probing thread stays in the system call, at most until
+/// the process ends; while it does, the mount is not probed again.
 fn ask(dir: &Path) -> Option<Result<(), Errno>> {
     let asked = || ASKED.lock().unwrap_or_else(PoisonError::into_inner);
     let until = Instant::now() + PATIENCE;
@@ -135,7 +139,8 @@ fn ask(dir: &Path) -> Option<Result<(), Errno>> {
     let path = dir.to_path_buf();
     let looker = std::thread::Builder::new().name("mount-check".to_string());
     let spawned = looker.spawn(move || {
-        let answer = apart(None, || rustix::fs::statfs(&path).map(drop)).unwrap_or(Err(Errno::AGAIN));
+        let probe = || rustix::fs::getxattr(&path, PROBE, &mut [0_u8; 1]).map(drop);
+        let answer = apart(None, probe).unwrap_or(Err(Errno::AGAIN));
         asked().remove(&path);
         // A full or closed channel means that the caller has timed out.
         let _ = tell.send(answer);

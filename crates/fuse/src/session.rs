@@ -135,6 +135,11 @@ impl Session {
         users::find(&self.place)
     }
 
+    /// The processes that keep the connection open, through this mount or any copy of it, even after a lazy unmount.
+    pub fn users_of_copies(&self) -> Vec<User> {
+        users::find_in_copies(&self.place)
+    }
+
     fn take_away(&self, lazily: bool) -> Result<(), UnmountError> {
         let dir = || self.place.dir.clone();
         let system = |source| UnmountError::System { dir: dir(), source };

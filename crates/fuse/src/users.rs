@@ -51,31 +51,56 @@ pub(crate) fn find(place: &MountPoint) -> Vec<User> {
         .filter(|row| row.parent == place.id && row.is_below(&place.dir))
         .map(|row| User::Mount { path: row.dir.clone() })
         .collect();
+    let is_inside = |link: &Path| {
+        statx(CWD, link, AtFlags::STATX_DONT_SYNC, StatxFlags::MNT_ID).is_ok_and(|s| s.stx_mnt_id == place.id)
+    };
+    users.extend(processes(place, &is_inside, &|proc| descriptors(proc, place)));
+    users.sort();
+    users
+}
+
+/// The processes that use any mount of the same superblock, in any mount namespace or in none.
+pub(crate) fn find_in_copies(place: &MountPoint) -> Vec<User> {
+    let is_inside = |link: &Path| {
+        statx(CWD, link, AtFlags::STATX_DONT_SYNC, StatxFlags::empty())
+            .is_ok_and(|s| (s.stx_dev_major, s.stx_dev_minor) == place.dev)
+    };
+    let descriptors = |proc: &Path| {
+        let links = fs::read_dir(proc.join("fd")).into_iter().flatten().flatten().map(|entry| entry.path());
+        links.filter(|link| is_inside(link)).filter_map(|link| fs::read_link(link).ok()).collect()
+    };
+    let mut users = processes(place, &is_inside, &descriptors);
+    users.sort();
+    users
+}
+
+fn processes(
+    place: &MountPoint,
+    is_inside: &dyn Fn(&Path) -> bool,
+    descriptors: &dyn Fn(&Path) -> Vec<PathBuf>,
+) -> Vec<User> {
+    let mut users = Vec::new();
     let Ok(processes) = fs::read_dir("/proc") else { return users };
     for process in processes.flatten() {
         let Some(pid) = process.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
         let proc = process.path();
         let mut paths = Vec::new();
-        paths.extend(links(&proc, place));
-        paths.extend(descriptors(&proc, place));
+        paths.extend(links(&proc, is_inside));
+        paths.extend(descriptors(&proc));
         paths.extend(mappings(&proc, place));
         paths.sort();
         paths.dedup();
         let command = fs::read_to_string(proc.join("comm")).unwrap_or_default().trim_end().to_string();
         users.extend(paths.into_iter().map(|path| User::Process { pid, command: command.clone(), path }));
     }
-    users.sort();
     users
 }
 
-fn links(proc: &Path, place: &MountPoint) -> Vec<PathBuf> {
+fn links(proc: &Path, is_inside: &dyn Fn(&Path) -> bool) -> Vec<PathBuf> {
     ["cwd", "root", "exe"]
         .iter()
         .map(|link| proc.join(link))
-        .filter(|link| {
-            statx(CWD, link, AtFlags::STATX_DONT_SYNC, StatxFlags::MNT_ID)
-                .is_ok_and(|s| s.stx_mnt_id == place.id)
-        })
+        .filter(|link| is_inside(link))
         .filter_map(|link| fs::read_link(link).ok())
         .collect()
 }

@@ -154,6 +154,11 @@ impl WriteBackClient {
         self.queue.len()
     }
 
+    /// Whether any [pending](WriteBackClient::pending) command changes data, names, or attributes other than access times.
+    pub fn has_pending_changes(&self) -> bool {
+        self.queue.has_changes()
+    }
+
     /// Runs a command of the mount. `Reply::Failed` is a reply, and changes nothing.
     ///
     /// On return its effect is visible to every later call, and survives the engine. It is durable after the next [`WriteBackClient::sync`]; that of

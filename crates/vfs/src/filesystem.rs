@@ -66,7 +66,10 @@ pub trait Filesystem: Send + Sync + 'static {
 
 impl Filesystem for Vfs {
     fn handle(self: Arc<Self>, op: Op, ctx: Ctx) -> OpFuture {
-        Box::pin(async move { Vfs::handle(&self, op, ctx).await })
+        match op {
+            Op::StatFs { ino } => Box::pin(async move { self.statfs_in_time(ino).await }),
+            op => Box::pin(async move { Vfs::handle(&self, op, ctx).await }),
+        }
     }
 
     fn answered(&self, unique: u64) {

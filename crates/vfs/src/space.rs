@@ -73,6 +73,8 @@ impl DiskReservations {
 /// What the mount knows of its volume's space.
 pub(crate) struct Space {
     known: Mutex<Known>,
+    /// The volume as the metadata service last reported it.
+    last: Mutex<Option<VolumeInfo>>,
     /// With the bytes of `known.charged`; locked after it.
     reservations: Arc<DiskReservations>,
     /// One write at a time looks closely.
@@ -145,7 +147,12 @@ impl Drop for Lent<'_> {
 
 impl Space {
     pub(crate) fn new(reservations: Arc<DiskReservations>) -> Space {
-        Space { known: Mutex::default(), reservations, close_look: tokio::sync::Mutex::new(()) }
+        Space {
+            known: Mutex::default(),
+            last: Mutex::default(),
+            reservations,
+            close_look: tokio::sync::Mutex::new(()),
+        }
     }
 
     /// Charges what the volume and the disks have room for, for sure; `new` of the volume's part are not there yet.
@@ -236,8 +243,15 @@ impl Space {
             // answer.
             known.used = if known.moves == moves { info.used } else { known.used.max(info.used) };
             known.limit = info.limit;
+            *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(info.clone());
             return Ok(info);
         }
+    }
+
+    /// The result of the last [`Space::refresh`], with this mount's flushes since then.
+    pub(crate) fn last_known(&self) -> Option<VolumeInfo> {
+        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        Some(VolumeInfo { used: self.known().used, ..last })
     }
 
     /// How often the bytes changed that files take, as far as this mount knows.

@@ -11,11 +11,44 @@ use crate::vfs::Vfs;
 /// How long statfs(2) waits for flushes to take note of their commits, before it asks again.
 const COMMIT_WAIT: Duration = Duration::from_millis(20);
 
+/// How long statfs(2) waits for the metadata service before it reports the last known figures.
+const FRESH_WITHIN: Duration = Duration::from_secs(10);
+
 impl Vfs {
+    /// Reads the volume's size and usage, so that statfs(2) has figures to report during an outage.
+    pub async fn learn_size(&self) {
+        if let Err(error) = self.space.refresh(&self.volume).await {
+            tracing::debug!(%error, "cannot read the volume's size");
+        }
+    }
+
+    /// As [`Vfs::statfs`], but falls back to the last known figures of the whole volume during an outage. umount(8) calls
+    /// statfs(2), so kubelet could otherwise not unmount a pod's subPath.
+    pub(crate) async fn statfs_in_time(&self, ino: Ino) -> Result<Outcome, Errno> {
+        self.release_orphans().await;
+        let last_known = async {
+            self.volume.clock.sleep(FRESH_WITHIN).await;
+            let Some(volume) = self.space.last_known() else { return std::future::pending().await };
+            let charged = self.space.charged().growth;
+            let room = self.room_on_disks(charged, volume.leaving + volume.dead);
+            Outcome::StatFs(StatFs::of(&volume, &[], room, charged, |_| 0))
+        };
+        tokio::select! {
+            biased;
+            fresh = self.read_statfs(ino) => fresh,
+            outcome = last_known => Ok(outcome),
+        }
+    }
+
     /// statfs(2) of an inode: the volume, or the innermost quota around it. What is said to be free can be written, in
     /// large pieces; what is said to be there in all is that and what is used.
     pub(crate) async fn statfs(&self, ino: Ino) -> Result<Outcome, Errno> {
         self.release_orphans().await;
+        self.read_statfs(ino).await
+    }
+
+    /// Cancel safe.
+    async fn read_statfs(&self, ino: Ino) -> Result<Outcome, Errno> {
         let mut looks = 0;
         let (quotas, volume) = loop {
             let moves = self.space.moves();

@@ -5,6 +5,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, socket_with};
 
 use crate::packet::{receive, send};
@@ -44,13 +45,29 @@ impl Client {
     /// Sends a request and waits for its answer; blocks. While no engine listens, or when one dies meanwhile, the
     /// request is sent again until `patience` is over. Once an engine has taken the request its answer is waited for.
     pub fn ask(&self, request: &Request, patience: Duration) -> Result<Answer, AskError> {
-        let until = Instant::now() + patience;
+        self.ask_until(request, Instant::now() + patience, None)
+    }
+
+    /// As [`Client::ask`], but also gives up after `limit` on an engine that has taken the request and does not answer.
+    pub fn ask_within(&self, request: &Request, limit: Duration) -> Result<Answer, AskError> {
+        let until = Instant::now() + limit;
+        self.ask_until(request, until, Some(until))
+    }
+
+    fn ask_until(
+        &self,
+        request: &Request,
+        until: Instant,
+        deadline: Option<Instant>,
+    ) -> Result<Answer, AskError> {
         loop {
-            let why = match self.ask_once(request, None) {
+            let why = match self.ask_once(request, None, deadline) {
                 Ok(answer) => return answer,
+                Err(why) if why.kind() == io::ErrorKind::WouldBlock => io::ErrorKind::TimedOut.into(),
                 Err(why) => why,
             };
-            if Instant::now() >= until {
+            // The kernel's timeouts are coarser than this clock, and may expire a little early.
+            if Instant::now() >= until || why.kind() == io::ErrorKind::TimedOut {
                 return Err(AskError::Silent { socket: self.socket.clone(), why });
             }
             std::thread::sleep(LOOK);
@@ -60,7 +77,7 @@ impl Client {
     /// Sends a request with a mount's `device` beside it; blocks. Never retried: an engine that dies may have read
     /// from the device, so after an error the mount is taken away and made anew.
     pub fn attach(&self, request: &Request, device: BorrowedFd<'_>) -> Result<Answer, AskError> {
-        let asked = self.ask_once(request, Some(device));
+        let asked = self.ask_once(request, Some(device), None);
         asked.unwrap_or_else(|why| Err(AskError::Silent { socket: self.socket.clone(), why }))
     }
 
@@ -68,8 +85,9 @@ impl Client {
         &self,
         request: &Request,
         beside: Option<BorrowedFd<'_>>,
+        deadline: Option<Instant>,
     ) -> io::Result<Result<Answer, AskError>> {
-        let socket = self.connect()?;
+        let socket = self.connect(deadline)?;
         send(socket.as_fd(), request, beside)?;
         match receive(&socket)? {
             Some((Answer::Refused(refusal), _)) => Ok(Err(refusal.into())),
@@ -78,9 +96,15 @@ impl Client {
         }
     }
 
-    pub(crate) fn connect(&self) -> io::Result<OwnedFd> {
+    pub(crate) fn connect(&self, deadline: Option<Instant>) -> io::Result<OwnedFd> {
         let address = SocketAddrUnix::new(&self.socket)?;
         let socket = socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
+        if let Some(deadline) = deadline {
+            let left = deadline.saturating_duration_since(Instant::now()).max(LOOK);
+            // The send timeout also applies to connect(2), which waits while the engine's backlog is full.
+            set_socket_timeout(&socket, Timeout::Send, Some(left))?;
+            set_socket_timeout(&socket, Timeout::Recv, Some(left))?;
+        }
         rustix::net::connect(&socket, &address)?;
         Ok(socket)
     }

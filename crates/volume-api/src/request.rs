@@ -75,7 +75,14 @@ pub enum Request {
         /// As in `Attach`.
         mount: u64,
     },
-    /// Ends the serving of a volume whose mount is gone. Done means that all that it had accepted is stored.
+    /// Flushes the writes that this node has buffered for a volume. Done means that they are durable, or that the node was fenced
+    /// and can never store them. [`Kind::Later`] if they cannot be stored now. Release 0.1 refuses it with [`Kind::Invalid`].
+    Flush {
+        /// Its id.
+        volume: u32,
+    },
+    /// Stops serving a volume that was unmounted. Done means that all accepted writes are durable. [`Kind::InUse`] while a process
+    /// still uses the mount, and [`Kind::Later`] while the writes cannot be stored; the engine then finishes by itself.
     Detach {
         /// Its id.
         volume: u32,

@@ -65,11 +65,24 @@ fn an_engine_that_comes_late_is_waited_for_and_one_that_does_not_is_told() {
 }
 
 #[test]
+fn a_limit_applies_to_a_stopped_engine_even_when_its_backlog_is_full() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("client.sock");
+    let listener = bind(&path).expect("bound");
+    rustix::net::listen(&listener, 0).expect("a backlog of one connection");
+    for _ in 0..3 {
+        let silent = Client::new(&path).ask_within(&Request::Cluster, Duration::from_millis(10));
+        let error = silent.expect_err("nothing answers").to_string();
+        assert!(error.contains("timed out"), "{error}");
+    }
+}
+
+#[test]
 fn noise_is_refused_in_words_and_others_are_served_on() {
     let dir = tempfile::tempdir().expect("a folder");
     let client = served(dir.path());
     for noise in [b"{".to_vec(), b"{\"order\":\"format-the-disk\"}".to_vec(), vec![b' '; PACKET_MAX + 1]] {
-        let socket = client.connect().expect("connected");
+        let socket = client.connect(None).expect("connected");
         rustix::net::send(&socket, &noise, SendFlags::NOSIGNAL).expect("sent");
         let (answer, _) = receive::<Answer>(&socket).expect("received").expect("an answer");
         assert!(matches!(answer, Answer::Refused(Refusal { kind: Kind::Invalid, .. })), "{answer:?}");

@@ -28,6 +28,7 @@ mod rights;
 mod sanity;
 mod secrets;
 mod shared;
+mod teardown;
 mod upgrade;
 mod values;
 mod work;
@@ -76,6 +77,8 @@ const LONG: &[(&str, Check)] = &[
     ("machines", machines::run),
     ("failover", failover::run),
     ("drain", drain::run),
+    ("host-root", teardown::host_root),
+    ("delete-in-outage", teardown::outage),
     ("node-pool", node_pool::one_by_one),
     ("node-pool-at-once", node_pool::at_once),
     ("api-away", api_away::run),

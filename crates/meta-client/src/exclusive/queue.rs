@@ -159,6 +159,15 @@ impl Queue {
         self.state().items.len()
     }
 
+    /// Whether a command waits whose loss an application would notice. Access times do not count, and removed files are released
+    /// with the session in any case.
+    pub(super) fn has_changes(&self) -> bool {
+        self.state().items.iter().any(|item| {
+            let command = &item.journaled.command;
+            !matches!(command, Command::Touch { .. } | Command::Unpin { .. } | Command::UnpinAll { .. })
+        })
+    }
+
     pub(super) fn acked(&self) -> Seq {
         self.progress.borrow().acked
     }

@@ -215,6 +215,17 @@ async fn a_service_that_does_not_answer_is_a_pause() {
 }
 
 #[tokio::test]
+async fn statfs_reports_the_last_known_figures_during_an_outage() {
+    let bench = Bench::sized(Sizes { limit: 2 * MIB, ..Sizes::default() }).await;
+    bench.vfs.learn_size().await;
+    bench.service.refuse(Some(CallError::Lost("there is no connection".into())));
+    let statfs = crate::Filesystem::handle(bench.vfs.clone(), Op::StatFs { ino: Ino::ROOT }, bench.ctx(0));
+    let answer = tokio::time::timeout(Duration::from_secs(5), statfs).await.expect("statfs hangs");
+    let Ok(Outcome::StatFs(space)) = answer else { panic!("{answer:?}") };
+    assert_eq!(space.blocks, 2 * MIB / 4096);
+}
+
+#[tokio::test]
 async fn a_service_that_is_full_is_enospc_until_it_is_not() {
     let bench = Bench::new().await;
     let (ino, handle) = bench.create("file").await;
