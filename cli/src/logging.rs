@@ -1,7 +1,8 @@
 //! Logging to standard error: human-readable on a terminal, JSON lines otherwise.
 
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal, Write};
 
+use request_id::RequestId;
 use tracing_subscriber::EnvFilter;
 
 /// The default filter. openraft's info messages are useful only to its developers.
@@ -10,11 +11,61 @@ const DEFAULT: &str = "info,openraft=warn";
 /// Starts logging for this process. `HOLDFAST_LOG` chooses what is shown, as `info` or `vfs=debug,info`.
 pub fn start() {
     let filter = EnvFilter::try_from_env("HOLDFAST_LOG").unwrap_or_else(|_| EnvFilter::new(DEFAULT));
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    let is_json = !io::stderr().is_terminal();
+    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || Stderr { is_json });
     // A second start in one process (tests) keeps the first.
-    let _ = if std::io::stderr().is_terminal() {
-        builder.with_target(false).compact().try_init()
-    } else {
+    let _ = if is_json {
         builder.json().flatten_event(true).try_init()
+    } else {
+        builder.with_target(false).compact().try_init()
     };
+}
+
+/// Standard error. Adds the current request ID to each event, which the subscriber writes as one line in one call.
+struct Stderr {
+    is_json: bool,
+}
+
+impl Write for Stderr {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let with_id = RequestId::current().and_then(|id| with_request_id(line, id, self.is_json));
+        io::stderr().write_all(with_id.as_ref().map_or(line, String::as_bytes))?;
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stderr().flush()
+    }
+}
+
+/// Appends the field `request_id` to a line. `None` if the event has that field already.
+fn with_request_id(line: &[u8], id: RequestId, is_json: bool) -> Option<String> {
+    let line = str::from_utf8(line).ok()?;
+    match is_json {
+        true if line.contains(r#""request_id":"#) => None,
+        true => Some(format!("{},\"request_id\":\"{id}\"}}\n", line.strip_suffix("}\n")?)),
+        false if line.contains("request_id") => None,
+        false => Some(format!("{} request_id={id}\n", line.strip_suffix('\n')?)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU64;
+
+    use request_id::RequestId;
+
+    use super::with_request_id;
+
+    #[test]
+    fn an_event_gets_the_request_id_once() {
+        let id = RequestId(NonZeroU64::MIN);
+        for (line, is_json, expected) in [
+            ("{\"message\":\"x\"}\n", true, "{\"message\":\"x\",\"request_id\":\"0000000000000001\"}\n"),
+            ("WARN x\n", false, "WARN x request_id=0000000000000001\n"),
+        ] {
+            assert_eq!(with_request_id(line.as_bytes(), id, is_json).as_deref(), Some(expected));
+            assert_eq!(with_request_id(expected.as_bytes(), id, is_json), None);
+        }
+    }
 }

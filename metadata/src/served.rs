@@ -95,7 +95,11 @@ fn place_of(refusal: Refusal) -> usize {
 impl Inner {
     fn refuse(&self, caller: Caller, Refused(refusal, why): Refused) -> Vec<u8> {
         self.refused[place_of(refusal)].fetch_add(1, Ordering::Relaxed);
-        tracing::debug!(?caller, refusal = refusal.name(), why, "refused a request");
+        match refusal {
+            // Normal after a lost connection.
+            Refusal::Late => tracing::debug!(?caller, why, "refused a late duplicate"),
+            _ => request_id::warn_limited!(?caller, refusal = refusal.name(), why, "refused a request"),
+        }
         Response::Refused(refusal, why).to_bytes()
     }
 

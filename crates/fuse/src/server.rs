@@ -11,10 +11,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use inline_poll::Scope;
 use namespace::Cred;
+use request_id::{RequestId, SLOW, warn_limited};
 use tokio::runtime::Handle as Runtime;
 use types::Errno;
 use vfs::{Ctx, Filesystem, Op, Outcome, StaleKernelState};
@@ -45,6 +46,7 @@ struct Shared {
 
 /// An operation that is run.
 struct Running {
+    request_id: RequestId,
     kind: OpKind,
     start: Instant,
     ctx: Ctx,
@@ -74,7 +76,9 @@ impl Server {
     /// Runs an operation and sends its answer, now if it is ready.
     pub(crate) fn run(&self, ctx: Ctx, op: Op, mut answer: impl Answer) {
         let shared = &self.shared;
+        let request_id = RequestId::generate();
         let running = Running {
+            request_id,
             kind: OpKind::from(&op),
             start: Instant::now(),
             ctx,
@@ -84,8 +88,8 @@ impl Server {
         shared.resent_requests.begin(shared.filesystem.as_ref(), &op, &ctx);
         let _in_runtime = self.runtime.enter();
         let is_sync = matches!(op, Op::Fsync { .. } | Op::FsyncDir { .. } | Op::SyncFs);
-        let mut future = Arc::clone(&shared.filesystem).handle(op, ctx);
-        let mut poll = || future.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        let mut future = request_id.during(|| Arc::clone(&shared.filesystem).handle(op, ctx));
+        let mut poll = || request_id.during(|| future.as_mut().poll(&mut Context::from_waker(Waker::noop())));
         let place = is_sync.then(|| SyncPermit::take(self)).flatten();
         // Ends after the reply: what it wakes then has time.
         let scope = place.as_ref().map(|_| {
@@ -105,7 +109,7 @@ impl Server {
                 answer.waits();
                 let shared = Arc::clone(shared);
                 self.runtime.spawn(async move {
-                    let result = future.await;
+                    let result = request_id.scope(future).await;
                     shared.finish(&running, result, answer);
                 });
             }
@@ -163,7 +167,23 @@ impl Shared {
             self.filesystem.answered(running.ctx.unique);
         }
         self.resent_requests.answered(&running.ctx);
-        self.figures.end(running.kind, told, running.start.elapsed());
+        let took = running.start.elapsed();
+        running.log(told.as_ref().err().copied(), took);
+        self.figures.end(running.kind, told, took);
+    }
+}
+
+impl Running {
+    /// Warns of an I/O error or a slow operation. Other errors, and waits for a lock, are normal results.
+    fn log(&self, error: Option<Errno>, took: Duration) {
+        let (request_id, op, pid) = (self.request_id, self.kind.name(), self.ctx.pid);
+        if error == Some(Errno::EIO) {
+            warn_limited!(%request_id, op, pid, ?took, "a file operation failed with EIO");
+        } else if took > SLOW && self.kind != OpKind::SetLock {
+            warn_limited!(%request_id, op, pid, ?took, "a file operation was slow");
+        } else {
+            tracing::debug!(%request_id, op, pid, ?took, ?error, "a file operation ended");
+        }
     }
 }
 

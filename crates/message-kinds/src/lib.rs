@@ -54,3 +54,33 @@ pub const GROW: u16 = 48;
 
 /// An answer with an encoded error; other answers have the kind of their request.
 pub const FAILED: u16 = 0xffff;
+
+/// The name of a kind of call, for logs.
+pub fn name(kind: u16) -> &'static str {
+    match kind {
+        METADATA => "metadata",
+        HERE => "here",
+        MAP => "map",
+        LOST => "lost",
+        BAD_COPY => "bad-copy",
+        VOLUME_REQUEST => "volume-request",
+        REPORT => "report",
+        REPLICA => "replica",
+        LEAVE => "leave",
+        NODE_NAME => "node-name",
+        ADMIN => "admin",
+        DISCARD => "discard",
+        PUT => "put",
+        REPLACE => "replace",
+        FENCE => "fence",
+        READ => "read",
+        CHECK => "check",
+        HAVE => "have",
+        LIST => "list",
+        DELETE => "delete",
+        FETCH => "fetch",
+        USAGE => "usage",
+        GROW => "grow",
+        _ => "unknown",
+    }
+}

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use clock::Clock;
 use namespace::{Answer, Envelope, Query, Reply, VolumeInfo};
+use request_id::{RequestId, warn_limited};
 use tokio::sync::Mutex as Turns;
 use types::{Ino, VolumeId};
 
@@ -199,8 +200,9 @@ impl Inner {
     /// Sends a request again and again until there is a response with an answer.
     async fn ask(&self, request: &Request) -> Result<Response, CallError> {
         let (request, mut backoff) = (request.to_bytes(), Backoff::new());
+        let request_id = RequestId::current_or_new();
         loop {
-            let response = match self.wire.ask(request.clone()).await {
+            let response = match request_id.during(|| self.wire.ask(request.clone())).await {
                 Ok(response) => response,
                 Err(error @ WireError::Refused(_)) => return Err(CallError::Refused(error.to_string())),
                 Err(error @ WireError::Stopping) => return Err(CallError::Stopped(error.to_string())),
@@ -208,6 +210,7 @@ impl Inner {
             match Response::from_bytes(&response) {
                 Ok(Response::Later(why)) => tracing::debug!(%why, "the metadata service asked for a retry"),
                 Ok(Response::Refused(refusal, why)) => {
+                    warn_limited!(%request_id, refusal = refusal.name(), why, "the metadata service refused a request");
                     return Err(CallError::Refused(format!("{}: {why}", refusal.name())));
                 }
                 Ok(response) => return Ok(response),

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use device::IoVec;
 use identity::{Credentials, Name, Role};
 use prost::Message as _;
+use request_id::{RequestId, warn_limited};
 use rpc::{Later, Limits, Message, Refused, RefusedCode, Rejection, Serve};
 use store::{DiskId, FetchError, FragmentInfo, FragmentStore, PutAck};
 use types::{Epoch, GroupId};
@@ -236,6 +237,8 @@ impl Serve for AgentServer {
                 Ok(match doing.await {
                     Ok((head, bulk)) => Message { kind, head, bulk },
                     Err(failure) => {
+                        let request_id = RequestId::current_or_new();
+                        warn_limited!(%request_id, call = kind::name(kind), error = failure.describe(), "a disk request failed");
                         Message { kind: kind::FAILED, head: failure.encode_to_vec(), bulk: IoVec::new() }
                     }
                 })

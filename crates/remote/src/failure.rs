@@ -40,6 +40,23 @@ impl Failure {
         Failure { code, a, b, op: 0, errno: 0 }
     }
 
+    /// Describes the error for logs.
+    pub(crate) fn describe(&self) -> String {
+        match self.code {
+            NO_SPACE => "the disk is full".into(),
+            CONFLICT => "the fragment exists with other content".into(),
+            PUT_DAMAGED => "the data was corrupted in transit".into(),
+            STALE_EPOCH => {
+                format!("epoch {} of the placement group is outdated; it is now {}", self.a, self.b)
+            }
+            NOT_FOUND => "the fragment is not on the disk".into(),
+            READ_DAMAGED => format!("block {} of the fragment is corrupt", self.a),
+            OUT_OF_RANGE => "the range is outside the fragment".into(),
+            IO_FAILED | IO_MISFIT | IO_GONE => self.clone().io().to_string(),
+            code => format!("error code {code}"),
+        }
+    }
+
     /// Decodes the error of a put of this fragment.
     pub(crate) fn put(self, id: FragmentId) -> PutError {
         match self.code {

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use device::{IoError, IoVec};
 use prost::Message as Head;
-use rpc::{CallError, Later, Link, Message, Repeat};
+use request_id::{RequestId, warn_limited};
+use rpc::{CallError, Link, Message, Repeat};
 use store::{
     Checked, DeleteError, DiskId, Fetch, FetchError, FragmentInfo, FragmentStore, GroupUsage, ListError, Put,
     PutAck, PutError, ReadError, Space, StoreAddress, StoreFuture, Verified, through,
@@ -113,7 +114,7 @@ impl RemoteStore {
         bulk: IoVec,
     ) -> impl Future<Output = Result<(T, IoVec), Wrong>> + Send + use<T> {
         let call = Message { kind, head, bulk };
-        self.read_answer(self.link.call(call, Repeat::WhileHeard(SILENCE)))
+        self.send(call, false)
     }
 
     fn ask_to_delete(&self, call: IdsCall) -> StoreFuture<Result<(), DeleteError>> {
@@ -125,18 +126,24 @@ impl RemoteStore {
         Box::pin(async move { asked.await.map(|_| ()).map_err(Wrong::delete) })
     }
 
-    fn read_answer<T: Head + Default>(
+    /// Sends a call and decodes its answer. `is_large`: whether a large answer is expected.
+    fn send<T: Head + Default>(
         &self,
-        asked: Later<Result<Message, CallError>>,
+        message: Message,
+        is_large: bool,
     ) -> impl Future<Output = Result<(T, IoVec), Wrong>> + Send + use<T> {
-        let disk = self.disk;
+        let (disk, call, request_id) = (self.disk, kind::name(message.kind), RequestId::current_or_new());
+        let asked = request_id.during(|| match is_large {
+            true => self.link.fetch(message, Repeat::WhileHeard(SILENCE)),
+            false => self.link.call(message, Repeat::WhileHeard(SILENCE)),
+        });
         async move {
             let answer = match asked.await {
                 Ok(answer) => answer,
                 Err(error) => {
                     match error {
                         CallError::Refused(_) | CallError::TooLarge(_) => {
-                            tracing::error!(%disk, %error, "a disk's node refused a request")
+                            tracing::error!(%request_id, %disk, %error, "a disk's node refused a request")
                         }
                         _ => tracing::debug!(%disk, %error, "a disk is not responding"),
                     }
@@ -148,7 +155,11 @@ impl RemoteStore {
                 Wrong::Silent
             };
             match answer.kind {
-                kind::FAILED => Err(Wrong::Failed(decode(&answer.head).map_err(unreadable)?)),
+                kind::FAILED => {
+                    let failure: Failure = decode(&answer.head).map_err(unreadable)?;
+                    warn_limited!(%request_id, call, %disk, error = failure.describe(), "a remote disk returned an error");
+                    Err(Wrong::Failed(failure))
+                }
                 _ => Ok((decode(&answer.head).map_err(unreadable)?, answer.bulk)),
             }
         }
@@ -249,11 +260,7 @@ impl FragmentStore for RemoteStore {
             end: range.end,
         };
         let message = Message { kind: kind::READ, head: call.encode_to_vec(), bulk: IoVec::new() };
-        let asked = match call.end.saturating_sub(call.start) > SMALL {
-            true => self.link.fetch(message, Repeat::WhileHeard(SILENCE)),
-            false => self.link.call(message, Repeat::WhileHeard(SILENCE)),
-        };
-        let asked = self.read_answer::<ReadDone>(asked);
+        let asked = self.send::<ReadDone>(message, call.end.saturating_sub(call.start) > SMALL);
         Box::pin(async move {
             let (done, blocks) = asked.await.map_err(|wrong| wrong.read(id))?;
             let range = done.start as usize..done.end as usize;

@@ -4,6 +4,7 @@ mod clones;
 mod fetch;
 mod levels;
 mod refused;
+mod request_ids;
 mod space;
 
 use std::collections::BTreeMap;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use request_id::RequestId;
 use tokio::sync::oneshot;
 
 use crate::message::{CallError, Message, Refused};
@@ -22,6 +23,7 @@ pub(crate) struct Calls {
 
 struct Call {
     message: Arc<Message>,
+    request_id: RequestId,
     /// It may be sent again.
     repeat: bool,
     /// Some connection has carried it, or a part of it.
@@ -34,6 +36,7 @@ impl Calls {
     pub(crate) fn add(
         &mut self,
         message: Arc<Message>,
+        request_id: RequestId,
         repeat: bool,
     ) -> Result<(u64, oneshot::Receiver<Answer>), CallError> {
         if self.ended {
@@ -41,17 +44,17 @@ impl Calls {
         }
         let (answer, later) = oneshot::channel();
         self.last += 1;
-        self.open.insert(self.last, Call { message, repeat, sent: false, answer });
+        self.open.insert(self.last, Call { message, request_id, repeat, sent: false, answer });
         self.unsent.insert(self.last);
         Ok((self.last, later))
     }
 
     /// The next one to send. It counts as sent from now on.
-    pub(crate) fn next(&mut self) -> Option<(u64, Arc<Message>)> {
+    pub(crate) fn next(&mut self) -> Option<(u64, RequestId, Arc<Message>)> {
         let number = self.unsent.pop_first()?;
         let call = self.open.get_mut(&number)?;
         call.sent = true;
-        Some((number, call.message.clone()))
+        Some((number, call.request_id, call.message.clone()))
     }
 
     /// Ends a call by its answer. One without a waiting caller is dropped: it may have gone.
@@ -115,6 +118,8 @@ impl Calls {
 mod tests {
     use std::sync::Arc;
 
+    use request_id::RequestId;
+
     use super::Calls;
     use crate::message::{CallError, Message};
 
@@ -125,15 +130,15 @@ mod tests {
     #[test]
     fn a_lost_connection_repeats_or_tells() {
         let mut calls = Calls::default();
-        let (again, mut again_later) = calls.add(message(), true).unwrap();
-        let (_, mut once_later) = calls.add(message(), false).unwrap();
-        assert_eq!(calls.next().map(|(number, _)| number), Some(again));
+        let (again, mut again_later) = calls.add(message(), RequestId::generate(), true).unwrap();
+        let (_, mut once_later) = calls.add(message(), RequestId::generate(), false).unwrap();
+        assert_eq!(calls.next().map(|(number, ..)| number), Some(again));
         assert!(calls.next().is_some() && calls.next().is_none());
-        let (waits, mut waits_later) = calls.add(message(), false).unwrap();
+        let (waits, mut waits_later) = calls.add(message(), RequestId::generate(), false).unwrap();
         calls.connection_lost();
         assert_eq!(once_later.try_recv().unwrap().unwrap_err(), CallError::Lost);
-        assert_eq!(calls.next().map(|(number, _)| number), Some(again), "the oldest goes first");
-        assert_eq!(calls.next().map(|(number, _)| number), Some(waits), "it was not sent before");
+        assert_eq!(calls.next().map(|(number, ..)| number), Some(again), "the oldest goes first");
+        assert_eq!(calls.next().map(|(number, ..)| number), Some(waits), "it was not sent before");
         calls.answered(again, Ok(Message::default()));
         assert!(again_later.try_recv().unwrap().is_ok());
         assert!(waits_later.try_recv().is_err(), "it waits for its answer");
@@ -142,8 +147,8 @@ mod tests {
     #[test]
     fn a_call_that_may_be_sent_once_fails_without_a_connection() {
         let mut calls = Calls::default();
-        let (_, mut once) = calls.add(message(), false).unwrap();
-        let (_, mut again) = calls.add(message(), true).unwrap();
+        let (_, mut once) = calls.add(message(), RequestId::generate(), false).unwrap();
+        let (_, mut again) = calls.add(message(), RequestId::generate(), true).unwrap();
         calls.unreachable();
         assert_eq!(once.try_recv().unwrap().unwrap_err(), CallError::NotSent);
         assert!(again.try_recv().is_err(), "it waits for a connection");
@@ -151,14 +156,14 @@ mod tests {
         calls.connection_lost();
         calls.end_all();
         assert_eq!(again.try_recv().unwrap().unwrap_err(), CallError::Lost, "a connection had carried it");
-        assert_eq!(calls.add(message(), true).unwrap_err(), CallError::NotSent);
+        assert_eq!(calls.add(message(), RequestId::generate(), true).unwrap_err(), CallError::NotSent);
     }
 
     #[test]
     fn nothing_is_left_of_what_is_forgotten() {
         let mut calls = Calls::default();
         for _ in 0..100 {
-            let (number, _later) = calls.add(message(), true).unwrap();
+            let (number, _later) = calls.add(message(), RequestId::generate(), true).unwrap();
             calls.forget(number);
         }
         assert!(calls.open.is_empty() && calls.unsent.is_empty());

@@ -4,15 +4,17 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use identity::Name;
+use request_id::RequestId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::MissedTickBehavior;
 use tokio_rustls::server::TlsStream;
 
+use crate::call_log::CallLog;
 use crate::frame::{SHORT_HEAD_MAX, What, code_to_wire};
 use crate::limits::Limits;
 use crate::liveness::Liveness;
@@ -94,6 +96,8 @@ async fn take_calls<R: AsyncRead + Unpin>(
         if header.what != What::Call {
             return Err(Broken::Unexpected);
         }
+        let request_id = begun.request_id.unwrap_or_else(RequestId::generate);
+        let log = CallLog { request_id, kind: header.kind, began: Instant::now() };
         // Here the peer waits as long as this server has too much to do (backpressure). Nothing is read meanwhile, so
         // silence says nothing.
         pulse.pause();
@@ -101,7 +105,7 @@ async fn take_calls<R: AsyncRead + Unpin>(
         let held = caller.hold(header.head + header.bulk).await;
         pulse.beat();
         let message = reader.finish(begun).await?;
-        tokio::spawn(caller.clone().call(header.call, message, held, place));
+        tokio::spawn(caller.clone().call(header.call, log, message, held, place));
     }
 }
 
@@ -115,14 +119,16 @@ impl Caller {
     async fn call(
         self: Arc<Self>,
         call: u64,
+        log: CallLog,
         message: Message,
         held: [Held; 2],
         place: OwnedSemaphorePermit,
     ) {
-        let answer = self.what.call(&self.peer, message).await;
+        let handling = log.request_id.during(|| self.what.call(&self.peer, message));
+        let answer = log.request_id.scope(handling).await;
+        log.served(&self.peer, &answer);
         drop(held);
         if let Some(why) = answer.as_ref().err().and_then(|refused| Rejection::of_call(refused.code)) {
-            tracing::debug!(peer = %self.peer, ?why, "refused a call");
             self.what.rejected(why);
         }
         let checked = answer.and_then(|message| match message.lengths() {
@@ -185,6 +191,6 @@ async fn answer<W: AsyncWrite + Unpin>(
             answer = next => answer,
         };
         in_a_row = if answer.is_small() { in_a_row + 1 } else { 0 };
-        writer.message(answer.what, answer.call, &answer.message).await?;
+        writer.message(answer.what, answer.call, None, &answer.message).await?;
     }
 }

@@ -5,6 +5,9 @@ use crate::message::{BULK_MAX, HEAD_MAX, RefusedCode};
 /// The version of the protocol that this code has.
 pub(crate) const VERSION: u16 = 1;
 
+/// A bit in the first byte of a hello's head: the sender accepts request IDs. Release 0.1 sends no head and ignores ours.
+pub(crate) const REQUEST_IDS: u8 = 1;
+
 pub(crate) const HEADER_BYTES: usize = 28;
 
 const MAGIC: [u8; 4] = *b"HFRP";
@@ -24,6 +27,8 @@ pub(crate) enum What {
     /// `kind` is the code, the head says why.
     Refused,
     Ping,
+    /// `call` is the request ID of the next call. Sent only to a server whose hello has [`REQUEST_IDS`].
+    RequestId,
 }
 
 /// A header whose lengths are within their limits.
@@ -63,6 +68,7 @@ impl Header {
             What::Answer => 3,
             What::Refused => 4,
             What::Ping => 5,
+            What::RequestId => 6,
         };
         bytes[6..8].copy_from_slice(&self.kind.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.call.to_le_bytes());
@@ -81,6 +87,7 @@ impl Header {
             3 => What::Answer,
             4 => What::Refused,
             5 => What::Ping,
+            6 => What::RequestId,
             _ => return Err(FrameError::NoFrame),
         };
         if bytes[..4] != MAGIC || bytes[5] != 0 {
@@ -91,7 +98,7 @@ impl Header {
         let (head_max, bulk_max) = match what {
             What::Call | What::Answer => (HEAD_MAX, BULK_MAX),
             What::Hello | What::Refused => (SHORT_HEAD_MAX, 0),
-            What::Ping => (0, 0),
+            What::Ping | What::RequestId => (0, 0),
         };
         if head as usize > head_max || bulk as usize > bulk_max {
             return Err(FrameError::TooLarge { head, bulk });
@@ -207,7 +214,7 @@ mod tests {
             let mut bytes = bytes;
             if magic && bytes.len() > 5 {
                 bytes[..4].copy_from_slice(b"HFRP");
-                bytes[4] = bytes[4] % 5 + 1;
+                bytes[4] = bytes[4] % 6 + 1;
                 bytes[5] = 0;
             }
             prop_assert!(!matches!(read(&bytes), Ok(Some(_))));

@@ -1,11 +1,13 @@
 //! One connection of a link, which reconnects with backoff, and the calls that go over it.
 
+use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use identity::{Credentials, CredentialsError, Role};
+use request_id::RequestId;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
@@ -44,6 +46,9 @@ const GOOD_LIFE: Duration = Duration::from_secs(1);
 
 /// What callers and the connection's task share.
 pub(crate) struct Lane {
+    /// The peer's role and address, for logs.
+    role: Role,
+    to: watch::Receiver<Option<SocketAddr>>,
     calls: Mutex<Calls>,
     /// There is a call to send.
     more: Notify,
@@ -166,12 +171,23 @@ impl Drop for Ending {
     }
 }
 
+impl fmt::Display for Lane {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self.to.borrow() {
+            Some(address) => write!(f, "{} at {address}", self.role),
+            None => write!(f, "{} at an unknown address", self.role),
+        }
+    }
+}
+
 impl Lane {
-    pub(crate) fn new(limits: &Limits) -> Arc<Lane> {
+    pub(crate) fn new(peer: &Peer) -> Arc<Lane> {
         Arc::new(Lane {
+            role: peer.role,
+            to: peer.to.clone(),
             calls: Mutex::default(),
             more: Notify::new(),
-            places: Semaphore::new(limits.calls.clamp(1, Semaphore::MAX_PERMITS)),
+            places: Semaphore::new(peer.limits.calls.clamp(1, Semaphore::MAX_PERMITS)),
             pulse: Liveness::default(),
             connected: watch::Sender::new(false),
             mistrust: watch::Sender::default(),
@@ -191,9 +207,14 @@ impl Lane {
     }
 
     /// Waits for a place, then for the answer.
-    pub(crate) async fn call(&self, message: Message, repeat: Repeat) -> Result<Message, CallError> {
+    pub(crate) async fn call(
+        &self,
+        message: Message,
+        request_id: RequestId,
+        repeat: Repeat,
+    ) -> Result<Message, CallError> {
         let _place = self.places.acquire().await.map_err(|_| CallError::NotSent)?;
-        let (number, answer) = self.calls().add(Arc::new(message), repeat != Repeat::Once)?;
+        let (number, answer) = self.calls().add(Arc::new(message), request_id, repeat != Repeat::Once)?;
         let _waiting = Waiting { lane: self, number };
         self.more.notify_one();
         answer.await.unwrap_or(Err(CallError::Lost))
@@ -315,7 +336,7 @@ impl Lane {
                     code: code_from_wire(header.kind),
                     why: String::from_utf8_lossy(&message.head).into_owned(),
                 }),
-                What::Hello | What::Call | What::Ping => return Err(Broken::Unexpected),
+                What::Hello | What::Call | What::Ping | What::RequestId => return Err(Broken::Unexpected),
             };
             self.calls().answered(header.call, answer);
         }
@@ -330,8 +351,8 @@ impl Lane {
         ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             loop {
-                let Some((number, message)) = self.calls().next() else { break };
-                writer.message(What::Call, number, &message).await?;
+                let Some((number, request_id, message)) = self.calls().next() else { break };
+                writer.message(What::Call, number, Some(request_id), &message).await?;
             }
             tokio::select! {
                 () = self.more.notified() => {}
@@ -354,7 +375,7 @@ async fn connect(address: SocketAddr, peer: &Peer) -> Result<Connected, ConnectE
     let (mut reader, writer) = tokio::io::split(stream);
     let mut writer = Writer::new(writer);
     writer.hello().await?;
-    Reader::new(&mut reader, &Liveness::default(), CONNECT_WITHIN).hello().await?;
+    writer.sends_request_ids = Reader::new(&mut reader, &Liveness::default(), CONNECT_WITHIN).hello().await?;
     Ok((reader, writer))
 }
 

@@ -14,10 +14,12 @@
 //! | `server`, `connection` | the server: admission by certificate (mutual TLS); a connection of a peer |
 //! | `listen` | listening sockets for IPv4, IPv6 and both |
 //! | `limits`, `room` | limits of connections and calls; backpressure while the memory for messages is used up |
+//! | `call_log` | the log lines of calls, with their request IDs |
 //! | `liveness` | keepalive |
 //! | `rejected` | why a connection or a call was refused |
 //! | `frame`, `wire` | frame encoding; reading and writing frames with deadlines |
 
+mod call_log;
 mod calls;
 mod connection;
 mod frame;

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use identity::{Credentials, Role};
+use request_id::RequestId;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 
+use crate::call_log::CallLog;
 use crate::lane::{Lane, Peer};
 use crate::limits::Limits;
 use crate::message::{CallError, Later, Message, Repeat, SMALL_MAX};
@@ -51,7 +53,7 @@ impl Link {
 
     fn begin(peer: Peer) -> Arc<Link> {
         let runtime = Handle::current();
-        let (small, large) = (Lane::new(&peer.limits), Lane::new(&peer.limits));
+        let (small, large) = (Lane::new(&peer), Lane::new(&peer));
         let lanes = [&small, &large].map(|lane| runtime.spawn(lane.clone().run(peer.clone())).abort_handle());
         let follows = peer.seek.clone().map(|seek| runtime.spawn(seek.follow()).abort_handle());
         let tasks = lanes.into_iter().chain(follows).collect();
@@ -61,6 +63,8 @@ impl Link {
     /// Calls the peer. The call begins when the future is first polled, which may be on any thread; dropping it
     /// forgets the call, which the peer may still do. As many calls as [`Limits::calls`] are in flight at once, small
     /// and large ones apart; others wait for their turn.
+    ///
+    /// The call carries the request ID that is current when this function is called, or a new one.
     pub fn call(&self, call: Message, repeat: Repeat) -> Later<Result<Message, CallError>> {
         self.call_on(call, repeat, false)
     }
@@ -78,6 +82,8 @@ impl Link {
         };
         let lane = if head + bulk <= SMALL_MAX && !is_large { &self.small } else { &self.large };
         let (lane, began) = (lane.clone(), Instant::now());
+        let request_id = RequestId::current_or_new();
+        let log = CallLog { request_id, kind: call.kind, began };
         let patience = match repeat {
             Repeat::Within(span) => Patience::Until(began.checked_add(span)),
             Repeat::WhileHeard(silence) => {
@@ -86,7 +92,10 @@ impl Link {
             Repeat::UntilAnswered | Repeat::Once => Patience::Until(None),
         };
         if let Patience::Until(None) = patience {
-            return Box::pin(async move { lane.call(call, repeat).await });
+            return Box::pin(async move {
+                let sent = log.sent(&lane);
+                sent.end(lane.call(call, request_id, repeat).await)
+            });
         }
         let runtime = self.runtime.clone();
         Box::pin(async move {
@@ -97,11 +106,12 @@ impl Link {
                 drop(late);
             });
             let _timer = Timer(timer.abort_handle());
-            tokio::select! {
+            let sent = log.sent(&lane);
+            sent.end(tokio::select! {
                 biased;
-                answer = lane.call(call, repeat) => answer,
+                answer = lane.call(call, request_id, repeat) => answer,
                 _ = is_late => Err(CallError::TimedOut),
-            }
+            })
         })
     }
 

@@ -3,6 +3,7 @@
 mod calling;
 mod certificates;
 mod faults;
+mod request_ids;
 mod seeking;
 mod strangers;
 
@@ -14,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use device::IoBuf;
 use identity::{Authority, Credentials, Name, Role};
+use request_id::RequestId;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
@@ -35,6 +37,9 @@ const GATED: u16 = 2;
 const REFUSED: u16 = 3;
 /// Answered with 1 MiB.
 const LARGE: u16 = 4;
+
+/// Answered with the request ID that the handler sees, as text.
+const REQUEST_ID: u16 = 5;
 
 /// An authority, and folders of certificates that it has issued.
 struct Cluster {
@@ -146,6 +151,7 @@ impl Serve for Shown {
                     service.gate.acquire().await.unwrap().forget();
                     Ok(call)
                 }
+                REQUEST_ID => Ok(message(REQUEST_ID, RequestId::current().unwrap().to_string().as_bytes())),
                 LARGE => Ok(Message { bulk: vec![IoBuf::zeroed(1 << 20)], ..call }),
                 REFUSED => Err(Refused { code: RefusedCode::Busy, why: "ask later".into() }),
                 kind => Err(Refused { code: RefusedCode::UnknownKind, why: kind.to_string() }),

@@ -1,12 +1,14 @@
 //! Frames on a connection: reading and writing them, with deadlines.
 
 use std::io;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use device::IoBuf;
+use request_id::RequestId;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::frame::{FrameError, HEADER_BYTES, Header, VERSION, What};
+use crate::frame::{FrameError, HEADER_BYTES, Header, REQUEST_IDS, VERSION, What};
 use crate::liveness::Liveness;
 use crate::message::{Message, SMALL_MAX};
 use crate::rejected::explain;
@@ -47,6 +49,8 @@ pub(crate) struct Reader<'a, R> {
 /// A frame of which only the header was read.
 pub(crate) struct Begun {
     pub header: Header,
+    /// The request ID that preceded it.
+    pub request_id: Option<RequestId>,
     bytes: [u8; HEADER_BYTES],
 }
 
@@ -55,19 +59,20 @@ impl<'a, R: AsyncRead + Unpin> Reader<'a, R> {
         Reader { from, pulse, silence }
     }
 
-    /// Reads the peer's first frame.
-    pub(crate) async fn hello(&mut self) -> Result<(), Broken> {
+    /// Reads the peer's first frame, and returns whether the peer accepts request IDs.
+    pub(crate) async fn hello(&mut self) -> Result<bool, Broken> {
         let begun = self.begin().await?;
         if begun.header.what != What::Hello {
             return Err(Broken::Unexpected);
         }
         let version = begun.header.kind;
-        self.finish(begun).await?;
-        if version == VERSION { Ok(()) } else { Err(Broken::OtherVersion(version)) }
+        let features = self.finish(begun).await?.head.first().copied().unwrap_or(0);
+        if version == VERSION { Ok(features & REQUEST_IDS != 0) } else { Err(Broken::OtherVersion(version)) }
     }
 
-    /// Reads the header of the next frame that is no ping. Only its lengths were checked then, not its checksum.
+    /// Reads the header of the next frame other than a ping or a request ID. Its lengths are checked, but not yet its checksum.
     pub(crate) async fn begin(&mut self) -> Result<Begun, Broken> {
+        let mut request_id = None;
         loop {
             let mut bytes = [0; HEADER_BYTES];
             // The first byte has no deadline of its own: pings show whether the peer is there.
@@ -78,8 +83,10 @@ impl<'a, R: AsyncRead + Unpin> Reader<'a, R> {
             let rest = tokio::time::timeout(self.silence, self.fill(&mut bytes[first..]));
             rest.await.map_err(|_| Broken::Unfinished)??;
             let header = Header::read(&bytes)?;
-            if header.what != What::Ping {
-                return Ok(Begun { header, bytes });
+            match header.what {
+                What::Ping => {}
+                What::RequestId => request_id = NonZeroU64::new(header.call).map(RequestId),
+                _ => return Ok(Begun { header, request_id, bytes }),
             }
             Header::check(&bytes, &[])?;
         }
@@ -132,42 +139,50 @@ pub(crate) struct Writer<W> {
     to: W,
     /// A small frame is written at once, as one TLS record where it fits.
     small: Vec<u8>,
+    /// Whether the peer accepts request IDs.
+    pub sends_request_ids: bool,
 }
 
 impl<W: AsyncWrite + Unpin> Writer<W> {
     pub(crate) fn new(to: W) -> Self {
-        Writer { to, small: Vec::new() }
+        Writer { to, small: Vec::new(), sends_request_ids: false }
     }
 
     pub(crate) async fn hello(&mut self) -> io::Result<()> {
-        self.bare(Header::bare(What::Hello, VERSION)).await
+        let hello = Message { kind: VERSION, head: vec![REQUEST_IDS], bulk: Vec::new() };
+        self.message(What::Hello, 0, None, &hello).await
     }
 
     pub(crate) async fn ping(&mut self) -> io::Result<()> {
-        self.bare(Header::bare(What::Ping, 0)).await
-    }
-
-    async fn bare(&mut self, header: Header) -> io::Result<()> {
-        self.to.write_all(&header.write(&[])).await?;
+        self.to.write_all(&Header::bare(What::Ping, 0).write(&[])).await?;
         self.to.flush().await
     }
 
     /// Writes a message, whose lengths were checked, as a frame.
-    pub(crate) async fn message(&mut self, what: What, call: u64, message: &Message) -> io::Result<()> {
+    pub(crate) async fn message(
+        &mut self,
+        what: What,
+        call: u64,
+        request_id: Option<RequestId>,
+        message: &Message,
+    ) -> io::Result<()> {
         let Message { kind, head, bulk } = message;
         let bulk_bytes = bulk.iter().map(|buf| buf.len()).sum();
         let header = Header { what, kind: *kind, call, head: head.len(), bulk: bulk_bytes };
-        let bytes = header.write(head);
+        self.small.clear();
+        if let Some(RequestId(id)) = request_id.filter(|_| self.sends_request_ids) {
+            self.small
+                .extend_from_slice(&Header { call: id.get(), ..Header::bare(What::RequestId, 0) }.write(&[]));
+        }
+        self.small.extend_from_slice(&header.write(head));
         if head.len() + bulk_bytes <= SMALL_MAX {
-            self.small.clear();
-            self.small.extend_from_slice(&bytes);
             self.small.extend_from_slice(head);
             for buf in bulk {
                 self.small.extend_from_slice(buf);
             }
             self.to.write_all(&self.small).await?;
         } else {
-            self.to.write_all(&bytes).await?;
+            self.to.write_all(&self.small).await?;
             self.to.write_all(head).await?;
             for buf in bulk {
                 self.to.write_all(buf).await?;

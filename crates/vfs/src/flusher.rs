@@ -253,7 +253,7 @@ impl Vfs {
     async fn flush_these(&self, inos: Vec<Ino>) -> (usize, Vec<Errno>) {
         let flushes = stream::iter(inos).map(|ino| async move {
             let node = self.node(ino);
-            self.flush_node(&node).await
+            request_id::RequestId::current_or_new().scope(Box::pin(self.flush_node(&node))).await
         });
         let results: Vec<Result<(), Errno>> = flushes.buffer_unordered(FLUSHES).collect().await;
         let failures: Vec<Errno> = results.iter().filter_map(|result| result.err()).collect();

@@ -5,11 +5,12 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use request_id::{RequestId, SLOW, warn_limited};
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, socket_with};
 
 use crate::packet::{receive, send};
-use crate::request::{Answer, Refusal, Request};
+use crate::request::{Answer, Refusal, Request, Traced};
 
 /// The interval between attempts to connect while no engine listens.
 const LOOK: Duration = Duration::from_millis(50);
@@ -88,10 +89,24 @@ impl Client {
         deadline: Option<Instant>,
     ) -> io::Result<Result<Answer, AskError>> {
         let socket = self.connect(deadline)?;
-        send(socket.as_fd(), request, beside)?;
-        match receive(&socket)? {
-            Some((Answer::Refused(refusal), _)) => Ok(Err(refusal.into())),
-            Some((answer, _)) => Ok(Ok(answer)),
+        let (request_id, began) = (RequestId::current_or_new(), Instant::now());
+        send(socket.as_fd(), &Traced { request_id: Some(request_id.0), request }, beside)?;
+        let (received, took) = (receive(&socket), began.elapsed());
+        if let Err(error) = &received {
+            warn_limited!(%request_id, ?request, ?took, %error, "a volume request was not answered");
+        }
+        match received? {
+            Some((Answer::Refused(refusal), _)) => {
+                warn_limited!(%request_id, ?request, ?took, error = %refusal, "a volume request was refused");
+                Ok(Err(refusal.into()))
+            }
+            Some((answer, _)) => {
+                match took > SLOW {
+                    true => warn_limited!(%request_id, ?request, ?took, "a volume request was slow"),
+                    false => tracing::debug!(%request_id, ?request, ?took, "a volume request ended"),
+                }
+                Ok(Ok(answer))
+            }
             None => Err(io::ErrorKind::ConnectionReset.into()),
         }
     }

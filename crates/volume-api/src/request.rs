@@ -5,6 +5,15 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use types::VolumeOptions;
 
+/// A request with the ID for the logs. Release 0.1 sends no ID and ignores it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Traced<R> {
+    #[serde(default)]
+    pub request_id: Option<std::num::NonZeroU64>,
+    #[serde(flatten)]
+    pub request: R,
+}
+
 /// A request to the engine. Each is idempotent: what is done already stays done.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(tag = "order", rename_all = "kebab-case")]

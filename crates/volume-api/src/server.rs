@@ -6,12 +6,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use request_id::{RequestId, SLOW, warn_limited};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, socket_with};
 
 use crate::packet::{receive, send};
-use crate::request::{Answer, Kind, Refusal, Request};
+use crate::request::{Answer, Kind, Refusal, Request, Traced};
 
 /// Requests in flight, at most. More wait to be accepted (backpressure).
 const REQUESTS_MAX: usize = 64;
@@ -71,7 +72,17 @@ pub fn serve(listener: OwnedFd, handler: Arc<dyn Handler>) -> io::Result<()> {
 fn answer(socket: &OwnedFd, handler: &dyn Handler) {
     let answer = match receive(socket) {
         Ok(None) => return,
-        Ok(Some((request, device))) => handler.handle(request, device).unwrap_or_else(Answer::Refused),
+        Ok(Some((Traced { request_id, request }, device))) => {
+            let (request_id, began) =
+                (request_id.map_or_else(RequestId::generate, RequestId), Instant::now());
+            let (result, took) = (request_id.during(|| handler.handle(request, device)), began.elapsed());
+            match &result {
+                Err(error) => warn_limited!(%request_id, ?took, %error, "refused a volume request"),
+                Ok(_) if took > SLOW => warn_limited!(%request_id, ?took, "served a volume request slowly"),
+                Ok(_) => tracing::debug!(%request_id, ?took, "served a volume request"),
+            }
+            result.unwrap_or_else(Answer::Refused)
+        }
         Err(error) => {
             Answer::Refused(Refusal::new(Kind::Invalid, format!("cannot read the request: {error}")))
         }

@@ -95,3 +95,15 @@ fn a_kind_of_refusal_that_a_newer_engine_knows_is_a_failure_here() {
     let refusal: Refusal = serde_json::from_str(r#"{"kind":"haunted","why":"w"}"#).expect("read");
     assert_eq!(refusal.kind, Kind::Failed);
 }
+
+#[test]
+fn a_request_id_is_optional_for_both_sides() {
+    use crate::request::{Request, Traced};
+    let (request, request_id) = (Request::Detach { volume: 7 }, Some(std::num::NonZeroU64::MAX));
+    let with_id = serde_json::to_string(&Traced { request_id, request: &request }).unwrap();
+    assert_eq!(serde_json::from_str::<Request>(&with_id).unwrap(), request);
+    for (text, expected) in [(with_id, request_id), (serde_json::to_string(&request).unwrap(), None)] {
+        let read: Traced<Request> = serde_json::from_str(&text).unwrap();
+        assert_eq!((read.request_id, &read.request), (expected, &request));
+    }
+}

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use namespace::{Command, Content, Expected, JOURNAL_COMMANDS_MAX, Journaled, NewKind, Reply};
+use request_id::RequestId;
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::cache::Seq;
@@ -27,6 +28,9 @@ const _: () = {
 
 /// Commands of a batch whose replies are wanted: their replies are in the batch's, which the slot keeps.
 const BATCH_REPLIES: usize = 32;
+
+/// The most waiting requests whose IDs are kept for the log.
+const REQUESTS_MAX: usize = 64;
 
 /// The receiver of the service's reply.
 pub(super) type Waiter = oneshot::Sender<Result<Reply, SessionError>>;
@@ -67,6 +71,8 @@ pub(super) struct Taken {
     pub(super) last: Seq,
     /// A deletion is among them or waits behind them.
     pub(super) precedes_deletion: bool,
+    /// The ID of the request that has waited longest, or a new one if none waits.
+    pub(super) request_id: RequestId,
 }
 
 /// A command that was taken out of the order, because the service refused changes and its caller got the error.
@@ -88,6 +94,21 @@ struct State {
     sent: Option<Seq>,
     /// A deletion needs the commands up to this one to be applied.
     deletion: Seq,
+    /// The requests that wait, oldest first, each with the command that it waits for.
+    requests: Vec<(Seq, RequestId)>,
+}
+
+impl State {
+    /// Notes that the current request waits for the command at `seq`.
+    fn note_request(&mut self, seq: Seq) {
+        if let Some(id) = RequestId::current()
+            && seq >= self.first
+            && self.requests.len() < REQUESTS_MAX
+            && !self.requests.contains(&(seq, id))
+        {
+            self.requests.push((seq, id));
+        }
+    }
 }
 
 /// See the module.
@@ -105,7 +126,16 @@ impl Queue {
     /// engine may have sent.
     pub(super) fn new(acked: Seq, sent: Option<Seq>) -> Arc<Queue> {
         let (items, withdrawn) = (VecDeque::new(), Vec::new());
-        let state = State { items, withdrawn, first: acked + 1, bytes: 0, wanted: 0, sent, deletion: 0 };
+        let state = State {
+            items,
+            withdrawn,
+            first: acked + 1,
+            bytes: 0,
+            wanted: 0,
+            sent,
+            deletion: 0,
+            requests: Vec::new(),
+        };
         Arc::new(Queue {
             state: Mutex::new(state),
             progress: watch::Sender::new(Progress { acked, ..Progress::default() }),
@@ -121,6 +151,7 @@ impl Queue {
         assert_eq!(seq, state.first + state.items.len() as u64, "the journal has another order");
         if waiter.is_some() {
             state.wanted = seq;
+            state.note_request(seq);
         }
         if journaled.command.deletes() && journaled.command != nothing() {
             state.deletion = seq;
@@ -268,6 +299,7 @@ impl Queue {
     pub(super) fn want(&self, seq: Seq) {
         let mut state = self.state();
         state.wanted = state.wanted.max(seq);
+        state.note_request(seq);
         drop(state);
         self.work.notify_one();
     }
@@ -302,7 +334,13 @@ impl Queue {
         }
         let (first, last) = (state.first, state.first + commands.len() as u64 - 1);
         let (may_be_there, precedes_deletion) = (state.sent.is_some(), state.deletion >= first);
-        Taken { commands, wanting, may_be_there, first, last, precedes_deletion }
+        let request_id = state.requests.first().map_or_else(RequestId::generate, |(_, id)| *id);
+        Taken { commands, wanting, may_be_there, first, last, precedes_deletion, request_id }
+    }
+
+    /// The IDs of the requests that wait for the service, for the log.
+    pub(super) fn waiting_requests(&self) -> Vec<RequestId> {
+        self.state().requests.iter().map(|(_, id)| *id).collect()
     }
 
     /// A batch is durable, and these are the replies that were wanted. `read_only`: why the service refuses other changes.
@@ -311,6 +349,7 @@ impl Queue {
         let mut told = Vec::new();
         let mut state = self.state();
         state.sent = None;
+        state.requests.retain(|(seq, _)| *seq > last);
         while state.first <= last
             && let Some(item) = state.items.pop_front()
         {
@@ -408,4 +447,31 @@ pub(super) fn weight(command: &Command) -> usize {
             },
             _ => 0,
         }
+}
+
+#[cfg(test)]
+mod tests {
+    use namespace::{Expected, Journaled};
+    use request_id::RequestId;
+    use types::Nanos;
+
+    use super::{Queue, nothing};
+
+    #[test]
+    fn a_batch_has_the_id_of_the_first_request_that_waits_for_it() {
+        let queue = Queue::new(0, None);
+        let ids = [RequestId::generate(), RequestId::generate()];
+        for (seq, id) in (1..).zip(ids) {
+            queue.push(
+                seq,
+                0,
+                Journaled { time: Nanos(1), expected: Expected::Reply, command: nothing() },
+                None,
+            );
+            id.during(|| queue.want(seq));
+        }
+        assert_eq!((queue.take().request_id, queue.waiting_requests()), (ids[0], ids.to_vec()));
+        queue.ack(1, Vec::new(), None);
+        assert_eq!((queue.take().request_id, queue.waiting_requests()), (ids[1], vec![ids[1]]));
+    }
 }

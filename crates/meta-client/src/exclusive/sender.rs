@@ -1,10 +1,11 @@
 //! Sends the write-back queue to the service, one batch at a time.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clock::Clock;
 use namespace::{Command, Reply};
+use request_id::{RequestId, SLOW, warn_limited};
 
 use super::command_log::CommandLog;
 use super::queue::{Queue, Taken};
@@ -29,7 +30,8 @@ pub(super) async fn run(session: Arc<Session>, queue: Arc<Queue>, log: CommandLo
         if !wanted {
             gather(&queue, clock.as_ref()).await;
         }
-        let Taken { commands, wanting, may_be_there, first, last, precedes_deletion } = queue.take();
+        let Taken { commands, wanting, may_be_there, first, last, precedes_deletion, request_id } =
+            queue.take();
         // This task alone uses the slots of the session.
         let seq = session.next_sequence();
         log.sends(seq, first, last).await;
@@ -37,10 +39,12 @@ pub(super) async fn run(session: Arc<Session>, queue: Arc<Queue>, log: CommandLo
         // A read-only service accepts deletions, but they cannot overtake earlier commands. Those use its reserve too:
         // there are few, because the mount accepts no more once it knows that the service is read-only.
         let is_read_only = queue.is_refused() || session.read_only().is_some();
+        let began = Instant::now();
         let reply = match precedes_deletion && is_read_only && !journal.is_essential() {
-            true => session.call_promised(journal).await,
-            false => session.call(journal).await,
+            true => request_id.scope(session.call_promised(journal)).await,
+            false => request_id.scope(session.call(journal)).await,
         };
+        log_batch(&queue, request_id, began.elapsed(), reply.as_ref().err());
         match reply {
             Ok(Reply::Journaled { replies, differs: None }) => {
                 let replies: Vec<Reply> = replies.into_iter().map(|reply| *reply.0).collect();
@@ -73,6 +77,23 @@ pub(super) async fn run(session: Arc<Session>, queue: Arc<Queue>, log: CommandLo
                 tracing::error!(%error, lost, "pending metadata changes were lost");
                 return queue.end(&error);
             }
+        }
+    }
+}
+
+/// Logs the ID that a batch was sent with, together with the IDs of all requests that waited for it.
+fn log_batch(queue: &Queue, request_id: RequestId, took: Duration, error: Option<&SessionError>) {
+    match error {
+        // A read-only service refuses the batch again and again, and the status reports that.
+        Some(SessionError::Call(CallError::ReadOnly(_))) => {}
+        Some(error) => {
+            warn_limited!(%request_id, waiting = ?queue.waiting_requests(), ?took, %error, "a metadata batch failed")
+        }
+        None if took > SLOW => {
+            warn_limited!(%request_id, waiting = ?queue.waiting_requests(), ?took, "a metadata batch was slow")
+        }
+        None => {
+            tracing::debug!(%request_id, waiting = ?queue.waiting_requests(), ?took, "sent a metadata batch")
         }
     }
 }
