@@ -145,12 +145,13 @@ pub(super) async fn restore(world: Arc<World>) {
         let mut sessions: Vec<_> =
             extents.map(|ExtentId { volume, session, .. }| (volume, session)).collect();
         // The restore of a cluster skips sessions by the clock, so a second one repeats none of the first.
-        let by_clock = types::SessionId((state.restores as u64) << 22);
+        let by_clock = types::SessionId(state.restores << 22);
         sessions.extend(state.volumes.iter().map(|(volume, _)| (*volume, by_clock)));
         sessions.sort_unstable();
         sessions.dedup();
-        // Files that were deleted since the backup return, with whatever is left of their data.
-        (state.rows, state.model.files, state.is_harmed) = (rows, files, true);
+        let now = state.now();
+        state.model.restore(files, now);
+        (state.rows, state.is_harmed) = (rows, true);
         state.restores += 1;
         state.writers.drain(..).for_each(|writer| writer.abort());
         state.nodes.iter_mut().for_each(|node| node.life += 1);

@@ -42,6 +42,8 @@ struct Copies {
     at: BTreeSet<(usize, FragmentId)>,
     /// When a fault last destroyed one.
     harmed: Option<Duration>,
+    /// When a restore last brought back their file, which had been deleted.
+    returned: Option<Duration>,
     /// What the cluster did wrong, if it is to blame that there is none.
     blame: Option<String>,
 }
@@ -59,6 +61,14 @@ impl Model {
         let copies = self.copies.entry(id.extent).or_default();
         copies.at.insert((disk, id));
         copies.blame = None;
+    }
+
+    /// Returns to the files of a backup. Those that were deleted since come back with whatever is left of their data.
+    pub(super) fn restore(&mut self, files: BTreeMap<ExtentId, File>, now: Duration) {
+        for id in files.keys().filter(|id| !self.files.contains_key(id)) {
+            self.copies.entry(*id).or_default().returned = Some(now);
+        }
+        self.files = files;
     }
 
     /// Fails if that was the last copy of a file, and no fault explains it.
@@ -79,6 +89,8 @@ impl Model {
         copies.blame = match cause {
             Cause::Fault => None,
             Cause::Deleted { sent } if copies.harmed.is_some_and(|harmed| harmed + UNNOTICED > sent) => None,
+            // The request was right when it was sent, and was still on its way during the restore.
+            Cause::Deleted { sent } if copies.returned.is_some_and(|returned| sent <= returned) => None,
             Cause::Deleted { .. } => Some(format!("the cluster deleted the last copy {id} from disk {disk}")),
             Cause::Released => {
                 Some(format!("the cluster released disk {disk}, which had the last copy {id}"))
