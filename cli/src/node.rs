@@ -1,5 +1,7 @@
 //! `holdfast node`: lists storage nodes, and tells the cluster what is planned for them.
 
+mod access;
+
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
@@ -50,6 +52,9 @@ pub fn run(args: &NodeArgs) -> anyhow::Result<ExitCode> {
                 }
                 print_states(&server, &nodes)
             }
+            NodeWhat::Revoke { nodes } => access::revoke(&server, nodes, &all).await,
+            NodeWhat::Admit { nodes } => access::admit(&server, nodes).await,
+            NodeWhat::Revoked { json } => access::list(&server, *json).await,
             NodeWhat::Zone { node, zone } => {
                 select(&all, std::slice::from_ref(node))?;
                 let stored = if zone == "none" { String::new() } else { zone.clone() };

@@ -40,6 +40,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("nodes::upgrade", Full, nodes::upgrade::run),
         exclusive("nodes::redundancy", Full, nodes::redundancy::run),
         suite("nodes::restore", Full, nodes::restore::run),
+        suite("nodes::revoked", Full, nodes::revoked::run),
         suite("nodes::metadata-space", Full, nodes::metadata_space::run),
         exclusive("nodes::cycles", Full, nodes::cycles::run),
         exclusive("nodes::away", Long, nodes::away::run),
@@ -84,7 +85,7 @@ fn suites() -> Vec<(Suite, Body)> {
             kubernetes::full(
                 tally,
                 3,
-                &["ephemeral", "by-hand", "bad-input", "rights", "reinstall", "secrets"],
+                &["ephemeral", "by-hand", "bad-input", "rights", "deleted-node", "reinstall", "secrets"],
             )
         }),
         exclusive("cluster::one-node", Full, |_, tally| {

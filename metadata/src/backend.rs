@@ -24,6 +24,7 @@ use volumes::Site;
 use crate::{Backup, OnFailure, Options, Service};
 
 pub use admin::Admin;
+pub(crate) use admin::to_its_end;
 
 /// The metadata service, and what looks after the disks.
 pub struct Backend {

@@ -13,6 +13,7 @@
 //! | `replica` | one of several replicas: leadership and its transfer |
 //! | `served` | the server for other processes: authorization by role, deduplication of retried commands |
 //! | `fencing` | fencing: releases the volumes, space and locks of a failed node |
+//! | `session_ends` | reports closed sessions, so that agents stop serving their nodes |
 //! | `reclaim` | garbage collection: deleted files and volumes, spent sessions |
 //! | `space` | a nearly full filesystem: the reserve, read-only mode, and the transfer of leadership to a replica with room |
 //! | `backup`, `restore`, `recover` | backups, restores, and recovery from the loss of a quorum |
@@ -42,6 +43,7 @@ mod scheduled;
 mod served;
 pub mod server;
 mod service;
+mod session_ends;
 mod space;
 mod tuning;
 

@@ -81,6 +81,24 @@ impl Served {
         }
     }
 
+    /// Whether each node has a session on the volume; `None` if the service cannot be read now.
+    pub fn has_sessions(
+        &self,
+        nodes: Vec<(VolumeId, u64)>,
+    ) -> impl Future<Output = Option<Vec<bool>>> + Send + use<> {
+        let inner = Arc::clone(&self.0);
+        async move {
+            let permit = Arc::clone(&inner.reads).acquire_owned().await.ok()?;
+            let runtime = Handle::current();
+            let read = tokio::task::spawn_blocking(move || {
+                let _permit = permit;
+                let has = |(volume, node)| runtime.block_on(inner.has_session(volume, node)).ok();
+                nodes.into_iter().map(has).collect()
+            });
+            read.await.ok()?
+        }
+    }
+
     /// How many requests were refused, by the reason.
     pub fn refused(&self) -> [(Refusal, u64); Refusal::ALL.len()] {
         let count = |refusal| self.0.refused[place_of(refusal)].load(Ordering::Relaxed);

@@ -29,7 +29,7 @@ use daemon::tuning::Tuning;
 use identity::Role;
 use remote::{Redirect, node_number};
 use rpc::Limits;
-use status::admin::{AdminAnswer, AdminCall};
+use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::quota::{Page, QuotaRequest};
 use status::{LockReport, MetadataReport, Report, SessionReport};
 use store::DiskId;
@@ -37,6 +37,7 @@ use tokio::sync::RwLock;
 use volumes::locks;
 use volumes::sessions::{self, NodeState};
 
+use crate::backend::to_its_end;
 use crate::backend::{replicas, report as about};
 use crate::scheduled::ScheduledBackups;
 use crate::server::handlers::{VolumeHandler, serve_socket};
@@ -329,10 +330,14 @@ impl Pages for MetadataPages {
 
     fn admin(&self, call: AdminCall) -> Pin<Box<dyn Future<Output = AdminAnswer> + Send + '_>> {
         Box::pin(async move {
-            let admin = self.leading.read().await.as_ref().map(|leading| leading.admin(self.is_kubernetes));
-            match admin {
-                Some(admin) => admin.call(call).await,
-                None => AdminAnswer::later(self.elsewhere()),
+            let parts = |leading: &Leading| (leading.admin(self.is_kubernetes), Arc::clone(&leading.nodes));
+            let leading = self.leading.read().await.as_ref().map(parts);
+            let Some((admin, nodes)) = leading else { return AdminAnswer::later(self.elsewhere()) };
+            match call.request {
+                AdminRequest::Access(request) => {
+                    to_its_end(async move { nodes.handle_access(&call.by, request).await }).await
+                }
+                _ => admin.call(call).await,
             }
         })
     }

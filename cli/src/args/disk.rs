@@ -128,6 +128,27 @@ pub enum NodeWhat {
         #[arg(value_name = "NODE", required = true)]
         nodes: Vec<String>,
     },
+    /// Refuse the certificates of nodes, for example because they were stolen.
+    ///
+    /// The mounts of a revoked node wait, and other nodes can take its volumes. Its disks go offline, unless the
+    /// node is still being drained. Metadata replicas are not affected. `node admit` undoes this.
+    Revoke {
+        /// Names of the nodes, as in their certificates.
+        #[arg(value_name = "NODE", required = true)]
+        nodes: Vec<String>,
+    },
+    /// Accept the certificates of revoked nodes again.
+    Admit {
+        /// Names of the nodes, as shown by `holdfast node revoked`.
+        #[arg(value_name = "NODE", required = true)]
+        nodes: Vec<String>,
+    },
+    /// List the nodes that are refused, because they were revoked or deleted from Kubernetes.
+    Revoked {
+        /// Print JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+    },
     /// Set the zone of a node. The copies of each file are spread over zones.
     Zone {
         /// Name of the node, as shown by `holdfast node list`.

@@ -20,7 +20,7 @@ pub use authority::{Authority, AuthorityError, Issued};
 pub use credentials::{Credentials, CredentialsError};
 pub use failures::explain_invalid;
 pub use health::Health;
-pub use name::{Name, NameError, Role};
+pub use name::{Name, NameError, Role, check_node};
 pub use newcomer::{Newcomer, is_good};
 pub use peer::{PeerError, name_of};
 

@@ -93,9 +93,7 @@ impl FromStr for Name {
             .into_iter()
             .find(|known| known.as_str() == role)
             .ok_or_else(|| NameError::Role(role.to_owned()))?;
-        if !is_node(node) {
-            return Err(NameError::Node(node.to_owned()));
-        }
+        check_node(node)?;
         Ok(Name { cluster, role, node: node.to_owned() })
     }
 }
@@ -116,6 +114,11 @@ fn read_cluster(text: &str) -> Result<Uuid, NameError> {
         .ok()
         .filter(|id| id.to_string() == text)
         .ok_or_else(|| NameError::Cluster(text.to_owned()))
+}
+
+/// Checks that a certificate can name this node.
+pub fn check_node(node: &str) -> Result<(), NameError> {
+    if is_node(node) { Ok(()) } else { Err(NameError::Node(node.to_owned())) }
 }
 
 fn is_node(node: &str) -> bool {

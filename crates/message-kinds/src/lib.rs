@@ -27,6 +27,8 @@ pub const NODE_NAME: u16 = 10;
 pub const ADMIN: u16 = 11;
 /// A client reports extents that it has stored and will never commit.
 pub const DISCARD: u16 = 12;
+/// An agent asks whether its callers are members and have sessions.
+pub const ACCESS: u16 = 13;
 
 /// To an agent: the calls of a fragment store.
 pub const PUT: u16 = 32;
@@ -70,6 +72,7 @@ pub fn name(kind: u16) -> &'static str {
         NODE_NAME => "node-name",
         ADMIN => "admin",
         DISCARD => "discard",
+        ACCESS => "access",
         PUT => "put",
         REPLACE => "replace",
         FENCE => "fence",

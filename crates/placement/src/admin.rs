@@ -68,6 +68,8 @@ impl Driver {
             AdminRequest::Volume(_) | AdminRequest::Policy { .. } | AdminRequest::Scrub(_) => {
                 Err(Refusal::Invalid("the placement driver does not handle this request".into()))
             }
+            // A cluster's leader handles it before it gets here.
+            AdminRequest::Access(_) => Err(Refusal::Invalid("there are no nodes on one machine".into())),
             AdminRequest::Check { cursor } => {
                 let parsed = cursor.as_deref().map_or(Some(Cursor::default()), Cursor::parse);
                 let cursor =

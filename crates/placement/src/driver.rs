@@ -377,7 +377,7 @@ impl Driver {
     }
 
     /// Seconds since 1970.
-    pub(crate) fn wall(&self) -> u64 {
+    pub fn wall(&self) -> u64 {
         u64::try_from(self.clock.now().0 / 1_000_000_000).unwrap_or(0)
     }
 

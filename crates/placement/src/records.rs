@@ -152,6 +152,14 @@ impl Records {
         parse(key, self.others.get(key).map(Vec::as_slice))
     }
 
+    /// The other records whose keys begin with `prefix`, by the rest of their keys.
+    pub(crate) fn under<T: DeserializeOwned>(&self, prefix: &str) -> BTreeMap<String, T> {
+        let record = |(key, value): (&String, &Vec<u8>)| {
+            Some((key.strip_prefix(prefix)?.to_owned(), parse(key, Some(value))?))
+        };
+        self.others.iter().filter_map(record).collect()
+    }
+
     /// The jobs that have not ended, oldest first.
     pub(crate) fn active_jobs(&self) -> impl Iterator<Item = &Job> {
         self.jobs.values().filter(|job| job.report.state.is_active())

@@ -1,17 +1,19 @@
 //! The RPC server of an agent: serves its disks to clients, to other agents and to the placement driver.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
-use device::IoVec;
+use device::{IoError, IoVec};
 use identity::{Credentials, Name, Role};
 use prost::Message as _;
 use request_id::{RequestId, warn_limited};
 use rpc::{Later, Limits, Message, Refused, RefusedCode, Rejection, Serve};
-use store::{DiskId, FetchError, FragmentInfo, FragmentStore, PutAck};
-use types::{Epoch, GroupId};
+use store::{DiskId, FetchError, FragmentInfo, FragmentStore, PutAck, PutError};
+use types::{Epoch, Errno, GroupId};
 
+use crate::access::grants::Grants;
+use crate::access::{Claim, Verdict};
 use crate::agent_status::AgentStatus;
 use crate::failure::Failure;
 use crate::kind;
@@ -27,10 +29,12 @@ const LIST_MAX: u32 = 16_384;
 
 /// The server of an agent's disks.
 pub struct AgentServer {
+    me: Weak<AgentServer>,
     disks: BTreeMap<DiskId, Arc<dyn FragmentStore>>,
     others: PeerAgents,
     served: AtomicU64,
     status: AgentStatus,
+    grants: Grants,
     rejected: Box<dyn Fn(Rejection) + Send + Sync>,
 }
 
@@ -45,7 +49,9 @@ impl AgentServer {
         limits: Limits,
         rejected: impl Fn(Rejection) + Send + Sync + 'static,
     ) -> Arc<AgentServer> {
-        Arc::new(AgentServer {
+        Arc::new_cyclic(|me| AgentServer {
+            me: Weak::clone(me),
+            grants: Grants::default(),
             disks: disks.into_iter().collect(),
             others: PeerAgents::new(who, limits),
             served: AtomicU64::new(0),
@@ -67,6 +73,44 @@ impl AgentServer {
     /// The number of calls by clients.
     pub(crate) fn served(&self) -> u64 {
         self.served.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn grants(&self) -> &Grants {
+        &self.grants
+    }
+
+    /// Starts a call, if the caller may make it.
+    fn begin_checked(&self, peer: &Arc<Name>, call: Message) -> Later<Result<Done, Refused>> {
+        let begun = match claim_of(peer, &call) {
+            Ok(Some(claim)) if !self.grants.allow(&claim) => return self.begin_after_verdict(claim, call),
+            Ok(_) => self.begin(call),
+            Err(refused) => Err(refused),
+        };
+        Box::pin(async move { Ok(begun?.await) })
+    }
+
+    fn begin_after_verdict(&self, claim: Claim, call: Message) -> Later<Result<Done, Refused>> {
+        let me = self.me.upgrade();
+        Box::pin(async move {
+            // Callers wait for a disk that is gone, or use another one.
+            let away = || Ok(Err(IoError::Gone.into()));
+            let Some(me) = me else { return away() };
+            match me.grants.ask(claim).await {
+                Some(Verdict::Allowed) => Ok(me.begin(call)?.await),
+                Some(Verdict::NoSession) => {
+                    (me.rejected)(Rejection::NoSession);
+                    Ok(Err(match call.kind {
+                        kind::PUT => PutError::Denied.into(),
+                        _ => IoError::Failed { op: "read", at: 0, len: 0, errno: Errno::EACCES }.into(),
+                    }))
+                }
+                Some(Verdict::Removed) => {
+                    (me.rejected)(Rejection::RemovedNode);
+                    away()
+                }
+                None => away(),
+            }
+        })
     }
 
     fn disk(&self, id: &[u8]) -> Result<&Arc<dyn FragmentStore>, Refused> {
@@ -218,32 +262,39 @@ fn may(role: Role, kind: u16) -> bool {
     }
 }
 
+/// What the leader must confirm before a call is served; `None` for the metadata service's own calls.
+fn claim_of(peer: &Arc<Name>, call: &Message) -> Result<Option<Claim>, Refused> {
+    let kind = call.kind;
+    if !may(peer.role, kind) {
+        let why = format!("{peer} is not authorized to send request kind {kind} to an agent");
+        return Err(Refused { code: RefusedCode::NotAllowed, why });
+    }
+    let fragment = match (peer.role, kind) {
+        (Role::Metadata, _) => return Ok(None),
+        (Role::Client, kind::PUT) => Some(decode::<PutCall>(&call.head)?.put()?.id),
+        (Role::Client, kind::READ) => Some(fragment_id(&decode::<ReadCall>(&call.head)?.id)?),
+        _ => None,
+    };
+    Ok(Some(Claim { peer: Arc::clone(peer), volume: fragment.map(|id| id.extent.volume) }))
+}
+
 impl Serve for AgentServer {
     fn call(&self, peer: &Arc<Name>, call: Message) -> Later<Result<Message, Refused>> {
         let kind = call.kind;
         if matches!(peer.role, Role::Client | Role::Operator) && kind != kind::USAGE {
             self.served.fetch_add(1, Ordering::Relaxed);
         }
-        let begun = match may(peer.role, kind) {
-            true => self.begin(call),
-            false => Err(Refused {
-                code: RefusedCode::NotAllowed,
-                why: format!("{peer} is not authorized to send request kind {kind} to an agent"),
-            }),
-        };
-        match begun {
-            Err(refused) => Box::pin(std::future::ready(Err(refused))),
-            Ok(doing) => Box::pin(async move {
-                Ok(match doing.await {
-                    Ok((head, bulk)) => Message { kind, head, bulk },
-                    Err(failure) => {
-                        let request_id = RequestId::current_or_new();
-                        warn_limited!(%request_id, call = kind::name(kind), error = failure.describe(), "a disk request failed");
-                        Message { kind: kind::FAILED, head: failure.encode_to_vec(), bulk: IoVec::new() }
-                    }
-                })
-            }),
-        }
+        let doing = self.begin_checked(peer, call);
+        Box::pin(async move {
+            Ok(match doing.await? {
+                Ok((head, bulk)) => Message { kind, head, bulk },
+                Err(failure) => {
+                    let request_id = RequestId::current_or_new();
+                    warn_limited!(%request_id, call = kind::name(kind), error = failure.describe(), "a disk request failed");
+                    Message { kind: kind::FAILED, head: failure.encode_to_vec(), bulk: IoVec::new() }
+                }
+            })
+        })
     }
 
     fn rejected(&self, why: Rejection) {

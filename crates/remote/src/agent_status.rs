@@ -21,14 +21,6 @@ pub struct DiskCounters {
     pub checkpoints: u64,
 }
 
-/// A part of the answer to a heartbeat. Its tag must differ from those of the other parts.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct UnusedDisks {
-    /// Why the cluster does not use disks of the agent, in a sentence each.
-    #[prost(string, repeated, tag = "15")]
-    pub reasons: Vec<String>,
-}
-
 /// The agent's side of the exchange.
 #[derive(Default)]
 pub struct AgentStatus {
@@ -51,9 +43,8 @@ impl AgentStatus {
         self.counters.get().map(|counters| counters()).unwrap_or_default()
     }
 
-    /// Notes the answer to a heartbeat, or that there was none.
-    pub(crate) fn note(&self, answer: Option<&[u8]>) {
-        let now = answer.map(|head| UnusedDisks::decode(head).unwrap_or_default().reasons);
+    /// Notes the unused disks in the answer to a heartbeat, or that there was no answer.
+    pub(crate) fn note(&self, now: Option<Vec<String>>) {
         let mut unused = self.unused.lock().unwrap_or_else(PoisonError::into_inner);
         for why in now.iter().flatten().filter(|_| *unused != now) {
             tracing::error!(why, "the cluster does not use a disk of this agent");

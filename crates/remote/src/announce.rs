@@ -12,14 +12,18 @@ use rpc::{Link, Message, Repeat};
 
 use crate::agent_server::AgentServer;
 use crate::kind;
-use crate::messages::{DiskHead, HereCall};
+use crate::messages::{DiskHead, HereCall, HereDone, decode};
 
 /// The interval of heartbeats.
 const BEAT: Duration = Duration::from_secs(1);
 
 /// Sends heartbeats to the metadata service behind `metadata`, for ever: these disks are served at `at`. `refused` has a sentence for
-/// each disk that the agent does not use.
+/// each disk that the agent does not use. It also asks about the rights of callers, so the server refuses them until this runs.
 pub async fn announce(metadata: Arc<Link>, at: SocketAddr, stores: Arc<AgentServer>, refused: Vec<String>) {
+    tokio::join!(send_heartbeats(&metadata, at, &stores, refused), stores.grants().keep_current(&metadata));
+}
+
+async fn send_heartbeats(metadata: &Link, at: SocketAddr, stores: &AgentServer, refused: Vec<String>) {
     let (mut was_heard, mut connected) = (true, metadata.connected());
     // The hasher's keys are random. 0 would mean that the agent sends no number.
     let life = RandomState::new().hash_one(at) | 1;
@@ -39,10 +43,10 @@ pub async fn announce(metadata: Arc<Link>, at: SocketAddr, stores: Arc<AgentServ
             refused: refused.clone(),
             level: FEATURE_LEVEL,
             life,
+            position: stores.grants().position(),
         };
         let call = Message { kind: kind::HERE, head: here.encode_to_vec(), bulk: IoVec::new() };
         let heard = metadata.call(call, Repeat::Within(BEAT)).await;
-        stores.status().note(heard.as_ref().ok().map(|answer| &answer.head[..]));
         match &heard {
             Ok(_) if !was_heard => tracing::info!("heartbeats are reaching the metadata service again"),
             Err(error) if was_heard => {
@@ -50,6 +54,11 @@ pub async fn announce(metadata: Arc<Link>, at: SocketAddr, stores: Arc<AgentServ
             }
             _ => {}
         }
+        let done = heard.as_ref().ok().and_then(|answer| decode::<HereDone>(&answer.head).ok());
+        if let Some(done) = &done {
+            stores.grants().note(done);
+        }
+        stores.status().note(done.map(|done| done.unused));
         was_heard = heard.is_ok();
         // After a reconnect the heartbeat is sent at once: a new leader knows none of these disks. Both waits are cancel safe.
         connected.borrow_and_update();

@@ -33,17 +33,21 @@ pub(crate) struct Failure {
     op: u32,
     #[prost(int32, tag = "5")]
     errno: i32,
+    /// The caller has no session on the volume. The code is then one that release 0.1 does not retry.
+    #[prost(bool, tag = "6")]
+    is_denied: bool,
 }
 
 impl Failure {
     fn of(code: u32, a: u64, b: u64) -> Failure {
-        Failure { code, a, b, op: 0, errno: 0 }
+        Failure { code, a, b, op: 0, errno: 0, is_denied: false }
     }
 
     /// Describes the error for logs.
     pub(crate) fn describe(&self) -> String {
         match self.code {
             NO_SPACE => "the disk is full".into(),
+            CONFLICT if self.is_denied => PutError::Denied.to_string(),
             CONFLICT => "the fragment exists with other content".into(),
             PUT_DAMAGED => "the data was corrupted in transit".into(),
             STALE_EPOCH => {
@@ -61,6 +65,7 @@ impl Failure {
     pub(crate) fn put(self, id: FragmentId) -> PutError {
         match self.code {
             NO_SPACE => PutError::NoSpace(self.a as u32),
+            CONFLICT if self.is_denied => PutError::Denied,
             CONFLICT => PutError::Conflict(id),
             PUT_DAMAGED => PutError::Damaged(id),
             STALE_EPOCH => PutError::StaleEpoch { sent: Epoch(self.a as u32), current: Epoch(self.b as u32) },
@@ -121,6 +126,7 @@ impl From<PutError> for Failure {
         match error {
             PutError::NoSpace(bytes) => Failure::of(NO_SPACE, bytes.into(), 0),
             PutError::Conflict(_) => Failure::of(CONFLICT, 0, 0),
+            PutError::Denied => Failure { is_denied: true, ..Failure::of(CONFLICT, 0, 0) },
             PutError::Damaged(_) => Failure::of(PUT_DAMAGED, 0, 0),
             PutError::StaleEpoch { sent, current } => {
                 Failure::of(STALE_EPOCH, sent.0.into(), current.0.into())
@@ -184,6 +190,7 @@ mod tests {
             PutError::NoSpace(1 << 20),
             PutError::Conflict(id),
             PutError::Damaged(id),
+            PutError::Denied,
             PutError::StaleEpoch { sent: Epoch(3), current: Epoch(9) },
         ];
         puts.extend(io.clone().map(PutError::Io));

@@ -10,6 +10,7 @@
 //! | `agent_status` | the counters of disks in heartbeats, and the reasons why the cluster does not use a disk |
 //! | `nodes`, `announce` | membership: which nodes are alive, by their heartbeats, with their feature levels and restarts; the heartbeat of an agent |
 //! | `redirect`, `metadata_server` | the RPC server of the metadata service: redirects to the leader; calls from clients, agents and operators, authorized by role |
+//! | `access` | authorization that follows the node: an agent's check that a client has the volume open; removed nodes |
 //! | `map`, `free_space` | the cluster map on a client, by long polling: placement groups and disks; what a client knows of free space and of other writers |
 //! | `discard` | the deletion of extents that clients have stored and will never commit |
 //! | `agent_server`, `others` | the RPC server of an agent's disks; its connections to other agents, for re-replication and repair |
@@ -19,6 +20,7 @@
 //! | `places` | DNS resolution |
 //! | `messages` | the protobuf fields of RPC messages; their numbers are in the crate `message-kinds` |
 
+mod access;
 mod agent_server;
 mod agent_status;
 mod announce;
@@ -40,6 +42,7 @@ mod wire;
 
 use message_kinds as kind;
 
+pub use access::changes::AccessChanges;
 pub use agent_server::AgentServer;
 pub use agent_status::{AgentStatus, DiskCounters};
 pub use announce::announce;

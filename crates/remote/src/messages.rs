@@ -6,6 +6,7 @@ use prost::Message;
 use store::{DiskId, Fetch, GroupUsage, Put, STORED_MAX, Space, StoreAddress};
 use types::{Epoch, FragmentId, GroupId};
 
+use crate::access::messages::Position;
 use crate::failure::Failure;
 
 /// A message that cannot be decoded.
@@ -371,6 +372,26 @@ pub(crate) struct HereCall {
     /// A random number, drawn at each start of the agent. Release 0.1 sends none, which reads as 0.
     #[prost(fixed64, tag = "6")]
     pub life: u64,
+    /// The position in the answer to its last heartbeat.
+    #[prost(message, optional, tag = "7")]
+    pub position: Option<Position>,
+}
+
+/// The answer to a heartbeat.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct HereDone {
+    /// `None` from a leader of release 0.1, which cannot be asked about claims.
+    #[prost(message, optional, tag = "1")]
+    pub position: Option<Position>,
+    /// Any claim may have ended since the agent's position.
+    #[prost(bool, tag = "2")]
+    pub all: bool,
+    /// Claims on these volumes may have ended.
+    #[prost(uint32, repeated, tag = "3")]
+    pub volumes: Vec<u32>,
+    /// Why the cluster does not use disks of the agent, in a sentence each.
+    #[prost(string, repeated, tag = "4")]
+    pub unused: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -9,18 +9,21 @@ use identity::{Name, Role};
 use namespace::ExtentRow;
 use prost::Message as _;
 use rpc::{Later, Message, Refused, RefusedCode, Rejection, Serve};
-use types::{ExtentId, GroupId, LayoutId};
+use types::{ExtentId, GroupId, LayoutId, VolumeId};
 
 use crate::agent_server::unknown;
-use crate::agent_status::UnusedDisks;
 use crate::messages::{
-    BadCopyCall, HereCall, LostCall, Malformed, MapCall, NodeNameCall, NodeNameDone, decode, disk_id,
+    BadCopyCall, HereCall, HereDone, LostCall, Malformed, MapCall, NodeNameCall, NodeNameDone, decode,
+    disk_id,
 };
 use crate::nodes::Nodes;
-use crate::{discard, kind};
+use crate::{access, discard, kind};
 
 /// The long-poll timeout of a request for the next map. Each request counts as a heartbeat of its client.
 const POLL: Duration = Duration::from_secs(1);
+
+/// The delay before a removed node is sent away. It bounds the rate at which its mounts reconnect.
+const REMOVED_PAUSE: Duration = Duration::from_secs(1);
 
 /// The metadata service behind the server.
 pub trait Metadata: Send + Sync + 'static {
@@ -41,6 +44,9 @@ pub trait Metadata: Send + Sync + 'static {
 
     /// Those of these extents that no row names and no session can commit any more; none if that cannot be checked now.
     fn garbage(&self, extents: Vec<ExtentId>) -> Later<Vec<ExtentId>>;
+
+    /// Whether each node, by its number, has a session on the volume. The answer is linearizable; `None` if there is none now.
+    fn has_sessions(&self, nodes: Vec<(VolumeId, u64)>) -> Later<Option<Vec<bool>>>;
 
     /// Counts a connection or call that was refused.
     fn rejected(&self, why: Rejection);
@@ -73,8 +79,17 @@ impl MetadataServer {
             kind::HERE => {
                 let (call, peer): (HereCall, _) = (decode(&head)?, Arc::clone(peer));
                 Box::pin(async move {
-                    let unused = UnusedDisks { reasons: nodes.heartbeat(&peer, call).await? };
-                    Ok(unused.encode_to_vec())
+                    let known = call.position;
+                    let unused = nodes.heartbeat(&peer, call).await?;
+                    Ok(HereDone { unused, ..nodes.access_changes().since(known) }.encode_to_vec())
+                })
+            }
+            kind::ACCESS => {
+                let (call, peer, metadata) = (decode(&head)?, Arc::clone(peer), Arc::clone(&self.metadata));
+                Box::pin(async move {
+                    let done = access::judge(&peer, call, &nodes, metadata.as_ref()).await?;
+                    let busy = || Refused { code: RefusedCode::Busy, why: "cannot read the sessions".into() };
+                    Ok(done.ok_or_else(busy)?.encode_to_vec())
                 })
             }
             kind::MAP => {
@@ -168,14 +183,29 @@ fn may(role: Role, kind: u16) -> bool {
                 kind::METADATA | kind::MAP | kind::LOST | kind::BAD_COPY | kind::DISCARD | kind::NODE_NAME
             )
         }
-        Role::Agent => kind == kind::HERE,
+        Role::Agent => matches!(kind, kind::HERE | kind::ACCESS),
         Role::Metadata => false,
     }
+}
+
+/// A mount would fail on a refusal of its command, and lose the writes that it has cached. It waits for a leader instead, and logs
+/// the reason with its request for the map.
+async fn refuse_removed(kind: u16, why: String) -> Result<Message, Refused> {
+    if kind != kind::METADATA {
+        return Err(Refused { code: RefusedCode::Failed, why });
+    }
+    tokio::time::sleep(REMOVED_PAUSE).await;
+    Err(Refused { code: RefusedCode::Elsewhere, why: String::new() })
 }
 
 impl Serve for MetadataServer {
     fn call(&self, peer: &Arc<Name>, call: Message) -> Later<Result<Message, Refused>> {
         let Message { kind, head, .. } = call;
+        // Before the node counts as heard, so that others can take its volumes.
+        if let Some(why) = self.nodes.removed().refusal(peer) {
+            self.metadata.rejected(Rejection::RemovedNode);
+            return Box::pin(refuse_removed(kind, why));
+        }
         if matches!(peer.role, Role::Client | Role::Operator) {
             self.nodes.hears(peer);
         }

@@ -13,9 +13,13 @@ use identity::{Credentials, Name, Role};
 use namespace::{FEATURE_LEVEL, SlotState};
 use placement::Driver;
 use rpc::{Limits, Link};
+use status::access::AccessRequest;
+use status::admin::AdminAnswer;
 use store::DiskId;
 use tokio::sync::watch;
 
+use crate::access::changes::AccessChanges;
+use crate::access::removed::RemovedNodes;
 use crate::agent_status::DiskCounters;
 use crate::messages::{
     DiskHead, GroupHead, HereCall, Malformed, MapDone, NodeHead, SlotHead, address, disk_id,
@@ -119,6 +123,8 @@ pub struct Nodes {
     /// When any node was last heard.
     contact: Mutex<Instant>,
     map: watch::Sender<Arc<MapDone>>,
+    access_changes: Arc<AccessChanges>,
+    removed: RemovedNodes,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -135,7 +141,10 @@ impl Nodes {
         let mut life = [0; 8];
         getrandom::fill(&mut life)?;
         let map = MapDone { life: u64::from_le_bytes(life) | 1, ..MapDone::default() };
+        let access_changes = Arc::new(AccessChanges::new(map.life));
         let nodes = Arc::new(Nodes {
+            removed: RemovedNodes::load(Arc::clone(&driver), Arc::clone(&access_changes)),
+            access_changes,
             driver,
             who,
             limits,
@@ -393,6 +402,24 @@ impl Nodes {
     /// The placement driver.
     pub fn driver(&self) -> &Arc<Driver> {
         &self.driver
+    }
+
+    /// The log of events after which agents check the rights of their callers again.
+    pub fn access_changes(&self) -> &Arc<AccessChanges> {
+        &self.access_changes
+    }
+
+    pub(crate) fn removed(&self) -> &RemovedNodes {
+        &self.removed
+    }
+
+    /// Lists, revokes or admits nodes on behalf of `by`.
+    pub async fn handle_access(&self, by: &str, request: AccessRequest) -> AdminAnswer {
+        let is_seen = |node: &str| {
+            let number = node_number(&Name { node: node.to_owned(), ..self.who.name().clone() });
+            self.name_of(number).is_some() || locked(&self.agents).contains_key(node)
+        };
+        self.removed.handle(by, request, is_seen).await
     }
 
     /// Subscribes to the map.

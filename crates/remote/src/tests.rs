@@ -1,5 +1,6 @@
 //! Nodes that find each other over real connections.
 
+mod access;
 mod clones;
 mod fetch;
 mod levels;
@@ -35,10 +36,13 @@ impl Cluster {
         Cluster(Authority::new(uuid::Uuid::new_v4()).expect("an authority"))
     }
 
+    fn name(&self, role: Role, node: &str) -> Name {
+        Name { cluster: self.0.cluster(), role, node: node.into() }
+    }
+
     fn credentials(&self, role: Role, node: &str) -> Arc<Credentials> {
         let dir = tempfile::tempdir().expect("a folder");
-        let name = Name { cluster: self.0.cluster(), role, node: node.into() };
-        let issued = self.0.issue(&name, Duration::from_secs(3600)).expect("a certificate");
+        let issued = self.0.issue(&self.name(role, node), Duration::from_secs(3600)).expect("a certificate");
         issued.save(dir.path()).expect("saved");
         Credentials::load(dir.path()).expect("loaded")
     }
@@ -49,13 +53,21 @@ impl Cluster {
     }
 }
 
-/// A service that echoes what it is asked, and counts peers that are turned away.
+/// A service that echoes what it is asked, and counts peers that are turned away. Every node has a session on every volume that
+/// is not closed.
 #[derive(Default)]
-struct Counts(Mutex<BTreeMap<Rejection, u64>>);
+struct Counts {
+    rejected: Mutex<BTreeMap<Rejection, u64>>,
+    closed: Mutex<Vec<VolumeId>>,
+}
 
 impl Counts {
+    fn close(&self, volume: u32) {
+        self.closed.lock().expect("volumes").push(VolumeId(volume));
+    }
+
     fn take(&self) -> Vec<(Rejection, u64)> {
-        std::mem::take(&mut *self.0.lock().expect("counts")).into_iter().collect()
+        std::mem::take(&mut *self.rejected.lock().expect("counts")).into_iter().collect()
     }
 }
 
@@ -86,8 +98,13 @@ impl Metadata for Counts {
         Box::pin(std::future::ready(extents))
     }
 
+    fn has_sessions(&self, nodes: Vec<(VolumeId, u64)>) -> Later<Option<Vec<bool>>> {
+        let closed = self.closed.lock().expect("volumes");
+        Box::pin(std::future::ready(Some(nodes.iter().map(|(volume, _)| !closed.contains(volume)).collect())))
+    }
+
     fn rejected(&self, why: Rejection) {
-        *self.0.lock().expect("counts").entry(why).or_default() += 1;
+        *self.rejected.lock().expect("counts").entry(why).or_default() += 1;
     }
 }
 
@@ -218,6 +235,8 @@ async fn clients_write_and_read_and_delete_nothing() {
     let counted = counts.clone();
     let stores = AgentServer::new(disks, Arc::clone(&who), limits, move |why| counted.rejected(why));
     let (listener, at) = listener().await;
+    let (_nodes, leader) = metadata(&cluster).await;
+    tokio::spawn(announce(cluster.link(leader, Role::Metadata, Role::Agent), at, stores.clone(), Vec::new()));
     tokio::spawn(rpc::serve(listener, who, Limits::default(), stores));
     let remote = |role| RemoteStore::new(disk, cluster.link(at, Role::Agent, role), Default::default());
     let (client, metadata) = (remote(Role::Client), remote(Role::Metadata));

@@ -62,6 +62,10 @@ pub enum Rejection {
     TooMany,
     /// It called for something that its role or its node does not allow.
     NotAllowed,
+    /// It asked an agent for data of a volume that its node does not have open.
+    NoSession,
+    /// Its node was removed from the cluster.
+    RemovedNode,
     /// It called for something that is not known here.
     UnknownKind,
     /// What it called for cannot be read.
@@ -83,6 +87,8 @@ impl Rejection {
             Rejection::Silent => "silent",
             Rejection::TooMany => "too-many",
             Rejection::NotAllowed => "not-allowed",
+            Rejection::NoSession => "no-session",
+            Rejection::RemovedNode => "removed-node",
             Rejection::UnknownKind => "unknown-kind",
             Rejection::Malformed => "malformed",
         }

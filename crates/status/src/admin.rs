@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::access::{AccessRequest, RefusedNode};
 use crate::scrub::{ScrubRequest, ScrubStatus};
 use crate::volume::{VolumeReport, VolumeRequest};
 
@@ -91,6 +92,8 @@ pub enum AdminRequest {
         /// The volume's name.
         volume: String,
     },
+    /// Lists or changes the nodes that the cluster refuses: [`AdminAnswer::RefusedNodes`].
+    Access(AccessRequest),
     /// Shows or controls the scrub: [`AdminAnswer::Scrub`].
     Scrub(ScrubRequest),
     /// Lists volumes ([`AdminAnswer::Volumes`]), creates or resizes one ([`AdminAnswer::Volume`]), or deletes one
@@ -117,6 +120,11 @@ pub enum AdminAnswer {
     Nodes {
         /// Sorted by name.
         nodes: Vec<NodeReport>,
+    },
+    /// The nodes that the cluster refuses.
+    RefusedNodes {
+        /// Sorted by name.
+        nodes: Vec<RefusedNode>,
     },
     /// A page of a check.
     Checked(CheckPage),

@@ -11,12 +11,14 @@
 //! | `quota` | the quota request and its response |
 //! | `admin` | requests that move data, jobs and storage nodes |
 //! | `volume` | requests to list, create, resize and delete volumes |
+//! | `access` | requests that revoke and admit nodes |
 //! | `states` | the macro that defines states with their names in JSON |
 //! | `scrub` | requests to the scrub, and its settings |
 
 #[macro_use]
 mod states;
 
+pub mod access;
 pub mod admin;
 mod certificate;
 mod locks;

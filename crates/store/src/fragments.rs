@@ -57,6 +57,9 @@ pub enum PutError {
         /// The store's.
         current: Epoch,
     },
+    /// The disk's agent refuses the writer, whose session has been closed.
+    #[error("this node no longer has a session on the volume; it was fenced or evicted")]
+    Denied,
     /// The disk failed. Whether the fragment is there is unknown.
     #[error(transparent)]
     Io(#[from] IoError),

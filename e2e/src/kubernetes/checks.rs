@@ -8,6 +8,7 @@ mod bad_input;
 mod ca_secret;
 mod churn;
 mod claim;
+mod deleted_node;
 mod drain;
 mod external_storage;
 mod failover;
@@ -68,6 +69,7 @@ const CHECKS: &[(&str, Check)] = &[
 const LONG: &[(&str, Check)] = &[
     ("upgrade", upgrade::run),
     ("platforms", platforms::run),
+    ("deleted-node", deleted_node::run),
     ("reinstall", reinstall::run),
     ("restore", restore::run),
     ("kills", kills::run),

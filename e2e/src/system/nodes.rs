@@ -14,6 +14,7 @@ pub mod quorum;
 pub mod redundancy;
 pub mod replicas;
 pub mod restore;
+pub mod revoked;
 mod single_faults;
 pub mod upgrade;
 mod verified;

@@ -18,11 +18,16 @@ pub struct Admin {
     pub(super) site: Site,
 }
 
+/// Runs a request in its own task, so that it finishes even if the caller disconnects.
+pub(crate) async fn to_its_end(request: impl Future<Output = AdminAnswer> + Send + 'static) -> AdminAnswer {
+    let answer = tokio::spawn(request).await;
+    answer.unwrap_or_else(|error| AdminAnswer::later(format!("the request was interrupted: {error}")))
+}
+
 impl Admin {
     /// Carries out a request. It runs to its end even if the caller disconnects.
     pub async fn call(self, call: AdminCall) -> AdminAnswer {
-        let answer = tokio::spawn(self.dispatch(call)).await;
-        answer.unwrap_or_else(|error| AdminAnswer::later(format!("the request was interrupted: {error}")))
+        to_its_end(self.dispatch(call)).await
     }
 
     async fn dispatch(self, call: AdminCall) -> AdminAnswer {

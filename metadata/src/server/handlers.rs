@@ -174,6 +174,10 @@ impl Metadata for Asked {
         })
     }
 
+    fn has_sessions(&self, nodes: Vec<(VolumeId, u64)>) -> Later<Option<Vec<bool>>> {
+        Box::pin(self.served.has_sessions(nodes))
+    }
+
     fn rejected(&self, why: Rejection) {
         self.refusals.count(why);
     }

@@ -21,6 +21,7 @@ use volumes::Site;
 use crate::backend::{Admin, Backend};
 use crate::server::handlers::{Asked, Led, VolumeHandler};
 use crate::server::level::LevelRaiser;
+use crate::session_ends::SessionEnds;
 use crate::{Fencing, Replica, Served, Service};
 
 /// The components that run while this replica is the leader.
@@ -85,6 +86,8 @@ impl Leading {
         let store = Arc::clone(&service);
         let backend = Backend::start(dir, service, driver, clock, *scrub_days);
         let (silent, asked) = (Arc::clone(&nodes), backend.service_for_mounts().await?);
+        let changes = Arc::clone(nodes.access_changes());
+        let asked = SessionEnds::new(asked, move |volume| changes.note(volume));
         let fencing = Fencing::new(asked, move |node| silent.silent(node));
         let (watched, clock) = (Arc::clone(&fencing), clock.clone());
         let watching = tokio::spawn(async move { watched.watch(clock).await });

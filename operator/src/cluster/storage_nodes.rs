@@ -1,7 +1,8 @@
-//! Tells the metadata leader the zone of each storage node and what is about to happen to it.
+//! Tells the metadata leader which nodes exist, the zone of each storage node, and what is about to happen to it.
 
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
+use status::access::AccessRequest;
 use status::admin::{AdminAnswer, AdminRequest, NodeIntent, NodeReport, NodeState, NodeUpdate};
 
 use crate::cluster::departure::Departure;
@@ -23,12 +24,20 @@ pub enum Listing {
 /// Updates the storage nodes and returns their new states. `nodes` must be a complete and consistent list, because a
 /// node that is missing from it counts as deleted.
 pub async fn sync(service: &MetadataClient, nodes: &[Node], reports_drains: bool) -> Listing {
-    match send(service, Vec::new()).await {
+    let listing = match send(service, Vec::new()).await {
         Listing::Nodes(known) if !known.is_empty() => {
             send(service, updates(&known, nodes, reports_drains)).await
         }
         listing => listing,
+    };
+    // Afterwards, because the agent of a deleted node stays a member only if its drain has begun.
+    if let Listing::Nodes(_) = listing {
+        let nodes = nodes.iter().map(ResourceExt::name_any).collect();
+        if let Err(error) = service.admin(AdminRequest::Access(AccessRequest::Sync { nodes })).await {
+            tracing::warn!(%error, "cannot report the list of nodes to the metadata service; will retry");
+        }
     }
+    listing
 }
 
 async fn send(service: &MetadataClient, nodes: Vec<NodeUpdate>) -> Listing {

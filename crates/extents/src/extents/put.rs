@@ -43,6 +43,13 @@ struct Round {
     stale: usize,
 }
 
+impl Round {
+    /// Whether the remaining groups would fail in the same way.
+    fn is_hopeless(&self) -> bool {
+        self.stale >= STALE_MAX || matches!(self.error, Some(SealError::Put { source: PutError::Denied, .. }))
+    }
+}
+
 impl Extents {
     /// Puts the extent into a randomly drawn group, or else into the first candidate that takes it, and sets the row's group.
     pub(super) async fn put_in_a_group(
@@ -65,7 +72,7 @@ impl Extents {
         for group in candidates {
             let is_bad = |slot: &Slot| round.lost.contains(&slot.disk) || round.full.contains(&slot.disk);
             let is_tried = drawn.is_some_and(|drawn| drawn.id == group.id);
-            if is_tried || round.stale >= STALE_MAX || group.present().any(|(_, slot)| is_bad(slot)) {
+            if is_tried || round.is_hopeless() || group.present().any(|(_, slot)| is_bad(slot)) {
                 continue;
             }
             if self.put_in(group, sealing, &mut round).await {

@@ -1,5 +1,6 @@
 //! The driver's access to the metadata: its rows, its records and the feature level.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use namespace::{
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use status::admin::NodeState;
 use store::DiskId;
 use types::{Errno, LayoutId};
 
@@ -54,6 +56,21 @@ impl Driver {
     /// Reads a replicated record, from memory.
     pub fn record<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
         self.records().get(key)
+    }
+
+    /// Reads the replicated records whose keys begin with `prefix`, by the rest of their keys.
+    pub fn records_under<T: DeserializeOwned>(&self, prefix: &str) -> BTreeMap<String, T> {
+        self.records().under(prefix)
+    }
+
+    /// Whether the data would not yet survive the loss of this node, which is being drained.
+    pub fn is_node_draining(&self, node: &str) -> bool {
+        self.records().nodes.get(node).is_some_and(|record| record.state == NodeState::Draining)
+    }
+
+    /// Deletes a replicated record, durably.
+    pub async fn delete_record(&self, key: &str) -> Result<(), DriverError> {
+        self.write_record(key, None).await
     }
 
     /// Writes a replicated record of at most 64 KiB, durably. Needs feature level 1.

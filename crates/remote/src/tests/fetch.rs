@@ -30,6 +30,8 @@ impl Agent {
         let (who, limits) = (cluster.credentials(Role::Agent, "a"), Limits::default());
         let disks = vec![(DISK, Arc::clone(&disk) as Arc<dyn FragmentStore>)];
         let stores = AgentServer::new(disks, Arc::clone(&who), limits.clone(), |_| {});
+        // As under a leader that checks no callers.
+        stores.grants().note(&Default::default());
         let (listener, at) = listener().await;
         tokio::spawn(rpc::serve(listener, who, limits, stores.clone()));
         Agent { disk, stores, at }

@@ -61,6 +61,8 @@ async fn an_old_agent_is_not_asked_for_its_usage_and_usage_is_no_foreground_io()
     let stores = AgentServer::new(vec![(disk, memory)], Arc::clone(&who), Limits::default(), |_| ());
     let (listener, at) = listener().await;
     tokio::spawn(rpc::serve(listener, who, Limits::default(), stores.clone()));
+    // As under a leader that checks no callers.
+    stores.grants().note(&Default::default());
     let store = RemoteStore::new(disk, cluster.link(at, Role::Agent, Role::Operator), Said::default());
     assert!(store.usage().await.is_err(), "this agent would have answered");
     assert!(!store.has_failed());

@@ -1,0 +1,3 @@
+//! Tests that call the servers of the real binary as no correct client would.
+
+mod access;

@@ -1,0 +1,68 @@
+//! Authorization that follows the node: an agent serves a client only the fragments of volumes that its node has open, and
+//! nobody serves a removed node.
+//!
+//! An agent asks the leader about each new [`Claim`] and remembers those that hold ([`grants`]). The leader logs what may have
+//! ended a claim ([`changes`]) and tells each agent in the answer to its heartbeat. The agent then asks again. [`removed`] has
+//! the nodes that the leader refuses.
+
+pub(crate) mod changes;
+pub(crate) mod grants;
+pub(crate) mod messages;
+pub(crate) mod removed;
+
+use std::sync::Arc;
+
+use identity::Name;
+use types::VolumeId;
+
+use self::messages::{AccessCall, AccessDone};
+use crate::messages::Malformed;
+use crate::metadata_server::Metadata;
+use crate::nodes::Nodes;
+use crate::wire::node_number;
+
+/// The most claims in one call.
+const CLAIMS_MAX: usize = 1024;
+
+/// What a call to an agent presumes: that the caller is not removed, and that its node has a session on `volume`.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct Claim {
+    pub(crate) peer: Arc<Name>,
+    /// `None` if the call needs no session.
+    pub(crate) volume: Option<VolumeId>,
+}
+
+/// The leader's answer to a [`Claim`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Verdict {
+    Allowed = 1,
+    /// Final, because a closed session never opens again.
+    NoSession = 2,
+    /// The node may be admitted again.
+    Removed = 3,
+}
+
+/// Answers the question of `agent`, on the leader. `None` if the sessions cannot be read now.
+pub(crate) async fn judge(
+    agent: &Name,
+    call: AccessCall,
+    nodes: &Nodes,
+    metadata: &dyn Metadata,
+) -> Result<Option<AccessDone>, Malformed> {
+    if call.claims.len() > CLAIMS_MAX {
+        return Err(Malformed(format!("{} claims exceed the limit of {CLAIMS_MAX}", call.claims.len())));
+    }
+    let claims = call.claims.iter().map(|claim| claim.read(agent.cluster)).collect::<Result<Vec<_>, _>>()?;
+    let sessions = claims.iter().filter_map(|claim| Some((claim.volume?, node_number(&claim.peer))));
+    let Some(are_open) = metadata.has_sessions(sessions.collect()).await else { return Ok(None) };
+    let mut are_open = are_open.into_iter();
+    let verdict = |claim: &Claim| {
+        let is_open = claim.volume.is_none() || are_open.next() == Some(true);
+        match nodes.removed().refusal(&claim.peer) {
+            Some(_) => Verdict::Removed,
+            None if is_open => Verdict::Allowed,
+            None => Verdict::NoSession,
+        }
+    };
+    Ok(Some(AccessDone::new(claims.iter().map(verdict))))
+}

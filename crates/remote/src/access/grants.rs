@@ -1,0 +1,270 @@
+//! An agent's cache of the claims that the leader has confirmed.
+//!
+//! A grant has no timeout, so mounts keep reading while there is no leader, and a busy mount never waits for a renewal. It ends
+//! when the leader refuses the claim, about a second after the event. Refusals are not cached: a session can open at any time.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use device::IoVec;
+use prost::Message as _;
+use rpc::{CallError, Link, Message, RefusedCode, Repeat};
+use tokio::sync::{Notify, oneshot};
+
+use super::messages::{AccessCall, AccessDone, ClaimHead, Position};
+use super::{CLAIMS_MAX, Claim, Verdict};
+use crate::kind;
+use crate::messages::{HereDone, decode};
+
+/// How long a call waits for the leader. It covers an election; after it the caller tries other agents.
+const VERDICT_WITHIN: Duration = Duration::from_secs(5);
+
+/// How long the first question waits for a heartbeat's answer, which tells whether the leader knows the call.
+const LEADER_KNOWN_WITHIN: Duration = Duration::from_secs(1);
+
+/// The backoff after a question that failed.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// What the agent knows about the leader.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum Leader {
+    #[default]
+    Unknown,
+    /// It is of release 0.1. Every claim is allowed, as in that release.
+    Old,
+    /// Its changes are known up to this position.
+    At(Position),
+}
+
+#[derive(Default)]
+struct State {
+    leader: Leader,
+    granted: HashSet<Claim>,
+    /// Grants that may have ended. They hold until the leader has answered.
+    doubtful: HashSet<Claim>,
+    /// Claims without a grant, and the calls that wait for them.
+    waiting: HashMap<Claim, Vec<oneshot::Sender<Verdict>>>,
+    /// Counts the heartbeats that reported a change.
+    changes: u64,
+}
+
+/// The claims of one question to the leader.
+struct Question {
+    claims: Vec<(Claim, Vec<oneshot::Sender<Verdict>>)>,
+    /// [`State::changes`] before it was sent.
+    changes: u64,
+}
+
+/// The grants of an agent.
+#[derive(Default)]
+pub(crate) struct Grants {
+    state: Mutex<State>,
+    has_questions: Notify,
+    has_leader: Notify,
+}
+
+impl Grants {
+    /// Whether a call can be served without asking.
+    pub(crate) fn allow(&self, claim: &Claim) -> bool {
+        let state = self.state();
+        state.leader == Leader::Old || state.granted.contains(claim)
+    }
+
+    /// The verdict of a question that is sent after this call began; `None` if no leader answers in time.
+    pub(crate) async fn ask(&self, claim: Claim) -> Option<Verdict> {
+        let verdict = self.state().wait_for(claim);
+        self.has_questions.notify_one();
+        tokio::time::timeout(VERDICT_WITHIN, verdict).await.ok()?.ok()
+    }
+
+    /// The position to send with the next heartbeat.
+    pub(crate) fn position(&self) -> Option<Position> {
+        match self.state().leader {
+            Leader::At(position) => Some(position),
+            Leader::Unknown | Leader::Old => None,
+        }
+    }
+
+    /// Takes note of the answer to a heartbeat.
+    pub(crate) fn note(&self, done: &HereDone) {
+        self.state().note(done);
+        self.has_leader.notify_one();
+        self.has_questions.notify_one();
+    }
+
+    /// Asks the leader about new and doubtful claims, one batch at a time. Never returns.
+    pub(crate) async fn keep_current(&self, metadata: &Link) {
+        // After the timeout the question itself shows which release leads.
+        let _ = tokio::time::timeout(LEADER_KNOWN_WITHIN, self.has_leader.notified()).await;
+        loop {
+            let (question, leader) = {
+                let mut state = self.state();
+                (state.next_question(), state.leader)
+            };
+            let count = question.claims.len();
+            if count == 0 {
+                self.has_questions.notified().await;
+                continue;
+            }
+            let verdicts = match leader {
+                Leader::Old => Some(vec![Verdict::Allowed; count]),
+                Leader::Unknown | Leader::At(_) => self.send(metadata, &question).await,
+            };
+            match verdicts {
+                Some(verdicts) => self.state().answered(question, &verdicts),
+                None => {
+                    self.state().unanswered(question);
+                    tokio::time::sleep(PAUSE).await;
+                }
+            }
+        }
+    }
+
+    async fn send(&self, metadata: &Link, question: &Question) -> Option<Vec<Verdict>> {
+        let claims = question.claims.iter().map(|(claim, _)| ClaimHead::new(claim)).collect();
+        let head = AccessCall { claims }.encode_to_vec();
+        let call = Message { kind: kind::ACCESS, head, bulk: IoVec::new() };
+        match metadata.call(call, Repeat::Within(VERDICT_WITHIN)).await {
+            Ok(answer) => decode::<AccessDone>(&answer.head).ok()?.read(question.claims.len()),
+            // Only release 0.1 forbids this call to agents.
+            Err(CallError::Refused(refused)) if refused.code == RefusedCode::NotAllowed => {
+                self.state().leader = Leader::Old;
+                None
+            }
+            Err(error) => {
+                tracing::debug!(%error, "cannot ask the metadata service about a caller's rights; retrying");
+                None
+            }
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn wait_for(&mut self, claim: Claim) -> oneshot::Receiver<Verdict> {
+        let (sender, verdict) = oneshot::channel();
+        self.waiting.entry(claim).or_default().push(sender);
+        verdict
+    }
+
+    fn note(&mut self, done: &HereDone) {
+        self.leader = done.position.map_or(Leader::Old, Leader::At);
+        if done.all || !done.volumes.is_empty() {
+            self.changes += 1;
+            let volumes: HashSet<u32> = done.volumes.iter().copied().collect();
+            let is_named = |claim: &Claim| claim.volume.is_some_and(|volume| volumes.contains(&volume.0));
+            self.doubtful.extend(self.granted.iter().filter(|claim| done.all || is_named(claim)).cloned());
+        }
+    }
+
+    /// Doubtful claims get half of the question at least, so that a flood of new ones cannot keep a grant alive.
+    fn next_question(&mut self) -> Question {
+        let new = self.waiting.keys().take(CLAIMS_MAX / 2);
+        let claims: HashSet<Claim> = new.chain(&self.doubtful).take(CLAIMS_MAX).cloned().collect();
+        let take = |claim: Claim| {
+            self.doubtful.remove(&claim);
+            let waiters = self.waiting.remove(&claim).unwrap_or_default();
+            (claim, waiters)
+        };
+        Question { claims: claims.into_iter().map(take).collect(), changes: self.changes }
+    }
+
+    fn answered(&mut self, question: Question, verdicts: &[Verdict]) {
+        for ((claim, waiters), verdict) in question.claims.into_iter().zip(verdicts) {
+            for waiter in waiters {
+                // The call may have timed out.
+                let _ = waiter.send(*verdict);
+            }
+            if *verdict != Verdict::Allowed {
+                self.granted.remove(&claim);
+                continue;
+            }
+            // The answer may be older than a change that was reported meanwhile.
+            if self.changes != question.changes {
+                self.doubtful.insert(claim.clone());
+            }
+            self.granted.insert(claim);
+        }
+    }
+
+    fn unanswered(&mut self, question: Question) {
+        for (claim, waiters) in question.claims {
+            if self.granted.contains(&claim) {
+                self.doubtful.insert(claim.clone());
+            }
+            self.waiting.entry(claim).or_default().extend(waiters);
+        }
+        self.waiting.retain(|_, waiters| {
+            waiters.retain(|waiter| !waiter.is_closed());
+            !waiters.is_empty()
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use identity::{Name, Role};
+    use types::VolumeId;
+
+    use super::{Claim, HereDone, Position, Question, State, Verdict};
+
+    fn claim(volume: u32) -> Claim {
+        let peer = Name { cluster: uuid::Uuid::nil(), role: Role::Client, node: "a".into() };
+        Claim { peer: Arc::new(peer), volume: Some(VolumeId(volume)) }
+    }
+
+    fn changed(volume: u32) -> HereDone {
+        HereDone {
+            position: Some(Position { life: 1, number: 1 }),
+            volumes: vec![volume],
+            ..HereDone::default()
+        }
+    }
+
+    fn claims(question: &Question) -> Vec<Claim> {
+        question.claims.iter().map(|(claim, _)| claim.clone()).collect()
+    }
+
+    #[test]
+    fn an_answer_that_a_change_overtook_is_checked_again() {
+        let mut state = State::default();
+        let mut verdict = state.wait_for(claim(1));
+        let question = state.next_question();
+        state.note(&changed(1));
+        state.answered(question, &[Verdict::Allowed]);
+        assert_eq!(verdict.try_recv(), Ok(Verdict::Allowed));
+        let question = state.next_question();
+        assert_eq!(claims(&question), [claim(1)]);
+        state.answered(question, &[Verdict::NoSession]);
+        assert!(state.granted.is_empty());
+    }
+
+    #[test]
+    fn a_refusal_does_not_answer_a_call_that_came_after_the_question() {
+        let mut state = State::default();
+        let _first = state.wait_for(claim(1));
+        let question = state.next_question();
+        // Its node has opened the volume in between.
+        let mut second = state.wait_for(claim(1));
+        state.answered(question, &[Verdict::NoSession]);
+        assert!(second.try_recv().is_err());
+        assert_eq!(claims(&state.next_question()), [claim(1)]);
+    }
+
+    #[test]
+    fn only_grants_of_changed_volumes_are_checked_and_they_hold_until_the_leader_answers() {
+        let mut state = State { granted: [claim(1), claim(2)].into(), ..State::default() };
+        state.note(&changed(2));
+        drop(state.wait_for(claim(3)));
+        let question = state.next_question();
+        state.unanswered(question);
+        assert_eq!(state.granted.len(), 2);
+        assert_eq!(claims(&state.next_question()), [claim(2)], "nobody waits for the third claim");
+    }
+}

@@ -1,0 +1,76 @@
+//! The protobuf messages with which agents ask about claims and learn of changes.
+
+use std::sync::Arc;
+
+use identity::{Name, Role};
+use prost::Message;
+use types::VolumeId;
+use uuid::Uuid;
+
+use super::{Claim, Verdict};
+use crate::messages::Malformed;
+
+/// The roles that are checked. A role's number on the wire is its position here.
+const ROLES: [Role; 3] = [Role::Client, Role::Agent, Role::Operator];
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ClaimHead {
+    #[prost(string, tag = "1")]
+    node: String,
+    #[prost(uint32, tag = "2")]
+    role: u32,
+    #[prost(uint32, optional, tag = "3")]
+    volume: Option<u32>,
+}
+
+impl ClaimHead {
+    pub(crate) fn new(Claim { peer, volume }: &Claim) -> ClaimHead {
+        let role = ROLES.iter().position(|role| *role == peer.role).unwrap_or(0) as u32;
+        ClaimHead { node: peer.node.clone(), role, volume: volume.map(|volume| volume.0) }
+    }
+
+    pub(crate) fn read(&self, cluster: Uuid) -> Result<Claim, Malformed> {
+        let role = ROLES.get(self.role as usize);
+        let role = *role.ok_or_else(|| Malformed(format!("unknown role {} in a claim", self.role)))?;
+        let peer = Arc::new(Name { cluster, role, node: self.node.clone() });
+        Ok(Claim { peer, volume: self.volume.map(VolumeId) })
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct AccessCall {
+    #[prost(message, repeated, tag = "1")]
+    pub claims: Vec<ClaimHead>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct AccessDone {
+    /// One for each claim.
+    #[prost(uint32, repeated, tag = "1")]
+    verdicts: Vec<u32>,
+}
+
+impl AccessDone {
+    pub(crate) fn new(verdicts: impl Iterator<Item = Verdict>) -> AccessDone {
+        AccessDone { verdicts: verdicts.map(|verdict| verdict as u32).collect() }
+    }
+
+    /// The verdicts, if there are `count`. One of a later release reads as the refusal that makes callers wait.
+    pub(crate) fn read(&self, count: usize) -> Option<Vec<Verdict>> {
+        let read = |number: &u32| {
+            let known = [Verdict::Allowed, Verdict::NoSession].into_iter().find(|one| *one as u32 == *number);
+            known.unwrap_or(Verdict::Removed)
+        };
+        (self.verdicts.len() == count).then(|| self.verdicts.iter().map(read).collect())
+    }
+}
+
+/// A position in the log of one leader.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Position {
+    /// Drawn by each leader, and never 0.
+    #[prost(fixed64, tag = "1")]
+    pub life: u64,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+}

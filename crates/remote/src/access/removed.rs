@@ -1,0 +1,238 @@
+//! The nodes that the leader refuses although their certificates are valid.
+//!
+//! To the cluster, a refused node is like one behind a network partition: its mounts wait, and it loses a volume only when
+//! another node asks for it. Removing a node by mistake therefore loses nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use identity::{Name, Role};
+use placement::{Driver, DriverError};
+use serde::{Deserialize, Serialize};
+use status::access::{AccessRequest, RefusalReason, RefusedNode};
+use status::admin::AdminAnswer;
+
+use super::changes::AccessChanges;
+
+/// The prefix of the records. The node's name follows.
+const MEMBER: &str = "member/";
+
+/// A deleted node is forgotten after this many seconds. Certificates on Kubernetes are valid for 30 days.
+const DELETED_KEPT: u64 = 45 * 24 * 60 * 60;
+
+/// The most records of new or forgotten nodes that one request writes. The next request continues.
+const ROUTINE_WRITES_MAX: usize = 256;
+
+/// The record of a node. Nodes without one are accepted.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(tag = "state", rename_all = "kebab-case")]
+enum Member {
+    /// It has a Node object.
+    Listed,
+    /// It had one.
+    Deleted { since: u64, by: String },
+    /// An administrator has revoked it.
+    Revoked { since: u64, by: String },
+}
+
+type Members = BTreeMap<String, Member>;
+
+/// The refused nodes of a cluster.
+pub(crate) struct RemovedNodes {
+    driver: Arc<Driver>,
+    changes: Arc<AccessChanges>,
+    /// A copy of the records, because every call is checked.
+    members: Mutex<Members>,
+    /// The agents that have been refused since a node was last removed.
+    refused_agents: Mutex<BTreeSet<String>>,
+    writing: tokio::sync::Mutex<()>,
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl RemovedNodes {
+    pub(crate) fn load(driver: Arc<Driver>, changes: Arc<AccessChanges>) -> RemovedNodes {
+        let members = Mutex::new(driver.records_under(MEMBER));
+        RemovedNodes {
+            driver,
+            changes,
+            members,
+            refused_agents: Mutex::default(),
+            writing: Default::default(),
+        }
+    }
+
+    /// Why a peer is refused, if it is.
+    pub(crate) fn refusal(&self, peer: &Name) -> Option<String> {
+        let node = &peer.node;
+        let why = match (locked(&self.members).get(node)?, peer.role) {
+            // Membership in the Raft group decides about replicas.
+            (Member::Listed, _) | (_, Role::Metadata) => return None,
+            // The Kubernetes operator belongs to no node, and must be able to admit nodes again.
+            (Member::Deleted { .. }, Role::Operator) => return None,
+            (Member::Deleted { .. }, _) => {
+                format!("node {node} was deleted from Kubernetes; it is accepted again once its Node exists")
+            }
+            (Member::Revoked { .. }, _) => {
+                format!("node {node} is revoked; to accept it again, run `holdfast node admit {node}`")
+            }
+        };
+        if peer.role == Role::Agent {
+            // It may have the only copy of some data.
+            if self.driver.is_node_draining(node) {
+                return None;
+            }
+            // Other agents may have accepted it during its drain.
+            if locked(&self.refused_agents).insert(node.clone()) {
+                self.changes.note(None);
+            }
+        }
+        Some(why)
+    }
+
+    /// Carries out a request, durably. `is_seen` tells whether a node of this name has called recently.
+    pub(crate) async fn handle(
+        &self,
+        by: &str,
+        request: AccessRequest,
+        is_seen: impl Fn(&str) -> bool,
+    ) -> AdminAnswer {
+        let _writing = self.writing.lock().await;
+        // A write whose outcome was unknown may have been applied since.
+        self.reload();
+        let edits = match edits(&locked(&self.members), by, request, self.driver.wall()) {
+            Ok(edits) => edits,
+            Err(why) => return AdminAnswer::refused(why),
+        };
+        let written = self.write(edits).await;
+        self.reload();
+        if let Err(error) = written {
+            return AdminAnswer::later(error.to_string());
+        }
+        let members = locked(&self.members).clone();
+        let refused = members.into_iter().filter_map(|(name, member)| {
+            let (reason, since, by) = match member {
+                Member::Listed => return None,
+                Member::Deleted { since, by } => (RefusalReason::Deleted, since, by),
+                Member::Revoked { since, by } => (RefusalReason::Revoked, since, by),
+            };
+            Some(RefusedNode { seen: is_seen(&name), name, reason, since, by })
+        });
+        AdminAnswer::RefusedNodes { nodes: refused.collect() }
+    }
+
+    async fn write(&self, edits: Vec<(String, Option<Member>)>) -> Result<(), DriverError> {
+        for (node, member) in edits {
+            let key = format!("{MEMBER}{node}");
+            match &member {
+                Some(member) => self.driver.put_record(&key, member).await?,
+                None => self.driver.delete_record(&key).await?,
+            }
+            if let Some(Member::Deleted { by, .. } | Member::Revoked { by, .. }) = member {
+                tracing::warn!(node, by, "the cluster refuses a removed node from now on");
+            }
+        }
+        Ok(())
+    }
+
+    fn reload(&self) {
+        let now: Members = self.driver.records_under(MEMBER);
+        let before = std::mem::replace(&mut *locked(&self.members), now.clone());
+        if now.iter().any(|(node, member)| *member != Member::Listed && before.get(node) != Some(member)) {
+            locked(&self.refused_agents).clear();
+            self.changes.note(None);
+        }
+    }
+}
+
+/// The records that a request writes or deletes, most urgent first.
+fn edits(
+    members: &Members,
+    by: &str,
+    request: AccessRequest,
+    now: u64,
+) -> Result<Vec<(String, Option<Member>)>, String> {
+    let is_refused = |node: &String| members.get(node).is_some_and(|member| *member != Member::Listed);
+    Ok(match request {
+        AccessRequest::List => Vec::new(),
+        AccessRequest::Revoke { mut nodes } => {
+            for node in &nodes {
+                identity::check_node(node).map_err(|error| error.to_string())?;
+            }
+            nodes.retain(|node| !matches!(members.get(node), Some(Member::Revoked { .. })));
+            nodes
+                .into_iter()
+                .map(|node| (node, Some(Member::Revoked { since: now, by: by.into() })))
+                .collect()
+        }
+        AccessRequest::Admit { nodes } => {
+            nodes.into_iter().filter(is_refused).map(|node| (node, None)).collect()
+        }
+        AccessRequest::Sync { nodes } if nodes.is_empty() => return Err("the list of nodes is empty".into()),
+        AccessRequest::Sync { nodes } => {
+            let listed: BTreeSet<String> = nodes.into_iter().collect();
+            let (mut urgent, mut routine) = (Vec::new(), Vec::new());
+            for (node, member) in members {
+                match (member, listed.contains(node)) {
+                    (Member::Listed, false) => {
+                        urgent.push((node.clone(), Some(Member::Deleted { since: now, by: by.into() })));
+                    }
+                    (Member::Deleted { .. }, true) => urgent.push((node.clone(), Some(Member::Listed))),
+                    (Member::Deleted { since, .. }, false) if now.saturating_sub(*since) > DELETED_KEPT => {
+                        routine.push((node.clone(), None));
+                    }
+                    _ => {}
+                }
+            }
+            let new = listed.into_iter().filter(|node| !members.contains_key(node));
+            routine.extend(new.map(|node| (node, Some(Member::Listed))));
+            urgent.extend(routine.into_iter().take(ROUTINE_WRITES_MAX));
+            urgent
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use status::access::AccessRequest;
+
+    use super::{DELETED_KEPT, Member, Members, edits};
+
+    #[test]
+    fn records_follow_the_node_objects_but_a_revocation_stays() {
+        let deleted = |since| Member::Deleted { since, by: "operator".into() };
+        let now = DELETED_KEPT + 10;
+        let members = [
+            ("stays", Member::Listed),
+            ("gone", Member::Listed),
+            ("back", deleted(20)),
+            ("recent", deleted(20)),
+            ("expired", deleted(5)),
+            ("revoked", Member::Revoked { since: 1, by: "root".into() }),
+            ("revoked-and-gone", Member::Revoked { since: 1, by: "root".into() }),
+        ];
+        let members: Members = members.map(|(node, member)| (node.to_owned(), member)).into();
+        let sync = |nodes: &[&str]| {
+            let nodes = nodes.iter().map(|node| node.to_string()).collect();
+            edits(&members, "operator", AccessRequest::Sync { nodes }, now)
+        };
+        let expected = [
+            ("back", Some(Member::Listed)),
+            ("gone", Some(deleted(now))),
+            ("expired", None),
+            ("new", Some(Member::Listed)),
+        ];
+        let expected = expected.map(|(node, member)| (node.to_owned(), member)).to_vec();
+        assert_eq!(sync(&["stays", "back", "revoked", "new"]), Ok(expected));
+        assert!(sync(&[]).is_err());
+    }
+
+    #[test]
+    fn an_invalid_name_revokes_nothing() {
+        let request = AccessRequest::Revoke { nodes: vec!["a".into(), "Node 2".into()] };
+        let refused = edits(&Members::new(), "root", request, 0).expect_err("a refusal");
+        assert!(refused.contains("invalid node name"), "{refused}");
+    }
+}

@@ -1,0 +1,62 @@
+//! Reports the commands that can end a session, so that agents stop serving its node.
+
+use std::sync::Arc;
+
+use meta_client::{CallError, MetaFuture, MetaService};
+use namespace::{Answer, Command, Envelope, Query, Reply};
+use types::VolumeId;
+
+type Report = Arc<dyn Fn(Option<VolumeId>) + Send + Sync>;
+
+/// A metadata service that reports when sessions may have ended.
+pub(crate) struct SessionEnds {
+    service: Arc<dyn MetaService>,
+    report: Report,
+}
+
+impl SessionEnds {
+    /// Wraps `service`. After each such command, `report` gets its volume, or `None` if it can affect any volume.
+    pub(crate) fn new(
+        service: Arc<dyn MetaService>,
+        report: impl Fn(Option<VolumeId>) + Send + Sync + 'static,
+    ) -> Arc<SessionEnds> {
+        Arc::new(SessionEnds { service, report: Arc::new(report) })
+    }
+
+    fn run(&self, envelope: Envelope, send: impl FnOnce(Envelope) -> MetaFuture<Reply>) -> MetaFuture<Reply> {
+        let volume = match envelope.command {
+            Command::CloseSession { volume, .. } => Some(volume),
+            // A node that starts again ends the sessions of its last start.
+            Command::RegisterNode { .. } => None,
+            _ => return send(envelope),
+        };
+        let (reply, report) = (send(envelope), Arc::clone(&self.report));
+        Box::pin(async move {
+            // In its own task, because the command takes effect even if the caller stops waiting.
+            let reported = tokio::spawn(async move {
+                let reply = reply.await;
+                report(volume);
+                reply
+            });
+            reported.await.unwrap_or_else(|error| Err(CallError::Lost(error.to_string())))
+        })
+    }
+}
+
+impl MetaService for SessionEnds {
+    fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
+        self.run(envelope, |envelope| self.service.call(envelope))
+    }
+
+    fn call_promised(&self, envelope: Envelope) -> MetaFuture<Reply> {
+        self.run(envelope, |envelope| self.service.call_promised(envelope))
+    }
+
+    fn read_only(&self) -> Option<String> {
+        self.service.read_only()
+    }
+
+    fn read(&self, query: Query) -> MetaFuture<Answer> {
+        self.service.read(query)
+    }
+}
