@@ -222,7 +222,7 @@ spec:
               redundancy:
                 description: 'Number of data copies, each on a different node, for volumes that set none: `replica:1` to `replica:8`. Default: one copy per storage node, up to 3, fixed when the first volume is created.'
                 nullable: true
-                pattern: ^replica:[1-8]$
+                pattern: (?i)^ *replicas? *[:=-]? *[1-8] *$
                 type: string
               scrub:
                 description: Settings of the scrub, which reads all data regularly to find and repair bad copies.
@@ -231,7 +231,7 @@ spec:
                   intensity:
                     description: 'How fast the scrub reads: `low`, `normal` or `high`.'
                     nullable: true
-                    pattern: ^(low|normal|high)$
+                    pattern: (?i)^ *(low|normal|high) *$
                     type: string
                   paused:
                     description: Set to true to pause the scrub, and to false to resume it.
@@ -247,7 +247,7 @@ spec:
                   window:
                     description: Time of day at which the scrub may run, in UTC, for example `22:00-06:00`; or `always`.
                     nullable: true
-                    pattern: ^(always|[0-2]?[0-9]:[0-5][0-9]-[0-2]?[0-9]:[0-5][0-9])$
+                    pattern: (?i)^ *(always|[0-2]?[0-9]:[0-5][0-9] *- *[0-2]?[0-9]:[0-5][0-9]) *$
                     type: string
                 type: object
               storage:
@@ -337,7 +337,7 @@ spec:
             - message: 'clusterID cannot be changed: it identifies the data that is stored on the nodes'
               rule: has(self.clusterID) == has(oldSelf.clusterID) && (!has(self.clusterID) || self.clusterID == oldSelf.clusterID)
             - message: storage.directory.size must be a size greater than 0, for example 100Gi
-              rule: '!has(self.storage) || !has(self.storage.directory) || !has(self.storage.directory.size) || isQuantity(string(self.storage.directory.size)) && quantity(string(self.storage.directory.size)).isGreaterThan(quantity(''0''))'
+              rule: '!has(self.storage) || !has(self.storage.directory) || !has(self.storage.directory.size) || (isQuantity(string(self.storage.directory.size)) ? quantity(string(self.storage.directory.size)).isGreaterThan(quantity(''0'')) : string(self.storage.directory.size).matches(''^ *([1-9][0-9]*([.][0-9]+)?|0[.][1-9][0-9]*) *([MGTP]|(?i:[kmgtp](i|i?b)|b)) *$''))'
             - message: metadata.replicas must be 1, 3 or 5
               rule: '!has(self.metadata) || !has(self.metadata.replicas) || self.metadata.replicas in [1, 3, 5]'
           status:

@@ -69,7 +69,7 @@ spec:
               redundancy:
                 description: 'Number of data copies, each on a different node: `replica:1` to `replica:8`. Editing it converts the existing data while the volume is in use. Default: the Cluster''s `status.redundancy` at creation.'
                 nullable: true
-                pattern: ^replica:[1-8]$
+                pattern: (?i)^ *replicas? *[:=-]? *[1-8] *$
                 type: string
               volumeID:
                 description: ID of an existing volume to adopt. Immutable.
@@ -85,9 +85,9 @@ spec:
             - message: 'volumeID cannot be changed: it identifies the data of this Volume'
               rule: has(self.volumeID) == has(oldSelf.volumeID) && (!has(self.volumeID) || self.volumeID == oldSelf.volumeID)
             - message: 'capacity cannot be decreased: volumes can only be expanded'
-              rule: quantity(string(self.capacity)).compareTo(quantity(string(oldSelf.capacity))) >= 0
+              rule: 'quantity(isQuantity(string(self.capacity)) ? string(self.capacity) : string(self.capacity).upperAscii().replace('' '', '''').replace(''KB'', ''k'').replace(''B'', '''').replace(''I'', ''i'')).compareTo(quantity(isQuantity(string(oldSelf.capacity)) ? string(oldSelf.capacity) : string(oldSelf.capacity).upperAscii().replace('' '', '''').replace(''KB'', ''k'').replace(''B'', '''').replace(''I'', ''i''))) >= 0'
             - message: capacity must be a size greater than 0, for example 10Gi
-              rule: isQuantity(string(self.capacity)) && quantity(string(self.capacity)).isGreaterThan(quantity('0'))
+              rule: 'isQuantity(string(self.capacity)) ? quantity(string(self.capacity)).isGreaterThan(quantity(''0'')) : string(self.capacity).matches(''^ *([1-9][0-9]*([.][0-9]+)?|0[.][1-9][0-9]*) *([MGTP]|(?i:[kmgtp](i|i?b)|b)) *$'')'
           status:
             description: The observed state of a volume.
             nullable: true

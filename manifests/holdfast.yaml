@@ -1,4 +1,4 @@
-# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 179c2aa9
+# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum f36041a6
 ---
 apiVersion: v1
 kind: Namespace
@@ -9,6 +9,23 @@ metadata:
     pod-security.kubernetes.io/enforce: privileged
     pod-security.kubernetes.io/audit: privileged
     pod-security.kubernetes.io/warn: privileged
+---
+# Admits pods with the system priority classes on GKE. It limits nothing.
+apiVersion: v1
+kind: ResourceQuota
+metadata:
+  name: holdfast-critical-pods
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+  annotations:
+    # The Cluster outlives the release, and its pods must still be replaced.
+    helm.sh/resource-policy: keep
+spec:
+  scopeSelector:
+    matchExpressions:
+      - {scopeName: PriorityClass, operator: In, values: [system-node-critical, system-cluster-critical]}
+
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -212,16 +229,14 @@ rules:
   - apiGroups: [apps]
     resources: [statefulsets, daemonsets]
     verbs: [get, list, watch, create, patch, delete]
+  # With OwnerReferencesPermissionEnforcement, as on OpenShift, `delete` is needed to hand an object to a recreated Cluster.
   - apiGroups: [""]
-    resources: [services]
-    verbs: [create, patch]
-  - apiGroups: [""]
-    resources: [serviceaccounts, configmaps]
-    verbs: [create, patch]
+    resources: [services, serviceaccounts, configmaps]
+    verbs: [create, patch, delete]
   # The Secret that contains the cluster's CA.
   - apiGroups: [""]
     resources: [secrets]
-    verbs: [get, create, delete]
+    verbs: [get, create, patch, delete]
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
     verbs: [list, create, patch, delete]
@@ -369,6 +384,9 @@ spec:
             nodeSelectorTerms:
               - matchExpressions:
                   - {key: kubernetes.io/arch, operator: In, values: [amd64]}
+                  - {key: kubernetes.io/os, operator: In, values: [linux]}
+                  - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+                  - {key: type, operator: NotIn, values: [virtual-kubelet]}
       # FUSE requests identify their callers by PID in the host's PID namespace.
       hostPID: true
       terminationGracePeriodSeconds: 90
@@ -409,8 +427,9 @@ metadata:
     app.kubernetes.io/component: csi-controller
 spec:
   replicas: 1
-  # The controller has no leader election, so two pods must never run at once.
-  strategy: {type: Recreate}
+  # Recreate would wait forever for an old pod on a dead node. Two pods may overlap without leader election: the driver
+  # keeps no state, and all of its calls are idempotent.
+  strategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}
   selector:
     matchLabels:
       app.kubernetes.io/name: holdfast
@@ -439,6 +458,7 @@ spec:
             nodeSelectorTerms:
               - matchExpressions:
                   - {key: kubernetes.io/arch, operator: In, values: [amd64]}
+                  - {key: kubernetes.io/os, operator: In, values: [linux]}
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -544,6 +564,7 @@ spec:
             nodeSelectorTerms:
               - matchExpressions:
                   - {key: kubernetes.io/arch, operator: In, values: [amd64]}
+                  - {key: kubernetes.io/os, operator: In, values: [linux]}
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
@@ -574,6 +595,8 @@ spec:
             - {name: HOLDFAST_IMAGE_PULL_POLICY, value: IfNotPresent}
             - {name: HOLDFAST_PULL_SECRETS, value: ""}
             - {name: HOLDFAST_ARCHITECTURES, value: "amd64"}
+            - {name: HOLDFAST_SELINUX_TYPE, value: "spc_t"}
+            - {name: HOLDFAST_OPENSHIFT, value: "false"}
             # Clients are never updated at the same time as this DaemonSet, because a mount needs one of the two pods to stay open.
             - {name: HOLDFAST_CSI_DAEMONSET, value: holdfast-csi}
           ports:
@@ -613,6 +636,8 @@ spec:
   fsGroupPolicy: File
   # Kubelet repeats NodePublishVolume, which lets the driver report a lost mount as a pod event.
   requiresRepublish: true
+  # The driver takes no `context` mount option. SELinux labels FUSE mounts fusefs_t, which containers may use.
+  seLinuxMount: false
   storageCapacity: false
   volumeLifecycleModes: [Persistent]
 ---

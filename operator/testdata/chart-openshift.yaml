@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 00000000
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 81877b5b
 ---
 apiVersion: v1
 kind: Namespace
@@ -254,7 +254,7 @@ rules:
   # The Secret that contains the cluster's CA.
   - apiGroups: [""]
     resources: [secrets]
-    verbs: [get, create, delete]
+    verbs: [get, create, patch, delete]
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
     verbs: [list, create, patch, delete]
