@@ -15,7 +15,7 @@ use super::meta::LeaderService;
 use super::world::World;
 
 /// The milliseconds between two heartbeats of a node.
-const BEAT: std::ops::Range<u64> = 200..300;
+pub(super) const BEAT: std::ops::Range<u64> = 200..300;
 
 /// A node has left after this long without a heartbeat.
 const SILENT: Duration = Duration::from_millis(700);

@@ -9,6 +9,9 @@ use types::{ExtentId, FragmentId, Ino};
 /// The cluster cannot be blamed for a decision that it takes this soon after a fault, which it may not have noticed yet.
 pub(super) const UNNOTICED: Duration = Duration::from_secs(2);
 
+/// The simulated leader from before a restore runs until its next heartbeat.
+const OLD_LEADER_STOPS: Duration = Duration::from_millis(super::leader::BEAT.end);
+
 /// A file of one extent.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct File {
@@ -89,8 +92,10 @@ impl Model {
         copies.blame = match cause {
             Cause::Fault => None,
             Cause::Deleted { sent } if copies.harmed.is_some_and(|harmed| harmed + UNNOTICED > sent) => None,
-            // The request was right when it was sent, and was still on its way during the restore.
-            Cause::Deleted { sent } if copies.returned.is_some_and(|returned| sent <= returned) => None,
+            // The old leader was right to free the deleted file.
+            Cause::Deleted { sent } if copies.returned.is_some_and(|at| sent <= at + OLD_LEADER_STOPS) => {
+                None
+            }
             Cause::Deleted { .. } => Some(format!("the cluster deleted the last copy {id} from disk {disk}")),
             Cause::Released => {
                 Some(format!("the cluster released disk {disk}, which had the last copy {id}"))
