@@ -89,11 +89,9 @@ pub struct UpArgs {
     #[arg(long, value_name = "replica:N", value_parser = copies)]
     pub redundancy: Option<u8>,
 
-    /// Scrub all data every DAYS days (1 to 365) and report corruption.
+    /// Scrub all data every DAYS days (1 to 365) and report corruption [default: 7]
     ///
     /// In a cluster, set this on `holdfast metadata serve` instead.
-    ///
-    /// [default: 7]
     #[arg(long, value_name = "DAYS", value_parser = days_up_to(365))]
     pub scrub_days: Option<u16>,
 

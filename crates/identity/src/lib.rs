@@ -5,6 +5,14 @@
 //! present a certificate and accept only names from their own cluster. Host names and addresses are not checked.
 //!
 //! [`Credentials::health`] warns before a certificate expires, and explains failed handshakes.
+//!
+//! | module | has |
+//! |---|---|
+//! | `name` | the name of a process |
+//! | `authority`, `newcomer` | the CA; the key of a process that enrolls or renews |
+//! | `credentials`, `files` | a process's TLS credentials and their rotation; the files that hold them |
+//! | `peer` | verification of peers |
+//! | `health`, `failures`, `validity` | warnings about expiry; failed handshakes; a certificate's validity period |
 
 mod authority;
 mod credentials;

@@ -2,6 +2,13 @@
 //!
 //! The custom resource definitions (CRDs) in `crds/` are generated from these types ([`definitions`]), descriptions included. A field
 //! exists only if the operator implements it.
+//!
+//! | module | has |
+//! |---|---|
+//! | `cluster`, `volume` | the two resources |
+//! | `backup`, `maintenance` | parts of a `Cluster`: scheduled backups; drains, jobs and the scrub |
+//! | `condition`, `resources`, `toleration` | Kubernetes' own types: conditions, quantities and tolerations |
+//! | `spelling` | other spellings of redundancies and sizes |
 
 mod backup;
 mod cluster;
