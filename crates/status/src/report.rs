@@ -243,6 +243,9 @@ pub struct DataReport {
     pub at_risk: bool,
     /// Placement groups.
     pub groups: u64,
+    /// Of these, those that should have several copies and have exactly one. Only the metadata leader reports it.
+    #[serde(default)]
+    pub groups_on_last_copy: u64,
     /// Slots of groups whose disk is away.
     pub slots_absent: u64,
     /// Of these, those that no other disk can take over, because there are too few nodes.

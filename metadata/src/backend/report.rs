@@ -151,6 +151,7 @@ fn data(groups: &[Group], copies: u64, counts: &Counts) -> DataReport {
         copies_now,
         at_risk: copies_now < copies || groups.iter().any(|group| lacking(&group)),
         groups: groups.len() as u64,
+        groups_on_last_copy: groups.iter().filter(lacking).filter(|group| group.held() == 1).count() as u64,
         slots_absent: slots(SlotState::Absent) as u64,
         slots_stuck: 0,
         slots_filling: slots(SlotState::Filling) as u64,

@@ -61,15 +61,15 @@ pub struct Data {
     pub at_risk: bool,
     /// The number of placement group slots that are being rebuilt.
     pub slots_filling: u64,
-    /// The number of available copies that every file has at least.
-    pub copies_now: u64,
+    /// The placement groups that should have several copies and have exactly one.
+    pub groups_on_last_copy: u64,
 }
 
 impl Data {
-    /// Whether an agent may restart: no copy is missing, or all data still has two. Data that is meant to have one copy
-    /// is unavailable during any restart of its agent, so waiting would not help it.
-    pub fn can_spare_a_node(&self) -> bool {
-        !self.at_risk || self.copies_now >= 2
+    /// Whether agents should not restart yet: some data is down to its last copy, and a rebuild or the return of a node can
+    /// change that. Otherwise the update itself may be the repair, for example if it adds a disk.
+    pub fn holds_agents(&self, is_a_node_away: bool) -> bool {
+        self.groups_on_last_copy > 0 && (is_a_node_away || self.slots_filling > 0)
     }
 }
 
@@ -98,9 +98,10 @@ mod tests {
 
     #[test]
     fn the_subsets_use_the_field_names_of_the_full_report() {
-        let data = DataReport { at_risk: true, slots_filling: 3, copies_now: 2, ..DataReport::default() };
+        let data =
+            DataReport { at_risk: true, slots_filling: 3, groups_on_last_copy: 2, ..DataReport::default() };
         let read: Data = serde_json::from_value(json!(data)).expect("data");
-        assert_eq!(read, Data { at_risk: true, slots_filling: 3, copies_now: 2 });
+        assert_eq!(read, Data { at_risk: true, slots_filling: 3, groups_on_last_copy: 2 });
         let (jobs, draining_disks, drained_disks) =
             (vec![crate::progress::tests::job()], vec![Uuid::nil()], vec![Uuid::max()]);
         let expected = Placement {

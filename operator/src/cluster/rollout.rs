@@ -45,8 +45,8 @@ pub async fn roll_out(
             rollouts.push(Rollout { is_due: true, ..before });
             continue;
         }
-        let may_restart =
-            part != Component::Agent || report.is_some_and(|report| report.data.can_spare_a_node());
+        let may_restart = part != Component::Agent
+            || report.is_some_and(|report| !report.data.holds_agents(!before.away.is_empty()));
         apply_owned(operator, plan.cluster, build::service_account(plan.cluster, part)).await?;
         if part == Component::Metadata {
             apply_owned(operator, plan.cluster, build::stateful_set(plan)).await?;
@@ -98,7 +98,7 @@ async fn replace(pod: &Outdated, operator: &Operator) -> Result<(), ApiError> {
 #[cfg(test)]
 mod tests {
     use k8s_api::{Cluster, ClusterSpec};
-    use serde_json::json;
+    use serde_json::{Value, json};
     use uuid::Uuid;
 
     use super::roll_out;
@@ -109,7 +109,7 @@ mod tests {
     use crate::mock_api::MockApi;
 
     /// Reconciles the agents on the nodes a, b and c once. Returns the strategy, the deleted pods and the rollout.
-    async fn update(is_c_ready: bool, generation: u8, copies_now: u8) -> (String, Vec<String>, Rollout) {
+    async fn update(is_c_ready: bool, generation: u8, data: &Value) -> (String, Vec<String>, Rollout) {
         let (api, operator) = MockApi::start().await;
         api.reply("GET daemonsets/hf-agent", daemon_set("hf-agent"));
         api.list(
@@ -129,7 +129,6 @@ mod tests {
             replicas: &vec![String::new(); 3],
             pods: 3,
         };
-        let data = json!({"at_risk": copies_now < 3, "copies_now": copies_now});
         let report: Report = serde_json::from_value(json!({"version": "1", "state": "ready", "data": data}))
             .expect("a report");
         let before = observe::rollout(&operator, &cluster, Component::Agent, availability).await;
@@ -146,25 +145,33 @@ mod tests {
 
     #[tokio::test]
     async fn an_update_passes_a_dead_node() {
-        let (strategy, deleted, rollout) = update(false, 1, 2).await;
+        // One volume is meant to have a single copy.
+        let data = json!({"at_risk": true, "copies_now": 1, "groups_on_last_copy": 0});
+        let (strategy, deleted, rollout) = update(false, 1, &data).await;
         assert_eq!(
             (strategy.as_str(), deleted, rollout.is_done()),
             ("OnDelete", vec!["on-a".to_owned()], false)
         );
-        let (_, deleted, rollout) = update(false, 2, 2).await;
+        let (_, deleted, rollout) = update(false, 2, &data).await;
         assert!(deleted.is_empty() && rollout.is_done(), "{deleted:?}, {rollout:?}");
     }
 
     #[tokio::test]
     async fn an_update_does_not_restart_the_last_copy() {
-        let (strategy, deleted, rollout) = update(false, 1, 1).await;
+        let (strategy, deleted, rollout) = update(false, 1, &json!({"groups_on_last_copy": 4})).await;
         assert_eq!((strategy.as_str(), deleted.len(), rollout.is_held), ("OnDelete", 0, true));
-        assert_eq!(update(true, 1, 1).await.0, "OnDelete");
+        let rebuilding = json!({"groups_on_last_copy": 4, "slots_filling": 1});
+        assert_eq!(update(true, 1, &rebuilding).await.0, "OnDelete");
+    }
+
+    #[tokio::test]
+    async fn an_update_that_may_add_the_missing_disk_does_not_wait() {
+        assert_eq!(update(true, 1, &json!({"groups_on_last_copy": 4})).await.0, "RollingUpdate");
     }
 
     #[tokio::test]
     async fn kubernetes_updates_a_healthy_cluster() {
-        let (strategy, deleted, _) = update(true, 1, 3).await;
+        let (strategy, deleted, _) = update(true, 1, &json!({})).await;
         assert_eq!((strategy.as_str(), deleted.len()), ("RollingUpdate", 0));
     }
 }
