@@ -130,8 +130,8 @@ pub enum NodeWhat {
     },
     /// Refuse the certificates of nodes, for example because they were stolen.
     ///
-    /// The mounts of a revoked node wait, and other nodes can take its volumes. Its disks go offline, unless the
-    /// node is still being drained. Metadata replicas are not affected. `node admit` undoes this.
+    /// The mounts of a revoked node wait, and other nodes can take its volumes. Its disks go offline.
+    /// Metadata replicas are not affected. `node admit` undoes this.
     Revoke {
         /// Names of the nodes, as in their certificates.
         #[arg(value_name = "NODE", required = true)]

@@ -22,8 +22,7 @@ pub async fn revoke(server: &Server, names: &[String], storage: &[NodeReport]) -
     for RefusedNode { name, seen, .. } in refused.iter().filter(|node| names.contains(&node.name)) {
         let state = storage.iter().find(|node| node.name == *name && node.has_data).map(|node| node.state);
         let next = match state {
-            Some(NodeState::Draining) => "; its disks stay online until it is drained".to_owned(),
-            Some(NodeState::Active | NodeState::Drained) => {
+            Some(NodeState::Active | NodeState::Draining | NodeState::Drained) => {
                 let remove = server.command(&format!("node remove {name}"));
                 format!("; its disks go offline, and {remove} then starts the rebuild")
             }

@@ -523,6 +523,7 @@ async fn watch_over(nodes: Weak<Nodes>) {
             }
         }
         nodes.forget();
+        nodes.removed.note_ended_drains();
         nodes.report_old_clients();
         nodes.publish();
         let seen = nodes.driver.for_writers();

@@ -43,8 +43,8 @@ pub(crate) struct RemovedNodes {
     changes: Arc<AccessChanges>,
     /// A copy of the records, because every call is checked.
     members: Mutex<Members>,
-    /// The agents that have been refused since a node was last removed.
-    refused_agents: Mutex<BTreeSet<String>>,
+    /// The deleted nodes whose agents are still accepted, because they may have the only copy of some data.
+    draining: Mutex<BTreeSet<String>>,
     writing: tokio::sync::Mutex<()>,
 }
 
@@ -55,41 +55,39 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl RemovedNodes {
     pub(crate) fn load(driver: Arc<Driver>, changes: Arc<AccessChanges>) -> RemovedNodes {
         let members = Mutex::new(driver.records_under(MEMBER));
-        RemovedNodes {
-            driver,
-            changes,
-            members,
-            refused_agents: Mutex::default(),
-            writing: Default::default(),
-        }
+        RemovedNodes { driver, changes, members, draining: Mutex::default(), writing: Default::default() }
     }
 
     /// Why a peer is refused, if it is.
     pub(crate) fn refusal(&self, peer: &Name) -> Option<String> {
         let node = &peer.node;
-        let why = match (locked(&self.members).get(node)?, peer.role) {
+        let member = locked(&self.members).get(node)?.clone();
+        match (member, peer.role) {
             // Membership in the Raft group decides about replicas.
-            (Member::Listed, _) | (_, Role::Metadata) => return None,
+            (Member::Listed, _) | (_, Role::Metadata) => None,
             // The Kubernetes operator belongs to no node, and must be able to admit nodes again.
-            (Member::Deleted { .. }, Role::Operator) => return None,
-            (Member::Deleted { .. }, _) => {
-                format!("node {node} was deleted from Kubernetes; it is accepted again once its Node exists")
+            (Member::Deleted { .. }, Role::Operator) => None,
+            (Member::Deleted { .. }, Role::Agent) if self.driver.is_node_draining(node) => {
+                locked(&self.draining).insert(node.clone());
+                None
             }
+            (Member::Deleted { .. }, _) => Some(format!(
+                "node {node} was deleted from Kubernetes; it is accepted again once its Node exists"
+            )),
             (Member::Revoked { .. }, _) => {
-                format!("node {node} is revoked; to accept it again, run `holdfast node admit {node}`")
-            }
-        };
-        if peer.role == Role::Agent {
-            // It may have the only copy of some data.
-            if self.driver.is_node_draining(node) {
-                return None;
-            }
-            // Other agents may have accepted it during its drain.
-            if locked(&self.refused_agents).insert(node.clone()) {
-                self.changes.note(None);
+                Some(format!("node {node} is revoked; to accept it again, run `holdfast node admit {node}`"))
             }
         }
-        Some(why)
+    }
+
+    /// Makes agents check their callers again once the drain of a deleted node has ended. Call it periodically.
+    pub(crate) fn note_ended_drains(&self) {
+        let mut draining = locked(&self.draining);
+        let before = draining.len();
+        draining.retain(|node| self.driver.is_node_draining(node));
+        if draining.len() < before {
+            self.changes.note(None);
+        }
     }
 
     /// Carries out a request, durably. `is_seen` tells whether a node of this name has called recently.
@@ -141,7 +139,6 @@ impl RemovedNodes {
         let now: Members = self.driver.records_under(MEMBER);
         let before = std::mem::replace(&mut *locked(&self.members), now.clone());
         if now.iter().any(|(node, member)| *member != Member::Listed && before.get(node) != Some(member)) {
-            locked(&self.refused_agents).clear();
             self.changes.note(None);
         }
     }

@@ -8,12 +8,12 @@ use device::{IoBuf, IoError, IoVec};
 use identity::{Name, Role};
 use rpc::{CallError, Later, Limits, Link, Message, Refused, RefusedCode, Rejection, Repeat, Serve};
 use status::access::AccessRequest;
-use status::admin::AdminAnswer;
+use status::admin::{AdminAnswer, AdminCall, AdminRequest, NodeIntent, NodeUpdate};
 use store::{DiskId, FragmentStore, Put, PutError, ReadError};
 use tokio::sync::watch;
 use types::{Epoch, Errno, ExtentId, FragmentId, FragmentKind, GroupId, LayoutId, SessionId, VolumeId};
 
-use super::{Cluster, Counts, listener, metadata_with};
+use super::{Cluster, Counts, listener, metadata_with, until};
 use crate::remote_store::RemoteStore;
 use crate::{AgentServer, Metadata, Nodes, announce, kind};
 
@@ -146,6 +146,40 @@ async fn a_removed_node_is_refused_until_it_returns() {
     assert_eq!(request(&next_leader, AccessRequest::List).await, ["other"]);
     assert_eq!(request(&nodes, AccessRequest::Admit { nodes: names(&["other"]) }).await, names(&[]));
     read(&operator, 1).await.expect("admitted");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_agent_is_accepted_only_during_its_drain_and_a_revoked_one_never() {
+    let cluster = Cluster::new();
+    let (nodes, metadata) = super::metadata(&cluster).await;
+    nodes.driver().raise_level(1).await.expect("level 1");
+    let (at, _) = agent(&cluster, watch::channel(Some(metadata)).1).await;
+    put(&disk(&cluster, at, Role::Operator), 1).await.expect("a fragment");
+    super::agent(&cluster, "other", metadata).await;
+    until("a group on both nodes", || !nodes.driver().snapshot().is_empty() && nodes.agents().len() == 2)
+        .await;
+    let intend = async |name: &str, intent| {
+        let update = NodeUpdate { name: name.into(), zone: None, intent: Some(intent) };
+        let request = AdminRequest::UpdateNodes { nodes: vec![update] };
+        nodes.driver().admin(AdminCall { by: "test".into(), request }).await
+    };
+    // The second drain cannot finish.
+    intend("a", NodeIntent::Drain).await;
+    let answer = intend("other", NodeIntent::Drain).await;
+    assert!(nodes.driver().is_node_draining("other"), "{answer:?}");
+    for listed in [vec!["a".into(), "other".into()], vec!["a".into()]] {
+        request(&nodes, AccessRequest::Sync { nodes: listed }).await;
+    }
+    let peer = disk(&cluster, at, Role::Agent);
+    read(&peer, 1).await.expect("during its drain");
+    // The checks that the deletion has caused are over.
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    intend("other", NodeIntent::Stay).await;
+    assert_eq!(refused_read(&peer, 1).await, ReadError::Io(IoError::Gone));
+    request(&nodes, AccessRequest::Revoke { nodes: vec!["other".into()] }).await;
+    intend("other", NodeIntent::Drain).await;
+    assert!(nodes.driver().is_node_draining("other"));
+    assert_eq!(read(&peer, 1).await, Err(ReadError::Io(IoError::Gone)));
 }
 
 /// A leader of release 0.1: it answers heartbeats with nothing, and forbids agents all other calls.
