@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use identity::Name;
 use request_id::RequestId;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::MissedTickBehavior;
 use tokio_rustls::server::TlsStream;
@@ -21,7 +20,7 @@ use crate::liveness::Liveness;
 use crate::message::{Message, Refused, RefusedCode, SMALL_MAX, Serve};
 use crate::rejected::Rejection;
 use crate::room::{Held, Room};
-use crate::wire::{Broken, Reader, Writer};
+use crate::wire::{Broken, Reader, Socket, Writer};
 
 /// So many small answers go before a large one that waits.
 const SMALL_IN_A_ROW: u32 = 16;
@@ -61,7 +60,7 @@ impl Outgoing {
 }
 
 /// Serves a peer until its connection breaks.
-pub(crate) async fn run(stream: TlsStream<TcpStream>, peer: Arc<Name>, shared: Arc<Shared>) -> Broken {
+pub(crate) async fn run(stream: TlsStream<Socket>, peer: Arc<Name>, shared: Arc<Shared>) -> Broken {
     let (from, to) = tokio::io::split(stream);
     let pulse = Liveness::default();
     pulse.beat();

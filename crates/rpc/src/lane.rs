@@ -23,7 +23,7 @@ use crate::liveness::Liveness;
 use crate::message::{CallError, Message, Refused, RefusedCode, Repeat};
 use crate::rejected::{explain, note_alert, tls_error};
 use crate::seek::Seek;
-use crate::wire::{Broken, Reader, Writer};
+use crate::wire::{Broken, Reader, Socket, Writer, socket};
 
 /// The timeout of an attempt to connect, up to the peer's hello.
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
@@ -303,8 +303,8 @@ impl Lane {
     /// Sends calls and takes answers until the connection breaks, or the peer is at another address.
     async fn carry(
         &self,
-        reader: ReadHalf<TlsStream<TcpStream>>,
-        writer: Writer<WriteHalf<TlsStream<TcpStream>>>,
+        reader: ReadHalf<TlsStream<Socket>>,
+        writer: Writer<WriteHalf<TlsStream<Socket>>>,
         address: SocketAddr,
         peer: &mut Peer,
     ) -> Result<(), Broken> {
@@ -362,13 +362,12 @@ impl Lane {
     }
 }
 
-type Connected = (ReadHalf<TlsStream<TcpStream>>, Writer<WriteHalf<TlsStream<TcpStream>>>);
+type Connected = (ReadHalf<TlsStream<Socket>>, Writer<WriteHalf<TlsStream<Socket>>>);
 
 /// A connection over which the peer has said hello: only then has it taken our certificate.
 async fn connect(address: SocketAddr, peer: &Peer) -> Result<Connected, ConnectError> {
     let config = peer.who.client(peer.role)?;
-    let stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
+    let stream = socket(TcpStream::connect(address).await?)?;
     // TLS needs a server name; the certificate's URI is what is checked.
     let name = ServerName::try_from("holdfast").map_err(io::Error::other)?;
     let stream = TlsConnector::from(config).connect(name, stream).await?;

@@ -17,6 +17,7 @@ use crate::limits::Limits;
 use crate::message::Serve;
 use crate::rejected::{Rejection, note_alert};
 use crate::room::Room;
+use crate::wire::{Socket, socket};
 
 /// The timeout of a TLS handshake.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
@@ -72,12 +73,12 @@ pub async fn serve(on: TcpListener, who: Arc<Credentials>, limits: Limits, what:
     }
 }
 
-async fn run(stream: TlsStream<TcpStream>, peer: Arc<Name>, shared: Arc<Shared>) {
+async fn run(stream: TlsStream<Socket>, peer: Arc<Name>, shared: Arc<Shared>) {
     // Ends the connection to a node that is gone, or to a peer that takes no answers, even while nothing is read
     // here.
     // A client does not set it: its server may well read nothing for longer, when it has too much to do.
     let silence_ms = u32::try_from(shared.limits.silence.as_millis()).unwrap_or(u32::MAX);
-    if let Err(why) = rustix::net::sockopt::set_tcp_user_timeout(stream.get_ref().0, silence_ms) {
+    if let Err(why) = rustix::net::sockopt::set_tcp_user_timeout(stream.get_ref().0.get_ref(), silence_ms) {
         tracing::debug!(%why, "cannot set TCP_USER_TIMEOUT");
     }
     let why = connection::run(stream, peer.clone(), shared.clone()).await;
@@ -90,7 +91,7 @@ async fn run(stream: TlsStream<TcpStream>, peer: Arc<Name>, shared: Arc<Shared>)
     }
 }
 
-type Known = Result<(TlsStream<TcpStream>, Arc<Name>), Option<Rejection>>;
+type Known = Result<(TlsStream<Socket>, Arc<Name>), Option<Rejection>>;
 
 /// Handshakes in progress: peers that have not shown a certificate yet.
 #[derive(Default)]
@@ -130,8 +131,7 @@ async fn meet(stream: TcpStream, who: Arc<Credentials>, spoke: Arc<AtomicBool>) 
         // Until it speaks, a peer costs nothing but its socket.
         stream.readable().await?;
         spoke.store(true, Ordering::Relaxed);
-        stream.set_nodelay(true)?;
-        TlsAcceptor::from(who.server()).accept(stream).await
+        TlsAcceptor::from(who.server()).accept(socket(stream)?).await
     };
     let met = tokio::time::timeout(HANDSHAKE_WITHIN, handshake).await;
     let stream = met.map_err(|_| Some(Rejection::Silent))?.map_err(|why: io::Error| {

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use device::IoBuf;
 use request_id::RequestId;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
 
 use crate::frame::{FrameError, HEADER_BYTES, Header, REQUEST_IDS, VERSION, What};
 use crate::liveness::Liveness;
@@ -15,6 +16,15 @@ use crate::rejected::explain;
 
 /// A frame that takes longer than this many silences to arrive is given up, however much is heard meanwhile.
 const FRAME_SILENCES: u32 = 6;
+
+/// The socket under TLS. rustls reads 4 KiB at a time, which would take 256 system calls for an extent.
+pub(crate) type Socket = BufReader<TcpStream>;
+
+/// Prepares a connected socket.
+pub(crate) fn socket(stream: TcpStream) -> io::Result<Socket> {
+    stream.set_nodelay(true)?;
+    Ok(BufReader::with_capacity(32 << 10, stream))
+}
 
 /// Why a connection has ended.
 #[derive(Debug, thiserror::Error)]
