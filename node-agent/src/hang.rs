@@ -116,6 +116,10 @@ impl<S: FragmentStore> FragmentStore for Watched<S> {
         self.ask(|store| store.put(put, data))
     }
 
+    fn put_checksummed(&self, put: Put, data: IoVec) -> StoreFuture<Result<PutAck, PutError>> {
+        self.ask(|store| store.put_checksummed(put, data))
+    }
+
     fn replace(&self, put: Put, data: IoVec) -> StoreFuture<Result<(), PutError>> {
         self.ask(|store| store.replace(put, data))
     }

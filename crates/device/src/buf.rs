@@ -1,8 +1,11 @@
 //! Buffers that a disk can read and write without a copy.
 
-/// Bytes in whole blocks, aligned to a block: what O_DIRECT asks for.
+use std::sync::Arc;
+
+/// Bytes in whole blocks, aligned to a block: what O_DIRECT asks for. Clones share the bytes until one of them is changed.
+#[derive(Clone)]
 pub struct IoBuf {
-    blocks: Vec<Block>,
+    blocks: Arc<Vec<Block>>,
 }
 
 #[derive(Clone, Copy)]
@@ -12,7 +15,7 @@ struct Block([u8; 4096]);
 impl IoBuf {
     /// A buffer of zeros that holds at least `bytes`, rounded up to whole blocks.
     pub fn zeroed(bytes: usize) -> IoBuf {
-        IoBuf { blocks: vec![Block([0; 4096]); bytes.div_ceil(4096)] }
+        IoBuf { blocks: Arc::new(vec![Block([0; 4096]); bytes.div_ceil(4096)]) }
     }
 
     /// A buffer that holds `bytes`, padded with zeros to whole blocks.
@@ -26,7 +29,7 @@ impl IoBuf {
             last.0[..rest.len()].copy_from_slice(rest);
             blocks.push(last);
         }
-        IoBuf { blocks }
+        IoBuf { blocks: Arc::new(blocks) }
     }
 }
 
@@ -44,13 +47,28 @@ impl std::ops::Deref for IoBuf {
 #[allow(unsafe_code)]
 impl std::ops::DerefMut for IoBuf {
     fn deref_mut(&mut self) -> &mut [u8] {
-        // SAFETY: as in `deref`; every byte pattern is a valid Block, and `&mut self` is exclusive.
-        unsafe { std::slice::from_raw_parts_mut(self.blocks.as_mut_ptr().cast(), self.blocks.len() * 4096) }
+        let blocks = Arc::make_mut(&mut self.blocks);
+        // SAFETY: as in `deref`; every byte pattern is a valid Block, and `blocks` is an exclusive reference.
+        unsafe { std::slice::from_raw_parts_mut(blocks.as_mut_ptr().cast(), blocks.len() * 4096) }
     }
 }
 
 impl std::fmt::Debug for IoBuf {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "IoBuf({} bytes)", self.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::IoBuf;
+
+    #[test]
+    fn clones_share_their_bytes_until_one_is_changed() {
+        let first = IoBuf::from_bytes(&[1; 5000]);
+        let mut second = first.clone();
+        assert_eq!(first.as_ptr(), second.as_ptr());
+        second[0] = 2;
+        assert_eq!((first[0], second[0], second[1]), (1, 2, 1));
     }
 }

@@ -65,9 +65,14 @@ impl Flying {
         for buf in &mut self.request.bufs {
             let skipped = skip.min(buf.len());
             skip -= skipped;
-            let rest = &mut buf[skipped..];
-            if !rest.is_empty() {
-                self.iovecs.push(libc::iovec { iov_base: rest.as_mut_ptr().cast(), iov_len: rest.len() });
+            let iov_len = buf.len() - skipped;
+            // The kernel only reads the buffer of a write, and a mutable pointer would copy one that is shared.
+            let start = match self.request.waiter {
+                Waiter::Read(_) => buf[skipped..].as_mut_ptr(),
+                _ => buf[skipped..].as_ptr().cast_mut(),
+            };
+            if iov_len > 0 {
+                self.iovecs.push(libc::iovec { iov_base: start.cast(), iov_len });
             }
         }
     }

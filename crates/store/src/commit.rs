@@ -2,7 +2,8 @@
 //!
 //! One task owns the journal's end and the order of changes. There is no timer on the way of a put: a batch takes
 //! what came while the last one was written. Callers have submitted their data writes themselves, so these run beside
-//! the batch's write; one flush then covers both.
+//! the batch's write; one flush then covers both. A batch of large puts stays open while their data is written, so that a
+//! stream needs fewer flushes.
 
 use std::collections::HashSet;
 use std::future::{Future, poll_fn};
@@ -28,6 +29,12 @@ use crate::superblock::{OpenState, Superblock};
 
 /// Idle for so long, the store writes down what is durable.
 const IDLE: Duration = Duration::from_millis(10);
+
+/// A put of at least so many bytes is taken for part of a stream.
+const STREAM_PUT: u32 = 256 << 10;
+
+/// A batch of a stream takes further puts until it has so many bytes.
+const STREAM_BATCH: u64 = 8 << 20;
 
 /// Runs a store. Without it puts and deletes wait.
 pub struct Driver {
@@ -147,9 +154,39 @@ enum Next {
 struct Gathered {
     ops: Vec<Op>,
     batch: Batch,
+    /// The fragments that `ops` put.
+    fresh: HashSet<FragmentId>,
+    /// How many of `ops` have no data left to write.
+    written: usize,
     /// What did not fit.
     carried: Option<Op>,
     closing: Option<oneshot::Sender<Result<(), IoError>>>,
+}
+
+impl Gathered {
+    fn new(batch: Batch) -> Gathered {
+        Gathered { ops: Vec::new(), batch, fresh: HashSet::new(), written: 0, carried: None, closing: None }
+    }
+
+    /// Whether it consists of large puts only, and has room for more.
+    fn is_open_stream(&self) -> bool {
+        let large = |op: &Op| match op {
+            Op::Put { entry, .. } if entry.stored_len >= STREAM_PUT => Some(u64::from(entry.stored_len)),
+            _ => None,
+        };
+        let bytes: Option<u64> = self.ops.iter().map(large).sum();
+        self.carried.is_none() && self.closing.is_none() && bytes.is_some_and(|bytes| bytes < STREAM_BATCH)
+    }
+}
+
+/// Waits until the data of these puts is written.
+async fn wait_for_data(ops: &mut [Op]) -> Result<(), IoError> {
+    for op in ops {
+        if let Op::Put { write, .. } = op {
+            write.await?;
+        }
+    }
+    Ok(())
 }
 
 impl Committer<'_> {
@@ -186,7 +223,14 @@ impl Committer<'_> {
                     Next::Ended => return Ok(None),
                 },
             };
-            let mut gathered = self.gather(first, queue);
+            let mut gathered = Gathered::new(self.log.batch());
+            self.gather(&mut gathered, first, queue);
+            while gathered.is_open_stream() {
+                wait_for_data(&mut gathered.ops[gathered.written..]).await?;
+                gathered.written = gathered.ops.len();
+                let Ok(next) = queue.try_recv() else { break };
+                self.gather(&mut gathered, next, queue);
+            }
             carried = gathered.carried.take();
             let closing = self.commit(gathered).await?;
             if closing.is_some() {
@@ -212,10 +256,7 @@ impl Committer<'_> {
     }
 
     /// Takes what is waiting, as much as fits a batch.
-    fn gather(&self, first: Op, queue: &mut mpsc::UnboundedReceiver<Op>) -> Gathered {
-        let mut gathered =
-            Gathered { ops: Vec::new(), batch: self.log.batch(), carried: None, closing: None };
-        let mut fresh = HashSet::new();
+    fn gather(&self, gathered: &mut Gathered, first: Op, queue: &mut mpsc::UnboundedReceiver<Op>) {
         let mut next = Some(first);
         while let Some(op) = next {
             let op = match op {
@@ -227,7 +268,7 @@ impl Committer<'_> {
                 Op::Poisoned => break,
                 op => op,
             };
-            let records = self.records_of(&op, &mut fresh);
+            let records = self.records_of(&op, &mut gathered.fresh);
             // An empty batch takes any op: deletes are cut to fit, all others have one record.
             let needed: usize = records.iter().map(|(_, body)| body.len().next_multiple_of(8) + 8).sum();
             if gathered.batch.room() + 8 < needed && !gathered.batch.is_empty() {
@@ -240,7 +281,6 @@ impl Committer<'_> {
             gathered.ops.push(op);
             next = queue.try_recv().ok();
         }
-        gathered
     }
 
     fn records_of(&self, op: &Op, fresh: &mut HashSet<FragmentId>) -> Vec<(u16, Vec<u8>)> {
@@ -285,11 +325,7 @@ impl Committer<'_> {
                 .log
                 .append(gathered.batch, Durability::Buffered, Room::Ordinary)
                 .map_err(|error| self.cannot_append(error))?;
-            for op in &mut gathered.ops {
-                if let Op::Put { write, .. } = op {
-                    write.await?;
-                }
-            }
+            wait_for_data(&mut gathered.ops[gathered.written..]).await?;
             append.written.await?;
             if planted_bugs::is(Bug::AckBeforeFlush) {
                 for op in gathered.ops.drain(..) {

@@ -167,6 +167,12 @@ pub trait FragmentStore: Send + Sync + 'static {
     /// Stores a fragment. It is durable when this answers `Ok`. Idempotent.
     fn put(&self, put: Put, data: IoVec) -> StoreFuture<Result<PutAck, PutError>>;
 
+    /// As [`FragmentStore::put`], for data whose checksums the caller has just computed from these very buffers. A store in the
+    /// same process does not compute them again.
+    fn put_checksummed(&self, put: Put, data: IoVec) -> StoreFuture<Result<PutAck, PutError>> {
+        self.put(put, data)
+    }
+
     /// As [`FragmentStore::put`], and what is there under the name is replaced, whatever its content: for a copy that
     /// was found bad. Until this answers `Ok` the old one stays.
     fn replace(&self, put: Put, data: IoVec) -> StoreFuture<Result<(), PutError>>;

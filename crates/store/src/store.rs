@@ -41,6 +41,9 @@ enum Admitted {
     Full(Handed),
 }
 
+/// Checks the data of a put: [`verified`] or [`cut_to_length`].
+type Accept = fn(&Put, IoVec) -> Result<IoVec, PutError>;
+
 /// What a put brings along.
 type Handed = (IoVec, OwnedSemaphorePermit);
 
@@ -160,10 +163,10 @@ impl Shared {
         self.queue.send(op).map_err(|_| IoError::Gone)
     }
 
-    async fn put(self: Arc<Self>, put: Put, data: IoVec) -> Result<PutAck, PutError> {
+    async fn put(self: Arc<Self>, put: Put, data: IoVec, accept: Accept) -> Result<PutAck, PutError> {
         self.check()?;
         self.check_writable()?;
-        let data = verified(&put, data)?;
+        let data = accept(&put, data)?;
         let blocks = blocks_of(put.stored_len);
         let permit = Arc::clone(&self.admission).acquire_many_owned(blocks).await;
         let permit = permit.map_err(|_| IoError::Gone)?;
@@ -336,6 +339,13 @@ fn same_content(header: &Header, put: &Put) -> bool {
 
 /// Compares data with its checksums and cuts it to the blocks that it needs.
 fn verified(put: &Put, data: IoVec) -> Result<IoVec, PutError> {
+    let cut = cut_to_length(put, data)?;
+    let crcs = cut.iter().flat_map(|buf| buf.chunks(BLOCK as usize)).map(crc32c);
+    if crcs.eq(put.block_crcs.iter().copied()) { Ok(cut) } else { Err(PutError::Damaged(put.id)) }
+}
+
+/// Cuts data to the blocks that it needs, and checks that it has a checksum for each.
+fn cut_to_length(put: &Put, data: IoVec) -> Result<IoVec, PutError> {
     let damaged = PutError::Damaged(put.id);
     if put.stored_len == 0 || put.stored_len > STORED_MAX {
         return Err(damaged);
@@ -356,8 +366,7 @@ fn verified(put: &Put, data: IoVec) -> Result<IoVec, PutError> {
         }
         rest -= blocks.min(rest);
     }
-    let crcs = cut.iter().flat_map(|buf| buf.chunks(BLOCK as usize)).map(crc32c);
-    if rest > 0 || !crcs.eq(put.block_crcs.iter().copied()) {
+    if rest > 0 {
         return Err(damaged);
     }
     // Small data is moved into the header's block, so it has to be in one buffer: it is at most one block.
@@ -367,7 +376,11 @@ fn verified(put: &Put, data: IoVec) -> Result<IoVec, PutError> {
 
 impl FragmentStore for Store {
     fn put(&self, put: Put, data: IoVec) -> StoreFuture<Result<PutAck, PutError>> {
-        Box::pin(Arc::clone(&self.shared).put(put, data))
+        Box::pin(Arc::clone(&self.shared).put(put, data, verified))
+    }
+
+    fn put_checksummed(&self, put: Put, data: IoVec) -> StoreFuture<Result<PutAck, PutError>> {
+        Box::pin(Arc::clone(&self.shared).put(put, data, cut_to_length))
     }
 
     fn replace(&self, put: Put, data: IoVec) -> StoreFuture<Result<(), PutError>> {
