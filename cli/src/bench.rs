@@ -24,8 +24,9 @@ pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
             .context("cannot install handlers for SIGINT and SIGTERM")?;
     }
     let program = std::env::current_exe().context("cannot locate the holdfast binary")?;
-    let BenchArgs { dir, mount, against, only, quick, json } = args;
-    let options = Options { program, dir, mount, against, only, quick };
+    let BenchArgs { dir, mount, against, only, rounds, first_round, quick, json } = args;
+    let first = u64::from(first_round);
+    let options = Options { program, dir, mount, against, only, quick, rounds: first..first + rounds };
     let plan = Plan::make(options)?;
     note(plan.announcement());
     let mut progress = Progress::new("bench");
@@ -59,11 +60,18 @@ fn for_people(report: &Report) -> String {
     let mut table = Table::new(&header.iter().map(String::as_str).collect::<Vec<_>>());
     for row in &report.rows {
         let mut cells = vec![row.name.clone(), row.unit.clone()];
-        cells.extend(measured.iter().map(|subject| value(row, *subject)));
-        cells.extend(compared.iter().map(|subject| ratio(row, *subject)));
+        cells.extend(numbers(&row.median, &measured, 0));
+        cells.extend(numbers(&row.ratio, &compared, 2));
         cells.push(row.holds.map_or("", |holds| if holds { "yes" } else { "NO" }).to_string());
         cells.push(row.goal.clone().filter(|_| row.holds.is_some()).unwrap_or_default());
         table.row(cells);
+        if let Some(p99) = &row.p99 {
+            let mut cells = vec![format!("{} p99", row.name), row.unit.clone()];
+            cells.extend(numbers(&p99.median, &measured, 0));
+            cells.extend(numbers(&p99.ratio, &compared, 2));
+            cells.extend([String::new(), String::new()]);
+            table.row(cells);
+        }
     }
     let machine = &report.machine;
     let mut text = table.to_string();
@@ -87,18 +95,16 @@ fn for_people(report: &Report) -> String {
     text
 }
 
-fn value(row: &RowReport, subject: Subject) -> String {
-    row.median.get(subject.name()).map_or(String::new(), |value| format!("{value:.0}"))
-}
-
-fn ratio(row: &RowReport, subject: Subject) -> String {
-    row.ratio.get(subject.name()).map_or(String::new(), |ratio| format!("{ratio:.2}"))
+/// One cell for each subject, empty if the subject has no value.
+fn numbers(values: &BTreeMap<String, f64>, subjects: &[Subject], digits: usize) -> Vec<String> {
+    let cell = |subject: &Subject| values.get(subject.name()).map(|value| format!("{value:.digits$}"));
+    subjects.iter().map(|subject| cell(subject).unwrap_or_default()).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::for_people;
-    use ::bench::{Better, LeftOut, Machine, Report, RowReport};
+    use ::bench::{Better, LeftOut, Machine, Percentile, Report, RowReport};
     use std::collections::BTreeMap;
 
     #[test]
@@ -114,6 +120,11 @@ mod tests {
             ratio: BTreeMap::from([("file".to_string(), 0.4995)]),
             goal: Some("at most 350".into()),
             holds: Some(false),
+            p99: Some(Percentile {
+                median: BTreeMap::from([("mount".to_string(), 900.0), ("file".to_string(), 300.0)]),
+                rounds: BTreeMap::new(),
+                ratio: BTreeMap::from([("file".to_string(), 0.333)]),
+            }),
         };
         let machine = Machine {
             kernel: "6.18".into(),
@@ -128,6 +139,8 @@ mod tests {
         let text = for_people(&report);
         let cells: Vec<&str> = text.lines().nth(1).expect("a row").split_whitespace().collect();
         assert_eq!(cells, ["overwrite", "µs", "400", "200", "0.50", "NO", "at", "most", "350"]);
+        let cells: Vec<&str> = text.lines().nth(2).expect("a row").split_whitespace().collect();
+        assert_eq!(cells, ["overwrite", "p99", "µs", "900", "300", "0.33"]);
         assert!(text.contains("skipped: sqlite: it is not installed") && text.contains("--quick"), "{text}");
     }
 }

@@ -8,6 +8,7 @@ use serde_json::Value;
 use tooling::tree;
 
 mod commits;
+mod default_shape;
 mod network;
 
 /// Where the last recorded table stands.
@@ -16,6 +17,9 @@ const FIGURES: &str = "figures";
 
 /// The subjects that can be measured, as columns.
 const SUBJECTS: [&str; 5] = ["mount", "plain", "memory", "file", "raw"];
+
+/// The default of `--rounds`, as in `holdfast bench`.
+const ROUNDS: u16 = 6;
 
 /// Arguments of `bench`.
 #[derive(clap::Args, Clone, Debug)]
@@ -28,17 +32,40 @@ pub struct Args {
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
 
-    /// Measure only this row. May be repeated.
+    /// Measure only this row. May be repeated. --network also has the row git-status.
     #[arg(long, value_name = "ROW", conflicts_with = "record")]
     pub only: Vec<String>,
+
+    /// The number of rounds of each row; a figure is their median.
+    #[arg(long, value_name = "N", default_value_t = ROUNDS, conflicts_with = "commits")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=1000))]
+    pub rounds: u16,
 
     /// Compare the commit rate of three metadata replicas with three etcd members instead. Needs Go.
     #[arg(long, conflicts_with = "only")]
     pub commits: bool,
 
-    /// Compare cluster volumes of one and three copies with `holdfast up` instead. Drops the kernel's caches.
-    #[arg(long, conflicts_with_all = ["only", "commits"])]
+    /// Compare cluster volumes of one and three copies with `holdfast up` instead, then measure the default shape. Drops the
+    /// kernel's caches.
+    #[arg(long, conflicts_with = "commits")]
     pub network: bool,
+
+    /// Measure only the chart's default shape: three metadata replicas, three agents and three copies.
+    ///
+    /// It is compared with a plain directory, with one bare metadata commit, and with the same cluster of the binary in
+    /// HOLDFAST_OLD_BINARY, if that is set.
+    #[arg(long, conflicts_with = "commits")]
+    pub default_shape: bool,
+}
+
+impl Args {
+    /// The rows of `holdfast bench` that `--only` names, or else the defaults.
+    fn rows<'a>(&'a self, defaults: &[&'a str]) -> Vec<&'a str> {
+        if self.only.is_empty() {
+            return defaults.to_vec();
+        }
+        self.only.iter().map(String::as_str).filter(|row| *row != network::GIT_STATUS).collect()
+    }
 }
 
 /// Builds, measures, prints, records.
@@ -51,10 +78,21 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     if args.commits {
         return tell(args, commits::TABLE, &commits::run(&dir)?);
     }
-    if args.network {
-        return tell(args, network::TABLE, &network::run(&dir)?);
+    if args.network || args.default_shape {
+        let old = default_shape::old_binary()?;
+        if !args.default_shape {
+            tell(args, network::TABLE, &network::run(&dir, args)?)?;
+        }
+        let rows = args.rows(&default_shape::ROWS);
+        if rows.is_empty() {
+            ensure!(!args.default_shape, "the default shape has no row git-status; use --network alone");
+            return Ok(());
+        }
+        let table = default_shape::run(&dir, &rows, args.rounds, old.as_deref())?;
+        return tell(args, default_shape::TABLE, &table);
     }
     let mut command = command(&dir);
+    command.arg("--rounds").arg(args.rounds.to_string());
     for row in &args.only {
         command.arg("--only").arg(row);
     }
@@ -86,10 +124,19 @@ pub fn figures(command: &mut Command) -> anyhow::Result<Value> {
     serde_json::from_slice(&output.stdout).context("read the figures")
 }
 
-/// Of an odd number of rounds.
+/// The row of that name in the output of `holdfast bench --json`. The error says why the row was skipped.
+fn row_of<'a>(figures: &'a Value, name: &str) -> anyhow::Result<&'a Value> {
+    let find = |list: &str, key: &str| figures[list].as_array()?.iter().find(|row| row[key] == name);
+    find("rows", "name").with_context(|| {
+        let why = find("left_out", "row").and_then(|row| row["why"].as_str());
+        format!("holdfast bench did not measure {name}: {}", why.unwrap_or("it gave no reason"))
+    })
+}
+
+/// The median of at least one round.
 fn median(mut rounds: Vec<f64>) -> f64 {
     rounds.sort_by(f64::total_cmp);
-    rounds[rounds.len() / 2]
+    (rounds[(rounds.len() - 1) / 2] + rounds[rounds.len() / 2]) / 2.0
 }
 
 /// The page with another table between the marks of that name.
@@ -123,18 +170,17 @@ fn table(figures: &Value) -> anyhow::Result<String> {
     );
     page.push_str("|---|---|---|---|---|---|---|---|---|---|---|---|\n");
     for row in figures["rows"].as_array().context("the figures have no rows")? {
-        let number = |map: &str, key: &str, digits: usize| {
-            row[map][key].as_f64().map_or(String::new(), |value| format!("{value:.digits$}"))
-        };
-        let mut cells =
-            vec![format!("{} (`{}`)", text(row, "title")?, text(row, "name")?), text(row, "unit")?];
-        cells.extend(SUBJECTS.map(|subject| number("median", subject, 0)));
-        cells.extend(["plain", "memory", "file"].map(|subject| number("ratio", subject, 2)));
+        let (name, unit) = (text(row, "name")?, text(row, "unit")?);
+        let mut cells = vec![format!("{} (`{name}`)", text(row, "title")?), unit.clone()];
+        cells.extend(numbers(row));
         cells.push(row["goal"].as_str().unwrap_or("-").to_owned());
         cells.push(
             row["holds"].as_bool().map_or("-", |holds| if holds { "yes" } else { "**no**" }).to_owned(),
         );
         page.push_str(&format!("| {} |\n", cells.join(" | ")));
+        if let Some(p99) = row.get("p99") {
+            page.push_str(&format!("| `{name}`, p99 | {unit} | {} | - | - |\n", numbers(p99).join(" | ")));
+        }
     }
     for left in figures["left_out"].as_array().context("the figures do not tell what was left out")? {
         page.push_str(&format!("\nLeft out: `{}`: {}.\n", text(left, "row")?, text(left, "why")?));
@@ -142,10 +188,27 @@ fn table(figures: &Value) -> anyhow::Result<String> {
     Ok(page)
 }
 
+/// The cells with the medians and ratios of a row or of its p99.
+fn numbers(row: &Value) -> Vec<String> {
+    let number = |map: &str, key: &str, digits: usize| {
+        row[map][key].as_f64().map_or(String::new(), |value| format!("{value:.digits$}"))
+    };
+    let mut cells = SUBJECTS.map(|subject| number("median", subject, 0)).to_vec();
+    cells.extend(["plain", "memory", "file"].map(|subject| number("ratio", subject, 2)));
+    cells
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{replaced, table};
+    use super::{median, replaced, row_of, table};
     use serde_json::json;
+
+    #[test]
+    fn any_number_of_rounds_has_a_median() {
+        assert_eq!(median(vec![7.0]), 7.0);
+        assert_eq!(median(vec![9.0, 1.0, 2.0]), 2.0);
+        assert_eq!(median(vec![100.0, 1.0, 4.0, 2.0]), 3.0);
+    }
 
     #[test]
     fn a_table_takes_the_place_of_the_old_one() {
@@ -163,7 +226,8 @@ mod tests {
             "version": "1", "rounds": 5, "quick": false,
             "machine": {"kernel": "6", "processor": "p", "processors": 2, "memory_bytes": 1 << 30, "filesystem": "ext4"},
             "rows": [{"name": "append", "title": "append", "unit": "µs", "median": {"mount": 300.4, "plain": 100.0},
-                      "ratio": {"plain": 0.333}, "goal": "at most 2 times the plain directory", "holds": false}],
+                      "ratio": {"plain": 0.333}, "goal": "at most 2 times the plain directory", "holds": false,
+                      "p99": {"median": {"mount": 900.0, "plain": 200.0}, "ratio": {"plain": 0.222}}}],
             "left_out": [{"row": "sqlite", "why": "it is not installed"}],
         });
         let text = table(&figures).expect("a table");
@@ -172,6 +236,11 @@ mod tests {
             "{text}"
         );
         assert!(text.contains("Left out: `sqlite`: it is not installed."), "{text}");
+        assert!(text.contains("| `append`, p99 | µs | 900 | 200 |  |  |  | 0.22 |  |  | - | - |"), "{text}");
+        assert_eq!(row_of(&figures, "append").expect("measured")["unit"], "µs");
+        assert!(
+            row_of(&figures, "sqlite").expect_err("skipped").to_string().ends_with("it is not installed")
+        );
         assert!(table(&json!({})).is_err());
     }
 }

@@ -25,10 +25,20 @@ pub struct BenchArgs {
 
     /// Run only this benchmark; can be repeated.
     ///
-    /// The benchmarks are sequential-read, random-read, overwrite, append, big-file, small-files, stat,
-    /// create, rename, unlink, list, untar and sqlite.
+    /// The benchmarks are sequential-read, random-read, cold-sequential-read, cold-random-read, overwrite,
+    /// append, big-file, parallel-writers, small-files, stat, create, rename, unlink, list, untar, sqlite and
+    /// pgbench.
     #[arg(long, value_name = "ROW")]
     pub only: Vec<String>,
+
+    /// Number of rounds of each benchmark (1 to 1000); the result is their median.
+    #[arg(long, value_name = "N", default_value_t = ::bench::ROUNDS)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=1000))]
+    pub rounds: u64,
+
+    /// Number of the first round, so that separate runs can continue the rotation of the subjects.
+    #[arg(long, hide = true, value_name = "N", default_value_t = 0)]
+    pub first_round: u16,
 
     /// Run a smoke test that takes seconds; the results are not meaningful.
     #[arg(long)]
@@ -70,7 +80,15 @@ pub struct BenchCommitsArgs {
 #[cfg(test)]
 mod tests {
     use super::BenchArgs;
-    use clap::CommandFactory;
+    use clap::{CommandFactory, Parser};
+
+    #[test]
+    fn there_is_at_least_one_round() {
+        let rounds = |args: &[&str]| BenchArgs::try_parse_from(args).ok().map(|args| args.rounds);
+        assert_eq!(rounds(&["bench"]), Some(6));
+        assert_eq!(rounds(&["bench", "--rounds", "1"]), Some(1));
+        assert_eq!(rounds(&["bench", "--rounds", "0"]), None);
+    }
 
     #[test]
     fn the_help_of_only_lists_every_benchmark() {

@@ -7,7 +7,7 @@
 //! | module | has |
 //! |---|---|
 //! | `subject` | the filesystems under test |
-//! | `row`, `rows` | the workloads and their goals |
+//! | `row`, `rows`, `scale` | the workloads, their goals and their sizes |
 //! | `floor` | the two minimal filesystems, each served by its own process |
 //! | `stage`, `child` | setup and teardown of directories and child processes |
 //! | `space` | space estimates and free-space checks |
@@ -23,6 +23,7 @@ mod report;
 mod row;
 mod rows;
 mod run;
+mod scale;
 mod space;
 mod stage;
 mod subject;
@@ -30,7 +31,8 @@ mod subject;
 pub use error::BenchError;
 pub use floor::{Floor, FloorError, serve};
 pub use machine::Machine;
-pub use report::{LeftOut, Report, RowReport};
-pub use row::{Better, Goal, Row, Scale, rows};
-pub use run::{Options, Plan, Step};
+pub use report::{LeftOut, Percentile, Report, RowReport};
+pub use row::{Better, Goal, Row, rows};
+pub use run::{Options, Plan, ROUNDS, Step};
+pub use scale::Scale;
 pub use subject::Subject;

@@ -1,4 +1,4 @@
-//! Medians.
+//! Medians and percentiles.
 
 /// The middle value; of an even number the mean of the two in the middle. `None` of nothing.
 pub(crate) fn median(values: &[f64]) -> Option<f64> {
@@ -12,9 +12,27 @@ pub(crate) fn median(values: &[f64]) -> Option<f64> {
     }
 }
 
+/// The smallest value that at least 99 % of the values do not exceed. `None` if there are no values.
+pub(crate) fn p99(values: &[f64]) -> Option<f64> {
+    let mut sorted = values.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    let rank = (sorted.len() * 99).div_ceil(100);
+    Some(sorted[rank.checked_sub(1)?])
+}
+
 #[cfg(test)]
 mod tests {
-    use super::median;
+    use super::{median, p99};
+
+    #[test]
+    fn one_value_in_a_hundred_exceeds_the_p99() {
+        let descending = |count: u32| (1..=count).rev().map(f64::from).collect::<Vec<f64>>();
+        for (count, expect) in
+            [(0, None), (1, Some(1.0)), (20, Some(20.0)), (100, Some(99.0)), (300, Some(297.0))]
+        {
+            assert_eq!(p99(&descending(count)), expect, "{count}");
+        }
+    }
 
     #[test]
     fn the_middle_is_found_whatever_the_order() {

@@ -3,64 +3,11 @@
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use crate::rows::{list, names, read, sqlite, sync, untar};
+use crate::rows::{cold, list, names, parallel, pgbench, read, sqlite, sync, untar};
+use crate::scale::Scale;
 use crate::subject::Subject;
-
-/// How much work a round is.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Scale {
-    /// Bytes of the file that is read.
-    pub read_bytes: u64,
-    /// Passes over it in a round.
-    pub read_passes: u64,
-    /// Random reads of a block in a round.
-    pub random_reads: u64,
-    /// Bytes of the file whose blocks are overwritten.
-    pub overwrite_bytes: u64,
-    /// Calls of fsync(2) or fdatasync(2) in a round.
-    pub syncs: u64,
-    /// Bytes of the file that is written with one fsync.
-    pub big_bytes: u64,
-    /// Files that are created, renamed, unlinked or looked at.
-    pub names: u64,
-    /// Files of the directory that is listed.
-    pub listed: u64,
-    /// Files of the tree that is unpacked.
-    pub unpacked: u64,
-    /// Transactions.
-    pub transactions: u64,
-}
-
-impl Scale {
-    /// What the goals are measured with.
-    pub const FULL: Scale = Scale {
-        read_bytes: 64 << 20,
-        read_passes: 16,
-        random_reads: 50_000,
-        overwrite_bytes: 64 << 20,
-        syncs: 300,
-        big_bytes: 1 << 30,
-        names: 1_000,
-        listed: 100_000,
-        unpacked: 2_000,
-        transactions: 100,
-    };
-
-    /// Enough to see that everything works, in seconds.
-    pub const QUICK: Scale = Scale {
-        read_bytes: 16 << 20,
-        read_passes: 2,
-        random_reads: 2_000,
-        overwrite_bytes: 4 << 20,
-        syncs: 20,
-        big_bytes: 32 << 20,
-        names: 100,
-        listed: 1_000,
-        unpacked: 100,
-        transactions: 10,
-    };
-}
 
 /// Which value is the better one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
@@ -79,8 +26,6 @@ pub enum Goal {
     PartOf(f64, Subject),
     /// A time of at most so many times the subject's.
     Times(f64, Subject),
-    /// A time of at most the subject's and so many raw flushes.
-    Flushes(f64, Subject),
 }
 
 /// One line of the report.
@@ -103,14 +48,27 @@ pub struct Row {
     pub(crate) missing: fn() -> Option<String>,
     /// Makes what all rounds use.
     pub(crate) prepare: fn(&At<'_>) -> Done<()>,
-    /// Does the work of one round and answers its value.
-    pub(crate) measure: fn(&At<'_>) -> Done<f64>,
+    /// Does the work of one round.
+    pub(crate) measure: Measure,
+}
+
+/// The work of one round, by what it returns.
+#[derive(Clone, Copy)]
+pub(crate) enum Measure {
+    /// A rate in the row's unit.
+    Rate(fn(&At<'_>) -> Done<f64>),
+    /// The duration of each call.
+    Latency(fn(&At<'_>) -> Done<Vec<Duration>>),
 }
 
 /// Where and how much a row works.
 pub(crate) struct At<'a> {
     /// An empty directory of the row's own, kept from round to round.
     pub(crate) dir: &'a Path,
+    /// The directory to which the pass-to-file floor forwards `dir`.
+    pub(crate) backing: Option<&'a Path>,
+    /// Whether the benchmark created the subject, whose data is then on this machine.
+    pub(crate) is_own: bool,
     pub(crate) subject: Subject,
     pub(crate) scale: &'a Scale,
     pub(crate) round: u64,
@@ -128,6 +86,8 @@ impl At<'_> {
 #[derive(Debug)]
 pub(crate) enum Halt {
     Stopped,
+    /// The row cannot be measured here, for this reason. The other rows continue.
+    Skipped(String),
     Failed(io::Error),
 }
 
@@ -159,7 +119,7 @@ pub fn rows() -> &'static [Row] {
         bytes: |_| NAMES_BYTES,
         missing: || None,
         prepare: |_| Ok(()),
-        measure: |_| Ok(0.0),
+        measure: Measure::Rate(|_| Ok(0.0)),
     };
     const TIME: Row = Row { unit: "µs", better: Better::Less, ..RATE };
     &[
@@ -170,7 +130,7 @@ pub fn rows() -> &'static [Row] {
             goal: Some(Goal::PartOf(0.95, Subject::Memory)),
             bytes: |scale| scale.read_bytes,
             prepare: read::prepare,
-            measure: read::sequential,
+            measure: Measure::Rate(read::sequential),
             ..RATE
         },
         Row {
@@ -179,41 +139,67 @@ pub fn rows() -> &'static [Row] {
             goal: Some(Goal::PartOf(0.95, Subject::Memory)),
             bytes: |scale| scale.read_bytes,
             prepare: read::prepare,
-            measure: read::random,
+            measure: Measure::Rate(read::random),
+            ..RATE
+        },
+        Row {
+            name: "cold-sequential-read",
+            title: "cold sequential read",
+            unit: "MB/s",
+            goal: Some(Goal::PartOf(1.0, Subject::File)),
+            subjects: Subject::ON_DISK,
+            bytes: |scale| scale.cold_bytes,
+            measure: Measure::Rate(cold::sequential),
+            ..RATE
+        },
+        Row {
+            name: "cold-random-read",
+            title: "cold 4 KiB random read",
+            subjects: Subject::ON_DISK,
+            bytes: |scale| scale.cold_bytes,
+            measure: Measure::Rate(cold::random),
             ..RATE
         },
         Row {
             name: "overwrite",
             title: "4 KiB overwrite + fdatasync, p50",
-            goal: Some(Goal::Flushes(1.5, Subject::File)),
+            goal: Some(Goal::Times(2.2, Subject::Plain)),
             subjects: Subject::TREES_AND_RAW,
             bytes: |scale| scale.overwrite_bytes,
             prepare: sync::prepare_overwrite,
-            measure: sync::overwrite,
+            measure: Measure::Latency(sync::overwrite),
             ..TIME
         },
         Row {
             name: "append",
             title: "4 KiB append + fsync, p50",
-            goal: Some(Goal::Times(2.0, Subject::Plain)),
+            goal: Some(Goal::Times(1.7, Subject::Plain)),
             bytes: |scale| scale.syncs * 4096,
-            measure: sync::append,
+            measure: Measure::Latency(sync::append),
             ..TIME
         },
         Row {
             name: "big-file",
             title: "one large file + one fsync",
             unit: "MB/s",
-            goal: Some(Goal::PartOf(0.9, Subject::File)),
+            goal: Some(Goal::PartOf(1.0, Subject::File)),
             bytes: |scale| scale.big_bytes,
-            measure: sync::big_file,
+            measure: Measure::Rate(sync::big_file),
+            ..RATE
+        },
+        Row {
+            name: "parallel-writers",
+            title: "four writers, one file and one fsync each",
+            unit: "MB/s",
+            bytes: |scale| parallel::WRITERS * scale.writer_bytes,
+            measure: Measure::Rate(parallel::measure),
             ..RATE
         },
         Row {
             name: "small-files",
             title: "1 KiB file: create, write, fsync, close, p50",
             bytes: |scale| scale.syncs * 8192,
-            measure: sync::small_files,
+            measure: Measure::Latency(sync::small_files),
             ..TIME
         },
         Row {
@@ -221,28 +207,28 @@ pub fn rows() -> &'static [Row] {
             title: "stat of a cached file",
             goal: Some(Goal::PartOf(0.8, Subject::Memory)),
             prepare: names::prepare_stat,
-            measure: names::stat,
+            measure: Measure::Rate(names::stat),
             ..RATE
         },
         Row {
             name: "create",
             title: "create and close an empty file",
             goal: Some(Goal::PartOf(0.6, Subject::Memory)),
-            measure: names::create,
+            measure: Measure::Rate(names::create),
             ..RATE
         },
         Row {
             name: "rename",
             title: "rename within a directory",
             goal: Some(Goal::PartOf(0.6, Subject::Memory)),
-            measure: names::rename,
+            measure: Measure::Rate(names::rename),
             ..RATE
         },
         Row {
             name: "unlink",
             title: "unlink an empty file",
             goal: Some(Goal::PartOf(0.6, Subject::Memory)),
-            measure: names::unlink,
+            measure: Measure::Rate(names::unlink),
             ..RATE
         },
         Row {
@@ -251,23 +237,35 @@ pub fn rows() -> &'static [Row] {
             goal: Some(Goal::PartOf(0.6, Subject::Memory)),
             bytes: |scale| NAMES_BYTES + scale.listed * 512,
             prepare: list::prepare,
-            measure: list::measure,
+            measure: Measure::Rate(list::measure),
             ..RATE
         },
         Row {
             name: "untar",
             title: "unpack a source tree, files",
-            goal: Some(Goal::PartOf(0.5, Subject::Memory)),
+            goal: Some(Goal::PartOf(0.75, Subject::Memory)),
             bytes: |scale| NAMES_BYTES + scale.unpacked * 16384,
-            measure: untar::measure,
+            measure: Measure::Rate(untar::measure),
             ..RATE
         },
         Row {
             name: "sqlite",
             title: "SQLite, synchronous=FULL, transactions",
-            goal: Some(Goal::PartOf(0.35, Subject::Plain)),
+            goal: Some(Goal::PartOf(0.8, Subject::Plain)),
             missing: sqlite::missing,
-            measure: sqlite::measure,
+            measure: Measure::Rate(sqlite::measure),
+            ..RATE
+        },
+        Row {
+            name: "pgbench",
+            title: "PostgreSQL, pgbench with 4 clients, transactions",
+            goal: Some(Goal::PartOf(0.8, Subject::Plain)),
+            subjects: Subject::COMPLETE,
+            // The tables, and the write-ahead log of the initial load and of one round.
+            bytes: |scale| (128 + 32 * scale.pgbench_scale + 64 * scale.pgbench_seconds) << 20,
+            missing: pgbench::missing,
+            prepare: pgbench::prepare,
+            measure: Measure::Rate(pgbench::measure),
             ..RATE
         },
     ]
@@ -275,7 +273,7 @@ pub fn rows() -> &'static [Row] {
 
 #[cfg(test)]
 mod tests {
-    use super::{Better, Goal, Subject, rows};
+    use super::{Better, Goal, Measure, Subject, rows};
     use std::collections::BTreeSet;
 
     #[test]
@@ -284,13 +282,18 @@ mod tests {
         assert_eq!(names.len(), rows().len());
         for row in rows() {
             assert!(row.subjects.contains(&Subject::Mount), "{}", row.name);
-            let (needs, better): (&[Subject], Better) = match row.goal {
+            assert_eq!(
+                matches!(row.measure, Measure::Latency(_)),
+                row.better == Better::Less,
+                "{}",
+                row.name
+            );
+            let (baseline, better) = match row.goal {
                 None => continue,
-                Some(Goal::PartOf(_, of)) => (&[of], Better::More),
-                Some(Goal::Times(_, of)) => (&[of], Better::Less),
-                Some(Goal::Flushes(_, of)) => (&[of, Subject::Raw], Better::Less),
+                Some(Goal::PartOf(_, of)) => (of, Better::More),
+                Some(Goal::Times(_, of)) => (of, Better::Less),
             };
-            assert!(needs.iter().all(|need| row.subjects.contains(need)), "{}", row.name);
+            assert!(row.subjects.contains(&baseline), "{}", row.name);
             assert_eq!(row.better, better, "{}", row.name);
         }
     }

@@ -1,6 +1,7 @@
 //! Runs the rows in rounds, on each subject in turn.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -8,15 +9,16 @@ use types::ByteSize;
 
 use crate::error::BenchError;
 use crate::machine::{Machine, is_mount_point};
-use crate::report::{LeftOut, Report, RowReport};
-use crate::row::{At, Halt, Row, Scale, rows};
+use crate::report::{LeftOut, Report, RowReport, Sample};
+use crate::row::{At, Halt, Measure, Row, rows};
+use crate::scale::Scale;
 use crate::space;
 use crate::stage::{Setup, Stage};
 use crate::subject::Subject;
 
-/// Rounds of each row; medians are of so many values. The first subject of a round is slower: of two subjects each
-/// goes first equally often.
-const ROUNDS: u64 = 6;
+/// The default number of rounds. It is even because the first subject of a round is slower: of two subjects, each goes
+/// first equally often.
+pub const ROUNDS: u64 = 6;
 
 /// What to measure, and where.
 #[derive(Clone, Debug)]
@@ -33,6 +35,8 @@ pub struct Options {
     pub only: Vec<String>,
     /// Little work instead of that which the goals are measured with.
     pub quick: bool,
+    /// The numbers of the rounds, usually `0..ROUNDS`. A round's number determines the order of the subjects.
+    pub rounds: Range<u64>,
 }
 
 /// How far a benchmark has come.
@@ -135,27 +139,81 @@ impl Plan {
             against: self.options.against.as_deref(),
             disk_bytes: space::disk_bytes(&self.rows, &self.scale),
         };
-        let steps = |row: &&Row| self.subjects(row).len() as u64 * (ROUNDS + 1);
+        let rounds = self.options.rounds.end.saturating_sub(self.options.rounds.start);
+        let steps = |row: &&Row| self.subjects(row).len() as u64 * (rounds + 1);
         let all = self.rows.iter().map(steps).sum();
         let mut done = 0;
         let stage = Stage::set_up(&setup, &subjects, stop)?;
-        let mut reports = Vec::new();
+        let (mut reports, mut left_out) = (Vec::new(), self.left_out.clone());
         for row in &self.rows {
             let mut step = || {
                 progress(Step { row: row.name, done, all });
                 done += 1;
             };
-            reports.push(measure(row, self.subjects(row), &stage, &self.scale, stop, &mut step)?);
+            let mut dirs = BTreeMap::new();
+            for subject in self.subjects(row) {
+                dirs.insert(*subject, stage.make_row(*subject, row.name)?);
+            }
+            match self.measure(row, &stage, &dirs, stop, &mut step) {
+                Ok(report) => reports.push(report),
+                Err(_) if stop.load(Ordering::Relaxed) => return Err(BenchError::Stopped),
+                Err((_, Halt::Stopped)) => return Err(BenchError::Stopped),
+                Err((_, Halt::Skipped(why))) => left_out.push(LeftOut { row: row.name.to_string(), why }),
+                Err((subject, Halt::Failed(source))) => {
+                    return Err(BenchError::Row { row: row.name, who: subject.phrase(), source });
+                }
+            }
+            for subject in self.subjects(row) {
+                stage.clear_row(*subject, row.name)?;
+            }
         }
         drop(stage);
         Ok(Report {
             version: env!("CARGO_PKG_VERSION").to_string(),
             quick: self.options.quick,
-            rounds: ROUNDS,
+            rounds,
             machine: self.machine,
             rows: reports,
-            left_out: self.left_out,
+            left_out,
         })
+    }
+
+    /// Prepares a row in its directories and runs its rounds. An error names the subject that halted.
+    fn measure(
+        &self,
+        row: &Row,
+        stage: &Stage,
+        dirs: &BTreeMap<Subject, PathBuf>,
+        stop: &AtomicBool,
+        step: &mut dyn FnMut(),
+    ) -> Result<RowReport, (Subject, Halt)> {
+        let (subjects, scale) = (self.subjects(row), &self.scale);
+        let backing = stage.backing(row.name);
+        let at = |subject: Subject, round: u64| At {
+            dir: &dirs[&subject],
+            backing: backing.as_deref().filter(|_| subject == Subject::File),
+            is_own: stage.is_own(subject),
+            subject,
+            scale,
+            round,
+            stop,
+        };
+        for subject in subjects {
+            step();
+            (row.prepare)(&at(*subject, 0)).map_err(|halt| (*subject, halt))?;
+        }
+        let mut samples: BTreeMap<Subject, Vec<Sample>> = BTreeMap::new();
+        for round in self.options.rounds.clone() {
+            for subject in order(subjects, round) {
+                step();
+                let sample = match row.measure {
+                    Measure::Rate(work) => work(&at(subject, round)).map(Sample::rate),
+                    Measure::Latency(work) => work(&at(subject, round)).map(|calls| Sample::latency(&calls)),
+                };
+                samples.entry(subject).or_default().push(sample.map_err(|halt| (subject, halt))?);
+            }
+        }
+        Ok(RowReport::new(row, &samples))
     }
 }
 
@@ -167,43 +225,6 @@ fn choose(only: &[String]) -> Result<Vec<&'static Row>, BenchError> {
         }
     }
     Ok(rows().iter().filter(|row| only.is_empty() || only.iter().any(|name| name == row.name)).collect())
-}
-
-/// All rounds of one row: each subject once in each, another one first each time.
-fn measure(
-    row: &'static Row,
-    subjects: &[Subject],
-    stage: &Stage,
-    scale: &Scale,
-    stop: &AtomicBool,
-    step: &mut dyn FnMut(),
-) -> Result<RowReport, BenchError> {
-    let mut dirs = BTreeMap::new();
-    let mut values: BTreeMap<Subject, Vec<f64>> = BTreeMap::new();
-    let halted = |subject: Subject, halt: Halt| match halt {
-        _ if stop.load(Ordering::Relaxed) => BenchError::Stopped,
-        Halt::Stopped => BenchError::Stopped,
-        Halt::Failed(source) => BenchError::Row { row: row.name, who: subject.phrase(), source },
-    };
-    for subject in subjects {
-        step();
-        let dir = stage.make_row(*subject, row.name)?;
-        let at = At { dir: &dir, subject: *subject, scale, round: 0, stop };
-        (row.prepare)(&at).map_err(|halt| halted(*subject, halt))?;
-        dirs.insert(*subject, dir);
-    }
-    for round in 0..ROUNDS {
-        for subject in order(subjects, round) {
-            step();
-            let at = At { dir: &dirs[&subject], subject, scale, round, stop };
-            let value = (row.measure)(&at).map_err(|halt| halted(subject, halt))?;
-            values.entry(subject).or_default().push(value);
-        }
-    }
-    for subject in subjects {
-        stage.clear_row(*subject, row.name)?;
-    }
-    Ok(RowReport::new(row, values))
 }
 
 /// Another one goes first in each round, and every other round goes backwards, so that no subject always follows the
@@ -258,6 +279,7 @@ mod tests {
             against: None,
             only: Vec::new(),
             quick: true,
+            rounds: 0..1,
         };
         Plan::make(options).err().expect("it is refused")
     }

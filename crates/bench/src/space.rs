@@ -5,7 +5,8 @@ use std::path::Path;
 use types::ByteSize;
 
 use crate::error::BenchError;
-use crate::row::{Row, Scale};
+use crate::row::Row;
+use crate::scale::Scale;
 use crate::subject::Subject;
 
 /// A disk of a volume is at least this large, and has this much beside what the rows need.
@@ -67,7 +68,8 @@ pub(crate) fn meminfo(text: &str, key: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::{disk_bytes, meminfo, needed};
-    use crate::row::{Row, Scale, rows};
+    use crate::row::{Row, rows};
+    use crate::scale::Scale;
     use crate::subject::Subject;
 
     #[test]

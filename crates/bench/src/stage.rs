@@ -12,6 +12,9 @@ use crate::error::BenchError;
 use crate::machine::is_mount_point;
 use crate::subject::Subject;
 
+/// The directory to which the pass-to-file floor forwards its calls.
+const BACKING: &str = "file-below";
+
 /// What is to be made.
 pub(crate) struct Setup<'a> {
     /// The `holdfast` program.
@@ -75,6 +78,16 @@ impl Stage {
         self.places.get(&subject).expect("every subject of a chosen row was set up")
     }
 
+    /// Whether the run created the subject, as opposed to a mount or directory that the user named.
+    pub(crate) fn is_own(&self, subject: Subject) -> bool {
+        self.made.first().is_some_and(|root| self.place(subject).starts_with(root))
+    }
+
+    /// The directory in which the pass-to-file floor stores a row's files.
+    pub(crate) fn backing(&self, row: &str) -> Option<PathBuf> {
+        self.made.first().map(|root| root.join(BACKING).join(row))
+    }
+
     /// An empty directory for a row.
     pub(crate) fn make_row(&self, subject: Subject, row: &str) -> Result<PathBuf, BenchError> {
         let dir = self.place(subject).join(row);
@@ -115,7 +128,7 @@ impl Stage {
         let mut command = Command::new(setup.program);
         command.arg("bench-floor").arg("--mount").arg(&mount);
         if subject == Subject::File {
-            let below = root.join("file-below");
+            let below = root.join(BACKING);
             std::fs::create_dir(&below).map_err(making(&below))?;
             command.arg("--below").arg(below);
         }

@@ -30,6 +30,12 @@ impl Subject {
     pub(crate) const TREES_AND_RAW: &'static [Subject] =
         &[Subject::Mount, Subject::Plain, Subject::Memory, Subject::File, Subject::Raw];
 
+    /// The subjects that store their files on the disk.
+    pub(crate) const ON_DISK: &'static [Subject] = &[Subject::Mount, Subject::Plain, Subject::File];
+
+    /// The complete filesystems. The floors implement too little to run a database server.
+    pub(crate) const COMPLETE: &'static [Subject] = &[Subject::Mount, Subject::Plain];
+
     /// Two filesystems beside each other.
     pub(crate) const TWO: &'static [Subject] = &[Subject::Mount, Subject::Other];
 

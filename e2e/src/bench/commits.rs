@@ -31,10 +31,12 @@ const STARTS_WITHIN: Duration = Duration::from_secs(60);
 
 /// What a run of either client prints.
 #[derive(Clone, Copy, Deserialize)]
-struct Figures {
+pub struct Figures {
     per_second: f64,
-    p50_us: f64,
-    p99_us: f64,
+    /// The median latency.
+    pub p50_us: f64,
+    /// The 99th percentile of the latency.
+    pub p99_us: f64,
 }
 
 /// A process that ends with this.
@@ -65,11 +67,7 @@ pub fn run(dir: &Path) -> anyhow::Result<String> {
         "| clients | holdfast, commits/s | etcd, commits/s | ratio | holdfast p50 and p99, ms | etcd p50 and p99, ms |\n|---|---|---|---|---|---|\n",
     );
     for clients in CLIENTS {
-        let ours = || {
-            let mut command = Command::new(tree::holdfast());
-            command.args(["bench-commits", "--metadata", &replicas, "--certs"]).arg(&certs);
-            figures(command.args(["--clients", &clients.to_string(), "--seconds", &SECONDS.to_string()]))
-        };
+        let ours = || measure(&replicas, &certs, clients, SECONDS);
         let theirs = || {
             let mut command = Command::new(&put);
             command.args(["-endpoints", &members, "-clients", &clients.to_string()]);
@@ -100,6 +98,13 @@ pub fn run(dir: &Path) -> anyhow::Result<String> {
         table.push_str(&row);
     }
     Ok(table)
+}
+
+/// Runs `holdfast bench-commits` against the metadata replicas, with an operator's certificate.
+pub fn measure(replicas: &str, certs: &Path, clients: u16, seconds: u32) -> anyhow::Result<Figures> {
+    let mut command = Command::new(tree::holdfast());
+    command.args(["bench-commits", "--metadata", replicas, "--certs"]).arg(certs);
+    figures(command.args(["--clients", &clients.to_string(), "--seconds", &seconds.to_string()]))
 }
 
 fn figures(command: &mut Command) -> anyhow::Result<Figures> {

@@ -10,20 +10,21 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 use tooling::{shell, tree};
 
+use super::{Args, row_of};
 use crate::harness::cluster::{Lab, Shape};
 use crate::harness::served::Up;
 
 /// The name of the table.
 pub const TABLE: &str = "network";
 
-/// The rows of `holdfast bench` that are measured.
+/// The rows of `holdfast bench` that are measured without `--only`.
 const ROWS: [&str; 5] = ["big-file", "overwrite", "create", "stat", "untar"];
 
-/// Of a cold `git status`.
-const ROUNDS: usize = 5;
+/// The name of the cold `git status` for `--only`.
+pub const GIT_STATUS: &str = "git-status";
 
 /// Of each disk, in GiB: the large file fits three times.
-const CAPACITY: u64 = 4;
+pub const CAPACITY: u64 = 4;
 
 /// What is measured.
 struct Subject {
@@ -33,7 +34,7 @@ struct Subject {
 }
 
 /// Measures in a folder, and makes the table.
-pub fn run(dir: &Path) -> anyhow::Result<String> {
+pub fn run(dir: &Path, args: &Args) -> anyhow::Result<String> {
     let (capacity, redundancy) = (CAPACITY << 30, "replica:1".to_owned());
     let shape = Shape { clients: 1, capacity, redundancy, plain_disks: true, ..Shape::for_tests() };
     let mut lab = Lab::start(&dir.join("lab"), &tree::holdfast(), &shape)?;
@@ -46,36 +47,38 @@ pub fn run(dir: &Path) -> anyhow::Result<String> {
         let data = lab.data(&format!("client-{number}"))?.to_owned();
         anyhow::Ok(Subject { dir: lab.mount(number), data: Some(data) })
     };
-    let table = measure(dir, &[up, plain, client(1)?, client(2)?]);
+    let table = measure(dir, args, &[up, plain, client(1)?, client(2)?]);
     served.stop()?;
     lab.down()?;
     table
 }
 
-fn measure(dir: &Path, subjects: &[Subject; 4]) -> anyhow::Result<String> {
+fn measure(dir: &Path, args: &Args, subjects: &[Subject; 4]) -> anyhow::Result<String> {
     let [up, _, one, three] = subjects;
+    let rows = args.rows(&ROWS);
     let pair = |mount: &Subject, against: &Subject| {
         let mut command = super::command(dir);
         command.arg("--mount").arg(&mount.dir).arg("--against").arg(&against.dir);
-        super::figures(command.args(ROWS.iter().flat_map(|row| ["--only", row])))
+        command.arg("--rounds").arg(args.rounds.to_string());
+        super::figures(command.args(rows.iter().flat_map(|row| ["--only", *row])))
     };
-    let pairs = [pair(one, up)?, pair(three, up)?];
     let mut table = String::from("| row | one copy | three copies |\n|---|---|---|\n");
-    for name in ROWS {
-        let rows = pairs.each_ref().map(|figures| row_of(figures, name));
-        table.push_str(&line(rows).with_context(|| format!("the figures lack a part of {name}"))?);
+    if !rows.is_empty() {
+        let (one, three) = (pair(one, up)?, pair(three, up)?);
+        for name in &rows {
+            let cells = line([row_of(&one, name)?, row_of(&three, name)?]);
+            table.push_str(&cells.with_context(|| format!("the figures lack a part of {name}"))?);
+        }
     }
-    let [up_ms, plain_ms, one_ms, three_ms] = git_status(subjects)?;
-    table.push_str(&format!(
-        "| cold `git status` ({up_ms:.0} ms on the local volume, {plain_ms:.0} ms in a plain directory) | {:.2} | {:.2} |\n",
-        up_ms / one_ms,
-        up_ms / three_ms,
-    ));
+    if args.only.is_empty() || args.only.iter().any(|row| row == GIT_STATUS) {
+        let [up_ms, plain_ms, one_ms, three_ms] = git_status(subjects, args.rounds.into())?;
+        table.push_str(&format!(
+            "| cold `git status` ({up_ms:.0} ms on the local volume, {plain_ms:.0} ms in a plain directory) | {:.2} | {:.2} |\n",
+            up_ms / one_ms,
+            up_ms / three_ms,
+        ));
+    }
     Ok(table)
-}
-
-fn row_of<'a>(figures: &'a Value, name: &str) -> &'a Value {
-    figures["rows"].as_array().into_iter().flatten().find(|row| row["name"] == name).unwrap_or(&Value::Null)
 }
 
 /// A row of the table: the speed of each volume of the cluster relative to `up`. The absolute figures of `up` are left out,
@@ -86,7 +89,7 @@ fn line([one, three]: [&Value; 2]) -> Option<String> {
 }
 
 /// The median time of `git status` in a clone of this tree, in ms, with a new engine and nothing in the kernel's caches.
-fn git_status(subjects: &[Subject; 4]) -> anyhow::Result<[f64; 4]> {
+fn git_status(subjects: &[Subject; 4], rounds: usize) -> anyhow::Result<[f64; 4]> {
     let git = |subject: &Subject, args: &[&str]| {
         shell::read(shell::program("git").current_dir(&subject.dir).args(args))
     };
@@ -99,7 +102,7 @@ fn git_status(subjects: &[Subject; 4]) -> anyhow::Result<[f64; 4]> {
     }
     let mut times = [const { Vec::new() }; 4];
     // The first round is not counted: it writes the index anew.
-    for round in 0..=ROUNDS {
+    for round in 0..=rounds {
         for at in (0..subjects.len()).map(|at| (at + round) % subjects.len()) {
             cool(&subjects[at])?;
             let began = Instant::now();

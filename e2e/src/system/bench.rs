@@ -28,7 +28,13 @@ const ROWS: &[&str] = &[
     "list",
     "untar",
     "sqlite",
+    "cold-sequential-read",
+    "cold-random-read",
+    "parallel-writers",
 ];
+
+/// The rows without a goal.
+const WITHOUT_GOAL: [&str; 3] = ["small-files", "cold-random-read", "parallel-writers"];
 
 /// What the mount is compared with in each.
 const OTHERS: [&str; 3] = ["plain", "memory", "file"];
@@ -68,14 +74,16 @@ fn implausible(figures: &Value) -> Vec<String> {
             findings.push(format!("the row {name} is missing"));
             continue;
         };
-        let all = OTHERS.iter().chain(&["mount"]);
+        // Memory has no cold reads.
+        let others = OTHERS.iter().filter(|who| **who != "memory" || !name.starts_with("cold-"));
+        let all = others.clone().chain(&["mount"]);
         let blank =
             all.filter(|who| !positive(&row["median"][**who]) || !every(&row["rounds"][**who], rounds));
-        let uncompared = OTHERS.iter().filter(|who| !positive(&row["ratio"][**who]));
+        let uncompared = others.filter(|who| !positive(&row["ratio"][**who]));
         let bad: Vec<&str> = blank.chain(uncompared).copied().collect();
         if !bad.is_empty() {
             findings.push(format!("the row {name} has no figures of {}", bad.join(", ")));
-        } else if *name != "small-files" && row["holds"].as_bool().is_none() {
+        } else if !WITHOUT_GOAL.contains(name) && row["holds"].as_bool().is_none() {
             findings.push(format!("the row {name} has no verdict"));
         }
     }

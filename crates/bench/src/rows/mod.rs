@@ -1,14 +1,22 @@
 //! The work of each row.
 
+pub(crate) mod cold;
 pub(crate) mod list;
 pub(crate) mod names;
+pub(crate) mod parallel;
+mod pattern;
+pub(crate) mod pgbench;
+mod postgres;
 pub(crate) mod read;
 pub(crate) mod sqlite;
 pub(crate) mod sync;
 pub(crate) mod untar;
 
-use random::Random;
+use std::fs::File;
 use std::time::{Duration, Instant};
+
+use random::Random;
+use rustix::fs::{Advice, fadvise};
 
 use crate::row::Done;
 
@@ -27,10 +35,9 @@ pub(crate) fn timed(work: impl FnOnce() -> Done<()>) -> Done<Duration> {
     Ok(start.elapsed())
 }
 
-/// The median of single calls, in microseconds.
-pub(crate) fn p50_us(calls: &[Duration]) -> f64 {
-    let us: Vec<f64> = calls.iter().map(|call| call.as_secs_f64() * 1e6).collect();
-    crate::median::median(&us).unwrap_or(f64::NAN)
+/// Drops a file from the kernel's page cache. The file must be synced, because dirty pages stay.
+pub(crate) fn drop_pages(file: &File) -> Done<()> {
+    Ok(fadvise(file, 0, None, Advice::DontNeed)?)
 }
 
 /// Numbers that are the same in every run.

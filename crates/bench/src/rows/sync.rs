@@ -5,7 +5,7 @@ use std::io::Write;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::time::{Duration, Instant};
 
-use super::{BLOCK, Numbers, p50_us, rate, timed};
+use super::{BLOCK, Numbers, rate, timed};
 use crate::row::{At, Done};
 use crate::subject::Subject;
 
@@ -22,23 +22,22 @@ pub(crate) fn prepare_overwrite(at: &At<'_>) -> Done<()> {
     Ok(file.sync_all()?)
 }
 
-/// Microseconds of a pwrite and an fdatasync; of the raw flush, of a pwrite with O_DSYNC.
-pub(crate) fn overwrite(at: &At<'_>) -> Done<f64> {
+/// The duration of each pwrite with its fdatasync. The raw flush uses O_DSYNC instead.
+pub(crate) fn overwrite(at: &At<'_>) -> Done<Vec<Duration>> {
     let raw = at.subject == Subject::Raw;
     let flags = if raw { libc::O_DSYNC } else { 0 };
     let file = OpenOptions::new().write(true).custom_flags(flags).open(at.dir.join("file"))?;
     let mut numbers = Numbers::new(at.round + 1);
     let block = numbers.bytes(BLOCK);
     let blocks = at.scale.overwrite_bytes / BLOCK as u64;
-    let calls = each(at, |_| {
+    each(at, |_| {
         file.write_all_at(&block, numbers.below(blocks) * BLOCK as u64)?;
         if raw { Ok(()) } else { Ok(file.sync_data()?) }
-    })?;
-    Ok(p50_us(&calls))
+    })
 }
 
-/// Microseconds of a write at the end of a growing file and an fsync.
-pub(crate) fn append(at: &At<'_>) -> Done<f64> {
+/// The duration of each append with its fsync.
+pub(crate) fn append(at: &At<'_>) -> Done<Vec<Duration>> {
     let path = at.dir.join("log");
     let mut file = OpenOptions::new().append(true).create_new(true).open(&path)?;
     let block = Numbers::new(3).bytes(BLOCK);
@@ -48,7 +47,7 @@ pub(crate) fn append(at: &At<'_>) -> Done<f64> {
     })?;
     drop(file);
     fs::remove_file(path)?;
-    Ok(p50_us(&calls))
+    Ok(calls)
 }
 
 /// Megabytes per second of a file that is written from its start to its end and then made durable.
@@ -68,8 +67,8 @@ pub(crate) fn big_file(at: &At<'_>) -> Done<f64> {
     Ok(rate(at.scale.big_bytes, took) / 1e6)
 }
 
-/// Microseconds from open to close of a small file that is durable before it is closed.
-pub(crate) fn small_files(at: &At<'_>) -> Done<f64> {
+/// The time from open to close of each small file, which is synced before it is closed.
+pub(crate) fn small_files(at: &At<'_>) -> Done<Vec<Duration>> {
     let dir = at.dir.join(format!("round-{}", at.round));
     fs::create_dir(&dir)?;
     let content = Numbers::new(5).bytes(1024);
@@ -79,7 +78,7 @@ pub(crate) fn small_files(at: &At<'_>) -> Done<f64> {
         Ok(file.sync_all()?)
     })?;
     fs::remove_dir_all(dir)?;
-    Ok(p50_us(&calls))
+    Ok(calls)
 }
 
 fn each(at: &At<'_>, mut call: impl FnMut(u64) -> Done<()>) -> Done<Vec<Duration>> {
