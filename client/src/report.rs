@@ -29,6 +29,8 @@ pub async fn mount_report(mounts: &Mounts, one: &Mounted, volume: Option<&Volume
         limit_attribute_bytes: volume.map_or(0, VolumeInfo::attribute_limit),
         quotas,
         dirty_bytes: figures.files.dirty_bytes,
+        intents: figures.files.intents,
+        intent_bytes: figures.files.intent_bytes,
         pending_commands: figures.pending,
         locks: figures.locks,
         lock_waits: figures.lock_waits,

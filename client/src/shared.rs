@@ -11,7 +11,7 @@ use arena::{Arena, Owner};
 use clock::Clock;
 use extents::Extents;
 use fuse::HeldMount;
-use meta_client::{SessionError, SharedSession};
+use meta_client::{OpenSessionError, SessionError, SharedSession};
 use namespace::{Answer, Query, SessionInfo, VolumeInfo};
 use through::{AskKernel, DoneLater, EntryName, InodesLater, Parts, PruneKernel, Through};
 use tokio::runtime::Handle as Runtime;
@@ -22,7 +22,9 @@ use vfs::DiskRoom;
 
 use crate::heartbeat;
 use crate::mount::Mount;
-use crate::start::{COUNTERS, MountOptions, StartError, blocking, open_session, tell_left_open};
+use crate::start::{
+    COUNTERS, MountOptions, StartError, blocking, commit_intents, open_session, tell_left_open,
+};
 
 /// An open shared mount that is not served yet.
 pub(crate) struct OpenShared {
@@ -48,7 +50,17 @@ pub(crate) async fn open(
     volume: &VolumeInfo,
     keep: impl FnOnce(BorrowedFd<'_>) -> io::Result<()>,
 ) -> Result<OpenShared, StartError> {
-    let session = open_session(options, volume.id, SharedSession::open).await?;
+    let session = match open_session(options, volume.id, SharedSession::open).await {
+        Err(StartError::Session { source: OpenSessionError::HasIntents, .. }) => {
+            match Box::pin(commit_intents(options, volume)).await {
+                // Another node was first, and has the volume open by now.
+                Ok(()) | Err(StartError::Session { source: OpenSessionError::Busy { .. }, .. }) => {}
+                Err(error) => return Err(error),
+            }
+            open_session(options, volume.id, SharedSession::open).await?
+        }
+        session => session?,
+    };
     match arena_of(&session, keep).and_then(|arena| Ok((arena, device_of(options)?))) {
         Ok((arena, device)) => Ok(opened(options, &volume.options, session, arena, device, false)),
         Err(error) => {

@@ -128,6 +128,26 @@ pub enum StartError {
     /// The accepted writes of an earlier engine cannot be applied.
     #[error("cannot replay the previous engine's buffered writes: {0}")]
     Adopt(Errno),
+    /// The intent log cannot be read into the arena.
+    #[error("cannot replay the synced writes of volume '{volume}': {errno}")]
+    Replay {
+        /// Which volume.
+        volume: String,
+        /// Why.
+        errno: Errno,
+    },
+    /// The intent log cannot be written to the disks, which a shared mount needs.
+    #[error(
+        "cannot store the last synced writes of volume '{volume}'; check the disks with `holdfast status`, or mount the \
+         volume exclusively, which works without them"
+    )]
+    CommitIntents {
+        /// Which volume.
+        volume: String,
+        /// Why.
+        #[source]
+        source: vfs::FlushAllError,
+    },
     /// The mount cannot be served.
     #[error(transparent)]
     Kernel(#[from] fuse::ResumeError),
@@ -179,20 +199,39 @@ pub async fn open(
         let volume = OpenVolume::Shared(Box::new(shared::open(&options, &volume, keep).await?));
         return Ok(Opened { options, volume });
     }
-    let opened = open_session(&options, volume.id, Session::open).await?;
-    let opened = Arc::new(opened);
-    match begin(&opened, &options, keep).await {
-        Ok((arena, session)) => {
-            let session = Arc::new(session);
-            let (parts, extents) = parts(&options, &arena, &session, &volume.options);
-            let volume = OpenVolume::Alone { vfs: Arc::new(Vfs::new(parts)), arena, session, extents };
-            Ok(Opened { options, volume })
-        }
-        Err(error) => {
-            tell_left_open(opened.close().await);
-            Err(error)
-        }
+    let (vfs, arena, session, extents) = open_exclusive(&options, &volume, keep).await?;
+    Ok(Opened { options, volume: OpenVolume::Alone { vfs, arena, session, extents } })
+}
+
+/// Opens an exclusive session and replays the volume's intents.
+async fn open_exclusive(
+    options: &MountOptions,
+    volume: &VolumeInfo,
+    keep: impl FnOnce(BorrowedFd<'_>) -> io::Result<()>,
+) -> Result<(Arc<Vfs>, Arc<Arena>, Arc<WriteBackClient>, Arc<Extents>), StartError> {
+    let opened = Arc::new(open_session(options, volume.id, Session::open).await?);
+    let started = async {
+        let (arena, session) = begin(&opened, options, keep).await?;
+        let session = Arc::new(session);
+        let (parts, extents) = parts(options, &arena, &session, &volume.options);
+        let replayed = Vfs::start(parts).await;
+        let vfs = replayed.map_err(|errno| StartError::Replay { volume: options.volume.clone(), errno })?;
+        Ok((Arc::new(vfs), arena, session, extents))
+    };
+    let started = started.await;
+    if started.is_err() {
+        tell_left_open(opened.close().await);
     }
+    started
+}
+
+/// Commits the intents that a lost exclusive mount has left, in a session of its own. A shared mount cannot replay them.
+pub(crate) async fn commit_intents(options: &MountOptions, volume: &VolumeInfo) -> Result<(), StartError> {
+    // No holder needs the arena: the intents stay in the log until they are committed.
+    let (vfs, _arena, session, _) = open_exclusive(options, volume, |_| Ok(())).await?;
+    let flushed = vfs.flush_everything().await;
+    tell_left_open(session.close().await);
+    flushed.map_err(|source| StartError::CommitIntents { volume: options.volume.clone(), source })
 }
 
 /// Opens a session with `open`; retries while another node has the volume, up to the timeout.

@@ -79,6 +79,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("postgres", Full, system::postgres::run),
         suite("space", Full, system::space::run),
         measuring("memory", system::memory::run),
+        measuring("intents", system::intents::run),
         measuring("bench", system::bench::run),
         exclusive("cluster::smoke", Smoke, |_, tally| kubernetes::smoke(tally)),
         exclusive("cluster::three-nodes", Full, |_, tally| {

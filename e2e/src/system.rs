@@ -10,6 +10,7 @@ pub mod fixtures;
 pub mod flips;
 pub mod fsx;
 pub mod full;
+pub mod intents;
 pub mod interface;
 pub mod ipv6;
 pub mod lives;

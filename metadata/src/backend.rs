@@ -1,14 +1,16 @@
 //! The metadata service together with the placement driver and its background tasks: repair, reclaim and scrub.
 
 mod admin;
+mod admission;
 mod estimate;
+mod level;
 pub(crate) mod replicas;
 pub mod report;
 mod safety;
-mod stored_time;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use clock::{Clock, SystemClock};
@@ -48,12 +50,16 @@ impl Backend {
         (driver, bad_copies): (Arc<Driver>, mpsc::Receiver<extents::BadCopy>),
         clock: &Arc<dyn Clock>,
         scrub_days: u16,
+        tuning: &Tuning,
     ) -> Backend {
         let background =
             Background::start(driver.clone(), bad_copies, service.clone(), clock.clone(), Pace::default());
         let path = dir.path().join("scrub.json");
         let scrub = Scrubbing::start(driver.clone(), service.clone(), clock.clone(), path, scrub_days);
-        tokio::spawn(stored_time::watch(Arc::downgrade(&service), Arc::downgrade(&driver), clock.clone()));
+        let window = tuning.rollback_ms.map_or(level::ROLLBACK_WINDOW, Duration::from_millis);
+        tokio::spawn(level::watch(Arc::downgrade(&service), Arc::downgrade(&driver), clock.clone(), window));
+        let rate = tuning.intent_rate.unwrap_or(admission::RATE);
+        tokio::spawn(admission::watch(Arc::downgrade(&service), Arc::downgrade(&driver), rate));
         Backend { service, driver, background, scrub, backups: Arc::new(Semaphore::new(1)) }
     }
 

@@ -50,4 +50,6 @@ pub struct Figures {
     pub latency: Latency,
     /// Why it refuses changes, if it does.
     pub read_only: Option<String>,
+    /// Bytes of intents that it was sent since it was opened.
+    pub intent_bytes: u64,
 }

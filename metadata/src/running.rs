@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::JoinHandle;
 
@@ -25,6 +26,7 @@ pub(crate) struct Running {
     pub(crate) rows: Arc<LsmRows>,
     pub(crate) watch: Arc<Watch>,
     latency: Arc<LatencyCounts>,
+    intent_bytes: AtomicU64,
     deleted: Deleted,
     clock: SystemClock,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -181,6 +183,7 @@ impl Running {
             partition,
             rows: kept,
             latency: Arc::default(),
+            intent_bytes: AtomicU64::new(0),
             deleted,
             watch: watching,
             clock: SystemClock::new(),
@@ -193,12 +196,14 @@ impl Running {
             partition: self.partition.figures(),
             latency: self.latency.read(),
             read_only: self.watch.read_only(),
+            intent_bytes: self.intent_bytes.load(Ordering::Relaxed),
         }
     }
 
     /// Logs and applies a command.
     pub(crate) fn log(&self, leading: &Leading, envelope: Envelope) -> MetaFuture<Reply> {
         let began = self.clock.elapsed();
+        self.intent_bytes.fetch_add(envelope.command.intent_bytes(), Ordering::Relaxed);
         let again = self.deleted.note(&envelope).then(|| (self.deleted.clone(), envelope.clone()));
         let reply = leading.call(envelope);
         let (latency, clock) = (self.latency.clone(), self.clock);

@@ -196,9 +196,19 @@ impl Start<'_> {
             false => Driver::start(service.clone(), agent.stores(), usize::from(copies)).await,
         };
         let driver = started.context("cannot start data placement on the disks")?;
+        if is_new {
+            // There is no earlier release to roll back to.
+            driver.0.require_level().await.context("cannot set the feature level")?;
+        }
         let placement = driver.0.clone();
-        let backend =
-            Backend::start(dir, service.clone(), driver, &clock, args.scrub_days.unwrap_or(SCRUB_DAYS));
+        let backend = Backend::start(
+            dir,
+            service.clone(),
+            driver,
+            &clock,
+            args.scrub_days.unwrap_or(SCRUB_DAYS),
+            &tuning,
+        );
         let service = backend.service_for_mounts().await?;
         for mount in args.mounts.iter().filter(|_| !goes_on) {
             FixedSizes::of(dir.path()).follow_disks(service.as_ref(), &mount.volume, copies).await?;

@@ -2,6 +2,7 @@
 //!
 //! As root with /dev/fuse; elsewhere each test says that it was skipped.
 
+mod intents;
 mod moved;
 mod rollback;
 mod service;

@@ -34,6 +34,11 @@ impl MemoryMeta {
         (Arc::new(meta), group)
     }
 
+    pub fn raise_level(&self) {
+        let command = Command::Placement(namespace::PlacementChange::RaiseLevel { level: 1 });
+        assert_eq!(self.apply(Envelope { slot: None, command }), Reply::Done);
+    }
+
     /// A start of the node.
     pub fn register(&self, node: u64, incarnation: u64) {
         let command = Command::RegisterNode { node, incarnation };

@@ -60,7 +60,7 @@ impl Drop for Two {
     }
 }
 
-fn mount(world: &World, dir: &Path) -> Mount {
+pub(crate) fn mount(world: &World, dir: &Path) -> Mount {
     fs::create_dir(dir).expect("a mount point");
     let options = MountOptions {
         kept: fuse_mount::begin_shared(dir, "holdfast:main").expect("a mount").into(),

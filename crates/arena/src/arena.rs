@@ -13,8 +13,9 @@ use crate::evidence::Evidence;
 use crate::index::{Index, Record, Summary};
 use crate::journal::CommandJournal;
 use crate::late_errors::{LateError, LateErrors};
-use crate::layout::{self, Geometry, Header, Owner, STATE_ACCEPTED, STATE_FREED, STATE_TIMES_SET};
+use crate::layout::{self, Geometry, Header, Owner, STATE_TIMES_SET};
 use crate::memory::{Memory, MemoryFailed};
+use crate::state::State;
 
 /// How many dseqs one write of the header sets aside.
 const DSEQ_STEP: u64 = 1 << 16;
@@ -95,19 +96,6 @@ pub struct Arena {
     freed: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
-/// One writer at a time: so the only record that can be incomplete after a crash is the last of the open chunk.
-pub(crate) struct State {
-    pub(crate) memory: Memory,
-    pub(crate) header: Header,
-    pub(crate) next: Dseq,
-    pub(crate) chunks: Chunks,
-    pub(crate) index: Index,
-    pub(crate) evidence: Evidence,
-    pub(crate) errors: LateErrors,
-    /// The next dseq when [`Arena::rest`] was called last.
-    pub(crate) rested: Dseq,
-}
-
 impl Arena {
     /// The memory with which any record finds room as soon as what was accepted before is freed: two chunks of 1 MiB.
     pub const LEAST: u64 = 2 * (RECORD_MAX as u64 + layout::PAGE);
@@ -165,6 +153,18 @@ impl Arena {
 
     /// Copies a write into the arena. On return it survives the engine and shows in [`Arena::overlay`].
     pub fn accept(&self, write: Write<'_>) -> Result<Dseq, AcceptError> {
+        self.add(write, None)
+    }
+
+    /// As [`Arena::accept`], for a write that an earlier session has numbered. Later writes get higher numbers.
+    ///
+    /// # Panics
+    /// If the file has a live record at or above `dseq`.
+    pub fn restore(&self, write: Write<'_>, dseq: Dseq) -> Result<(), AcceptError> {
+        self.add(write, Some(dseq)).map(drop)
+    }
+
+    fn add(&self, write: Write<'_>, dseq: Option<Dseq>) -> Result<Dseq, AcceptError> {
         let Write { ino, grant, offset, unique, time, kill_priv, data } = write;
         let longest = RECORD_MAX.min(self.geometry.chunk_bytes as usize);
         if !(1..=longest).contains(&data.len()) {
@@ -176,7 +176,7 @@ impl Arena {
         }
         let crc = crc32c(data);
         let mut state = self.write();
-        let dseq = state.next;
+        let dseq = dseq.unwrap_or(state.next);
         if dseq.0 >= state.header.dseq_below {
             let header = Header { dseq_below: dseq.0 + DSEQ_STEP, ..state.header };
             state.set_header(header)?;
@@ -188,7 +188,7 @@ impl Arena {
             state.give_up(at, size);
             return Err(failed.into());
         }
-        state.next = Dseq(dseq.0 + 1);
+        state.next = state.next.max(Dseq(dseq.0 + 1));
         state.chunks.laid(at, size);
         state.index.push(record);
         state.evidence.begin(unique, false);
@@ -198,6 +198,11 @@ impl Arena {
     /// The live records of an inode up to `through`, in dseq order.
     pub fn records(&self, ino: Ino, through: Dseq) -> Vec<Record> {
         self.read().index.records(ino).take_while(|record| record.dseq <= through).copied().collect()
+    }
+
+    /// The first `max` live records of an inode above `after`, in dseq order.
+    pub fn records_after(&self, ino: Ino, after: Dseq, max: usize) -> Vec<Record> {
+        self.read().index.records_after(ino, after).take(max).copied().collect()
     }
 
     /// Copies the bytes of a record into `buf`, which is as long. `false` if it is live no more.
@@ -359,13 +364,16 @@ impl Arena {
         self.read().chunks.room()
     }
 
-    /// Gives back memory that is kept for the next record, if none was accepted since the last call.
+    /// Gives back memory that is kept for later records, if none was accepted since the last call or other arenas need it.
     pub fn trim(&self) -> Result<(), MemoryFailed> {
         let mut state = self.write();
         let next = state.next;
         let is_idle = std::mem::replace(&mut state.rested, next) == next;
         if is_idle && let Some(dead) = state.chunks.retire() {
             state.punch(dead)?;
+        }
+        if is_idle || state.chunks.holds_too_much() {
+            state.punch_spares()?;
         }
         Ok(())
     }
@@ -406,82 +414,5 @@ impl AsFd for Arena {
     /// The memory's descriptor, for keepers: [`Arena::recover`] takes a duplicate of it.
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.fd.as_fd()
-    }
-}
-
-impl State {
-    pub(crate) fn set_header(&mut self, header: Header) -> Result<(), MemoryFailed> {
-        // Within one page, so a kill leaves the old one or the new one.
-        self.memory.write(0, &header.to_bytes(), &[])?;
-        self.header = header;
-        Ok(())
-    }
-
-    /// Writes a record, and accepts it by the store of its state: a page holds a state whole, and the kernel makes
-    /// the stores of one process visible in their order.
-    fn lay(&mut self, record: &Record, crc: u32, data: &[u8]) -> Result<(), MemoryFailed> {
-        self.memory.write(record.at, &layout::head_to_bytes(record, crc), data)?;
-        self.memory.write(record.at, &STATE_ACCEPTED.to_le_bytes(), &[])
-    }
-
-    /// Where the next record goes. Before another chunk is begun, one in which nothing is live gives its memory back.
-    fn place(&mut self, size: u64) -> Result<Option<u64>, MemoryFailed> {
-        let place = self.chunks.place(size);
-        if place.is_some_and(|at| self.chunks.is_open(at)) {
-            return Ok(place);
-        }
-        let Some(dead) = self.chunks.retire() else { return Ok(place) };
-        self.punch(dead)?;
-        Ok(self.chunks.place(size))
-    }
-
-    /// Gives up a place where a record could not be written whole.
-    fn give_up(&mut self, at: u64, size: u64) {
-        if let Some(chunk) = self.chunks.spoilt(at, size) {
-            // If this fails too the chunk stays out of use; the error that the caller gets is the first.
-            let _ = self.punch(chunk);
-        }
-    }
-
-    fn free(&mut self, ino: Ino, through: Dseq) -> (u64, Result<(), MemoryFailed>) {
-        let gone = self.index.pop_through(ino, through);
-        let bytes = gone.iter().map(|record| u64::from(record.len)).sum();
-        let gone = self.evidence.keep(gone);
-        (bytes, self.let_go(&gone))
-    }
-
-    /// Gives back the room of records that are not needed any more.
-    fn let_go(&mut self, gone: &[Record]) -> Result<(), MemoryFailed> {
-        let mut result = Ok(());
-        let mut shared = Vec::new();
-        for record in gone {
-            match self.chunks.drop_record(record.at) {
-                Some(chunk) => result = result.and(self.punch(chunk)),
-                None => shared.push(record.at),
-            }
-        }
-        for at in shared {
-            if self.chunks.is_kept(at) {
-                result = result.and(self.memory.write(at, &STATE_FREED.to_le_bytes(), &[]));
-            }
-        }
-        result
-    }
-
-    pub(crate) fn punch(&mut self, chunk: u32) -> Result<(), MemoryFailed> {
-        let geometry = self.header.geometry;
-        self.memory.punch(geometry.chunk_at(chunk), geometry.stride())?;
-        self.chunks.punched(chunk);
-        Ok(())
-    }
-
-    fn overlay(&self, ino: Ino, offset: u64, buf: &mut [u8]) -> Result<u64, MemoryFailed> {
-        let mut laid = 0;
-        for (range, at) in self.index.shown(ino, offset..offset.saturating_add(buf.len() as u64)) {
-            let part = &mut buf[(range.start - offset) as usize..(range.end - offset) as usize];
-            self.memory.read(at, part)?;
-            laid += range.end - range.start;
-        }
-        Ok(laid)
     }
 }

@@ -4,6 +4,9 @@ use budget::Share;
 
 use crate::layout::{Geometry, PAGE};
 
+/// The most free chunks that keep their pages.
+const SPARES: usize = 16;
+
 /// The chunks of an arena. Records are laid behind one another in the open chunk; another one is free again when no
 /// record in it is live. The open one is kept: the next record goes there, and giving pages back to take them anew costs
 /// more than the record.
@@ -14,11 +17,18 @@ pub(crate) struct Chunks {
     tails: Vec<u64>,
     /// Live records in each chunk.
     live: Vec<u32>,
+    /// How far each chunk was filled before it was reused.
+    stale: Vec<u64>,
+    /// Free chunks without pages.
     free: Vec<u32>,
+    /// Free chunks that have kept their pages. Their first state is zero.
+    spares: Vec<u32>,
     open: Option<u32>,
     /// Pages behind all tails, in bytes.
     used: u64,
-    /// As many bytes of what all arenas have together.
+    /// Pages of all chunks, in bytes.
+    held: u64,
+    /// `held` bytes of the budget of all arenas.
     share: Share,
 }
 
@@ -29,9 +39,12 @@ impl Chunks {
             geometry,
             tails: vec![0; count as usize],
             live: vec![0; count as usize],
+            stale: vec![0; count as usize],
             free: (0..count).rev().collect(),
+            spares: Vec::new(),
             open: None,
             used: 0,
+            held: 0,
             share: Share::default(),
         }
     }
@@ -48,18 +61,20 @@ impl Chunks {
 
     /// The pages count for another budget from now on, whether it has room for them or not.
     pub(crate) fn share(&mut self, mut share: Share) {
-        share.hold(self.used);
+        share.hold(self.held);
         self.share = share;
     }
 
     /// Where a record of `size` bytes can be written, if there is room. No place is taken until [`Chunks::laid`].
     pub(crate) fn place(&mut self, size: u64) -> Option<u64> {
         let fits = |chunk: &u32| self.tails[*chunk as usize] + size <= self.geometry.stride();
-        let chunk = self.open.filter(fits).or_else(|| self.free.last().copied())?;
+        let chunk = self.open.filter(fits).or_else(|| self.spares.last().or(self.free.last()).copied())?;
         let tail = self.tails[chunk as usize];
-        let grows = pages(tail + size) - pages(tail);
-        let used = self.used + grows;
-        let has_room = used <= self.geometry.capacity && self.share.try_hold(used);
+        let held = self.held + pages(tail + size).saturating_sub(self.resident(chunk));
+        // Spare pages are not for an arena that is over its share, or it would never shrink.
+        let has_room = held <= self.geometry.capacity
+            && self.share.try_hold(held)
+            && (self.open == Some(chunk) || self.spares.is_empty() || held <= self.room());
         has_room.then(|| self.geometry.chunk_at(chunk) + tail)
     }
 
@@ -68,7 +83,7 @@ impl Chunks {
         let chunk = self.geometry.chunk_of(at);
         if self.open != Some(chunk) {
             assert_eq!(
-                self.free.pop(),
+                self.spares.pop().or_else(|| self.free.pop()),
                 Some(chunk),
                 "a record was laid into a chunk that is neither open nor free"
             );
@@ -117,19 +132,55 @@ impl Chunks {
         self.open.take_if(|open| self.live[*open as usize] == 0)
     }
 
+    /// How many stale bytes follow the `len` bytes at `at` in their chunk.
+    pub(crate) fn stale_bytes_behind(&self, at: u64, len: u64) -> u64 {
+        let chunk = self.geometry.chunk_of(at);
+        (self.geometry.chunk_at(chunk) + self.stale[chunk as usize]).saturating_sub(at + len)
+    }
+
+    /// Whether another free chunk should keep its pages.
+    pub(crate) fn wants_spare(&self) -> bool {
+        self.spares.len() < SPARES && !self.holds_too_much()
+    }
+
+    /// Whether the chunks have more pages than other arenas leave them.
+    pub(crate) fn holds_too_much(&self) -> bool {
+        self.held > self.room()
+    }
+
+    /// A chunk is free and keeps its pages.
+    pub(crate) fn spared(&mut self, chunk: u32) {
+        let tail = std::mem::take(&mut self.tails[chunk as usize]);
+        self.used -= pages(tail);
+        self.stale[chunk as usize] = self.stale[chunk as usize].max(tail);
+        self.spares.push(chunk);
+    }
+
+    /// Takes a spare chunk: it must be punched, then [`Chunks::punched`].
+    pub(crate) fn take_spare(&mut self) -> Option<u32> {
+        self.spares.pop()
+    }
+
     /// A chunk reads as zeros again.
     pub(crate) fn punched(&mut self, chunk: u32) {
-        self.used -= pages(self.tails[chunk as usize]);
-        self.share.hold(self.used);
-        self.tails[chunk as usize] = 0;
+        self.held -= self.resident(chunk);
+        self.used -= pages(std::mem::take(&mut self.tails[chunk as usize]));
+        self.stale[chunk as usize] = 0;
+        self.share.hold(self.held);
         self.free.push(chunk);
     }
 
+    /// Bytes of pages that a chunk has.
+    fn resident(&self, chunk: u32) -> u64 {
+        pages(self.tails[chunk as usize].max(self.stale[chunk as usize]))
+    }
+
     fn extend(&mut self, chunk: u32, size: u64) {
-        let tail = &mut self.tails[chunk as usize];
-        self.used += pages(*tail + size) - pages(*tail);
-        *tail += size;
-        self.share.hold(self.used);
+        let (before, tail) = (self.resident(chunk), self.tails[chunk as usize]);
+        self.tails[chunk as usize] += size;
+        self.used += pages(tail + size) - pages(tail);
+        self.held += self.resident(chunk) - before;
+        self.share.hold(self.held);
     }
 }
 

@@ -139,6 +139,12 @@ impl Index {
         self.inodes.get(&ino).into_iter().flat_map(|inode| inode.records.iter())
     }
 
+    pub(crate) fn records_after(&self, ino: Ino, after: Dseq) -> impl Iterator<Item = &Record> {
+        self.inodes.get(&ino).into_iter().flat_map(move |inode| {
+            inode.records.range(inode.records.partition_point(|record| record.dseq <= after)..)
+        })
+    }
+
     pub(crate) fn last(&self, ino: Ino) -> Option<Dseq> {
         self.inodes.get(&ino)?.records.back().map(|record| record.dseq)
     }

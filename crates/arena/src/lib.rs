@@ -12,7 +12,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `arena` | accepted writes: append, read, free |
+//! | `arena`, `state` | accepted writes: append, read, free; the stores that do it |
 //! | `index`, `pieces` | the live records; which record is visible at each byte of a file |
 //! | `chunks`, `memory` | allocation; the memfd |
 //! | `journal`, `ring` | the journal of commands (write-back log); the ring of its entries |
@@ -34,6 +34,7 @@ mod pieces;
 mod recover;
 mod recover_journal;
 mod ring;
+mod state;
 #[cfg(test)]
 mod tests;
 

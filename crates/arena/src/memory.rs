@@ -82,22 +82,23 @@ impl Memory {
 
     /// Writes `head` and `tail` behind one another from `at` on. A process that is killed meanwhile leaves any prefix
     /// of them, but a piece that lies within one page is there whole or not at all.
-    pub(crate) fn write(
-        &mut self,
-        mut at: u64,
-        mut head: &[u8],
-        mut tail: &[u8],
-    ) -> Result<(), MemoryFailed> {
+    pub(crate) fn write(&mut self, at: u64, head: &[u8], tail: &[u8]) -> Result<(), MemoryFailed> {
+        self.write_parts(at, [head, tail, &[]])
+    }
+
+    /// As [`Memory::write`], of three parts.
+    pub(crate) fn write_parts(&mut self, mut at: u64, parts: [&[u8]; 3]) -> Result<(), MemoryFailed> {
         #[cfg(test)]
-        crate::tests::stored(at, head, tail);
-        while !head.is_empty() || !tail.is_empty() {
-            match rustix::io::pwritev(&self.fd, &[IoSlice::new(head), IoSlice::new(tail)], at) {
+        crate::tests::stored(at, &parts);
+        let end = at + parts.iter().map(|part| part.len() as u64).sum::<u64>();
+        let mut slices = parts.map(IoSlice::new);
+        let mut rest = &mut slices[..];
+        while at < end {
+            match rustix::io::pwritev(&self.fd, rest, at) {
                 Ok(0) => return Err(MemoryFailed::of("write")(Errno::NOSPC)),
                 Ok(n) => {
                     at += n as u64;
-                    let of_head = n.min(head.len());
-                    head = &head[of_head..];
-                    tail = &tail[n - of_head..];
+                    IoSlice::advance_slices(&mut rest, n);
                 }
                 Err(Errno::INTR) => {}
                 Err(errno) => return Err(MemoryFailed::of("write")(errno)),

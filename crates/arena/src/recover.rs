@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 use checksum::crc32c;
 use types::{Dseq, FILE_SIZE_MAX, Ino};
 
-use crate::arena::{Arena, State};
+use crate::arena::Arena;
 use crate::chunks::Chunks;
 use crate::evidence::Evidence;
 use crate::index::{Index, Record};
@@ -16,6 +16,7 @@ use crate::layout::{
 };
 use crate::memory::{Memory, MemoryFailed};
 use crate::recover_journal::FoundCommandJournal;
+use crate::state::State;
 
 /// Why an arena was not found again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

@@ -5,6 +5,7 @@ mod fixture;
 mod journal;
 mod model;
 mod recovery;
+mod reuse;
 mod shared;
 
 use std::cell::RefCell;
@@ -26,8 +27,8 @@ thread_local! {
 }
 
 /// A store of this thread: place and bytes.
-pub(crate) fn stored(at: u64, head: &[u8], tail: &[u8]) {
-    STORES.with_borrow_mut(|stores| stores.push((at, [head, tail].concat())));
+pub(crate) fn stored(at: u64, parts: &[&[u8]]) {
+    STORES.with_borrow_mut(|stores| stores.push((at, parts.concat())));
 }
 
 /// What this thread has stored since this was asked last. A kill can leave any number of them, from the first on, and
@@ -69,16 +70,19 @@ fn fd_of(arena: &Arena) -> OwnedFd {
 
 /// The memory as it is now, in a memfd of its own: what a new engine finds if the old one dies here.
 fn frozen(arena: &Arena) -> OwnedFd {
-    let from = fd_of(arena);
-    let len = rustix::fs::fstat(&from).expect("fstat").st_size as u64;
+    copy_of(&fd_of(arena))
+}
+
+fn copy_of(from: &OwnedFd) -> OwnedFd {
+    let len = rustix::fs::fstat(from).expect("fstat").st_size as u64;
     let to = rustix::fs::memfd_create("frozen", rustix::fs::MemfdFlags::CLOEXEC).expect("memfd");
     rustix::fs::ftruncate(&to, len).expect("ftruncate");
     let mut at = 0;
     // Only what holds data: the memory is sparse.
-    while let Ok(data) = rustix::fs::seek(&from, rustix::fs::SeekFrom::Data(at)) {
-        let end = rustix::fs::seek(&from, rustix::fs::SeekFrom::Hole(data)).expect("a hole behind data");
+    while let Ok(data) = rustix::fs::seek(from, rustix::fs::SeekFrom::Data(at)) {
+        let end = rustix::fs::seek(from, rustix::fs::SeekFrom::Hole(data)).expect("a hole behind data");
         let mut bytes = vec![0; (end - data) as usize];
-        assert_eq!(rustix::io::pread(&from, &mut bytes, data).expect("pread"), bytes.len());
+        assert_eq!(rustix::io::pread(from, &mut bytes, data).expect("pread"), bytes.len());
         assert_eq!(rustix::io::pwrite(&to, &bytes, data).expect("pwrite"), bytes.len());
         at = end;
     }

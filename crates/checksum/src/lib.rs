@@ -6,16 +6,12 @@ use types::BLOCK;
 
 /// CRC-32C of `bytes`.
 pub fn crc32c(bytes: &[u8]) -> u32 {
-    crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes) as u32
+    crc32c::crc32c(bytes)
 }
 
 /// CRC-32C of several pieces, as if they stood behind one another.
 pub fn crc32c_of<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> u32 {
-    let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
-    for piece in pieces {
-        digest.update(piece);
-    }
-    digest.finalize() as u32
+    pieces.into_iter().fold(0, crc32c::crc32c_append)
 }
 
 /// CRC-32C of each block of `stored`, the last one padded with zeros to a whole block.

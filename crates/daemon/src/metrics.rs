@@ -149,6 +149,10 @@ fn registry(report: &Report) -> Registry {
         mounts,
         |m| (m.volume.clone(), m.pending_commands),
     );
+    let help = "Synced bytes that are in the intent log and not in extents yet";
+    gauges.each("client_intent", help, Some(Unit::Bytes), "volume", mounts, |m| {
+        (m.volume.clone(), m.intent_bytes)
+    });
     gauges.each("client_nodes", "Inodes cached by the client", None, "volume", mounts, |m| {
         (m.volume.clone(), m.nodes)
     });
@@ -370,6 +374,7 @@ fn counters(registry: &mut Registry, report: &Report) {
         report.mounts.iter().map(|mount| (mount.volume.clone(), count(mount))).collect()
     };
     counter("client_failed_flushes", "Failed flushes", None, "volume", mounts(|m| m.flush_failures));
+    counter("client_intents", "Syncs served by the intent log", None, "volume", mounts(|m| m.intents));
     let help = "Files that lost unflushed writes";
     counter("client_lost_files", help, None, "volume", mounts(|m| m.lost));
     let help = "Bytes rewritten by compaction";

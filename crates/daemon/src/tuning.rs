@@ -33,6 +33,10 @@ pub struct Tuning {
     pub cold_ms: Option<u64>,
     /// Milliseconds after which other disks take over from one that is away.
     pub away_ms: Option<u64>,
+    /// Bytes of intents per second that the metadata service admits; 0 disables the intent log.
+    pub intent_rate: Option<u64>,
+    /// Milliseconds after which an upgraded machine raises its feature level.
+    pub rollback_ms: Option<u64>,
 }
 
 impl Tuning {
@@ -77,6 +81,8 @@ impl Tuning {
                 "readers" => &mut tuning.readers,
                 "cold_ms" => &mut tuning.cold_ms,
                 "away_ms" => &mut tuning.away_ms,
+                "intent_rate" => &mut tuning.intent_rate,
+                "rollback_ms" => &mut tuning.rollback_ms,
                 _ => bail!("unknown key {key}"),
             };
             *field = Some(value);

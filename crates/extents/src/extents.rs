@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use checksum::{block_crcs, content_crc};
-use device::IoError;
+use device::{IoBuf, IoError};
 use futures_util::FutureExt;
 use futures_util::future::{Either, select};
 use namespace::ExtentRow;
@@ -15,7 +15,7 @@ use types::{EXTENT_MAX, ExtentId, GroupId, LayoutId, SessionId, VolumeId};
 use self::put::{Sealing, Unsealed};
 pub use self::read::CurrentRow;
 use crate::counters::Counters;
-use crate::placement::{Discarded, Group, Placement};
+use crate::placement::{Discarded, Group, MetadataFeatures, Placement};
 use crate::targets::Targets;
 
 /// The codec of extents whose stored bytes are their plaintext.
@@ -174,12 +174,19 @@ impl Extents {
     /// no group can take it and the placement says that this passes, it waits. The id is in flight until [`Extents::committed`] or [`Extents::abandoned`] is told of it. On an error, or if the
     /// future is dropped, it is given up: a fragment that was stored is garbage.
     pub async fn seal(&self, plaintext: &[u8]) -> Result<ExtentRow, SealError> {
-        let len =
-            u32::try_from(plaintext.len()).ok().filter(|len| (1..=EXTENT_MAX).contains(&u64::from(*len)));
-        let len = len.ok_or(SealError::Length(plaintext.len()))?;
+        self.seal_buffer(&IoBuf::from_bytes(plaintext), plaintext.len()).await
+    }
+
+    /// As [`Extents::seal`], without a copy: all slots share `buffer`, which has `len` bytes of plaintext, padded with zeros to a
+    /// whole block.
+    pub(crate) async fn seal_buffer(&self, buffer: &IoBuf, len: usize) -> Result<ExtentRow, SealError> {
+        if !(1..=EXTENT_MAX).contains(&(len as u64)) {
+            return Err(SealError::Length(len));
+        }
+        let len = len as u32;
         let id = self.next_id().ok_or(SealError::NoIds)?;
         let in_flight = InFlight { extents: self, counter: id.counter };
-        let block_crcs = block_crcs(plaintext);
+        let block_crcs = block_crcs(buffer);
         let content_crc = content_crc(&block_crcs);
         let row = ExtentRow {
             id,
@@ -190,7 +197,7 @@ impl Extents {
             stored_len: len,
             content_crc,
         };
-        let mut sealing = Sealing { row, block_crcs, stored: plaintext, in_flight };
+        let mut sealing = Sealing { row, block_crcs, stored: buffer, in_flight };
         loop {
             let seen = self.seen();
             let Err(Unsealed { error, passes, lost }) = self.put_in_a_group(&seen, &mut sealing).await else {
@@ -208,6 +215,11 @@ impl Extents {
                 return Err(error);
             }
         }
+    }
+
+    /// What the metadata service supports at the moment.
+    pub fn metadata_features(&self) -> MetadataFeatures {
+        self.placement.metadata_features()
     }
 
     /// A row names the extent now.

@@ -23,6 +23,8 @@ mod targets;
 
 pub use extents::{CurrentRow, Extents, ReadExtentError, SealError};
 pub use packing::capacity;
-pub use placement::{BadCopy, Discarded, FixedPlacement, Group, Placement, Slot, Stores, find_group, join};
+pub use placement::{
+    BadCopy, Discarded, FixedPlacement, Group, MetadataFeatures, Placement, Slot, Stores, find_group, join,
+};
 pub use sharing::{Sharing, margin_of};
 pub use targets::space;

@@ -1,5 +1,6 @@
 //! Where long runs of blocks are missing, what should be one extent becomes several shorter ones.
 
+use device::IoBuf;
 use namespace::ExtentRow;
 use types::BLOCK;
 
@@ -25,13 +26,29 @@ impl Extents {
     ///
     /// A disk that is full of holes takes smaller extents until compaction has made long runs again, instead of none.
     pub async fn seal_in_pieces(&self, plaintext: &[u8], least: usize) -> Result<Vec<ExtentRow>, SealError> {
+        self.seal_buffer_in_pieces(&IoBuf::from_bytes(plaintext), plaintext.len(), least).await
+    }
+
+    /// As [`Extents::seal_in_pieces`], of the first `len` bytes of `buffer`, which is padded with zeros to the next whole block. As
+    /// one extent they are not copied.
+    pub async fn seal_buffer_in_pieces(
+        &self,
+        buffer: &IoBuf,
+        len: usize,
+        least: usize,
+    ) -> Result<Vec<ExtentRow>, SealError> {
+        let plaintext = &buffer[..len];
         let least = least.max(BLOCK as usize);
         let mut sealed = Sealed { extents: self, pieces: Vec::new() };
         let (mut rest, mut len) = (plaintext, plaintext.len());
         loop {
             len = len.min(rest.len());
             let seen = self.seen();
-            match self.seal(&rest[..len]).await {
+            let piece = match len == plaintext.len() {
+                true => buffer.clone(),
+                false => IoBuf::from_bytes(&rest[..len]),
+            };
+            match self.seal_buffer(&piece, len).await {
                 Ok(piece) => sealed.pieces.push(piece),
                 Err(SealError::NoSpace(_)) if len > least => {
                     len = (len / 2).next_multiple_of(BLOCK as usize).max(least);

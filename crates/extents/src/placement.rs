@@ -74,6 +74,15 @@ pub struct BadCopy {
     pub disk: DiskId,
 }
 
+/// What the metadata service supports at the moment. It reaches clients together with the groups.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct MetadataFeatures {
+    /// The committed feature level.
+    pub level: u32,
+    /// Whether mounts should use the intent log. This is advice: an intent that is sent later is still stored.
+    pub intents: bool,
+}
+
 /// The groups of a process, and the way to report failures to the placement driver.
 pub trait Placement: Send + Sync + 'static {
     /// The groups as they are now, sorted by ID. The same `Arc` as long as nothing changes.
@@ -101,6 +110,11 @@ pub trait Placement: Send + Sync + 'static {
     /// session has settled them. Does not wait; whatever is not deleted is left to the sweep.
     fn discard(&self, _extents: Vec<Discarded>) {}
 
+    /// What the metadata service supports at the moment.
+    fn metadata_features(&self) -> MetadataFeatures {
+        MetadataFeatures::default()
+    }
+
     /// The other clients of the disks.
     fn sharing(&self) -> Sharing {
         Sharing::default()
@@ -111,13 +125,18 @@ pub trait Placement: Send + Sync + 'static {
 }
 
 /// Groups that never change: for a look at a stopped cluster, and for tests.
-pub struct FixedPlacement(Arc<Vec<Group>>);
+pub struct FixedPlacement(Arc<Vec<Group>>, MetadataFeatures);
 
 impl FixedPlacement {
     /// Just these.
-    pub fn of(mut groups: Vec<Group>) -> Arc<FixedPlacement> {
+    pub fn of(groups: Vec<Group>) -> Arc<FixedPlacement> {
+        FixedPlacement::with_features(groups, MetadataFeatures::default())
+    }
+
+    /// These groups, of a metadata service with these features.
+    pub fn with_features(mut groups: Vec<Group>, features: MetadataFeatures) -> Arc<FixedPlacement> {
         groups.sort_by_key(|group| group.id);
-        Arc::new(FixedPlacement(Arc::new(groups)))
+        Arc::new(FixedPlacement(Arc::new(groups), features))
     }
 }
 
@@ -135,6 +154,10 @@ impl Placement for FixedPlacement {
     }
 
     fn bad_copy(&self, _: BadCopy) {}
+
+    fn metadata_features(&self) -> MetadataFeatures {
+        self.1
+    }
 }
 
 impl Slot {

@@ -87,7 +87,10 @@ impl Server {
         shared.figures.begin();
         shared.resent_requests.begin(shared.filesystem.as_ref(), &op, &ctx);
         let _in_runtime = self.runtime.enter();
-        let is_sync = matches!(op, Op::Fsync { .. } | Op::FsyncDir { .. } | Op::SyncFs);
+        let is_sync = match &op {
+            Op::Write { flags, .. } => flags.sync,
+            op => matches!(op, Op::Fsync { .. } | Op::FsyncDir { .. } | Op::SyncFs),
+        };
         let mut future = request_id.during(|| Arc::clone(&shared.filesystem).handle(op, ctx));
         let mut poll = || request_id.during(|| future.as_mut().poll(&mut Context::from_waker(Waker::noop())));
         let place = is_sync.then(|| SyncPermit::take(self)).flatten();

@@ -228,7 +228,10 @@ impl WriteBackClient {
             let is_hopeless =
                 inode_with_map(&command).is_some_and(|ino| !state.knows(&self.queue, slot, ino));
             let found = match fresh.as_deref() {
-                _ if !released.is_empty() => Look::Found((Batch::new(), Reply::Done)),
+                // Neither can be refused, and neither changes a cached row.
+                _ if !released.is_empty() || matches!(command, Command::Intent(_)) => {
+                    Look::Found((Batch::new(), Reply::Done))
+                }
                 Some(fresh) if !is_hopeless => {
                     state.predict(&self.queue, slot, time, &command, (fresh, &fetched.absent))?
                 }

@@ -31,6 +31,9 @@ pub enum OpenSessionError {
     /// The node has been started again since: this process is an old one.
     #[error("a newer process has started with this node's identity")]
     OldIncarnation,
+    /// An exclusive mount was lost with synced writes in the intent log. Only another exclusive session can replay them.
+    #[error("the volume has synced writes that an exclusive mount must replay first")]
+    HasIntents,
     /// The service refused with an error that opening a session does not have.
     #[error("the metadata service refused the session: {0}")]
     Refused(Errno),
@@ -84,7 +87,7 @@ struct Inner {
 
 impl Session {
     /// Registers a mount of `volume` on `node`, in the start `incarnation` of that node. However many replies are lost,
-    /// it opens one session.
+    /// it opens one session. The caller must replay the volume's intents before it reads or changes a file.
     ///
     /// Durable on return. Dropping the future may leave an open session behind, which a later incarnation of the node
     /// closes.
@@ -106,6 +109,8 @@ impl Session {
         is_shared: bool,
     ) -> Result<Session, OpenSessionError> {
         let (clock, nonce) = (SystemClock::new(), draw());
+        // Older releases do not know the command, so it is sent only once the service has reported intents.
+        let mut adopts = false;
         for _ in 0..NUMBERS_MAX {
             let ask = || service.read(Query::NextSession { volume });
             let session = match until_answered(&clock, || false, ask).await? {
@@ -114,6 +119,7 @@ impl Session {
                 _ => return Err(OpenSessionError::Protocol),
             };
             let command = match is_shared {
+                false if adopts => Command::OpenAdopting { volume, node, incarnation, session, nonce },
                 false => Command::OpenNumbered { volume, node, incarnation, session, nonce },
                 true => Command::OpenShared { volume, node, incarnation, session, nonce },
             };
@@ -123,6 +129,8 @@ impl Session {
                 Reply::Held(holder) => return Err(OpenSessionError::Busy { node: holder.node }),
                 // The number was another one's meanwhile.
                 Reply::Failed(Errno::EAGAIN) => {}
+                Reply::Failed(Errno::EUCLEAN) if is_shared => return Err(OpenSessionError::HasIntents),
+                Reply::Failed(Errno::EUCLEAN) => adopts = true,
                 Reply::Failed(Errno::ENOENT) => return Err(OpenSessionError::NoVolume(volume)),
                 // Metadata that was restored from a backup may not know this start of the node. Registering it
                 // fails if there is a later one.

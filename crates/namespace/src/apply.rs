@@ -10,9 +10,9 @@ use crate::row::cluster::Clock;
 use crate::rows::{Batch, Rows, RowsError};
 use crate::tx::{Fail, Outcome, Tx};
 use crate::{
-    attrs, cluster, commit, copy, deletion, fallocate, footprint, groups, journal, keys, locks, names,
-    placement, projects, reclaim, remove, rename, restored, rewrite, row, sessions, slots, time, write,
-    xattrs,
+    attrs, cluster, commit, copy, deletion, fallocate, footprint, groups, intent, journal, keys, locks,
+    names, placement, projects, reclaim, remove, rename, restored, rewrite, row, sessions, slots, time,
+    write, xattrs,
 };
 
 /// The changes that an entry makes to the rows, and the answer to each of its commands.
@@ -90,7 +90,14 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
             with(over, now, *volume, |tx| sessions::open(tx, *node, *incarnation))
         }
         Command::OpenNumbered { volume, node, incarnation, session, nonce } => {
-            with(over, now, *volume, |tx| sessions::open_numbered(tx, *node, *incarnation, *session, *nonce))
+            with(over, now, *volume, |tx| {
+                sessions::open_numbered(tx, *node, *incarnation, *session, *nonce, false)
+            })
+        }
+        Command::OpenAdopting { volume, node, incarnation, session, nonce } => {
+            with(over, now, *volume, |tx| {
+                sessions::open_numbered(tx, *node, *incarnation, *session, *nonce, true)
+            })
         }
         Command::OpenShared { volume, node, incarnation, session, nonce } => {
             with(over, now, *volume, |tx| sessions::open_shared(tx, *node, *incarnation, *session, *nonce))
@@ -165,6 +172,7 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
         Command::RemoveXattr { ino, name, cred: _ } => xattrs::remove(tx, *ino, name),
         Command::GrantWrite { ino } => sessions::grant_write(tx, *ino, slot.session),
         Command::Commit(commit) => commit::commit(tx, slot.session, commit),
+        Command::Intent(logged) => intent::log(tx, logged),
         Command::Fallocate { ino, mode, offset, len, kill_priv } => {
             fallocate::fallocate(tx, *ino, *mode, *offset, *len, *kill_priv)
         }
@@ -209,6 +217,7 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
         | Command::SetLimit { .. }
         | Command::OpenSession { .. }
         | Command::OpenNumbered { .. }
+        | Command::OpenAdopting { .. }
         | Command::OpenShared { .. }
         | Command::Reopen { .. }
         | Command::CloseSession { .. }

@@ -9,7 +9,7 @@ use crate::acl;
 use crate::command::{Reply, SetAttr, SetTime};
 use crate::row::inode::Inode;
 use crate::tx::{Outcome, Tx};
-use crate::{truncate, xattrs};
+use crate::{intent, truncate, xattrs};
 
 const S_ISUID: u32 = 0o4000;
 const S_ISGID: u32 = 0o2000;
@@ -33,7 +33,9 @@ pub(crate) fn set_attr(
             if inode.grant != grant {
                 return Err(Errno::ESTALE.into());
             }
-            inode.applied = inode.applied.max(dseq);
+            let before = inode.applied;
+            inode.applied = before.max(dseq);
+            intent::retire(tx, ino, before, dseq)?;
         }
         truncate::truncate(tx, ino, size)?;
     }

@@ -4,6 +4,7 @@ mod data;
 mod deleted;
 mod footprint;
 mod holds;
+mod intents;
 mod locks;
 mod projects;
 mod tree;
@@ -109,6 +110,8 @@ pub enum Fault {
     OtherProject { counts_for: types::Ino, dir: types::Ino },
     #[error("incomplete lock: its other row is missing")]
     HalfLock,
+    #[error("the intent {0}")]
+    BadIntent(&'static str),
     #[error("the row's state is inconsistent with its directory or volume")]
     WrongState,
 }
@@ -306,6 +309,7 @@ impl Check<'_> {
         self.names(&volume, &mut inodes)?;
         self.reachable(&inodes);
         self.data(&mut inodes)?;
+        self.intents(&inodes)?;
         let mut used = 0;
         for (ino, seen) in &inodes {
             let key = keys::inode(self.id, types::Ino(*ino));
@@ -340,6 +344,8 @@ impl Check<'_> {
             kind::PROJECT,
             kind::LOCK,
             kind::ATTRIBUTE_BYTES,
+            kind::LOGGED,
+            kind::INTENT,
         ]
         .into();
         let mut from = keys::prefix(self.id, 0);

@@ -4,12 +4,13 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use types::{Dseq, Epoch, ExtentId, Grant, GroupId, Ino, Nanos, SessionId, VolumeId, VolumeOptions};
 
+use crate::intent::Intent;
 use crate::journal::Journaled;
 use crate::lock::{Lock, LockOwner};
 use crate::placement::PlacementChange;
 use crate::query::ExtentRow;
 pub use crate::reply::Reply;
-pub use crate::wanted::{NewKind, RenameMode, SetAttr, SetTime, XattrMode};
+pub use crate::wanted::{FallocateMode, NewKind, RenameMode, SetAttr, SetTime, XattrMode};
 
 /// One entry of the log: commands that are applied in order, at one time.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -51,21 +52,6 @@ pub struct Cred {
     pub uid: u32,
     /// Effective (filesystem) group id.
     pub gid: u32,
-}
-
-/// What fallocate(2) shall do.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FallocateMode {
-    /// Space for the range; the size grows over it.
-    Allocate,
-    /// Space for the range; the size stays (`FALLOC_FL_KEEP_SIZE`).
-    AllocateKeepSize,
-    /// A hole; the size stays (`FALLOC_FL_PUNCH_HOLE`).
-    PunchHole,
-    /// Unwritten space that reads as zeros; the size grows (`FALLOC_FL_ZERO_RANGE`).
-    Zero,
-    /// Unwritten space that reads as zeros; the size stays.
-    ZeroKeepSize,
 }
 
 /// A range of a file that now is a part of an extent.
@@ -250,6 +236,10 @@ pub enum Command {
         /// Drawn for this mount: two that ask for the same number are told apart by it.
         nonce: u64,
     },
+    /// As `OpenNumbered`, for a mount that replays [intents](Intent). While a volume has any, the other ways to open it fail with
+    /// `EUCLEAN`.
+    #[allow(missing_docs)] // the fields are those of `OpenNumbered`
+    OpenAdopting { volume: VolumeId, node: u64, incarnation: u64, session: SessionId, nonce: u64 },
     /// As `OpenNumbered`, for a session that does not have the volume alone: others that were opened so may have it too.
     /// [`Reply::Held`] while one has it exclusively.
     OpenShared {
@@ -446,6 +436,8 @@ pub enum Command {
     },
     /// Written data becomes the file's. No limit refuses it: the data was accepted against them.
     Commit(Commit),
+    /// Stores small synced writes until a commit includes them. Only in a `Journal`, and from feature level 1 on.
+    Intent(Intent),
     /// Space is set aside, or given back (fallocate(2)). A range that touches more than 65,536 map rows is `EFBIG`:
     /// ask in parts.
     Fallocate {

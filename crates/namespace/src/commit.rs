@@ -6,6 +6,7 @@ use types::{EXTENT_MAX, Errno, ExtentId, FILE_SIZE_MAX, Ino, SessionId};
 
 use crate::attrs;
 use crate::command::{Commit, Content, Reply, Segment};
+use crate::intent;
 use crate::keys;
 use crate::limits::INLINE_MAX;
 use crate::map::MapEdit;
@@ -24,8 +25,7 @@ pub(crate) fn commit(tx: &mut Tx<'_, '_>, session: SessionId, commit: &Commit) -
     if inode.kind != FileKind::File {
         return Err(Errno::EINVAL.into());
     }
-    let writer: Option<Writer> = tx.get(&keys::of_inode(tx.id, keys::kind::WRITER, ino))?;
-    if inode.grant != grant || writer != Some(Writer { session, grant }) {
+    if inode.grant != grant || !may_commit(tx, session, commit)? {
         return Err(Errno::ESTALE.into());
     }
     if applied <= inode.applied {
@@ -60,6 +60,7 @@ pub(crate) fn commit(tx: &mut Tx<'_, '_>, session: SessionId, commit: &Commit) -
         }
     }
     edit.finish_promised(tx)?;
+    intent::retire(tx, ino, inode.applied, applied)?;
     let now = tx.now;
     let resets_ctime = is_far_ahead(inode.ctime, now) && tx.has_level_1()?;
     let inode = tx.edit(ino)?;
@@ -80,6 +81,16 @@ pub(crate) fn commit(tx: &mut Tx<'_, '_>, session: SessionId, commit: &Commit) -
         attrs::kill_priv(tx, ino)?;
     }
     Ok(Reply::Attr(tx.inode(ino)?.attr(ino)))
+}
+
+/// Whether the session holds the commit's grant. From feature level 1 on, an exclusive session holds the current grant of every
+/// file: the one that an earlier session logged intents under, and grant 0, which a file has when it is created.
+fn may_commit(tx: &Tx<'_, '_>, session: SessionId, commit: &Commit) -> Outcome<bool> {
+    if !tx.may_be_shared && tx.has_level_1()? {
+        return Ok(true);
+    }
+    let writer: Option<Writer> = tx.get(&keys::of_inode(tx.id, keys::kind::WRITER, commit.ino))?;
+    Ok(writer == Some(Writer { session, grant: commit.grant }))
 }
 
 /// The file's inline bytes are these; none at all: it has no inline row.

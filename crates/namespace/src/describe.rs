@@ -5,6 +5,7 @@ use alloc::string::{String, ToString};
 use core::fmt::Debug;
 use types::SessionId;
 
+use crate::intent::Intent;
 use crate::keys::{KeyReader, class, kind};
 use crate::locks::keys::LockKey;
 use crate::query::GroupSlot;
@@ -73,6 +74,12 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
         kind::PARENT => with::<row::Empty>(value, |_| "a name".to_string()),
         kind::INLINE => with::<Inline>(value, |row| format!("{} bytes", row.bytes.len())),
         kind::MAP => body::<Map>(value),
+        kind::LOGGED => with::<row::Empty>(value, |_| "has intents".to_string()),
+        kind::INTENT => with::<Intent>(value, |row| {
+            let writes = row.writes.iter();
+            let writes = writes.map(|write| format!(", {} bytes at {}", write.data.len(), write.offset));
+            format!("grant {}{}", row.grant, writes.collect::<String>())
+        }),
         kind::EXTENT => body::<Extent>(value),
         kind::XATTR => with::<Xattr>(value, |row| format!("{} bytes", row.value.len())),
         kind::SYMLINK => with::<Target>(value, |row| format!("\"{}\"", row.path.escape_ascii())),
@@ -133,6 +140,8 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
         kind::PARENT => format!("parent ino {} dir {} cookie {}", rest.u64()?, rest.u64()?, rest.u64()?),
         kind::INLINE => format!("inline ino {}", rest.u64()?),
         kind::MAP => format!("map ino {} start {}", rest.u64()?, rest.u64()?),
+        kind::LOGGED => format!("logged ino {}", rest.u64()?),
+        kind::INTENT => format!("intent ino {} dseq {}", rest.u64()?, rest.u64()?),
         kind::EXTENT => format!("extent {}", rest.extent()?),
         kind::XATTR => format!("xattr ino {} {}", rest.u64()?, rest.rest().escape_ascii()),
         kind::SYMLINK => format!("symlink ino {}", rest.u64()?),

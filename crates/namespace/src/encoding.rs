@@ -31,6 +31,7 @@ const WITH_SHARED_VOLUMES: u8 = 4;
 const WITH_LOCKS: u8 = 5;
 const WITH_EXTENDED_OPTIONS: u8 = 6;
 const WITH_PLACEMENT: u8 = 7;
+const WITH_INTENTS: u8 = 8;
 
 /// The tag of [`Command::Journal`].
 pub(crate) const JOURNAL: u8 = 45;
@@ -135,9 +136,15 @@ fn versioned_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
     out
 }
 
-/// The lowest version that has these commands. Those within a journal do not count: see docs/FORMATS/rows.md.
+/// The lowest version that has these commands. Of those within a journal only intents count: see docs/FORMATS/rows.md.
 fn version_of(commands: &[Envelope]) -> u8 {
     let version = |envelope: &Envelope| match envelope.command {
+        Command::Intent(_) | Command::OpenAdopting { .. } => WITH_INTENTS,
+        Command::Journal { ref commands }
+            if commands.iter().any(|item| matches!(item.command, Command::Intent(_))) =>
+        {
+            WITH_INTENTS
+        }
         Command::Placement(_) => WITH_PLACEMENT,
         Command::CreateWithOptions { ref options, .. } if options::short_form(options).is_none() => {
             WITH_EXTENDED_OPTIONS
@@ -165,7 +172,7 @@ fn is_version_of(version: u8, commands: &[Envelope]) -> Result<(), DecodeError> 
 fn versioned(bytes: &[u8]) -> Result<(u8, Reader<'_>), DecodeError> {
     let mut reader = Reader::new(bytes);
     match u8::read(&mut reader)? {
-        version @ VERSION..=WITH_PLACEMENT => Ok((version, reader)),
+        version @ VERSION..=WITH_INTENTS => Ok((version, reader)),
         version => Err(DecodeError::Version(version)),
     }
 }
@@ -298,6 +305,7 @@ wire_enum!(Command {
     22 => SlotAbsent { group, disk },
     23 => TakeSlot { group, old, new },
     24 => Placement(change),
+    25 => OpenAdopting { volume, node, incarnation, session, nonce },
     32 => Create { parent, name, kind, mode, umask, cred },
     33 => Link { ino, parent, name },
     34 => Unlink { parent, name, pinned, cred },
@@ -319,6 +327,7 @@ wire_enum!(Command {
     50 => CopyRange { from, from_offset, to, to_offset, len, kill_priv },
     51 => UnpinAll { inos },
     52 => ForRequest { request, command },
+    53 => Intent(intent),
     70 => SetQuota { dir, bytes, inodes },
     71 => RemoveQuota { dir },
     72 => CountQuota { steps },

@@ -28,6 +28,7 @@ impl Command {
             | Command::RegisterNode { .. }
             | Command::OpenSession { .. }
             | Command::OpenNumbered { .. }
+            | Command::OpenAdopting { .. }
             | Command::OpenShared { .. }
             | Command::Reopen { .. }
             | Command::CloseSession { .. }

@@ -1,7 +1,7 @@
 //! Keys of rows: `table u8 | volume u32 | kind u8 | …`, big-endian, so that byte order is the order of a scan.
 
 use alloc::vec::Vec;
-use types::{ExtentId, GroupId, Ino, SessionId, VolumeId};
+use types::{Dseq, ExtentId, GroupId, Ino, SessionId, VolumeId};
 
 /// The first byte of every key that belongs to the Raft adapter: the applied index, membership. Nothing here reads
 /// or writes below it.
@@ -44,6 +44,8 @@ pub(crate) mod kind {
     pub(crate) const PROJECT: u8 = b'U';
     pub(crate) const LOCK: u8 = b'L';
     pub(crate) const ATTRIBUTE_BYTES: u8 = b'B';
+    pub(crate) const LOGGED: u8 = b'R';
+    pub(crate) const INTENT: u8 = b'Z';
 }
 
 /// What a reclaim row is about; the first byte of its key behind the kind.
@@ -157,6 +159,11 @@ pub(crate) fn parent(volume: VolumeId, ino: Ino, dir: Ino, cookie: u64) -> Vec<u
 
 pub(crate) fn map(volume: VolumeId, ino: Ino, start: u64) -> Vec<u8> {
     with(volume, kind::MAP, &[&ino.0.to_be_bytes(), &start.to_be_bytes()])
+}
+
+/// The intent whose last write is `last`.
+pub(crate) fn intent(volume: VolumeId, ino: Ino, last: Dseq) -> Vec<u8> {
+    with(volume, kind::INTENT, &[&ino.0.to_be_bytes(), &last.0.to_be_bytes()])
 }
 
 pub(crate) fn extent(id: ExtentId) -> Vec<u8> {

@@ -13,6 +13,7 @@
 //! | `names`, `remove`, `rename` | directories: lookup, create, link; unlink, rmdir; renameat2 |
 //! | `attrs`, `xattrs`, `acl` | attributes, extended attributes, access control lists |
 //! | `commit`, `write`, `map`, `truncate`, `fallocate`, `copy` | file data: writes of exclusive and shared mounts, the extent map, truncation, preallocation, range copies |
+//! | `intent` | the intent log: small synced writes that no commit includes yet |
 //! | `rewrite`, `scattered` | compaction: committing it, and finding candidates |
 //! | `projects`, `footprint` | quotas; the limits on a volume's inodes and attribute bytes |
 //! | `essential` | the commands that a service without free space still accepts |
@@ -46,6 +47,7 @@ mod fallocate;
 mod files;
 mod footprint;
 mod groups;
+mod intent;
 mod journal;
 mod keys;
 mod leaving;
@@ -105,6 +107,10 @@ pub use encoding::{
 pub use files::maps;
 pub use footprint::{attribute_bytes, attribute_bytes_of, volume_size, volume_size_of};
 pub use groups::{GROUPS_MAX, GROUPS_MAX_AT_LEVEL_0};
+pub use intent::{
+    INTENT_MAX, Intent, LOGGED_WRITE_OVERHEAD, LoggedWrite, intents, logged_files, rows_of_intents,
+    rows_of_logged_files,
+};
 pub use journal::{
     Expected, Home, JOURNAL_COMMANDS_MAX, Journaled, Single, any_slot, ends_among_siblings, has_no_map, home,
     inode_key, is_for_space, is_inode_row, predict, siblings,

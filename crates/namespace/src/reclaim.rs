@@ -2,11 +2,12 @@
 
 use alloc::format;
 use alloc::vec::Vec;
-use types::{ExtentId, Grant, Ino, SessionId};
+use types::{Dseq, ExtentId, Grant, Ino, SessionId};
 
 use crate::command::Reply;
 use crate::deletion;
 use crate::footprint;
+use crate::intent;
 use crate::keys::{self, KeyReader, class, kind};
 use crate::locks;
 use crate::map::MapEdit;
@@ -116,6 +117,9 @@ fn inode_rows(tx: &mut Tx<'_, '_>, ino: Ino, max: usize) -> Outcome<usize> {
         if is_there {
             tx.over.delete(keys::of_inode(tx.id, kind, ino));
         }
+    }
+    if inode.kind == FileKind::File {
+        intent::retire(tx, ino, inode.applied, Dseq(u64::MAX))?;
     }
     if inode.kind == FileKind::Symlink {
         tx.attributes_removed += footprint::of_row(inode.size as usize);

@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 use types::{Dseq, Epoch, Errno, Grant, Ino, SessionId, VolumeId};
 
 use crate::command::Reply;
+use crate::intent;
 use crate::keys;
 use crate::limits::UNPINNED_MAX;
 use crate::locks;
@@ -19,18 +20,22 @@ use crate::tx::{Fail, Outcome, Tx};
 pub(crate) fn open(tx: &mut Tx<'_, '_>, node: u64, incarnation: u64) -> Outcome<Reply> {
     match holder(tx, node, incarnation)? {
         Some(_) => Err(Errno::EBUSY.into()),
-        None => begin(tx, node, incarnation, None, false),
+        None => {
+            check_no_intents(tx)?;
+            begin(tx, node, incarnation, None, false)
+        }
     }
 }
 
 /// Opens an exclusive session, once. Numbers are given out once and in order, so a copy that comes late, when its session
-/// is closed, names one that has passed.
+/// is closed, names one that has passed. `adopts`: the mount will replay the volume's intents.
 pub(crate) fn open_numbered(
     tx: &mut Tx<'_, '_>,
     node: u64,
     incarnation: u64,
     session: SessionId,
     nonce: u64,
+    adopts: bool,
 ) -> Outcome<Reply> {
     if let Some((id, row)) = holder(tx, node, incarnation)? {
         let asked = (session, node, incarnation, Some(nonce), false);
@@ -41,7 +46,16 @@ pub(crate) fn open_numbered(
     if session != tx.volume.next_session {
         return Err(Errno::EAGAIN.into());
     }
+    match adopts {
+        true => intent::drop_those_of_orphans(tx)?,
+        false => check_no_intents(tx)?,
+    }
     begin(tx, node, incarnation, Some(nonce), false)
+}
+
+/// A mount that does not replay intents would show files without their last synced writes.
+fn check_no_intents(tx: &Tx<'_, '_>) -> Outcome<()> {
+    if intent::volume_has_intents(tx)? { Err(Errno::EUCLEAN.into()) } else { Ok(()) }
 }
 
 /// Opens a shared session, once, as [`open_numbered`]. An exclusive one is always alone, so the first one tells.
@@ -60,7 +74,10 @@ pub(crate) fn open_shared(
     match there.filter(|row| (row.node, row.incarnation, row.nonce) == asked) {
         Some(row) => Ok(Reply::Session(row.info(tx.id, session))),
         None if session != tx.volume.next_session => Err(Errno::EAGAIN.into()),
-        None => begin(tx, node, incarnation, Some(nonce), true),
+        None => {
+            check_no_intents(tx)?;
+            begin(tx, node, incarnation, Some(nonce), true)
+        }
     }
 }
 
@@ -157,6 +174,10 @@ pub(crate) fn grant_write(tx: &mut Tx<'_, '_>, ino: Ino, session: SessionId) -> 
         FileKind::File => {}
         FileKind::Directory => return Err(Errno::EISDIR.into()),
         _ => return Err(Errno::EINVAL.into()),
+    }
+    // Its intents could never be committed under another grant.
+    if intent::has_intents(tx, ino)? {
+        return Err(Errno::EBUSY.into());
     }
     let grant = tx.volume.next_grant;
     tx.volume.next_grant = Grant(grant.0 + 1);

@@ -4,6 +4,7 @@ mod data;
 mod deletion;
 mod footprint;
 mod groups;
+mod intents;
 mod locks;
 mod model;
 mod namespace;

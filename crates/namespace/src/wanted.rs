@@ -1,4 +1,4 @@
-//! Parameters of commands on names and attributes.
+//! Parameters of commands on names, attributes and space.
 
 use alloc::vec::Vec;
 use types::Nanos;
@@ -72,4 +72,19 @@ pub enum XattrMode {
     Create,
     /// `XATTR_REPLACE`: `ENODATA` if it is not.
     Replace,
+}
+
+/// What fallocate(2) shall do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FallocateMode {
+    /// Space for the range; the size grows over it.
+    Allocate,
+    /// Space for the range; the size stays (`FALLOC_FL_KEEP_SIZE`).
+    AllocateKeepSize,
+    /// A hole; the size stays (`FALLOC_FL_PUNCH_HOLE`).
+    PunchHole,
+    /// Unwritten space that reads as zeros; the size grows (`FALLOC_FL_ZERO_RANGE`).
+    Zero,
+    /// Unwritten space that reads as zeros; the size stays.
+    ZeroKeepSize,
 }

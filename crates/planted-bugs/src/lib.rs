@@ -2,6 +2,7 @@
 //!
 //! A test suite that has never failed proves little. With the `enabled` feature, a run selects one bug with [`plant`].
 //! Without the feature, [`is`] is the constant `false` and the bugs are compiled out.
+#![no_std]
 
 /// A mistake that one place in the code makes while it is planted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,11 +52,17 @@ pub enum Bug {
     TakeoverIgnoresNodes = 21,
     /// A disk is not checked for missing copies after its agent has restarted.
     NoAuditAfterRestart = 22,
+    /// An intent is stored although a commit has already included its writes.
+    IntentAfterItsCommit = 23,
+    /// A file's mtime is set without committing its logged writes first, so that a replay undoes it.
+    TimesOvertakeIntents = 24,
+    /// A sync does not log the writes that a background flush is storing.
+    SyncTrustsFlush = 25,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 22] = [
+    pub const ALL: [Bug; 25] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -78,16 +85,24 @@ impl Bug {
         Bug::SalvageUnchecked,
         Bug::TakeoverIgnoresNodes,
         Bug::NoAuditAfterRestart,
+        Bug::IntentAfterItsCommit,
+        Bug::TimesOvertakeIntents,
+        Bug::SyncTrustsFlush,
     ];
 
     /// Whether it takes several replicas of a Raft group to show.
     pub fn needs_replicas(self) -> bool {
-        self as u8 >= Bug::ReadUnconfirmed as u8 && !self.is_in_placement()
+        (Bug::ReadUnconfirmed as u8..=Bug::SameReplicaId as u8).contains(&(self as u8))
     }
 
     /// Whether it is in the placement driver, and takes a cluster of storage nodes to show.
     pub fn is_in_placement(self) -> bool {
-        self as u8 >= Bug::SweepOpenLayout as u8
+        (Bug::SweepOpenLayout as u8..=Bug::NoAuditAfterRestart as u8).contains(&(self as u8))
+    }
+
+    /// Whether it is in the intent log, and takes a mount to show.
+    pub fn is_in_intent_log(self) -> bool {
+        self as u8 >= Bug::IntentAfterItsCommit as u8
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use device::IoVec;
-use extents::{BadCopy, Discarded, Group, Placement, Sharing, Slot};
+use extents::{BadCopy, Discarded, Group, MetadataFeatures, Placement, Sharing, Slot};
 use identity::{Credentials, Role};
 use namespace::{FEATURE_LEVEL, SlotState};
 use prost::Message as _;
@@ -42,6 +42,7 @@ struct Known {
     stores: BTreeMap<DiskId, Arc<RemoteStore>>,
     /// Those of them that only the map of an earlier leader had.
     kept: BTreeSet<DiskId>,
+    features: MetadataFeatures,
 }
 
 /// The cluster map, as the metadata service publishes it.
@@ -204,6 +205,7 @@ impl Map {
         let is_used = |node: &Node| here.values().any(|store| Arc::ptr_eq(store.link(), &node.link));
         nodes.retain(|name, node| map.nodes.iter().any(|node| node.name == *name) || is_used(node));
         (known.life, known.number, known.stores) = (map.life, map.number, here);
+        known.features = MetadataFeatures { level: map.level, intents: map.intents };
         self.activity().note_map(map.clients, map.idle_clients);
         // Waiters are notified of changed groups only, not of the free space of disks.
         self.groups.send_if_modified(|now| {
@@ -295,6 +297,10 @@ impl Placement for Map {
                 tracing::debug!(%error, "cannot report discarded extents; the sweep will free them");
             }
         });
+    }
+
+    fn metadata_features(&self) -> MetadataFeatures {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner).features
     }
 
     fn sharing(&self) -> Sharing {

@@ -456,6 +456,12 @@ pub(crate) struct MapDone {
     /// Those of them that have not written recently.
     #[prost(uint32, tag = "7")]
     pub idle_clients: u32,
+    /// The committed feature level.
+    #[prost(uint32, tag = "8")]
+    pub level: u32,
+    /// Whether mounts should use the intent log.
+    #[prost(bool, tag = "9")]
+    pub intents: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -460,10 +460,20 @@ impl Nodes {
             clients += 1;
             idle_clients += u32::from(client.is_idle);
         }
+        let extents::MetadataFeatures { level, intents } = self.driver.metadata_features();
         self.map.send_if_modified(|now| {
             let groups = groups.iter().map(group).collect();
-            let new =
-                MapDone { life: now.life, number: now.number, groups, nodes, disks, clients, idle_clients };
+            let new = MapDone {
+                life: now.life,
+                number: now.number,
+                groups,
+                nodes,
+                disks,
+                clients,
+                idle_clients,
+                level,
+                intents,
+            };
             if new == **now && now.number > 0 {
                 return false;
             }

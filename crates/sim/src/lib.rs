@@ -7,6 +7,7 @@
 //!
 //! [`placement`] runs whole clusters instead, one for each seed, through faults of nodes and disks.
 
+pub mod intents;
 pub mod meta;
 pub mod placement;
 pub mod replicas;
@@ -28,5 +29,6 @@ pub struct Component {
 pub const COMPONENTS: &[Component] = &[
     Component { name: "store", run: store::run },
     Component { name: "metadata", run: meta::run },
+    Component { name: "intents", run: intents::run },
     Component { name: "replicas", run: replicas::run },
 ];

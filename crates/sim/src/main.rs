@@ -21,6 +21,9 @@ const TOLD_EACH: u64 = 100;
 /// The component whose worlds can be counted by seeds.
 const REPLICAS: &str = "replicas";
 
+/// The component that runs a mount.
+const INTENTS: &str = "intents";
+
 /// The options of the command line.
 struct Options {
     points: u64,
@@ -204,7 +207,10 @@ fn find_bugs(options: &Options, components: &[Component]) -> anyhow::Result<bool
             }
             continue;
         }
-        let fits = |component: &&Component| !bug.needs_replicas() || component.name == REPLICAS;
+        let fits = |component: &&Component| {
+            (!bug.needs_replicas() || component.name == REPLICAS)
+                && bug.is_in_intent_log() == (component.name == INTENTS)
+        };
         let components: Vec<&Component> = components.iter().filter(fits).collect();
         if components.is_empty() {
             continue;

@@ -163,6 +163,12 @@ pub struct MountReport {
     pub quotas: Vec<QuotaReport>,
     /// Bytes accepted by write(2) and not yet on disk.
     pub dirty_bytes: u64,
+    /// Syncs since the mount that were served by the intent log.
+    #[serde(default)]
+    pub intents: u64,
+    /// Bytes in the intent log that are not in extents yet.
+    #[serde(default)]
+    pub intent_bytes: u64,
     /// Changes of names and attributes that were answered and are not at the metadata service yet.
     pub pending_commands: u64,
     /// Owners of locks on files, where the volume has several mounts.

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use arena::Summary;
-use namespace::{Answer, Attr, Command, FileKind, Query, Reply, SetAttr};
+use namespace::{Answer, Attr, Command, FileKind, Query, Reply, SetAttr, SetTime};
+use planted_bugs::Bug;
 use types::{BLOCK, Errno, FILE_SIZE_MAX, Ino};
 
 use crate::errno;
@@ -184,7 +185,11 @@ impl Vfs {
         let cut = dirty.as_ref().filter(|dirty| set.size.is_some_and(|size| size < dirty.end));
         let applied = cut.map(|dirty| (dirty.grant, dirty.last));
         // So would it bits that are set now, if it is to clear them.
-        let order_matters = cut.is_some() || node.state().kill_priv.is_some();
+        let kills_priv = node.state().kill_priv.is_some();
+        // And a replay of logged writes would move an mtime that is set now.
+        let sets_time =
+            matches!(set.mtime, Some(SetTime::To(_))) && !planted_bugs::is(Bug::TimesOvertakeIntents);
+        let order_matters = cut.is_some() || kills_priv || (sets_time && self.intents.has(node.ino));
         if dirty.is_some() && !emptied && order_matters {
             self.flush_all_of(node, &no_flush).await?;
         }

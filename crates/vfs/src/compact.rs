@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use device::IoBuf;
 use extents::SealError;
 use namespace::{ExtentRow, Scattered};
 use tokio::sync::Notify;
@@ -202,22 +203,27 @@ impl Compaction {
             && self.volume.broken().is_none()
     }
 
-    /// Seals bytes. While no disk has room it waits for compaction, as long as that finds something, and a moment longer
+    /// Seals the first `len` bytes of `buffer`. While no disk has room it waits for compaction, as long as that finds something, and a moment longer
     /// for what was found to be reclaimed.
-    pub(crate) async fn seal_when_there_is_room(&self, bytes: &[u8]) -> Result<Vec<ExtentRow>, SealError> {
+    pub(crate) async fn seal_when_there_is_room(
+        &self,
+        buffer: &IoBuf,
+        len: usize,
+    ) -> Result<Vec<ExtentRow>, SealError> {
         let (mut hurry, mut has_refreshed) = (None, false);
         let (walks, mut last_tries) = (self.walks(), RECLAIM_TRIES);
         loop {
-            let error = match self.volume.extents.seal_in_pieces(bytes, types::BLOCK as usize).await {
-                // The volume's number of copies may have changed a moment ago.
-                Err(SealError::NoGroup) if !has_refreshed => {
-                    has_refreshed = true;
-                    self.space.refresh(&self.volume).await.map_err(|_| SealError::NoGroup)?;
-                    continue;
-                }
-                Err(error) if errno::of_seal(&error) == Errno::ENOSPC => error,
-                sealed => return sealed,
-            };
+            let error =
+                match self.volume.extents.seal_buffer_in_pieces(buffer, len, types::BLOCK as usize).await {
+                    // The volume's number of copies may have changed a moment ago.
+                    Err(SealError::NoGroup) if !has_refreshed => {
+                        has_refreshed = true;
+                        self.space.refresh(&self.volume).await.map_err(|_| SealError::NoGroup)?;
+                        continue;
+                    }
+                    Err(error) if errno::of_seal(&error) == Errno::ENOSPC => error,
+                    sealed => return sealed,
+                };
             match self.may_find_room() {
                 true if self.walks() > walks + WALKS_MAX => return Err(error),
                 true => last_tries = RECLAIM_TRIES,

@@ -1,38 +1,29 @@
 //! Write-back of one file: accepted writes are sealed into extents, then committed in their order.
 
-use std::ops::Range;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arena::Record;
 use futures_util::{StreamExt, stream};
-use namespace::limits::INLINE_MAX;
-use namespace::{Answer, Attr, Command, Commit, Content, ExtentRow, Query, Reply, Segment};
+use namespace::{Command, Commit, Content, Query, Reply};
 use tokio::sync::MutexGuard;
 use types::{Dseq, EXTENT_MAX, Errno};
 
 use crate::errno;
 use crate::layout::{self, Dirty};
 use crate::node::{FailedFlush, Node};
-use crate::pack;
 use crate::pending_commits::PendingCommit;
+use crate::seal::Before;
 use crate::space::Charge;
 use crate::vfs::Vfs;
 
-/// How many extents of one batch are sealed at once.
-const SEALS: usize = 8;
+/// How many batches of one file are sealed at once, so that the disks have work while a batch ends.
+const OVERLAP: usize = 2;
 
 /// Between two tries of a flush that failed.
 const RETRY_FIRST: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
-
-/// What a file's rows hold before a commit.
-struct Before {
-    attr: Attr,
-    /// The bytes that are in a row and not in extents: the whole file, or its first bytes.
-    inline: Vec<u8>,
-}
 
 /// What was charged for the writes that a flush stores. Given back to the node if the flush fails or is dropped.
 struct TakenCharge<'a> {
@@ -139,8 +130,15 @@ impl Vfs {
             }
             let places: Vec<Dirty> =
                 records.iter().map(|r| Dirty { range: r.range(), grant: r.grant }).collect();
-            let batch = &records[..layout::batch(&places)];
-            match self.flush_batch(node, batch, charge).await {
+            let flushed = match &layout::whole_block_batches(&places)[..] {
+                [] | [_] => self.flush_batch(node, &records[..layout::batch(&places)], charge).await,
+                batches => {
+                    let batches: Vec<&[Record]> =
+                        batches.iter().map(|batch| &records[batch.clone()]).collect();
+                    Box::pin(self.flush_overlapping(node, &batches, charge)).await
+                }
+            };
+            match flushed {
                 Ok(()) => {}
                 // It was deleted: what was written to it is not needed.
                 Err(Errno::ESTALE) if self.is_deleted(node).await => {
@@ -170,7 +168,61 @@ impl Vfs {
             return Ok(());
         };
         let (before, content) = self.content_after(node, last.dseq, records, end).await?;
-        let size = before.attr.size.max(end);
+        self.commit(node, records, &before, content, charge).await
+    }
+
+    /// Seals each batch while the one before it is committed. The batches consist of whole blocks, so their extents do not depend
+    /// on what the file contains.
+    async fn flush_overlapping(
+        &self,
+        node: &Node,
+        batches: &[&[Record]],
+        charge: &mut TakenCharge<'_>,
+    ) -> Result<(), Errno> {
+        let has_failed = &AtomicBool::new(false);
+        let mut seals = Vec::with_capacity(batches.len());
+        for &batch in batches {
+            seals.push(async move {
+                let last = batch.last().filter(|_| !has_failed.load(Ordering::Relaxed))?;
+                Some((batch, self.seal_all(node, last.dseq, batch, 0, u64::MAX).await))
+            });
+        }
+        let mut sealed = pin!(stream::iter(seals).buffered(OVERLAP));
+        let (mut result, mut next) = (Ok(()), sealed.next().await);
+        // After a failure, the seals that have begun are awaited, so that their extents can be discarded.
+        while let Some(Some((batch, content))) = next {
+            let (so_far, charge) = (result, &mut *charge);
+            let committed = async move {
+                let content = content.map_err(|errno| so_far.err().unwrap_or(errno))?;
+                let before = match so_far {
+                    Ok(()) => self.rows_before(node).await,
+                    Err(errno) => Err(errno),
+                };
+                match before {
+                    Ok(before) => self.commit(node, batch, &before, content, charge).await,
+                    Err(errno) => {
+                        self.discard(&content).await;
+                        Err(errno)
+                    }
+                }
+            };
+            (result, next) = tokio::join!(committed, sealed.next());
+            has_failed.store(result.is_err(), Ordering::Relaxed);
+        }
+        result
+    }
+
+    /// Makes the sealed content of a batch part of the file, and frees its records.
+    async fn commit(
+        &self,
+        node: &Node,
+        records: &[Record],
+        before: &Before,
+        content: Content,
+        charge: &mut TakenCharge<'_>,
+    ) -> Result<(), Errno> {
+        let Some(last) = records.last() else { return Ok(()) };
+        let size = records.iter().map(|record| record.range().end).fold(before.attr.size, u64::max);
         let (ids, pieces): (Vec<_>, Vec<_>) = match &content {
             Content::Segments { extents, segments } => {
                 let short = segments.iter().filter(|segment| u64::from(segment.len) < EXTENT_MAX);
@@ -226,184 +278,6 @@ impl Vfs {
         }
     }
 
-    /// What the rows hold before a commit of these records, and what the file holds after it. `end`: that of the last byte written.
-    ///
-    /// A file that had all of its bytes in extents most likely still has, and its size is known here. So it is sealed while
-    /// the service is asked, and a sync waits for the service once, not twice.
-    async fn content_after(
-        &self,
-        node: &Node,
-        through: Dseq,
-        records: &[Record],
-        end: u64,
-    ) -> Result<(Before, Content), Errno> {
-        let mut expected = {
-            let state = node.state();
-            state.attr().map(|attr| attr.size).filter(|size| state.is_in_extents && *size > INLINE_MAX)
-        };
-        loop {
-            let asked = match expected {
-                Some(_) => None,
-                None => Some(self.rows_before(node).await?),
-            };
-            let (old, inline) = match &asked {
-                Some(before) => (before.attr.size, before.inline.len()),
-                None => (expected.unwrap_or(0), 0),
-            };
-            let size = old.max(end);
-            let asks = async {
-                match asked {
-                    Some(before) => Ok(before),
-                    None => self.rows_before(node).await,
-                }
-            };
-            let (before, content) = if size <= INLINE_MAX {
-                let before = asks.await;
-                match self.small_content(node, through, size).await {
-                    // The old bytes are in an extent that is lost, so they cannot move into the row.
-                    Err(Errno::EIO) => {
-                        (before, Box::pin(self.seal_all(node, through, records, inline as u64, size)).await)
-                    }
-                    content => (before, content),
-                }
-            } else {
-                tokio::join!(asks, self.seal_all(node, through, records, inline as u64, size))
-            };
-            let is_expected = |before: &Before| before.attr.size == old && before.inline.len() == inline;
-            match (before, content) {
-                (Ok(before), Ok(content)) if is_expected(&before) => {
-                    node.state().is_in_extents = inline == 0 && size > INLINE_MAX;
-                    return Ok((before, content));
-                }
-                (before, content) => {
-                    if let Ok(Content::Segments { extents, .. }) = &content {
-                        extents.iter().for_each(|extent| self.volume.extents.abandoned(extent.id));
-                    }
-                    before.and(content)?;
-                    expected = None;
-                }
-            }
-        }
-    }
-
-    /// All of a file that is kept in a row.
-    async fn small_content(&self, node: &Node, through: Dseq, size: u64) -> Result<Content, Errno> {
-        let mut bytes = vec![0; size as usize];
-        self.read_rows(node.ino, 0, &mut bytes).await?;
-        self.lay_over(node, through, 0, &mut bytes)?;
-        Ok(Content::Inline(bytes))
-    }
-
-    async fn rows_before(&self, node: &Node) -> Result<Before, Errno> {
-        let query = Query::Map { volume: self.volume.id(), ino: node.ino, start: 0, end: 1, max: 1 };
-        match self.volume.ask(query).await? {
-            Answer::Inline { bytes, attr } => Ok(Before { attr, inline: bytes }),
-            Answer::Map { prefix, attr, .. } => Ok(Before { attr, inline: prefix }),
-            other => Err(errno::of_wrong_answer(&other)),
-        }
-    }
-
-    /// Seals what records up to `through` wrote, with what the rows have around it in the same blocks.
-    async fn seal_all(
-        &self,
-        node: &Node,
-        through: Dseq,
-        records: &[Record],
-        inline: u64,
-        size: u64,
-    ) -> Result<Content, Errno> {
-        let dirty = layout::union(records.iter().map(Record::range));
-        let ranges = layout::extents(&dirty, size, inline);
-        let packs = pack::packs(&ranges);
-        let mut content = (Vec::new(), Vec::with_capacity(ranges.len()));
-        let (mut failed, gave_up) = (None, AtomicBool::new(false));
-        let seals: Vec<_> = packs
-            .iter()
-            .map(|pack| {
-                let (dirty, gave_up) = (&dirty, &gave_up);
-                async move {
-                    match gave_up.load(Ordering::Relaxed) {
-                        true => Ok((Vec::new(), Vec::new())),
-                        false => self.seal(node, through, dirty, pack).await,
-                    }
-                }
-            })
-            .collect();
-        // After a failure those that were begun are waited for: what they stored is to be given back.
-        let mut sealed = pin!(stream::iter(seals).buffered(SEALS));
-        while let Some(sealed) = sealed.next().await {
-            match sealed {
-                Ok((extents, segments)) => {
-                    content.1.extend(segments);
-                    content.0.extend(extents);
-                }
-                Err(errno) => {
-                    failed = Some(errno);
-                    gave_up.store(true, Ordering::Relaxed);
-                }
-            }
-        }
-        let (extents, segments): (Vec<ExtentRow>, Vec<Segment>) = content;
-        match failed {
-            None => Ok(Content::Segments { extents, segments }),
-            Some(errno) => {
-                for extent in &extents {
-                    self.volume.extents.discard(extent).await;
-                }
-                Err(errno)
-            }
-        }
-    }
-
-    /// Seals ranges, one behind the other, into one extent, or into several where the disks have no run that long.
-    async fn seal(
-        &self,
-        node: &Node,
-        through: Dseq,
-        dirty: &[Range<u64>],
-        pack: &[Range<u64>],
-    ) -> Result<(Vec<ExtentRow>, Vec<Segment>), Errno> {
-        let len: u64 = pack.iter().map(|range| range.end - range.start).sum();
-        let _memory = self.seals.begin(len).await;
-        let (mut bytes, mut ranges) = (Vec::with_capacity(len as usize), Vec::with_capacity(pack.len()));
-        for range in pack {
-            let first = bytes.len();
-            let place = |part: &Range<u64>| {
-                first + (part.start - range.start) as usize..first + (part.end - range.start) as usize
-            };
-            bytes.resize(place(range).end, 0);
-            let mut lost = Vec::new();
-            for gap in layout::gaps(range, dirty) {
-                // The first block is read by itself: it may be inline, and then none of it may be left out.
-                let middle = INLINE_MAX.clamp(gap.start, gap.end);
-                for gap in [gap.start..middle, middle..gap.end].into_iter().filter(|gap| !gap.is_empty()) {
-                    match self.read_rows(node.ino, gap.start, &mut bytes[place(&gap)]).await {
-                        Ok(_) => {}
-                        // Lost bytes next to a write must not make it fail. They keep their map rows.
-                        Err(Errno::EIO) if self.volume.broken().is_none() => lost.push(gap),
-                        Err(errno) => return Err(errno),
-                    }
-                }
-            }
-            self.lay_over(node, through, range.start, &mut bytes[first..])?;
-            for gap in lost.iter().rev() {
-                bytes.drain(place(gap));
-            }
-            ranges.extend(layout::gaps(range, &lost));
-        }
-        let extents = self.compaction.seal_when_there_is_room(&bytes).await.map_err(|error| {
-            tracing::warn!(ino = node.ino.0, %error, "cannot store an extent");
-            errno::of_seal(&error)
-        })?;
-        let segments = pack::segments(&ranges, &extents);
-        Ok((extents, segments))
-    }
-
-    fn lay_over(&self, node: &Node, through: Dseq, offset: u64, bytes: &mut [u8]) -> Result<(), Errno> {
-        let laid = self.arena.overlay_through(node.ino, through, offset, bytes);
-        laid.map_err(|failed| errno::of_memory(&failed))
-    }
-
     /// Drops accepted writes that are not needed any more, and what was charged for them. The caller holds the node's
     /// `flush` lock, and no write comes in.
     pub(crate) fn drop_records(&self, node: &Node, through: Dseq) {
@@ -425,5 +299,6 @@ impl Vfs {
             // They are gone for this engine; only their memory may not be.
             tracing::warn!(ino = node.ino.0, %error, "cannot release unused arena memory");
         }
+        self.intents.release(node.ino, through);
     }
 }

@@ -118,7 +118,7 @@ pub struct FlushAllError {
 
 impl Vfs {
     /// Flushes written data in the background until `stop` resolves: what is a second old, what was closed,
-    /// files with much to flush, and everything while the arena is nearly full. A flush that failed is tried again, at growing intervals.
+    /// files with much to flush, logged files when the intent log fills, and everything while the arena is nearly full. A flush that failed is tried again, at growing intervals.
     ///
     /// It does not flush what is left when it ends: see [`Vfs::flush_everything`]. Dropping the future between two
     /// polls leaves nothing half done that a later flush would not do again.
@@ -209,7 +209,8 @@ impl Vfs {
         let closed = self.flusher.closed().take(pressure, self.volume.clock.elapsed());
         let dirty = self.arena.dirty(ROUND);
         let is_due = |one: &&Summary| pressure || one.bytes >= STREAM_BYTES || self.age(one) >= AGE_MAX;
-        let due: BTreeSet<Ino> = dirty.iter().filter(is_due).map(|one| one.ino).collect();
+        let due: BTreeSet<Ino> =
+            dirty.iter().filter(is_due).map(|one| one.ino).chain(self.intents.due()).collect();
         let due: Vec<Ino> = due.union(&closed).copied().filter(|ino| self.may_try(*ino)).collect();
         let (flushed, failures) = self.flush_these(due).await;
         let stuck = if flushed > 0 { None } else { failures.last().copied() };

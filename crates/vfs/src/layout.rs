@@ -13,7 +13,7 @@ pub(crate) struct Dirty {
 
 /// One commit brings in at most so many bytes and records: they are in the arena until it is done, and its segments are
 /// one log entry. A full batch ends where an extent ends if it can.
-const BATCH_BYTES: u64 = 32 * EXTENT_MAX;
+const BATCH_BYTES: u64 = 8 * EXTENT_MAX;
 const BATCH_RECORDS: usize = 256;
 
 /// How many of these writes, which are in their order, go into one commit: at least one, and all of one grant.
@@ -31,6 +31,21 @@ pub(crate) fn batch(writes: &[Dirty]) -> usize {
         }
     }
     writes.len()
+}
+
+/// The first [batches](batch) of these writes, as far as they cover only whole blocks.
+pub(crate) fn whole_block_batches(writes: &[Dirty]) -> Vec<Range<usize>> {
+    let is_whole = |range: &Range<u64>| range.start.is_multiple_of(BLOCK) && range.end.is_multiple_of(BLOCK);
+    let (mut batches, mut start) = (Vec::new(), 0);
+    while start < writes.len() {
+        let end = start + batch(&writes[start..]);
+        if !union(writes[start..end].iter().map(|write| write.range.clone())).iter().all(is_whole) {
+            break;
+        }
+        batches.push(start..end);
+        start = end;
+    }
+    batches
 }
 
 /// The bytes that are in any of these ranges, ascending and apart.

@@ -10,7 +10,8 @@
 //! | `op`, `vfs`, `volume` | the operations; their dispatch; access to the volume's metadata and data |
 //! | `names`, `name_locks`, `dir`, `open`, `attr`, `xattr`, `caller` | names and attributes; permission checks that the kernel does not make |
 //! | `write`, `flusher`, `flush`, `pending_commits` | buffered writes; flush scheduling; flushing; commits that are not durable yet |
-//! | `layout`, `pack` | how dirty ranges become extents |
+//! | `seal`, `layout`, `pack` | how dirty ranges become extents |
+//! | `intents`, `replay` | the intent log: small syncs; their recovery by the next mount |
 //! | `read`, `read_ahead`, `follow`, `seek`, `copy` | reads and read-ahead, extents that have moved, holes, copy_file_range(2) |
 //! | `space`, `charge`, `quota`, `room`, `statfs` | space reservation: `ENOSPC` and `EDQUOT`; free space |
 //! | `memory` | the memory budget of all mounts |
@@ -32,6 +33,7 @@ mod flush;
 mod flusher;
 mod follow;
 mod handle;
+mod intents;
 mod interrupt;
 mod layout;
 mod memory;
@@ -46,9 +48,11 @@ mod pending_commits;
 mod quota;
 mod read;
 mod read_ahead;
+mod replay;
 mod resent;
 mod resume;
 mod room;
+mod seal;
 mod seek;
 mod space;
 mod statfs;

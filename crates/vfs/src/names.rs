@@ -119,7 +119,13 @@ impl Vfs {
         let reply = self.call_for_inode(ctx, command).await?;
         drop(changing);
         match reply {
-            Reply::Attr(attr) => Ok(self.made(asked, attr, open).await),
+            Reply::Attr(attr) => {
+                let node = self.node(attr.ino);
+                if open.is_some() {
+                    self.take_initial_grant(&node);
+                }
+                Ok(self.made(asked, attr, open).await)
+            }
             other => Err(errno::of_wrong_reply(&other)),
         }
     }
@@ -140,6 +146,7 @@ impl Vfs {
             Reply::Attr(attr) => {
                 let node = self.node(attr.ino);
                 node.state().set_nameless();
+                self.take_initial_grant(&node);
                 Ok(self.made(asked, attr, Some(open)).await)
             }
             other => Err(errno::of_wrong_reply(&other)),

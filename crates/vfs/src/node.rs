@@ -14,13 +14,15 @@ use crate::space::Charge;
 
 /// An inode that the kernel refers to, or that has work left.
 ///
-/// Locks are taken in this order: names, `size`, `flush`, `state`; those of two inodes in ino order.
+/// Locks are taken in this order: names, `size`, `flush` or `logging`, `state`; those of two inodes in ino order.
 pub(crate) struct Node {
     pub(crate) ino: Ino,
     /// Shared by writes; exclusive for changes of its size or of other attributes.
     pub(crate) size: tokio::sync::RwLock<()>,
     /// Held by the one flush, and by what must not run beside one.
     pub(crate) flush: tokio::sync::Mutex<()>,
+    /// Held while an intent is put together and journaled, so that intents have no gaps.
+    pub(crate) logging: tokio::sync::Mutex<()>,
     state: Mutex<NodeState>,
 }
 
@@ -103,6 +105,7 @@ impl Node {
             ino,
             size: tokio::sync::RwLock::new(()),
             flush: tokio::sync::Mutex::new(()),
+            logging: tokio::sync::Mutex::new(()),
             state: Mutex::new(NodeState::default()),
         }
     }

@@ -118,11 +118,10 @@ impl Vfs {
     async fn sync_node(&self, node: &Node, handle: Handle) -> Result<(), Errno> {
         // The file's name and attributes too: also of one that was not written.
         let before = self.volume.session.mark();
-        self.flush_node(node).await?;
+        let stored = self.log_or_flush(node).await?;
         // A caller hears of one error at a time; the other one is not forgotten.
         self.hear_of_late_error(node, handle)?;
-        let committed = node.state().committed;
-        self.wait_durable_to(committed.map_or(before, |place| place.max(before))).await
+        self.wait_durable_to(stored.map_or(before, |place| place.max(before))).await
     }
 
     /// The late error of an inode, if this handle has not heard of it. It has from now on.

@@ -27,10 +27,16 @@ impl Vfs {
         vfs.resumed = true;
         vfs.space.refresh(&vfs.volume).await?;
         vfs.find_nameless().await?;
-        for dirty in vfs.arena.dirty(usize::MAX) {
-            vfs.adopt(dirty.ino).await?;
-        }
+        vfs.recover_writes().await?;
         Ok(vfs)
+    }
+
+    /// Takes over all records of the arena, none of which this engine has accepted.
+    pub(crate) async fn adopt_all(&self) -> Result<(), Errno> {
+        for dirty in self.arena.dirty(usize::MAX) {
+            self.adopt(dirty.ino).await?;
+        }
+        Ok(())
     }
 
     /// Inodes without a name that are kept for the kernel.

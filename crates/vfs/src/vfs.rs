@@ -15,6 +15,7 @@ use types::{Errno, Ino};
 use crate::compact::{Compaction, CompactionFigures};
 use crate::copy;
 use crate::flusher::Flusher;
+use crate::intents::Intents;
 use crate::interrupt::Changes;
 use crate::memory::{Memory, SealBudget};
 use crate::name_locks::NameLocks;
@@ -53,6 +54,10 @@ pub struct Figures {
     pub nodes: u64,
     /// Bytes accepted and not flushed yet.
     pub dirty_bytes: u64,
+    /// Syncs that were served by the intent log.
+    pub intents: u64,
+    /// Bytes in the intent log that are not flushed yet.
+    pub intent_bytes: u64,
     /// Flushes of one file that succeeded.
     pub flushes: u64,
     /// Flushes of one file that failed; their data waits for the next.
@@ -78,6 +83,7 @@ pub struct Vfs {
     pub(crate) seals: SealBudget,
     pub(crate) changes: Changes,
     pub(crate) flusher: Flusher,
+    pub(crate) intents: Intents,
     /// Inodes without a name that are not open any more.
     pub(crate) orphans: Orphans,
     /// Whether no write is accepted any more. Read-locked while one is, so that none is under way once it is set.
@@ -94,8 +100,8 @@ pub struct Vfs {
 }
 
 impl Vfs {
-    /// A mount over `parts`. [`Vfs::run_flusher`] has to be run beside it, and [`Vfs::run_compactor`] should be.
-    pub fn new(parts: Parts) -> Vfs {
+    /// A mount over `parts` that has not recovered any writes yet.
+    pub(crate) fn new(parts: Parts) -> Vfs {
         let Parts { session, arena, extents, clock, reservations, memory } = parts;
         arena.share(&memory.writes);
         // Those of earlier engines are still in use.
@@ -113,6 +119,7 @@ impl Vfs {
             extent_cache: ExtentCache::new(&memory.reads, memory.plan.read_ahead_of_mount()),
             seals: SealBudget::new(&memory.seals),
             changes: Changes::default(),
+            intents: Intents::default(),
             orphans: Orphans::default(),
             writes_ended: RwLock::new(false),
             names: NameLocks::new(),
@@ -221,7 +228,10 @@ impl Vfs {
 
     /// What the mount has done and holds.
     pub fn figures(&self) -> Figures {
+        let (intents, intent_bytes) = self.intents.figures();
         Figures {
+            intents,
+            intent_bytes,
             nodes: self.table.len() as u64,
             dirty_bytes: self.arena.dirty_bytes(),
             flushes: self.flusher.flushes.load(Ordering::Relaxed),

@@ -102,7 +102,7 @@ impl Vfs {
             let outcome = Outcome::Written(bytes as u32);
             self.changes.set_early_reply(ctx.unique, EarlyReply { outcome, changes: None });
             if let Some(node) = node {
-                self.flush_node(node).await?;
+                self.log_or_flush(node).await?;
             }
             self.wait_durable().await?;
         }
@@ -249,6 +249,16 @@ impl Vfs {
         };
         node.state().grant = Some(grant);
         Ok(grant)
+    }
+
+    /// Takes grant 0 of a file that this mount has just created, which saves its first write a command.
+    pub(crate) fn take_initial_grant(&self, node: &Node) {
+        // A write that holds the lock is already asking for a grant.
+        if self.volume.extents.metadata_features().level >= 1
+            && let Ok(_no_request) = node.flush.try_lock()
+        {
+            node.state().grant.get_or_insert(Grant(0));
+        }
     }
 
     pub(crate) async fn fallocate(

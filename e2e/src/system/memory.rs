@@ -17,7 +17,7 @@ use crate::harness::served::{Served, Up, detach};
 /// The most MiB of each phase.
 const IDLE_MIB: u64 = 128;
 const WALKED_MIB: u64 = 256;
-const STREAM_MIB: u64 = 320;
+pub(super) const STREAM_MIB: u64 = 320;
 const MANY_MIB: u64 = 320;
 const VOLUMES_MIB: u64 = 640;
 
@@ -128,7 +128,7 @@ fn phase(
 
 /// Bytes of a process and its descendants: the proportional share of what they have mapped (proc_pid_smaps(5)), and each
 /// memory file once, mapped or not.
-fn of_tree(root: u32) -> anyhow::Result<u64> {
+pub(super) fn of_tree(root: u32) -> anyhow::Result<u64> {
     let mut bytes = 0;
     // By inode: one that several have open has another length at each look.
     let mut files = BTreeMap::new();

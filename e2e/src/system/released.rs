@@ -10,6 +10,7 @@ mod sample;
 pub mod stored;
 
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,7 +23,8 @@ use super::fixtures::{self, RELEASES};
 use super::lives::{WITHIN, Workload};
 use super::{Run, Tally};
 use crate::harness::installation::Layout;
-use crate::harness::served::Up;
+use crate::harness::served::{Served, Up, number};
+use crate::harness::wait;
 
 /// The commit of the oldest released version.
 const RELEASED: &str = "24f5002";
@@ -49,6 +51,8 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         let scratch = run.scratch("released")?;
         tally.test("released", &format!("{state}, as a cluster's"), || opens_in_a_cluster(&scratch, state));
     }
+    let scratch = run.scratch("released")?;
+    tally.test("released", "an upgraded machine gets the intent log", || gets_the_intent_log(&scratch));
     for copies in [1, 2] {
         let scratch = run.scratch("released")?;
         let test = format!("this release killed as it wrote, with {copies} copies, as a cluster's");
@@ -116,6 +120,29 @@ fn fixture(name: &str) -> PathBuf {
 fn unpack(scratch: &Path, state: &str) -> anyhow::Result<()> {
     let archive = fixture(&format!("{state}.tar.xz"));
     shell::run(Command::new("tar").arg("-xJf").arg(archive).arg("-C").arg(scratch))
+}
+
+/// The feature level stays at 0 during the rollback window, and then rises by itself.
+fn gets_the_intent_log(scratch: &Path) -> anyhow::Result<()> {
+    unpack(scratch, "stopped")?;
+    let mut up = Up { data: scratch.join("stopped"), ..Up::in_folder(scratch, "256MiB") };
+    let is_logged = |served: &Served| {
+        let mut file = fs::File::create(served.mount().join("synced"))?;
+        file.write_all(&[1; 8192]).and_then(|()| file.sync_all())?;
+        Ok(number(&served.status()?, "/mounts/0/intents")? > 0)
+    };
+    let served = up.start()?;
+    ensure!(!is_logged(&served)?, "a sync was logged while a rollback was possible");
+    served.stop()?;
+    up.tuning = "rollback_ms=100".into();
+    let served = up.start()?;
+    wait::until(WITHIN, "a sync in the intent log", || is_logged(&served))?;
+    served.kill()?;
+    up.fsck()?;
+    let served = up.start()?;
+    ensure!(fs::read(served.mount().join("synced"))? == [1; 8192], "the synced file has changed");
+    is_whole(served.mount(), "stopped")?;
+    served.stop().map(drop)
 }
 
 fn opens_in_a_cluster(scratch: &Path, state: &str) -> anyhow::Result<()> {

@@ -25,7 +25,8 @@ const APART: u64 = 4096;
 /// such. Figures show that packing, compaction and reclaim did it.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let scratch = run.scratch("space")?;
-    let up = Up::in_folder(&scratch, run.count("512MiB", "10GiB"));
+    // Without the intent log each synced page becomes an extent, which is the worst case for space.
+    let up = Up { tuning: "intent_rate=0".into(), ..Up::in_folder(&scratch, run.count("512MiB", "10GiB")) };
     let mut served = up.start()?;
     let empty = served.free()?;
     fill(served.mount())?;
@@ -95,7 +96,7 @@ fn packs(served: &Served, seed: u64) -> anyhow::Result<()> {
 }
 
 /// What the data directory takes beside the disk file: the metadata.
-fn beside_the_disk(data: &Path) -> anyhow::Result<u64> {
+pub(super) fn beside_the_disk(data: &Path) -> anyhow::Result<u64> {
     let mut sum = 0;
     for entry in fs::read_dir(data).context("list the data directory")? {
         let (entry, at) = entry.map(|entry| (entry.metadata(), entry.path()))?;

@@ -1,7 +1,7 @@
-//! Recovers one machine from a clock that was far ahead.
+//! Raises the feature level of one machine that was upgraded. (A cluster's leader does this in `server/level.rs`.)
 //!
-//! The stored time can step back only at feature level 1. A cluster reaches that level by itself, but one machine raises it only
-//! when something needs it.
+//! The raise ends the possibility of a rollback, so it waits for an hour. It comes earlier if the clock was far ahead, because the
+//! stored time can step back only at level 1.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -15,10 +15,22 @@ use crate::Service;
 
 const POLL: Duration = Duration::from_secs(2);
 
-/// Raises the level if the stored time is far ahead of `clock`. Ends at level 1, or with the service.
-pub(super) async fn watch(service: Weak<Service>, driver: Weak<Driver>, clock: Arc<dyn Clock>) {
+/// How long an engine runs before it raises the level.
+pub(super) const ROLLBACK_WINDOW: Duration = Duration::from_secs(3600);
+
+/// Raises the level after `window`, or if the stored time is far ahead of `clock`. Ends at level 1, or with the service.
+pub(super) async fn watch(
+    service: Weak<Service>,
+    driver: Weak<Driver>,
+    clock: Arc<dyn Clock>,
+    window: Duration,
+) {
+    let began = clock.elapsed();
     while let Some((service, driver)) = service.upgrade().zip(driver.upgrade()) {
         if driver.level() > 0 {
+            return;
+        }
+        if clock.elapsed().saturating_sub(began) >= window && driver.require_level().await.is_ok() {
             return;
         }
         if let Ok(Answer::Time(stored)) = service.read(Query::Time).await

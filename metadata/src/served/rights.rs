@@ -58,6 +58,7 @@ fn owner_of(command: &Command) -> Owner {
     match command {
         Command::RegisterNode { node, .. }
         | Command::OpenNumbered { node, .. }
+        | Command::OpenAdopting { node, .. }
         | Command::OpenShared { node, .. } => Owner::Node(*node),
         Command::CloseSession { volume, session }
         | Command::Settle { volume, session, .. }
@@ -92,6 +93,7 @@ fn owner_of(command: &Command) -> Owner {
         | Command::RemoveXattr { .. }
         | Command::GrantWrite { .. }
         | Command::Commit(_)
+        | Command::Intent(_)
         | Command::Fallocate { .. }
         | Command::CopyRange { .. }
         | Command::Touch { .. }

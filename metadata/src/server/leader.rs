@@ -84,7 +84,7 @@ impl Leading {
         let nodes = nodes.context("cannot generate a random number")?;
         let level = LevelRaiser::start(replica, Arc::clone(&nodes)).await;
         let store = Arc::clone(&service);
-        let backend = Backend::start(dir, service, driver, clock, *scrub_days);
+        let backend = Backend::start(dir, service, driver, clock, *scrub_days, tuning);
         let (silent, asked) = (Arc::clone(&nodes), backend.service_for_mounts().await?);
         let changes = Arc::clone(nodes.access_changes());
         let asked = SessionEnds::new(asked, move |volume| changes.note(volume));

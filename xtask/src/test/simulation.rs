@@ -20,7 +20,7 @@ pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut St
     ensure!(one.tests.is_empty(), "this suite runs only as a whole; `cargo xtask sim` has finer controls");
     let seed = run.args.seed;
     let simulations = match (one.entry.suite.name.as_str(), run.args.long) {
-        (CRASHES, false) => vec![sim::Args::points(if run.args.full { 20_000 } else { 8_000 }, seed)],
+        (CRASHES, false) => vec![sim::Args::points(if run.args.full { 28_000 } else { 10_000 }, seed)],
         (CRASHES, true) => vec![sim::Args::points(200_000, seed)],
         (REPLICAS, false) => vec![sim::Args::worlds(20, 1, seed)],
         (REPLICAS, true) => vec![sim::Args::worlds(2_000, 1, seed), sim::Args::worlds(50, 10, seed)],

@@ -40,6 +40,8 @@ fn full() -> Report {
         limit_attribute_bytes: 1,
         quotas: vec![quota],
         dirty_bytes: 1,
+        intents: 1,
+        intent_bytes: 1,
         pending_commands: 1,
         locks: 1,
         lock_waits: 1,

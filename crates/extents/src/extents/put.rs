@@ -18,7 +18,7 @@ const STALE_MAX: usize = 8;
 pub(super) struct Sealing<'a> {
     pub(super) row: ExtentRow,
     pub(super) block_crcs: Vec<u32>,
-    pub(super) stored: &'a [u8],
+    pub(super) stored: &'a IoBuf,
     pub(super) in_flight: InFlight<'a>,
 }
 
@@ -149,7 +149,7 @@ async fn put_copy(group: &Group, index: usize, slot: &Slot, sealing: &Sealing<'_
         content_crc: row.content_crc,
     };
     let store = slot.store.as_ref().ok_or(IoError::Gone)?;
-    store.put(put, vec![IoBuf::from_bytes(sealing.stored)]).await.map(drop)
+    store.put_checksummed(put, vec![sealing.stored.clone()]).await.map(drop)
 }
 
 /// The most bytes that a copy takes on its disk: whole blocks, and one for its header.

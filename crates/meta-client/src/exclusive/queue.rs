@@ -23,6 +23,7 @@ const BATCH_BYTES: usize = 192 << 10;
 const _: () = {
     use namespace::limits::{INLINE_MAX, NAME_MAX, SYMLINK_MAX, XATTR_NAME_MAX, XATTR_VALUE_MAX};
     assert!(XATTR_NAME_MAX + XATTR_VALUE_MAX < BATCH_BYTES, "the longest attribute fits a batch");
+    assert!((namespace::INTENT_MAX as usize) < BATCH_BYTES, "so does the largest intent");
     assert!(INLINE_MAX as usize + NAME_MAX + SYMLINK_MAX < BATCH_BYTES, "so does any other single command");
 };
 
@@ -439,6 +440,7 @@ pub(super) fn weight(command: &Command) -> usize {
             | Command::RemoveXattr { name, .. } => name.len(),
             Command::Rename { name, new_name, .. } => name.len() + new_name.len(),
             Command::SetXattr { name, value, .. } => name.len() + value.len(),
+            Command::Intent(intent) => intent.cost() as usize,
             Command::UnpinAll { inos } => size_of_val(&inos[..]),
             Command::Rewrite { from, extents, to, .. } => (from.len() + extents.len() + to.len()) * SEGMENT,
             Command::Commit(commit) => match &commit.content {

@@ -33,6 +33,8 @@ pub(crate) struct Hints {
     pub(crate) wrong_width: BTreeSet<VolumeId>,
     /// Live clients below feature level 1.
     old_clients: Vec<String>,
+    /// The metadata service has room for intents.
+    admits_intents: bool,
     /// What each draining node is waiting for.
     pub(crate) waiting_for: BTreeMap<String, String>,
     /// When each job's progress was last saved.
@@ -67,6 +69,17 @@ impl Driver {
     /// Sets the nodes with a live client below feature level 1. Such a client would not follow a change of redundancy.
     pub fn set_old_clients(&self, nodes: Vec<String>) {
         self.hints().old_clients = nodes;
+    }
+
+    /// Sets whether the metadata service has room for intents.
+    pub fn admit_intents(&self, admits: bool) {
+        self.hints().admits_intents = admits;
+    }
+
+    /// Whether mounts should log intents. An old client could not take over a volume that has any.
+    pub(super) fn takes_intents(&self) -> bool {
+        let admits = self.hints().admits_intents;
+        admits && self.level() >= 1 && !self.has_old_clients()
     }
 
     /// Whether a client below feature level 1 is alive, or may be because this leader is new.

@@ -72,6 +72,10 @@ impl Driver {
 }
 
 impl Placement for Driver {
+    fn metadata_features(&self) -> extents::MetadataFeatures {
+        extents::MetadataFeatures { level: self.level(), intents: self.takes_intents() }
+    }
+
     fn groups(&self) -> Arc<Vec<Group>> {
         self.served.fetch_add(1, Ordering::Relaxed);
         self.for_writers()

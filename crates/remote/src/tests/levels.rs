@@ -54,6 +54,26 @@ async fn the_leader_learns_the_levels_of_agents_and_clients_and_the_usage_of_dis
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_map_offers_intents_while_the_service_admits_them_and_no_old_client_is_alive() {
+    let cluster = Cluster::new();
+    let (nodes, at) = metadata(&cluster).await;
+    let link = cluster.link(at, Role::Metadata, Role::Client);
+    let map = Map::follow(link, cluster.credentials(Role::Client, "other"), Limits::default()).await;
+    let (map, driver) = (map.expect("a map"), nodes.driver());
+    driver.raise_level(FEATURE_LEVEL).await.expect("raised");
+    until("the level", || map.metadata_features().level == FEATURE_LEVEL).await;
+    assert!(!map.metadata_features().intents);
+    driver.admit_intents(true);
+    until("intents", || map.metadata_features().intents).await;
+    // The leader's own list replaces this one only on its next beat, so ask the driver at once.
+    until("an old client", || {
+        driver.set_old_clients(vec!["old".into()]);
+        !driver.metadata_features().intents
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_old_agent_is_not_asked_for_its_usage_and_usage_is_no_foreground_io() {
     let (cluster, disk) = (Cluster::new(), DiskId([1; 16]));
     let memory: Arc<dyn FragmentStore> = Arc::new(extents::memory::MemoryStore::new(1 << 20));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use arena::{Arena, Options, Owner, Recovery};
 use clock::{Clock, SimClock};
 use extents::memory::MemoryStore;
-use extents::{Extents, FixedPlacement, Group};
+use extents::{Extents, FixedPlacement, Group, MetadataFeatures};
 use meta_client::{CallError, MetaFuture, MetaService, Session, WriteBackClient, WriteBackOptions};
 use namespace::{
     Answer, Attr, Command, Cred, Entry, Envelope, MemoryRows, NewKind, Query, Reply, RowsError, SetAttr,
@@ -52,6 +52,8 @@ pub(crate) struct Service {
     /// Its own: that of the mount may show another time.
     pub(crate) clock: SimClock,
     rigging: Mutex<Rigging>,
+    /// What it offers the mounts that start from now on.
+    features: Mutex<MetadataFeatures>,
     /// Answers come at the second poll, so that whatever can run in between does.
     pub(crate) slow: AtomicBool,
     /// Commands are applied, and their replies are lost.
@@ -128,6 +130,7 @@ fn kind_of(command: &Command) -> &'static str {
     match command {
         Command::GrantWrite { .. } => "GrantWrite",
         Command::Commit(_) => "Commit",
+        Command::Intent(_) => "Intent",
         Command::SetAttr { .. } => "SetAttr",
         Command::Unpin { .. } => "Unpin",
         Command::UnpinAll { .. } => "UnpinAll",
@@ -190,7 +193,7 @@ pub(crate) struct Bench {
     pub(crate) arena: Arc<Arena>,
     pub(crate) clock: SimClock,
     pub(crate) volume: VolumeId,
-    sizes: Sizes,
+    pub(crate) sizes: Sizes,
     group: GroupId,
     incarnation: u64,
     unique: AtomicU64,
@@ -204,6 +207,15 @@ impl Bench {
     pub(crate) async fn sized(sizes: Sizes) -> Bench {
         let clock = SimClock::new(BEGIN);
         Bench::over(sizes, MemoryStore::new(sizes.disk), clock.clone(), clock).await
+    }
+
+    /// A mount of a service at feature level 1, with the intent log.
+    pub(crate) async fn with_intents() -> Bench {
+        let mut bench = Bench::new().await;
+        bench.service.order(Command::Placement(namespace::PlacementChange::RaiseLevel { level: 1 }));
+        *bench.service.features.lock().expect("no panic") = MetadataFeatures { level: 1, intents: true };
+        bench.power_cut().await;
+        bench
     }
 
     /// A mount on a disk that grows from nothing to its size.
@@ -220,8 +232,14 @@ impl Bench {
     async fn over(sizes: Sizes, store: MemoryStore, of_service: SimClock, clock: SimClock) -> Bench {
         let slow = AtomicBool::new(false);
         let [silent, thinks] = [false; 2].map(tokio::sync::watch::Sender::new);
-        let service =
-            Arc::new(Service { clock: of_service, rigging: Mutex::default(), slow, silent, thinks });
+        let service = Arc::new(Service {
+            clock: of_service,
+            rigging: Mutex::default(),
+            features: Mutex::default(),
+            slow,
+            silent,
+            thinks,
+        });
         service.order(Command::AddDisk { disk: [7; 16], bytes: sizes.disk });
         let Reply::Group(group) = service.order(Command::AddGroup { disks: vec![[7; 16]] }) else {
             panic!("no group");
@@ -261,9 +279,10 @@ impl Bench {
         let time: Arc<dyn Clock> = Arc::new(clock.clone());
         let journal = (Arc::clone(arena.journal()), recovery.journal.clone());
         let exclusive = WriteBackClient::resume(meta, info, time, WriteBackOptions::default(), journal).await;
-        let parts = parts(exclusive.expect("a service that answers"), &arena, &store, &clock, group);
+        let parts =
+            parts(exclusive.expect("a service that answers"), &service, &arena, &store, &clock, group);
         let vfs = Arc::new(Vfs::resume(parts).await.expect("a service that answers"));
-        vfs.count_to_the_end().await.expect("no quota is left to count");
+        count(&vfs).await;
         (Bench { vfs, service, store, arena, clock, volume, sizes, group, incarnation, unique }, recovery)
     }
 
@@ -441,15 +460,22 @@ async fn mount(
     let arena = Arc::new(Arena::create(owner, options).expect("an arena"));
     let (options, journal) = (WriteBackOptions::default(), Arc::clone(arena.journal()));
     let exclusive = WriteBackClient::new(Arc::new(session), time, options, journal).await;
-    let parts = parts(exclusive.expect("a service that answers"), &arena, store, clock, group);
-    let vfs = Arc::new(Vfs::new(parts));
-    // As the counting task does when a mount begins.
-    vfs.count_to_the_end().await.expect("no quota is left to count");
+    let parts = parts(exclusive.expect("a service that answers"), service, &arena, store, clock, group);
+    let vfs = Arc::new(Vfs::start(parts).await.expect("a service that answers"));
+    count(&vfs).await;
     (vfs, arena)
+}
+
+/// As the counting task does when a mount begins. That flushes all files, so it is left out where a test looks at a replay.
+async fn count(vfs: &Vfs) {
+    if vfs.figures().intent_bytes == 0 {
+        vfs.count_to_the_end().await.expect("no quota is left to count");
+    }
 }
 
 fn parts(
     session: WriteBackClient,
+    service: &Service,
     arena: &Arc<Arena>,
     store: &Arc<MemoryStore>,
     clock: &SimClock,
@@ -457,7 +483,8 @@ fn parts(
 ) -> Parts {
     let (info, group) = (session.info(), Group::numbered(group, vec![Arc::clone(store) as Arc<_>]));
     let first = 1 + (arena.engines_before() << 32);
-    let extents = Extents::new(info.volume, info.session, first, FixedPlacement::of(vec![group]), None);
+    let placement = FixedPlacement::with_features(vec![group], *service.features.lock().expect("no panic"));
+    let extents = Extents::new(info.volume, info.session, first, placement, None);
     let (arena, clock) = (Arc::clone(arena), Arc::new(clock.clone()));
     let (session, extents) = (Arc::new(session), Arc::new(extents));
     Parts { session, arena, extents, clock, reservations: Arc::default(), memory: Arc::default() }

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use random::{Random, content};
@@ -18,9 +19,11 @@ const WINDOW: usize = (1 << 20) / PAGE;
 const WINDOWS: usize = 4;
 const PAGES: usize = WINDOW * WINDOWS;
 
-/// So many pages are written in a window, more than compaction leaves as they are; then it is left alone for a while:
-/// what changes all the time is not compacted.
+/// So many pages are written in a window, which one flush scatters more than compaction tolerates.
 const STAY: u64 = 64;
+
+/// The least time in a window. The others are left alone meanwhile: what changes all the time is not compacted.
+const STAY_TIME: Duration = Duration::from_millis(500);
 
 /// The file, and the version of each page that was acknowledged last.
 pub struct Scatter {
@@ -60,7 +63,12 @@ impl Scatter {
     pub fn run(&mut self, signals: &Signals) -> anyhow::Result<()> {
         let mut write = || -> std::io::Result<()> {
             let file = File::options().write(true).open(&self.path)?;
+            let mut entered = Instant::now();
             while !signals.crashing.load(Ordering::Acquire) {
+                if self.steps > 0 && self.steps.is_multiple_of(STAY) {
+                    std::thread::sleep(STAY_TIME.saturating_sub(entered.elapsed()));
+                    entered = Instant::now();
+                }
                 let window = (self.steps / STAY) as usize % WINDOWS;
                 self.steps += 1;
                 let at = window * WINDOW + self.random.below(WINDOW as u64) as usize;

@@ -16,6 +16,8 @@ pub struct Seen {
     pub accepted: u64,
     /// Most commands that were answered and lay in the mount's journal only.
     pub journaled: u64,
+    /// Most bytes that were synced and lay in the intent log only.
+    pub logged: u64,
     /// Windows of files that compaction wrote anew.
     pub compacted: u64,
     /// Dead extents whose space was reclaimed.
@@ -31,6 +33,7 @@ impl Seen {
         self.checkpoints = number("/disks/0/checkpoints")?;
         self.accepted = self.accepted.max(number("/mounts/0/dirty_bytes")?);
         self.journaled = self.journaled.max(number("/mounts/0/pending_commands")?);
+        self.logged = self.logged.max(number("/mounts/0/intent_bytes")?);
         self.compacted = number("/mounts/0/compacted_windows")?;
         self.reclaimed = number("/data/reclaimed")?;
         Ok(())
@@ -43,6 +46,7 @@ impl Seen {
             ("checkpoint", self.checkpoints),
             ("write in the arena only", self.accepted),
             ("command in the mount's journal only", self.journaled),
+            ("sync in the intent log only", self.logged),
             ("compaction", self.compacted),
             ("reclaim", self.reclaimed),
         ];
@@ -78,7 +82,15 @@ mod tests {
 
     #[test]
     fn a_part_that_did_not_run_makes_a_cycle_void() {
-        let all = Seen { purges: 1, checkpoints: 1, accepted: 1, journaled: 1, compacted: 1, reclaimed: 1 };
+        let all = Seen {
+            purges: 1,
+            checkpoints: 1,
+            accepted: 1,
+            journaled: 1,
+            logged: 1,
+            compacted: 1,
+            reclaimed: 1,
+        };
         assert!(all.is_all() && all.check(0).is_ok());
         let text = Seen { compacted: 0, reclaimed: 0, ..all }.check(3).expect_err("void").to_string();
         assert_eq!(text, "void: no compaction, no reclaim in cycle 3");

@@ -39,6 +39,7 @@ fn without_slot() -> Vec<(Command, Told)> {
     vec![
         (Command::RegisterNode { node: NODE, incarnation: 1 }, NODES),
         (Command::OpenNumbered { volume, node: NODE, incarnation: 1, session, nonce: 1 }, NODES),
+        (Command::OpenAdopting { volume, node: NODE, incarnation: 1, session, nonce: 1 }, NODES),
         (Command::OpenShared { volume, node: NODE, incarnation: 1, session, nonce: 1 }, NODES),
         (Command::Reopen { volume, session, epoch: Epoch(1), nonce: 1 }, [IF_ITS_SESSION, NONE, YES]),
         (Command::OpenSession { volume, node: NODE, incarnation: 1 }, NO_ROLE),

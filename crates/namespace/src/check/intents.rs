@@ -1,0 +1,44 @@
+//! The intent log.
+
+use alloc::collections::BTreeSet;
+use types::{Dseq, Ino};
+
+use super::tree::numbers;
+use super::{Check, Fault, Inodes};
+use crate::intent::Intent;
+use crate::keys::{self, kind};
+use crate::row::Empty;
+use crate::rows::RowsError;
+
+impl Check<'_> {
+    /// `Z` and `R`.
+    pub(super) fn intents(&mut self, inodes: &Inodes) -> Result<(), RowsError> {
+        let mut logged = BTreeSet::new();
+        self.each(kind::INTENT, |check, key, row: Intent| {
+            let (ino, last) = numbers(key);
+            logged.insert(ino);
+            let fault = match inodes.get(&ino).map(|seen| &seen.inode) {
+                None => Fault::NoInode,
+                Some(_) if (row.ino, row.last()) != (Ino(ino), Some(Dseq(last))) => {
+                    Fault::BadIntent("is invalid or does not match its key")
+                }
+                Some(inode) if inode.grant != row.grant => {
+                    Fault::BadIntent("has another grant than its file")
+                }
+                Some(inode) if Dseq(last) <= inode.applied => Fault::BadIntent("is already committed"),
+                Some(_) => return,
+            };
+            check.problem(key, fault);
+        })?;
+        self.each(kind::LOGGED, |check, key, _: Empty| {
+            if !logged.remove(&keys::last_u64(key)) {
+                check.problem(key, Fault::BadIntent("marker belongs to a file without intents"));
+            }
+        })?;
+        for ino in logged {
+            let marker = keys::of_inode(self.id, kind::LOGGED, Ino(ino));
+            self.problem(&marker, Fault::BadIntent("marker is missing"));
+        }
+        Ok(())
+    }
+}

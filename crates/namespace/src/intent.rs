@@ -1,0 +1,196 @@
+//! The intent log: small synced writes, kept in rows until a commit includes them.
+//!
+//! An intent changes neither the inode nor its map, and no query sees it. The mount that logged it still has the writes in
+//! its arena. If that mount is lost, the next one reads the rows back before it serves; see docs/design/intent-log.md.
+
+use alloc::vec::Vec;
+use planted_bugs::Bug;
+use types::{Dseq, Errno, FILE_SIZE_MAX, Grant, Ino, Nanos, VolumeId};
+
+use crate::command::Reply;
+use crate::keys::{self, kind};
+use crate::query::{FileKind, Query};
+use crate::row::inode::Inode;
+use crate::row::{self, Empty};
+use crate::rows::{Rows, RowsError};
+use crate::tx::{Fail, Outcome, Tx};
+use crate::wire::wire_struct;
+
+/// The largest [cost](Intent::cost) of an intent: 64 KiB of data, in up to 85 writes.
+pub const INTENT_MAX: u64 = 72 << 10;
+
+/// What a logged write costs beyond its data. This covers its header both in a row and in an arena.
+pub const LOGGED_WRITE_OVERHEAD: u64 = 96;
+
+/// Intents in one answer, which then fits a message.
+const INTENTS_PER_PAGE: u32 = 48;
+
+/// Inodes in one answer.
+const FILES_PER_PAGE: u32 = 4_096;
+
+/// Consecutive writes to one file that a sync has made durable.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Intent {
+    /// The file.
+    pub ino: Ino,
+    /// The write grant under which the writes were accepted.
+    pub grant: Grant,
+    /// At least one write, in the order of their dseqs.
+    pub writes: Vec<LoggedWrite>,
+}
+
+/// One write of an [`Intent`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LoggedWrite {
+    /// Its position among the writes of its grant.
+    pub dseq: Dseq,
+    /// The first byte in the file.
+    pub offset: u64,
+    /// When it was accepted.
+    pub time: Nanos,
+    /// The writer may not keep set-ID bits and capabilities.
+    pub kill_priv: bool,
+    /// At least one byte.
+    pub data: Vec<u8>,
+}
+
+wire_struct!(Intent { ino, grant, writes });
+wire_struct!(LoggedWrite { dseq, offset, time, kill_priv, data });
+
+impl Intent {
+    /// Its size in bytes, as the limits count it.
+    pub fn cost(&self) -> u64 {
+        self.writes.iter().map(|write| write.data.len() as u64 + LOGGED_WRITE_OVERHEAD).sum()
+    }
+
+    /// The dseq of the last write; `None` if the intent is invalid.
+    pub(crate) fn last(&self) -> Option<Dseq> {
+        let fits = |write: &LoggedWrite| {
+            let end = write.offset.checked_add(write.data.len() as u64);
+            !write.data.is_empty() && end.is_some_and(|end| end <= FILE_SIZE_MAX)
+        };
+        let is_valid = self.cost() <= INTENT_MAX
+            && self.writes.iter().all(fits)
+            && self.writes.is_sorted_by(|a, b| a.dseq < b.dseq);
+        self.writes.last().map(|write| write.dseq).filter(|last| is_valid && last.0 < 1 << 63)
+    }
+}
+
+/// Stores an intent, unless its file is gone or a commit has already included it.
+pub(crate) fn log(tx: &mut Tx<'_, '_>, intent: &Intent) -> Outcome<Reply> {
+    if !tx.has_level_1()? {
+        return Err(Errno::EOPNOTSUPP.into());
+    }
+    let Some(last) = intent.last().filter(|_| !tx.may_be_shared) else { return Err(Errno::EINVAL.into()) };
+    let inode = match tx.inode(intent.ino) {
+        Err(Fail::Errno(Errno::ESTALE)) => return Ok(Reply::Done),
+        inode => inode?,
+    };
+    if inode.kind != FileKind::File {
+        return Err(Errno::EINVAL.into());
+    }
+    if intent.grant > inode.grant {
+        return Err(Errno::ESTALE.into());
+    }
+    let is_committed = intent.grant < inode.grant || last <= inode.applied;
+    if is_committed && !planted_bugs::is(Bug::IntentAfterItsCommit) {
+        return Ok(Reply::Done);
+    }
+    if !has_intents(tx, intent.ino)? {
+        tx.put(marker(tx.id, intent.ino), &Empty);
+    }
+    tx.put(keys::intent(tx.id, intent.ino, last), intent);
+    Ok(Reply::Done)
+}
+
+/// Whether the file has intents. A mount does not cache these rows, so a prediction sees none.
+pub(crate) fn has_intents(tx: &Tx<'_, '_>, ino: Ino) -> Result<bool, RowsError> {
+    Ok(!tx.is_prediction && tx.over.get(&marker(tx.id, ino))?.is_some())
+}
+
+/// Deletes a file's intents up to `through`. It has none up to `applied`, and starting there spares the scan their tombstones.
+pub(crate) fn retire(tx: &mut Tx<'_, '_>, ino: Ino, applied: Dseq, through: Dseq) -> Result<(), RowsError> {
+    if !has_intents(tx, ino)? {
+        return Ok(());
+    }
+    let (from, to) = range_after(tx.id, ino, applied);
+    let (mut retired, mut has_more) = (Vec::new(), false);
+    tx.over.scan(&from, &to, false, &mut |key, _| {
+        has_more = keys::last_u64(key) > through.0;
+        if !has_more {
+            retired.push(key.to_vec());
+        }
+        !has_more
+    })?;
+    retired.into_iter().for_each(|key| tx.over.delete(key));
+    if !has_more {
+        tx.over.delete(marker(tx.id, ino));
+    }
+    Ok(())
+}
+
+/// Whether any file of the volume has intents.
+pub(crate) fn volume_has_intents(tx: &Tx<'_, '_>) -> Result<bool, RowsError> {
+    let prefix = keys::prefix(tx.id, kind::LOGGED);
+    Ok(tx.first::<Empty>(&prefix, &keys::after(&prefix))?.is_some())
+}
+
+/// Deletes the intents of files without a name. Only a closed session had them open, so nothing can read them again.
+pub(crate) fn drop_those_of_orphans(tx: &mut Tx<'_, '_>) -> Result<(), RowsError> {
+    let (prefix, mut files) = (keys::prefix(tx.id, kind::LOGGED), Vec::new());
+    tx.over.scan(&prefix, &keys::after(&prefix), false, &mut |key, _| {
+        files.push(Ino(keys::last_u64(key)));
+        true
+    })?;
+    for ino in files {
+        if let Some(inode) = tx.get::<Inode>(&keys::inode(tx.id, ino))?.filter(|inode| inode.nlink == 0) {
+            retire(tx, ino, inode.applied, Dseq(u64::MAX))?;
+        }
+    }
+    Ok(())
+}
+
+fn marker(volume: VolumeId, ino: Ino) -> Vec<u8> {
+    keys::of_inode(volume, kind::LOGGED, ino)
+}
+
+fn range_after(volume: VolumeId, ino: Ino, after: Dseq) -> (Vec<u8>, Vec<u8>) {
+    let from = keys::intent(volume, ino, Dseq(after.0.saturating_add(1)));
+    (from, keys::after(&keys::of_inode(volume, kind::INTENT, ino)))
+}
+
+/// Asks for the next files above `after` that have intents; [`logged_files`] reads the answer. An empty answer is the end.
+pub fn rows_of_logged_files(volume: VolumeId, after: Ino) -> Query {
+    let from = marker(volume, Ino(after.0.saturating_add(1)));
+    Query::Rows { from, to: keys::after(&keys::prefix(volume, kind::LOGGED)), max: FILES_PER_PAGE }
+}
+
+/// The files in an answer to [`rows_of_logged_files`].
+pub fn logged_files(rows: &[(Vec<u8>, Vec<u8>)]) -> Vec<Ino> {
+    rows.iter().map(|(key, _)| Ino(keys::last_u64(key))).collect()
+}
+
+/// Asks for a file's next intents with a write above `after`; [`intents`] reads the answer. An empty answer is the end.
+pub fn rows_of_intents(volume: VolumeId, ino: Ino, after: Dseq) -> Query {
+    let (from, to) = range_after(volume, ino, after);
+    Query::Rows { from, to, max: INTENTS_PER_PAGE }
+}
+
+/// The intents in an answer to [`rows_of_intents`]. They may overlap, and may begin with writes that are committed.
+///
+/// # Errors
+/// If a row is not an intent.
+pub fn intents(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<Intent>, RowsError> {
+    rows.iter().map(|(key, value)| row::parse(key, value)).collect()
+}
+
+impl crate::command::Command {
+    /// The [cost](Intent::cost) of the intents in this command.
+    pub fn intent_bytes(&self) -> u64 {
+        match self {
+            Self::Intent(intent) => intent.cost(),
+            Self::Journal { commands } => commands.iter().map(|item| item.command.intent_bytes()).sum(),
+            _ => 0,
+        }
+    }
+}

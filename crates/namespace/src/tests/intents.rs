@@ -1,0 +1,221 @@
+//! The intent log.
+
+use alloc::vec;
+use alloc::vec::Vec;
+use types::{Dseq, Errno, Grant, Ino, Nanos, VolumeId};
+
+use super::{ROOT, World};
+use crate::keys::{self, kind};
+use crate::{
+    Answer, Command, Commit, Content, Expected, Fault, Intent, Journaled, LoggedWrite, PlacementChange,
+    Query, Reply, SetAttr, check, decode_envelope, encode_envelope, intents, logged_files, rows_of_intents,
+    rows_of_logged_files,
+};
+
+const VOLUME: VolumeId = VolumeId(1);
+
+fn at_level_1() -> World {
+    let mut world = World::new();
+    assert_eq!(world.service(Command::Placement(PlacementChange::RaiseLevel { level: 1 })), Reply::Done);
+    world
+}
+
+fn intent(ino: Ino, dseqs: &[u64]) -> Command {
+    let write = |dseq: &u64| LoggedWrite {
+        dseq: Dseq(*dseq),
+        offset: *dseq,
+        time: Nanos(3),
+        kill_priv: false,
+        data: vec![7],
+    };
+    Command::Intent(Intent { ino, grant: Grant(0), writes: dseqs.iter().map(write).collect() })
+}
+
+fn commit(ino: Ino, applied: u64) -> Command {
+    let (grant, applied, content) = (Grant(0), Dseq(applied), Content::Inline(vec![7; 9]));
+    Command::Commit(Commit { ino, grant, applied, content, size: 9, mtime: None, kill_priv: false })
+}
+
+impl World {
+    /// Runs a command in a journal, as an exclusive mount does.
+    fn journal(&mut self, command: Command) -> Reply {
+        let commands = vec![Journaled { time: self.time, expected: Expected::Reply, command }];
+        let reply = self.run(Command::Journal { commands });
+        self.assert_sound();
+        let Reply::Journaled { mut replies, .. } = reply else { return reply };
+        *replies.remove(0).0
+    }
+
+    /// The last dseq of each intent, by file.
+    fn logged(&self) -> Vec<(Ino, Vec<u64>)> {
+        let rows = |query| match self.ask(query) {
+            Answer::Rows(rows) => rows,
+            other => panic!("{other:?}"),
+        };
+        let of_file = |ino| {
+            let found = intents(&rows(rows_of_intents(VOLUME, ino, Dseq(0)))).unwrap();
+            (ino, found.iter().map(|intent| intent.last().unwrap().0).collect())
+        };
+        logged_files(&rows(rows_of_logged_files(VOLUME, Ino(0)))).into_iter().map(of_file).collect()
+    }
+
+    /// The node restarts, and tries to open the volume with a command.
+    fn reopen_with(&mut self, incarnation: u64, open: fn(u64, types::SessionId) -> Command) -> Reply {
+        self.service(Command::RegisterNode { node: 7, incarnation });
+        let Answer::NextSession(session) = self.ask(Query::NextSession { volume: VOLUME }) else { panic!() };
+        let reply = self.service(open(incarnation, session));
+        if let Reply::Session(session) = reply {
+            (self.session, self.seq) = (session, 0);
+        }
+        reply
+    }
+}
+
+fn adopting(incarnation: u64, session: types::SessionId) -> Command {
+    Command::OpenAdopting { volume: VOLUME, node: 7, incarnation, session, nonce: 1 }
+}
+
+#[test]
+fn an_intent_stays_until_a_commit_or_truncate_includes_all_of_it() {
+    let mut world = at_level_1();
+    let ino = world.file("f");
+    let before = world.attr(ino);
+    for dseqs in [&[1, 2][..], &[3, 5], &[6]] {
+        assert_eq!(world.journal(intent(ino, dseqs)), Reply::Done);
+    }
+    assert_eq!((world.logged(), world.attr(ino)), (vec![(ino, vec![2, 5, 6])], before));
+    assert_eq!(world.journal(Command::GrantWrite { ino }), Reply::Failed(Errno::EBUSY));
+    assert!(matches!(world.journal(commit(ino, 3)), Reply::Attr(_)));
+    assert_eq!(world.logged(), [(ino, vec![5, 6])]);
+    let (set, applied) = (SetAttr { size: Some(0), ..SetAttr::default() }, Some((Grant(0), Dseq(6))));
+    world.journal(Command::SetAttr { ino, set, kill_priv: false, applied, cred: ROOT });
+    assert_eq!(world.logged(), []);
+    assert_eq!(world.journal(intent(ino, &[5, 6])), Reply::Done, "the truncate has overtaken it");
+    assert_eq!(world.journal(intent(Ino(99), &[7])), Reply::Done, "its file is gone");
+    assert_eq!(world.logged(), []);
+}
+
+#[test]
+fn intents_and_grant_0_need_level_1_and_an_exclusive_mount() {
+    let mut world = World::new();
+    let ino = world.file("f");
+    assert_eq!(world.journal(intent(ino, &[1])), Reply::Failed(Errno::EOPNOTSUPP));
+    assert_eq!(world.journal(commit(ino, 1)), Reply::Failed(Errno::ESTALE));
+    let mut world = at_level_1();
+    let ino = world.file("f");
+    assert_eq!(world.run(intent(ino, &[1])), Reply::Failed(Errno::EINVAL));
+    assert_eq!(world.run(commit(ino, 1)), Reply::Failed(Errno::ESTALE));
+    let too_many: Vec<u64> = (1..1000).collect();
+    for invalid in [&[][..], &[2, 1], &[u64::MAX], &too_many] {
+        assert_eq!(world.journal(intent(ino, invalid)), Reply::Failed(Errno::EINVAL));
+    }
+    assert_eq!(world.journal(intent(Ino::ROOT, &[1])), Reply::Failed(Errno::EINVAL));
+    world.journal(Command::GrantWrite { ino });
+    assert_eq!(world.journal(commit(ino, 1)), Reply::Failed(Errno::ESTALE), "grant 0 has been replaced");
+}
+
+#[test]
+fn only_a_mount_that_replays_intents_opens_a_volume_that_has_some() {
+    let mut world = at_level_1();
+    let ino = world.file("f");
+    world.journal(intent(ino, &[1]));
+    let fenced = world.slot(0, world.seq + 1);
+    let others: [fn(u64, types::SessionId) -> Command; 3] = [
+        |incarnation, session| Command::OpenNumbered {
+            volume: VOLUME,
+            node: 7,
+            incarnation,
+            session,
+            nonce: 1,
+        },
+        |incarnation, session| Command::OpenShared {
+            volume: VOLUME,
+            node: 7,
+            incarnation,
+            session,
+            nonce: 1,
+        },
+        |incarnation, _| Command::OpenSession { volume: VOLUME, node: 7, incarnation },
+    ];
+    for open in others {
+        assert_eq!(world.reopen_with(2, open), Reply::Failed(Errno::EUCLEAN));
+    }
+    // The adopting session dies, and so does the next.
+    for incarnation in 2..5 {
+        assert!(matches!(world.reopen_with(incarnation, adopting), Reply::Session(_)));
+        while world.reclaim(1_000) > 0 {}
+    }
+    let commands =
+        vec![Journaled { time: Nanos(1), expected: Expected::Success, command: intent(ino, &[2]) }];
+    let late = crate::Envelope { slot: Some(fenced), command: Command::Journal { commands } };
+    assert_eq!((world.entry(vec![late]), world.logged()), (vec![Reply::Fenced], vec![(ino, vec![1])]));
+    assert!(matches!(world.journal(commit(ino, 1)), Reply::Attr(_)));
+    assert!(matches!(world.reopen_with(5, others[1]), Reply::Session(_)));
+}
+
+#[test]
+fn the_intents_of_a_removed_file_go_with_it() {
+    let mut world = at_level_1();
+    let files = ["closed", "open", "kept"].map(|name| world.file(name));
+    for ino in files {
+        world.journal(intent(ino, &[ino.0]));
+    }
+    for (name, pinned) in [("closed", false), ("open", true)] {
+        world.journal(Command::Unlink { parent: Ino::ROOT, name: name.into(), pinned, cred: ROOT });
+    }
+    while world.reclaim(1_000) > 0 {}
+    assert_eq!(world.logged().len(), 2, "the open file may still be linked");
+    world.reopen_with(2, adopting);
+    assert_eq!(world.logged(), [(files[2], vec![files[2].0])]);
+    world.assert_sound();
+}
+
+#[test]
+fn a_restore_keeps_intents_and_a_deleted_volume_leaves_none() {
+    let mut world = at_level_1();
+    let ino = world.file("f");
+    world.journal(intent(ino, &[1]));
+    world.service(Command::Restored { epoch: types::Epoch(3), sessions: Vec::new(), keep_until: Nanos(0) });
+    world.assert_sound();
+    assert_eq!(world.logged(), [(ino, vec![1])]);
+    assert_eq!(world.service(Command::DeleteVolume { volume: VOLUME }), Reply::Done);
+    for _ in 0..3 {
+        world.service(Command::Reclaim { volume: VOLUME, steps: 1_000 });
+    }
+    assert!(world.rows.0.keys().all(|key| keys::volume_of_range(key, key) != Some(VOLUME)));
+}
+
+#[test]
+fn fsck_finds_intents_and_markers_without_each_other() {
+    for key in [keys::of_inode(VOLUME, kind::LOGGED, Ino(2)), keys::intent(VOLUME, Ino(2), Dseq(1))] {
+        let mut world = at_level_1();
+        let ino = world.file("f");
+        world.journal(intent(ino, &[1]));
+        world.rows.0.remove(&key).unwrap();
+        let problems = check(&world.rows, VOLUME, &mut |_| {}).unwrap();
+        assert!(matches!(&problems[..], [one] if matches!(one.fault, Fault::BadIntent(_))), "{problems:?}");
+    }
+}
+
+#[test]
+fn version_8_as_it_was_written() {
+    let commands =
+        vec![Journaled { time: Nanos(2), expected: Expected::Success, command: intent(Ino(9), &[5]) }];
+    let stored = "0900000000000000 0000000000000000 01000000 \
+                  0500000000000000 0500000000000000 0300000000000000 00 01000000 07";
+    let written = [
+        (Command::Journal { commands }, alloc::format!("2d 01000000 0200000000000000 01 35 {stored}")),
+        (
+            adopting(2, types::SessionId(3)),
+            "19 01000000 0700000000000000 0200000000000000 0300000000000000 0100000000000000".into(),
+        ),
+    ];
+    for (command, bytes) in written {
+        let envelope = crate::Envelope { slot: None, command };
+        let mut encoded = encode_envelope(&envelope);
+        assert_eq!(crate::describe::key_text(&encoded), alloc::format!("0800{bytes}").replace(' ', ""));
+        assert_eq!(decode_envelope(&encoded), Ok(envelope));
+        encoded[0] = 1;
+        assert_eq!(decode_envelope(&encoded), Err(crate::DecodeError::Version(1)));
+    }
+}

@@ -1,0 +1,206 @@
+//! Small syncs through the intent log: one metadata commit instead of a flush to the disks followed by a commit.
+//!
+//! The logged writes stay in the arena and are flushed like any others. Their commit deletes the intents.
+//! docs/design/intent-log.md has the invariants; `replay.rs` reads intents back.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use arena::{Arena, Record, Summary};
+use meta_client::LogPosition;
+use namespace::limits::INLINE_MAX;
+use namespace::{Command, INTENT_MAX, Intent, LOGGED_WRITE_OVERHEAD, LoggedWrite};
+use planted_bugs::Bug;
+use rustc_hash::FxHashMap;
+use types::{Dseq, Errno, Ino};
+
+use crate::node::Node;
+use crate::vfs::Vfs;
+
+/// The most bytes of intents that a mount has at a time. Every arena can hold that much, so a replay needs no disk space.
+const BYTES_MAX: u64 = 1792 << 10;
+const _: () = assert!(BYTES_MAX + INTENT_MAX < Arena::LEAST);
+
+/// The most files with intents, which bounds the round trips of a replay.
+const FILES_MAX: usize = 256;
+
+/// From here on the logged files are flushed, so that syncs seldom meet the limits.
+const FLUSH_BYTES: u64 = 1 << 20;
+const FLUSH_FILES: usize = FILES_MAX / 2;
+
+/// The intents of a mount that no commit includes yet.
+#[derive(Default)]
+pub(crate) struct Intents {
+    logged: Mutex<Logged>,
+    /// Intents sent since the engine started.
+    sent: AtomicU64,
+}
+
+#[derive(Default)]
+struct Logged {
+    files: FxHashMap<Ino, LoggedFile>,
+    bytes: u64,
+}
+
+#[derive(Default)]
+struct LoggedFile {
+    /// Every record up to here is in an intent or committed.
+    through: Dseq,
+    /// The last record and the cost of each intent, in order.
+    costs: VecDeque<(Dseq, u64)>,
+    /// An earlier engine or session logged some of its records, and it is not known which.
+    is_inherited: bool,
+}
+
+impl Intents {
+    fn logged(&self) -> MutexGuard<'_, Logged> {
+        self.logged.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Intents sent since the engine started, and the bytes of those that are left.
+    pub(crate) fn figures(&self) -> (u64, u64) {
+        (self.sent.load(Ordering::Relaxed), self.logged().bytes)
+    }
+
+    /// Whether a file may have intents.
+    pub(crate) fn has(&self, ino: Ino) -> bool {
+        self.logged().files.contains_key(&ino)
+    }
+
+    /// The files that should be flushed now to keep room for further intents.
+    pub(crate) fn due(&self) -> Vec<Ino> {
+        let logged = self.logged();
+        if logged.is_filling() { logged.files.keys().copied().collect() } else { Vec::new() }
+    }
+
+    /// Counts all records of a file as logged. It takes no new intents until they are flushed.
+    pub(crate) fn inherit(&self, dirty: &Summary) {
+        let cost = dirty.bytes + dirty.records as u64 * LOGGED_WRITE_OVERHEAD;
+        self.logged().add(dirty.ino, dirty.last, cost).is_inherited = true;
+    }
+
+    /// The records of a file up to `through` are committed or dropped.
+    pub(crate) fn release(&self, ino: Ino, through: Dseq) {
+        let Logged { files, bytes } = &mut *self.logged();
+        let Some(file) = files.get_mut(&ino) else { return };
+        while let Some((_, cost)) = file.costs.pop_front_if(|(last, _)| *last <= through) {
+            *bytes -= cost;
+        }
+        if file.costs.is_empty() {
+            files.remove(&ino);
+        }
+    }
+
+    /// The record after which a file's next intent begins; `None` if it takes none.
+    fn logged_through(&self, ino: Ino) -> Option<Dseq> {
+        match self.logged().files.get(&ino) {
+            Some(file) => (!file.is_inherited).then_some(file.through),
+            None => Some(Dseq(0)),
+        }
+    }
+
+    /// Counts an intent that is about to be sent, if there is room for it.
+    fn reserve(&self, ino: Ino, last: Dseq, cost: u64) -> bool {
+        let mut logged = self.logged();
+        let has_room = logged.bytes + cost <= BYTES_MAX
+            && (logged.files.len() < FILES_MAX || logged.files.contains_key(&ino));
+        if has_room {
+            logged.add(ino, last, cost);
+        }
+        has_room
+    }
+
+    /// The reserved intent is in the journal. Returns whether the logged files are due for a flush.
+    fn journaled(&self, ino: Ino, last: Dseq) -> bool {
+        self.sent.fetch_add(1, Ordering::Relaxed);
+        let mut logged = self.logged();
+        if let Some(file) = logged.files.get_mut(&ino) {
+            file.through = last;
+        }
+        logged.is_filling()
+    }
+}
+
+impl Logged {
+    fn add(&mut self, ino: Ino, last: Dseq, cost: u64) -> &mut LoggedFile {
+        self.bytes += cost;
+        let file = self.files.entry(ino).or_default();
+        file.costs.push_back((last, cost));
+        file
+    }
+
+    fn is_filling(&self) -> bool {
+        self.bytes >= FLUSH_BYTES || self.files.len() >= FLUSH_FILES
+    }
+}
+
+impl Vfs {
+    /// Logs or commits every write that was accepted for a file before this call. They are durable once the journal is, up to
+    /// the returned position.
+    pub(crate) async fn log_or_flush(&self, node: &Node) -> Result<Option<LogPosition>, Errno> {
+        if self.arena.summary(node.ino).is_some() && self.log_intent(node).await {
+            return Ok(Some(self.volume.session.mark()));
+        }
+        self.flush_node(node).await?;
+        Ok(node.state().committed)
+    }
+
+    /// Journals the writes that are not logged yet. Returns `false` if the file must be flushed instead.
+    ///
+    /// This does not wait for a flush that is under way. The service ignores writes that its commit has already included.
+    async fn log_intent(&self, node: &Node) -> bool {
+        if !self.volume.extents.metadata_features().intents || self.volume.broken().is_some() {
+            return false;
+        }
+        if planted_bugs::is(Bug::SyncTrustsFlush) && node.flush.try_lock().is_err() {
+            return true;
+        }
+        let _attributes_stay = node.size.read().await;
+        let _in_order = node.logging.lock().await;
+        let Some(dirty) = self.arena.summary(node.ino) else { return true };
+        let Some(records) = self.unlogged_records(node, &dirty) else { return false };
+        let Some(intent) = self.read_intent(node.ino, &dirty, &records) else { return false };
+        let Some(last) = intent.writes.last().map(|write| write.dseq) else { return true };
+        if !self.intents.reserve(node.ino, last, intent.cost()) {
+            return false;
+        }
+        let is_journaled = self.volume.call(Command::Intent(intent)).await.is_ok();
+        if is_journaled && self.intents.journaled(node.ino, last) {
+            self.volume.work.notify_one();
+        }
+        // A flush that ended before the reservation could not release it.
+        let first_left = self.arena.summary(node.ino).map_or(Dseq(u64::MAX), |dirty| dirty.first);
+        self.intents.release(node.ino, Dseq(first_left.0 - 1));
+        is_journaled
+    }
+
+    /// The records that the file's next intent would contain; `None` if a flush is needed or no slower.
+    fn unlogged_records(&self, node: &Node, dirty: &Summary) -> Option<Vec<Record>> {
+        let needs_flush = {
+            let state = node.state();
+            // The commit of such a small file carries its bytes anyway.
+            let is_inline = state.attr().is_some_and(|attr| attr.size.max(dirty.end) <= INLINE_MAX);
+            // An intent cannot say that the mtime was set after a write. And a sync reports disks that are failing.
+            is_inline || state.has_times_set_after(dirty.first) || state.failing.is_some()
+        };
+        let after = self.intents.logged_through(node.ino).filter(|_| !needs_flush)?;
+        let most = (INTENT_MAX / LOGGED_WRITE_OVERHEAD) as usize;
+        let records = self.arena.records_after(node.ino, after, most + 1);
+        let cost: u64 = records.iter().map(|record| u64::from(record.len) + LOGGED_WRITE_OVERHEAD).sum();
+        (cost <= INTENT_MAX && records.iter().all(|record| record.grant == dirty.grant)).then_some(records)
+    }
+
+    /// Reads the bytes of those records that have not been committed meanwhile; `None` if the arena cannot be read.
+    fn read_intent(&self, ino: Ino, dirty: &Summary, records: &[Record]) -> Option<Intent> {
+        let mut writes = Vec::with_capacity(records.len());
+        for record in records {
+            let mut data = vec![0; record.len as usize];
+            if self.arena.read_record(record, &mut data).ok()? {
+                let Record { dseq, offset, time, kill_priv, .. } = *record;
+                writes.push(LoggedWrite { dseq, offset, time, kill_priv, data });
+            }
+        }
+        Some(Intent { ino, grant: dirty.grant, writes })
+    }
+}

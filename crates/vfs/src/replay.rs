@@ -1,0 +1,104 @@
+//! Replay of the intent log: writes that were synced but not committed become records of the arena again.
+//!
+//! From there they are read and flushed like the writes of an engine that died. Replay changes no row, so it can be interrupted
+//! any number of times.
+
+use arena::AcceptError;
+use namespace::{Answer, Intent, LoggedWrite, Query};
+use types::{Errno, Ino};
+
+use crate::errno;
+use crate::vfs::{Parts, Vfs};
+
+impl Vfs {
+    /// A mount over a session that was just opened and an empty arena, with the synced writes that earlier sessions left in
+    /// the intent log. [`Vfs::run_flusher`] has to be run beside it, and [`Vfs::run_compactor`] should be.
+    ///
+    /// # Errors
+    /// If the service does not answer, or there is no memory for the writes. They stay in the log.
+    pub async fn start(parts: Parts) -> Result<Vfs, Errno> {
+        let vfs = Vfs::new(parts);
+        vfs.recover_writes().await?;
+        Ok(vfs)
+    }
+
+    /// Completes the arena from the intent log, and takes over all its records.
+    pub(crate) async fn recover_writes(&self) -> Result<(), Errno> {
+        let mut logged: Vec<Ino> = Vec::new();
+        loop {
+            let query = namespace::rows_of_logged_files(self.volume.id(), *logged.last().unwrap_or(&Ino(0)));
+            match namespace::logged_files(&self.rows(query).await?) {
+                more if more.is_empty() => break,
+                more => logged.extend(more),
+            }
+        }
+        if !logged.is_empty() && !self.resumed {
+            tracing::info!(volume = %self.volume.id(), files = logged.len(), "replaying the intent log");
+            self.space.refresh(&self.volume).await?;
+        }
+        for ino in &logged {
+            self.replay_file(*ino).await?;
+        }
+        self.adopt_all().await?;
+        logged
+            .iter()
+            .filter_map(|ino| self.arena.summary(*ino))
+            .for_each(|dirty| self.intents.inherit(&dirty));
+        Ok(())
+    }
+
+    /// Restores the logged writes of a file that are neither committed nor in the arena.
+    async fn replay_file(&self, ino: Ino) -> Result<(), Errno> {
+        let applied = match self.volume.ask(Query::GetAttr { volume: self.volume.id(), ino }).await {
+            Ok(Answer::Attr(attr)) => attr.applied,
+            Ok(other) => return Err(errno::of_wrong_answer(&other)),
+            // It is deleted, and reclaim will delete its intents.
+            Err(Errno::ESTALE) => return Ok(()),
+            Err(errno) => return Err(errno),
+        };
+        let mut through = self.arena.summary(ino).map_or(applied, |dirty| dirty.last.max(applied));
+        loop {
+            let rows = self.rows(namespace::rows_of_intents(self.volume.id(), ino, through)).await?;
+            let intents = namespace::intents(&rows).map_err(|error| {
+                tracing::error!(ino = ino.0, %error, "cannot read the intent log");
+                Errno::EIO
+            })?;
+            let before = through;
+            for intent in &intents {
+                for write in &intent.writes {
+                    if write.dseq > through {
+                        self.restore(intent, write).await?;
+                        through = write.dseq;
+                    }
+                }
+            }
+            if through == before {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn restore(&self, intent: &Intent, logged: &LoggedWrite) -> Result<(), Errno> {
+        let LoggedWrite { dseq, offset, time, kill_priv, ref data } = *logged;
+        let write =
+            arena::Write { ino: intent.ino, grant: intent.grant, offset, unique: 0, time, kill_priv, data };
+        let mut restored = self.arena.restore(write, dseq);
+        if restored == Err(AcceptError::ArenaFull) {
+            // A mount of this release logs less than any arena holds, but the format sets no such limit.
+            self.adopt_all().await?;
+            self.flush_everything().await.map_err(|failed| failed.errno)?;
+            restored = self.arena.restore(write, dseq);
+        }
+        restored.map_err(|error| {
+            tracing::error!(ino = intent.ino.0, %error, "cannot replay a synced write");
+            errno::of_accept(&error).unwrap_or(Errno::ENOMEM)
+        })
+    }
+
+    async fn rows(&self, query: Query) -> Result<Vec<(Vec<u8>, Vec<u8>)>, Errno> {
+        match self.volume.ask(query).await? {
+            Answer::Rows(rows) => Ok(rows),
+            other => Err(errno::of_wrong_answer(&other)),
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! Turns a batch of accepted writes into the content of a commit: extents on the disks, or inline bytes.
+
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use arena::Record;
+use device::IoBuf;
+use futures_util::{StreamExt, stream};
+use namespace::limits::INLINE_MAX;
+use namespace::{Answer, Attr, Content, ExtentRow, Query, Segment};
+use types::{Dseq, Errno};
+
+use crate::node::Node;
+use crate::vfs::Vfs;
+use crate::{errno, layout, pack};
+
+/// How many extents of one batch are sealed at once.
+const SEALS: usize = 8;
+
+/// What a file's rows hold before a commit.
+pub(crate) struct Before {
+    pub(crate) attr: Attr,
+    /// The bytes that are in a row and not in extents: the whole file, or its first bytes.
+    inline: Vec<u8>,
+}
+
+impl Vfs {
+    /// What the rows hold before a commit of these records, and what the file holds after it. `end`: that of the last byte written.
+    ///
+    /// A file that had all of its bytes in extents most likely still has, and its size is known here. So it is sealed while
+    /// the service is asked, and a sync waits for the service once, not twice.
+    pub(crate) async fn content_after(
+        &self,
+        node: &Node,
+        through: Dseq,
+        records: &[Record],
+        end: u64,
+    ) -> Result<(Before, Content), Errno> {
+        let mut expected = {
+            let state = node.state();
+            state.attr().map(|attr| attr.size).filter(|size| state.is_in_extents && *size > INLINE_MAX)
+        };
+        loop {
+            let asked = match expected {
+                Some(_) => None,
+                None => Some(self.rows_before(node).await?),
+            };
+            let (old, inline) = match &asked {
+                Some(before) => (before.attr.size, before.inline.len()),
+                None => (expected.unwrap_or(0), 0),
+            };
+            let size = old.max(end);
+            let asks = async {
+                match asked {
+                    Some(before) => Ok(before),
+                    None => self.rows_before(node).await,
+                }
+            };
+            let (before, content) = if size <= INLINE_MAX {
+                let before = asks.await;
+                match self.small_content(node, through, size).await {
+                    // The old bytes are in an extent that is lost, so they cannot move into the row.
+                    Err(Errno::EIO) => {
+                        (before, Box::pin(self.seal_all(node, through, records, inline as u64, size)).await)
+                    }
+                    content => (before, content),
+                }
+            } else {
+                tokio::join!(asks, self.seal_all(node, through, records, inline as u64, size))
+            };
+            let is_expected = |before: &Before| before.attr.size == old && before.inline.len() == inline;
+            match (before, content) {
+                (Ok(before), Ok(content)) if is_expected(&before) => {
+                    node.state().is_in_extents = inline == 0 && size > INLINE_MAX;
+                    return Ok((before, content));
+                }
+                (before, content) => {
+                    if let Ok(Content::Segments { extents, .. }) = &content {
+                        extents.iter().for_each(|extent| self.volume.extents.abandoned(extent.id));
+                    }
+                    before.and(content)?;
+                    expected = None;
+                }
+            }
+        }
+    }
+
+    /// All of a file that is kept in a row.
+    async fn small_content(&self, node: &Node, through: Dseq, size: u64) -> Result<Content, Errno> {
+        let mut bytes = vec![0; size as usize];
+        self.read_rows(node.ino, 0, &mut bytes).await?;
+        self.lay_over(node, through, 0, &mut bytes)?;
+        Ok(Content::Inline(bytes))
+    }
+
+    pub(crate) async fn rows_before(&self, node: &Node) -> Result<Before, Errno> {
+        let query = Query::Map { volume: self.volume.id(), ino: node.ino, start: 0, end: 1, max: 1 };
+        match self.volume.ask(query).await? {
+            Answer::Inline { bytes, attr } => Ok(Before { attr, inline: bytes }),
+            Answer::Map { prefix, attr, .. } => Ok(Before { attr, inline: prefix }),
+            other => Err(errno::of_wrong_answer(&other)),
+        }
+    }
+
+    /// Seals what records up to `through` wrote, with what the rows have around it in the same blocks.
+    pub(crate) async fn seal_all(
+        &self,
+        node: &Node,
+        through: Dseq,
+        records: &[Record],
+        inline: u64,
+        size: u64,
+    ) -> Result<Content, Errno> {
+        let dirty = layout::union(records.iter().map(Record::range));
+        let ranges = layout::extents(&dirty, size, inline);
+        let packs = pack::packs(&ranges);
+        let mut content = (Vec::new(), Vec::with_capacity(ranges.len()));
+        let (mut failed, gave_up) = (None, AtomicBool::new(false));
+        let seals: Vec<_> = packs
+            .iter()
+            .map(|pack| {
+                let (dirty, gave_up) = (&dirty, &gave_up);
+                async move {
+                    match gave_up.load(Ordering::Relaxed) {
+                        true => Ok((Vec::new(), Vec::new())),
+                        false => self.seal(node, through, dirty, pack).await,
+                    }
+                }
+            })
+            .collect();
+        // After a failure those that were begun are waited for: what they stored is to be given back.
+        let mut sealed = pin!(stream::iter(seals).buffered(SEALS));
+        while let Some(sealed) = sealed.next().await {
+            match sealed {
+                Ok((extents, segments)) => {
+                    content.1.extend(segments);
+                    content.0.extend(extents);
+                }
+                Err(errno) => {
+                    failed = Some(errno);
+                    gave_up.store(true, Ordering::Relaxed);
+                }
+            }
+        }
+        let content = Content::Segments { extents: content.0, segments: content.1 };
+        let Some(errno) = failed else { return Ok(content) };
+        self.discard(&content).await;
+        Err(errno)
+    }
+
+    /// Deletes the extents of content that will not be committed.
+    pub(crate) async fn discard(&self, content: &Content) {
+        let Content::Segments { extents, .. } = content else { return };
+        for extent in extents {
+            self.volume.extents.discard(extent).await;
+        }
+    }
+
+    /// Seals ranges, one behind the other, into one extent, or into several where the disks have no run that long.
+    async fn seal(
+        &self,
+        node: &Node,
+        through: Dseq,
+        dirty: &[Range<u64>],
+        pack: &[Range<u64>],
+    ) -> Result<(Vec<ExtentRow>, Vec<Segment>), Errno> {
+        let len: u64 = pack.iter().map(|range| range.end - range.start).sum();
+        let _memory = self.seals.begin(len).await;
+        let (mut buffer, mut ranges) = (IoBuf::zeroed(len as usize), Vec::with_capacity(pack.len()));
+        let (bytes, mut filled) = (&mut *buffer, 0);
+        for range in pack {
+            let first = filled;
+            let place = |part: &Range<u64>| {
+                first + (part.start - range.start) as usize..first + (part.end - range.start) as usize
+            };
+            filled = place(range).end;
+            let mut lost = Vec::new();
+            for gap in layout::gaps(range, dirty) {
+                // The first block is read by itself: it may be inline, and then none of it may be left out.
+                let middle = INLINE_MAX.clamp(gap.start, gap.end);
+                for gap in [gap.start..middle, middle..gap.end].into_iter().filter(|gap| !gap.is_empty()) {
+                    match self.read_rows(node.ino, gap.start, &mut bytes[place(&gap)]).await {
+                        Ok(_) => {}
+                        // Lost bytes next to a write must not make it fail. They keep their map rows.
+                        Err(Errno::EIO) if self.volume.broken().is_none() => lost.push(gap),
+                        Err(errno) => return Err(errno),
+                    }
+                }
+            }
+            self.lay_over(node, through, range.start, &mut bytes[first..filled])?;
+            for gap in lost.iter().rev() {
+                let gap = place(gap);
+                bytes.copy_within(gap.end..filled, gap.start);
+                filled -= gap.len();
+                bytes[filled..filled + gap.len()].fill(0);
+            }
+            ranges.extend(layout::gaps(range, &lost));
+        }
+        if filled < len as usize {
+            buffer = IoBuf::from_bytes(&buffer[..filled]);
+        }
+        let extents = self.compaction.seal_when_there_is_room(&buffer, filled).await.map_err(|error| {
+            tracing::warn!(ino = node.ino.0, %error, "cannot store an extent");
+            errno::of_seal(&error)
+        })?;
+        let segments = pack::segments(&ranges, &extents);
+        Ok((extents, segments))
+    }
+
+    fn lay_over(&self, node: &Node, through: Dseq, offset: u64, bytes: &mut [u8]) -> Result<(), Errno> {
+        let laid = self.arena.overlay_through(node.ino, through, offset, bytes);
+        laid.map_err(|failed| errno::of_memory(&failed))
+    }
+}
