@@ -188,9 +188,7 @@ impl Mount {
 
     /// Whether applications have made changes that exist only in this node's memory. Access times do not count.
     pub fn has_buffered_writes(&self) -> bool {
-        let Volume::Alone(Alone { arena, session, .. }) = &self.volume else { return false };
-        // In this order: data leaves the arena only after its commit was queued.
-        arena.dirty_bytes() > 0 || session.has_pending_changes()
+        matches!(&self.volume, Volume::Alone(alone) if alone.has_buffered_writes())
     }
 
     /// Whether the volume is out of reach for good, as after another node has opened it: what is not stored never will be.
@@ -204,7 +202,8 @@ impl Mount {
     /// Writes all that was accepted, and closes the session. To be called when the mount has ended or is detached;
     /// what is still open fails from then on.
     ///
-    /// Everything done and written to the mount is durable when it returns `Ok`. After a failed flush the session stays open:
+    /// Everything done and written to the mount is durable when it returns `Ok`. If writes are left that only
+    /// this node has, the session stays open:
     /// another engine may go on with what is in the arena, and the next start of the node closes it. A second call
     /// waits for the first one, which gets the result. Not cancel safe.
     pub async fn stop(&self) -> Result<(), StopError> {
@@ -216,6 +215,11 @@ impl Mount {
 }
 
 impl Alone {
+    fn has_buffered_writes(&self) -> bool {
+        // In this order: data leaves the arena only after its commit was queued.
+        self.vfs.has_unlogged_writes() || self.session.has_pending_changes()
+    }
+
     async fn stop(&self) -> Result<(), StopError> {
         let mut loops = self.loops.lock().await;
         let Some(Loops { heartbeat, flusher, counting, stop_flusher, compactor, stop_compactor }) =
@@ -240,11 +244,14 @@ impl Alone {
         let flushed = self.vfs.flush_everything().await;
         heartbeat.abort();
         if let Err(error) = flushed {
-            // Not closed: an engine that goes on with the arena can still store what waits there.
             if let Err(error) = self.session.sync().await {
                 tracing::warn!(%error, "cannot send pending metadata changes");
             }
-            return Err(error.into());
+            if self.has_buffered_writes() {
+                // Not closed: an engine that goes on with the arena can still store what waits there.
+                return Err(error.into());
+            }
+            tracing::warn!(%error, "synced writes stay in the intent log until the volume is mounted again");
         }
         Ok(self.session.close().await?)
     }

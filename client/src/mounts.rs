@@ -366,7 +366,7 @@ impl Mounts {
     pub async fn let_go(&self, number: u32) {
         let Some(one) = locked(&self.served).get(&number).cloned() else { return };
         while let Err(error) = one.mount.flush().await {
-            if one.mount.is_over() {
+            if one.mount.is_over() || !one.mount.has_buffered_writes() {
                 break;
             }
             let error = format!("{:#}", anyhow::Error::new(error));
@@ -439,6 +439,8 @@ fn is_its_own(error: &anyhow::Error) -> bool {
                 | StartError::Resume { .. }
                 | StartError::ResumeShared { .. }
                 | StartError::Adopt(_)
+                | StartError::Replay { .. }
+                | StartError::CommitIntents { .. }
                 | StartError::NoVolume(_)
         )
     )

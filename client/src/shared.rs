@@ -50,14 +50,14 @@ pub(crate) async fn open(
     volume: &VolumeInfo,
     keep: impl FnOnce(BorrowedFd<'_>) -> io::Result<()>,
 ) -> Result<OpenShared, StartError> {
-    let session = match open_session(options, volume.id, SharedSession::open).await {
+    let session = match open_session(options, volume.id, options.patience, SharedSession::open).await {
         Err(StartError::Session { source: OpenSessionError::HasIntents, .. }) => {
             match Box::pin(commit_intents(options, volume)).await {
-                // Another node was first, and has the volume open by now.
+                // Another node was first, and has the volume open by now. The second try waits for it.
                 Ok(()) | Err(StartError::Session { source: OpenSessionError::Busy { .. }, .. }) => {}
                 Err(error) => return Err(error),
             }
-            open_session(options, volume.id, SharedSession::open).await?
+            open_session(options, volume.id, options.patience, SharedSession::open).await?
         }
         session => session?,
     };

@@ -199,7 +199,7 @@ pub async fn open(
         let volume = OpenVolume::Shared(Box::new(shared::open(&options, &volume, keep).await?));
         return Ok(Opened { options, volume });
     }
-    let (vfs, arena, session, extents) = open_exclusive(&options, &volume, keep).await?;
+    let (vfs, arena, session, extents) = open_exclusive(&options, &volume, options.patience, keep).await?;
     Ok(Opened { options, volume: OpenVolume::Alone { vfs, arena, session, extents } })
 }
 
@@ -207,9 +207,10 @@ pub async fn open(
 async fn open_exclusive(
     options: &MountOptions,
     volume: &VolumeInfo,
+    patience: Duration,
     keep: impl FnOnce(BorrowedFd<'_>) -> io::Result<()>,
 ) -> Result<(Arc<Vfs>, Arc<Arena>, Arc<WriteBackClient>, Arc<Extents>), StartError> {
-    let opened = Arc::new(open_session(options, volume.id, Session::open).await?);
+    let opened = Arc::new(open_session(options, volume.id, patience, Session::open).await?);
     let started = async {
         let (arena, session) = begin(&opened, options, keep).await?;
         let session = Arc::new(session);
@@ -228,16 +229,21 @@ async fn open_exclusive(
 /// Commits the intents that a lost exclusive mount has left, in a session of its own. A shared mount cannot replay them.
 pub(crate) async fn commit_intents(options: &MountOptions, volume: &VolumeInfo) -> Result<(), StartError> {
     // No holder needs the arena: the intents stay in the log until they are committed.
-    let (vfs, _arena, session, _) = open_exclusive(options, volume, |_| Ok(())).await?;
+    let (vfs, _arena, session, _) = open_exclusive(options, volume, Duration::ZERO, |_| Ok(())).await?;
+    session.only_finishes();
     let flushed = vfs.flush_everything().await;
-    tell_left_open(session.close().await);
+    if session.close().await.is_err() {
+        // No later engine will resume this session, so it must not stay open.
+        tell_left_open(session.session().close().await);
+    }
     flushed.map_err(|source| StartError::CommitIntents { volume: options.volume.clone(), source })
 }
 
-/// Opens a session with `open`; retries while another node has the volume, up to the timeout.
+/// Opens a session with `open`; retries while another node has the volume, for up to `patience`.
 pub(crate) async fn open_session<S, F: Future<Output = Result<S, OpenSessionError>>>(
     options: &MountOptions,
     volume: VolumeId,
+    patience: Duration,
     open: impl Fn(Arc<dyn MetaService>, VolumeId, u64, u64) -> F,
 ) -> Result<S, StartError> {
     let (began, mut is_told) = (options.clock.elapsed(), false);
@@ -245,10 +251,10 @@ pub(crate) async fn open_session<S, F: Future<Output = Result<S, OpenSessionErro
         let service = Arc::clone(&options.service);
         match open(service, volume, options.node, options.incarnation).await {
             Err(busy @ OpenSessionError::Busy { node })
-                if node != options.node && options.clock.elapsed() - began < options.patience =>
+                if node != options.node && options.clock.elapsed() - began < patience =>
             {
                 if !std::mem::replace(&mut is_told, true) {
-                    tracing::warn!(volume = options.volume, %busy, patience = ?options.patience, "waiting for another node to release the volume");
+                    tracing::warn!(volume = options.volume, %busy, ?patience, "waiting for another node to release the volume");
                 }
                 options.clock.sleep(RETRY).await;
             }

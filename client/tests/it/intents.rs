@@ -20,7 +20,7 @@ fd, data = create('msync'); os.ftruncate(fd, 8192); pages = mmap.mmap(fd, 8192);
 ";
 
 #[test]
-fn every_kind_of_sync_is_logged_and_a_shared_mount_finds_what_a_lost_mount_has_logged() {
+fn every_kind_of_sync_is_logged_and_a_shared_mount_finds_what_was_left_in_the_log() {
     let Some(mut world) = World::new() else { return };
     world.meta.raise_level();
     let features = MetadataFeatures { level: 1, intents: true };
@@ -33,13 +33,13 @@ fn every_kind_of_sync_is_logged_and_a_shared_mount_finds_what_a_lost_mount_has_l
     python(SYNCS, &world.dir);
     world.runtime.block_on(async {
         mount.detach().await.expect("detached");
-        mount.stop().await.expect_err("nothing can be flushed");
+        mount.flush().await.expect_err("nothing can be flushed");
+        assert!(!mount.has_buffered_writes());
+        mount.stop().await.expect("the log has all writes");
     });
     assert_eq!((mount.figures().files.intents, world.store.fragments()), (5, 0));
 
     world.store.set_longest(u32::MAX);
-    world.starts += 1;
-    world.meta.register(1, world.starts);
     let dir = world.dir.join("shared");
     let mount = shared::mount(&world, &dir);
     let names = ["fsync", "fdatasync", "O_DSYNC", "RWF_DSYNC", "msync"];

@@ -107,7 +107,14 @@ impl Arena {
             return Err(CreateError::Options(options));
         }
         let mut memory = Memory::create(geometry.total())?;
-        let header = Header { owner, init_flags: 0, dseq_below: 1, engines_before: 0, geometry };
+        let header = Header {
+            version: layout::VERSION,
+            owner,
+            init_flags: 0,
+            dseq_below: 1,
+            engines_before: 0,
+            geometry,
+        };
         let journal = CommandJournal::create(memory.clone())?;
         memory.write(0, &header.to_bytes(), &[])?;
         let (chunks, index) = (Chunks::new(geometry), Index::default());
@@ -151,6 +158,17 @@ impl Arena {
         state.set_header(header)
     }
 
+    /// Raises the format to the version that allows logged writes and grant 0. An engine of release 0.1, which would
+    /// mishandle both, refuses the arena from then on.
+    pub fn allow_intents(&self) -> Result<(), MemoryFailed> {
+        if self.read().header.version == layout::WITH_INTENTS {
+            return Ok(());
+        }
+        let mut state = self.write();
+        let header = Header { version: layout::WITH_INTENTS, ..state.header };
+        state.set_header(header)
+    }
+
     /// Copies a write into the arena. On return it survives the engine and shows in [`Arena::overlay`].
     pub fn accept(&self, write: Write<'_>) -> Result<Dseq, AcceptError> {
         self.add(write, None)
@@ -161,6 +179,7 @@ impl Arena {
     /// # Panics
     /// If the file has a live record at or above `dseq`.
     pub fn restore(&self, write: Write<'_>, dseq: Dseq) -> Result<(), AcceptError> {
+        self.allow_intents()?;
         self.add(write, Some(dseq)).map(drop)
     }
 

@@ -6,7 +6,10 @@ use types::{Dseq, Epoch, Grant, Ino, Nanos, SessionId, VolumeId};
 use crate::index::Record;
 
 const MAGIC: &[u8; 8] = b"HFARENA1";
-const VERSION: u32 = 2;
+/// The version of a new arena, which release 0.1 reads too.
+pub(crate) const VERSION: u32 = 2;
+/// The version of an arena that may have logged writes or records under grant 0.
+pub(crate) const WITH_INTENTS: u32 = 3;
 
 /// The unit in which memory is taken and freed.
 pub(crate) const PAGE: u64 = 4096;
@@ -48,6 +51,7 @@ pub struct Owner {
 /// What the header says.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Header {
+    pub(crate) version: u32,
     pub(crate) owner: Owner,
     pub(crate) init_flags: u64,
     /// Every dseq that was given out is below it.
@@ -72,7 +76,7 @@ pub enum LayoutError {
     #[error("the shared memory has no arena header")]
     NotAnArena,
     /// Another release made it.
-    #[error("unsupported arena version {0} (this release reads version {VERSION})")]
+    #[error("unsupported arena version {0} (this release reads versions {VERSION} and {WITH_INTENTS})")]
     Version(u32),
     /// The header does not match its checksum.
     #[error("the arena header is corrupt")]
@@ -126,7 +130,7 @@ impl Header {
         let mut bytes = [0; HEADER];
         let mut put = |at: usize, field: &[u8]| bytes[at..at + field.len()].copy_from_slice(field);
         put(0, MAGIC);
-        put(8, &VERSION.to_le_bytes());
+        put(8, &self.version.to_le_bytes());
         put(16, &self.owner.volume.0.to_le_bytes());
         put(20, &self.owner.epoch.0.to_le_bytes());
         put(24, &self.owner.session.0.to_le_bytes());
@@ -151,14 +155,16 @@ impl Header {
         if &bytes[..8] != MAGIC {
             return Err(LayoutError::NotAnArena);
         }
-        if u32_at(bytes, 8) != VERSION {
-            return Err(LayoutError::Version(u32_at(bytes, 8)));
+        let version = u32_at(bytes, 8);
+        if !(VERSION..=WITH_INTENTS).contains(&version) {
+            return Err(LayoutError::Version(version));
         }
         let crc = crc32c_of([&bytes[..12], &[0; 4], &bytes[16..]]);
         if u32_at(bytes, 12) != crc {
             return Err(LayoutError::Damaged);
         }
         let header = Header {
+            version,
             owner: Owner {
                 volume: VolumeId(u32_at(bytes, 16)),
                 epoch: Epoch(u32_at(bytes, 20)),

@@ -251,6 +251,7 @@ impl Vfs {
                     pieces,
                     moved,
                     charge: charge.split_off(stored),
+                    has_unlogged: !self.is_logged(ino, last.dseq),
                 });
                 let mut state = node.state();
                 state.store(asked, attr);

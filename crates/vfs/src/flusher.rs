@@ -296,7 +296,8 @@ impl Vfs {
 
     /// Nothing can be stored any more: each open handle of a file with lost data gets the error.
     fn give_up(&self, errno: Errno) {
-        let accepted = self.arena.dirty(usize::MAX).into_iter().map(|dirty| dirty.ino);
+        let accepted = self.arena.dirty(usize::MAX).into_iter();
+        let accepted = accepted.filter(|dirty| !self.is_logged(dirty.ino, dirty.last)).map(|dirty| dirty.ino);
         for ino in accepted.chain(self.take_lost_commits()) {
             let node = self.node(ino);
             if std::mem::replace(&mut node.state().lost, true) {

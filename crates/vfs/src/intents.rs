@@ -51,6 +51,8 @@ struct LoggedFile {
     costs: VecDeque<(Dseq, u64)>,
     /// An earlier engine or session logged some of its records, and it is not known which.
     is_inherited: bool,
+    /// Every record up to this one is durable once the journal is, up to this position.
+    durable: Option<(Dseq, LogPosition)>,
 }
 
 impl Intents {
@@ -75,9 +77,14 @@ impl Intents {
     }
 
     /// Counts all records of a file as logged. It takes no new intents until they are flushed.
-    pub(crate) fn inherit(&self, dirty: &Summary) {
+    ///
+    /// `replayed` is given if all of them are known to come from the log.
+    pub(crate) fn inherit(&self, dirty: &Summary, replayed: Option<LogPosition>) {
         let cost = dirty.bytes + dirty.records as u64 * LOGGED_WRITE_OVERHEAD;
-        self.logged().add(dirty.ino, dirty.last, cost).is_inherited = true;
+        let mut logged = self.logged();
+        let file = logged.add(dirty.ino, dirty.last, cost);
+        file.is_inherited = true;
+        file.durable = replayed.map(|place| (dirty.last, place));
     }
 
     /// The records of a file up to `through` are committed or dropped.
@@ -112,11 +119,12 @@ impl Intents {
     }
 
     /// The reserved intent is in the journal. Returns whether the logged files are due for a flush.
-    fn journaled(&self, ino: Ino, last: Dseq) -> bool {
+    fn journaled(&self, ino: Ino, last: Dseq, place: LogPosition) -> bool {
         self.sent.fetch_add(1, Ordering::Relaxed);
         let mut logged = self.logged();
         if let Some(file) = logged.files.get_mut(&ino) {
             file.through = last;
+            file.durable = Some((last, place));
         }
         logged.is_filling()
     }
@@ -136,6 +144,17 @@ impl Logged {
 }
 
 impl Vfs {
+    /// Whether any accepted write exists only in this node's memory.
+    pub fn has_unlogged_writes(&self) -> bool {
+        self.arena.dirty(usize::MAX).iter().any(|dirty| !self.is_logged(dirty.ino, dirty.last))
+    }
+
+    /// Whether the service has a file's records up to `last` in its intent log, so that they survive this mount.
+    pub(crate) fn is_logged(&self, ino: Ino, last: Dseq) -> bool {
+        let durable = self.intents.logged().files.get(&ino).and_then(|file| file.durable);
+        durable.is_some_and(|(through, place)| through >= last && self.volume.session.is_durable(place))
+    }
+
     /// Logs or commits every write that was accepted for a file before this call. They are durable once the journal is, up to
     /// the returned position.
     pub(crate) async fn log_or_flush(&self, node: &Node) -> Result<Option<LogPosition>, Errno> {
@@ -162,11 +181,11 @@ impl Vfs {
         let Some(records) = self.unlogged_records(node, &dirty) else { return false };
         let Some(intent) = self.read_intent(node.ino, &dirty, &records) else { return false };
         let Some(last) = intent.writes.last().map(|write| write.dseq) else { return true };
-        if !self.intents.reserve(node.ino, last, intent.cost()) {
+        if self.arena.allow_intents().is_err() || !self.intents.reserve(node.ino, last, intent.cost()) {
             return false;
         }
         let is_journaled = self.volume.call(Command::Intent(intent)).await.is_ok();
-        if is_journaled && self.intents.journaled(node.ino, last) {
+        if is_journaled && self.intents.journaled(node.ino, last, self.volume.session.mark()) {
             self.volume.work.notify_one();
         }
         // A flush that ended before the reservation could not release it.

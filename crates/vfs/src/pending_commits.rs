@@ -27,12 +27,21 @@ pub(crate) struct PendingCommit {
     pub(crate) moved: Option<(u64, Attr)>,
     /// What was charged for it.
     pub(crate) charge: Charge,
+    /// It has writes that are not in the intent log, and so are lost unless it becomes durable.
+    pub(crate) has_unlogged: bool,
 }
 
 impl PendingCommit {
     /// One that changes nothing yet.
     pub(crate) fn of(ino: Ino) -> PendingCommit {
-        PendingCommit { ino, ids: Vec::new(), pieces: Vec::new(), moved: None, charge: Charge::default() }
+        PendingCommit {
+            ino,
+            ids: Vec::new(),
+            pieces: Vec::new(),
+            moved: None,
+            charge: Charge::default(),
+            has_unlogged: false,
+        }
     }
 }
 
@@ -134,11 +143,15 @@ impl Vfs {
         all.values().flatten().map(|pending| pending.ino).collect::<BTreeSet<Ino>>().len()
     }
 
-    /// Nothing can be stored any more: files with commits that will never be durable. Their extents stay in flight.
+    /// Nothing can be stored any more: files that lose writes because a commit will never be durable. Their extents stay in flight.
     pub(crate) fn take_lost_commits(&self) -> Vec<Ino> {
         self.complete_commits();
         let lost = std::mem::take(&mut *self.pending_commits.all());
-        lost.into_values().flatten().map(|pending| pending.ino).collect()
+        lost.into_values()
+            .flatten()
+            .filter(|pending| pending.has_unlogged)
+            .map(|pending| pending.ino)
+            .collect()
     }
 
     /// Waits until everything that was answered is durable.

@@ -40,10 +40,11 @@ impl Vfs {
             self.replay_file(*ino).await?;
         }
         self.adopt_all().await?;
+        let replayed = (!self.resumed).then(|| self.volume.session.mark());
         logged
             .iter()
             .filter_map(|ino| self.arena.summary(*ino))
-            .for_each(|dirty| self.intents.inherit(&dirty));
+            .for_each(|dirty| self.intents.inherit(&dirty, replayed));
         Ok(())
     }
 

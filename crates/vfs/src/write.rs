@@ -256,6 +256,7 @@ impl Vfs {
         // A write that holds the lock is already asking for a grant.
         if self.volume.extents.metadata_features().level >= 1
             && let Ok(_no_request) = node.flush.try_lock()
+            && self.arena.allow_intents().is_ok()
         {
             node.state().grant.get_or_insert(Grant(0));
         }

@@ -1,7 +1,7 @@
 //! Admission control for the intent log, which all volumes share.
 //!
-//! While the service is busy or short of space, mounts are told to write synced data to the disks directly. An intent that is
-//! already on its way is never refused.
+//! While the service is busy or short of space, mounts are told to write synced data to the disks directly. These limits never
+//! refuse an intent that is already on its way.
 
 use std::sync::Weak;
 use std::time::{Duration, Instant};

@@ -67,3 +67,18 @@ fn restored_records_keep_their_numbers_and_later_ones_are_higher() {
     assert_eq!(arena.accept(write(1, 0, 0, &[2])), Ok(Dseq(900_001)));
     assert_eq!(found(frozen(&arena)), [70_000, 900_000, 900_001].map(Dseq));
 }
+
+#[test]
+fn a_restored_write_raises_the_version_for_good() {
+    let version = |arena: &Arena| {
+        let mut bytes = [0; 4];
+        rustix::io::pread(arena, &mut bytes, 8).expect("the header");
+        u32::from_le_bytes(bytes)
+    };
+    let arena = small();
+    arena.accept(write(2, 0, 0, b"new")).expect("room");
+    assert_eq!(version(&arena), 2);
+    arena.restore(write(1, 0, 0, b"logged"), Dseq(7)).expect("room");
+    let (next, _) = Arena::recover(frozen(&arena)).expect("an arena");
+    assert_eq!((version(&next), next.record_count()), (3, 2));
+}

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use meta_client::CallError;
 use namespace::{SetAttr, SetTime};
 use types::{Errno, Ino, Nanos};
 
@@ -154,6 +155,31 @@ async fn only_a_file_that_this_mount_created_at_level_1_needs_no_grant() {
         bench.write(ino, handle, 2 * PAGE as u64, &[2; PAGE]).await.expect("write");
         bench.vfs.flush_everything().await.expect("flushed");
         assert_eq!(bench.service.calls("GrantWrite"), grants + 1);
+        assert_pages(&bench, ino, 2).await;
+    }
+}
+
+#[tokio::test]
+async fn logged_writes_are_not_reported_as_lost_with_the_session() {
+    let mut bench = Bench::with_intents().await;
+    let (committed, _) = logged_file(&bench, "committed", 2).await;
+    let (logged, _) = logged_file(&bench, "logged", 2).await;
+    let (doomed, handle) = logged_file(&bench, "doomed", 2).await;
+    assert!(!bench.vfs.has_unlogged_writes());
+    bench.write(doomed, handle, 0, &[9; PAGE]).await.expect("write");
+    assert!(bench.vfs.has_unlogged_writes());
+
+    bench.service.refuse(Some(CallError::Stopped("its log is lost".into())));
+    bench.vfs.flush_node(&bench.vfs.node(committed)).await.expect("committed, as far as the mount knows");
+    assert_eq!(bench.vfs.wait_durable().await, Err(Errno::EIO));
+    bench.vfs.run_flusher(std::future::ready(())).await;
+    let errors = [committed, logged, doomed].map(|ino| bench.arena.late_error(ino).count);
+    assert_eq!((errors, bench.vfs.figures().lost), ([0, 0, 1], 1));
+
+    bench.service.refuse(None);
+    bench.power_cut().await;
+    assert!(!bench.vfs.has_unlogged_writes(), "replayed writes are still in the log");
+    for ino in [committed, logged, doomed] {
         assert_pages(&bench, ino, 2).await;
     }
 }

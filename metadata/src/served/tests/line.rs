@@ -77,6 +77,8 @@ impl Line {
     /// Ends the service while it is in use, and starts it over the same folder.
     pub(super) async fn restart(&self) {
         let (service, served) = self.service.write().await.take().expect("it runs");
+        // Copies travel over connections to the process, which end with it.
+        self.with(|state| state.copies.clear());
         service.close().await;
         drop(served);
         let mut service = Some(service);

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use meta_client::protocol::Refusal::{self, NotAllowed, NotYours};
 use namespace::{
-    Command, Commit, Content, DecodeError, Envelope, Expected, FallocateMode, Journaled, Lock, LockKind,
-    LockOwner, LockRange, NewKind, Plain, Query, RenameMode, SetAttr, SlotRef, XattrMode,
+    Command, Commit, Content, DecodeError, Envelope, Expected, FallocateMode, Intent, Journaled, Lock,
+    LockKind, LockOwner, LockRange, NewKind, Plain, Query, RenameMode, SetAttr, SlotRef, XattrMode,
 };
 use types::{Dseq, Epoch, ExtentId, Grant, GroupId, Ino, Nanos, SessionId, VolumeId, VolumeOptions};
 
@@ -103,6 +103,7 @@ fn with_slot() -> Vec<Command> {
         Command::RemoveXattr { ino, name, cred },
         Command::GrantWrite { ino },
         Command::Commit(commit),
+        Command::Intent(Intent { ino, grant: Grant(1), writes: vec![] }),
         Command::Fallocate { ino, mode: FallocateMode::Zero, offset: 0, len: 1, kill_priv: false },
         Command::CopyRange { from: ino, from_offset: 0, to: ino, to_offset: 9, len: 1, kill_priv: false },
         Command::Touch { ino, at: Nanos(1) },
@@ -197,7 +198,7 @@ fn every_command_for_every_role() {
             let read = namespace::decode_envelope(&[version, 0, tag]);
             matches!(read, Err(DecodeError::Tag { what: "Command", .. }))
         };
-        assert_eq!((1..=4).all(unknown), !tags.contains(&tag), "command {tag} has no row above");
+        assert_eq!((1..=8).all(unknown), !tags.contains(&tag), "command {tag} has no row above");
     }
 }
 
