@@ -50,6 +50,8 @@ impl Net {
     /// Adds the network of a process, with its address.
     pub fn add(&self, host: &str, address: Ipv4Addr) -> anyhow::Result<()> {
         let (bridge, name, port) = (self.prefix.as_str(), self.name(host), self.port(host));
+        // A failed run in the same directory leaves its names behind.
+        self.remove_one(host);
         ip(&["netns", "add", &name])?;
         ip(&["-n", &name, "link", "set", "lo", "up"])?;
         ip(&[
