@@ -74,10 +74,14 @@ impl Vfs {
         if let Some((errno, _)) = self.untold_error(&node, handle) {
             return Err(errno);
         }
-        let state = node.state();
-        match state.failing {
+        let failing = {
+            let state = node.state();
+            state.failing.filter(|_| handle.writes() && !state.lost)
+        };
+        let is_at_risk = || self.arena.summary(ino).is_some_and(|dirty| !self.is_logged(ino, dirty.last));
+        match failing {
             // The data is still there and will be tried again, but after this close the caller may not ask again.
-            Some(failing) if handle.writes() && !state.lost => Err(failing.errno),
+            Some(failing) if is_at_risk() => Err(failing.errno),
             _ => Ok(Outcome::Done),
         }
     }

@@ -7,7 +7,7 @@ use namespace::{SetAttr, SetTime};
 use types::{Errno, Ino, Nanos};
 
 use super::bench::{Bench, READ_WRITE};
-use crate::{Handle, OpenFlags};
+use crate::{Handle, Op, OpenFlags, Outcome};
 
 const PAGE: usize = 4096;
 
@@ -182,4 +182,15 @@ async fn logged_writes_are_not_reported_as_lost_with_the_session() {
     for ino in [committed, logged, doomed] {
         assert_pages(&bench, ino, 2).await;
     }
+}
+
+#[tokio::test]
+async fn close_reports_a_failed_flush_only_if_a_write_is_not_logged() {
+    let bench = Bench::with_intents().await;
+    let (ino, handle) = logged_file(&bench, "file", 2).await;
+    bench.store.set_broken(true);
+    let failed = bench.vfs.flush_everything().await.expect_err("the disk is broken");
+    assert_eq!(bench.run(Op::Flush { ino, handle, owner: 0 }).await, Ok(Outcome::Done));
+    bench.write(ino, handle, 0, &[9; PAGE]).await.expect("write");
+    assert_eq!(bench.run(Op::Flush { ino, handle, owner: 0 }).await, Err(failed.errno));
 }
