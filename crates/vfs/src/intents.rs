@@ -45,14 +45,12 @@ struct Logged {
 
 #[derive(Default)]
 struct LoggedFile {
-    /// Every record up to here is in an intent or committed.
-    through: Dseq,
     /// The last record and the cost of each intent, in order.
     costs: VecDeque<(Dseq, u64)>,
     /// An earlier engine or session logged some of its records, and it is not known which.
     is_inherited: bool,
-    /// Every record up to this one is durable once the journal is, up to this position.
-    durable: Option<(Dseq, LogPosition)>,
+    /// Every record up to this one is in an intent or committed, and is durable once the journal is, up to this position.
+    through: Option<(Dseq, LogPosition)>,
 }
 
 impl Intents {
@@ -84,7 +82,7 @@ impl Intents {
         let mut logged = self.logged();
         let file = logged.add(dirty.ino, dirty.last, cost);
         file.is_inherited = true;
-        file.durable = replayed.map(|place| (dirty.last, place));
+        file.through = replayed.map(|place| (dirty.last, place));
     }
 
     /// The records of a file up to `through` are committed or dropped.
@@ -102,7 +100,7 @@ impl Intents {
     /// The record after which a file's next intent begins; `None` if it takes none.
     fn logged_through(&self, ino: Ino) -> Option<Dseq> {
         match self.logged().files.get(&ino) {
-            Some(file) => (!file.is_inherited).then_some(file.through),
+            Some(file) => (!file.is_inherited).then(|| file.through.map_or(Dseq(0), |(last, _)| last)),
             None => Some(Dseq(0)),
         }
     }
@@ -123,8 +121,7 @@ impl Intents {
         self.sent.fetch_add(1, Ordering::Relaxed);
         let mut logged = self.logged();
         if let Some(file) = logged.files.get_mut(&ino) {
-            file.through = last;
-            file.durable = Some((last, place));
+            file.through = Some((last, place));
         }
         logged.is_filling()
     }
@@ -151,8 +148,8 @@ impl Vfs {
 
     /// Whether the service has a file's records up to `last` in its intent log, so that they survive this mount.
     pub(crate) fn is_logged(&self, ino: Ino, last: Dseq) -> bool {
-        let durable = self.intents.logged().files.get(&ino).and_then(|file| file.durable);
-        durable.is_some_and(|(through, place)| through >= last && self.volume.session.is_durable(place))
+        let logged = self.intents.logged().files.get(&ino).and_then(|file| file.through);
+        logged.is_some_and(|(through, place)| through >= last && self.volume.session.is_durable(place))
     }
 
     /// Logs or commits every write that was accepted for a file before this call. They are durable once the journal is, up to
