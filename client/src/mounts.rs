@@ -18,7 +18,7 @@ use namespace::SessionInfo;
 use placement::Driver;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
-use types::{SessionId, VolumeId, VolumeOptions};
+use types::{Consistency, SessionId, VolumeId, VolumeOptions};
 use uuid::Uuid;
 use volumes::sessions::close_left;
 use volumes::{Volumes, find_volume, open_volume};
@@ -69,6 +69,8 @@ pub struct Common {
     pub memory: Arc<Memory>,
     /// The options of the volumes that `--mount` creates.
     pub new_volumes: VolumeOptions,
+    /// The mode of all shared mounts, or `None` for the option of each volume.
+    pub consistency: Option<Consistency>,
     /// Metadata and disks are this process's own.
     pub is_alone: bool,
     /// The connection to a cluster's metadata service, which knows the names of nodes.
@@ -268,6 +270,7 @@ impl Mounts {
             patience: if *is_alone { Duration::ZERO } else { PATIENCE },
             clock: clock.clone(),
             threads: tuning.readers.map_or(READERS, |readers| readers as usize),
+            consistency: self.common.consistency,
         })
     }
 

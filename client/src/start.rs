@@ -15,7 +15,7 @@ use meta_client::{
 };
 use namespace::{Answer, Query, SessionInfo, VolumeInfo};
 use tokio::runtime::Handle as Runtime;
-use types::{Errno, VolumeId, VolumeOptions};
+use types::{Consistency, Errno, VolumeId, VolumeOptions};
 use vfs::{DiskReservations, Memory, Parts, Vfs};
 
 use crate::heartbeat;
@@ -55,6 +55,8 @@ pub struct MountOptions {
     pub clock: Arc<dyn Clock>,
     /// Threads that read requests from the kernel; 2 is a good number.
     pub threads: usize,
+    /// The mode of a shared mount, or `None` for the volume's option. An exclusive mount ignores it.
+    pub consistency: Option<Consistency>,
 }
 
 /// Why a volume is not served. What was accepted of it before stays in its arena.

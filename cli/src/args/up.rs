@@ -9,7 +9,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Parser, Subcommand};
 use daemon::data_dir::{holder_socket, reachable};
 use namespace::{VOLUME_NAME_MAX, is_volume_name};
-use types::ByteSize;
+use types::{ByteSize, Consistency};
 
 use super::ClusterArgs;
 use super::parse::{address, copies, days_up_to};
@@ -52,6 +52,24 @@ pub struct UpArgs {
     /// on one node, all other nodes see its result. Shared mounts are slower than exclusive mounts.
     #[arg(long, requires = "metadata", conflicts_with = "run")]
     pub shared: bool,
+
+    /// Consistency mode of this process's shared mounts: strict, cached, close-to-open or uncached.
+    ///
+    /// strict: every change is durable when it returns, and visible to the next call on any node.
+    ///
+    /// cached: the same visibility, but changes are durable only after fsync, as on an exclusive mount.
+    ///
+    /// close-to-open: as cached, but readers may see attributes, names and data up to one second old until
+    /// they reopen the file.
+    ///
+    /// uncached: as strict, but only mapped files are cached, so a dead node delays almost no writer.
+    ///
+    /// The flag overrides the volume's mode and is not stored in volumes that --mount creates. Mounts with
+    /// different modes can share a volume. Exclusive mounts are not affected.
+    ///
+    /// [default: the mode of each volume]
+    #[arg(long, value_name = "MODE")]
+    pub consistency: Option<Consistency>,
 
     /// Size of each disk file, for example 10GiB; allocated immediately.
     ///
@@ -211,6 +229,18 @@ mod tests {
             let refused = read(&[half]).expect_err("half of it").to_string();
             assert!(refused.contains("required"), "{refused}");
         }
+    }
+
+    #[test]
+    fn the_consistency_is_unset_unless_a_valid_mode_is_given() {
+        let read = |more: &[&str]| {
+            let words = ["up", "--data=/d", "--mount=/m"].iter().chain(more);
+            UpArgs::try_parse_from(words).map(|args| args.consistency).map_err(|error| error.to_string())
+        };
+        assert_eq!(read(&[]), Ok(None));
+        assert_eq!(read(&["--consistency=strict"]), Ok(Some(types::Consistency::Strict)));
+        let refused = read(&["--consistency=fast"]).expect_err("not a mode");
+        assert!(refused.contains("strict, cached, close-to-open or uncached"), "{refused}");
     }
 
     #[test]

@@ -293,6 +293,7 @@ impl Start<'_> {
             reservations: Arc::default(),
             memory: Arc::<Memory>::default(),
             new_volumes: VolumeOptions::with_copies(copies),
+            consistency: self.args.consistency,
             is_alone: backend.is_some(),
             metadata: self.metadata,
             cluster: identity.cluster,

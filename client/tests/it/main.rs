@@ -69,6 +69,7 @@ impl World {
             patience: Duration::ZERO,
             clock: Arc::new(SystemClock::new()),
             threads: 2,
+            consistency: None,
         }
     }
 

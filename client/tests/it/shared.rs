@@ -75,6 +75,7 @@ pub(crate) fn mount(world: &World, dir: &Path) -> Mount {
         patience: Duration::ZERO,
         clock: Arc::new(SystemClock::new()),
         threads: 2,
+        consistency: None,
     };
     let served = async { client::open(options, |_| Ok(())).await?.serve().await };
     world.runtime.block_on(served).expect("a mount")

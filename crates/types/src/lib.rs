@@ -4,6 +4,7 @@
 #![no_std]
 extern crate alloc;
 
+mod consistency;
 mod errno;
 mod ids;
 mod redundancy;
@@ -12,6 +13,7 @@ pub mod spelling;
 mod time;
 mod volume_options;
 
+pub use consistency::{Consistency, ConsistencyError};
 pub use errno::Errno;
 pub use ids::{
     Dseq, Epoch, ExtentId, FragmentId, FragmentKind, Grant, GroupId, Ino, LayoutId, SessionId, VolumeId,

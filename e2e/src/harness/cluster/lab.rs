@@ -63,6 +63,10 @@ pub struct Shape {
     #[arg(long)]
     #[serde(default)]
     pub shared: bool,
+    /// The consistency mode of shared mounts: strict, cached, close-to-open or uncached.
+    #[arg(long, value_name = "MODE", value_parser = mode, requires = "shared")]
+    #[serde(default)]
+    pub consistency: Option<String>,
     /// The redundancy of the volumes, as replica:N.
     #[arg(long, default_value = "replica:1")]
     pub redundancy: String,
@@ -84,6 +88,10 @@ fn odd(text: &str) -> Result<u8, String> {
     number.ok_or_else(|| "write 1, 3 or 5".to_string())
 }
 
+fn mode(text: &str) -> Result<String, types::ConsistencyError> {
+    text.parse().map(|mode: types::Consistency| mode.to_string())
+}
+
 fn size(text: &str) -> Result<u64, String> {
     text.parse().map(|types::ByteSize(bytes)| bytes).map_err(|error| format!("{error}"))
 }
@@ -99,6 +107,7 @@ impl Shape {
             capacity: 2 << 30,
             redundancy: "replica:2".to_string(),
             shared: false,
+            consistency: None,
             plain_disks: false,
             places: 0,
             tuning: String::new(),
@@ -246,7 +255,8 @@ impl Lab {
         let args =
             ["up", "--data", &data, "--mount", &at, "--metadata", &service, "--redundancy", redundancy];
         let shared = self.state.shape.shared.then(|| "--shared".to_string());
-        self.add(&name, &args, &shared.into_iter().collect::<Vec<_>>())?;
+        let mode = self.state.shape.consistency.as_ref().map(|mode| format!("--consistency={mode}"));
+        self.add(&name, &args, &shared.into_iter().chain(mode).collect::<Vec<_>>())?;
         Ok(mount)
     }
 
