@@ -586,6 +586,9 @@ spec:
     - jsonPath: .status.redundancy
       name: Redundancy
       type: string
+    - jsonPath: .status.consistency
+      name: Consistency
+      type: string
     - jsonPath: .spec.claim
       name: Claim
       type: string
@@ -622,6 +625,12 @@ spec:
                 description: The PersistentVolumeClaim for which the volume was provisioned, as `namespace/name`.
                 nullable: true
                 type: string
+              consistency:
+                description: 'Consistency mode when several nodes can mount the volume: `strict`, `cached`, `close-to-open` or `uncached`. Immutable. Default: `strict`.'
+                maxLength: 32
+                nullable: true
+                pattern: (?i)^ *(strict|cached|close-to-open|uncached) *$
+                type: string
               erase:
                 description: Set to true to delete the volume's data and then this resource. This cannot be undone. Deleting only the resource keeps the data.
                 type: boolean
@@ -643,6 +652,8 @@ spec:
             x-kubernetes-validations:
             - message: 'volumeID cannot be changed: it identifies the data of this Volume'
               rule: has(self.volumeID) == has(oldSelf.volumeID) && (!has(self.volumeID) || self.volumeID == oldSelf.volumeID)
+            - message: 'consistency cannot be changed: it is chosen when the volume is created'
+              rule: has(self.consistency) == has(oldSelf.consistency) && (!has(self.consistency) || self.consistency == oldSelf.consistency)
             - message: 'capacity cannot be decreased: volumes can only be expanded'
               rule: 'quantity(isQuantity(string(self.capacity)) ? string(self.capacity) : string(self.capacity).upperAscii().replace('' '', '''').replace(''KB'', ''k'').replace(''B'', '''').replace(''I'', ''i'')).compareTo(quantity(isQuantity(string(oldSelf.capacity)) ? string(oldSelf.capacity) : string(oldSelf.capacity).upperAscii().replace('' '', '''').replace(''KB'', ''k'').replace(''B'', '''').replace(''I'', ''i''))) >= 0'
             - message: capacity must be a size greater than 0, for example 10Gi
@@ -691,6 +702,10 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              consistency:
+                description: Consistency mode that the volume was created with.
+                nullable: true
+                type: string
               message:
                 description: Human-readable description of a problem. Absent if there is none.
                 nullable: true

@@ -21,8 +21,9 @@ pub fn run(args: &VolumeArgs) -> anyhow::Result<ExitCode> {
         match &args.what {
             VolumeWhat::List { json: true } => print_json(&list(&server).await?),
             VolumeWhat::List { json: false } => print(table(&list(&server).await?)),
-            VolumeWhat::Create { target, size, redundancy, json } => {
-                let create = VolumeChange::Create { bytes: size.0, copies: *redundancy };
+            VolumeWhat::Create { target, size, redundancy, consistency, json } => {
+                let consistency = consistency.map(|mode| mode.to_string());
+                let create = VolumeChange::Create { bytes: size.0, copies: *redundancy, consistency };
                 show(change(&server, target, create).await?, *json)
             }
             VolumeWhat::Resize { target, size, json } => {
@@ -94,7 +95,8 @@ fn confirm(volume: &VolumeReport) -> anyhow::Result<()> {
 }
 
 fn table(volumes: &[VolumeReport]) -> Table {
-    let mut table = Table::new(&["VOLUME", "SIZE", "QUOTA", "USED", "INODES", "REDUNDANCY", "MOUNTED ON"]);
+    let mut table =
+        Table::new(&["VOLUME", "SIZE", "QUOTA", "USED", "INODES", "REDUNDANCY", "CONSISTENCY", "MOUNTED ON"]);
     for volume in volumes {
         let has_quota = volume.limit_bytes < volume.size_bytes;
         table.row([
@@ -104,6 +106,7 @@ fn table(volumes: &[VolumeReport]) -> Table {
             ByteSize(volume.used_bytes).to_string(),
             volume.inodes.to_string(),
             volume.redundancy.clone(),
+            volume.consistency.clone(),
             if volume.mounted_on.is_empty() { "-".to_string() } else { volume.mounted_on.join(",") },
         ]);
     }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use namespace::is_volume_name;
 use tonic::{Code, Request, Response, Status};
 use types::spelling::is_one_of;
-use types::{ByteSize, VolumeOptions};
+use types::{ByteSize, Consistency, VolumeOptions};
 use uuid::Uuid;
 use volume_api::{Answer, Request as VolumeRequest, SHARED};
 
@@ -63,8 +63,11 @@ impl Controller for Volumes {
             let cluster = engine.cluster()?;
             let (name, claim) = (volume_name(&request.name), claim(&request.parameters));
             let access_modes = modes.iter().map(|mode| name_of(*mode).to_owned()).collect();
+            let wanted = options.consistency.unwrap_or_default();
             let request = VolumeRequest::Create { name, bytes: size.bytes, options, claim, access_modes };
-            let mut made = csi_volume(cluster, &engine.ask_volume(&request)?);
+            let volume = engine.ask_volume(&request)?;
+            check_consistency(&volume, wanted)?;
+            let mut made = csi_volume(cluster, &volume);
             // Kubelet passes this to each node, but only the first of the access modes.
             if modes.iter().any(|mode| is_of_many_nodes(*mode)) {
                 made.volume_context.insert(SHARED.to_owned(), true.to_string());
@@ -237,6 +240,18 @@ fn volume_options(parameters: &HashMap<String, String>) -> Result<VolumeOptions,
         }
     }
     Ok(options)
+}
+
+/// Rejects a volume with another mode. It existed before, or release 0.1 created it and ignored the option.
+fn check_consistency(volume: &volume_api::Volume, wanted: Consistency) -> Result<(), Status> {
+    match volume.consistency.as_deref().unwrap_or(Consistency::default().as_str()) {
+        mode if mode == wanted.as_str() => Ok(()),
+        mode => Err(Status::already_exists(format!(
+            "volume {} already exists with consistency {mode}, not the requested {wanted}; finish any upgrade of \
+             Holdfast, then delete the claim and create it again",
+            volume.name
+        ))),
+    }
 }
 
 /// Rejects all parameters except the `allowed` ones and those that csi-provisioner adds.

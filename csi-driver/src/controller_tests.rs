@@ -65,6 +65,28 @@ async fn a_volume_is_made_once() {
 }
 
 #[tokio::test]
+async fn a_volume_keeps_the_consistency_of_its_class() {
+    let (_dir, fake, service) = service();
+    let with = |name, mode: &str| CreateVolumeRequest {
+        parameters: [("consistency".to_string(), mode.to_string())].into(),
+        ..good(name)
+    };
+    let cached = create(&service, with("a", "cached")).await.expect("made");
+    assert_eq!(fake.state().volumes[&1].consistency.as_deref(), Some("cached"));
+    assert_eq!(create(&service, with("a", "Cached")).await.expect("there"), cached);
+    let plain = create(&service, good("b")).await.expect("made");
+    assert_eq!(create(&service, with("b", "strict")).await.expect("there"), plain);
+    for (bad, code, sentence) in [
+        (good("a"), Code::AlreadyExists, "with consistency cached"),
+        (with("b", "cached"), Code::AlreadyExists, "with consistency strict"),
+        (with("c", "fast"), Code::InvalidArgument, "use strict, cached, close-to-open or uncached"),
+    ] {
+        let refused = create(&service, bad).await.expect_err(sentence);
+        assert!(refused.code() == code && refused.message().contains(sentence), "{refused}");
+    }
+}
+
+#[tokio::test]
 async fn a_volume_of_many_nodes_says_so_to_each_node() {
     let (_dir, fake, service) = service();
     use Mode::{MultiNodeMultiWriter, MultiNodeReaderOnly, SingleNodeMultiWriter};

@@ -106,7 +106,7 @@ impl Handler for Fake {
         }
         match request {
             Request::Cluster => return Ok(Answer::Cluster { id: CLUSTER.to_string() }),
-            Request::Create { name, bytes, .. } => {
+            Request::Create { name, bytes, options, .. } => {
                 let id = volumes.keys().last().unwrap_or(&0) + 1;
                 let made = Volume {
                     id,
@@ -118,6 +118,7 @@ impl Handler for Fake {
                     inodes_max: None,
                     dir: None,
                     is_fenced: false,
+                    consistency: options.get(VolumeOptions::CONSISTENCY),
                 };
                 let there = volumes.values().find(|volume| volume.name == name);
                 if there.is_some_and(|there| there.bytes != bytes) {

@@ -283,6 +283,7 @@ fn api_volume(volume: &Volume) -> Result<volume_api::Volume, Refusal> {
             inodes_max: None,
             dir: None,
             is_fenced: false,
+            consistency: status.and_then(|status| status.consistency.clone()),
         }),
         None => Err(Refusal::new(Kind::Later, format!("Volume {name} has not been provisioned yet"))),
     }

@@ -10,7 +10,7 @@ use kube::runtime::Controller;
 use kube::runtime::controller::{Action, Config};
 use kube::{Api, ResourceExt};
 use serde_json::json;
-use types::{ByteSize, copies};
+use types::{ByteSize, Consistency, copies};
 use volume_api::{Answer, Kind, Refusal, Request};
 
 use crate::api::{ApiError, reason, set, set_ready, set_status};
@@ -123,6 +123,9 @@ async fn provision(
             if options.copies.is_none() {
                 options.copies = Some(default_copies(&service.cluster().to_string(), operator).await?);
             }
+            if !options.extensions().is_empty() {
+                require_level(service.report().await?.metadata.map_or(0, |metadata| metadata.feature_level))?;
+            }
             // Only the resource stores the claim and the access modes.
             let (claim, access_modes) = (None, Vec::new());
             let request = Request::Create { name: name.clone(), bytes, options, claim, access_modes };
@@ -139,6 +142,14 @@ async fn provision(
         return Ok(actual);
     }
     volume_in(service.send(&Request::Grow { volume: actual.id, bytes }).await?)
+}
+
+/// Fails below feature level 1, where a leader of release 0.1 could create the volume and ignore its options. At level 1 no
+/// such replica can lead again.
+fn require_level(level: u32) -> Result<(), Refusal> {
+    let why = "cannot create a volume with a consistency other than strict yet: the cluster is at feature level 0; the \
+               volume will be created when the upgrade has finished";
+    if level >= 1 { Ok(()) } else { Err(Refusal::new(Kind::Later, why)) }
 }
 
 /// The default number of copies in the cluster with this ID. While it is unknown no volume can be created, because the
@@ -229,6 +240,7 @@ fn status(
             status.next_action =
                 warning.as_ref().map(|_| "add nodes or disks, or create a smaller volume".to_owned());
             status.message = warning;
+            record_consistency(&mut status, volume, actual);
             ("Serving".to_owned(), "the volume is ready to mount".to_owned())
         }
         Err(error) => {
@@ -251,6 +263,18 @@ fn status(
     status
 }
 
+/// Shows the volume's consistency, and warns if an adopted volume has another mode than the spec asks for.
+fn record_consistency(status: &mut VolumeStatus, volume: &Volume, actual: &volume_api::Volume) {
+    let mode = actual.consistency.as_deref().unwrap_or(Consistency::default().as_str());
+    status.consistency = Some(mode.to_owned());
+    let wanted = volume.spec.consistency.as_deref().and_then(|text| text.parse::<Consistency>().ok());
+    if let Some(wanted) = wanted.filter(|wanted| wanted.as_str() != mode && status.message.is_none()) {
+        status.message =
+            Some(format!("the volume has consistency {mode}, although spec.consistency is {wanted}"));
+        status.next_action = Some(format!("to use {wanted}, create a new volume and copy the files"));
+    }
+}
+
 fn next_action(kind: Kind) -> Option<&'static str> {
     match kind {
         Kind::InUse => Some("delete the pods that mount this volume"),
@@ -263,7 +287,7 @@ fn next_action(kind: Kind) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use super::{ClusterInfo, default_copies, status};
+    use super::{ClusterInfo, default_copies, require_level, status};
     use crate::metadata_client::MetadataError;
     use crate::mock_api::MockApi;
     use k8s_api::{Volume, VolumePhase};
@@ -282,6 +306,7 @@ mod tests {
             inodes_max: None,
             dir: None,
             is_fenced: false,
+            consistency: None,
         }
     }
 
@@ -347,5 +372,23 @@ mod tests {
         let status = status(&Volume::default(), &refused, None, None);
         assert_eq!((status.phase, status.conditions[0].reason.as_str()), (VolumePhase::Pending, "Invalid"));
         assert_eq!(status.message.as_deref(), Some("3 copies need 3 nodes"));
+    }
+
+    #[test]
+    fn status_shows_the_actual_consistency_and_warns_if_the_spec_differs() {
+        let mut volume = Volume::default();
+        volume.spec.consistency = Some("Cached".to_owned());
+        let of = |actual| status(&volume, &Ok(actual), None, Some(&cluster(u64::MAX)));
+        let same = of(volume_api::Volume { consistency: Some("cached".to_owned()), ..actual() });
+        assert_eq!((same.consistency.as_deref(), same.message), (Some("cached"), None));
+        let adopted = of(actual());
+        assert_eq!(adopted.consistency.as_deref(), Some("strict"));
+        assert!(adopted.message.is_some_and(|message| message.contains("spec.consistency is cached")));
+    }
+
+    #[test]
+    fn a_consistency_waits_for_feature_level_1() {
+        assert_eq!(require_level(0).map_err(|refusal| refusal.kind), Err(Kind::Later));
+        assert_eq!(require_level(1), Ok(()));
     }
 }

@@ -1,7 +1,7 @@
 //! Arguments of `volume`.
 
 use clap::{Parser, Subcommand};
-use types::{ByteSize, spelling};
+use types::{ByteSize, Consistency, spelling};
 
 use super::ServerArg;
 use super::parse::copies;
@@ -46,6 +46,14 @@ pub enum VolumeWhat {
         /// [default: one copy per storage node, up to 3; on one machine, the --redundancy of `holdfast up`]
         #[arg(long, value_name = "replica:N", value_parser = copies)]
         redundancy: Option<u8>,
+
+        /// Consistency mode of the volume's shared mounts: strict, cached, close-to-open or uncached.
+        ///
+        /// It cannot be changed later. `holdfast up --consistency` overrides it, and its help describes the modes.
+        ///
+        /// [default: strict]
+        #[arg(long, value_name = "MODE")]
+        consistency: Option<Consistency>,
 
         /// Print JSON instead of a table.
         #[arg(long)]

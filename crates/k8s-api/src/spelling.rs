@@ -74,4 +74,17 @@ mod tests {
         };
         assert_eq!(cluster("100 GB", "replicas=3"), cluster("100G", "replica:3"));
     }
+
+    #[test]
+    fn the_consistency_of_a_spec_is_compared_by_meaning() {
+        let options = |mode: Option<&str>| {
+            from_value::<VolumeSpec>(json!({"capacity": "1Gi", "consistency": mode}))
+                .expect("a spec")
+                .options()
+        };
+        assert_eq!(options(Some("strict")), options(None));
+        let cached = options(Some(" Cached")).expect("a mode");
+        assert_eq!(VolumeSpec::with_options(&cached).consistency.as_deref(), Some("cached"));
+        assert!(options(Some("fast")).is_err());
+    }
 }

@@ -26,6 +26,7 @@ use crate::spelling::{self, cel_is_size, cel_size};
     printcolumn(name = "Capacity", type_ = "string", json_path = ".spec.capacity"),
     printcolumn(name = "Used", type_ = "string", json_path = ".status.used"),
     printcolumn(name = "Redundancy", type_ = "string", json_path = ".status.redundancy"),
+    printcolumn(name = "Consistency", type_ = "string", json_path = ".status.consistency"),
     printcolumn(name = "Claim", type_ = "string", json_path = ".spec.claim"),
     printcolumn(name = "Message", type_ = "string", json_path = ".status.message"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
@@ -33,6 +34,8 @@ use crate::spelling::{self, cel_is_size, cel_size};
 #[x_kube(
     validation = Rule::new("has(self.volumeID) == has(oldSelf.volumeID) && (!has(self.volumeID) || self.volumeID == oldSelf.volumeID)")
         .message("volumeID cannot be changed: it identifies the data of this Volume"),
+    validation = Rule::new("has(self.consistency) == has(oldSelf.consistency) && (!has(self.consistency) || self.consistency == oldSelf.consistency)")
+        .message("consistency cannot be changed: it is chosen when the volume is created"),
     validation = Rule::new(format!("{}.compareTo({}) >= 0", cel_size("self.capacity"), cel_size("oldSelf.capacity")))
         .message("capacity cannot be decreased: volumes can only be expanded"),
     validation = Rule::new(cel_is_size("self.capacity"))
@@ -49,6 +52,12 @@ pub struct VolumeSpec {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "spelling::redundancy")]
     #[schemars(regex(pattern = "(?i)^ *replicas? *[:=-]? *[1-8] *$"))]
     pub redundancy: Option<String>,
+
+    /// Consistency mode when several nodes can mount the volume: `strict`, `cached`, `close-to-open` or
+    /// `uncached`. Immutable. Default: `strict`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32), regex(pattern = "(?i)^ *(strict|cached|close-to-open|uncached) *$"))]
+    pub consistency: Option<String>,
 
     /// Access modes of the PersistentVolume that `holdfast operator pv` prints. `ReadWriteMany` and
     /// `ReadOnlyMany` let several nodes mount the volume at once. Default: `ReadWriteOnce`.
@@ -73,12 +82,17 @@ pub struct VolumeSpec {
 impl VolumeSpec {
     /// A spec that sets only the fields of `options`.
     pub fn with_options(options: &VolumeOptions) -> VolumeSpec {
-        VolumeSpec { redundancy: options.get(VolumeOptions::REDUNDANCY), ..VolumeSpec::default() }
+        VolumeSpec {
+            redundancy: options.get(VolumeOptions::REDUNDANCY),
+            consistency: options.get(VolumeOptions::CONSISTENCY),
+            ..VolumeSpec::default()
+        }
     }
 
     /// The options that this spec sets, without the cluster's defaults.
     pub fn options(&self) -> Result<VolumeOptions, OptionError> {
-        let fields = [(VolumeOptions::REDUNDANCY, &self.redundancy)];
+        let fields =
+            [(VolumeOptions::REDUNDANCY, &self.redundancy), (VolumeOptions::CONSISTENCY, &self.consistency)];
         let mut options = VolumeOptions::default();
         for (name, value) in fields {
             if let Some(value) = value {
@@ -153,6 +167,9 @@ pub struct VolumeStatus {
     /// The `spec.redundancy` that this status describes. The operator uses it to detect edits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_redundancy: Option<String>,
+    /// Consistency mode that the volume was created with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consistency: Option<String>,
     /// Conditions for `kubectl wait` and other tools. `Ready` is true if the volume can be mounted.
     /// `CapacityOK` is false if the disks may fill up before the volume does. `RedundancyChanging` is true
     /// until an edit of `spec.redundancy` has taken effect.

@@ -5,6 +5,7 @@ use types::{Dseq, Epoch, Errno, Grant, GroupId, Ino, Nanos, SessionId, VolumeId,
 use crate::command::{Cred, Reply};
 use crate::groups::SLOTS_MAX;
 use crate::keys;
+use crate::level::feature_level;
 use crate::overlay::Overlay;
 use crate::query::FileKind;
 use crate::row;
@@ -89,6 +90,9 @@ pub(crate) fn create_volume(over: &mut Overlay<'_>, now: Nanos, new: NewVolume<'
     let can_be = |copies: u8| (1..=SLOTS_MAX).contains(&usize::from(copies));
     if !is_volume_name(name) || !options.copies.is_none_or(can_be) {
         return Err(Errno::EINVAL.into());
+    }
+    if !options.extensions().is_empty() && feature_level(over)? < 1 {
+        return Err(Errno::EOPNOTSUPP.into());
     }
     if let Some(known) = row::get::<VolumeName>(over, &keys::volume_name(name))? {
         return Ok(Reply::Volume(known.volume));

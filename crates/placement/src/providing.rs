@@ -1,10 +1,13 @@
 //! A wrapper of the metadata service that creates placement groups for the redundancy of new volumes.
+//!
+//! It also keeps options that release 0.1 cannot read out of the log while that release is in use.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::{Answer, Command, Envelope, Query, Reply, VolumeInfo};
+use types::Errno;
 
 use crate::Driver;
 
@@ -43,16 +46,35 @@ async fn make(service: MetaFuture<Reply>, driver: Arc<Driver>, copies: usize) ->
     Ok(reply)
 }
 
+/// Why a volume cannot have options other than `redundancy` yet. An old replica could not decode the log entry, and an old
+/// client could not mount the volume. On one machine, this raises the feature level.
+async fn options_blocker(driver: &Driver) -> Option<String> {
+    if let Err(error) = driver.require_level().await {
+        return Some(error.to_string());
+    }
+    let old_clients = driver.old_clients().await.join(", ");
+    (!old_clients.is_empty()).then(|| format!("the clients on {old_clients} run an older release"))
+}
+
 impl MetaService for Providing {
     fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
-        let copies = match envelope.command {
-            Command::CreateWithOptions { ref options, .. } => {
-                usize::from(options.copies.unwrap_or_else(|| self.driver.default_copies()))
-            }
-            Command::CreateVolume { .. } => usize::from(self.driver.default_copies()),
+        let (copies, has_extensions) = match &envelope.command {
+            Command::CreateWithOptions { options, .. } => (options.copies, !options.extensions().is_empty()),
+            Command::CreateVolume { .. } => (None, false),
             _ => return self.service.call(envelope),
         };
-        Box::pin(make(self.service.call(envelope), Arc::clone(&self.driver), copies))
+        let (service, driver) = (Arc::clone(&self.service), Arc::clone(&self.driver));
+        let copies = usize::from(copies.unwrap_or_else(|| driver.default_copies()));
+        if !has_extensions {
+            return Box::pin(make(service.call(envelope), driver, copies));
+        }
+        Box::pin(async move {
+            if let Some(why) = options_blocker(&driver).await {
+                tracing::warn!(why, "cannot create a volume with new options yet");
+                return Ok(Reply::Failed(Errno::EOPNOTSUPP));
+            }
+            make(service.call(envelope), driver, copies).await
+        })
     }
 
     fn call_promised(&self, envelope: Envelope) -> MetaFuture<Reply> {

@@ -20,7 +20,7 @@ pub enum VolumeRequest {
 }
 
 /// A change of one volume.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "kebab-case")]
 pub enum VolumeChange {
     /// Creates the volume. Succeeds if it exists with the given settings.
@@ -29,6 +29,8 @@ pub enum VolumeChange {
         bytes: Option<u64>,
         /// Its number of copies, or `None` for the default.
         copies: Option<u8>,
+        /// The consistency mode of its shared mounts, or `None` for the default.
+        consistency: Option<String>,
     },
     /// Sets its size.
     Resize {
@@ -59,6 +61,8 @@ pub struct VolumeReport {
     pub inodes: u64,
     /// The number of copies that new data gets, as `replica:N`.
     pub redundancy: String,
+    /// The consistency mode of its shared mounts, unless a mount overrides it.
+    pub consistency: String,
     /// The nodes that have it mounted, sorted.
     pub mounted_on: Vec<String>,
 }

@@ -8,6 +8,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
+use crate::consistency::Consistency;
 use crate::redundancy::{COPIES_MAX, copies};
 
 /// The settings that a volume is created with. They are stored in the volume's row, and every mount reads them from there.
@@ -17,18 +18,24 @@ use crate::redundancy::{COPIES_MAX, copies};
 pub struct VolumeOptions {
     /// The number of copies of the volume's data (option `redundancy`). The default is that of the data directory.
     pub copies: Option<u8>,
+    /// The mode of the volume's shared mounts (option `consistency`). The default, `strict`, is never encoded: it reads back
+    /// as `None`.
+    pub consistency: Option<Consistency>,
 }
 
 impl VolumeOptions {
     /// The name of the option that sets [`VolumeOptions::copies`].
     pub const REDUNDANCY: &str = "redundancy";
 
+    /// The name of the option that sets [`VolumeOptions::consistency`].
+    pub const CONSISTENCY: &str = "consistency";
+
     /// The names of all options. Append new names: stored lists of options have this order.
-    pub const NAMES: &[&str] = &[Self::REDUNDANCY];
+    pub const NAMES: &[&str] = &[Self::REDUNDANCY, Self::CONSISTENCY];
 
     /// Options that set at most the number of copies.
     pub fn with_copies(copies: Option<u8>) -> VolumeOptions {
-        VolumeOptions { copies }
+        VolumeOptions { copies, consistency: None }
     }
 
     /// Sets an option from its text form.
@@ -46,6 +53,10 @@ impl VolumeOptions {
                 let expected = || invalid(format!("replica:1 to replica:{COPIES_MAX}"));
                 self.copies = Some(copies(value).ok_or_else(expected)?);
             }
+            Self::CONSISTENCY => {
+                let mode = value.parse().map_err(|_| invalid(Consistency::CHOICES.to_string()))?;
+                self.consistency = unless_default(mode);
+            }
             _ => return Err(OptionError::Unknown(name.to_string())),
         }
         Ok(())
@@ -55,6 +66,7 @@ impl VolumeOptions {
     pub fn get(&self, name: &str) -> Option<String> {
         match name {
             Self::REDUNDANCY => self.copies.map(|copies| format!("replica:{copies}")),
+            Self::CONSISTENCY => self.consistency.and_then(unless_default).map(|mode| mode.to_string()),
             _ => None,
         }
     }
@@ -67,8 +79,13 @@ impl VolumeOptions {
 
     /// Whether no option is set.
     pub fn is_default(&self) -> bool {
-        *self == VolumeOptions::default()
+        self.copies.is_none() && self.extensions().is_empty()
     }
+}
+
+/// Treats `strict` as unset, so that a volume that asks for it stays readable by release 0.1.
+fn unless_default(mode: Consistency) -> Option<Consistency> {
+    (mode != Consistency::default()).then_some(mode)
 }
 
 /// Why an option cannot be set.
@@ -110,10 +127,10 @@ impl core::error::Error for OptionError {}
 mod tests {
     use alloc::string::ToString;
 
-    use super::{OptionError, VolumeOptions};
+    use super::{Consistency, OptionError, VolumeOptions};
 
     /// A valid value for each option, in the order of `NAMES`.
-    const EXAMPLES: &[(&str, &str)] = &[("redundancy", "replica:3")];
+    const EXAMPLES: &[(&str, &str)] = &[("redundancy", "replica:3"), ("consistency", "cached")];
 
     #[test]
     fn every_option_returns_the_value_that_was_set() {
@@ -138,5 +155,15 @@ mod tests {
         let invalid = options.set("redundancy", "replica:9").expect_err("too many copies");
         assert_eq!(invalid.to_string(), r#"invalid redundancy "replica:9"; use replica:1 to replica:8"#);
         assert_eq!(options, VolumeOptions::with_copies(Some(2)));
+    }
+
+    #[test]
+    fn strict_is_the_same_as_no_consistency() {
+        let mut options = VolumeOptions { copies: None, consistency: Some(Consistency::Strict) };
+        assert!(options.is_default() && options.extensions().is_empty());
+        options.set("consistency", "Strict").expect("a mode");
+        assert_eq!(options, VolumeOptions::default());
+        let invalid = options.set("consistency", "fast").expect_err("not a mode").to_string();
+        assert_eq!(invalid, r#"invalid consistency "fast"; use strict, cached, close-to-open or uncached"#);
     }
 }

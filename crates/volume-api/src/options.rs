@@ -61,6 +61,13 @@ mod tests {
     }
 
     #[test]
+    fn a_consistency_is_an_entry_of_the_options() {
+        let text = r#"{"order":"create","name":"v","bytes":4096,"options":{"consistency":"cached"}}"#;
+        let request = serde_json::from_str::<Request>(text).expect("a request");
+        assert_eq!(serde_json::to_string(&request).expect("JSON"), text);
+    }
+
+    #[test]
     fn an_unknown_field_is_ignored_but_an_unknown_option_is_rejected() {
         let field = r#"{"order":"create","name":"v","bytes":4096,"copies":null,"color":"red"}"#;
         assert_eq!(serde_json::from_str::<Request>(field).expect("a request"), create(None, None, &[]));

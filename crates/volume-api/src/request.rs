@@ -150,6 +150,9 @@ pub struct Volume {
     /// That mount was fenced: it answers errors for as long as it is there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_fenced: bool,
+    /// The consistency mode of its shared mounts. `None` also means `strict`, the only mode of release 0.1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consistency: Option<String>,
 }
 
 /// Why something is not done.

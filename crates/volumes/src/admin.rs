@@ -7,9 +7,9 @@ use meta_client::{CallError, MetaService};
 use namespace::{Command, Envelope, Reply, VOLUME_NAME_MAX, VolumeInfo, is_volume_name};
 use status::admin::AdminAnswer;
 use status::volume::{VolumeChange, VolumeReport, VolumeRequest};
-use types::{ByteSize, COPIES_MAX, Errno, VolumeId, VolumeOptions};
+use types::{ByteSize, COPIES_MAX, Consistency, Errno, VolumeId, VolumeOptions};
 
-use crate::create::{make_volume, volume_named};
+use crate::create::{UpgradePending, make_volume, volume_named};
 use crate::sessions;
 use crate::size::{FixedSizes, capacity_for, in_blocks, set_size, size_of};
 
@@ -50,12 +50,12 @@ impl VolumeAdmin<'_> {
                 return AdminAnswer::refused(MANAGED);
             }
             VolumeRequest::Change { name, change, .. } => {
-                let changed = self.change(&name, change).await;
+                let changed = self.change(&name, change.clone()).await;
                 changed.inspect(|_| tracing::info!(volume = name, by, ?change, "changed a volume on request"))
             }
         };
         answer.unwrap_or_else(|error| AdminAnswer::Refused {
-            temporary: error.is::<CallError>(),
+            temporary: error.is::<CallError>() || error.is::<UpgradePending>(),
             why: format!("{error:#}"),
         })
     }
@@ -74,7 +74,10 @@ impl VolumeAdmin<'_> {
             "invalid volume name {name:?}; use 1 to {VOLUME_NAME_MAX} lowercase letters, digits and hyphens"
         );
         match change {
-            VolumeChange::Create { bytes, copies } => self.create(name, bytes, copies).await?,
+            VolumeChange::Create { bytes, copies, consistency } => {
+                let consistency = consistency.map(|mode| mode.parse()).transpose()?;
+                self.create(name, bytes, copies, consistency).await?;
+            }
             VolumeChange::Resize { bytes } => self.resize(name, bytes).await?,
             VolumeChange::Delete { id } => {
                 return self.delete(name, VolumeId(id)).await.map(|()| AdminAnswer::Done);
@@ -83,10 +86,16 @@ impl VolumeAdmin<'_> {
         Ok(AdminAnswer::Volume(self.report(&self.find(name).await?).await?))
     }
 
-    async fn create(&self, name: &str, bytes: Option<u64>, copies: Option<u8>) -> anyhow::Result<()> {
+    async fn create(
+        &self,
+        name: &str,
+        bytes: Option<u64>,
+        copies: Option<u8>,
+        consistency: Option<Consistency>,
+    ) -> anyhow::Result<()> {
         let bytes = bytes.map(in_blocks).transpose()?;
         if volume_named(self.service, name).await?.is_none() {
-            let options = self.options(copies)?;
+            let options = VolumeOptions { consistency, ..self.options(copies)? };
             let size = self.size(bytes, options.copies).await?;
             make_volume(self.service, name, size, options).await?;
         }
@@ -101,6 +110,12 @@ impl VolumeAdmin<'_> {
         ensure!(
             copies.is_none_or(|copies| Some(copies) == types::copies(&redundancy)),
             "volume {name} already exists with {redundancy}; change it with `holdfast policy set`"
+        );
+        let mode = volume.options.consistency.unwrap_or_default();
+        ensure!(
+            consistency.is_none_or(|wanted| wanted == mode),
+            "volume {name} already exists with consistency {mode}, which cannot be changed; override it with \
+             `holdfast up --consistency`"
         );
         if bytes.is_some() { self.fix_size(volume.id, true) } else { Ok(()) }
     }
@@ -204,6 +219,7 @@ impl VolumeAdmin<'_> {
             used_bytes: volume.used,
             inodes: volume.inodes,
             redundancy: format!("replica:{}", volume.options.copies.unwrap_or(self.default_copies)),
+            consistency: volume.options.consistency.unwrap_or_default().to_string(),
             mounted_on: self.mounted_on(volume.id).await?,
         })
     }

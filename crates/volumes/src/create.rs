@@ -1,17 +1,32 @@
 //! Finds a volume by name, or creates it.
 
+use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use meta_client::MetaService;
-use namespace::{Answer, Command, Cred, Query, Reply, VolumeInfo};
-use types::{VolumeId, VolumeOptions};
+use namespace::{Answer, Command, Cred, Envelope, Query, Reply, VolumeInfo};
+use types::{Errno, VolumeId, VolumeOptions};
 
-use crate::calls::call;
 use crate::size::capacity_for;
 
 /// How often disks are looked for while there are none.
 const LOOK: Duration = Duration::from_millis(100);
+
+/// A volume cannot get the requested options until an upgrade has finished.
+#[derive(Debug)]
+pub(crate) struct UpgradePending;
+
+impl fmt::Display for UpgradePending {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(
+            "cannot create a volume with a consistency other than strict yet: release 0.1 cannot read it; upgrade all \
+             metadata replicas, agents and clients first (the metadata leader's log says what is missing)",
+        )
+    }
+}
+
+impl std::error::Error for UpgradePending {}
 
 /// The volume that an earlier engine has opened.
 pub async fn find_volume(service: &dyn MetaService, name: &str) -> anyhow::Result<VolumeId> {
@@ -80,8 +95,10 @@ pub async fn make_volume(
         true => Command::CreateVolume { name, limit, hash_key, mode, cred },
         false => Command::CreateWithOptions { options, name, limit, hash_key, mode, cred },
     };
-    match call(service, command, "cannot create the volume").await? {
+    match service.call(Envelope { slot: None, command }).await.context("cannot create the volume")? {
         Reply::Volume(volume) => Ok(volume),
+        Reply::Failed(Errno::EOPNOTSUPP) => Err(UpgradePending.into()),
+        Reply::Failed(errno) => bail!("cannot create the volume: {errno}"),
         other => bail!("cannot create the volume: unexpected response from the metadata service: {other:?}"),
     }
 }

@@ -10,7 +10,7 @@ use types::{ByteSize, Errno, VolumeId, VolumeOptions};
 use volume_api::{Answer, Kind, Refusal, Request, Volume};
 
 use crate::calls::disk_rows;
-use crate::create::make_volume;
+use crate::create::{UpgradePending, make_volume};
 use crate::sessions::close_left;
 use crate::size::{in_blocks, set_size};
 
@@ -71,11 +71,22 @@ impl Volumes<'_> {
             );
             return Err(Refusal::new(Kind::Full, why));
         }
-        let volume = make_volume(self.service, name, bytes, options.clone()).await.map_err(failed)?;
+        let volume = make_volume(self.service, name, bytes, options.clone()).await;
+        let volume = volume.map_err(|error| match error.is::<UpgradePending>() {
+            true => Refusal::new(Kind::Later, error),
+            false => failed(error),
+        })?;
         let there = self.find(volume).await?;
         if there.limit != bytes {
             let (has, wanted) = (ByteSize(there.limit), ByteSize(bytes));
             let why = format!("volume {name} already exists with size {has}, not the requested {wanted}");
+            return Err(Refusal::new(Kind::Exists, why));
+        }
+        let (has, wanted) =
+            (there.options.consistency.unwrap_or_default(), options.consistency.unwrap_or_default());
+        if has != wanted {
+            let why =
+                format!("volume {name} already exists with consistency {has}, not the requested {wanted}");
             return Err(Refusal::new(Kind::Exists, why));
         }
         Ok(Answer::Volume(self.tell(&there)))
@@ -141,6 +152,7 @@ impl Volumes<'_> {
             inodes_max: Some(volume.inode_limit()),
             dir: (self.dir_of)(volume.id),
             is_fenced: false,
+            consistency: volume.options.get(VolumeOptions::CONSISTENCY),
         }
     }
 }

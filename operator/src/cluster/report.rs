@@ -51,6 +51,9 @@ pub struct Metadata {
     /// The members of the Raft group.
     #[serde(default)]
     pub replicas: Vec<ReplicaReport>,
+    /// The committed feature level. Release 0.1 reports none, which means 0.
+    #[serde(default)]
+    pub feature_level: u32,
 }
 
 /// A subset of [`status::DataReport`].

@@ -51,7 +51,7 @@ impl Wire for VolumeOptions {
 #[cfg(test)]
 mod tests {
     use alloc::vec::Vec;
-    use types::{Ino, VolumeId, VolumeOptions};
+    use types::{Consistency, Ino, VolumeId, VolumeOptions};
 
     use crate::{Answer, Command, Cred, DecodeError, Envelope, VolumeInfo};
     use crate::{decode_answer, decode_envelope, encode_answer, encode_envelope};
@@ -111,11 +111,23 @@ mod tests {
     }
 
     #[test]
+    fn a_consistency_is_stored_by_name_unless_it_is_strict() {
+        let with = |mode| create(VolumeOptions { copies: Some(3), consistency: Some(mode) });
+        let bytes =
+            command(6, b"\xff\xff\xff\xff\xff\x01\x03\x01\0\0\0\x0b\0\0\0consistency\x06\0\0\0cached");
+        assert_eq!(encode_envelope(&with(Consistency::Cached)), bytes);
+        assert_eq!(decode_envelope(&bytes), Ok(with(Consistency::Cached)));
+        assert_eq!(encode_envelope(&with(Consistency::Strict)), command(3, &[3]));
+    }
+
+    #[test]
     fn unknown_options_and_second_encodings_are_rejected() {
         for options in [
             &b"\xff\xff\xff\xff\xff\0\x01\0\0\0\x05\0\0\0color\x03\0\0\0red"[..],
             b"\xff\xff\xff\xff\xff\0\x01\0\0\0\x0a\0\0\0redundancy\x09\0\0\0replica:3",
             b"\xff\xff\xff\xff\xff\x01\x03\0\0\0\0",
+            b"\xff\xff\xff\xff\xff\0\x01\0\0\0\x0b\0\0\0consistency\x06\0\0\0strict",
+            b"\xff\xff\xff\xff\xff\0\x01\0\0\0\x0b\0\0\0consistency\x06\0\0\0Cached",
         ] {
             assert_eq!(decode_envelope(&command(6, options)), Err(DecodeError::VolumeOptions));
         }

@@ -2,7 +2,7 @@
 
 use alloc::vec;
 use alloc::vec::Vec;
-use types::{Epoch, Errno, GroupId, Ino, LayoutId, Nanos, VolumeId};
+use types::{Consistency, Epoch, Errno, GroupId, Ino, LayoutId, Nanos, VolumeId, VolumeOptions};
 
 use super::{ROOT, World};
 use crate::SlotState::{Absent, In};
@@ -73,6 +73,20 @@ fn nothing_new_is_applied_below_its_level_and_an_unknown_level_stops_the_replica
     let command = Command::Placement(Change::RaiseLevel { level: FEATURE_LEVEL + 1 });
     let entry = Entry { time: Nanos(0), commands: vec![Envelope { slot: None, command }] };
     assert!(crate::apply(&world.rows, &entry).is_err_and(|error| error.0.contains("upgrade")));
+    world.assert_sound();
+}
+
+#[test]
+fn a_consistency_needs_level_1_and_survives_a_change_of_redundancy() {
+    let options = VolumeOptions { copies: None, consistency: Some(Consistency::Cached) };
+    let (name, hash_key) = (b"shared".to_vec(), [1; 16]);
+    let create = Command::CreateWithOptions { options, name, limit: 5, hash_key, mode: 0o700, cred: ROOT };
+    assert_eq!(World::new().service(create.clone()), Reply::Failed(Errno::EOPNOTSUPP));
+    let mut world = World::at_level_1();
+    let Reply::Volume(volume) = world.service(create) else { panic!("not created") };
+    assert_eq!(world.change(Change::SetCopies { volume, copies: 2 }), Reply::Done);
+    let Answer::Volume(stored) = world.ask(Query::Volume { volume }) else { panic!("no volume") };
+    assert_eq!(stored.options, VolumeOptions { copies: Some(2), consistency: Some(Consistency::Cached) });
     world.assert_sound();
 }
 

@@ -6,12 +6,15 @@ use std::time::Duration;
 use device::IoVec;
 use extents::{Extents, Placement};
 use identity::Role;
-use namespace::FEATURE_LEVEL;
+use meta_client::MetaService;
+use meta_client::memory::MemoryService;
+use namespace::{Command, Cred, Envelope, FEATURE_LEVEL, Reply};
+use placement::{AbsenceTimeouts, Driver, Providing};
 use prost::Message as _;
 use rpc::{Limits, Link, Message, Repeat};
 use store::{DiskId, FragmentStore};
 use tokio::task::JoinHandle;
-use types::{SessionId, VolumeId};
+use types::{Consistency, Errno, SessionId, VolumeId, VolumeOptions};
 
 use super::{Cluster, agent, listener, metadata, until};
 use crate::messages::{HereCall, MapCall};
@@ -71,6 +74,31 @@ async fn the_map_offers_intents_while_the_service_admits_them_and_no_old_client_
         !driver.metadata_features().intents
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_consistency_is_not_logged_below_level_1_or_while_an_old_client_is_alive() {
+    let (service, clock) = (Arc::new(MemoryService::new()), Arc::new(clock::SystemClock::new()));
+    let driver = Driver::without_disks(service.clone(), clock, AbsenceTimeouts::default(), 2).await;
+    let (driver, _bad) = driver.expect("a driver");
+    let providing = Providing::start(service.clone(), Arc::clone(&driver), &[]).await;
+    let create = async |name: &[u8], mode| {
+        let options = VolumeOptions { copies: Some(2), consistency: Some(mode) };
+        let (name, hash_key, cred) = (name.to_vec(), [1; 16], Cred { uid: 0, gid: 0 });
+        let command = Command::CreateWithOptions { options, name, limit: 9, hash_key, mode: 0o755, cred };
+        providing.call(Envelope { slot: None, command }).await.expect("a reply")
+    };
+    let refused = Reply::Failed(Errno::EOPNOTSUPP);
+    // A command that reached the service now would fail with an error instead of a reply.
+    service.refuse(Some("the command was logged".into()));
+    assert_eq!(create(b"a", Consistency::Cached).await, refused);
+    service.refuse(None);
+    assert!(matches!(create(b"b", Consistency::Strict).await, Reply::Volume(_)));
+    driver.raise_level(FEATURE_LEVEL).await.expect("raised");
+    driver.set_old_clients(vec!["old".into()]);
+    assert_eq!(create(b"a", Consistency::Cached).await, refused);
+    driver.set_old_clients(Vec::new());
+    assert!(matches!(create(b"a", Consistency::Cached).await, Reply::Volume(_)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
