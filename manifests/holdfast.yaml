@@ -1,4 +1,4 @@
-# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum f36041a6
+# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 7343add7
 ---
 apiVersion: v1
 kind: Namespace
@@ -70,6 +70,23 @@ metadata:
     # Claims outlive the release, and need their class to be expanded.
     helm.sh/resource-policy: keep
 provisioner: csi.holdfast.io
+allowVolumeExpansion: true
+reclaimPolicy: Delete
+volumeBindingMode: Immediate
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: "holdfast-shared"
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: csi
+  annotations:
+    # Claims outlive the release, and need their class to be expanded.
+    helm.sh/resource-policy: keep
+provisioner: csi.holdfast.io
+parameters:
+  consistency: cached
 allowVolumeExpansion: true
 reclaimPolicy: Delete
 volumeBindingMode: Immediate

@@ -95,6 +95,13 @@ storageClass:
   # Make it the default StorageClass, for claims that name no class. A Kubernetes cluster should have only one default.
   isDefault: false
 
+# A second StorageClass, with `consistency: cached`, for ReadWriteMany claims. It is never the default class.
+sharedStorageClass:
+  # Create the StorageClass.
+  create: true
+  # Name of the StorageClass. If you change it, the old class remains for its claims.
+  name: holdfast-shared
+
 # The Cluster resource, which describes the metadata service, the storage nodes and the clients.
 cluster:
   # Create the Cluster resource. If false, Holdfast stores no data until you create a Cluster yourself.

@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 81877b5b
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum bd29ac0b
 ---
 apiVersion: v1
 kind: Namespace
@@ -70,6 +70,23 @@ metadata:
     # Claims outlive the release, and need their class to be expanded.
     helm.sh/resource-policy: keep
 provisioner: csi.holdfast.io
+allowVolumeExpansion: true
+reclaimPolicy: Delete
+volumeBindingMode: Immediate
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: "holdfast-shared"
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: csi
+  annotations:
+    # Claims outlive the release, and need their class to be expanded.
+    helm.sh/resource-policy: keep
+provisioner: csi.holdfast.io
+parameters:
+  consistency: cached
 allowVolumeExpansion: true
 reclaimPolicy: Delete
 volumeBindingMode: Immediate

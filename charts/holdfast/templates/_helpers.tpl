@@ -135,6 +135,20 @@ priorityClassName: {{ $value | quote }}
 {{- end }}
 {{- end }}
 
+{{/*
+The name of the StorageClass for shared volumes, or nothing if it is disabled. With `helm upgrade --reuse-values`, the values may
+lack sharedStorageClass.
+*/}}
+{{- define "holdfast.sharedClass" -}}
+{{- if ne (toString (.Values.sharedStorageClass).create) "false" }}
+{{- $name := (.Values.sharedStorageClass).name | default "holdfast-shared" }}
+{{- if and .Values.storageClass.create (eq $name "holdfast") }}
+{{- fail "sharedStorageClass.name is holdfast, which is the name of the chart's other StorageClass; choose another name" }}
+{{- end }}
+{{- $name }}
+{{- end }}
+{{- end }}
+
 {{/* "true" on OpenShift, otherwise "false". With `helm upgrade --reuse-values`, the values may lack openShift. */}}
 {{- define "holdfast.openShift" -}}
 {{- $enabled := toString (.Values.openShift).enabled }}

@@ -17,3 +17,21 @@ allowVolumeExpansion: true
 reclaimPolicy: Delete
 volumeBindingMode: Immediate
 {{- end }}
+{{- with include "holdfast.sharedClass" . }}
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: {{ quote . }}
+  labels:
+    {{- include "holdfast.labels" (dict "component" "csi") | nindent 4 }}
+  annotations:
+    # Claims outlive the release, and need their class to be expanded.
+    helm.sh/resource-policy: keep
+provisioner: csi.holdfast.io
+parameters:
+  consistency: cached
+allowVolumeExpansion: true
+reclaimPolicy: Delete
+volumeBindingMode: Immediate
+{{- end }}

@@ -32,6 +32,9 @@ const REFUSED: &[(&str, &[&str])] = &[
     ("resourceQuota: {create: \"no\"}", &["/resourceQuota/create", "want boolean"]),
     ("openShift: {enabled: always}", &["/openShift/enabled", "'auto'"]),
     ("seLinux: {type: \"system_u:system_r:spc_t:s0\"}", &["/seLinux/type", "system_u"]),
+    ("sharedStorageClass: {name: My_Class}", &["/sharedStorageClass/name", "My_Class"]),
+    ("sharedStorageClass: {name: holdfast}", &["sharedStorageClass.name", "another name"]),
+    ("sharedStorageClass: {isDefault: true}", &["/sharedStorageClass", "isDefault"]),
     ("cluster:", &["the value cluster is empty"]),
     ("csiNode:", &["the value csiNode is empty"]),
     ("kubeletDir:", &["the value kubeletDir is empty"]),
@@ -51,6 +54,8 @@ const REFUSED: &[(&str, &[&str])] = &[
 const SAME: &[(&str, &str)] = &[
     ("", "{}"),
     ("", "cluster: {}"),
+    // As after `helm upgrade --reuse-values` from release 0.1.
+    ("", "sharedStorageClass: null"),
     ("", "operator: {nodeSelector: null}"),
     ("", "cluster: {redundancy: \"\", storage: {nodeSelector: {}, devices: [], directory: {size: null}}}"),
     ("kubeletDir: /x/kubelet", "kubeletDir: \"/x/kubelet/\""),
@@ -91,10 +96,31 @@ pub fn run(cluster: &Cluster, _image: &str) -> anyhow::Result<Outcome> {
         let is_same = template(cluster, one)? == template(cluster, other)?;
         ensure!(is_same, "`{one}` and `{other}` are not the same to the chart");
     }
+    check_shared_class(cluster)?;
     let pods = reach_all(&template(cluster, FOR_ALL)?)?;
     println!("values: the same ones reach {pods} kinds of pods, and those that the operator makes");
     println!("values: {} refused by name, {} read as they are meant", REFUSED.len(), SAME.len());
     Ok(Outcome::Passed)
+}
+
+/// Checks that the class for shared volumes can be renamed and disabled, and never becomes the default.
+fn check_shared_class(cluster: &Cluster) -> anyhow::Result<()> {
+    for (values, name) in [
+        ("storageClass: {isDefault: true}", Some("holdfast-shared")),
+        ("{storageClass: {create: false}, sharedStorageClass: {name: team}}", Some("team")),
+        ("sharedStorageClass: {create: false}", None),
+    ] {
+        let manifest = template(cluster, values)?;
+        let class = manifest.split("\n---\n").find(|document| document.contains("\n  consistency: cached\n"));
+        let is_right = match (class, name) {
+            (Some(class), Some(name)) => {
+                class.contains(&format!("name: \"{name}\"")) && !class.contains("is-default-class")
+            }
+            (class, name) => class.is_none() && name.is_none(),
+        };
+        ensure!(is_right, "with `{values}`, the shared class should be {name:?}, but is {class:?}");
+    }
+    Ok(())
 }
 
 /// Checks that every pod has what is for all of them, and answers how many there are.
