@@ -11,7 +11,9 @@ use tooling::tree;
 use crate::harness::scratch;
 use crate::harness::watchdog::Watchdog;
 use crate::kubernetes::stage as kubernetes;
-use crate::system::{self, Run, Tally, crash, fsx, nodes, pjdfstest, shared, takeover, ways};
+use crate::system::{
+    self, Run, Tally, crash, fsx, nodes, pjdfstest, postgres, real_work, shared, takeover, ways,
+};
 
 /// Without `--long`, a suite that takes longer than this hangs.
 const SUITE_MAX: Duration = Duration::from_secs(10 * 60);
@@ -36,6 +38,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("nodes::heal", Gate, nodes::heal::run),
         suite("nodes::replicas", Gate, nodes::replicas::run),
         suite("nodes::quorum", Gate, nodes::quorum::run),
+        suite("nodes::leases", Gate, nodes::leases::run),
         suite("nodes::growth", Full, nodes::growth::run),
         suite("nodes::upgrade", Full, nodes::upgrade::run),
         exclusive("nodes::redundancy", Full, nodes::redundancy::run),
@@ -50,6 +53,12 @@ fn suites() -> Vec<(Suite, Body)> {
             shared::nodes::run(run, tally, shared::nodes::COHERENCE)
         }),
         suite("shared::killed", Gate, |run, tally| shared::nodes::run(run, tally, shared::nodes::KILLED)),
+        suite("shared::cached", Gate, |run, tally| {
+            shared::nodes::run_in(run, tally, Some("cached"), shared::nodes::TIMED)
+        }),
+        suite("shared::strict", Full, |run, tally| {
+            shared::nodes::run_in(run, tally, Some("strict"), shared::nodes::TIMED)
+        }),
         suite("shared::refused", Full, |run, tally| shared::nodes::run(run, tally, shared::nodes::REFUSED)),
         suite("shared::mounts", Gate, shared::on_one_machine),
         suite("crash", Gate, crash::power_suite),
@@ -67,7 +76,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("volumes::one-machine", Gate, system::volumes::run),
         suite("volumes::cluster", Full, system::volumes::in_cluster),
         suite("bad-input", Gate, system::bad_input::run),
-        suite("real-work", Gate, system::real_work::run),
+        suite("real-work", Gate, |run, tally| real_work::run(run, tally, &ways::PLAIN[0])),
         (semantics, system::semantics::run),
         suite("fsx::plain", Gate, |run, tally| fsx::run(run, tally, ways::PLAIN)),
         suite("fsx::failover", Full, |run, tally| fsx::run(run, tally, ways::FAILOVER)),
@@ -76,7 +85,16 @@ fn suites() -> Vec<(Suite, Body)> {
         // Its applications keep both cores busy.
         exclusive("takeover", Gate, takeover::suite),
         suite("ipv6", Full, system::ipv6::run),
-        suite("postgres", Full, system::postgres::run),
+        suite("postgres", Full, |run, tally| postgres::run(run, tally, &ways::PLAIN[0])),
+        suite("strict::postgres", Full, |run, tally| postgres::run(run, tally, &ways::STRICT[0])),
+        suite("strict::real-work", Full, |run, tally| real_work::run(run, tally, &ways::STRICT[0])),
+        suite("strict::fsx", Full, |run, tally| fsx::run(run, tally, ways::STRICT)),
+        suite("strict::pjdfstest", Full, |run, tally| pjdfstest::run(run, tally, ways::STRICT)),
+        suite("cached::postgres", Full, |run, tally| postgres::run(run, tally, &ways::CACHED[0])),
+        suite("cached::real-work", Full, |run, tally| real_work::run(run, tally, &ways::CACHED[0])),
+        suite("cached::fsx", Full, |run, tally| fsx::run(run, tally, ways::CACHED)),
+        suite("cached::pjdfstest", Full, |run, tally| pjdfstest::run(run, tally, ways::CACHED)),
+        suite("cached::alone", Full, shared::alone),
         suite("space", Full, system::space::run),
         measuring("memory", system::memory::run),
         measuring("intents", system::intents::run),

@@ -11,6 +11,8 @@
 //! | `tree` | the model |
 //! | `client` | the real calls on a mount |
 //! | `lock` | file locks, in the model and on a mount |
+//! | `longest` | the duration of the longest call, and its limit |
+//! | `pages` | descriptors that stay open, sendfile(2) and shared mappings |
 //! | `shrink` | the search for the few calls that a failure needs |
 //! | `work` | what applications do together: a log, mail, a build |
 //! | `database` | one SQLite file that all mounts change |
@@ -21,7 +23,9 @@ mod client;
 pub mod database;
 mod draw;
 mod lock;
+mod longest;
 mod outcome;
+mod pages;
 mod shrink;
 mod storm;
 mod tree;
@@ -31,13 +35,17 @@ use std::fs;
 use std::ops::{Range, RangeInclusive};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 
 use self::call::{Aspect, Call, On};
 use self::client::Client;
 use self::draw::Draw;
+pub use self::longest::CALL_MAX;
+use self::longest::Longest;
 use self::outcome::difference;
 use self::tree::Tree;
 
@@ -72,6 +80,10 @@ pub struct Args {
     #[arg(long, default_value_t = 2)]
     pub threads: u64,
 
+    /// Repeat the tests with new seeds until this time has passed.
+    #[arg(long, default_value_t = 0)]
+    pub seconds: u64,
+
     /// Expect failovers: calls may be slow, and a directory that was moved may return ESTALE.
     #[arg(long)]
     pub patient: bool,
@@ -80,9 +92,24 @@ pub struct Args {
     /// seed S+N.
     #[arg(long, value_name = "N|new", default_value = "1", value_parser = tooling::seed::parse)]
     pub seed: u64,
+
+    /// The longest call of the tests that have ended.
+    #[arg(skip)]
+    pub longest: Arc<Longest>,
 }
 
 impl Args {
+    /// One pass of all tests on these directories, without faults.
+    pub fn new(dirs: Vec<PathBuf>, calls: u64, seed: u64) -> Args {
+        let (only, longest) = (Vec::new(), Arc::default());
+        Args { dirs, only, calls, threads: 2, seconds: 0, patient: false, seed, longest }
+    }
+
+    /// The same with only these tests.
+    pub fn only(self, tests: &[&str]) -> Args {
+        Args { only: tests.iter().map(ToString::to_string).collect(), ..self }
+    }
+
     /// How often a test repeats its work: once per `calls_each` calls, within `range`.
     ///
     /// Below [`SHORT_BELOW`] calls, the minimum shrinks in proportion.
@@ -96,6 +123,11 @@ type Test = (&'static str, fn(&Args) -> anyhow::Result<()>);
 
 const TESTS: &[Test] = &[
     ("calls", calls),
+    ("descriptors", pages::descriptors),
+    ("sendfile", pages::sendfile),
+    ("mappings", pages::mappings),
+    ("counter", pages::counter),
+    ("racing", pages::racing),
     ("records", work::records),
     ("mail", work::mail),
     ("build", work::build),
@@ -106,6 +138,9 @@ const TESTS: &[Test] = &[
     ("removed", storm::removed),
 ];
 
+/// The model of all calls, and the tests of cached pages.
+pub const CACHE_TESTS: &[&str] = &["calls", "descriptors", "sendfile", "mappings", "counter", "racing"];
+
 /// Runs the tests one after the other. After an error the folder of that one stays.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     let names: Vec<&str> = TESTS.iter().map(|(name, _)| *name).collect();
@@ -113,8 +148,20 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         ensure!(names.contains(&name.as_str()), "there is no test {name}; there are {}", names.join(", "));
     }
     let is_chosen = |name: &str| args.only.is_empty() || args.only.iter().any(|only| only == name);
-    for (name, test) in TESTS.iter().filter(|(name, _)| is_chosen(name)) {
-        test(args).with_context(|| format!("{name}, with seed {}", args.seed))?;
+    let (began, mut pass, mut passes) = (Instant::now(), args.clone(), 0);
+    while passes == 0 || began.elapsed() < Duration::from_secs(args.seconds) {
+        for (name, test) in TESTS.iter().filter(|(name, _)| is_chosen(name)) {
+            test(&pass)
+                .with_context(|| format!("{name}, with seed {} and {} calls", pass.seed, pass.calls))?;
+        }
+        pass.seed = pass.seed.wrapping_add(args.calls.div_ceil(ROUND));
+        passes += 1;
+    }
+    if args.seconds > 0 {
+        let (took, longest) = (began.elapsed(), args.longest.millis());
+        println!(
+            "coherence: {passes} passes in {took:.0?}: 0 violations; the longest call took {longest} ms"
+        );
     }
     Ok(())
 }
@@ -204,7 +251,7 @@ impl World {
 /// Random calls on all mounts.
 fn calls(args: &Args) -> anyhow::Result<()> {
     let rounds = args.calls.div_ceil(ROUND);
-    let (next, failed) = (AtomicU64::new(0), AtomicBool::new(false));
+    let (next, failed, longest) = (AtomicU64::new(0), AtomicBool::new(false), Longest::default());
     each(0..args.threads.max(1) as usize, |_| {
         while !failed.load(Ordering::Relaxed) {
             let number = next.fetch_add(1, Ordering::Relaxed);
@@ -212,7 +259,7 @@ fn calls(args: &Args) -> anyhow::Result<()> {
                 break;
             }
             let calls = ROUND.min(args.calls - number * ROUND);
-            let done = round(args, args.seed + number, calls);
+            let done = round(args, args.seed + number, calls, &longest);
             failed.fetch_or(done.is_err(), Ordering::Relaxed);
             done?;
             if (number + 1) % TOLD_EVERY == 0 && number + 1 < rounds {
@@ -221,11 +268,17 @@ fn calls(args: &Args) -> anyhow::Result<()> {
         }
         Ok(())
     })?;
-    println!("coherence: {} calls on {} mounts: right", args.calls, args.dirs.len());
+    let (calls, longest) = (args.calls, longest.check(args)?);
+    println!("coherence: {calls} calls, none longer than {longest} ms on {} mounts: right", args.dirs.len());
     Ok(())
 }
 
-fn round(args @ Args { dirs, patient, .. }: &Args, seed: u64, calls: u64) -> anyhow::Result<()> {
+fn round(
+    args @ Args { dirs, patient, .. }: &Args,
+    seed: u64,
+    calls: u64,
+    longest: &Longest,
+) -> anyhow::Result<()> {
     let name = format!("coherence-{seed}");
     let mut world = World::new(args, &name)?;
     let (mut draw, mut steps): (Draw, Vec<Step>) = (Draw::new(seed, *patient), Vec::new());
@@ -239,12 +292,12 @@ fn round(args @ Args { dirs, patient, .. }: &Args, seed: u64, calls: u64) -> any
             _ => draw.change(&world.tree, client),
         };
         steps.push((client, call));
-        wrong = world.step(&steps[steps.len() - 1]).err();
+        wrong = longest.time(|| world.step(&steps[steps.len() - 1])).err();
     }
     if wrong.is_none() {
         for look in world.looks() {
             steps.push(look);
-            wrong = world.step(&steps[steps.len() - 1]).err();
+            wrong = longest.time(|| world.step(&steps[steps.len() - 1])).err();
             if wrong.is_some() {
                 break;
             }

@@ -7,6 +7,7 @@ pub mod cycles;
 mod fenced;
 pub mod growth;
 pub mod heal;
+pub mod leases;
 mod lost;
 pub mod metadata_space;
 pub mod missed;

@@ -16,6 +16,7 @@ use tooling::tree;
 use clients::Clients;
 use server::Server;
 
+use super::ways::Way;
 use super::{Run, Tally};
 use crate::harness::served::{self, Served, Up};
 use crate::system::crash::{Cut, Disk, Loss};
@@ -42,15 +43,15 @@ const BUSY_BLOCKS_MAX: u64 = 100;
 /// For cuts that found nothing unflushed, at most so many others are made.
 const MORE_CUTS_MAX: u64 = 15;
 
-type Cycles = fn(&Run) -> anyhow::Result<u64>;
+type Cycles = fn(&Run, &Way) -> anyhow::Result<u64>;
 
 const KINDS: &[(&str, Cycles)] = &[("kill", kills), ("power cut", power_cuts)];
 
 /// Runs the kill cycles on an ordinary disk, then the power cuts on a simulated one.
-pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+pub fn run(run: &Run, tally: &mut Tally, way: &Way) -> anyhow::Result<()> {
     for (name, cycles) in KINDS {
         tally.test("postgres", name, || {
-            cycles(run).map(|passed| println!("postgres: {passed} cycles passed"))
+            cycles(run, way).map(|passed| println!("postgres: {passed} cycles passed"))
         });
     }
     Ok(())
@@ -60,10 +61,11 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 struct Place(PathBuf);
 
 impl Place {
-    fn new() -> anyhow::Result<Place> {
-        // One per checked-out tree, so that an aborted run's leftovers are found.
+    fn new(way: &Way) -> anyhow::Result<Place> {
+        // One per checked-out tree and suite: suites run side by side, and each finds the leftovers of its aborted run.
         let tree = fs::metadata(tree::target()).context("look at the target folder")?.ino();
-        let place = Place(std::env::temp_dir().join(format!("holdfast-postgres-{tree}")));
+        let mode = way.consistency.unwrap_or("exclusive");
+        let place = Place(std::env::temp_dir().join(format!("holdfast-postgres-{tree}-{mode}")));
         place.clear();
         fs::create_dir(&place.0).with_context(|| format!("make {}", place.0.display()))?;
         Ok(place)
@@ -95,8 +97,14 @@ struct Bench {
 
 impl Bench {
     /// A new database in a new mount.
-    fn new(run: &Run, place: &Place, scratch: &Path, data: PathBuf) -> anyhow::Result<(Bench, Served)> {
-        let mut up = Up::in_folder(scratch, CAPACITY);
+    fn new(
+        run: &Run,
+        way: &Way,
+        place: &Place,
+        scratch: &Path,
+        data: PathBuf,
+    ) -> anyhow::Result<(Bench, Served)> {
+        let mut up = way.up(scratch, CAPACITY)?;
         up.data = data;
         up.mount = place.mount();
         let served = up.start()?;
@@ -151,11 +159,11 @@ impl Bench {
     }
 }
 
-fn kills(run: &Run) -> anyhow::Result<u64> {
+fn kills(run: &Run, way: &Way) -> anyhow::Result<u64> {
     let scratch = run.scratch("postgres")?;
-    let place = Place::new()?;
+    let place = Place::new(way)?;
     let cycles = run.count(1, 10);
-    let (mut bench, mut served) = Bench::new(run, &place, &scratch, scratch.join("data"))?;
+    let (mut bench, mut served) = Bench::new(run, way, &place, &scratch, scratch.join("data"))?;
     for cycle in 0..cycles {
         let mut random = Random::new(run.seed.wrapping_add(cycle));
         bench.crash(&mut random, |_| served.kill())?;
@@ -165,12 +173,12 @@ fn kills(run: &Run) -> anyhow::Result<u64> {
     Ok(cycles)
 }
 
-fn power_cuts(run: &Run) -> anyhow::Result<u64> {
+fn power_cuts(run: &Run, way: &Way) -> anyhow::Result<u64> {
     let scratch = run.scratch("postgres")?;
-    let place = Place::new()?;
+    let place = Place::new(way)?;
     let cycles = run.count(1, 5);
     let mut disk = Disk::new(&scratch, DISK_BYTES)?;
-    let (mut bench, mut served) = Bench::new(run, &place, &scratch, disk.folder().join("data"))?;
+    let (mut bench, mut served) = Bench::new(run, way, &place, &scratch, disk.folder().join("data"))?;
     let (mut cuts, mut shown) = (0, 0);
     // A cut in which the disk lost nothing has shown nothing, and is made up for by another one.
     while shown < cycles && cuts < cycles + MORE_CUTS_MAX {

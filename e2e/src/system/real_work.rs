@@ -7,8 +7,9 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use tooling::{shell, tree};
 
+use super::ways::Way;
 use super::{Run, Tally};
-use crate::harness::served::{Served, Up};
+use crate::harness::served::Served;
 
 /// A process that keeps a descriptor per file it has seen has more.
 const DESCRIPTORS_MAX: usize = 500;
@@ -32,7 +33,7 @@ const JOBS: &[Job] = &[
 const PREREQUISITES: [&str; 3] = ["untar", "rsync", "git clone"];
 
 /// Does each job in one mount, then looks at everything again after a restart.
-pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+pub fn run(run: &Run, tally: &mut Tally, way: &Way) -> anyhow::Result<()> {
     let scratch = run.scratch("real-work")?;
     let source = scratch.join("source");
     let files = run.size(1_000, 5_000, 50_000);
@@ -42,7 +43,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let mut tar = Command::new("tar");
     tar.args(["--format=posix", "-C"]).arg(&scratch).arg("-cf").arg(scratch.join("source.tar")).arg("source");
     shell::run(&mut tar)?;
-    let up = Up::in_folder(&scratch, run.count("4GiB", "24GiB"));
+    let up = way.up(&scratch, run.count("4GiB", "24GiB"))?;
     let mut served = up.start()?;
     let mut jobs = JOBS.to_vec();
     if run.long {

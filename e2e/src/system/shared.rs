@@ -13,8 +13,10 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use tooling::tree;
 
 use super::{Run, Tally};
+use crate::harness::cluster::{Lab, Shape};
 use crate::harness::served::{self, Kills, Served, Up};
 use crate::system::coherence;
 
@@ -38,7 +40,7 @@ type Test = (&'static str, fn(&Place<'_>) -> anyhow::Result<()>);
 
 const TESTS: &[Test] = &[
     ("what is done on one mount shows on the other", shows),
-    ("fsx finds no fault without shared mappings", fsx),
+    ("fsx finds no fault", fsx),
     ("appends through both land once and whole while engines die", appends),
     ("a removed file is read where it is open, by the next engine too", removed),
 ];
@@ -67,15 +69,25 @@ pub fn on_one_machine(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     up.fsck()
 }
 
+/// pjdfstest and fsx on the only mount of a shared volume in the mode `cached`, which holds a lease on the whole volume.
+pub fn alone(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    let (scratch, consistency) = (run.scratch("alone")?, Some("cached".to_owned()));
+    let shape = Shape { clients: 1, shared: true, consistency, plain_disks: true, ..Shape::for_tests() };
+    let lab = Lab::start(&scratch.join("lab"), &tree::holdfast(), &shape)?;
+    suites::run_pjdfstest(&scratch, &lab.mount(1), tally)?;
+    suites::run_fsx(&scratch, &[lab.mount(1)], run.count(4, 10), run.count(5_000, 20_000))?;
+    if tally.failed() == 0 { lab.down() } else { Ok(()) }
+}
+
 /// Bytes that say where they belong.
 fn pattern(len: usize, salt: usize) -> Vec<u8> {
     (0..len).map(|at| ((at / 7 + at + salt * 31) % 251) as u8).collect()
 }
 
 fn shows(place: &Place<'_>) -> anyhow::Result<()> {
-    let (calls, only) = (place.run.size(2_000, 10_000, 200_000), vec!["calls".to_string()]);
-    let dirs = place.mounts.to_vec();
-    coherence::run(&coherence::Args { dirs, only, calls, threads: 2, patient: false, seed: place.run.seed })
+    let args =
+        coherence::Args::new(place.mounts.to_vec(), place.run.size(2_000, 10_000, 200_000), place.run.seed);
+    coherence::run(&args.only(&["calls"]))
 }
 
 fn fsx(place: &Place<'_>) -> anyhow::Result<()> {

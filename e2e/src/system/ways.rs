@@ -1,9 +1,9 @@
-//! The modes in which a mount is served for a test suite: by one engine, or with a failover each second.
+//! The modes in which a mount is served for a test suite: exclusive or shared, by one engine or with a failover each second.
 
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 
 use super::Tally;
 use crate::harness::served::{Kills, Served, Up};
@@ -24,18 +24,46 @@ pub struct Way {
     pub name: &'static str,
     tuning: &'static str,
     is_killed: bool,
+    /// The consistency mode, if the mount is shared. The volume then has an idle second mount.
+    pub consistency: Option<&'static str>,
 }
 
+const EXCLUSIVE: Way = Way { name: "without faults", tuning: "", is_killed: false, consistency: None };
+
 /// One engine serves the mount throughout.
-pub const PLAIN: &[Way] = &[Way { name: "without faults", tuning: "", is_killed: false }];
+pub const PLAIN: &[Way] = &[EXCLUSIVE];
 
 /// The engine is killed each second.
 pub const FAILOVER: &[Way] = &[
-    Way { name: "the engine killed each second", tuning: "", is_killed: true },
-    Way { name: "as below Linux 6.9, the engine killed each second", tuning: "slots=1", is_killed: true },
+    Way { name: "the engine killed each second", is_killed: true, ..EXCLUSIVE },
+    Way {
+        name: "as below Linux 6.9, the engine killed each second",
+        tuning: "slots=1",
+        is_killed: true,
+        ..EXCLUSIVE
+    },
 ];
 
+/// A shared mount in the mode `strict`.
+pub const STRICT: &[Way] = &[Way { name: "shared, strict", consistency: Some("strict"), ..EXCLUSIVE }];
+
+/// A shared mount in the mode `cached`.
+pub const CACHED: &[Way] = &[Way { name: "shared, cached", consistency: Some("cached"), ..EXCLUSIVE }];
+
 impl Way {
+    /// An `up` for this way that keeps everything in `scratch`. It does not kill engines.
+    pub fn up(&self, scratch: &Path, capacity: &str) -> anyhow::Result<Up> {
+        let mut up = Up::in_folder(scratch, capacity);
+        up.tuning = self.tuning.to_string();
+        if let Some(mode) = self.consistency {
+            up.args.push(format!("--consistency={mode}"));
+            let second = scratch.join("mnt2");
+            std::fs::create_dir(&second).context("create the second mount point")?;
+            up.args.extend(["--mount".to_string(), format!("default={}", second.display())]);
+        }
+        Ok(up)
+    }
+
     /// Whether it is what users have.
     pub fn is_plain(&self) -> bool {
         self.tuning.is_empty() && !self.is_killed
@@ -49,8 +77,7 @@ impl Way {
         tally: &mut Tally,
         mut suite: impl FnMut(&Served, &mut Tally) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let mut up = Up::in_folder(scratch, capacity);
-        up.tuning = self.tuning.to_string();
+        let up = self.up(scratch, capacity)?;
         let served = up.start()?;
         if self.is_killed {
             let kills = Kills::begin(served.data(), EVERY);

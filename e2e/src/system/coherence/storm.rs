@@ -6,28 +6,13 @@ use std::io::{BufRead, BufReader, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use random::{Random, content};
 
-use super::{Args, each, folder, work::done};
-
-/// No call takes longer.
-const CALL_MAX: Duration = Duration::from_secs(2);
-
-/// The longest call, of all that are timed.
-#[derive(Default)]
-struct Longest(AtomicU64);
+use super::{Args, Longest, each, folder, work::done};
 
 impl Longest {
-    fn time<T>(&self, what: impl FnOnce() -> std::io::Result<T>) -> std::io::Result<T> {
-        let began = Instant::now();
-        let done = what();
-        self.0.fetch_max(began.elapsed().as_millis() as u64, Ordering::Relaxed);
-        done
-    }
-
     /// Runs a program that prints a line for each file, and times each of these steps. Returns its error messages.
     fn time_lines(&self, program: &str, path: &Path, args: &[&str]) -> anyhow::Result<Vec<String>> {
         let (output, input) = std::io::pipe().context("make a pipe")?;
@@ -45,15 +30,6 @@ impl Longest {
         let status = child.wait().with_context(|| format!("wait for {program}"))?;
         ensure!(any && (status.success() || !errors.is_empty()), "{program} ended with {status}");
         Ok(errors)
-    }
-
-    fn check(&self, args: &Args) -> anyhow::Result<u64> {
-        let longest = self.0.load(Ordering::Relaxed);
-        ensure!(
-            args.patient || longest < CALL_MAX.as_millis() as u64,
-            "a call took {longest} ms, of at most {CALL_MAX:?}"
-        );
-        Ok(longest)
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use anyhow::{Context, ensure};
 use tooling::shell;
 
-use super::{Args, each, folder};
+use super::{Args, Longest, each, folder};
 
 /// Writers on each mount.
 const WRITERS: usize = 2;
@@ -22,13 +22,14 @@ pub fn records(args: &Args) -> anyhow::Result<()> {
     let count = args.repeats(50, 100..=20_000) as usize;
     let record =
         |writer: usize, number: usize| format!("{writer} {number} {}\n", "x".repeat(number * 37 % 3000));
-    let writers = dirs.len() * WRITERS;
+    let (writers, longest) = (dirs.len() * WRITERS, Longest::default());
     each(0..writers, |writer| {
         let path = dirs[writer % dirs.len()].join("log");
         let mut log = File::options().append(true).create(true).open(path).context("open the log")?;
         for number in 0..count {
             let record = record(writer, number);
-            let len = log.write(record.as_bytes()).with_context(|| format!("append record {number}"))?;
+            let len = longest.time(|| log.write(record.as_bytes()));
+            let len = len.with_context(|| format!("append record {number}"))?;
             ensure!(len == record.len(), "record {number} was written in part");
         }
         Ok(())
@@ -43,7 +44,11 @@ pub fn records(args: &Args) -> anyhow::Result<()> {
         }
         ensure!(next.iter().all(|next| *next == count), "{next:?} records are there of {count} each");
     }
-    done(&dirs, &format!("{} records of {writers} writers", writers * count))
+    let longest = longest.check(args)?;
+    done(
+        &dirs,
+        &format!("{} records of {writers} writers, no append longer than {longest} ms", writers * count),
+    )
 }
 
 /// Messages that are delivered into one maildir on every mount, and fetched on every mount: each is fetched once, and whole.

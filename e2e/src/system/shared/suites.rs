@@ -10,16 +10,10 @@ use tooling::shell;
 use crate::system::Tally;
 use crate::system::{fsx, pjdfstest};
 
-/// Operations that need shared mappings, which a shared mount refuses.
-const NEED_MAPPINGS: [&str; 3] = ["invalidate = 2", "mapread = 10", "mapwrite = 10"];
-
-/// fsx without shared mappings: `seeds` runs on one file, from each of the mounts in turn. All keep it open, and read the same
+/// fsx, with mappings: `seeds` runs on one file, from each of the mounts in turn. All keep it open, and read the same
 /// after each run.
 pub fn run_fsx(scratch: &Path, mounts: &[PathBuf], seeds: u64, operations: u64) -> anyhow::Result<()> {
-    let config = NEED_MAPPINGS.iter().fold(fsx::CONFIG.to_string(), |config, weight| {
-        config.replace(weight, &format!("{} = 0", weight.split(' ').next().unwrap_or_default()))
-    });
-    fs::write(scratch.join("fsx.toml"), config).context("write the configuration of fsx")?;
+    fsx::configure(scratch)?;
     let paths: Vec<PathBuf> = mounts.iter().map(|mount| mount.join("fsx")).collect();
     File::create(&paths[0]).context("make the file")?;
     let open = paths.iter().map(File::open).collect::<Result<Vec<_>, _>>().context("open the file")?;

@@ -54,6 +54,11 @@ impl Lab {
         self.save()
     }
 
+    /// Sets the consistency mode of the clients that are added from now on.
+    pub fn set_consistency(&mut self, mode: &str) {
+        self.state.shape.consistency = Some(mode.to_owned());
+    }
+
     /// Gives a part one more argument, from its next start on.
     pub fn add_argument(&mut self, name: &str, argument: String) -> anyhow::Result<()> {
         let part = self.state.parts.iter_mut().find(|part| part.name == name);
