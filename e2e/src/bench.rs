@@ -10,6 +10,7 @@ use tooling::tree;
 mod commits;
 mod default_shape;
 mod network;
+mod shared;
 
 /// Where the last recorded table stands.
 const PAGE: &str = "docs/reference/benchmarks.md";
@@ -56,6 +57,22 @@ pub struct Args {
     /// HOLDFAST_OLD_BINARY, if that is set.
     #[arg(long, conflicts_with = "commits")]
     pub default_shape: bool,
+
+    /// Measure shared volumes instead: against exclusive volumes, an older binary and JuiceFS.
+    #[arg(long, conflicts_with_all = ["commits", "network", "default_shape"])]
+    pub shared: bool,
+
+    /// With --shared, measure only this table. May be repeated.
+    #[arg(long, requires = "shared")]
+    pub group: Vec<shared::Group>,
+
+    /// With --shared, the older `holdfast` binary to compare with. [default: HOLDFAST_OLD_BINARY]
+    #[arg(long, value_name = "FILE", requires = "shared")]
+    pub old_binary: Option<PathBuf>,
+
+    /// With --shared, the `juicefs` binary to compare with. Needs redis-server.
+    #[arg(long, value_name = "FILE", requires = "shared")]
+    pub juicefs: Option<PathBuf>,
 }
 
 impl Args {
@@ -77,6 +94,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     };
     if args.commits {
         return tell(args, commits::TABLE, &commits::run(&dir)?);
+    }
+    if args.shared {
+        return shared::run(&dir, args);
     }
     if args.network || args.default_shape {
         let old = default_shape::old_binary()?;
@@ -134,14 +154,16 @@ fn row_of<'a>(figures: &'a Value, name: &str) -> anyhow::Result<&'a Value> {
 }
 
 /// The median of at least one round.
-fn median(mut rounds: Vec<f64>) -> f64 {
-    rounds.sort_by(f64::total_cmp);
-    (rounds[(rounds.len() - 1) / 2] + rounds[rounds.len() / 2]) / 2.0
+fn median(rounds: Vec<f64>) -> f64 {
+    ::bench::median(&rounds).expect("there is at least one round")
 }
 
-/// The page with another table between the marks of that name.
+/// The page with another table between the marks of that name. A new table goes to the end of the page.
 fn replaced(page: &str, name: &str, table: &str) -> anyhow::Result<String> {
     let (begin, end) = (format!("<!-- {name} begin -->"), format!("<!-- {name} end -->"));
+    if !page.contains(&begin) && !page.contains(&end) {
+        return Ok(format!("{page}\n{begin}\n{table}{end}\n"));
+    }
     let (Some(from), Some(to)) = (page.find(&begin), page.find(&end)) else {
         bail!("{PAGE} has no lines `{begin}` and `{end}`");
     };
@@ -216,7 +238,9 @@ mod tests {
         let new = replaced(&page("old"), "a", "new\n").expect("marks are there");
         assert_eq!(new, page("new"));
         assert_eq!(replaced(&new, "a", "new\n").expect("again"), new);
-        assert!(replaced(&new, "b", "new").is_err());
+        let added = replaced(&new, "b", "more\n").expect("a new table");
+        assert_eq!(added, format!("{new}\n<!-- b begin -->\nmore\n<!-- b end -->\n"));
+        assert!(replaced("<!-- a begin -->", "a", "new").is_err());
         assert!(replaced("<!-- a end --><!-- a begin -->", "a", "new").is_err());
     }
 

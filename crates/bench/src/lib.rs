@@ -31,6 +31,7 @@ mod subject;
 pub use error::BenchError;
 pub use floor::{Floor, FloorError, serve};
 pub use machine::Machine;
+pub use median::median;
 pub use report::{LeftOut, Percentile, Report, RowReport};
 pub use row::{Better, Goal, Row, rows};
 pub use run::{Options, Plan, ROUNDS, Step};

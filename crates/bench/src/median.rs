@@ -1,7 +1,7 @@
 //! Medians and percentiles.
 
 /// The middle value; of an even number the mean of the two in the middle. `None` of nothing.
-pub(crate) fn median(values: &[f64]) -> Option<f64> {
+pub fn median(values: &[f64]) -> Option<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     let half = sorted.len() / 2;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::rows::{cold, list, names, parallel, pgbench, read, sqlite, sync, untar};
+use crate::rows::{cold, list, names, parallel, pgbench, rate, read, sqlite, sync, untar};
 use crate::scale::Scale;
 use crate::subject::Subject;
 
@@ -50,6 +50,34 @@ pub struct Row {
     pub(crate) prepare: fn(&At<'_>) -> Done<()>,
     /// Does the work of one round.
     pub(crate) measure: Measure,
+}
+
+impl Row {
+    /// Creates the row's files in an empty directory, for a caller that sets up its own filesystems and rounds.
+    pub fn prepare_in(&self, dir: &Path, scale: &Scale) -> io::Result<()> {
+        run_in(dir, scale, self.prepare)
+    }
+
+    /// Runs a first round in a prepared directory, which may be reached through another mount. Returns the rate in the row's
+    /// unit, or calls per second if the row measures a latency.
+    pub fn rate_in(&self, dir: &Path, scale: &Scale) -> io::Result<f64> {
+        match self.measure {
+            Measure::Rate(work) => run_in(dir, scale, work),
+            Measure::Latency(work) => {
+                run_in(dir, scale, work).map(|calls| rate(calls.len() as u64, calls.iter().sum()))
+            }
+        }
+    }
+}
+
+fn run_in<T>(dir: &Path, scale: &Scale, work: fn(&At<'_>) -> Done<T>) -> io::Result<T> {
+    let stop = &AtomicBool::new(false);
+    let at = At { dir, backing: None, is_own: false, subject: Subject::Other, scale, round: 0, stop };
+    work(&at).map_err(|halt| match halt {
+        Halt::Failed(error) => error,
+        Halt::Skipped(why) => io::Error::other(why),
+        Halt::Stopped => io::ErrorKind::Interrupted.into(),
+    })
 }
 
 /// The work of one round, by what it returns.
