@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clock::Clock;
 use extents::Extents;
-use meta_client::{Session, SessionError};
+use meta_client::{Session, SessionError, WriteBackClient};
 use namespace::{Answer, Query};
 use tokio::task::JoinHandle;
 
@@ -16,14 +16,14 @@ const BEAT: Duration = Duration::from_secs(1);
 /// new number of copies or freed garbage makes available.
 ///
 /// Aborting the task is safe if that is so of `work`: the mark only grows, and the next heartbeat has it too.
-pub(crate) fn spawn<S: Send + Sync + 'static, W: Future<Output = ()> + Send + 'static>(
-    (client, session_of): (Arc<S>, fn(&S) -> &Session),
+pub(crate) fn spawn<W: Future<Output = ()> + Send + 'static>(
+    client: Arc<WriteBackClient>,
     extents: Arc<Extents>,
     clock: Arc<dyn Clock>,
     work: impl Fn() -> W + Send + Sync + 'static,
 ) -> JoinHandle<()> {
     tokio::spawn(async move {
-        let session = session_of(&client);
+        let session = client.session();
         let works = async {
             loop {
                 clock.sleep(BEAT).await;

@@ -159,6 +159,16 @@ impl Link {
         Ok(memory)
     }
 
+    /// The memory for a shared mount's table of open files, which is empty at the first call.
+    pub fn open_files(&self, mount: u32) -> io::Result<OwnedFd> {
+        if let Some(memory) = self.item(mount, name("opens")) {
+            return Ok(memory);
+        }
+        let memory = rustix::fs::memfd_create("holdfast-open-files", rustix::fs::MemfdFlags::CLOEXEC)?;
+        self.keep(mount, name("opens"), memory.as_fd())?;
+        Ok(memory)
+    }
+
     /// Stores a descriptor of a mount with the holder, so that it outlives this process.
     pub fn keep(&self, mount: u32, name: holder::Name, descriptor: BorrowedFd<'_>) -> io::Result<()> {
         let mut state = self.state();

@@ -4,34 +4,26 @@ use std::path::Path;
 use std::sync::Arc;
 
 use arena::Arena;
+use clock::Clock;
 use fuse::{Ended, UnmountError, User};
 use meta_client::{SessionError, WriteBackClient};
+use shared_mount::SharedMount;
 use tokio::sync::{Mutex, oneshot};
 use tokio::task::JoinHandle;
 use types::{Errno, Ino};
 use vfs::Vfs;
 
 use crate::figures::Figures;
-use crate::shared::Shared;
+use crate::heartbeat;
+use crate::start::OpenVolume;
 
 /// A mounted volume.
 ///
 /// Dropping it leaves the mount served as long as the process lives; [`Mount::stop`] ends it without loss.
 pub struct Mount {
     kernel: Arc<fuse::Session>,
-    volume: Volume,
-}
-
-/// The volume of a mount: exclusive or shared.
-enum Volume {
-    /// An exclusive mount: no other one has the volume.
-    Alone(Alone),
-    /// A shared mount: one of several of its volume.
-    Shared(Box<Shared>),
-}
-
-/// An exclusive mount: cached, with write-back.
-struct Alone {
+    /// What a shared mount has around `vfs`.
+    shared: Option<Arc<SharedMount>>,
     vfs: Arc<Vfs>,
     arena: Arc<Arena>,
     session: Arc<WriteBackClient>,
@@ -39,7 +31,7 @@ struct Alone {
     loops: Mutex<Option<Loops>>,
 }
 
-/// The background tasks of an exclusive mount.
+/// The background tasks of a mount.
 struct Loops {
     heartbeat: JoinHandle<()>,
     flusher: JoinHandle<()>,
@@ -47,6 +39,7 @@ struct Loops {
     stop_flusher: oneshot::Sender<()>,
     compactor: JoinHandle<()>,
     stop_compactor: oneshot::Sender<()>,
+    leases: Option<JoinHandle<()>>,
 }
 
 /// Why accepted data or commands are not durable yet.
@@ -74,11 +67,23 @@ pub enum StopError {
 impl Mount {
     pub(crate) fn new(
         kernel: fuse::Session,
-        vfs: Arc<Vfs>,
-        arena: Arc<Arena>,
-        session: Arc<WriteBackClient>,
-        heartbeat: JoinHandle<()>,
+        volume: OpenVolume,
+        shared: Option<Arc<SharedMount>>,
+        clock: Arc<dyn Clock>,
     ) -> Mount {
+        let OpenVolume { vfs, arena, session, extents } = volume;
+        let tidied = (Arc::clone(&vfs), shared.clone());
+        let tidy = move || {
+            let (vfs, shared) = tidied.clone();
+            async move {
+                match shared {
+                    Some(shared) => shared.tidy().await,
+                    None => vfs.trim().await,
+                }
+            }
+        };
+        let heartbeat = heartbeat::spawn(Arc::clone(&session), extents, clock, tidy);
+        let leases = shared.clone().map(|shared| tokio::spawn(shared.run_leases()));
         let (flushed, compacted) = (Arc::clone(&vfs), Arc::clone(&vfs));
         let (stop_flusher, stop) = stop_channel();
         let flusher = tokio::spawn(async move { flushed.run_flusher(stop).await });
@@ -88,14 +93,23 @@ impl Mount {
             counted.run_counting().await;
         });
         let (stop_compactor, stop) = stop_channel();
-        let compactor = tokio::spawn(async move { compacted.run_compactor(stop).await });
-        let loops = Loops { heartbeat, flusher, counting, stop_flusher, compactor, stop_compactor };
-        let alone = Alone { vfs, arena, session, loops: Mutex::new(Some(loops)) };
-        Mount { kernel: Arc::new(kernel), volume: Volume::Alone(alone) }
-    }
-
-    pub(crate) fn of_shared(kernel: fuse::Session, shared: Shared) -> Mount {
-        Mount { kernel: Arc::new(kernel), volume: Volume::Shared(Box::new(shared)) }
+        // A shared mount compacts in its heartbeat.
+        let is_exclusive = shared.is_none();
+        let compactor = tokio::spawn(async move {
+            if is_exclusive {
+                compacted.run_compactor(stop).await;
+            }
+        });
+        let loops = Mutex::new(Some(Loops {
+            heartbeat,
+            flusher,
+            counting,
+            stop_flusher,
+            compactor,
+            stop_compactor,
+            leases,
+        }));
+        Mount { kernel: Arc::new(kernel), shared, vfs, arena, session, loops }
     }
 
     /// The mount point as the mount table shows it.
@@ -133,70 +147,52 @@ impl Mount {
     /// Durable on return. What a directory held before is counted in the background; `EBUSY` while another one's is.
     /// `ENOTDIR`; `ESTALE` if it is gone.
     pub async fn set_quota(&self, dir: Ino, bytes: Option<u64>, inodes: Option<u64>) -> Result<(), Errno> {
-        match &self.volume {
-            Volume::Alone(alone) => alone.vfs.set_quota(dir, bytes, inodes).await,
-            Volume::Shared(shared) => shared.through.set_quota(dir, bytes, inodes).await,
-        }
+        self.vfs.set_quota(dir, bytes, inodes).await
     }
 
     /// Takes the limits of a directory, or of the volume, away; as [`Mount::set_quota`], and `ENODATA` if there are none.
     pub async fn remove_quota(&self, dir: Ino) -> Result<(), Errno> {
-        match &self.volume {
-            Volume::Alone(alone) => alone.vfs.remove_quota(dir).await,
-            Volume::Shared(shared) => shared.through.remove_quota(dir).await,
-        }
+        self.vfs.remove_quota(dir).await
     }
 
     /// What the mount has done and holds.
     pub fn figures(&self) -> Figures {
         let kernel = self.kernel.figures();
         let (operations, running) = (kernel.snapshot(), kernel.running());
-        match &self.volume {
-            Volume::Alone(Alone { vfs, arena, session, .. }) => Figures {
-                operations,
-                running,
-                files: vfs.figures(),
-                pending: session.pending() as u64,
-                locks: 0,
-                lock_waits: 0,
-                arena_used: arena.used(),
-                arena_capacity: arena.capacity(),
-            },
-            // A shared mount has no write-back: what it has answered is durable.
-            Volume::Shared(shared) => Figures {
-                operations,
-                running,
-                files: vfs::Figures { nodes: shared.through.nodes() as u64, ..vfs::Figures::default() },
-                pending: 0,
-                locks: shared.through.locks().0 as u64,
-                lock_waits: shared.through.locks().1 as u64,
-                arena_used: 0,
-                arena_capacity: 0,
-            },
+        let (mut files, (mut locks, mut lock_waits)) = (self.vfs.figures(), (0, 0));
+        if let Some(shared) = &self.shared {
+            (files.nodes, (locks, lock_waits)) = (shared.nodes() as u64, shared.locks());
+        }
+        Figures {
+            operations,
+            running,
+            files,
+            pending: self.session.pending() as u64,
+            locks: locks as u64,
+            lock_waits: lock_waits as u64,
+            arena_used: self.arena.used(),
+            arena_capacity: self.arena.capacity(),
         }
     }
 
     /// Writes what has been accepted until now; what comes meanwhile may wait for its turn. The metadata service has all
     /// of it when this returns `Ok`.
     pub async fn flush(&self) -> Result<(), FlushError> {
-        let Volume::Alone(Alone { vfs, session, .. }) = &self.volume else { return Ok(()) };
-        let flushed = vfs.flush_accepted().await;
+        let flushed = self.vfs.flush_accepted().await;
         // Names and attributes are written back too, and failed data must not keep them from being sent.
-        session.sync().await?;
+        self.session.sync().await?;
         Ok(flushed?)
     }
 
     /// Whether applications have made changes that exist only in this node's memory. Access times do not count.
     pub fn has_buffered_writes(&self) -> bool {
-        matches!(&self.volume, Volume::Alone(alone) if alone.has_buffered_writes())
+        // In this order: data leaves the arena only after its commit was queued.
+        self.vfs.has_unlogged_writes() || self.session.has_pending_changes()
     }
 
     /// Whether the volume is out of reach for good, as after another node has opened it: what is not stored never will be.
     pub fn is_over(&self) -> bool {
-        match &self.volume {
-            Volume::Alone(alone) => alone.vfs.is_over(),
-            Volume::Shared(shared) => shared.through.is_over(),
-        }
+        self.vfs.is_over()
     }
 
     /// Writes all that was accepted, and closes the session. To be called when the mount has ended or is detached;
@@ -207,22 +203,8 @@ impl Mount {
     /// another engine may go on with what is in the arena, and the next start of the node closes it. A second call
     /// waits for the first one, which gets the result. Not cancel safe.
     pub async fn stop(&self) -> Result<(), StopError> {
-        match &self.volume {
-            Volume::Alone(alone) => alone.stop().await,
-            Volume::Shared(shared) => Ok(shared.stop().await?),
-        }
-    }
-}
-
-impl Alone {
-    fn has_buffered_writes(&self) -> bool {
-        // In this order: data leaves the arena only after its commit was queued.
-        self.vfs.has_unlogged_writes() || self.session.has_pending_changes()
-    }
-
-    async fn stop(&self) -> Result<(), StopError> {
         let mut loops = self.loops.lock().await;
-        let Some(Loops { heartbeat, flusher, counting, stop_flusher, compactor, stop_compactor }) =
+        let Some(Loops { heartbeat, flusher, counting, stop_flusher, compactor, stop_compactor, leases }) =
             loops.take()
         else {
             return Ok(());
@@ -253,7 +235,10 @@ impl Alone {
             }
             tracing::warn!(%error, "synced writes stay in the intent log until the volume is mounted again");
         }
-        Ok(self.session.close().await?)
+        let closed = self.session.close().await;
+        // Only now: other mounts may be waiting for a lease until the session is closed.
+        leases.iter().for_each(JoinHandle::abort);
+        Ok(closed?)
     }
 }
 

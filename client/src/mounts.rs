@@ -257,8 +257,11 @@ impl Mounts {
             clock,
             ..
         } = &self.common;
+        let kept = link.mount(number, was_served, tuning.slots == Some(1))?;
+        let open_files = kept.agreed.leases_pages().then(|| link.open_files(number)).transpose();
         Ok(MountOptions {
-            kept: link.mount(number, was_served, tuning.slots == Some(1))?,
+            kept,
+            open_files: open_files.context("cannot set up the table of open files")?,
             volume: name.to_string(),
             arena_bytes: tuning.arena_bytes.unwrap_or(ARENA_BYTES),
             memory: Arc::clone(memory),
@@ -440,7 +443,7 @@ fn is_its_own(error: &anyhow::Error) -> bool {
             StartError::Closed(_)
                 | StartError::Recover(_)
                 | StartError::Resume { .. }
-                | StartError::ResumeShared { .. }
+                | StartError::OpenFiles(_)
                 | StartError::Adopt(_)
                 | StartError::Replay { .. }
                 | StartError::CommitIntents { .. }

@@ -1,47 +1,30 @@
-//! A shared mount: one of several of its volume.
-//!
-//! It has no write-back: everything that was answered is durable. So only the header of its arena is used, which has the session: all
-//! that the next engine needs for a failover.
+//! Start of a shared mount, which is one of several of its volume, and its way to the kernel's caches.
 
+use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
+use std::time::Duration;
 
-use arena::{Arena, Owner};
-use clock::Clock;
-use extents::Extents;
-use fuse::HeldMount;
-use meta_client::{OpenSessionError, SessionError, SharedSession};
-use namespace::{Answer, Query, SessionInfo, VolumeInfo};
-use through::{AskKernel, DoneLater, EntryName, InodesLater, Parts, PruneKernel, Through};
-use tokio::runtime::Handle as Runtime;
-use tokio::sync::Mutex;
-use tokio::task::JoinHandle;
-use types::{Ino, VolumeOptions};
-use vfs::DiskRoom;
+use arena::{Arena, FoundCommandJournal, Owner};
+use meta_client::{OpenSessionError, ResumeError, SharedSession, WriteBackClient};
+use namespace::VolumeInfo;
+use shared_mount::{
+    AskKernel, DoneLater, EntryName, InodesLater, Notify, OpenFiles, Parts, PruneKernel, SharedMount,
+};
+use types::{Consistency, Ino, VolumeOptions};
+use vfs::{Notice, Vfs};
 
-use crate::heartbeat;
-use crate::mount::Mount;
 use crate::start::{
-    COUNTERS, MountOptions, StartError, blocking, commit_intents, open_session, tell_left_open,
+    MountOptions, OpenVolume, StartError, blocking, commit_intents, create_arena, open_session,
+    tell_left_open,
 };
 
-/// An open shared mount that is not served yet.
-pub(crate) struct OpenShared {
-    through: Arc<Through>,
-    session: Arc<SharedSession>,
-    extents: Arc<Extents>,
-    /// It lasts as long as the session.
-    arena: Arena,
-}
+/// The pause before notices are sent again for which no thread could be started.
+const RETRY: Duration = Duration::from_millis(100);
 
-/// A shared mount that is served.
-pub(crate) struct Shared {
-    pub(crate) through: Arc<Through>,
-    session: Arc<SharedSession>,
-    _arena: Arena,
-    /// Until it is stopped.
-    beat: Mutex<Option<JoinHandle<()>>>,
+fn consistency(options: &MountOptions, volume: &VolumeOptions) -> Consistency {
+    options.consistency.or(volume.consistency).unwrap_or_default()
 }
 
 /// Opens a shared session of a volume, which other mounts may have open too.
@@ -49,7 +32,7 @@ pub(crate) async fn open(
     options: &MountOptions,
     volume: &VolumeInfo,
     keep: impl FnOnce(BorrowedFd<'_>) -> io::Result<()>,
-) -> Result<OpenShared, StartError> {
+) -> Result<OpenVolume, StartError> {
     let session = match open_session(options, volume.id, options.patience, SharedSession::open).await {
         Err(StartError::Session { source: OpenSessionError::HasIntents, .. }) => {
             match Box::pin(commit_intents(options, volume)).await {
@@ -61,71 +44,82 @@ pub(crate) async fn open(
         }
         session => session?,
     };
-    match arena_of(&session, keep).and_then(|arena| Ok((arena, device_of(options)?))) {
-        Ok((arena, device)) => Ok(opened(options, &volume.options, session, arena, device, false)),
-        Err(error) => {
-            tell_left_open(session.session().close().await);
-            Err(error)
-        }
+    let opened = Arc::clone(session.session());
+    let started = async {
+        let arena = create_arena(opened.info(), options, keep)?;
+        let (clock, journal) = (Arc::clone(&options.clock), Arc::clone(arena.journal()));
+        let client = WriteBackClient::new_shared(
+            session,
+            consistency(options, &volume.options),
+            clock,
+            options.rows(),
+            journal,
+        )
+        .await;
+        OpenVolume::start(options, &volume.options, arena, client).await
+    };
+    let started = started.await;
+    if started.is_err() {
+        tell_left_open(opened.close().await);
     }
+    started
 }
 
-fn arena_of(
-    session: &SharedSession,
-    keep: impl FnOnce(BorrowedFd<'_>) -> io::Result<()>,
-) -> Result<Arena, StartError> {
-    let SessionInfo { volume, session, epoch, .. } = session.session().info();
-    let sizes = arena::Options { capacity: Arena::LEAST, ..arena::Options::default() };
-    let arena = Arena::create(Owner { volume, session, epoch }, sizes)?;
-    keep(arena.as_fd()).map_err(StartError::Keep)?;
-    Ok(arena)
-}
-
-/// Failover: resumes the session of the engine that died and had this arena.
-pub(crate) async fn resume(options: &MountOptions, arena: Arena) -> Result<OpenShared, StartError> {
-    let Owner { volume, session, .. } = arena.owner();
-    let resumed = SharedSession::resume(Arc::clone(&options.service), volume, session).await;
-    let volume_name = || options.volume.clone();
-    let resumed = resumed.map_err(|source| match source {
-        // Nothing is lost: a shared mount has no accepted writes to store.
-        SessionError::Fenced => StartError::Closed(volume_name()),
-        source => StartError::ResumeShared { volume: volume_name(), source },
-    })?;
-    let Answer::Volume(stored) = options.service.read(Query::Volume { volume }).await? else {
-        return Err(StartError::Protocol);
-    };
-    let device = device_of(options)?;
-    tracing::info!(volume = options.volume, "resuming the mount from the previous engine");
-    Ok(opened(options, &stored.options, resumed, arena, device, true))
-}
-
-fn device_of(options: &MountOptions) -> Result<Arc<OwnedFd>, StartError> {
-    let device = options.kept.device.try_clone();
-    Ok(Arc::new(device.map_err(|source| fuse::ResumeError::System { call: "fcntl(2)", source })?))
-}
-
-fn opened(
+/// Failover: resumes the session of the engine that died and had this arena, and sends its journal.
+pub(crate) async fn resume(
     options: &MountOptions,
-    volume_options: &VolumeOptions,
-    session: SharedSession,
-    arena: Arena,
-    device: Arc<OwnedFd>,
-    was_served: bool,
-) -> OpenShared {
-    let (info, session) = (session.session().info(), Arc::new(session));
-    // What an earlier engine has sealed and no row names is garbage, under ids that are never used again.
-    let first = arena.engines_before() * COUNTERS + 1;
-    let placement = Arc::clone(&options.placement);
-    let extents = Arc::new(Extents::new(info.volume, info.session, first, placement, volume_options.copies));
+    volume: &VolumeOptions,
+    arena: &Arena,
+    journal: FoundCommandJournal,
+) -> Result<WriteBackClient, ResumeError> {
+    let Owner { volume: id, session, .. } = arena.owner();
+    let session = SharedSession::resume(Arc::clone(&options.service), id, session).await?;
+    let (clock, left) = (Arc::clone(&options.clock), (Arc::clone(arena.journal()), journal));
+    WriteBackClient::resume_shared(session, consistency(options, volume), clock, options.rows(), left).await
+}
+
+/// The filesystem that the kernel's requests go to.
+pub(crate) fn around(vfs: Arc<Vfs>, options: &MountOptions) -> Result<Arc<SharedMount>, StartError> {
+    let failed = |source| fuse::ResumeError::System { call: "fcntl(2)", source };
+    let (kept, agreed) = (&options.kept, options.kept.agreed);
+    let device = Arc::new(kept.device.try_clone().map_err(failed)?);
+    let memory = options.open_files.as_ref().map(OwnedFd::try_clone).transpose().map_err(failed)?;
     let parts = Parts {
-        session: Arc::clone(&session),
-        extents: Arc::clone(&extents),
-        room: DiskRoom::beside(&options.reservations),
+        vfs,
         clock: Arc::clone(&options.clock),
-        before: was_served.then(|| ask_kernel(Arc::clone(&device))),
-        prune_kernel: prune_kernel(device, options.kept.agreed.prunes()),
+        before: kept.was_served.then(|| ask_kernel(Arc::clone(&device))),
+        prune_kernel: prune_kernel(Arc::clone(&device), agreed.prunes()),
+        notify: notify(device),
+        expires_names: agreed.expires(),
+        open_files: memory
+            .map(|memory| OpenFiles::open(File::from(memory)))
+            .transpose()
+            .map_err(StartError::OpenFiles)?,
     };
-    OpenShared { through: Arc::new(Through::new(parts)), session, extents, arena }
+    Ok(Arc::new(SharedMount::new(parts)))
+}
+
+/// Sends notices on a thread for each call, because some wait for requests that in turn wait for other notices.
+fn notify(device: Arc<OwnedFd>) -> Notify {
+    Arc::new(move |notices: Vec<Notice>| -> InodesLater {
+        let device = Arc::clone(&device);
+        let sent = tokio::task::spawn_blocking(move || {
+            loop {
+                match fuse::send_notices(device.as_fd(), &notices) {
+                    Ok(unknown) => return unknown,
+                    Err(error) => tracing::warn!(%error, "cannot invalidate the kernel's caches; retrying"),
+                }
+                std::thread::sleep(RETRY);
+            }
+        });
+        // It fails only while the runtime shuts down, and no lease may be returned then.
+        Box::pin(async move {
+            match sent.await {
+                Ok(unknown) => unknown,
+                Err(_) => std::future::pending().await,
+            }
+        })
+    })
 }
 
 /// Asks the kernel which of these inodes it still refers to. After an error it counts as all of them.
@@ -155,50 +149,4 @@ fn prune_kernel(device: Arc<OwnedFd>, by_inode: bool) -> PruneKernel {
         }
         Box::pin(std::future::ready(()))
     })
-}
-
-impl OpenShared {
-    pub(crate) fn session(&self) -> SessionInfo {
-        self.session.session().info()
-    }
-
-    /// Serves it. After an error the session is closed, unless another engine can go on with it.
-    pub(crate) async fn serve(
-        self,
-        kept: HeldMount,
-        threads: usize,
-        clock: Arc<dyn Clock>,
-    ) -> Result<Mount, StartError> {
-        let OpenShared { through, session, extents, arena } = self;
-        let (served, runtime, is_new) = (Arc::clone(&through), Runtime::current(), !kept.was_served);
-        let kernel = blocking(move || fuse::Session::resume(served, &kept, threads, runtime)).await;
-        match kernel.and_then(|kernel| Ok(kernel?)) {
-            Ok(kernel) => {
-                let (tidied, client) = (Arc::clone(&through), Arc::clone(&session));
-                let tidy = move || {
-                    let through = Arc::clone(&tidied);
-                    async move { through.tidy().await }
-                };
-                let beat = heartbeat::spawn((client, SharedSession::session), extents, clock, tidy);
-                let beat = Mutex::new(Some(beat));
-                Ok(Mount::of_shared(kernel, Shared { through, session, _arena: arena, beat }))
-            }
-            Err(error) => {
-                if is_new {
-                    tell_left_open(session.session().close().await);
-                }
-                Err(error)
-            }
-        }
-    }
-}
-
-impl Shared {
-    /// Closes the session once all requests in flight have their replies. Idempotent.
-    pub(crate) async fn stop(&self) -> Result<(), SessionError> {
-        let Some(beat) = self.beat.lock().await.take() else { return Ok(()) };
-        // Safe between two steps and within one: the service has its result.
-        beat.abort();
-        self.session.session().close().await
-    }
 }

@@ -16,14 +16,13 @@ use meta_client::{
 use namespace::{Answer, Query, SessionInfo, VolumeInfo};
 use tokio::runtime::Handle as Runtime;
 use types::{Consistency, Errno, VolumeId, VolumeOptions};
-use vfs::{DiskReservations, Memory, Parts, Vfs};
+use vfs::{DiskReservations, Filesystem, Memory, Parts, Vfs};
 
-use crate::heartbeat;
 use crate::mount::Mount;
-use crate::shared::{self, OpenShared};
+use crate::shared;
 
 /// Extents that one engine may number.
-pub(crate) const COUNTERS: u64 = 1 << 32;
+const COUNTERS: u64 = 1 << 32;
 
 /// The interval of retries while another node has the volume.
 const RETRY: Duration = Duration::from_secs(1);
@@ -32,6 +31,8 @@ const RETRY: Duration = Duration::from_secs(1);
 pub struct MountOptions {
     /// The mount, whose device the holder keeps.
     pub kept: HeldMount,
+    /// Memory for the table of open files, which the holder keeps, on a shared mount that caches pages.
+    pub open_files: Option<OwnedFd>,
     /// The volume's name.
     pub volume: String,
     /// The most bytes of memory that accepted writes of this mount may take, at least 2 MiB and whole pages. How much they can
@@ -109,15 +110,9 @@ pub enum StartError {
     /// Everything was stored and the volume closed before the engine that did it died.
     #[error("volume '{0}' is already closed")]
     Closed(String),
-    /// The session of a shared mount, which an earlier engine had, cannot be resumed.
-    #[error("cannot resume the session of shared volume '{volume}'")]
-    ResumeShared {
-        /// Which volume.
-        volume: String,
-        /// Why.
-        #[source]
-        source: SessionError,
-    },
+    /// The table of a shared mount's open files cannot be read.
+    #[error("cannot read the table of open files")]
+    OpenFiles(#[source] io::Error),
     /// The session of an earlier engine cannot be resumed.
     #[error("cannot resume the session of volume '{volume}'")]
     Resume {
@@ -159,7 +154,7 @@ pub enum StartError {
 }
 
 impl MountOptions {
-    fn rows(&self) -> WriteBackOptions {
+    pub(crate) fn rows(&self) -> WriteBackOptions {
         WriteBackOptions { budget: Arc::clone(&self.memory.rows) }
     }
 }
@@ -171,18 +166,34 @@ pub struct Opened {
 }
 
 /// An open volume: exclusive or shared.
-enum OpenVolume {
-    Alone { vfs: Arc<Vfs>, arena: Arc<Arena>, session: Arc<WriteBackClient>, extents: Arc<Extents> },
-    Shared(Box<OpenShared>),
+pub(crate) struct OpenVolume {
+    pub(crate) vfs: Arc<Vfs>,
+    pub(crate) arena: Arc<Arena>,
+    pub(crate) session: Arc<WriteBackClient>,
+    pub(crate) extents: Arc<Extents>,
+}
+
+impl OpenVolume {
+    /// Over a session that was just opened. Replays the volume's intents.
+    pub(crate) async fn start(
+        options: &MountOptions,
+        volume_options: &VolumeOptions,
+        arena: Arc<Arena>,
+        client: Result<WriteBackClient, SessionError>,
+    ) -> Result<OpenVolume, StartError> {
+        let volume = || options.volume.clone();
+        let session =
+            Arc::new(client.map_err(|source| StartError::WriteBackClient { volume: volume(), source })?);
+        let (parts, extents) = parts(options, &arena, &session, volume_options);
+        let vfs = Vfs::start(parts).await.map_err(|errno| StartError::Replay { volume: volume(), errno })?;
+        Ok(OpenVolume { vfs: Arc::new(vfs), arena, session, extents })
+    }
 }
 
 impl Opened {
     /// Its session.
     pub fn session(&self) -> SessionInfo {
-        match &self.volume {
-            OpenVolume::Alone { session, .. } => session.info(),
-            OpenVolume::Shared(shared) => shared.session(),
-        }
+        self.volume.session.info()
     }
 }
 
@@ -197,12 +208,11 @@ pub async fn open(
     keep: impl FnOnce(BorrowedFd<'_>) -> io::Result<()>,
 ) -> Result<Opened, StartError> {
     let volume = find_volume(options.service.as_ref(), &options.volume).await?;
-    if options.kept.agreed.is_shared() {
-        let volume = OpenVolume::Shared(Box::new(shared::open(&options, &volume, keep).await?));
-        return Ok(Opened { options, volume });
-    }
-    let (vfs, arena, session, extents) = open_exclusive(&options, &volume, options.patience, keep).await?;
-    Ok(Opened { options, volume: OpenVolume::Alone { vfs, arena, session, extents } })
+    let volume = match options.kept.agreed.is_shared() {
+        true => shared::open(&options, &volume, keep).await?,
+        false => open_exclusive(&options, &volume, options.patience, keep).await?,
+    };
+    Ok(Opened { options, volume })
 }
 
 /// Opens an exclusive session and replays the volume's intents.
@@ -211,15 +221,13 @@ async fn open_exclusive(
     volume: &VolumeInfo,
     patience: Duration,
     keep: impl FnOnce(BorrowedFd<'_>) -> io::Result<()>,
-) -> Result<(Arc<Vfs>, Arc<Arena>, Arc<WriteBackClient>, Arc<Extents>), StartError> {
+) -> Result<OpenVolume, StartError> {
     let opened = Arc::new(open_session(options, volume.id, patience, Session::open).await?);
     let started = async {
-        let (arena, session) = begin(&opened, options, keep).await?;
-        let session = Arc::new(session);
-        let (parts, extents) = parts(options, &arena, &session, &volume.options);
-        let replayed = Vfs::start(parts).await;
-        let vfs = replayed.map_err(|errno| StartError::Replay { volume: options.volume.clone(), errno })?;
-        Ok((Arc::new(vfs), arena, session, extents))
+        let arena = create_arena(opened.info(), options, keep)?;
+        let (clock, journal) = (Arc::clone(&options.clock), Arc::clone(arena.journal()));
+        let client = WriteBackClient::new(Arc::clone(&opened), clock, options.rows(), journal).await;
+        OpenVolume::start(options, &volume.options, arena, client).await
     };
     let started = started.await;
     if started.is_err() {
@@ -231,7 +239,7 @@ async fn open_exclusive(
 /// Commits the intents that a lost exclusive mount has left, in a session of its own. A shared mount cannot replay them.
 pub(crate) async fn commit_intents(options: &MountOptions, volume: &VolumeInfo) -> Result<(), StartError> {
     // No holder needs the arena: the intents stay in the log until they are committed.
-    let (vfs, _arena, session, _) = open_exclusive(options, volume, Duration::ZERO, |_| Ok(())).await?;
+    let OpenVolume { vfs, session, .. } = open_exclusive(options, volume, Duration::ZERO, |_| Ok(())).await?;
     session.only_finishes();
     let flushed = vfs.flush_everything().await;
     if session.close().await.is_err() {
@@ -286,10 +294,6 @@ pub fn recover(arena: OwnedFd) -> Result<Left, StartError> {
 /// After an error, or a dropped future, the next engine does the same.
 pub async fn resume(options: MountOptions, left: Left) -> Result<Opened, StartError> {
     let Left { arena, recovery: Recovery { records, damaged, journal } } = left;
-    if options.kept.agreed.is_shared() {
-        let volume = OpenVolume::Shared(Box::new(shared::resume(&options, arena).await?));
-        return Ok(Opened { options, volume });
-    }
     for lost in damaged {
         let (ino, dseq) = lost.record.map(|(ino, dseq)| (ino.0, dseq.0)).unzip();
         tracing::error!(at = lost.at, ino, dseq, "a buffered write is corrupt and was lost");
@@ -304,9 +308,18 @@ pub async fn resume(options: MountOptions, left: Left) -> Result<Opened, StartEr
     let info = SessionInfo { volume, session, epoch, node: options.node };
     let commands = journal.entries.len();
     let is_acked = journal.entries.last().is_none_or(|last| last.jseq <= journal.acked);
-    let (clock, journal) = (Arc::clone(&options.clock), (Arc::clone(arena.journal()), journal));
-    let service = Arc::clone(&options.service);
-    let resumed = WriteBackClient::resume(service, info, clock, options.rows(), journal).await;
+    let volume_options = match options.service.read(Query::Volume { volume }).await? {
+        Answer::Volume(stored) => stored.options,
+        // The volume is deleted, so the session is closed, which the next step reports.
+        _ => VolumeOptions::default(),
+    };
+    let resumed = match options.kept.agreed.is_shared() {
+        true => shared::resume(&options, &volume_options, &arena, journal).await,
+        false => {
+            let (clock, left) = (Arc::clone(&options.clock), (Arc::clone(arena.journal()), journal));
+            WriteBackClient::resume(Arc::clone(&options.service), info, clock, options.rows(), left).await
+        }
+    };
     let session = resumed.map_err(|source| match source {
         // Before a session is closed everything is stored.
         ResumeError::Session(SessionError::Fenced) if is_acked && arena.record_count() == 0 => {
@@ -315,32 +328,23 @@ pub async fn resume(options: MountOptions, left: Left) -> Result<Opened, StartEr
         source => StartError::Resume { volume: options.volume.clone(), source },
     })?;
     let session = Arc::new(session);
-    let Answer::Volume(stored) = options.service.read(Query::Volume { volume }).await? else {
-        return Err(StartError::Protocol);
-    };
-    let (parts, extents) = parts(&options, &arena, &session, &stored.options);
+    let (parts, extents) = parts(&options, &arena, &session, &volume_options);
     let vfs = Arc::new(Vfs::resume(parts).await.map_err(StartError::Adopt)?);
     tracing::info!(volume = options.volume, records, commands, "resuming the mount from the previous engine");
-    Ok(Opened { options, volume: OpenVolume::Alone { vfs, arena, session, extents } })
+    Ok(Opened { options, volume: OpenVolume { vfs, arena, session, extents } })
 }
 
 /// Creates the arena of a new mount, for its accepted writes and its journal.
-async fn begin(
-    opened: &Arc<Session>,
+pub(crate) fn create_arena(
+    info: SessionInfo,
     options: &MountOptions,
     keep: impl FnOnce(BorrowedFd<'_>) -> io::Result<()>,
-) -> Result<(Arc<Arena>, WriteBackClient), StartError> {
-    let info = opened.info();
+) -> Result<Arc<Arena>, StartError> {
     let owner = Owner { volume: info.volume, session: info.session, epoch: info.epoch };
     let sizes = arena::Options { capacity: options.arena_bytes, ..arena::Options::default() };
     let arena = Arc::new(Arena::create(owner, sizes)?);
     keep(arena.as_fd()).map_err(StartError::Keep)?;
-    let (clock, journal) = (Arc::clone(&options.clock), Arc::clone(arena.journal()));
-    let session = WriteBackClient::new(Arc::clone(opened), clock, options.rows(), journal).await;
-    match session {
-        Ok(session) => Ok((arena, session)),
-        Err(source) => Err(StartError::WriteBackClient { volume: options.volume.clone(), source }),
-    }
+    Ok(arena)
 }
 
 fn parts(
@@ -371,26 +375,28 @@ impl Opened {
     /// After an error the session is closed, unless another engine can go on with what is in the arena.
     pub async fn serve(self) -> Result<Mount, StartError> {
         let Opened { options, volume } = self;
-        let MountOptions { kept, threads, clock, .. } = options;
-        let (vfs, arena, session, extents) = match volume {
-            OpenVolume::Alone { vfs, arena, session, extents } => (vfs, arena, session, extents),
-            OpenVolume::Shared(shared) => return shared.serve(kept, threads, clock).await,
+        let is_new = !options.kept.was_served;
+        let served = async {
+            let shared = options
+                .kept
+                .agreed
+                .is_shared()
+                .then(|| shared::around(Arc::clone(&volume.vfs), &options))
+                .transpose()?;
+            let filesystem = match &shared {
+                Some(shared) => Arc::clone(shared) as Arc<dyn Filesystem>,
+                None => Arc::clone(&volume.vfs) as Arc<dyn Filesystem>,
+            };
+            let (MountOptions { kept, threads, clock, .. }, runtime) = (options, Runtime::current());
+            let kernel =
+                blocking(move || fuse::Session::resume(filesystem, &kept, threads, runtime)).await??;
+            Ok((kernel, shared, clock))
         };
-        let (served, runtime, is_new) = (Arc::clone(&vfs), Runtime::current(), !kept.was_served);
-        let kernel = blocking(move || fuse::Session::resume(served, &kept, threads, runtime)).await;
-        match kernel.and_then(|kernel| Ok(kernel?)) {
-            Ok(kernel) => {
-                let (trimmed, client) = (Arc::clone(&vfs), Arc::clone(&session));
-                let trim = move || {
-                    let vfs = Arc::clone(&trimmed);
-                    async move { vfs.trim().await }
-                };
-                let heartbeat = heartbeat::spawn((client, WriteBackClient::session), extents, clock, trim);
-                Ok(Mount::new(kernel, vfs, arena, session, heartbeat))
-            }
+        match served.await {
+            Ok((kernel, shared, clock)) => Ok(Mount::new(kernel, volume, shared, clock)),
             Err(error) => {
                 if is_new {
-                    tell_left_open(session.close().await);
+                    tell_left_open(volume.session.close().await);
                 }
                 Err(error)
             }

@@ -9,7 +9,7 @@ pub mod report;
 mod safety;
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -17,6 +17,7 @@ use clock::{Clock, SystemClock};
 use daemon::data_dir::{DataDir, SetupState};
 use daemon::stream::{Parts as BodyParts, Streamed, streamed};
 use daemon::tuning::Tuning;
+use lease_server::LeaseServer;
 use meta_client::MetaService;
 use placement::{Background, Driver, Pace, Providing, Scrubbing};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -38,6 +39,8 @@ pub struct Backend {
     pub background: Background,
     /// The periodic scrub.
     pub scrub: Scrubbing,
+    /// The leases of shared mounts, once mounts are served.
+    leases: OnceLock<Arc<LeaseServer>>,
     /// One backup at a time: each keeps tables of its moment on the disk.
     backups: Arc<Semaphore>,
 }
@@ -60,7 +63,14 @@ impl Backend {
         tokio::spawn(level::watch(Arc::downgrade(&service), Arc::downgrade(&driver), clock.clone(), window));
         let rate = tuning.intent_rate.unwrap_or(admission::RATE);
         tokio::spawn(admission::watch(Arc::downgrade(&service), Arc::downgrade(&driver), rate));
-        Backend { service, driver, background, scrub, backups: Arc::new(Semaphore::new(1)) }
+        Backend {
+            service,
+            driver,
+            background,
+            scrub,
+            leases: OnceLock::new(),
+            backups: Arc::new(Semaphore::new(1)),
+        }
     }
 
     /// The metadata service as mounts and drivers ask it: a volume that wants copies of its own gets groups for them.
@@ -68,6 +78,16 @@ impl Backend {
         let volumes = self.service.volumes().context("cannot list the volumes")?;
         let (service, driver) = (self.service.clone(), self.driver.clone());
         Ok(Providing::start(service, driver, &volumes).await)
+    }
+
+    /// Puts the lease server in front of `service`. All mounts must use the result.
+    pub fn lease_to_mounts(&self, service: Arc<dyn MetaService>) -> Arc<dyn MetaService> {
+        self.leases.get_or_init(|| LeaseServer::start(service)).clone()
+    }
+
+    /// The lease server, once mounts are served.
+    pub fn leases(&self) -> Option<&Arc<LeaseServer>> {
+        self.leases.get()
     }
 
     /// Stops everything in order. All that was accepted is stored before.

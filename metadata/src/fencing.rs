@@ -7,7 +7,8 @@ use std::time::Duration;
 use clock::Clock;
 use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::{
-    Answer, Command, Envelope, LockInfo, OpenSession, Query, Reply, SessionInfo, open_sessions, sessions_of,
+    Answer, Command, Envelope, LeaseRequest, LeaseResponse, LockInfo, OpenSession, Query, Reply, SessionInfo,
+    open_sessions, sessions_of,
 };
 use types::{Errno, Ino, SessionId, VolumeId};
 
@@ -244,6 +245,10 @@ impl MetaService for Fencing {
 
     fn read_only(&self) -> Option<String> {
         self.0.service.read_only()
+    }
+
+    fn lease(&self, request: LeaseRequest) -> MetaFuture<LeaseResponse> {
+        self.0.service.lease(request)
     }
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {

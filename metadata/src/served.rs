@@ -5,12 +5,14 @@
 
 mod granted;
 mod late;
+mod lease;
 mod rights;
 
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll, Waker};
 
 use meta_client::protocol::{Refusal, Request, Response, Ticket};
 use meta_client::{CallError, MetaService};
@@ -71,6 +73,7 @@ impl Served {
                 Ok(Request::Room) => Ok(Response::ReadOnly(inner.service.read_only()).to_bytes()),
                 Ok(Request::Reserve) => Ok(Response::ReadOnly((inner.out_of_room)()).to_bytes()),
                 Ok(Request::Read(query)) => Arc::clone(&inner).read(caller, query).await,
+                Ok(Request::Lease(request)) => Arc::clone(&inner).lease(caller, request).await,
                 Ok(Request::Call(envelope)) => Arc::clone(&inner).call(caller, None, envelope).await,
                 Ok(Request::Numbered(ticket, envelope)) => {
                     Arc::clone(&inner).call(caller, Some(ticket), envelope).await
@@ -121,17 +124,29 @@ impl Inner {
         Response::Refused(refusal, why).to_bytes()
     }
 
-    /// Reads on a thread that may block.
     async fn read_now(self: Arc<Inner>, caller: Caller, query: Query) -> Result<Vec<u8>, Refused> {
         let right = rights::of_query(&caller, &query)?;
+        let inner = Arc::clone(&self);
+        self.start_blocking(async move { inner.read_here(caller, right, query).await }).await
+    }
+
+    /// Runs a read on a thread that may block, until it first waits. A read that waits for a lease must not keep one of those threads.
+    async fn start_blocking(
+        &self,
+        read: impl Future<Output = Result<Vec<u8>, Refused>> + Send + 'static,
+    ) -> Result<Vec<u8>, Refused> {
         let permit = Arc::clone(&self.reads).acquire_owned().await.expect("it is never closed");
-        let runtime = Handle::current();
-        let read = tokio::task::spawn_blocking(move || {
+        let mut read = Box::pin(read);
+        let started = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            runtime.block_on(self.read_here(caller, right, query))
+            (read.as_mut().poll(&mut Context::from_waker(Waker::noop())), read)
         });
-        // Its runtime ends, or it panicked, which was logged.
-        read.await.unwrap_or_else(|error| Ok(later(&error)))
+        match started.await {
+            Ok((Poll::Ready(response), _)) => response,
+            Ok((Poll::Pending, read)) => read.await,
+            // Its runtime ends, or it panicked, which was logged.
+            Err(error) => Ok(later(&error)),
+        }
     }
 
     async fn read_here(&self, caller: Caller, right: Right, query: Query) -> Result<Vec<u8>, Refused> {
@@ -145,17 +160,7 @@ impl Inner {
                 Err(error) => return answer_none(error),
             }
         }
-        let response = match self.service.read(query).await {
-            Ok(answer) => Response::Answer(answer).to_bytes(),
-            Err(error) => return answer_none(error),
-        };
-        match response.len() {
-            len if len > MESSAGE_MAX => {
-                let why = format!("the response of {len} bytes exceeds the limit of {MESSAGE_MAX}");
-                Err(Refused(Refusal::TooMuch, why))
-            }
-            _ => Ok(response),
-        }
+        self.service.read(query).await.map_or_else(answer_none, |answer| bounded(&Response::Answer(answer)))
     }
 
     async fn call(
@@ -247,6 +252,18 @@ impl Inner {
             Answer::Sessions(open) => Ok(open),
             other => Err(CallError::Stopped(format!("unexpected response to a session query: {other:?}"))),
         }
+    }
+}
+
+/// The bytes of a response, unless they exceed what a message holds.
+fn bounded(response: &Response) -> Result<Vec<u8>, Refused> {
+    let response = response.to_bytes();
+    match response.len() {
+        len if len > MESSAGE_MAX => Err(Refused(
+            Refusal::TooMuch,
+            format!("the response of {len} bytes exceeds the limit of {MESSAGE_MAX}"),
+        )),
+        _ => Ok(response),
     }
 }
 

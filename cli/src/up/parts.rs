@@ -209,7 +209,7 @@ impl Start<'_> {
             args.scrub_days.unwrap_or(SCRUB_DAYS),
             &tuning,
         );
-        let service = backend.service_for_mounts().await?;
+        let service = backend.lease_to_mounts(backend.service_for_mounts().await?);
         for mount in args.mounts.iter().filter(|_| !goes_on) {
             FixedSizes::of(dir.path()).follow_disks(service.as_ref(), &mount.volume, copies).await?;
         }

@@ -57,6 +57,7 @@ impl World {
         self.starts += 1;
         self.meta.register(1, self.starts);
         MountOptions {
+            open_files: None,
             kept: fuse_mount::begin(&self.dir, "holdfast:main").expect("a mount").into(),
             volume: "main".to_string(),
             arena_bytes: 64 << 20,

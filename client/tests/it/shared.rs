@@ -76,6 +76,7 @@ pub(crate) fn mount(world: &World, dir: &Path) -> Mount {
         clock: Arc::new(SystemClock::new()),
         threads: 2,
         consistency: None,
+        open_files: None,
     };
     let served = async { client::open(options, |_| Ok(())).await?.serve().await };
     world.runtime.block_on(served).expect("a mount")
@@ -173,7 +174,7 @@ fn a_file_that_the_other_mount_removes_stays_readable_where_it_is_open() {
 }
 
 #[test]
-fn what_only_this_kernel_would_know_of_is_refused() {
+fn files_can_be_mapped_and_executed() {
     let Some(mut two) = Two::new() else { return };
     let [a, b] = two.dirs.clone();
     fs::write(a.join("file"), pattern(10_000, 1)).expect("write");
@@ -183,7 +184,7 @@ fn what_only_this_kernel_would_know_of_is_refused() {
             try: mmap.mmap(f.fileno(), 0, access=access); print('mapped')\n    \
             except OSError as e: print(e.errno)\n\
         print(len(mmap.mmap(f.fileno(), 0, access=mmap.ACCESS_COPY)[:]))";
-    assert_eq!(python(mapped, &b.join("file")), "19\n19\n10000", "ENODEV, and a private mapping has all");
+    assert_eq!(python(mapped, &b.join("file")), "mapped\nmapped\n10000");
     fs::copy("/bin/true", a.join("program")).expect("copy");
     assert!(Command::new(b.join("program")).status().expect("it runs").success());
     two.end();

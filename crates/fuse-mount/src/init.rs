@@ -37,6 +37,7 @@ const FLAGS: &[(u64, &str)] = &[
     (BIG_WRITES, "BIG_WRITES"),
     (DONT_MASK, "DONT_MASK"),
     (FLOCK_LOCKS, "FLOCK_LOCKS"),
+    (AUTO_INVAL_DATA, "AUTO_INVAL_DATA"),
     (DO_READDIRPLUS, "DO_READDIRPLUS"),
     (READDIRPLUS_AUTO, "READDIRPLUS_AUTO"),
     (ASYNC_DIO, "ASYNC_DIO"),
@@ -63,9 +64,8 @@ const BIG_WRITES: u64 = 1 << 5;
 /// A directory's default ACL takes the place of the umask.
 const DONT_MASK: u64 = 1 << 6;
 const FLOCK_LOCKS: u64 = 1 << 10;
-/// The kernel drops a file's pages when it sees a new mtime. A shared mount needs that for sendfile(2) and splice(2), which use the
-/// page cache even with direct I/O. It changes no request, so it is not recorded in [`Agreed::flags`], where an engine of
-/// release 0.1 would refuse it.
+/// A cached read first checks that the file's attributes have not expired, and the kernel drops its pages when it sees a new mtime.
+/// In [`Agreed::flags`] it marks a shared mount that may cache pages; an engine of release 0.1 refuses such a mount.
 const AUTO_INVAL_DATA: u64 = 1 << 12;
 /// With READDIRPLUS_AUTO: `ls -l` without a lookup for each name.
 const DO_READDIRPLUS: u64 = 1 << 13;
@@ -116,9 +116,8 @@ const EXCLUSIVE: u64 = NEEDED | WANTED | WANTED_BY_US | INIT_EXT;
 /// only mount of a volume they are exact, and outlive the engine.
 const LOCKS: u64 = POSIX_LOCKS | FLOCK_LOCKS;
 
-/// The flags of a shared mount. Without shared mappings, whose stores would stay in this kernel's page cache, and without READDIRPLUS,
-/// whose attributes the kernel would not cache.
-const SHARED: u64 = EXCLUSIVE & !(DIRECT_IO_ALLOW_MMAP | DO_READDIRPLUS | READDIRPLUS_AUTO) | LOCKS;
+/// The flags of a shared mount. Those that release 0.1 has mounted lack AUTO_INVAL_DATA, shared mappings and READDIRPLUS.
+const SHARED: u64 = EXCLUSIVE | LOCKS | AUTO_INVAL_DATA;
 
 /// All flags that can be negotiated.
 const KNOWN: u64 = EXCLUSIVE | SHARED;
@@ -263,6 +262,11 @@ impl Agreed {
         self.flags & LOCKS == LOCKS
     }
 
+    /// Whether a shared mount may cache pages under leases. One that release 0.1 has mounted may not.
+    pub fn leases_pages(&self) -> bool {
+        self.flags & AUTO_INVAL_DATA != 0
+    }
+
     /// Whether the kernel can resend requests that a dead process had read (FUSE_NOTIFY_RESEND, Linux 6.9).
     pub fn resends(&self) -> bool {
         self.offered & HAS_RESEND != 0
@@ -295,8 +299,8 @@ impl Agreed {
         let mut reply = Vec::with_capacity(OUT_HEADER + INIT_OUT);
         push(&mut reply, &[(OUT_HEADER + INIT_OUT) as u32, 0]);
         reply.extend_from_slice(&unique.to_ne_bytes());
-        let unrecorded = if self.is_shared() { self.offered & AUTO_INVAL_DATA } else { 0 };
-        push(&mut reply, &[MAJOR, MINOR, self.max_readahead, (self.flags | unrecorded) as u32]);
+
+        push(&mut reply, &[MAJOR, MINOR, self.max_readahead, self.flags as u32]);
         reply.extend_from_slice(&BACKGROUND_MAX.to_ne_bytes());
         reply.extend_from_slice(&CONGESTED_FROM.to_ne_bytes());
         push(&mut reply, &[self.max_write, 1]); // times are exact to 1 ns

@@ -40,9 +40,9 @@ fn keeps_atime(flags: i32) -> bool {
     flags & libc::O_NOATIME != 0
 }
 
-/// How one read is done, by the flags of its open file.
-pub(crate) fn read_flags(flags: i32) -> ReadFlags {
-    ReadFlags { direct: is_direct(flags), keeps_atime: keeps_atime(flags) }
+/// How one read is done, by the flags of its open file. `fills_pages`: it is not on behalf of a process.
+pub(crate) fn read_flags(flags: i32, fills_pages: bool) -> ReadFlags {
+    ReadFlags { direct: is_direct(flags), keeps_atime: keeps_atime(flags), fills_pages }
 }
 
 /// How one write is done. `flags`: those of the open file, and what this call adds by itself (pwritev2(2), io_submit(2)).

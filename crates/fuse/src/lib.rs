@@ -27,7 +27,7 @@ mod server;
 mod session;
 mod users;
 
-pub use channel::{drop_names, prune, still_known};
+pub use channel::{drop_names, prune, send_notices, still_known};
 pub use figures::{BUCKETS, Failures, Figures, LATENCY_BOUNDS_US, OpFigures, OpKind};
 pub use fuse_mount::{MountError, check_mount_point, sync};
 pub use resume::{HeldMount, ResumeError, request_memory};

@@ -84,7 +84,7 @@ impl Session {
         runtime: Runtime,
     ) -> Result<Session, ResumeError> {
         let figures = Arc::new(Figures::new());
-        // On a shared mount, the kernel itself drops the few pages that it caches.
+        // A shared mount keeps the kernel's pages coherent itself, under its leases.
         let filesystem: Arc<dyn Filesystem> = match kept.agreed.is_shared() {
             true => filesystem,
             false => {

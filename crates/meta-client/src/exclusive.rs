@@ -1,4 +1,5 @@
-//! Metadata write-back: a mount that has its volume alone runs commands itself and sends them later, in their order.
+//! Metadata write-back: a mount runs commands itself and sends them later, in their order. An exclusive mount does so for all
+//! of its volume, a shared mount for the inodes on which it has leases.
 //!
 //! A command that finds all its rows in the cache is run here, answered at once and journaled; the service comes to
 //! the same result, at the same time, when it gets there. What reads rows that are not kept (maps, extents) takes its
@@ -15,6 +16,8 @@
 //! | `command_log` | the write-back log in the arena, which outlives the engine |
 //! | `queue`, `sender` | commands on their way to the service: order, batches (group commit), backpressure |
 //! | `about` | the read and write sets of commands and queries |
+//! | `read` | queries, from the cache or the service |
+//! | `shared` | shared mounts: which commands and queries their leases cover, and the way of the others to the service |
 //! | `resume` | failover: the next engine sends what the last one had not |
 
 mod about;
@@ -24,29 +27,31 @@ mod command_log;
 mod fetch;
 mod queue;
 mod ranges;
+mod read;
 mod resume;
 mod sender;
+mod shared;
 mod view;
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use arena::CommandJournal;
 use budget::Budget;
 use clock::Clock;
 use inline_poll::Helped;
-use namespace::{
-    Answer, Attr, Batch, Command, Expected, Journaled, Query, Reply, RowsError, SessionInfo, SlotRef,
-};
+use namespace::{Answer, Batch, Command, Expected, Journaled, Query, Reply, RowsError, SessionInfo, SlotRef};
 use tokio::sync::{Mutex, MutexGuard, oneshot};
 use tokio::task::JoinHandle;
 use types::{ExtentId, Ino, Nanos};
 
-use self::about::{content_of, fresh_extents, inode_of, inode_with_map, inodes_of, is_of_service, released};
+use self::about::{content_of, fresh_extents, inode_with_map, inodes_of, released};
 use self::cache::{Cache, Seq};
 use self::command_log::CommandLog;
 use self::fetch::Fetched;
 use self::queue::{Queue, Withdrawn, weight};
 pub use self::resume::ResumeError;
+use self::shared::{Plan, Route, Shared};
 use self::view::{Missing, View};
 use crate::{CallError, Session, SessionError};
 
@@ -81,6 +86,8 @@ pub struct WriteBackClient {
     /// Held while a command is run and put into the order. Rows are fetched beside it.
     state: Mutex<State>,
     sender: JoinHandle<()>,
+    /// What a shared mount has in addition.
+    shared: Option<Shared>,
     /// Names that requests had made or taken away, or were about to, when an earlier engine died.
     names_changed: std::sync::Mutex<Vec<(Ino, Vec<u8>)>>,
 }
@@ -92,6 +99,8 @@ struct State {
     /// A command of which it is not known what it changes; 0: there is none. Until it is answered no row is looked at, and
     /// then they are forgotten.
     unknown: Seq,
+    /// Inode numbers that a shared mount has reserved and not used yet.
+    reserved: Range<u64>,
 }
 
 /// What a look at the cache comes to.
@@ -127,7 +136,8 @@ impl WriteBackClient {
     ) -> WriteBackClient {
         let sender = sender::run(Arc::clone(&session), Arc::clone(&queue), log.clone(), Arc::clone(&clock));
         let sender = tokio::spawn(Helped::new(sender));
-        let state = Mutex::new(State { cache: Cache::new(options.budget.join()), last, unknown: 0 });
+        let state =
+            Mutex::new(State { cache: Cache::new(options.budget.join()), last, unknown: 0, reserved: 0..0 });
         WriteBackClient {
             session,
             queue,
@@ -135,6 +145,7 @@ impl WriteBackClient {
             clock,
             state,
             sender,
+            shared: None,
             names_changed: std::sync::Mutex::default(),
         }
     }
@@ -202,6 +213,7 @@ impl WriteBackClient {
         let (fresh, released, slot) = (fresh_extents(&command), released(&command), self.slot());
         let (mut fetched, bytes) = (Fetched::default(), weight(&command));
         let (mut has_drained, mut may_delete) = (false, false);
+        let mut route = Route::of(&command);
         loop {
             if self.queue.is_full() {
                 Box::pin(self.queue.wait_for_room()).await;
@@ -227,15 +239,37 @@ impl WriteBackClient {
             let time = namespace::next_time(state.last, self.clock.now());
             let is_hopeless =
                 inode_with_map(&command).is_some_and(|ino| !state.knows(&self.queue, slot, ino));
-            let found = match fresh.as_deref() {
+            let fresh = fresh.as_deref().filter(|_| !is_hopeless);
+            let found = match (&self.shared, fresh) {
+                (Some(shared), _) => match shared.plan(
+                    &mut state,
+                    &self.queue,
+                    (slot, time),
+                    &command,
+                    fresh.map(|fresh| (fresh, &*fetched.absent)),
+                    &mut route,
+                )? {
+                    Plan::Journal(found) => found,
+                    Plan::Prepare(need) => {
+                        drop(state);
+                        Box::pin(self.prepare(shared, need, &mut route)).await?;
+                        continue;
+                    }
+                    Plan::Direct => {
+                        if precondition.as_mut().is_some_and(|precondition| !precondition(None)) {
+                            return Ok(None);
+                        }
+                        return Box::pin(self.call_directly(shared, state, unique, command)).await.map(Some);
+                    }
+                },
                 // Neither can be refused, and neither changes a cached row.
                 _ if !released.is_empty() || matches!(command, Command::Intent(_)) => {
                     Look::Found((Batch::new(), Reply::Done))
                 }
-                Some(fresh) if !is_hopeless => {
+                (None, Some(fresh)) => {
                     state.predict(&self.queue, slot, time, &command, (fresh, &fetched.absent))?
                 }
-                _ => Look::Missing(Missing::Foreign),
+                (None, None) => Look::Missing(Missing::Foreign),
             };
             match found {
                 Look::Found((_, reply)) if namespace::is_for_space(&reply) && !has_drained => {
@@ -259,6 +293,9 @@ impl WriteBackClient {
                     }
                     let expected = Expected::of(&command, &reply);
                     let content_of = content_of(&command);
+                    if let Some(shared) = &self.shared {
+                        shared.note_predicted(&mut state, &command, expected);
+                    }
                     state.last = time;
                     let journaled = Journaled { time, expected, command };
                     let seq = self.log.append(unique, &journaled, Some(&reply)).await;
@@ -315,62 +352,6 @@ impl WriteBackClient {
     /// caller was answered. `false` if it is not on its way: not yet in the order, or answered.
     pub fn promise(&self, unique: u64) -> bool {
         self.queue.promise(unique)
-    }
-
-    /// Runs a query, with the effect of every command that was answered before.
-    pub async fn read(&self, query: Query) -> Result<Answer, SessionError> {
-        let Some(ino) = inode_of(&query) else {
-            if !is_of_service(&query) {
-                match Box::pin(self.sync()).await {
-                    // What is there can be read all the same.
-                    Ok(()) | Err(SessionError::Call(CallError::ReadOnly(_))) => {}
-                    Err(error) => return Err(error),
-                }
-            }
-            self.check()?;
-            return Box::pin(self.session.read(query)).await;
-        };
-        let mut fetched = Fetched::of(&query);
-        loop {
-            let mut state = self.lock().await;
-            self.check()?;
-            if let Some(barrier) = state.barrier(&self.queue) {
-                drop(state);
-                Box::pin(self.queue.wait(barrier)).await?;
-                continue;
-            }
-            match state.answer(&self.queue, self.info().volume, &query, &fetched.absent)? {
-                Look::Found(answer) => {
-                    // Only now: what was fetched for one question has to stay until it is answered.
-                    state.cache.evict(self.queue.acked());
-                    return Ok(answer);
-                }
-                // Maps are read at the service, which has to know what was done to the file here. What it does itself
-                // at this moment may be in the answer or not: both are correct. Inline bytes that are not here come
-                // from there too.
-                Look::Missing(missing)
-                    if missing == Missing::Foreign || matches!(query, Query::Map { .. }) =>
-                {
-                    let group = state.cache.group(ino, self.queue.acked());
-                    let needed = group.map_or(0, |group| match query {
-                        // Only the map is missing, so the file is there.
-                        Query::Map { .. } if missing == Missing::Foreign => group.content,
-                        _ => group.changed,
-                    });
-                    drop(state);
-                    Box::pin(self.queue.wait(needed)).await?;
-                    let answer = Box::pin(self.session.read(query)).await?;
-                    return Ok(self.with_newer_attr(ino, answer).await);
-                }
-                // What a name stands for.
-                Look::Missing(Missing::Rows(of, key, _))
-                    if of != ino && matches!(query, Query::Lookup { .. } | Query::ReadDir { .. }) =>
-                {
-                    Box::pin(self.fetch_named(state, (of, key), &query, &mut fetched)).await?;
-                }
-                Look::Missing(missing) => Box::pin(self.fetch(state, missing, &mut fetched)).await?,
-            }
-        }
     }
 
     /// Waits until every command that was answered before this was called is durable.
@@ -437,24 +418,6 @@ impl WriteBackClient {
         let closed = self.session.close().await;
         synced?;
         closed
-    }
-
-    /// A map with the attributes that the file has here, where only they are newer.
-    async fn with_newer_attr(&self, ino: Ino, mut answer: Answer) -> Answer {
-        if let Answer::Map { attr, .. } | Answer::Inline { attr, .. } = &mut answer {
-            let volume = self.info().volume;
-            let mut state = self.lock().await;
-            if state.barrier(&self.queue).is_none()
-                && let Ok(Look::Found(Answer::Attr(here))) =
-                    state.answer(&self.queue, volume, &Query::GetAttr { volume, ino }, &[])
-                && here.change >= attr.change
-                && here.size == attr.size
-            {
-                // What reclaim gave back shows only there.
-                *attr = Attr { allocated: attr.allocated, ..here };
-            }
-        }
-        answer
     }
 
     /// The rows and the order, without what was taken out of it.
@@ -526,18 +489,6 @@ impl State {
     ) -> Result<Look<(Batch, Reply)>, SessionError> {
         let view = View::new(&self.cache, slot.volume, queue.acked()).with(fresh, absent);
         let found = namespace::predict(&view, slot, time, command);
-        look(view, found)
-    }
-
-    fn answer(
-        &self,
-        queue: &Queue,
-        volume: types::VolumeId,
-        query: &Query,
-        absent: &[Vec<u8>],
-    ) -> Result<Look<Answer>, SessionError> {
-        let view = View::new(&self.cache, volume, queue.acked()).with(&[], absent);
-        let found = namespace::query(&view, query);
         look(view, found)
     }
 }

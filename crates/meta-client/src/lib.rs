@@ -4,20 +4,22 @@
 //! it over a [`Wire`] with the messages in [`protocol`]. A [`Session`] registers one mount with the service. Every command
 //! of the mount uses one of the session's 256 slots, so it takes effect exactly once, even when it is retried.
 //!
-//! [`WriteBackClient`] serves an exclusive mount. It runs commands locally, replies immediately, and sends the commands in
+//! [`WriteBackClient`] serves a mount. It runs commands locally, replies immediately, and sends the commands in
 //! order. They are recorded in the arena's journal, from which [`WriteBackClient::resume`] continues after a crash.
-//! [`SharedSession`] serves a mount of a volume that other mounts also change. [`memory::MemoryService`] is a service for
-//! tests.
+//! On a shared mount it does so only under [`Leases`], and sends other commands through a [`SharedSession`].
+//! [`memory::MemoryService`] is a service for tests.
 //!
 //! | module | has |
 //! |---|---|
-//! | `exclusive` | metadata write-back of an exclusive mount: cache, command log, batches, failover; `exclusive.rs` has a table of its modules |
+//! | `exclusive` | metadata write-back: cache, command log, batches, failover; `exclusive.rs` has a table of its modules |
+//! | `leasing` | the leases of a shared mount, and its requests about them |
 //! | `session`, `slots` | sessions, exclusive and shared; idempotence: a command slot applies each command once |
 //! | `service`, `protocol`, `remote` | the interface of the metadata service; its messages; the client for a service in another process |
 //! | `retry`, `run_to_end` | retries with backoff; calls that finish even if their caller is cancelled |
 //! | `memory` | a metadata service in memory, for tests |
 
 mod exclusive;
+mod leasing;
 pub mod memory;
 pub mod protocol;
 mod remote;
@@ -28,7 +30,9 @@ mod session;
 mod slots;
 
 pub use exclusive::{LogPosition, Precondition, ResumeError, WriteBackClient, WriteBackOptions};
+pub use leasing::{Leases, Polled, Returning};
 pub use remote::{Remote, Wire, WireError, WireFuture};
+pub use run_to_end::RunToEnd;
 pub use service::{CallError, MetaFuture, MetaService};
 pub use session::shared::SharedSession;
 pub use session::{OpenSessionError, Session, SessionError};

@@ -1,7 +1,7 @@
 //! The messages between a [`Remote`](crate::Remote) and the metadata service, as bytes; drawn in
 //! docs/FORMATS/metadata-protocol.md. The connection under it carries whole messages.
 
-use namespace::{Answer, DecodeError, Envelope, Query, Reply};
+use namespace::{Answer, DecodeError, Envelope, LeaseRequest, LeaseResponse, Query, Reply};
 
 /// The version that this release speaks.
 const VERSION: u8 = 1;
@@ -29,6 +29,8 @@ pub enum Request {
     Room,
     /// Whether it takes at least essential and promised commands: [`Response::ReadOnly`]. Release 0.1 refuses this request.
     Reserve,
+    /// About leases: [`Response::Lease`]. Release 0.1 refuses this request.
+    Lease(LeaseRequest),
 }
 
 /// The response to a request.
@@ -45,6 +47,8 @@ pub enum Response {
     },
     /// Why changes are refused at the moment, if they are.
     ReadOnly(Option<String>),
+    /// The response to a lease request.
+    Lease(LeaseResponse),
     /// No answer now; the same request is to be sent again.
     Later(String),
     /// No answer ever.
@@ -110,6 +114,7 @@ impl Request {
             }
             Request::Room => message(4, &[]),
             Request::Reserve => message(5, &[]),
+            Request::Lease(request) => message(6, &[&namespace::encode_lease_request(request)]),
         }
     }
 
@@ -134,6 +139,7 @@ impl Request {
             }
             (4, []) => Ok(Request::Room),
             (5, []) => Ok(Request::Reserve),
+            (6, body) => Ok(Request::Lease(namespace::decode_lease_request(body)?)),
             _ => Err(ProtocolError::Head),
         }
     }
@@ -152,6 +158,7 @@ impl Response {
             Response::ReadOnly(None) => message(4, &[]),
             Response::ReadOnly(Some(why)) => message(5, &[why.as_bytes()]),
             Response::Later(why) => message(6, &[why.as_bytes()]),
+            Response::Lease(response) => message(8, &[&namespace::encode_lease_response(response)]),
             Response::Refused(refusal, why) => message(7, &[&[*refusal as u8], why.as_bytes()]),
         }
     }
@@ -173,6 +180,7 @@ impl Response {
             (4, []) => Ok(Response::ReadOnly(None)),
             (5, why) => Ok(Response::ReadOnly(Some(text(why)?))),
             (6, why) => Ok(Response::Later(text(why)?)),
+            (8, body) => Ok(Response::Lease(namespace::decode_lease_response(body)?)),
             (7, [code, why @ ..]) => {
                 let refusal = Refusal::ALL.into_iter().find(|refusal| *refusal as u8 == *code);
                 Ok(Response::Refused(refusal.ok_or(ProtocolError::Head)?, text(why)?))

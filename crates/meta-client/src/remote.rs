@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use clock::Clock;
-use namespace::{Answer, Envelope, Query, Reply, VolumeInfo};
+use namespace::{Answer, Envelope, LeaseRequest, LeaseResponse, Query, Reply, VolumeInfo};
 use request_id::{RequestId, warn_limited};
 use tokio::sync::Mutex as Turns;
 use types::{Ino, VolumeId};
@@ -91,6 +91,16 @@ impl MetaService for Remote {
 
     fn read_only(&self) -> Option<String> {
         self.0.last_told().clone()
+    }
+
+    fn lease(&self, request: LeaseRequest) -> MetaFuture<LeaseResponse> {
+        let inner = Arc::clone(&self.0);
+        Box::pin(async move {
+            match inner.ask(&Request::Lease(request)).await? {
+                Response::Lease(response) => Ok(response),
+                other => Err(wrong(&other)),
+            }
+        })
     }
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {

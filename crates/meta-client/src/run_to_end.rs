@@ -8,10 +8,11 @@ use tokio::runtime::Handle;
 
 /// A future that is finished by a task of the current tokio runtime if it is dropped too early. Without a runtime, or
 /// while one shuts down, it is dropped.
-pub(crate) struct RunToEnd<T: Send + 'static>(Option<Pin<Box<dyn Future<Output = T> + Send>>>);
+pub struct RunToEnd<T: Send + 'static>(Option<Pin<Box<dyn Future<Output = T> + Send>>>);
 
 impl<T: Send + 'static> RunToEnd<T> {
-    pub(crate) fn new(work: impl Future<Output = T> + Send + 'static) -> RunToEnd<T> {
+    /// Wraps `work`.
+    pub fn new(work: impl Future<Output = T> + Send + 'static) -> RunToEnd<T> {
         RunToEnd(Some(Box::pin(work)))
     }
 }

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::pin::Pin;
 
-use namespace::{Answer, Envelope, Query, Reply};
+use namespace::{Answer, Envelope, LeaseRequest, LeaseResponse, Query, Reply};
 
 /// An answer of the service that will come. Dropping it does not undo the command: it may still be applied.
 pub type MetaFuture<T> = Pin<Box<dyn Future<Output = Result<T, CallError>> + Send>>;
@@ -50,4 +50,9 @@ pub trait MetaService: Send + Sync + 'static {
 
     /// Reads rows that hold every command answered before this was called.
     fn read(&self, query: Query) -> MetaFuture<Answer>;
+
+    /// Answers a shared mount's request about its leases.
+    fn lease(&self, _request: LeaseRequest) -> MetaFuture<LeaseResponse> {
+        Box::pin(std::future::ready(Ok(LeaseResponse::Unsupported)))
+    }
 }

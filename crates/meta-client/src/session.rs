@@ -4,13 +4,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use clock::SystemClock;
-use namespace::{Answer, Command, Envelope, Query, Reply, SessionInfo, SlotRef};
+use namespace::{Answer, Command, Envelope, LeaseRequest, LeaseResponse, Query, Reply, SessionInfo, SlotRef};
 use tokio::sync::Semaphore;
 use types::{Errno, VolumeId};
 
 use crate::retry::{draw, until_answered};
 use crate::run_to_end::RunToEnd;
-use crate::slots::{SLOTS, SlotTable};
+use crate::slots::{JOURNAL_SLOT, SLOTS, SlotTable};
 use crate::{CallError, MetaService};
 
 /// How many numbers are asked for to open a session. One is not enough if another mount began and ended meanwhile.
@@ -76,6 +76,8 @@ struct Inner {
     service: Arc<dyn MetaService>,
     info: SessionInfo,
     clock: SystemClock,
+    /// The session keeps [`JOURNAL_SLOT`] for its journal, because other commands run beside that.
+    is_shared: bool,
     /// As many permits as `slots` has free ones.
     permits: Semaphore,
     slots: Mutex<SlotTable>,
@@ -125,7 +127,7 @@ impl Session {
             };
             let open = || service.call(Envelope { slot: None, command: command.clone() });
             match until_answered(&clock, || false, open).await? {
-                Reply::Session(info) => return Ok(Session::with(service, info, SlotTable::new())),
+                Reply::Session(info) => return Ok(Session::with(service, info, SlotTable::new(), is_shared)),
                 Reply::Held(holder) => return Err(OpenSessionError::Busy { node: holder.node }),
                 // The number was another one's meanwhile.
                 Reply::Failed(Errno::EAGAIN) => {}
@@ -161,22 +163,23 @@ impl Session {
         let ask = || service.read(Query::Sessions { volume: info.volume });
         match until_answered(&SystemClock::new(), || false, ask).await? {
             Answer::Sessions(open) if open.contains(&info) => {
-                Ok(Session::with(service, info, SlotTable::resumed(answered)))
+                Ok(Session::with(service, info, SlotTable::resumed(answered), false))
             }
             _ => Err(SessionError::Fenced),
         }
     }
 
-    fn with(service: Arc<dyn MetaService>, info: SessionInfo, slots: SlotTable) -> Session {
+    fn with(service: Arc<dyn MetaService>, info: SessionInfo, slots: SlotTable, is_shared: bool) -> Session {
+        let slots = if is_shared { slots.with_journal_slot() } else { slots };
         let (permits, slots) = (Semaphore::new(slots.free_count()), Mutex::new(slots));
         let (over, promises) = (Mutex::new(None), AtomicBool::new(false));
         let clock = SystemClock::new();
-        Session { inner: Arc::new(Inner { service, info, clock, permits, slots, over, promises }) }
+        Session { inner: Arc::new(Inner { service, info, is_shared, clock, permits, slots, over, promises }) }
     }
 
-    /// The sequence of the next [`Session::call`], of a session that has one command in flight at a time.
+    /// The sequence of the next [`Session::call_journal`].
     pub(crate) fn next_sequence(&self) -> u64 {
-        self.inner.slots().next_of_first()
+        self.inner.slots().next_of(if self.inner.is_shared { JOURNAL_SLOT } else { 0 })
     }
 
     /// Which session it is.
@@ -194,9 +197,34 @@ impl Session {
         self.call_and_keep(command, |_| false, false).await.map(|(reply, _)| reply)
     }
 
-    /// As [`Session::call`], but through [`MetaService::call_promised`], and refused if the reserve is used up.
-    pub(crate) async fn call_promised(&self, command: Command) -> Result<Reply, SessionError> {
-        self.call_and_keep(command, |_| false, true).await.map(|(reply, _)| reply)
+    /// As [`Session::call`], for a batch of the journal; only one may be in flight. One that `is_promised` goes through
+    /// [`MetaService::call_promised`], and is refused if the reserve is used up.
+    pub(crate) async fn call_journal(
+        &self,
+        command: Command,
+        is_promised: bool,
+    ) -> Result<Reply, SessionError> {
+        if !self.inner.is_shared {
+            return self.call_and_keep(command, |_| false, is_promised).await.map(|(reply, _)| reply);
+        }
+        if let Some(over) = self.inner.over().clone() {
+            return Err(over);
+        }
+        self.call_in(JOURNAL_SLOT, self.next_sequence(), command, |_| false, is_promised).await
+    }
+
+    /// Sends a request about the session's leases until it is answered. Dropping it is safe.
+    pub(crate) async fn lease(&self, request: LeaseRequest) -> Result<LeaseResponse, SessionError> {
+        let inner = &self.inner;
+        if let Some(over) = inner.over().clone() {
+            return Err(over);
+        }
+        match until_answered(&inner.clock, || inner.over().is_some(), || inner.service.lease(request.clone()))
+            .await?
+        {
+            LeaseResponse::Fenced => Err(inner.end(SessionError::Fenced)),
+            response => Ok(response),
+        }
     }
 
     /// Why the service is read-only, according to its last reply.
@@ -220,11 +248,22 @@ impl Session {
         let permit = inner.permits.acquire().await.map_err(|_closed| inner.why_over())?;
         let (slot, seq) = inner.slots().take().expect("a permit is a free slot");
         permit.forget();
-        let info = inner.info;
+        self.call_in(slot, seq, command, kept, is_promised).await.map(|reply| (reply, slot))
+    }
+
+    async fn call_in(
+        &self,
+        slot: u8,
+        seq: u64,
+        command: Command,
+        kept: fn(&Reply) -> bool,
+        is_promised: bool,
+    ) -> Result<Reply, SessionError> {
+        let (inner, info) = (&self.inner, self.inner.info);
         let slot_ref = SlotRef { volume: info.volume, session: info.session, epoch: info.epoch, slot, seq };
         let envelope = Envelope { slot: Some(slot_ref), command };
         let slot_use = Arc::clone(inner).use_slot(slot, envelope, kept, is_promised);
-        RunToEnd::new(slot_use).await.map(|reply| (reply, slot))
+        RunToEnd::new(slot_use).await
     }
 
     /// Whether what is called from now on was answered already: see [`MetaService::call_promised`].
@@ -263,7 +302,8 @@ impl Session {
     /// Durable on return. Dropping the future leaves the session open until a later incarnation of the node.
     pub async fn close(&self) -> Result<(), SessionError> {
         let inner = &self.inner;
-        let all = inner.permits.acquire_many(SLOTS as u32).await.map_err(|_closed| inner.why_over())?;
+        let slots = SLOTS as u32 - u32::from(inner.is_shared);
+        let all = inner.permits.acquire_many(slots).await.map_err(|_closed| inner.why_over())?;
         all.forget();
         let SessionInfo { volume, session, .. } = inner.info;
         let command = Command::CloseSession { volume, session };
@@ -306,6 +346,9 @@ impl Inner {
 
     /// The slot can be used for another command.
     fn give_back(&self, slot: u8) {
+        if self.is_shared && slot == JOURNAL_SLOT {
+            return;
+        }
         self.slots().give_back(slot);
         self.permits.add_permits(1);
     }

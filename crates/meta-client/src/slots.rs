@@ -5,6 +5,9 @@ use std::collections::BTreeSet;
 /// How many commands of one session can be in flight.
 pub(crate) const SLOTS: usize = 256;
 
+/// The slot that a shared session keeps for its journal.
+pub(crate) const JOURNAL_SLOT: u8 = u8::MAX;
+
 /// Slots that no command is using, and every slot's last sequence.
 ///
 /// A slot that is taken and not given back stays unusable: that is the right end for a command whose fate is unknown,
@@ -28,9 +31,9 @@ impl SlotTable {
         table
     }
 
-    /// The sequence that the next command of the first slot has.
-    pub(crate) fn next_of_first(&self) -> u64 {
-        self.last[0] + 1
+    /// The sequence that the next command of a slot has.
+    pub(crate) fn next_of(&self, slot: u8) -> u64 {
+        self.last[usize::from(slot)] + 1
     }
 
     /// The lowest free slot and the sequence that its next command has. Low ones first, so that a session that does
@@ -38,6 +41,12 @@ impl SlotTable {
     pub(crate) fn take(&mut self) -> Option<(u8, u64)> {
         let slot = self.free.pop_first()?;
         Some((slot, self.last[usize::from(slot)] + 1))
+    }
+
+    /// Keeps [`JOURNAL_SLOT`] from being taken for other commands.
+    pub(crate) fn with_journal_slot(mut self) -> SlotTable {
+        self.free.remove(&JOURNAL_SLOT);
+        self
     }
 
     /// A slot has reached `last` in another process, where it may still be taken.

@@ -62,8 +62,12 @@ fn answer(rows: &dyn Rows, query: &Query) -> Outcome<Answer> {
             Ok(Answer::Bytes(target.path))
         }
         Query::GetXattr { volume, ino, name } => {
-            live(rows, *volume, *ino)?;
+            let inode = live(rows, *volume, *ino)?;
             xattrs::check(name)?;
+            // `ls -l` asks this of every file. A mount that has the inode's row then needs no other one.
+            if inode.xattr_bytes == 0 {
+                return Err(Errno::ENODATA.into());
+            }
             let row: Option<Xattr> = row::get(rows, &keys::xattr(*volume, *ino, name))?;
             Ok(Answer::Bytes(row.ok_or(Errno::ENODATA)?.value))
         }
@@ -179,7 +183,9 @@ fn read_dir(
 }
 
 fn list_xattr(rows: &dyn Rows, volume: VolumeId, ino: Ino) -> Outcome<Answer> {
-    live(rows, volume, ino)?;
+    if live(rows, volume, ino)?.xattr_bytes == 0 {
+        return Ok(Answer::Names(Vec::new()));
+    }
     let prefix = keys::of_inode(volume, kind::XATTR, ino);
     let mut names = Vec::new();
     rows.scan(&prefix, &keys::after(&prefix), false, &mut |key, _| {

@@ -10,9 +10,9 @@ use crate::row::cluster::Clock;
 use crate::rows::{Batch, Rows, RowsError};
 use crate::tx::{Fail, Outcome, Tx};
 use crate::{
-    attrs, cluster, commit, copy, deletion, fallocate, footprint, groups, intent, journal, keys, locks,
-    names, placement, projects, reclaim, remove, rename, restored, rewrite, row, sessions, slots, time,
-    write, xattrs,
+    attrs, cluster, commit, copy, deletion, fallocate, footprint, groups, intent, journal, keys, lease,
+    locks, names, placement, projects, reclaim, remove, rename, restored, rewrite, row, sessions, slots,
+    time, write, xattrs,
 };
 
 /// The changes that an entry makes to the rows, and the answer to each of its commands.
@@ -104,6 +104,9 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
         }
         Command::Reopen { volume, session, epoch, nonce } => {
             with(over, now, *volume, |tx| sessions::reopen(tx, *session, *epoch, *nonce))
+        }
+        Command::RecordLeases { volume, session, highest } => {
+            with(over, now, *volume, |tx| lease::record(tx, *session, *highest))
         }
         Command::CloseSession { volume, session } => {
             with(over, now, *volume, |tx| sessions::close(tx, *session))
@@ -199,6 +202,7 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
             locks::unlock(tx, slot.session, *ino, *owner, *start, *last)
         }
         Command::UnpinAll { inos } => sessions::unpin_all(tx, inos, slot.session),
+        Command::ReserveInodes => lease::reserve_inodes(tx),
         Command::ForRequest { command, .. } => mounted(tx, slot, &command.0),
         // Answered by `dispatch`; named so that a new command cannot be forgotten here.
         Command::RegisterNode { .. }
@@ -220,6 +224,7 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
         | Command::OpenAdopting { .. }
         | Command::OpenShared { .. }
         | Command::Reopen { .. }
+        | Command::RecordLeases { .. }
         | Command::CloseSession { .. }
         | Command::Settle { .. }
         | Command::Reclaim { .. }

@@ -6,6 +6,7 @@ use types::{Dseq, Epoch, ExtentId, Grant, GroupId, Ino, Nanos, SessionId, Volume
 
 use crate::intent::Intent;
 use crate::journal::Journaled;
+use crate::lease::Lease;
 use crate::lock::{Lock, LockOwner};
 use crate::placement::PlacementChange;
 use crate::query::ExtentRow;
@@ -266,6 +267,17 @@ pub enum Command {
         /// Drawn by the process that goes on with it.
         nonce: u64,
     },
+    /// Records the highest lease that a shared session may hold, so that the next leader waits for it. From feature level 1 on.
+    RecordLeases {
+        /// Which volume.
+        volume: VolumeId,
+        /// Which session.
+        session: SessionId,
+        /// The highest level of its leases.
+        highest: Lease,
+    },
+    /// Sets inode numbers aside, which a shared mount uses for the files that it creates in its journal.
+    ReserveInodes,
     /// A mount ended: its slots, pins and leases go.
     CloseSession {
         /// Which volume.

@@ -85,8 +85,9 @@ pub(crate) fn commit(tx: &mut Tx<'_, '_>, session: SessionId, commit: &Commit) -
 
 /// Whether the session holds the commit's grant. From feature level 1 on, an exclusive session holds the current grant of every
 /// file: the one that an earlier session logged intents under, and grant 0, which a file has when it is created.
+/// A write lease gives a shared session the same right for its file.
 fn may_commit(tx: &Tx<'_, '_>, session: SessionId, commit: &Commit) -> Outcome<bool> {
-    if !tx.may_be_shared && tx.has_level_1()? {
+    if (tx.is_under_lease || !tx.may_be_shared) && tx.has_level_1()? {
         return Ok(true);
     }
     let writer: Option<Writer> = tx.get(&keys::of_inode(tx.id, keys::kind::WRITER, commit.ino))?;

@@ -18,7 +18,10 @@ use crate::wire::{DecodeError, Reader, Wire, wire_enum, wire_struct};
 mod options;
 mod questions;
 
-pub use questions::{decode_answer, decode_query, encode_answer, encode_query};
+pub use questions::{
+    decode_answer, decode_lease_request, decode_lease_response, decode_query, encode_answer,
+    encode_lease_request, encode_lease_response, encode_query,
+};
 
 /// The version of all that the first release reads.
 const VERSION: u8 = 1;
@@ -32,6 +35,7 @@ const WITH_LOCKS: u8 = 5;
 const WITH_EXTENDED_OPTIONS: u8 = 6;
 const WITH_PLACEMENT: u8 = 7;
 const WITH_INTENTS: u8 = 8;
+const WITH_LEASES: u8 = 9;
 
 /// The tag of [`Command::Journal`].
 pub(crate) const JOURNAL: u8 = 45;
@@ -139,6 +143,7 @@ fn versioned_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
 /// The lowest version that has these commands. Of those within a journal only intents count: see docs/FORMATS/rows.md.
 fn version_of(commands: &[Envelope]) -> u8 {
     let version = |envelope: &Envelope| match envelope.command {
+        Command::RecordLeases { .. } | Command::ReserveInodes => WITH_LEASES,
         Command::Intent(_) | Command::OpenAdopting { .. } => WITH_INTENTS,
         Command::Journal { ref commands }
             if commands.iter().any(|item| matches!(item.command, Command::Intent(_))) =>
@@ -172,7 +177,7 @@ fn is_version_of(version: u8, commands: &[Envelope]) -> Result<(), DecodeError> 
 fn versioned(bytes: &[u8]) -> Result<(u8, Reader<'_>), DecodeError> {
     let mut reader = Reader::new(bytes);
     match u8::read(&mut reader)? {
-        version @ VERSION..=WITH_INTENTS => Ok((version, reader)),
+        version @ VERSION..=WITH_LEASES => Ok((version, reader)),
         version => Err(DecodeError::Version(version)),
     }
 }
@@ -306,6 +311,7 @@ wire_enum!(Command {
     23 => TakeSlot { group, old, new },
     24 => Placement(change),
     25 => OpenAdopting { volume, node, incarnation, session, nonce },
+    26 => RecordLeases { volume, session, highest },
     32 => Create { parent, name, kind, mode, umask, cred },
     33 => Link { ino, parent, name },
     34 => Unlink { parent, name, pinned, cred },
@@ -328,6 +334,7 @@ wire_enum!(Command {
     51 => UnpinAll { inos },
     52 => ForRequest { request, command },
     53 => Intent(intent),
+    54 => ReserveInodes,
     70 => SetQuota { dir, bytes, inodes },
     71 => RemoveQuota { dir },
     72 => CountQuota { steps },
@@ -367,6 +374,7 @@ wire_enum!(Reply {
     13 => Gone,
     14 => Held(info),
     15 => Blocked,
+    16 => Reserved { first, count },
     20 => Copied { attr, bytes },
     21 => Journaled { replies, differs },
     22 => Written { attr, bytes },

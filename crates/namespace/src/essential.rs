@@ -31,6 +31,7 @@ impl Command {
             | Command::OpenAdopting { .. }
             | Command::OpenShared { .. }
             | Command::Reopen { .. }
+            | Command::RecordLeases { .. }
             | Command::CloseSession { .. }
             | Command::AddDisk { .. }
             | Command::AddGroup { .. }

@@ -89,6 +89,11 @@ pub(crate) fn key(volume: VolumeId) -> Vec<u8> {
     keys::prefix(volume, kind::ATTRIBUTE_BYTES)
 }
 
+/// How many more inodes a volume may have.
+pub(crate) fn inodes_left(volume: &Volume) -> u64 {
+    inode_limit(volume.most_bytes(), volume.quota_inodes).saturating_sub(volume.inodes)
+}
+
 /// `ENOSPC` if the inode that was just added exceeds the volume's limit.
 pub(crate) fn check_inodes(tx: &Tx<'_, '_>) -> Outcome<()> {
     let (inodes, quota) = (tx.volume.inodes, tx.volume.quota_inodes);

@@ -1,4 +1,5 @@
-//! An exclusive mount runs its commands over rows of its own, answers, and sends what it did: the two sides of that.
+//! The journal: a mount runs commands over its cached rows, answers, and sends what it did. A shared mount does so only for
+//! inodes on which it has write leases.
 //!
 //! The mount calls [`predict`] and tells with each command what came of it ([`Expected`]). The service applies them
 //! in the mount's order at the mount's times, so that it comes to the same rows. A difference is a bug on one of the
@@ -16,8 +17,9 @@ use crate::overlay::Overlay;
 use crate::row;
 use crate::row::cluster::Clock;
 use crate::row::inode::Inode;
+use crate::row::session::Session;
 use crate::rows::{Batch, Rows, RowsError};
-use crate::tx::Fail;
+use crate::tx::{Fail, Tx};
 use crate::wire::{DecodeError, Reader, Wire, wire_enum};
 
 /// Commands that one journal batch may hold.
@@ -105,10 +107,16 @@ impl Wire for Journaled {
 /// Applies a batch in order. It stops at the first command that does not come to what the mount answered.
 pub(crate) fn run(over: &mut Overlay<'_>, slot: SlotRef, commands: &[Journaled]) -> Result<Reply, RowsError> {
     let mut replies = Vec::new();
+    let session: Option<Session> = row::get(over, &keys::session(slot.volume, slot.session))?;
+    let is_shared = session.is_some_and(|session| session.is_shared);
     for (at, item) in commands.iter().enumerate() {
         let answered = item.expected != Expected::Reply;
         let outcome = with(over, item.time, slot.volume, |tx| {
             tx.answered = answered;
+            (tx.may_be_shared, tx.is_under_lease) = (is_shared, is_shared);
+            if is_shared && let Expected::Ino(ino) = item.expected {
+                tx.reserved_ino = Some(ino);
+            }
             mounted(tx, slot, &item.command)
         });
         let reply = match outcome {
@@ -144,9 +152,34 @@ pub fn predict(
     time: Nanos,
     command: &Command,
 ) -> Result<(Batch, Reply), RowsError> {
+    predict_with(rows, slot, time, command, |_| {})
+}
+
+/// As [`predict`], for a shared mount. A new inode gets the number `reserved`.
+///
+/// # Errors
+/// As [`predict`].
+pub fn predict_shared(
+    rows: &dyn Rows,
+    slot: SlotRef,
+    time: Nanos,
+    command: &Command,
+    reserved: Option<Ino>,
+) -> Result<(Batch, Reply), RowsError> {
+    predict_with(rows, slot, time, command, |tx| (tx.is_under_lease, tx.reserved_ino) = (true, reserved))
+}
+
+fn predict_with(
+    rows: &dyn Rows,
+    slot: SlotRef,
+    time: Nanos,
+    command: &Command,
+    prepare: impl FnOnce(&mut Tx<'_, '_>),
+) -> Result<(Batch, Reply), RowsError> {
     let mut over = Overlay::once(rows);
     let outcome = with(&mut over, time, slot.volume, |tx| {
         tx.is_prediction = true;
+        prepare(tx);
         mounted(tx, slot, command)
     });
     match outcome {
@@ -212,6 +245,16 @@ pub fn inode_key(volume: VolumeId, ino: Ino) -> Vec<u8> {
 /// Whether the key is that of an inode's own row.
 pub fn is_inode_row(key: &[u8]) -> bool {
     KeyReader::open(key).is_some_and(|(_, kind, _)| kind == kind::INODE)
+}
+
+/// Whether the key is that of a directory's quota.
+pub fn is_quota_row(key: &[u8]) -> bool {
+    KeyReader::open(key).is_some_and(|(_, kind, _)| kind == kind::PROJECT)
+}
+
+/// The range of keys of a directory's entries.
+pub fn entries_of(volume: VolumeId, dir: Ino) -> (Vec<u8>, Vec<u8>) {
+    siblings(&keys::of_inode(volume, kind::DENTRY, dir))
 }
 
 /// Whether the inode of this row has no map rows at all. A row that cannot be read says no.

@@ -1,10 +1,11 @@
 //! The feature level: the newest set of commands and rows that every member of the cluster supports.
 
-use alloc::format;
+use alloc::{format, vec};
 
 use crate::command::Reply;
 use crate::keys;
 use crate::overlay::Overlay;
+use crate::query::Query;
 use crate::row;
 use crate::row::placement::Level;
 use crate::rows::{Rows, RowsError};
@@ -19,6 +20,11 @@ pub const FEATURE_LEVEL: u32 = 1;
 /// The row cannot be read.
 pub fn feature_level(rows: &dyn Rows) -> Result<u32, RowsError> {
     Ok(row::get::<Level>(rows, &keys::level())?.map_or(0, |row| row.level))
+}
+
+/// The query for the row of the feature level, which exists from level 1 on.
+pub fn row_of_level() -> Query {
+    Query::RowsAt { keys: vec![keys::level()] }
 }
 
 pub(crate) fn raise(over: &mut Overlay<'_>, level: u32) -> Outcome<Reply> {

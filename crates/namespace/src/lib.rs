@@ -14,6 +14,7 @@
 //! | `attrs`, `xattrs`, `acl` | attributes, extended attributes, access control lists |
 //! | `commit`, `write`, `map`, `truncate`, `fallocate`, `copy` | file data: writes of exclusive and shared mounts, the extent map, truncation, preallocation, range copies |
 //! | `intent` | the intent log: small synced writes that no commit includes yet |
+//! | `lease`, `targets` | leases: their messages and commands; the inodes that commands and queries concern |
 //! | `rewrite`, `scattered` | compaction: committing it, and finding candidates |
 //! | `projects`, `footprint` | quotas; the limits on a volume's inodes and attribute bytes |
 //! | `essential` | the commands that a service without free space still accepts |
@@ -50,6 +51,7 @@ mod groups;
 mod intent;
 mod journal;
 mod keys;
+mod lease;
 mod leaving;
 mod level;
 pub mod limits;
@@ -78,6 +80,7 @@ mod scattered;
 mod sessions;
 mod skipped;
 mod slots;
+mod targets;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -100,9 +103,9 @@ pub use command::{
 };
 pub use describe::describe;
 pub use encoding::{
-    ENTRY_COMMANDS_MAX, decode_answer, decode_entry, decode_envelope, decode_journaled, decode_query,
-    decode_reply, digest, encode_answer, encode_entry, encode_envelope, encode_journaled, encode_query,
-    encode_reply,
+    ENTRY_COMMANDS_MAX, decode_answer, decode_entry, decode_envelope, decode_journaled, decode_lease_request,
+    decode_lease_response, decode_query, decode_reply, digest, encode_answer, encode_entry, encode_envelope,
+    encode_journaled, encode_lease_request, encode_lease_response, encode_query, encode_reply,
 };
 pub use files::maps;
 pub use footprint::{attribute_bytes, attribute_bytes_of, volume_size, volume_size_of};
@@ -112,17 +115,20 @@ pub use intent::{
     rows_of_logged_files,
 };
 pub use journal::{
-    Expected, Home, JOURNAL_COMMANDS_MAX, Journaled, Single, any_slot, ends_among_siblings, has_no_map, home,
-    inode_key, is_for_space, is_inode_row, predict, siblings,
+    Expected, Home, JOURNAL_COMMANDS_MAX, Journaled, Single, any_slot, ends_among_siblings, entries_of,
+    has_no_map, home, inode_key, is_for_space, is_inode_row, is_quota_row, predict, predict_shared, siblings,
 };
 pub use keys::{NAMESPACE_TABLE, RAFT_TABLE, is_of_disks, volume_of_range};
-pub use level::{FEATURE_LEVEL, feature_level};
+pub use lease::{
+    Downgrade, LEASES_PER_MESSAGE, Lease, LeaseAction, LeaseRequest, LeaseResponse, WHOLE_VOLUME,
+};
+pub use level::{FEATURE_LEVEL, feature_level, row_of_level};
 pub use located::{live_extent, row_of_extent};
 pub use lock::{Lock, LockInfo, LockKind, LockOwner, LockRange};
 pub use locks::answer::{LockedFile, granted_requests, granted_to, is_granted_to, locked_by, locked_files};
 pub use memory::MemoryRows;
 pub use merged::Merged;
-pub use opened::{OpenSession, open_sessions, row_of_session, sessions_of};
+pub use opened::{OpenSession, open_sessions, row_of_session, row_of_session_id, sessions_of};
 pub use orphans::{bytes_kept, rows_of_orphans};
 pub use placement::{
     FilePart, PlacementAnswer, PlacementChange, PlacementQuery, PlacementState, RECORD_KEY_MAX,
@@ -135,5 +141,6 @@ pub use query::{
 pub use rows::{Batch, Rows, RowsError, Write};
 pub use skipped::{epoch_by_clock, generation, skip_used_numbers};
 pub use slots::{SlotUse, slots_of, used_slots};
+pub use targets::{TargetName, Targets};
 pub use time::{is_far_ahead, next_time};
 pub use wire::DecodeError;

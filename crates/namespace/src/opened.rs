@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use types::{SessionId, VolumeId};
 
 use crate::keys;
+use crate::lease::Lease;
 use crate::query::{Query, SessionInfo};
 use crate::row;
 use crate::row::session::Session;
@@ -20,6 +21,8 @@ pub struct OpenSession {
     pub info: SessionInfo,
     /// Other mounts may have the volume too.
     pub is_shared: bool,
+    /// The highest lease that it may hold.
+    pub leases: Lease,
 }
 
 /// The query for the rows of a volume's sessions, which [`open_sessions`] decodes.
@@ -30,7 +33,12 @@ pub fn sessions_of(volume: VolumeId) -> Query {
 
 /// The query for the row of a session, which exists as long as the session is open.
 pub fn row_of_session(session: &SessionInfo) -> Query {
-    Query::RowsAt { keys: vec![keys::session(session.volume, session.session)] }
+    row_of_session_id(session.volume, session.session)
+}
+
+/// As [`row_of_session`], by the session's number.
+pub fn row_of_session_id(volume: VolumeId, session: SessionId) -> Query {
+    Query::RowsAt { keys: vec![keys::session(volume, session)] }
 }
 
 /// The sessions of a volume, of the rows that [`sessions_of`] asks for.
@@ -41,7 +49,7 @@ pub fn open_sessions(volume: VolumeId, rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Ve
     let one = |(key, value): &(Vec<u8>, Vec<u8>)| {
         let session: Session = row::parse(key, value)?;
         let info = session.info(volume, SessionId(keys::last_u64(key)));
-        Ok(OpenSession { info, is_shared: session.is_shared })
+        Ok(OpenSession { info, is_shared: session.is_shared, leases: session.leases })
     };
     rows.iter().map(one).collect()
 }

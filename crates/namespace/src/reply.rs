@@ -1,7 +1,7 @@
 //! Replies to commands.
 
 use alloc::vec::Vec;
-use types::{Errno, Grant, GroupId, VolumeId};
+use types::{Errno, Grant, GroupId, Ino, VolumeId};
 
 use crate::journal::Single;
 use crate::query::{Attr, SessionInfo};
@@ -52,6 +52,13 @@ pub enum Reply {
     /// How many rows are left to reclaim, or directories to count: at least this many, 0 if none (`Reclaim`, `SetQuota`,
     /// `RemoveQuota`, `CountQuota`).
     Left(u32),
+    /// These inode numbers are the session's (`ReserveInodes`).
+    Reserved {
+        /// The first number.
+        first: Ino,
+        /// How many; 0 if the volume is near its limit.
+        count: u64,
+    },
     /// The slot was used twice for different commands, or out of order: a bug of the client.
     SlotMisuse,
     /// A repeat of a command whose answer has been replaced; it was applied once, and not again.

@@ -6,6 +6,7 @@ use types::{Dseq, Epoch, Errno, Grant, Ino, SessionId, VolumeId};
 use crate::command::Reply;
 use crate::intent;
 use crate::keys;
+use crate::lease::Lease;
 use crate::limits::UNPINNED_MAX;
 use crate::locks;
 use crate::overlay::Overlay;
@@ -136,7 +137,7 @@ fn begin(
     }
     let epoch = next_epoch(tx)?;
     tx.volume.next_session = SessionId(id.0 + 1);
-    let session = Session { epoch, node, incarnation, settled: 0, nonce, is_shared };
+    let session = Session { epoch, node, incarnation, settled: 0, nonce, is_shared, leases: Lease::None };
     let key = keys::session(tx.id, id);
     tx.put(key, &session);
     Ok(Reply::Session(session.info(tx.id, id)))
@@ -179,8 +180,9 @@ pub(crate) fn grant_write(tx: &mut Tx<'_, '_>, ino: Ino, session: SessionId) -> 
     if intent::has_intents(tx, ino)? {
         return Err(Errno::EBUSY.into());
     }
-    let grant = tx.volume.next_grant;
-    tx.volume.next_grant = Grant(grant.0 + 1);
+    // A shared mount cannot predict the volume's counter. Grants only have to grow for each file.
+    let grant = if tx.is_under_lease { Grant(tx.inode(ino)?.grant.0 + 1) } else { tx.volume.next_grant };
+    tx.volume.next_grant = tx.volume.next_grant.max(Grant(grant.0 + 1));
     let inode = tx.edit(ino)?;
     inode.grant = grant;
     inode.applied = Dseq(0);

@@ -66,8 +66,12 @@ pub(crate) struct Tx<'o, 'r> {
     inodes: BTreeMap<Ino, (Inode, bool)>,
     /// The caller was told of success before: nothing is refused for want of space.
     pub(crate) answered: bool,
-    /// The command is no part of a journal, so others may have the volume too.
+    /// Other sessions may have the volume too.
     pub(crate) may_be_shared: bool,
+    /// The command is in the journal of a shared mount, which has write leases on its inodes.
+    pub(crate) is_under_lease: bool,
+    /// The number for a new inode, from a range that a shared mount has reserved.
+    pub(crate) reserved_ino: Option<Ino>,
     /// An exclusive mount runs the command over its cached rows.
     pub(crate) is_prediction: bool,
     /// What the command adds to the volume's attribute bytes; see `footprint`.
@@ -89,6 +93,8 @@ impl<'o, 'r> Tx<'o, 'r> {
             inodes: BTreeMap::new(),
             answered: false,
             may_be_shared: false,
+            is_under_lease: false,
+            reserved_ino: None,
             is_prediction: false,
             attributes_added: 0,
             attributes_removed: 0,
@@ -173,13 +179,27 @@ impl<'o, 'r> Tx<'o, 'r> {
 
     /// A new inode row, which takes no space yet. One more than a limit allows is `EDQUOT` or, of the volume, `ENOSPC`.
     pub(crate) fn add_inode(&mut self, inode: Inode) -> Outcome<Ino> {
-        let ino = self.volume.next_ino;
-        self.volume.next_ino = Ino(ino.0 + 1);
+        let ino = match self.reserved_ino.take() {
+            Some(ino) if self.is_prediction || self.is_unused(ino)? => ino,
+            Some(_) => return Err(Errno::EINVAL.into()),
+            None => {
+                let ino = self.volume.next_ino;
+                self.volume.next_ino = Ino(ino.0 + 1);
+                ino
+            }
+        };
         self.volume.inodes += 1;
         footprint::check_inodes(self)?;
         projects::count(self, inode.project, ONE, NOTHING, !self.answered)?;
         self.inodes.insert(ino, (inode, true));
         Ok(ino)
+    }
+
+    /// Whether a number may have been reserved, and no inode has it.
+    fn is_unused(&self, ino: Ino) -> Result<bool, RowsError> {
+        Ok(Ino::ROOT < ino
+            && ino < self.volume.next_ino
+            && self.over.get(&keys::inode(self.id, ino))?.is_none())
     }
 
     /// The inode's row goes; it takes no space any more.

@@ -58,11 +58,21 @@ pub enum Bug {
     TimesOvertakeIntents = 24,
     /// A sync does not log the writes that a background flush is storing.
     SyncTrustsFlush = 25,
+    /// A lease is granted while a change of its inode is being committed.
+    GrantDuringChange = 26,
+    /// A mount accepts a grant that a recall has overtaken.
+    GrantAfterRecall = 27,
+    /// A new leader does not wait for the leases that its predecessor granted.
+    LeaderForgetsLeases = 28,
+    /// A mount counts its leases from when a poll was answered, not from when it was sent.
+    LeaseFromResponse = 29,
+    /// The write lease of a silent mount is dropped without fencing its session.
+    WriterNotFenced = 30,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 25] = [
+    pub const ALL: [Bug; 30] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -88,6 +98,11 @@ impl Bug {
         Bug::IntentAfterItsCommit,
         Bug::TimesOvertakeIntents,
         Bug::SyncTrustsFlush,
+        Bug::GrantDuringChange,
+        Bug::GrantAfterRecall,
+        Bug::LeaderForgetsLeases,
+        Bug::LeaseFromResponse,
+        Bug::WriterNotFenced,
     ];
 
     /// Whether it takes several replicas of a Raft group to show.
@@ -102,7 +117,12 @@ impl Bug {
 
     /// Whether it is in the intent log, and takes a mount to show.
     pub fn is_in_intent_log(self) -> bool {
-        self as u8 >= Bug::IntentAfterItsCommit as u8
+        (Bug::IntentAfterItsCommit as u8..=Bug::SyncTrustsFlush as u8).contains(&(self as u8))
+    }
+
+    /// Whether it is in the lease protocol, and takes several shared mounts to show.
+    pub fn is_in_leases(self) -> bool {
+        self as u8 >= Bug::GrantDuringChange as u8
     }
 }
 

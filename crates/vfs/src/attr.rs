@@ -29,24 +29,39 @@ const DIRECTORY_TTL: Duration = Duration::from_secs(1);
 impl Vfs {
     pub(crate) async fn getattr(&self, ino: Ino) -> Result<Outcome, Errno> {
         let node = self.node(ino);
-        self.known_attr(&node).await?;
+        if !self.is_shared() {
+            self.known_attr(&node).await?;
+        }
         let (attr, ttl) = self.shown(&node).await?;
         Ok(Outcome::Attr { attr, ttl: ttl.attr })
     }
 
     /// The attributes of the rows, remembered or asked for.
     pub(crate) async fn known_attr(&self, node: &Node) -> Result<Attr, Errno> {
-        if let Some(attr) = node.state().attr() {
+        if let Some(attr) = self.current_attr(node) {
             return Ok(attr);
         }
         self.fetch_attr(node).await
     }
 
-    async fn fetch_attr(&self, node: &Node) -> Result<Attr, Errno> {
-        let asked = self.table.asked();
+    /// The remembered attributes, unless another mount may have changed them since.
+    pub(crate) fn current_attr(&self, node: &Node) -> Option<Attr> {
+        let state = node.state();
+        state.attr().filter(|_| {
+            self.leases().is_none_or(|leases| {
+                state.leased.attr_stamp.is_some_and(|stamp| leases.is_current(node.ino, stamp))
+            })
+        })
+    }
+
+    pub(crate) async fn fetch_attr(&self, node: &Node) -> Result<Attr, Errno> {
+        let (asked, stamp) = (self.table.asked(), self.leases().map(|leases| leases.stamp()));
         match self.volume.ask(Query::GetAttr { volume: self.volume.id(), ino: node.ino }).await? {
             Answer::Attr(attr) => {
-                node.state().store(asked, attr);
+                let mut state = node.state();
+                if state.store(asked, attr) {
+                    state.leased.attr_stamp = state.leased.attr_stamp.max(stamp);
+                }
                 Ok(attr)
             }
             other => Err(errno::of_wrong_answer(&other)),
@@ -125,6 +140,7 @@ impl Vfs {
         let node = self.node(ino);
         // No write is accepted, and no atime stored, while the attributes change.
         let _alone = node.size.write().await;
+        let kill_priv = kill_priv || self.truncate_kills_priv(&node, &set).await?;
         let attr = if set == SetAttr::default() && !kill_priv {
             self.set_nothing(ctx, &node).await?
         } else {
@@ -248,6 +264,10 @@ impl Vfs {
     pub(crate) fn touch(&self, node: &Node) {
         /// More reads than that in one round leave some atimes as they were, as relatime may.
         const TOUCHED_MAX: usize = 4096;
+        // On a shared mount it would turn every read into a change, which recalls the leases of all other readers.
+        if self.is_shared() {
+            return;
+        }
         let now = self.volume.now();
         let dirty = self.arena.summary(node.ino);
         let mut state = node.state();

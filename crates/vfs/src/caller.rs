@@ -13,11 +13,11 @@ use namespace::Cred;
 use crate::op::Ctx;
 
 /// The id of a caller that the request does not name.
-pub const UNNAMED: u32 = u32::MAX;
+pub(crate) const UNNAMED: u32 = u32::MAX;
 
 /// Credentials for what the kernel has already checked: sticky directories too, with groups, capabilities and mapped
 /// ids that no request tells.
-pub const CHECKED: Cred = Cred { uid: 0, gid: 0 };
+pub(crate) const CHECKED: Cred = Cred { uid: 0, gid: 0 };
 
 /// Capabilities by their numbers in linux/capability.h.
 const CAP_FOWNER: u32 = 3;

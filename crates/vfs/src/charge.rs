@@ -7,6 +7,7 @@ use types::{BLOCK, Errno, Ino};
 
 use crate::errno;
 use crate::layout::block_bytes;
+use crate::node::Node;
 use crate::space::{Charge, RECLAIM_WAIT, RECLAIM_WAITS, WALKS_MAX};
 use crate::vfs::Vfs;
 
@@ -54,6 +55,24 @@ impl Vfs {
     pub(crate) fn moved(&self, before: u64, attr: &Attr) {
         self.quotas.moved(attr.project, before, attr.allocated);
         self.space.moved(before, attr.allocated);
+    }
+
+    /// Charges for a command that allocates a range of a file, and waits for space if needed. On a shared mount the service checks
+    /// the limits, and nothing is charged.
+    pub(crate) async fn charge_for_command(
+        &self,
+        node: &Node,
+        range: &Range<u64>,
+        charge: Charge,
+    ) -> Result<Charge, Errno> {
+        if self.is_shared() {
+            return Ok(Charge::default());
+        }
+        let charge = Charge { label: self.label_of(node).await?, ..charge };
+        match self.charge(charge) {
+            true => Ok(charge),
+            false => self.wait_for_space(node.ino, range, charge).await,
+        }
     }
 
     /// Charges for the blocks of a range what did not fit for sure, or finds that it does not fit: `EDQUOT` if a quota

@@ -88,11 +88,8 @@ impl Vfs {
         self.flush_node(source).await?;
         let range = to.offset..to.offset + len;
         // The disks get nothing new.
-        let charge = Charge { growth: block_bytes(&range), disk: 0, label: self.label_of(target).await? };
-        let charged = match self.charge(charge) {
-            true => charge,
-            false => self.wait_for_space(to.ino, &range, charge).await?,
-        };
+        let charge = Charge { growth: block_bytes(&range), disk: 0, label: Ino(0) };
+        let charged = self.charge_for_command(target, &range, charge).await?;
         let shared = self.share_charged(ctx, from, target, &range).await;
         self.give_back(charged);
         shared
@@ -108,7 +105,8 @@ impl Vfs {
         // What was written to the destination before lies below the copy, and what comes after above it.
         let _alone = target.size.write().await;
         let no_flush = target.flush.lock().await;
-        if self.arena.has_any(target.ino, range.clone()) {
+        // On a shared mount the command may wait for other mounts, and a recall must not need these locks meanwhile.
+        if self.is_shared() || self.arena.has_any(target.ino, range.clone()) {
             self.flush_all_of(target, &no_flush).await?;
         }
         let asked = self.table.asked();
@@ -119,7 +117,7 @@ impl Vfs {
             to: target.ino,
             to_offset: range.start,
             len: range.end - range.start,
-            kill_priv: kills_priv(ctx, &before),
+            kill_priv: self.command_kills_priv(ctx, &before).await?,
         };
         match self.call_for(ctx, command).await? {
             Reply::Copied { attr, bytes } => {

@@ -30,7 +30,7 @@ impl Vfs {
         if after < DOT_DOT && entries.len() < max {
             let parent = match self.parent_of(ino).await {
                 // It was removed while it is open.
-                Err(Errno::ENOENT | Errno::ESTALE) if node.state().is_nameless() => ino,
+                Err(Errno::ENOENT | Errno::ESTALE) if self.is_shared() || node.state().is_nameless() => ino,
                 parent => parent?,
             };
             entries.push(dot(DOT_DOT, parent, b".."));

@@ -251,7 +251,7 @@ impl Vfs {
     }
 
     /// Flushes these files, several at once; how many succeeded, and the errors of the others.
-    async fn flush_these(&self, inos: Vec<Ino>) -> (usize, Vec<Errno>) {
+    pub(crate) async fn flush_these(&self, inos: Vec<Ino>) -> (usize, Vec<Errno>) {
         let flushes = stream::iter(inos).map(|ino| async move {
             let node = self.node(ino);
             request_id::RequestId::current_or_new().scope(Box::pin(self.flush_node(&node))).await

@@ -1,4 +1,4 @@
-//! Reads of extents that may have been moved or freed since their file's map was read. Shared mounts use this too.
+//! Reads of extents that may have been moved or freed since their file's map was read.
 
 use std::ops::Range;
 
@@ -9,7 +9,7 @@ use types::ExtentId;
 
 /// Reads a range of an extent, wherever it is stored by now. After [`ReadExtentError::Freed`], the caller must read the file's
 /// map again. Dropping the future is safe.
-pub async fn read_extent(
+pub(crate) async fn read_extent(
     extents: &Extents,
     session: &Session,
     row: &ExtentRow,

@@ -166,7 +166,11 @@ impl Vfs {
     ///
     /// This does not wait for a flush that is under way. The service ignores writes that its commit has already included.
     async fn log_intent(&self, node: &Node) -> bool {
-        if !self.volume.extents.metadata_features().intents || self.volume.broken().is_some() {
+        // Only an exclusive mount can replay intents.
+        if self.is_shared()
+            || !self.volume.extents.metadata_features().intents
+            || self.volume.broken().is_some()
+        {
             return false;
         }
         if planted_bugs::is(Bug::SyncTrustsFlush) && node.flush.try_lock().is_err() {

@@ -1,8 +1,8 @@
-//! Filesystem semantics of an exclusive mount, independent of FUSE.
+//! Filesystem semantics, independent of FUSE.
 //!
-//! [`Vfs`] serves the only mount of a volume. Every change to the volume passes through it, so both it and the kernel can
-//! cache attributes. Written data is buffered in the arena, is visible immediately, and is committed to the file in write
-//! order when it is flushed.
+//! [`Vfs`] serves one mount of a volume. Written data is buffered in the arena, is visible immediately, and is committed to the
+//! file in write order when it is flushed. An exclusive mount caches and buffers everything. A shared mount does so only for the
+//! inodes on which it has leases, and the crate `shared-mount` keeps the kernel's caches within those.
 //!
 //! | module | has |
 //! |---|---|
@@ -16,6 +16,8 @@
 //! | `space`, `charge`, `quota`, `room`, `statfs` | space reservation: `ENOSPC` and `EDQUOT`; free space |
 //! | `memory` | the memory budget of all mounts |
 //! | `compact` | compaction |
+//! | `shared` | what differs on a shared mount: buffering under leases, write-through, compaction beside other writers |
+//! | `notice` | what a filesystem tells the kernel without being asked |
 //! | `table`, `node`, `handle`, `orphans` | the inode cache, an inode, open files, removed inodes |
 //! | `interrupt` | changes whose callers were killed |
 //! | `resent`, `resume` | failover: resent requests; recovery of buffered writes |
@@ -40,6 +42,7 @@ mod memory;
 mod name_locks;
 mod names;
 mod node;
+mod notice;
 mod op;
 mod open;
 mod orphans;
@@ -54,6 +57,7 @@ mod resume;
 mod room;
 mod seal;
 mod seek;
+mod shared;
 mod space;
 mod statfs;
 mod table;
@@ -65,21 +69,18 @@ mod xattr;
 #[cfg(test)]
 mod tests;
 
-pub use caller::{CHECKED, UNNAMED};
 pub use compact::CompactionFigures;
 pub use filesystem::{Filesystem, OpFuture};
 pub use flusher::FlushAllError;
-pub use follow::read_extent;
 pub use memory::Memory;
-pub use names::{check_name, rename_mode};
+pub use notice::Notice;
+
 pub use node::without_set_id;
 pub use op::{
     Ctx, Handle, Listed, Op, OpenFlags, Outcome, ReadFlags, RenameFlags, SeekTo, StatFs, TimeToLive,
     WriteFlags,
 };
 pub use resent::StaleKernelState;
-pub use room::{DiskRoom, TakenRoom};
+
 pub use space::DiskReservations;
 pub use vfs::{Figures, Parts, Vfs};
-pub use write::kills_priv;
-pub use xattr::check_name as check_attribute_name;

@@ -12,7 +12,7 @@ use crate::table::NodeRef;
 use crate::vfs::Vfs;
 
 /// A name that can be made or taken away.
-pub fn check_name(name: &[u8]) -> Result<(), Errno> {
+pub(crate) fn check_name(name: &[u8]) -> Result<(), Errno> {
     match name {
         b"" => Err(Errno::ENOENT),
         b"." | b".." => Err(Errno::EINVAL),
@@ -112,7 +112,7 @@ impl Vfs {
         self.volume.check_not_broken()?;
         check_name(&name)?;
         let directory = self.node(parent);
-        let _name = self.names.lock(parent, &name).await;
+        let _name = self.lock_name(parent, &name).await;
         let changing = directory.change();
         let command = Command::Create { parent, name, kind, mode, umask, cred: ctx.cred };
         let asked = self.table.asked();
@@ -145,7 +145,9 @@ impl Vfs {
         match self.call_for_inode(ctx, command).await? {
             Reply::Attr(attr) => {
                 let node = self.node(attr.ino);
-                node.state().set_nameless();
+                if !self.is_shared() {
+                    node.state().set_nameless();
+                }
                 self.take_initial_grant(&node);
                 Ok(self.made(asked, attr, Some(open)).await)
             }
@@ -173,7 +175,7 @@ impl Vfs {
         self.volume.check_not_broken()?;
         check_name(&name)?;
         let (node, directory) = (self.node(ino), self.node(parent));
-        let _name = self.names.lock(parent, &name).await;
+        let _name = self.lock_name(parent, &name).await;
         let changing = directory.change();
         let asked = self.table.asked();
         let reply = self.call_for_inode(ctx, Command::Link { ino, parent, name }).await?;
@@ -187,7 +189,12 @@ impl Vfs {
         }
     }
 
-    /// What a name stands for now. The caller holds the name's lock, so it stays so.
+    /// Keeps this mount from changing a name. That is of no use on a shared mount, where others change it too.
+    async fn lock_name(&self, parent: Ino, name: &[u8]) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        if self.is_shared() { None } else { Some(self.names.lock(parent, name).await) }
+    }
+
+    /// What a name stands for now.
     async fn named(&self, parent: Ino, name: &[u8]) -> Result<Option<Ino>, Errno> {
         let query = Query::Lookup { volume: self.volume.id(), parent, name: name.to_vec() };
         match self.volume.ask(query).await {
@@ -215,7 +222,7 @@ impl Vfs {
         }
         self.release_full_batch().await;
         let within = self.node(parent);
-        let _name = self.names.lock(parent, &name).await;
+        let _name = self.lock_name(parent, &name).await;
         let changing = within.change();
         let asked = self.table.asked();
         let (pinned, cred) = (true, CHECKED);
@@ -238,7 +245,8 @@ impl Vfs {
     fn lost_a_name(&self, asked: AttrEpoch, attr: Attr) {
         let node = self.node(attr.ino);
         self.table.store_change(&node, asked, attr);
-        if attr.nlink > 0 {
+        // On a shared volume any mount may have it open, so its writes are still needed. `shared-mount` releases it.
+        if attr.nlink > 0 || self.is_shared() {
             return;
         }
         let is_over = {
@@ -273,7 +281,10 @@ impl Vfs {
         }
         self.release_full_batch().await;
         let (from, to) = (self.node(parent), self.node(new_parent));
-        let _names = self.names.lock_both((parent, &name), (new_parent, &new_name)).await;
+        let _names = match self.is_shared() {
+            true => None,
+            false => Some(self.names.lock_both((parent, &name), (new_parent, &new_name)).await),
+        };
         // The whiteout belongs to its maker.
         let cred = if flags.whiteout { ctx.cred } else { CHECKED };
         let rename = |(name, new_name)| Command::Rename {
@@ -301,8 +312,10 @@ impl Vfs {
             return self.renamed(asked, &reply, parent, new_parent);
         }
         drop(changing);
-        let moved = self.named(parent, &name).await?.ok_or(Errno::ENOENT)?;
-        self.flush_node(&self.node(moved)).await?;
+        if self.arena.dirty_bytes() > 0 {
+            let moved = self.named(parent, &name).await?.ok_or(Errno::ENOENT)?;
+            self.flush_node(&self.node(moved)).await?;
+        }
         let changing = (from.change(), to.change());
         let asked = self.table.asked();
         let reply = self.call_for(ctx, rename((name, new_name))).await?;
@@ -339,7 +352,7 @@ fn mode_replaces(mode: RenameMode) -> bool {
 }
 
 /// The combinations that renameat2(2) allows.
-pub fn rename_mode(flags: RenameFlags) -> Result<RenameMode, Errno> {
+fn rename_mode(flags: RenameFlags) -> Result<RenameMode, Errno> {
     match (flags.no_replace, flags.exchange, flags.whiteout) {
         (false, false, false) => Ok(RenameMode::Replace),
         (true, false, false) => Ok(RenameMode::NoReplace),

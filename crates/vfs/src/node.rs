@@ -10,6 +10,7 @@ use types::{BLOCK, Dseq, Errno, Grant, Ino, Nanos};
 
 use crate::op::{Handle, OpenFlags};
 use crate::read_ahead::ReadAhead;
+use crate::shared::Leased;
 use crate::space::Charge;
 
 /// An inode that the kernel refers to, or that has work left.
@@ -23,6 +24,8 @@ pub(crate) struct Node {
     pub(crate) flush: tokio::sync::Mutex<()>,
     /// Held while an intent is put together and journaled, so that intents have no gaps.
     pub(crate) logging: tokio::sync::Mutex<()>,
+    /// Held by an append on a shared mount, where the kernel does not know the end of the file.
+    pub(crate) appending: tokio::sync::Mutex<()>,
     state: Mutex<NodeState>,
 }
 
@@ -82,6 +85,8 @@ pub(crate) struct NodeState {
     pub(crate) stream: ReadAhead,
     /// Handles that were told of late errors after they were opened: serial and count.
     pub(crate) told: Vec<(u32, u32)>,
+    /// On a shared mount: the leases under which the other fields were learned.
+    pub(crate) leased: Leased,
 }
 
 /// The last flush failed, and the data is still in the arena.
@@ -106,6 +111,7 @@ impl Node {
             size: tokio::sync::RwLock::new(()),
             flush: tokio::sync::Mutex::new(()),
             logging: tokio::sync::Mutex::new(()),
+            appending: tokio::sync::Mutex::new(()),
             state: Mutex::new(NodeState::default()),
         }
     }

@@ -54,6 +54,8 @@ pub struct ReadFlags {
     pub direct: bool,
     /// `O_NOATIME`: the atime stays as it is.
     pub keeps_atime: bool,
+    /// The kernel is filling its page cache, for a cached read, a mapping or sendfile(2).
+    pub fills_pages: bool,
 }
 
 /// How one write is done, beyond how its file is open.
@@ -173,7 +175,7 @@ pub enum Op {
     /// opendir(3): `Opened`.
     OpenDir { ino: Ino },
     /// readdir(3) behind `after` (0 to start; the first two are `.` with cookie 1 and `..` with cookie 2), at most
-    /// `max` entries: `Entries`. `plus`: with attributes, each but `.` and `..` counting a reference for `Forget`.
+    /// `max` entries: `Entries`. `plus`: with attributes; each entry that has them counts a reference for `Forget`.
     ReadDir { ino: Ino, handle: Handle, after: u64, max: u32, plus: bool },
     /// closedir(3): `Done`.
     ReleaseDir { ino: Ino, handle: Handle },

@@ -13,8 +13,8 @@ impl Vfs {
     pub(crate) async fn open(&self, ctx: Ctx, ino: Ino, flags: OpenFlags) -> Result<Outcome, Errno> {
         let node = self.node(ino);
         {
-            let attr = self.known_attr(&node).await?;
-            if is_directory(&attr) && flags.write {
+            // The caller of a shared mount has just read the attributes, and they may not be cached.
+            if !self.is_shared() && is_directory(&self.known_attr(&node).await?) && flags.write {
                 return Err(Errno::EISDIR);
             }
             let mut state = node.state();

@@ -118,7 +118,10 @@ impl Vfs {
                 if let Some((before, attr)) = pending.moved {
                     self.moved(before, &attr);
                     // Not before: the rows that compaction looks at are the service's.
-                    self.compaction.written_in_pieces(pending.ino, attr.size, &pending.pieces);
+                    match self.is_shared() {
+                        true => self.pieces.note(&attr, &pending.pieces),
+                        false => self.compaction.written_in_pieces(pending.ino, attr.size, &pending.pieces),
+                    }
                 }
                 self.give_back(pending.charge);
             }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use extents::ReadExtentError;
 use futures_util::future::join_all;
 use namespace::{Answer, Attr, ExtentRow, MapSegment, Query};
-use types::{Errno, Ino};
+use types::{Errno, FILE_SIZE_MAX, Ino};
 
 use crate::errno;
 use crate::node::Node;
@@ -25,6 +25,10 @@ const AHEAD_SEGMENTS: u32 = 16;
 /// How often a map is read again because one of its extents was freed. Each try loses only to another change of the same range.
 const MAP_TRIES: u32 = 1_000;
 
+/// How often a shared mount reads a long map again because the file changed in between. After that, the parts may be of different
+/// versions.
+const CONSISTENT_TRIES: u32 = 8;
+
 /// How often a read starts again because records were freed under it, before it keeps them from being freed.
 const READ_TRIES: u32 = 3;
 
@@ -38,13 +42,19 @@ impl Vfs {
         flags: ReadFlags,
     ) -> Result<Outcome, Errno> {
         let node = self.node(ino);
-        let attr = self.known_attr(&node).await?;
-        self.check_data(&attr, handle.reads())?;
+        let size = match self.is_shared() {
+            true => Box::pin(self.prepare_shared_read(&node, handle, flags)).await?,
+            false => {
+                let attr = self.known_attr(&node).await?;
+                self.check_data(&attr, handle.reads())?;
+                attr.size
+            }
+        };
         let reach = self.extent_cache.reach();
         let ahead = node.state().stream.note(offset, u64::from(len), reach.unwrap_or(0));
         // Without memory for whole extents each part is read by itself.
         let ahead = ahead.filter(|_| reach.is_some());
-        if let Some(range) = ahead.clone().filter(|range| range.start < Vfs::size_shown(&attr, None)) {
+        if let Some(range) = ahead.clone().filter(|range| range.start < size) {
             self.read_ahead(ino, range).await;
         }
         let mut has_flushed = false;
@@ -96,6 +106,9 @@ impl Vfs {
         len: u32,
         sequential: bool,
     ) -> Result<Vec<u8>, Errno> {
+        if self.is_shared() && self.dirty(node).is_none() {
+            return self.read_committed(node, offset, len, sequential).await;
+        }
         let attr = self.known_attr(node).await?;
         let dirty = self.dirty(node);
         let size = Vfs::size_shown(&attr, dirty.as_ref());
@@ -114,6 +127,23 @@ impl Vfs {
             self.read_mapped(node.ino, offset, &mut bytes, sequential).await?;
             self.lay_records(node, offset, &mut bytes)?;
         }
+        Ok(bytes)
+    }
+
+    /// Reads a file that other mounts may be changing. The size comes with the map, so that both are of the same moment.
+    async fn read_committed(
+        &self,
+        node: &Node,
+        offset: u64,
+        len: u32,
+        sequential: bool,
+    ) -> Result<Vec<u8>, Errno> {
+        if self.current_attr(node).is_some_and(|attr| offset >= attr.size) {
+            return Ok(Vec::new());
+        }
+        let mut bytes = vec![0; u64::from(len).min(FILE_SIZE_MAX.saturating_sub(offset)) as usize];
+        let attr = self.read_mapped(node.ino, offset, &mut bytes, sequential).await?;
+        bytes.truncate(attr.size.saturating_sub(offset).min(len.into()) as usize);
         Ok(bytes)
     }
 
@@ -137,7 +167,9 @@ impl Vfs {
     ) -> Result<Attr, Errno> {
         let mut tries = 0;
         loop {
-            match self.read_rows_once(ino, offset, bytes, sequential).await {
+            let may_retry = self.is_shared() && tries < CONSISTENT_TRIES;
+            match self.read_rows_once(ino, offset, bytes, (sequential, may_retry)).await {
+                Err(RowsError::Changed) => tries += 1,
                 Err(RowsError::Freed(_)) if tries < MAP_TRIES => tries += 1,
                 Err(RowsError::Freed(error)) => {
                     tracing::error!(ino = ino.0, %error, "cannot read a file");
@@ -155,8 +187,9 @@ impl Vfs {
         ino: Ino,
         offset: u64,
         bytes: &mut [u8],
-        sequential: bool,
+        (sequential, may_retry): (bool, bool),
     ) -> Result<Attr, RowsError> {
+        let mut version = None;
         let end = offset + bytes.len() as u64;
         let mut at = offset;
         loop {
@@ -166,6 +199,9 @@ impl Vfs {
                 Answer::Map { prefix, segments, attr } => (prefix, segments, attr),
                 other => return Err(RowsError::Failed(errno::of_wrong_answer(&other))),
             };
+            if *version.get_or_insert(attr.change) != attr.change && may_retry {
+                return Err(RowsError::Changed);
+            }
             let shown = at..end.min(attr.size);
             if let Some(part) = common(&(0..prefix.len() as u64), &shown) {
                 let from = &prefix[part.start as usize..part.end as usize];
@@ -254,6 +290,8 @@ impl Vfs {
 enum RowsError {
     /// An extent was freed: the file was changed after its map was read.
     Freed(Box<ReadExtentError>),
+    /// Another mount changed the file between two parts of its map.
+    Changed,
     Failed(Errno),
 }
 

@@ -73,12 +73,15 @@ impl Vfs {
         let Some(reply) = reply else { return Ok(None) };
         self.changes.begin(ctx.unique);
         let outcome = match (op, reply) {
+            // The request may have been about to retry.
+            (_, Reply::Failed(Errno::EAGAIN | Errno::ENOSPC | Errno::EDQUOT)) if self.is_shared() => {
+                return Ok(self.run_again(ctx));
+            }
             (_, Reply::Failed(errno)) => return Err(errno),
             // Nothing could be shared, and the bytes were to be copied next.
-            (Op::CopyRange { .. }, Reply::Copied { bytes: 0, .. }) => {
-                self.volume.session.answered(ctx.unique);
-                self.changes.take_back(ctx.unique);
-                return Ok(None);
+            (Op::CopyRange { .. }, Reply::Copied { bytes: 0, .. }) => return Ok(self.run_again(ctx)),
+            (Op::Write { .. } | Op::CopyRange { .. }, Reply::Written { bytes, .. }) => {
+                Outcome::Written(bytes)
             }
             (Op::Create { open, .. }, Reply::Attr(attr)) => self.made_before(attr, *open).await?,
             (Op::CreateNameless { open, .. }, Reply::Attr(attr)) => {
@@ -102,6 +105,13 @@ impl Vfs {
             _ => return Err(foreign(ctx)),
         };
         Ok(Some(outcome))
+    }
+
+    /// Drops the result of a resent request that changed nothing, so that it is run anew.
+    fn run_again(&self, ctx: Ctx) -> Option<Outcome> {
+        self.volume.session.answered(ctx.unique);
+        self.changes.take_back(ctx.unique);
+        None
     }
 
     /// What was made, as it is now: others may have changed it since.

@@ -1,7 +1,7 @@
 //! Failover: a mount goes on with what an earlier engine had accepted.
 
 use arena::Record;
-use namespace::{Answer, Attr, Query};
+use namespace::{Answer, Attr, Lease, Query};
 use types::{BLOCK, Dseq, Errno, Ino};
 
 use crate::errno;
@@ -26,7 +26,13 @@ impl Vfs {
         vfs.table.was_before();
         vfs.resumed = true;
         vfs.space.refresh(&vfs.volume).await?;
-        vfs.find_nameless().await?;
+        match vfs.leases() {
+            // A write lease is returned only after the file's records are gone.
+            Some(leases) => {
+                vfs.arena.dirty(usize::MAX).iter().for_each(|dirty| leases.inherit(dirty.ino, Lease::Write))
+            }
+            None => vfs.find_nameless().await?,
+        }
         vfs.recover_writes().await?;
         Ok(vfs)
     }

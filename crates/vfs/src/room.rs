@@ -1,4 +1,4 @@
-//! Free space on the disks for a mount that accepts nothing before it is stored.
+//! Free space: room on the disks for writes that are stored at once, and what statfs(2) reports.
 
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ use crate::statfs::room_on;
 
 /// What is free on disks to which other mounts write too: what those have accepted, and not stored yet, is theirs.
 #[derive(Clone, Debug, Default)]
-pub struct DiskRoom(Arc<DiskReservations>);
+pub(crate) struct DiskRoom(Arc<DiskReservations>);
 
 /// Room that is set aside until this is dropped.
 #[derive(Debug)]
-pub struct TakenRoom {
+pub(crate) struct TakenRoom {
     of: Arc<DiskReservations>,
     bytes: u64,
 }
@@ -34,23 +34,23 @@ fn footprint(len: u64) -> u64 {
 
 impl DiskRoom {
     /// The room that others leave who use the same disks.
-    pub fn beside(others: &Arc<DiskReservations>) -> DiskRoom {
+    pub(crate) fn beside(others: &Arc<DiskReservations>) -> DiskRoom {
         DiskRoom(Arc::clone(others))
     }
 
     /// Sets room for an extent of `len` bytes aside; `None` if there is none on `disks`.
-    pub fn take(&self, len: u64, disks: impl FnOnce() -> Space) -> Option<TakenRoom> {
+    pub(crate) fn take(&self, len: u64, disks: impl FnOnce() -> Space) -> Option<TakenRoom> {
         let bytes = footprint(len);
         self.0.set_aside(bytes, disks).then(|| TakenRoom { of: Arc::clone(&self.0), bytes })
     }
 
     /// What has to be free on disks of `total` bytes for an extent of `len` bytes.
-    pub fn needs(&self, len: u64, total: u64) -> u64 {
+    pub(crate) fn needs(&self, len: u64, total: u64) -> u64 {
         self.0.needs(footprint(len), total)
     }
 
     /// Bytes of files that `disks` have room for once `coming` more are free.
-    pub fn left(&self, disks: Space, coming: u64) -> u64 {
+    pub(crate) fn left(&self, disks: Space, coming: u64) -> u64 {
         room_on(disks, self.0.needs(0, 0), coming)
     }
 }
@@ -58,7 +58,7 @@ impl DiskRoom {
 impl StatFs {
     /// What statfs(2) tells of an inode of `volume` that counts for these quotas, the innermost first. `room`: bytes of files
     /// that the disks have room for. What was accepted and is not stored yet counts too: `growth` bytes in all, and `charged` to a quota.
-    pub fn of(
+    pub(crate) fn of(
         volume: &VolumeInfo,
         quotas: &[QuotaInfo],
         room: u64,

@@ -14,6 +14,7 @@ use types::{BLOCK, EXTENT_MAX, Errno, Ino};
 
 use crate::errno;
 use crate::layout::block_bytes;
+use crate::shared::credit_of;
 use crate::volume::Volume;
 
 /// A write may take twice its blocks of the disk: a block of data comes with a block of header.
@@ -242,10 +243,16 @@ impl Space {
             // A flush that ended since the question was asked has given its charge back, and its bytes may not be in the
             // answer.
             known.used = if known.moves == moves { info.used } else { known.used.max(info.used) };
-            known.limit = info.limit;
+            known.limit =
+                if volume.session.leases().is_some() { known.used + credit_of(&info) } else { info.limit };
             *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(info.clone());
             return Ok(info);
         }
+    }
+
+    /// Ends the credit of a shared mount, so that its next buffered write asks how much is free.
+    pub(crate) fn expire(&self) {
+        self.known().limit = 0;
     }
 
     /// The result of the last [`Space::refresh`], with this mount's flushes since then.

@@ -24,6 +24,8 @@ use crate::orphans::Orphans;
 use crate::pending_commits::PendingCommits;
 use crate::quota::Quotas;
 use crate::read_ahead::ExtentCache;
+use crate::room::DiskRoom;
+use crate::shared::Pieces;
 use crate::space::{DiskReservations, Space};
 use crate::table::{NodeRef, Table};
 use crate::volume::{Volume, succeeded};
@@ -68,7 +70,7 @@ pub struct Figures {
     pub compaction: CompactionFigures,
 }
 
-/// One mount, which has its volume alone.
+/// One mount of a volume.
 pub struct Vfs {
     pub(crate) volume: Arc<Volume>,
     pub(crate) arena: Arc<Arena>,
@@ -89,6 +91,10 @@ pub struct Vfs {
     /// Whether no write is accepted any more. Read-locked while one is, so that none is under way once it is set.
     pub(crate) writes_ended: RwLock<bool>,
     pub(crate) names: NameLocks,
+    /// The free space for writes that a shared mount stores at once.
+    pub(crate) room: DiskRoom,
+    /// What a shared mount has written in pieces.
+    pub(crate) pieces: Pieces,
     serial: AtomicU32,
     /// There was an engine before this one: what it had open may still be.
     pub(crate) resumed: bool,
@@ -109,6 +115,7 @@ impl Vfs {
         let volume = Arc::new(Volume::new(session, extents, clock));
         let freed = Arc::clone(&volume.freed);
         arena.on_freed(move || freed.notify_waiters());
+        let room = DiskRoom::beside(&reservations);
         let (space, flusher) = (Arc::new(Space::new(reservations)), Flusher::default());
         Vfs {
             arena,
@@ -123,6 +130,8 @@ impl Vfs {
             orphans: Orphans::default(),
             writes_ended: RwLock::new(false),
             names: NameLocks::new(),
+            room,
+            pieces: Pieces::default(),
             serial: AtomicU32::new(serial),
             resumed: false,
             found_nameless: Mutex::default(),
@@ -136,6 +145,10 @@ impl Vfs {
     /// Gives memory back that is kept for what may come, if nothing comes, or others need it more. To be called once a second.
     pub async fn trim(&self) {
         self.extent_cache.trim();
+        if let Some(leases) = self.leases() {
+            leases.trim();
+            self.space.expire();
+        }
         self.volume.session.trim().await;
         if let Err(error) = self.arena.trim() {
             tracing::debug!(%error, "cannot release unused arena memory");
@@ -212,6 +225,18 @@ impl Vfs {
                 Box::pin(self.fallocate(ctx, ino, handle, mode, offset, len)).await
             }
         }
+    }
+
+    /// As [`Vfs::handle`] for an [`Op::Write`], which the caller keeps in order to retry it.
+    pub async fn handle_write(&self, op: &Op, ctx: Ctx) -> Result<Outcome, Errno> {
+        let Op::Write { ino, handle, offset, data, flags } = op else { return Err(Errno::EINVAL) };
+        let _running = self.changes.start(ctx.unique);
+        if ctx.resent
+            && let Some(outcome) = Box::pin(self.replay_outcome(op, ctx)).await?
+        {
+            return Ok(outcome);
+        }
+        self.write(ctx, *ino, *handle, *offset, data, *flags).await
     }
 
     /// From now on every write is refused with `EIO`: what [`Vfs::flush_everything`] stores after this is all that was

@@ -21,17 +21,19 @@ use crate::vfs::Vfs;
 const STUCK: Duration = Duration::from_secs(5);
 
 /// A part of a write as it goes into one record.
-struct Piece<'a> {
-    offset: u64,
-    data: &'a [u8],
+pub(crate) struct Piece<'a> {
+    pub(crate) offset: u64,
+    pub(crate) data: &'a [u8],
     /// 0 for all but the last piece: a repeated request is taken as accepted only if all of it was.
-    unique: u64,
+    pub(crate) unique: u64,
     /// The number of the request, and whether this is its first piece.
-    request: u64,
-    is_first: bool,
-    kill_priv: bool,
+    pub(crate) request: u64,
+    pub(crate) is_first: bool,
+    pub(crate) kill_priv: bool,
     /// What the file counts for.
-    label: Ino,
+    pub(crate) label: Ino,
+    /// On a shared mount: the [term](meta_client::Leases::write_term) of the write lease under which it was prepared.
+    pub(crate) term: Option<u64>,
 }
 
 impl Piece<'_> {
@@ -61,6 +63,9 @@ impl Vfs {
     ) -> Result<Outcome, Errno> {
         self.volume.check_not_broken()?;
         let node = self.node(ino);
+        if self.is_shared() {
+            return Box::pin(self.write_shared(ctx, &node, handle, offset, data, flags)).await;
+        }
         let attr = self.known_attr(&node).await?;
         self.check_data(&attr, handle.writes())?;
         if offset.checked_add(data.len() as u64).is_none_or(|end| end > FILE_SIZE_MAX) {
@@ -74,8 +79,16 @@ impl Vfs {
             let last = written + part.len() == data.len();
             let unique = if last { ctx.unique } else { 0 };
             let (offset, request) = (offset + written as u64, ctx.unique);
-            let piece =
-                Piece { offset, data: part, unique, request, is_first: written == 0, kill_priv, label };
+            let piece = Piece {
+                offset,
+                data: part,
+                unique,
+                request,
+                is_first: written == 0,
+                kill_priv,
+                label,
+                term: None,
+            };
             match self.write_piece(&node, &piece).await {
                 Ok(()) => written += part.len(),
                 // As write(2) does: what was written counts, and the next call gets the error.
@@ -109,7 +122,8 @@ impl Vfs {
         Ok(Outcome::Written(bytes as u32))
     }
 
-    async fn write_piece(&self, node: &Node, piece: &Piece<'_>) -> Result<(), Errno> {
+    /// On a shared mount, `EAGAIN` if the piece cannot be buffered now.
+    pub(crate) async fn write_piece(&self, node: &Node, piece: &Piece<'_>) -> Result<(), Errno> {
         let mut charged = None;
         let result = self.write_charged(node, piece, &mut charged).await;
         if let (Err(_), Some(charged)) = (&result, charged) {
@@ -148,7 +162,10 @@ impl Vfs {
                 Refused::Space => {
                     let range = piece.range();
                     let whole = Charge::of(&range, block_bytes(&range), piece.label);
-                    *charged = Some(self.wait_for_space(node.ino, &range, whole).await?);
+                    *charged = Some(match self.is_shared() {
+                        true => self.renew_credit(whole).await?,
+                        false => self.wait_for_space(node.ino, &range, whole).await?,
+                    });
                 }
                 Refused::Arena => {
                     self.volume.check_not_broken()?;
@@ -183,6 +200,9 @@ impl Vfs {
         let mut state = node.state();
         if state.is_gone() {
             return Err(Refused::Failed(Errno::ESTALE));
+        }
+        if !self.may_buffer(node.ino, &state, piece.term) {
+            return Err(Refused::Failed(Errno::EAGAIN));
         }
         let range = piece.range();
         let blocks = (range.start / BLOCK, range.end.div_ceil(BLOCK));
@@ -236,25 +256,34 @@ impl Vfs {
         }
         // Two that ask at once would each void the other's.
         let _one = node.flush.lock().await;
-        if let Some(grant) = node.state().grant {
+        let (grant, term) = {
+            let state = node.state();
+            (state.grant, state.leased.term)
+        };
+        if let Some(grant) = grant {
             return Ok(grant);
         }
         // Records of a grant are committed under it; those that are left of a node that was forgotten are ours too.
         let grant = match self.arena.summary(node.ino) {
             Some(dirty) => dirty.grant,
+            None if self.has_unused_grant(node) => Grant(0),
             None => match self.volume.call(Command::GrantWrite { ino: node.ino }).await? {
                 Reply::Granted(grant) => grant,
                 other => return Err(errno::of_wrong_reply(&other)),
             },
         };
-        node.state().grant = Some(grant);
+        let mut state = node.state();
+        if state.leased.term == term {
+            state.grant = Some(grant);
+        }
         Ok(grant)
     }
 
     /// Takes grant 0 of a file that this mount has just created, which saves its first write a command.
     pub(crate) fn take_initial_grant(&self, node: &Node) {
         // A write that holds the lock is already asking for a grant.
-        if self.volume.extents.metadata_features().level >= 1
+        if !self.is_shared()
+            && self.volume.extents.metadata_features().level >= 1
             && let Ok(_no_request) = node.flush.try_lock()
             && self.arena.allow_intents().is_ok()
         {
@@ -283,12 +312,11 @@ impl Vfs {
             _ => return Err(Errno::EFBIG),
         };
         let grows = mode != FallocateMode::PunchHole;
-        let mut charge = Charge::of_reserve(&range, self.label_of(&node).await?);
+        let mut charge = Charge::of_reserve(&range, Ino(0));
         // Nothing waits to be stored, so the range may be as large as all free space, not only this client's share.
         charge.disk = self.volume.extents.share_of(charge.disk);
         let charged = match grows {
-            true if self.charge(charge) => charge,
-            true => self.wait_for_space(ino, &range, charge).await?,
+            true => self.charge_for_command(&node, &range, charge).await?,
             false => Charge::default(),
         };
         let done = self.fallocate_charged(ctx, &node, mode, &range).await;
@@ -316,7 +344,7 @@ impl Vfs {
         }
         let asked = self.table.asked();
         let before = self.known_attr(node).await?;
-        let kill_priv = kills_priv(ctx, &before);
+        let kill_priv = self.command_kills_priv(ctx, &before).await?;
         let (offset, len) = (range.start, range.end - range.start);
         let promise = EarlyReply { outcome: Outcome::Done, changes: Some((node.ino, None)) };
         self.changes.set_early_reply(ctx.unique, promise);
@@ -345,7 +373,7 @@ impl Vfs {
 
 /// Whether set-id bits and capabilities go where the kernel leaves that to us and does not tell the caller's rights
 /// (HANDLE_KILLPRIV_V2): with fallocate(2) and copy_file_range(2).
-pub fn kills_priv(ctx: Ctx, attr: &Attr) -> bool {
+pub(crate) fn kills_priv(ctx: Ctx, attr: &Attr) -> bool {
     match without_set_id(attr.mode) == attr.mode {
         // Capabilities go with every write. For root's calls the kernel has seen to that.
         true => ctx.cred.uid != 0,

@@ -16,7 +16,7 @@ const LISTS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_defaul
 const TRUSTED: &[u8] = b"trusted.";
 
 /// What can be stored. Other `system.` attributes mean something to the kernel, and not to us.
-pub fn check_name(name: &[u8]) -> Result<(), Errno> {
+fn check_name(name: &[u8]) -> Result<(), Errno> {
     if LISTS.contains(&name) {
         return Ok(());
     }
@@ -67,6 +67,7 @@ impl Vfs {
             let no_flush = node.flush.lock().await;
             self.flush_all_of(&node, &no_flush).await?;
         }
+        node.state().leased.has_no_capability = false;
         // It moves the ctime.
         let changing = node.change();
         let reply = self.call_for_inode(ctx, command).await?;

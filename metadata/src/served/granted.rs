@@ -32,7 +32,7 @@ pub(super) struct Polls {
 }
 
 /// One of them, until it is dropped.
-struct PollPermit<'a> {
+pub(super) struct PollPermit<'a> {
     of: &'a Polls,
     node: u64,
 }
@@ -42,7 +42,7 @@ impl Polls {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn enter(&self, node: u64) -> Option<PollPermit<'_>> {
+    pub(super) fn enter(&self, node: u64) -> Option<PollPermit<'_>> {
         let mut waiting = self.waiting();
         let count = waiting.entry(node).or_default();
         (*count < OF_NODE_MAX).then(|| {

@@ -2,7 +2,10 @@
 //! connection, never from a request.
 
 use meta_client::protocol::Refusal;
-use namespace::{Command, Envelope, JOURNAL_COMMANDS_MAX, Query, is_of_disks, volume_of_range};
+use namespace::{
+    Command, Envelope, JOURNAL_COMMANDS_MAX, LEASES_PER_MESSAGE, LeaseAction, LeaseRequest, Query,
+    is_of_disks, volume_of_range,
+};
 use types::{SessionId, VolumeId};
 
 /// The role of a process in the cluster.
@@ -80,7 +83,7 @@ fn owner_of(command: &Command) -> Owner {
         | Command::Reclaim { .. } => Owner::Operator,
         // A second one is EBUSY by the first, and ends all sessions that were opened since.
         Command::OpenSession { .. } | Command::Restored { .. } => Owner::Service,
-        Command::Placement(_) => Owner::Service,
+        Command::Placement(_) | Command::RecordLeases { .. } => Owner::Service,
         Command::Create { .. }
         | Command::CreateNameless { .. }
         | Command::Link { .. }
@@ -106,6 +109,7 @@ fn owner_of(command: &Command) -> Owner {
         | Command::Lock { .. }
         | Command::Unlock { .. }
         | Command::ForRequest { .. }
+        | Command::ReserveInodes
         | Command::Rewrite { .. } => Owner::Mount,
     }
 }
@@ -138,6 +142,34 @@ pub(super) fn of_command(caller: &Caller, envelope: &Envelope) -> Result<Right, 
         (Owner::Session(volume, session), None, Role::Client) => Ok(Right::OfSession(volume, session)),
         (_, _, role) => not_allowed(&format!("role {role:?} may not send this command")),
     }
+}
+
+/// Checks a lease request, except that its session must be one of the caller's node.
+pub(super) fn check_lease(caller: &Caller, request: &LeaseRequest) -> Result<(), Refused> {
+    let count = match &request.action {
+        _ if caller.role != Role::Client => {
+            return Err(Refused(Refusal::NotAllowed, "only clients hold leases".into()));
+        }
+        LeaseAction::Read { query, .. }
+            if query.target().is_none_or(|(volume, _)| volume != request.volume) =>
+        {
+            return Err(Refused(
+                Refusal::NotAllowed,
+                "the query must be about an inode of the session's volume".into(),
+            ));
+        }
+        LeaseAction::Read { query, .. } => return of_query(caller, query).map(drop),
+        LeaseAction::Acquire { inos, .. } => inos.len(),
+        LeaseAction::Release(returned) => returned.len(),
+        LeaseAction::Poll { .. } | LeaseAction::Join { .. } => 0,
+    };
+    if count > LEASES_PER_MESSAGE {
+        return Err(Refused(
+            Refusal::TooMuch,
+            format!("a request for {count} leases exceeds the limit of {LEASES_PER_MESSAGE}"),
+        ));
+    }
+    Ok(())
 }
 
 /// The subject of a query.

@@ -88,6 +88,7 @@ impl Leading {
         let (silent, asked) = (Arc::clone(&nodes), backend.service_for_mounts().await?);
         let changes = Arc::clone(nodes.access_changes());
         let asked = SessionEnds::new(asked, move |volume| changes.note(volume));
+        let asked = backend.lease_to_mounts(asked);
         let fencing = Fencing::new(asked, move |node| silent.silent(node));
         let (watched, clock) = (Arc::clone(&fencing), clock.clone());
         let watching = tokio::spawn(async move { watched.watch(clock).await });

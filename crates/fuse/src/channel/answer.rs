@@ -154,7 +154,7 @@ impl Answer for Reply {
             return Err(Errno::EINTR);
         }
         let undoing = self.undoing(&outcome);
-        let body = encode(self.shape, outcome);
+        let body = encode(self.shape, outcome, self.connection.agreed.is_shared());
         let told = match &body {
             Ok(body) => body.listed.as_ref().map_or(Ok(()), |listed| self.learn(listed)),
             Err(error) => Err(*error),

@@ -1,10 +1,10 @@
-//! Invalidates what the kernel may have cached wrongly before a failover.
+//! Notifications that invalidate the kernel's caches: after a failover, and when a lease is recalled.
 
 use std::io::{self, IoSlice};
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
 use types::Ino;
-use vfs::{Op, StaleKernelState};
+use vfs::{Notice, Op, StaleKernelState};
 
 use super::connection::Connection;
 use crate::answer::NoReply;
@@ -13,6 +13,7 @@ use crate::server::internal;
 /// `enum fuse_notify_code` of linux/fuse.h.
 const INVAL_INODE: i32 = 2;
 const INVAL_ENTRY: i32 = 3;
+const STORE: i32 = 4;
 const PRUNE: i32 = 9;
 
 /// The most inodes of one `PRUNE`.
@@ -45,6 +46,45 @@ pub(super) fn invalidate_all(connection: &Connection, expires: bool) {
         Err(error) => {
             tracing::warn!(%error, "cannot invalidate the kernel's name cache after a failover; names may be stale for up to an hour")
         }
+    }
+}
+
+/// Sends notices in their order, and returns the inodes of [`Notice::Attributes`] that the kernel does not have. Blocks, possibly
+/// until requests of the mount are answered. [`Notice::Name`] needs [`fuse_mount::Agreed::expires`].
+///
+/// # Errors
+/// No thread could be started.
+pub fn send_notices(device: BorrowedFd<'_>, notices: &[Notice]) -> io::Result<Vec<Ino>> {
+    notify_apart(device, |device| {
+        let mut unknown = Vec::new();
+        for notice in notices {
+            match notice {
+                Notice::Attributes(ino) => unknown.extend((!is_known(device, *ino)).then_some(*ino)),
+                Notice::Pages(ino, range) => drop_pages(device, *ino, range.start, range.end - range.start),
+                Notice::Name(parent, name) => expire(device, *parent, name),
+                Notice::Size(ino, size) => extend(device, *ino, *size),
+            }
+        }
+        unknown
+    })
+}
+
+/// Raises the size that the kernel has for a file.
+///
+/// No notification does only that. A store raises the size before it copies its data (`fuse_notify_store` in fs/fuse), so the last
+/// byte is stored from an address that cannot be read: the copy fails, and no page changes.
+fn extend(device: BorrowedFd<'_>, ino: Ino, size: u64) {
+    let Some(last) = size.checked_sub(1) else { return };
+    let body = [&ino.0.to_ne_bytes()[..], &last.to_ne_bytes(), &1_u32.to_ne_bytes(), &[0; 4]].concat();
+    let mut message = [&header(STORE, body.len() + 1)[..], &body].concat();
+    let parts = [
+        libc::iovec { iov_base: message.as_mut_ptr().cast(), iov_len: message.len() },
+        libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 1 },
+    ];
+    // SAFETY: the kernel only reads the parts. It reports the second one as EFAULT, which is expected.
+    #[allow(unsafe_code)]
+    unsafe {
+        libc::writev(device.as_raw_fd(), parts.as_ptr(), parts.len() as i32);
     }
 }
 
@@ -132,10 +172,15 @@ fn is_known(device: BorrowedFd<'_>, ino: Ino) -> bool {
     !matches!(notify(device, INVAL_INODE, &body), Err(error) if error.raw_os_error() == Some(libc::ENOENT))
 }
 
-/// `fuse_out_header` without a request, and what it is about.
 fn notify(device: BorrowedFd<'_>, code: i32, body: &[u8]) -> io::Result<()> {
+    Ok(rustix::io::writev(device, &[IoSlice::new(&header(code, body.len())), IoSlice::new(body)])
+        .map(drop)?)
+}
+
+/// `fuse_out_header` without a request, for a notification of `len` more bytes.
+fn header(code: i32, len: usize) -> [u8; 16] {
     let mut header = [0; 16];
-    header[..4].copy_from_slice(&(16 + body.len() as u32).to_ne_bytes());
+    header[..4].copy_from_slice(&(16 + len as u32).to_ne_bytes());
     header[4..8].copy_from_slice(&code.to_ne_bytes());
-    Ok(rustix::io::writev(device, &[IoSlice::new(&header), IoSlice::new(body)]).map(drop)?)
+    header
 }

@@ -8,7 +8,7 @@
 //! | `slots` | requests that outlive this process, where the kernel does not give them again |
 //! | `answer` | a reply that waits for its outcome |
 //! | `waiting` | callers that are killed while their request waits |
-//! | `invalidate` | what the kernel may have wrong after a take-over |
+//! | `invalidate` | notifications that invalidate the kernel's caches |
 //! | `session` | the threads |
 //!
 //! A request that an earlier reader of the connection was given already (bit 63 of its number) is run as any other, and
@@ -27,6 +27,6 @@ mod slots;
 mod waiting;
 mod wire;
 
-pub use invalidate::{drop_names, prune, still_known};
+pub use invalidate::{drop_names, prune, send_notices, still_known};
 pub(crate) use invalidate::{drop_pages, forget_attributes};
 pub(crate) use session::take_over;

@@ -7,7 +7,7 @@ use vfs::{Handle, Op};
 use super::header::Header;
 use super::reply::Shape;
 use super::wire::{
-    FSYNC_FDATASYNC, Fields, LK_FLOCK, LOCK_EXCLUSIVE, LOCK_NONE, LOCK_SHARED, Malformed,
+    FSYNC_FDATASYNC, Fields, LK_FLOCK, LOCK_EXCLUSIVE, LOCK_NONE, LOCK_SHARED, Malformed, READ_LOCKOWNER,
     SETXATTR_ACL_KILL_SGID, WRITE_CACHE, WRITE_KILL_SUIDGID, fattr, opcode as code,
 };
 use crate::convert;
@@ -210,8 +210,9 @@ fn rename(header: &Header, fields: &mut Fields<'_>) -> Result<Call, Malformed> {
 fn read(header: &Header, fields: &mut Fields<'_>, asked: Asked) -> Result<Call, Malformed> {
     let (ino, handle) = (header.node, Handle(fields.u64()?));
     let (offset, size) = (fields.u64()?, fields.u32()?);
-    fields.skip::<12>()?; // flags, lock owner
-    let flags = convert::read_flags(fields.u32()? as i32);
+    let fills_pages = fields.u32()? & READ_LOCKOWNER == 0;
+    fields.skip::<8>()?; // lock owner
+    let flags = convert::read_flags(fields.u32()? as i32, fills_pages);
     fields.skip::<4>()?;
     let list = |max, plus| Op::ReadDir { ino, handle, after: offset, max, plus };
     match header.opcode {

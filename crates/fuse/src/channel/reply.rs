@@ -1,5 +1,7 @@
 //! Outcomes as the bytes of replies. Nothing here does I/O.
 
+use std::time::Duration;
+
 use vfs::{Handle, Listed, Outcome};
 
 use namespace::LockRange;
@@ -66,8 +68,8 @@ pub(super) struct Told {
 }
 
 /// The reply that tells an outcome. `ERANGE` if a value is larger than asked for; an outcome of the wrong kind is a bug of
-/// the filesystem: `EIO`.
-pub(super) fn encode(shape: Shape, outcome: Outcome) -> Result<Body, Errno> {
+/// the filesystem: `EIO`. `has_locks`: the filesystem keeps the file locks.
+pub(super) fn encode(shape: Shape, outcome: Outcome, has_locks: bool) -> Result<Body, Errno> {
     let mut message = Message::with_room(160);
     let mut moved = 0;
     match (shape, outcome) {
@@ -79,10 +81,10 @@ pub(super) fn encode(shape: Shape, outcome: Outcome) -> Result<Body, Errno> {
         (Shape::Statx, Outcome::Attr { attr, ttl }) => statx_out(&mut message, &attr, ttl),
         (Shape::Created, Outcome::Created { nodeid, attr, ttl, handle, keep_cache, direct }) => {
             entry(&mut message, nodeid, &attr, ttl);
-            open_out(&mut message, handle, keep_cache, direct);
+            open_out(&mut message, handle, keep_cache, direct, has_locks);
         }
         (Shape::Open, Outcome::Opened { handle, keep_cache, direct }) => {
-            open_out(&mut message, handle, keep_cache, direct);
+            open_out(&mut message, handle, keep_cache, direct, has_locks);
         }
         (Shape::Bytes, Outcome::Bytes(bytes)) => {
             moved = bytes.len() as u64;
@@ -123,9 +125,9 @@ pub(super) fn encode(shape: Shape, outcome: Outcome) -> Result<Body, Errno> {
 }
 
 /// `fuse_open_out`.
-fn open_out(message: &mut Message, handle: Handle, keep_cache: bool, direct: bool) {
-    // Only a close after a write has errors to report; on a shared mount, which is `direct`, locks go with each.
-    let noflush = if handle.writes() || direct { 0 } else { fopen::NOFLUSH };
+fn open_out(message: &mut Message, handle: Handle, keep_cache: bool, direct: bool, has_locks: bool) {
+    // Only a close after a write has errors to report; on a shared mount, locks go with each.
+    let noflush = if handle.writes() || direct || has_locks { 0 } else { fopen::NOFLUSH };
     let keep_cache = if keep_cache { fopen::KEEP_CACHE } else { 0 };
     let cached = if direct { fopen::DIRECT_IO } else { fopen::CACHE_DIR };
     message.u64(handle.0).u32(noflush | keep_cache | cached).u32(0);
@@ -155,13 +157,11 @@ fn listing(entries: Vec<Listed>, size: u32, plus: bool) -> Result<Body, Errno> {
             break;
         }
         if plus {
-            let Some(attr) = listed.attr.or_else(|| placeholder(listed)) else {
-                // Without attributes it cannot be told here; skipped, it would be missing. The rest is asked for
-                // again behind the last one told, as plain names if the kernel likes.
-                tracing::error!(ino = listed.ino.0, "a directory entry lacks the requested attributes");
-                break;
-            };
-            entry(&mut message, attr.ino, &attr, *ttl);
+            match listed.attr.or_else(|| placeholder(listed)) {
+                Some(attr) => entry(&mut message, attr.ino, &attr, *ttl),
+                // The kernel takes only the name of an entry without a node ID.
+                None => no_entry(&mut message, Duration::ZERO),
+            }
         }
         message.u64(listed.ino.0).u64(listed.cookie).u32(name.len() as u32).u32(type_bits(listed.kind) >> 12);
         message.0.extend_from_slice(name);

@@ -75,6 +75,8 @@ pub(super) mod fopen {
     pub const NOFLUSH: u32 = 1 << 5;
 }
 
+/// Of READ: it is on behalf of a process. The kernel fills its page cache without this.
+pub(super) const READ_LOCKOWNER: u32 = 1 << 1;
 /// Of WRITE: it is the write-back of dirty pages.
 pub(super) const WRITE_CACHE: u32 = 1 << 0;
 

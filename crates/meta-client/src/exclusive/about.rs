@@ -38,6 +38,7 @@ pub(super) fn inodes_of(command: &Command) -> Option<Vec<Ino>> {
         | Command::RemoveXattr { ino, .. }
         | Command::GrantWrite { ino }
         | Command::Rewrite { ino, .. }
+        | Command::Write { ino, .. }
         | Command::Touch { ino, .. } => Some(vec![*ino]),
         _ => None,
     }
@@ -58,22 +59,8 @@ pub(super) fn content_of(command: &Command) -> Option<Ino> {
         Command::Commit(commit) => Some(commit.ino),
         Command::SetAttr { ino, set, .. } if set.size.is_some() => Some(*ino),
         Command::Fallocate { ino, .. } => Some(*ino),
+        Command::Write { ino, .. } => Some(*ino),
         Command::CopyRange { to, .. } => Some(*to),
-        _ => None,
-    }
-}
-
-/// The inode that a question is about, if it can be answered from an inode's rows.
-pub(super) fn inode_of(query: &Query) -> Option<Ino> {
-    match query {
-        Query::Lookup { parent: ino, .. }
-        | Query::GetAttr { ino, .. }
-        | Query::Parent { ino, .. }
-        | Query::ReadDir { ino, .. }
-        | Query::ReadLink { ino, .. }
-        | Query::GetXattr { ino, .. }
-        | Query::ListXattr { ino, .. }
-        | Query::Map { ino, .. } => Some(*ino),
         _ => None,
     }
 }

@@ -47,6 +47,8 @@ pub(super) struct Group {
     pub(super) blocked: Seq,
     /// A name in it was looked up whose inode was not known here.
     pub(super) is_looked_up: Cell<bool>,
+    /// The cookie of the last name whose inode was prefetched, on a shared mount.
+    pub(super) prefetched: Cell<u64>,
     bytes: usize,
     used: Cell<u64>,
 }
@@ -184,6 +186,26 @@ impl Cache {
         }
     }
 
+    /// The rows of an inode, or of all, may be changed by someone else from now on.
+    pub(super) fn invalidate(&mut self, ino: Ino, acked: Seq) {
+        if ino == namespace::WHOLE_VOLUME {
+            self.forget_acked(acked);
+            let busy: Vec<Ino> = self.groups.keys().copied().collect();
+            return busy.into_iter().for_each(|ino| self.invalidate(ino, acked));
+        }
+        self.readings.overtake(ino);
+        if !self.groups.contains_key(&ino) {
+            return;
+        }
+        let group = self.empty(ino);
+        if group.is_busy(acked) {
+            // What is fetched before its commands are at the service would lack them.
+            group.blocked = group.blocked.max(group.changed);
+        } else {
+            self.groups.remove(&ino);
+        }
+    }
+
     /// Forgets the rows of an inode.
     fn empty(&mut self, ino: Ino) -> &mut Group {
         let group = self.groups.entry(ino).or_default();
@@ -279,7 +301,7 @@ impl Group {
         self.rows.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)))
     }
 
-    fn is_busy(&self, acked: Seq) -> bool {
+    pub(super) fn is_busy(&self, acked: Seq) -> bool {
         self.changed > acked || self.blocked > acked
     }
 

@@ -1,6 +1,7 @@
 //! Cache misses: rows are fetched from the service.
 
-use namespace::{Answer, Query};
+use futures_util::future::{join, try_join_all};
+use namespace::{Answer, DirEntry, FileKind, Query};
 use tokio::sync::MutexGuard;
 use types::Ino;
 
@@ -16,6 +17,9 @@ const FETCH_ROWS: u32 = 1024;
 /// then [`FETCH_ROWS`] come.
 const FIRST_NAMES: u32 = 32;
 
+/// On a shared mount, the first names of so many subdirectories come along too: a path most likely continues in one of them.
+const SUBDIRECTORIES: usize = 8;
+
 /// Key and value.
 type Row = (Vec<u8>, Vec<u8>);
 
@@ -29,6 +33,8 @@ pub(super) struct Fetched {
     was_overtaken: bool,
     /// A name is looked up, and those beside it are taken along: most likely they are next.
     looks_up: bool,
+    /// The other names whose inodes are fetched with the one that is missing.
+    siblings: Option<Vec<DirEntry>>,
 }
 
 impl Fetched {
@@ -69,7 +75,7 @@ impl WriteBackClient {
                 let read = async {
                     match is_one {
                         true => Ok((self.row(&from).await?, to.clone())),
-                        false => self.rows(&from, &to).await,
+                        false => self.rows(&from, &to, FETCH_ROWS).await,
                     }
                 };
                 let found = self.beside(state, vec![ino], &from, fetched, read).await?;
@@ -77,7 +83,9 @@ impl WriteBackClient {
                     state.cache.learn(ino, acked, &from, &until, rows);
                 }
             }
-            Missing::Foreign => unreachable!("what only the service can run is not fetched"),
+            Missing::Foreign | Missing::Unleased(_) => {
+                unreachable!("what only the service can run is not fetched")
+            }
         }
         Ok(())
     }
@@ -124,11 +132,11 @@ impl WriteBackClient {
     }
 
     /// Rows of a range, and where the part ends that they are all of.
-    async fn rows(&self, from: &[u8], to: &[u8]) -> Result<(Vec<Row>, Vec<u8>), SessionError> {
-        let query = Query::Rows { from: from.to_vec(), to: to.to_vec(), max: FETCH_ROWS };
+    async fn rows(&self, from: &[u8], to: &[u8], max: u32) -> Result<(Vec<Row>, Vec<u8>), SessionError> {
+        let query = Query::Rows { from: from.to_vec(), to: to.to_vec(), max };
         let rows = self.stored(query).await?;
         let until = match rows.last() {
-            Some((last, _)) if rows.len() >= FETCH_ROWS as usize => {
+            Some((last, _)) if rows.len() >= max as usize => {
                 let mut after = last.clone();
                 after.push(0);
                 after
@@ -148,37 +156,40 @@ impl WriteBackClient {
         fetched: &mut Fetched,
     ) -> Result<(), SessionError> {
         let (volume, acked) = (self.info().volume, self.queue.acked());
-        let names = match *query {
-            Query::ReadDir { volume, ino, after, max, .. } => {
-                Query::ReadDir { volume, ino, after, max, attrs: false }
-            }
-            Query::Lookup { volume, parent: ino, .. } => {
-                let is_walked =
-                    state.cache.group(ino, acked).is_some_and(|group| group.is_looked_up.replace(true));
-                let max = if is_walked { FETCH_ROWS } else { FIRST_NAMES };
-                Query::ReadDir { volume, ino, after: 0, max, attrs: false }
-            }
-            _ => unreachable!("nothing else asks for the inodes behind names"),
-        };
-        let entries = match state.answer(&self.queue, volume, &names, &[])? {
-            Look::Found(Answer::Entries(entries)) => entries,
-            _ => Vec::new(),
-        };
+        let mut entries = self.siblings(&state, query, fetched)?;
+        fetched.siblings = None;
+        entries.retain(|entry| self.may_cache(entry.ino));
         let mut wanted: Vec<(Ino, Vec<u8>)> = entries
             .iter()
             .map(|entry| (entry.ino, namespace::inode_key(volume, entry.ino)))
             .filter(|(ino, key)| {
-                let group = state.cache.group(*ino, acked);
-                group.is_none_or(|group| group.blocked == 0 && !group.knows(key))
+                state.cache.group(*ino, acked).is_none_or(|group| group.blocked == 0 && !group.knows(key))
             })
             .collect();
         wanted.push(missing);
         wanted.sort_unstable();
         wanted.dedup();
         let (inodes, keys): (Vec<Ino>, Vec<Vec<u8>>) = wanted.iter().cloned().unzip();
+        let directories: Vec<_> = entries
+            .iter()
+            .filter(|entry| {
+                self.shared.is_some()
+                    && entry.kind == FileKind::Directory
+                    && inodes.binary_search(&entry.ino).is_ok()
+            })
+            .map(|entry| (entry.ino, namespace::entries_of(volume, entry.ino)))
+            .take(SUBDIRECTORIES)
+            .collect();
+
         let first = keys[0].clone();
-        let read = self.stored(Query::RowsAt { keys });
-        let Some((mut state, rows)) = self.beside(state, inodes, &first, fetched, read).await? else {
+        let read = async {
+            let names =
+                try_join_all(directories.iter().map(|(_, (from, to))| self.rows(from, to, FIRST_NAMES)));
+            let (rows, names) = join(self.stored(Query::RowsAt { keys }), names).await;
+            Ok((rows?, names?))
+        };
+        let Some((mut state, (rows, names))) = self.beside(state, inodes, &first, fetched, read).await?
+        else {
             return Ok(());
         };
         let mut rows = rows.into_iter().peekable();
@@ -187,6 +198,44 @@ impl WriteBackClient {
             let after = [key.as_slice(), &[0]].concat();
             state.cache.learn(ino, acked, &key, &after, row.into_iter().collect());
         }
+        for ((ino, (from, _)), (rows, until)) in directories.iter().zip(names) {
+            state.cache.learn(*ino, acked, from, &until, rows);
+        }
         Ok(())
+    }
+
+    /// The names of a directory whose inodes a lookup or a listing is about to need, as far as they are cached.
+    pub(super) fn siblings(
+        &self,
+        state: &State,
+        query: &Query,
+        fetched: &mut Fetched,
+    ) -> Result<Vec<DirEntry>, SessionError> {
+        if let Some(siblings) = &fetched.siblings {
+            return Ok(siblings.clone());
+        }
+        let (names, walked) = match *query {
+            Query::ReadDir { volume, ino, after, max, .. } => {
+                (Query::ReadDir { volume, ino, after, max, attrs: false }, None)
+            }
+            Query::Lookup { volume, parent: ino, .. } => {
+                let group = state.cache.group(ino, self.queue.acked());
+                let is_walked = group.is_some_and(|group| group.is_looked_up.replace(true));
+                let max = if is_walked { FETCH_ROWS } else { FIRST_NAMES };
+                // The kernel looks up every name of a shared mount, so each miss continues where the last one ended.
+                let walked = group.filter(|_| self.shared.is_some());
+                let after = walked.map_or(0, |group| group.prefetched.get());
+                (Query::ReadDir { volume, ino, after, max, attrs: false }, walked)
+            }
+            _ => unreachable!("nothing else asks for the inodes behind names"),
+        };
+        let entries = match self.answer(state, &names, &[])? {
+            Look::Found(Answer::Entries(entries)) => entries,
+            _ => Vec::new(),
+        };
+        if let Some(group) = walked {
+            group.prefetched.set(entries.last().map_or(0, |last| last.cookie));
+        }
+        Ok(fetched.siblings.insert(entries).clone())
     }
 }

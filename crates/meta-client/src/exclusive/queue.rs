@@ -441,6 +441,7 @@ pub(super) fn weight(command: &Command) -> usize {
             Command::Rename { name, new_name, .. } => name.len() + new_name.len(),
             Command::SetXattr { name, value, .. } => name.len() + value.len(),
             Command::Intent(intent) => intent.cost() as usize,
+            Command::Write { head, .. } => head.len() + SEGMENT,
             Command::UnpinAll { inos } => size_of_val(&inos[..]),
             Command::Rewrite { from, extents, to, .. } => (from.len() + extents.len() + to.len()) * SEGMENT,
             Command::Commit(commit) => match &commit.content {

@@ -45,9 +45,19 @@ impl WriteBackClient {
         options: WriteBackOptions,
         (journal, found): (Arc<CommandJournal>, FoundCommandJournal),
     ) -> Result<WriteBackClient, ResumeError> {
-        let FoundCommandJournal { entries, acked, seq, busy } = found;
-        let answered = seq - u64::from(busy.is_some());
+        let answered = found.seq - u64::from(found.busy.is_some());
         let session = Arc::new(Session::resume(service, info, answered).await?);
+        WriteBackClient::send_left(session, clock, options, (journal, found)).await
+    }
+
+    /// Sends the commands that an earlier engine has left in the journal.
+    pub(super) async fn send_left(
+        session: Arc<Session>,
+        clock: Arc<dyn Clock>,
+        options: WriteBackOptions,
+        (journal, found): (Arc<CommandJournal>, FoundCommandJournal),
+    ) -> Result<WriteBackClient, ResumeError> {
+        let FoundCommandJournal { entries, acked, busy, .. } = found;
         let queue = Queue::new(acked, busy.map(|(_, last)| last));
         let mut last = applied_time(&session).await?;
         let mut names_changed = Vec::new();
@@ -87,12 +97,18 @@ impl WriteBackClient {
     /// # Errors
     /// If the arena cannot be read.
     pub fn reply_to(&self, unique: u64) -> Result<Option<Reply>, SessionError> {
-        self.log.reply_to(unique)
+        match self.shared.as_ref().and_then(|shared| shared.session.reply_to(unique)) {
+            Some(reply) => Ok(Some(reply)),
+            None => self.log.reply_to(unique),
+        }
     }
 
     /// The request `unique` has its reply, or will not come again for another reason: what is kept of it may go. Each
     /// call with a `unique` has to be followed by this at last, or the journal fills up and all commands wait.
     pub fn answered(&self, unique: u64) {
+        if let Some(shared) = &self.shared {
+            shared.session.answered(unique);
+        }
         if self.log.answered(unique) {
             self.queue.room.notify_waiters();
         }
@@ -101,6 +117,9 @@ impl WriteBackClient {
     /// No request of an earlier engine comes again but those that came by now and are not [`WriteBackClient::answered`]:
     /// `running` are those.
     pub fn resends_ended(&self, running: &[u64]) {
+        if let Some(shared) = &self.shared {
+            shared.session.have_come(running);
+        }
         self.log.resends_ended(running);
         self.queue.room.notify_waiters();
     }

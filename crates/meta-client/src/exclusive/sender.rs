@@ -32,7 +32,7 @@ pub(super) async fn run(session: Arc<Session>, queue: Arc<Queue>, log: CommandLo
         }
         let Taken { commands, wanting, may_be_there, first, last, precedes_deletion, request_id } =
             queue.take();
-        // This task alone uses the slots of the session.
+        // This task alone uses the journal's slot.
         let seq = session.next_sequence();
         log.sends(seq, first, last).await;
         let journal = Command::Journal { commands };
@@ -40,10 +40,8 @@ pub(super) async fn run(session: Arc<Session>, queue: Arc<Queue>, log: CommandLo
         // there are few, because the mount accepts no more once it knows that the service is read-only.
         let is_read_only = queue.is_refused() || session.read_only().is_some();
         let began = Instant::now();
-        let reply = match precedes_deletion && is_read_only && !journal.is_essential() {
-            true => request_id.scope(session.call_promised(journal)).await,
-            false => request_id.scope(session.call(journal)).await,
-        };
+        let is_promised = precedes_deletion && is_read_only && !journal.is_essential();
+        let reply = request_id.scope(session.call_journal(journal, is_promised)).await;
         log_batch(&queue, request_id, began.elapsed(), reply.as_ref().err());
         match reply {
             Ok(Reply::Journaled { replies, differs: None }) => {

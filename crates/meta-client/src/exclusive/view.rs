@@ -16,6 +16,8 @@ pub(super) enum Missing {
     Shared(Vec<u8>),
     /// The inode's rows are known once this command is answered.
     Blocked(Ino, Seq),
+    /// A shared mount lacks the lease for this inode.
+    Unleased(Ino),
     /// Rows that are never kept: only the service can run it.
     Foreign,
 }
@@ -30,16 +32,23 @@ pub(super) struct View<'a> {
     /// Rows of no inode that do not exist, as far as was asked for this look.
     absent: &'a [Vec<u8>],
     missing: RefCell<Option<Missing>>,
+    /// On a shared mount: whether an inode's rows may be used.
+    is_leased: Option<&'a dyn Fn(Ino) -> bool>,
 }
 
 impl<'a> View<'a> {
     pub(super) fn new(cache: &'a Cache, volume: VolumeId, acked: Seq) -> View<'a> {
-        View { cache, volume, acked, fresh: &[], absent: &[], missing: RefCell::new(None) }
+        View { cache, volume, acked, fresh: &[], absent: &[], missing: RefCell::new(None), is_leased: None }
     }
 
     /// With extents that were never committed, and rows of no inode that are known not to exist.
     pub(super) fn with(self, fresh: &'a [ExtentId], absent: &'a [Vec<u8>]) -> View<'a> {
         View { fresh, absent, ..self }
+    }
+
+    /// With only the inodes that `is_leased` accepts.
+    pub(super) fn leased(self, is_leased: &'a dyn Fn(Ino) -> bool) -> View<'a> {
+        View { is_leased: Some(is_leased), ..self }
     }
 
     /// What the last failure was owed to.
@@ -54,6 +63,9 @@ impl<'a> View<'a> {
 
     /// The inode's group, unless a command on its way makes what is known of it meaningless.
     fn group(&self, ino: Ino) -> Result<Option<&'a Group>, RowsError> {
+        if self.is_leased.is_some_and(|is_leased| !is_leased(ino)) {
+            return self.fail(Missing::Unleased(ino));
+        }
         let group = self.cache.group(ino, self.acked);
         match group {
             Some(group) if group.blocked > self.acked => self.fail(Missing::Blocked(ino, group.blocked)),
@@ -83,6 +95,10 @@ impl Rows for View<'_> {
                         self.fail(Missing::Rows(ino, key.to_vec(), after))
                     }
                 }
+            }
+            // No lease covers a quota.
+            Home::Shared if self.is_leased.is_some() && namespace::is_quota_row(key) => {
+                self.fail(Missing::Foreign)
             }
             Home::Shared => match self.cache.shared(key) {
                 Some(value) => Ok(Some(value.clone())),

@@ -93,6 +93,7 @@ impl Line {
                 let reply = service.call_promised(envelope).await;
                 reply.map(|reply| Response::Reply { reply, read_only: service.read_only() })
             }
+            Request::Lease(_) => unreachable!("these tests take no leases"),
             Request::Room => Ok(Response::ReadOnly(service.read_only())),
         };
         response.unwrap_or_else(|error| Response::Later(error.to_string()))
@@ -249,7 +250,7 @@ async fn deletions_fail_instead_of_waiting_once_the_reserve_is_used_up() {
         line.is_full.store(true, Ordering::Relaxed);
         let refused = Err(SessionError::Call(CallError::ReadOnly("full".into())));
         assert_eq!(session.call(unlink()).await, refused);
-        assert_eq!(session.call_promised(create("b")).await, refused, "a batch in front of a deletion");
+        assert_eq!(session.call_journal(create("b"), true).await, refused, "a batch in front of a deletion");
 
         line.is_full.store(false, Ordering::Relaxed);
         if is_old {

@@ -1,8 +1,7 @@
-//! Shared sessions: several mounts have one volume, and none of them caches its metadata.
+//! Shared sessions: several mounts have one volume.
 //!
-//! Nothing is kept here that others could change: the service runs each command and each read. The result of a
-//! request is in the slot of its command until the request is answered, so that a process that goes on with the
-//! session runs no request twice.
+//! When the service runs a request's command directly, the result stays in the command's slot until the request is answered. A
+//! process that resumes the session therefore runs no request twice.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,7 +12,7 @@ use types::{Errno, SessionId, VolumeId};
 
 use super::{OpenSessionError, Session, SessionError};
 use crate::retry::{draw, until_answered};
-use crate::slots::SlotTable;
+use crate::slots::{JOURNAL_SLOT, SlotTable};
 use crate::{CallError, MetaService};
 
 /// How often a session is asked for again that another process went on with at the same time.
@@ -21,7 +20,7 @@ const TRIES: u32 = 16;
 
 /// One of several mounts of a volume. Cheap to share behind an `Arc`.
 pub struct SharedSession {
-    session: Session,
+    session: Arc<Session>,
     requests: Mutex<Requests>,
 }
 
@@ -48,7 +47,7 @@ impl SharedSession {
         incarnation: u64,
     ) -> Result<SharedSession, OpenSessionError> {
         let session = Session::open_as(service, volume, node, incarnation, true).await?;
-        Ok(SharedSession { session, requests: Mutex::default() })
+        Ok(SharedSession { session: Arc::new(session), requests: Mutex::default() })
     }
 
     /// Goes on with a session that another process opened. Of commands of that one which are still under way none is applied
@@ -78,19 +77,24 @@ impl SharedSession {
             let Answer::Rows(rows) = until_answered(&clock, || false, ask).await? else { break };
             let used = used_slots(&rows).map_err(|error| CallError::Stopped(error.to_string()))?;
             let (slots, requests) = found(used);
-            let session = Session::with(Arc::clone(&service), info, slots);
+            let session = Arc::new(Session::with(Arc::clone(&service), info, slots, true));
             return Ok(SharedSession { session, requests: Mutex::new(requests) });
         }
         Err(SessionError::Fenced)
     }
 
     /// The session itself, for commands that belong to no request, and for reads.
-    pub fn session(&self) -> &Session {
+    pub fn session(&self) -> &Arc<Session> {
         &self.session
     }
 
+    /// The next batch of the journal repeats the one that an earlier process sent under `seq`.
+    pub(crate) fn repeat_journal(&self, seq: u64) {
+        self.session.inner.slots().found(JOURNAL_SLOT, seq - 1, false);
+    }
+
     /// As [`Session::call`], of the command that is the effect of a request, 0 for none. Each number has to be
-    /// followed by [`SharedSession::answered`] at last, or one of 256 slots is lost. To be polled to its end.
+    /// followed by [`SharedSession::answered`] at last, or a slot is lost. To be polled to its end.
     pub async fn call_for(&self, request: u64, command: Command) -> Result<Reply, SessionError> {
         if request == 0 {
             return self.session.call(command).await;

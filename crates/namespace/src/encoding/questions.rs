@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use types::VolumeOptions;
 
 use super::{VERSION, first_version, versioned_bytes};
+use crate::lease::{LeaseRequest, LeaseResponse};
 use crate::query::{
     Answer, DirEntry, DiskRow, GroupRow, MapSegment, Query, QuotaInfo, Scattered, VolumeInfo,
 };
@@ -33,6 +34,32 @@ pub fn encode_answer(answer: &Answer) -> Vec<u8> {
 /// # Errors
 /// As [`decode_query`].
 pub fn decode_answer(bytes: &[u8]) -> Result<Answer, DecodeError> {
+    first_version(bytes)?.whole()
+}
+
+/// The bytes of a lease request.
+pub fn encode_lease_request(request: &LeaseRequest) -> Vec<u8> {
+    versioned_bytes(VERSION, request)
+}
+
+/// Reads what [`encode_lease_request`] wrote.
+///
+/// # Errors
+/// As [`decode_query`].
+pub fn decode_lease_request(bytes: &[u8]) -> Result<LeaseRequest, DecodeError> {
+    first_version(bytes)?.whole()
+}
+
+/// The bytes of the response to a lease request.
+pub fn encode_lease_response(response: &LeaseResponse) -> Vec<u8> {
+    versioned_bytes(VERSION, response)
+}
+
+/// Reads what [`encode_lease_response`] wrote.
+///
+/// # Errors
+/// As [`decode_query`].
+pub fn decode_lease_response(bytes: &[u8]) -> Result<LeaseResponse, DecodeError> {
     first_version(bytes)?.whole()
 }
 

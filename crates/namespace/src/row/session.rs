@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 use types::{Epoch, Grant, SessionId, VolumeId};
 
 use crate::command::Reply;
+use crate::lease::Lease;
 use crate::query::SessionInfo;
 use crate::wire::{DecodeError, Last, Reader, Wire, wire_struct};
 
@@ -19,9 +20,11 @@ pub(crate) struct Session {
     pub(crate) nonce: Option<u64>,
     /// Others may have the volume too. One more byte behind the nonce, which such a session has.
     pub(crate) is_shared: bool,
+    /// The highest lease that a shared session may hold. One more byte, unless it is none.
+    pub(crate) leases: Lease,
 }
 
-/// The last byte of a shared session's row.
+/// The byte that marks a shared session's row.
 const SHARED: u8 = 1;
 
 impl Wire for Session {
@@ -34,6 +37,9 @@ impl Wire for Session {
             nonce.write(out);
             if self.is_shared {
                 SHARED.write(out);
+                if self.leases != Lease::None {
+                    self.leases.write(out);
+                }
             }
         }
     }
@@ -50,6 +56,7 @@ impl Wire for Session {
                 Some(SHARED) => u8::read(from)? == SHARED,
                 Some(tag) => return Err(DecodeError::Tag { what: "a session", tag }),
             },
+            leases: Last::read(from)?.0.unwrap_or_default(),
         })
     }
 }

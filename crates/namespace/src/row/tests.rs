@@ -129,8 +129,15 @@ fn version_1_as_it_was_written() {
         row,
         "01000000 02000000 03000000 04000000 05000000 06000000 07000000 0800000000000000",
     );
-    let session =
-        Session { epoch: Epoch(1), node: 2, incarnation: 3, settled: 4, nonce: None, is_shared: false };
+    let session = Session {
+        epoch: Epoch(1),
+        node: 2,
+        incarnation: 3,
+        settled: 4,
+        nonce: None,
+        is_shared: false,
+        leases: crate::Lease::None,
+    };
     let fields = "01000000 0200000000000000 0300000000000000 0400000000000000";
     let key = keys::session(volume, SessionId(5));
     let session_key = "01 01020304 53 0000000000000005";

@@ -202,7 +202,7 @@ fn table() -> Vec<(u32, Vec<u8>, Op, Shape)> {
                 handle: HANDLE,
                 offset: 50,
                 len: 9,
-                flags: ReadFlags { direct: true, keeps_atime: true },
+                flags: ReadFlags { direct: true, keeps_atime: true, fills_pages: true },
             },
             Shape::Bytes,
         ),

@@ -6,7 +6,7 @@ use types::{Errno, Ino, Nanos};
 use vfs::{Handle, Listed, Outcome, StatFs, TimeToLive};
 
 use super::super::wire::Fields;
-use super::{Body, Shape, encode};
+use super::{Body, Shape};
 
 const TTL: TimeToLive = TimeToLive { entry: Duration::new(3, 4), attr: Duration::new(5, 6) };
 
@@ -28,7 +28,7 @@ fn attr(ino: u64) -> Attr {
 }
 
 fn bytes(shape: Shape, outcome: Outcome) -> Vec<u8> {
-    encode(shape, outcome).expect("they fit").bytes
+    encoded(shape, outcome).expect("they fit").bytes
 }
 
 /// Numbers of 64 and 32 bits as they follow each other.
@@ -111,7 +111,7 @@ fn small_replies() {
     let space = StatFs { blocks: 1, free: 2, files: 3, files_free: 4 };
     let told = words(&bytes(Shape::StatFs, Outcome::StatFs(space)), "888884444444444");
     assert_eq!(told, [1, 2, 2, 3, 4, 4096, 255, 4096, 0, 0, 0, 0, 0, 0, 0]);
-    let read = encode(Shape::Bytes, Outcome::Bytes(b"abc".to_vec())).expect("bytes");
+    let read = encoded(Shape::Bytes, Outcome::Bytes(b"abc".to_vec())).expect("bytes");
     assert_eq!((read.bytes.as_slice(), read.moved), (&b"abc"[..], 3));
 }
 
@@ -120,7 +120,7 @@ fn values_fit_or_are_refused() {
     let value = || Outcome::Bytes(b"value".to_vec());
     assert_eq!(words(&bytes(Shape::Value { size: 0 }, value()), "44"), [5, 0]);
     assert_eq!(bytes(Shape::Value { size: 5 }, value()), b"value");
-    assert_eq!(encode(Shape::Value { size: 4 }, value()).err(), Some(Errno::ERANGE));
+    assert_eq!(encoded(Shape::Value { size: 4 }, value()).err(), Some(Errno::ERANGE));
     let names = Outcome::Names(vec![b"a".to_vec(), b"bc".to_vec()]);
     assert_eq!(bytes(Shape::Value { size: 5 }, names), b"a\0bc\0");
 }
@@ -134,7 +134,7 @@ fn an_outcome_of_another_kind_is_an_error() {
         Shape::Value { size: 9 },
         Shape::ListingPlus { size: 9, asked: 1 },
     ] {
-        assert_eq!(encode(shape, Outcome::Offset(1)).err(), Some(Errno::EIO), "{shape:?}");
+        assert_eq!(encoded(shape, Outcome::Offset(1)).err(), Some(Errno::EIO), "{shape:?}");
     }
 }
 
@@ -146,7 +146,7 @@ fn listed(cookie: u64, name: &[u8], with_attr: bool) -> Listed {
 }
 
 fn list(shape: Shape, entries: Vec<Listed>) -> (Body, usize) {
-    let body = encode(shape, Outcome::Entries(entries)).expect("a listing");
+    let body = encoded(shape, Outcome::Entries(entries)).expect("a listing");
     let told = body.listed.as_ref().expect("what was told").told;
     (body, told)
 }
@@ -193,4 +193,9 @@ proptest! {
         let next = lens.get(told).map(|len| (head + len).next_multiple_of(8));
         prop_assert!(next.is_none_or(|next| body.bytes.len() + next > size as usize), "one more would fit");
     }
+}
+
+/// The reply on an exclusive mount.
+fn encoded(shape: Shape, outcome: Outcome) -> Result<super::Body, Errno> {
+    super::encode(shape, outcome, false)
 }

@@ -1,0 +1,137 @@
+//! Commands: other sessions return their leases on what a command changes before it is logged.
+//!
+//! The inode that loses a name is known only from the directory. So the directory and the name are claimed first, which keeps
+//! the name from changing, and the inode is looked up and claimed after that.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+
+use leases::{Access, Request};
+use meta_client::{CallError, MetaFuture, MetaService, RunToEnd};
+use namespace::{Answer, Command, Envelope, Expected, FileKind, Query, Reply, SlotRef, TargetName, Targets};
+use types::{Ino, SessionId, VolumeId};
+
+use crate::server::Server;
+use crate::volume::{Admission, Volume};
+
+/// How a command is sent to the wrapped service.
+pub(crate) type SendBy = fn(&dyn MetaService, Envelope) -> MetaFuture<Reply>;
+
+impl Server {
+    pub(crate) fn call(self: &Arc<Self>, envelope: Envelope, send: SendBy) -> MetaFuture<Reply> {
+        let server = Arc::clone(self);
+        let closes = match (&envelope.command, envelope.slot) {
+            (Command::Journal { commands }, Some(slot)) => {
+                let created = commands.iter().filter_map(|item| match item.expected {
+                    Expected::Ino(ino) => Some(ino),
+                    _ => None,
+                });
+                if let Some(volume) = self.loaded(slot.volume) {
+                    volume.with(|table, _| table.note_created(slot.session, created));
+                }
+                None
+            }
+            (command, Some(slot)) if command.targets() != Targets::default() => {
+                return Box::pin(async move { server.change(slot, envelope, send).await });
+            }
+            (Command::CloseSession { volume, session }, _) => Some(Closes::Session(*volume, *session)),
+            (Command::RegisterNode { .. }, _) => Some(Closes::AnySession),
+            (Command::DeleteVolume { volume }, _) => Some(Closes::Volume(*volume)),
+            _ => None,
+        };
+        // Sent before the future is polled, so that these commands are logged in the order of the calls.
+        let reply = send(self.common.service.as_ref(), envelope);
+        let Some(closes) = closes else { return reply };
+        Box::pin(RunToEnd::new(async move {
+            let reply = reply.await?;
+            if !matches!(reply, Reply::Failed(_)) {
+                server.forget(closes).await?;
+            }
+            Ok(reply)
+        }))
+    }
+
+    async fn change(&self, slot: SlotRef, envelope: Envelope, send: SendBy) -> Result<Reply, CallError> {
+        let volume = self.volume(slot.volume).await?;
+        let admissions = claim(&volume, slot.session, envelope.command.targets()).await?;
+        let reply = send(self.common.service.as_ref(), envelope);
+        // The inodes stay marked until the command is applied, even if its caller goes away.
+        RunToEnd::new(async move {
+            let _admissions = admissions;
+            reply.await
+        })
+        .await
+    }
+
+    /// Drops the leases of what a command has closed.
+    async fn forget(&self, closes: Closes) -> Result<(), CallError> {
+        match closes {
+            Closes::Session(volume, session) => {
+                self.loaded(volume).into_iter().for_each(|volume| volume.remove(session))
+            }
+            Closes::Volume(volume) => drop(self.volumes().remove(&volume)),
+            Closes::AnySession => {
+                for volume in self.all() {
+                    let holders = volume.report().sessions;
+                    if holders.is_empty() {
+                        continue;
+                    }
+                    let open = self.common.sessions(volume.id).await?;
+                    let closed = holders
+                        .iter()
+                        .filter(|holder| open.iter().all(|open| open.info.session != holder.session));
+                    closed.for_each(|holder| volume.remove(holder.session));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// What a command closes.
+enum Closes {
+    Session(VolumeId, SessionId),
+    /// The sessions of a node's earlier start.
+    AnySession,
+    Volume(VolumeId),
+}
+
+/// Waits until no other session has a conflicting lease on anything that a command changes.
+async fn claim(
+    volume: &Arc<Volume>,
+    session: SessionId,
+    targets: Targets<'_>,
+) -> Result<Vec<Admission>, CallError> {
+    let changed = targets.changed.iter().map(|ino| (*ino, Access::Change));
+    let inodes = changed.chain(targets.read.map(|ino| (ino, Access::Read))).collect();
+    let (session, names) = (Some(session), targets.names.iter().map(hash).collect());
+    let mut admissions =
+        vec![volume.admit(Request { session, inodes, names, is_continuation: false }).await?.1];
+
+    let mut inodes = Vec::new();
+    for name in targets.names.iter().filter(|name| name.is_unlinked) {
+        inodes.extend(unlinked_by(volume, name).await?);
+    }
+    if !inodes.is_empty() {
+        admissions.push(
+            volume.admit(Request { session, inodes, names: Vec::new(), is_continuation: true }).await?.1,
+        );
+    }
+    Ok(admissions)
+}
+
+async fn unlinked_by(volume: &Volume, name: &TargetName<'_>) -> Result<Option<(Ino, Access)>, CallError> {
+    let query = Query::Lookup { volume: volume.id, parent: name.parent, name: name.name.to_vec() };
+    Ok(match volume.common.service.read(query).await? {
+        Answer::Attr(attr) if attr.kind == FileKind::Directory => Some((attr.ino, Access::UnlinkDirectory)),
+        Answer::Attr(attr) => Some((attr.ino, Access::Unlink)),
+        _ => None,
+    })
+}
+
+/// Two names with the same hash only wait for each other.
+fn hash(name: &TargetName<'_>) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (name.parent, name.name).hash(&mut hasher);
+    hasher.finish()
+}

@@ -1,0 +1,90 @@
+//! What the lease server reports, for metrics and `session list`.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use leases::Contended;
+use types::SessionId;
+
+/// Counters since this replica became the leader, and the leases that are held now.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct LeaseFigures {
+    /// Read leases that were granted.
+    pub read_grants: u64,
+    /// Write leases that were granted on request.
+    pub write_grants: u64,
+    /// Leases that were recalled.
+    pub recalls: u64,
+    /// Requests that waited for a lease to be returned.
+    pub waits: u64,
+    /// The time that they waited, in all.
+    pub waited: Duration,
+    /// How often the read leases of a silent session ran out.
+    pub expired: u64,
+    /// Silent sessions that were fenced because of a write lease.
+    pub fenced: u64,
+    /// Leases that are held, other than write leases.
+    pub read_leases: u64,
+    /// Write leases that are held.
+    pub write_leases: u64,
+}
+
+/// The leases of one volume.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct VolumeLeases {
+    /// The sessions that take leases.
+    pub sessions: Vec<SessionLeases>,
+    /// The inodes that they have competed for lately, the most contended first.
+    pub contended: Vec<Contended>,
+}
+
+/// The leases of one session.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SessionLeases {
+    /// The session.
+    pub session: SessionId,
+    /// Its leases other than write leases.
+    pub read: u64,
+    /// Its write leases. One on the whole volume counts once.
+    pub write: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Counters {
+    pub(crate) read_grants: Counter,
+    pub(crate) write_grants: Counter,
+    pub(crate) recalls: Counter,
+    pub(crate) waits: Counter,
+    pub(crate) waited_micros: Counter,
+    pub(crate) expired: Counter,
+    pub(crate) fenced: Counter,
+}
+
+#[derive(Default)]
+pub(crate) struct Counter(AtomicU64);
+
+impl Counter {
+    pub(crate) fn add(&self, count: u64) {
+        self.0.fetch_add(count, Ordering::Relaxed);
+    }
+
+    fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl Counters {
+    pub(crate) fn with_held(&self, sessions: &[SessionLeases]) -> LeaseFigures {
+        LeaseFigures {
+            read_grants: self.read_grants.get(),
+            write_grants: self.write_grants.get(),
+            recalls: self.recalls.get(),
+            waits: self.waits.get(),
+            waited: Duration::from_micros(self.waited_micros.get()),
+            expired: self.expired.get(),
+            fenced: self.fenced.get(),
+            read_leases: sessions.iter().map(|session| session.read).sum(),
+            write_leases: sessions.iter().map(|session| session.write).sum(),
+        }
+    }
+}

@@ -1,0 +1,24 @@
+//! Leases in the metadata service: [`LeaseServer`] wraps a service, and holds back each command and query until the conflicting
+//! leases of other sessions are returned.
+//!
+//! It lives for one leadership and keeps the leases in memory. Clients that take no leases stay coherent with those that do,
+//! because their requests pass through it as well.
+//!
+//! | module | has |
+//! |---|---|
+//! | `server` | the wrapper, and the volumes that it has seen |
+//! | `volume` | one volume's lease table with the tasks that wait on it; fencing of silent writers |
+//! | `changes`, `reads` | commands and queries, with the recalls that precede them |
+//! | `requests` | the lease requests of mounts: polls, joins, grants and releases |
+//! | `figures` | counters, and the report of what is contended |
+
+mod changes;
+mod figures;
+mod reads;
+mod requests;
+mod server;
+mod volume;
+
+pub use figures::{LeaseFigures, SessionLeases, VolumeLeases};
+pub use leases::Contended;
+pub use server::LeaseServer;

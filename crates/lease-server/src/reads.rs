@@ -1,0 +1,47 @@
+//! Queries: a session with a write lease on an inode makes its changes durable before anyone else reads that inode.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use leases::{Access, Request};
+use meta_client::{CallError, MetaFuture};
+use namespace::{Answer, Query};
+use types::{Ino, SessionId, VolumeId};
+
+use crate::server::Server;
+
+impl Server {
+    /// Answers a query with every change that any mount has acknowledged, except those that `session` has not sent yet.
+    pub(crate) fn read(self: &Arc<Self>, session: Option<SessionId>, query: Query) -> MetaFuture<Answer> {
+        let has_writers =
+            |volume| self.loaded(volume).is_none_or(|volume| volume.with(|table, _| table.has_writers()));
+        let Some(target) = query.target().filter(|(volume, _)| has_writers(*volume)) else {
+            return self.common.service.read(query);
+        };
+        let server = Arc::clone(self);
+        Box::pin(async move { server.read_after_recalls(session, target, query).await })
+    }
+
+    /// A lookup or a listing reveals further inodes. It is repeated until all that it shows were cleared before it ran.
+    async fn read_after_recalls(
+        &self,
+        session: Option<SessionId>,
+        (volume, ino): (VolumeId, Ino),
+        query: Query,
+    ) -> Result<Answer, CallError> {
+        let volume = self.volume(volume).await?;
+        let (mut cleared, mut next) = (BTreeSet::new(), vec![ino]);
+        loop {
+            let inodes = next.iter().map(|ino| (*ino, Access::Read)).collect();
+            volume.admit(Request { session, inodes, ..Request::default() }).await?;
+            cleared.extend(next);
+            let has_writers = volume.with(|table, _| table.has_writers());
+            let answer = self.common.service.read(query.clone()).await?;
+            next = answer.inodes();
+            next.retain(|ino| has_writers && !cleared.contains(ino));
+            if next.is_empty() {
+                return Ok(answer);
+            }
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! The lease requests of mounts.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leases::{Access, Request, Verdict};
+use meta_client::CallError;
+use namespace::{
+    Answer, Command, Envelope, Lease, LeaseAction, LeaseRequest, LeaseResponse, Query, Reply, WHOLE_VOLUME,
+};
+use tokio::time::{Instant, timeout_at};
+use types::{Ino, Nanos, SessionId};
+
+use crate::server::Server;
+use crate::volume::Volume;
+
+/// How long a poll waits for a recall.
+const POLL_WAIT: Duration = Duration::from_secs(2);
+
+/// A session in one of its generations.
+#[derive(Clone, Copy)]
+struct Sender {
+    session: SessionId,
+    generation: u64,
+}
+
+impl Server {
+    pub(crate) async fn answer(self: Arc<Self>, request: LeaseRequest) -> Result<LeaseResponse, CallError> {
+        let LeaseRequest { volume, session, generation, action } = request;
+        let (volume, sender) = (self.volume(volume).await?, Sender { session, generation });
+        match action {
+            LeaseAction::Poll { after, waits } => volume.poll(sender, after, waits).await,
+            LeaseAction::Join { leader } => volume.join(sender, leader).await,
+            LeaseAction::Acquire { inos, lease, for_pages } => {
+                volume.acquire(sender, inos, lease, for_pages).await
+            }
+            LeaseAction::Release(returned) => {
+                volume.with(|table, now| table.release(session, generation, &returned, now));
+                Ok(LeaseResponse::Done)
+            }
+            LeaseAction::Read { query, is_leased } => {
+                // After a leader change it is not known who holds what, and the holders need such reads to flush.
+                let answer =
+                    if is_leased { self.common.service.read(query) } else { self.read(Some(session), query) };
+                let answer = answer.await?;
+                Ok(if volume.is_open(session).await? {
+                    LeaseResponse::Answer(answer)
+                } else {
+                    LeaseResponse::Fenced
+                })
+            }
+        }
+    }
+}
+
+impl Volume {
+    /// Whether a session is open. An answer also proves that this replica still led when it was asked.
+    async fn is_open(&self, session: SessionId) -> Result<bool, CallError> {
+        Ok(!self.common.rows(namespace::row_of_session_id(self.id, session)).await?.is_empty())
+    }
+
+    async fn poll(
+        self: &Arc<Self>,
+        sender: Sender,
+        after: u64,
+        waits: bool,
+    ) -> Result<LeaseResponse, CallError> {
+        let Sender { session, generation } = sender;
+        self.with(|table, now| table.renew(session, now));
+        self.demote_idle_writer(session);
+        let (poll, until) = (self.poll_of(session), Instant::now() + POLL_WAIT);
+        loop {
+            let mut woken = pin!(poll.notified());
+            woken.as_mut().enable();
+            if !self.is_open(session).await? {
+                self.remove(session);
+                return Ok(LeaseResponse::Fenced);
+            }
+            let Some(recalls) = self.with(|table, _| table.recalls(session, generation, after)) else {
+                return self.reset(session).await;
+            };
+            if !recalls.is_empty() || !waits || timeout_at(until, woken).await.is_err() {
+                return Ok(LeaseResponse::Recalls(recalls));
+            }
+        }
+    }
+
+    async fn reset(self: &Arc<Self>, session: SessionId) -> Result<LeaseResponse, CallError> {
+        // At level 0 a replica that knows nothing of leases could become the leader.
+        if self.common.rows(namespace::row_of_level()).await?.is_empty() {
+            return Ok(LeaseResponse::Unsupported);
+        }
+        let had_leases = self.with(|table, _| table.recorded(session)) > Lease::None;
+        Ok(LeaseResponse::Reset { leader: self.common.leader, had_leases })
+    }
+
+    async fn join(
+        self: &Arc<Self>,
+        Sender { session, generation }: Sender,
+        leader: u64,
+    ) -> Result<LeaseResponse, CallError> {
+        let has_joined =
+            leader == self.common.leader && self.with(|table, now| table.join(session, generation, now));
+        if !self.is_open(session).await? {
+            self.remove(session);
+            return Ok(LeaseResponse::Fenced);
+        }
+        if has_joined { Ok(LeaseResponse::Done) } else { self.reset(session).await }
+    }
+
+    async fn acquire(
+        self: &Arc<Self>,
+        sender: Sender,
+        inos: Vec<Ino>,
+        lease: Lease,
+        for_pages: bool,
+    ) -> Result<LeaseResponse, CallError> {
+        let Sender { session, generation } = sender;
+        let is_valid = lease >= Lease::Read
+            && !inos.contains(&WHOLE_VOLUME)
+            && self.with(|table, _| table.is_current(session, generation));
+        let (inos, serial) = match inos.split_first() {
+            Some((first, others)) if is_valid && self.record(session, lease).await? => {
+                self.grant(sender, *first, others, lease, for_pages).await?
+            }
+            _ => (Vec::new(), 0),
+        };
+        let counters = &self.common.counters;
+        (if lease == Lease::Write { &counters.write_grants } else { &counters.read_grants })
+            .add(inos.len() as u64);
+        let time = match self.common.service.read(Query::Time).await? {
+            Answer::Time(time) => time,
+            _ => Nanos(i64::MIN),
+        };
+        Ok(LeaseResponse::Granted { inos, serial, time })
+    }
+
+    /// Grants `first` after the recalls that it needs, and those of the `others` that need none.
+    async fn grant(
+        self: &Arc<Self>,
+        sender: Sender,
+        first: Ino,
+        others: &[Ino],
+        lease: Lease,
+        for_pages: bool,
+    ) -> Result<(Vec<Ino>, u64), CallError> {
+        let Sender { session, generation } = sender;
+        let grant_free =
+            |inos: &[Ino]| self.with(|table, now| table.grant_free(session, generation, inos, lease, now));
+        if lease == Lease::Write && !for_pages && self.is_alone().await? {
+            let whole = grant_free(&[WHOLE_VOLUME]);
+            if !whole.0.is_empty() {
+                return Ok(whole);
+            }
+        }
+        let mut granted = None;
+        if for_pages || self.with(|table, now| table.is_worth_leasing(first, now)) {
+            let inodes = vec![(first, Access::Lease { lease, generation })];
+            if let (Verdict::Granted(serial), _) =
+                self.admit(Request { session: Some(session), inodes, ..Request::default() }).await?
+            {
+                granted = Some(serial);
+            }
+        }
+        let (mut inos, serial) = if others.is_empty() { (Vec::new(), 0) } else { grant_free(others) };
+        inos.extend(granted.map(|_| first));
+        Ok((inos, serial.max(granted.unwrap_or(0))))
+    }
+
+    async fn is_alone(self: &Arc<Self>) -> Result<bool, CallError> {
+        Ok(self.with(|table, _| table.sessions().count()) == 1
+            && self.common.sessions(self.id).await?.len() == 1)
+    }
+
+    /// Makes sure that the session's row allows for a lease. Returns whether it does.
+    async fn record(self: &Arc<Self>, session: SessionId, lease: Lease) -> Result<bool, CallError> {
+        let is_recorded = || self.with(|table, _| table.recorded(session)) >= lease;
+        if is_recorded() {
+            return Ok(true);
+        }
+        let _one = self.recording.lock().await;
+        if !is_recorded() && self.write_row(session, lease).await? {
+            self.with(|table, now| table.set_recorded(session, lease, now));
+        }
+        Ok(is_recorded())
+    }
+
+    /// Records in the background that a session no longer writes, if that is so.
+    fn demote_idle_writer(self: &Arc<Self>, session: SessionId) {
+        if self.with(|table, _| table.recorded(session)) < Lease::Write {
+            return;
+        }
+        let volume = Arc::clone(self);
+        tokio::spawn(async move {
+            let _one = volume.recording.lock().await;
+            if volume.with(|table, now| table.demote_idle_writer(session, now)) {
+                // If this fails, the row claims more than the session holds, which is safe.
+                let _ = volume.write_row(session, Lease::Read).await;
+            }
+        });
+    }
+
+    async fn write_row(&self, session: SessionId, highest: Lease) -> Result<bool, CallError> {
+        let command = Command::RecordLeases { volume: self.id, session, highest };
+        match self.common.service.call_promised(Envelope { slot: None, command }).await {
+            Err(CallError::ReadOnly(_)) => Ok(false),
+            reply => Ok(reply? == Reply::Done),
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! The wrapper around a metadata service, and its clock.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use leases::Table;
+use meta_client::{CallError, MetaFuture, MetaService};
+use namespace::{
+    Answer, Envelope, LeaseRequest, LeaseResponse, OpenSession, Query, Reply, open_sessions, sessions_of,
+};
+use tokio::time::Instant;
+use types::VolumeId;
+
+use crate::changes::SendBy;
+use crate::figures::{Counters, LeaseFigures, VolumeLeases};
+use crate::volume::Volume;
+
+/// How often the clock is read and silent sessions are looked for.
+const TICK: Duration = Duration::from_millis(250);
+
+/// The most that the clock advances between two readings.
+const STEP_MAX: Duration = Duration::from_secs(1);
+
+/// A metadata service that grants leases. See the crate.
+pub struct LeaseServer(Arc<Server>);
+
+pub(crate) struct Server {
+    pub(crate) common: Arc<Common>,
+    volumes: Mutex<HashMap<VolumeId, Arc<Volume>>>,
+}
+
+/// What all volumes share.
+pub(crate) struct Common {
+    pub(crate) service: Arc<dyn MetaService>,
+    /// A random number that tells this leadership from others.
+    pub(crate) leader: u64,
+    pub(crate) counters: Counters,
+    /// The last reading of the clock, and the time that it stood for.
+    clock: Mutex<(Instant, Duration)>,
+}
+
+impl Common {
+    /// The time since this leadership began, without the time for which the process was stopped. No poll could arrive
+    /// meanwhile, so that time must not count as the silence of a session.
+    pub(crate) fn now(&self) -> Duration {
+        let mut clock = self.clock.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
+        *clock = (now, clock.1 + STEP_MAX.min(now - clock.0));
+        clock.1
+    }
+
+    pub(crate) async fn sessions(&self, volume: VolumeId) -> Result<Vec<OpenSession>, CallError> {
+        let rows = self.rows(sessions_of(volume)).await?;
+        open_sessions(volume, &rows).map_err(|error| CallError::Stopped(error.to_string()))
+    }
+
+    pub(crate) async fn rows(&self, query: Query) -> Result<Vec<(Vec<u8>, Vec<u8>)>, CallError> {
+        match self.service.read(query).await? {
+            Answer::Rows(rows) => Ok(rows),
+            other => Err(CallError::Stopped(format!("unexpected response to a query for rows: {other:?}"))),
+        }
+    }
+}
+
+impl LeaseServer {
+    /// Wraps a service that has just become the leader. Needs a tokio runtime with a timer.
+    pub fn start(service: Arc<dyn MetaService>) -> Arc<LeaseServer> {
+        let (leader, clock) = (RandomState::new().hash_one(0), Mutex::new((Instant::now(), Duration::ZERO)));
+        let common = Arc::new(Common { service, leader, counters: Counters::default(), clock });
+        let server = Arc::new(Server { common, volumes: Mutex::default() });
+        tokio::spawn(tick(Arc::downgrade(&server)));
+        Arc::new(LeaseServer(server))
+    }
+
+    /// The counters, and the leases of all volumes.
+    pub fn figures(&self) -> LeaseFigures {
+        let sessions: Vec<_> = self.0.all().iter().flat_map(|volume| volume.report().sessions).collect();
+        self.0.common.counters.with_held(&sessions)
+    }
+
+    /// The leases of one volume.
+    pub fn leases_of(&self, volume: VolumeId) -> VolumeLeases {
+        self.0.loaded(volume).map(|volume| volume.report()).unwrap_or_default()
+    }
+}
+
+async fn tick(server: Weak<Server>) {
+    loop {
+        tokio::time::sleep(TICK).await;
+        let Some(server) = server.upgrade() else { return };
+        server.common.now();
+        server.all().iter().for_each(|volume| volume.with(Table::tick));
+    }
+}
+
+impl Server {
+    pub(crate) fn volumes(&self) -> MutexGuard<'_, HashMap<VolumeId, Arc<Volume>>> {
+        self.volumes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<Volume>> {
+        self.volumes().values().cloned().collect()
+    }
+
+    pub(crate) fn loaded(&self, id: VolumeId) -> Option<Arc<Volume>> {
+        self.volumes().get(&id).cloned()
+    }
+
+    /// The leases of a volume. At the first call they are those that the rows say its sessions may hold.
+    pub(crate) async fn volume(&self, id: VolumeId) -> Result<Arc<Volume>, CallError> {
+        if let Some(volume) = self.loaded(id) {
+            return Ok(volume);
+        }
+        let recorded =
+            self.common.sessions(id).await?.into_iter().map(|open| (open.info.session, open.leases));
+        let create = || Volume::new(id, Table::new(recorded, Duration::ZERO), Arc::clone(&self.common));
+        Ok(Arc::clone(self.volumes().entry(id).or_insert_with(create)))
+    }
+}
+
+impl MetaService for LeaseServer {
+    fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
+        let send: SendBy = |service, envelope| service.call(envelope);
+        self.0.call(envelope, send)
+    }
+
+    fn call_promised(&self, envelope: Envelope) -> MetaFuture<Reply> {
+        let send: SendBy = |service, envelope| service.call_promised(envelope);
+        self.0.call(envelope, send)
+    }
+
+    fn read_only(&self) -> Option<String> {
+        self.0.common.service.read_only()
+    }
+
+    fn read(&self, query: Query) -> MetaFuture<Answer> {
+        self.0.read(None, query)
+    }
+
+    fn lease(&self, request: LeaseRequest) -> MetaFuture<LeaseResponse> {
+        let server = Arc::clone(&self.0);
+        Box::pin(async move { server.answer(request).await })
+    }
+}

@@ -1,0 +1,152 @@
+//! The lease table of one volume, and the tasks that wait on it.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use leases::{Event, Request, Table, Ticket, Verdict};
+use meta_client::CallError;
+use namespace::{Command, Envelope};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+use types::{SessionId, VolumeId};
+
+use crate::figures::{SessionLeases, VolumeLeases};
+use crate::server::Common;
+
+/// After this time a request that waits is sent back to be retried. A connection carries a limited number of calls, and the
+/// release that they wait for may need one of them.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The pause before a session that could not be closed is tried again.
+const FENCE_RETRY: Duration = Duration::from_millis(500);
+
+pub(crate) struct Volume {
+    pub(crate) id: VolumeId,
+    pub(crate) common: Arc<Common>,
+    state: Mutex<State>,
+    /// Held while a session's highest lease is being recorded.
+    pub(crate) recording: tokio::sync::Mutex<()>,
+}
+
+struct State {
+    table: Table,
+    waiters: HashMap<Ticket, oneshot::Sender<Verdict>>,
+    polls: HashMap<SessionId, Arc<Notify>>,
+}
+
+/// A request in the table, until this is dropped. No lease is granted on the inodes that it changes meanwhile.
+pub(crate) struct Admission {
+    volume: Arc<Volume>,
+    ticket: Ticket,
+}
+
+impl Drop for Admission {
+    fn drop(&mut self) {
+        self.volume.state().waiters.remove(&self.ticket);
+        self.volume.with(|table, now| table.end(self.ticket, now));
+    }
+}
+
+impl Volume {
+    pub(crate) fn new(id: VolumeId, table: Table, common: Arc<Common>) -> Arc<Volume> {
+        let state = Mutex::new(State { table, waiters: HashMap::new(), polls: HashMap::new() });
+        Arc::new(Volume { id, common, state, recording: tokio::sync::Mutex::new(()) })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs `action` on the table with the current time, and carries out what follows from it.
+    pub(crate) fn with<T>(self: &Arc<Self>, action: impl FnOnce(&mut Table, Duration) -> T) -> T {
+        let mut state = self.state();
+        let result = action(&mut state.table, self.common.now());
+        self.dispatch(&mut state);
+        result
+    }
+
+    /// Waits until a request may proceed.
+    ///
+    /// # Errors
+    /// [`CallError::Lost`], which makes the caller retry, if that takes long. Its recalls remain in effect.
+    pub(crate) async fn admit(self: &Arc<Self>, request: Request) -> Result<(Verdict, Admission), CallError> {
+        let (waiter, mut verdict) = oneshot::channel();
+        let admission = {
+            let mut state = self.state();
+            let ticket = state.table.begin(request, self.common.now());
+            state.waiters.insert(ticket, waiter);
+            self.dispatch(&mut state);
+            Admission { volume: Arc::clone(self), ticket }
+        };
+        if let Ok(verdict) = verdict.try_recv() {
+            return Ok((verdict, admission));
+        }
+        let began = Instant::now();
+        let verdict = timeout(WAIT_MAX, verdict).await;
+        self.common.counters.waits.add(1);
+        self.common.counters.waited_micros.add(began.elapsed().as_micros() as u64);
+        match verdict {
+            Ok(Ok(verdict)) => Ok((verdict, admission)),
+            _ => Err(CallError::Lost("another mount has not returned its lease yet".into())),
+        }
+    }
+
+    /// What wakes a session's poll.
+    pub(crate) fn poll_of(&self, session: SessionId) -> Arc<Notify> {
+        Arc::clone(self.state().polls.entry(session).or_default())
+    }
+
+    /// Drops the leases of a session that is closed, and lets its mount know.
+    pub(crate) fn remove(self: &Arc<Self>, session: SessionId) {
+        self.with(|table, now| table.remove(session, now));
+        if let Some(poll) = self.state().polls.remove(&session) {
+            poll.notify_waiters();
+        }
+    }
+
+    pub(crate) fn report(&self) -> VolumeLeases {
+        let table = &self.state().table;
+        let leases = |(session, held, writes)| SessionLeases {
+            session,
+            read: (held - writes) as u64,
+            write: writes as u64,
+        };
+        VolumeLeases { sessions: table.sessions().map(leases).collect(), contended: table.contended() }
+    }
+
+    fn dispatch(self: &Arc<Self>, state: &mut State) {
+        for event in state.table.take_events() {
+            match event {
+                Event::Decided(ticket, verdict) => {
+                    _ = state.waiters.remove(&ticket).map(|waiter| waiter.send(verdict))
+                }
+                Event::Recalled(session) => {
+                    self.common.counters.recalls.add(1);
+                    state.polls.get(&session).into_iter().for_each(|poll| poll.notify_waiters());
+                }
+                Event::Expired(session) => {
+                    self.common.counters.expired.add(1);
+                    tracing::info!(volume = %self.id, %session, "the read leases of an unresponsive mount have run out");
+                }
+                Event::Fence(session) => drop(tokio::spawn(Arc::clone(self).fence(session))),
+            }
+        }
+    }
+
+    /// Closes a silent session, so that none of the changes that it has buffered can be applied later.
+    async fn fence(self: Arc<Self>, session: SessionId) {
+        let envelope = Envelope { slot: None, command: Command::CloseSession { volume: self.id, session } };
+        loop {
+            match self.common.service.call_promised(envelope.clone()).await {
+                Ok(_) => break,
+                // The next leader decides anew.
+                Err(CallError::Stopped(_)) => return,
+                Err(_) => sleep(FENCE_RETRY).await,
+            }
+        }
+        tracing::warn!(volume = %self.id, %session, "fenced an unresponsive mount: another mount needs a file that it was writing");
+        self.common.counters.fenced.add(1);
+        self.remove(session);
+    }
+}

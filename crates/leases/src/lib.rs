@@ -1,0 +1,31 @@
+//! The lease protocol of shared mounts, as two state machines without clocks or I/O.
+//!
+//! A mount may cache what it has a lease on. The service recalls the lease before another mount gets in its way. [`Table`] is the
+//! service's side for one volume, and [`Holdings`] is a mount's side. docs/design/leases.md gives the reasons.
+//!
+//! | module | has |
+//! |---|---|
+//! | `table` | the sessions of a volume and their leases: joining, renewal, grants and releases |
+//! | `table/admission` | requests that wait for leases to be returned, and their order |
+//! | `contention` | inodes whose leases are recalled so often that caching them costs more than it saves |
+//! | `holdings` | the leases that one mount holds |
+
+#![no_std]
+
+extern crate alloc;
+
+mod contention;
+mod holdings;
+mod table;
+
+use core::time::Duration;
+
+pub use contention::Contended;
+pub use holdings::{Acquisition, Holdings};
+pub use table::{Access, Event, Request, Table, Ticket, Verdict};
+
+/// How long the service honors a session's leases after it has received a poll.
+pub const SERVICE_TERM: Duration = Duration::from_secs(10);
+
+/// How long a mount relies on its leases after it has sent a poll. The difference allows for clocks that run at different rates.
+pub const MOUNT_TERM: Duration = Duration::from_secs(9);

@@ -1,0 +1,271 @@
+//! The leases of one volume, as the leader keeps them.
+
+mod admission;
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use namespace::{Downgrade, LEASES_PER_MESSAGE, Lease, WHOLE_VOLUME};
+use planted_bugs::Bug;
+use types::{Ino, SessionId};
+
+pub use self::admission::{Access, Request, Ticket, Verdict};
+use crate::SERVICE_TERM;
+use crate::contention::{Contended, Contention};
+
+/// The most leases of one session that are granted ahead of need. Mounts return leases long before that.
+const HELD_MAX: usize = 1 << 18;
+
+/// How long a session stays recorded as a writer after it last had a write lease.
+const WRITER_LINGER: Duration = Duration::from_secs(2);
+
+/// Something that the owner of a [`Table`] must act on.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Event {
+    /// A request has stopped waiting.
+    Decided(Ticket, Verdict),
+    /// A lease of the session was recalled, so its poll must be answered.
+    Recalled(SessionId),
+    /// The read leases of a silent session were dropped.
+    Expired(SessionId),
+    /// A silent session has a write lease that is in the way. Close the session, then call [`Table::remove`].
+    Fence(SessionId),
+}
+
+/// One session's lease on one inode.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+struct Holding {
+    session: SessionId,
+    lease: Lease,
+    /// The serial number of its last grant.
+    granted: u64,
+}
+
+/// A session that takes part in the protocol.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+struct Holder {
+    generation: u64,
+    /// Whether the leases of `generation` are those in the table. If not, the session must drop all of them and join again.
+    is_joined: bool,
+    /// When its leases end, unless it polls.
+    deadline: Duration,
+    /// The last serial number of a grant or a recall.
+    serial: u64,
+    /// The highest lease that its row allows for.
+    recorded: Lease,
+    /// When it last had, or asked for, a write lease.
+    wrote: Duration,
+    held: BTreeSet<Ino>,
+    /// How many of them are write leases.
+    writes: usize,
+    /// Recalls that it has not acknowledged.
+    recalls: BTreeMap<Ino, Downgrade>,
+    is_being_fenced: bool,
+}
+
+/// The leases of one volume, and the requests that wait for them.
+///
+/// Times are those of one monotonic clock, which may run slow but not fast. After each call, [`Table::take_events`] returns what
+/// has to be done.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Table {
+    holders: BTreeMap<SessionId, Holder>,
+    /// No list is empty.
+    holdings: BTreeMap<Ino, Vec<Holding>>,
+    /// The number of write leases of all sessions.
+    writes: usize,
+    waiting: VecDeque<(Ticket, Request)>,
+    /// Changes that were admitted and may not be applied yet.
+    running: BTreeMap<Ticket, Request>,
+    last_ticket: u64,
+    contention: Contention,
+    events: Vec<Event>,
+}
+
+impl Table {
+    /// The table of a leader that took over at `since`. Each of the `recorded` sessions counts as the holder of its lease on the
+    /// whole volume, until it joins or falls silent.
+    pub fn new(recorded: impl IntoIterator<Item = (SessionId, Lease)>, since: Duration) -> Table {
+        let mut table = Table::default();
+        for (session, recorded) in recorded.into_iter().filter(|(_, recorded)| *recorded > Lease::None) {
+            table
+                .holders
+                .insert(session, Holder { recorded, deadline: since + SERVICE_TERM, ..Holder::default() });
+            if !planted_bugs::is(Bug::LeaderForgetsLeases) {
+                table.set(session, WHOLE_VOLUME, recorded, 0);
+            }
+        }
+        table
+    }
+
+    /// What has happened since the last call.
+    pub fn take_events(&mut self) -> Vec<Event> {
+        core::mem::take(&mut self.events)
+    }
+
+    /// Begins a generation of a session that holds nothing. Returns whether that generation is the current one.
+    pub fn join(&mut self, session: SessionId, generation: u64, now: Duration) -> bool {
+        let holder = self.holders.entry(session).or_default();
+        if generation > holder.generation && !holder.is_being_fenced {
+            (holder.generation, holder.is_joined, holder.deadline) = (generation, true, now + SERVICE_TERM);
+            self.lower_all(session, Lease::None, |_| true);
+            self.advance(now);
+        }
+        self.is_current(session, generation)
+    }
+
+    /// Renews a session's leases. The caller must confirm afterwards that it still leads. A session that is still dropping the
+    /// leases of an older generation is awaited for as long as it polls.
+    pub fn renew(&mut self, session: SessionId, now: Duration) {
+        if let Some(holder) = self.holders.get_mut(&session) {
+            holder.deadline = now + SERVICE_TERM;
+        }
+    }
+
+    /// The recalls with serial numbers above `after`, or `None` if the session must drop all leases and join.
+    pub fn recalls(&self, session: SessionId, generation: u64, after: u64) -> Option<Vec<Downgrade>> {
+        let holder = self.holders.get(&session).filter(|_| self.is_current(session, generation))?;
+        let mut recalls: Vec<_> =
+            holder.recalls.values().filter(|recall| recall.serial > after).copied().collect();
+        recalls.sort_unstable_by_key(|recall| recall.serial);
+        recalls.truncate(LEASES_PER_MESSAGE);
+        Some(recalls)
+    }
+
+    /// Takes back leases that a session has returned.
+    pub fn release(&mut self, session: SessionId, generation: u64, returned: &[Downgrade], now: Duration) {
+        if !self.is_current(session, generation) {
+            return;
+        }
+        for Downgrade { ino, keeps, serial } in returned.iter().copied() {
+            match ino {
+                WHOLE_VOLUME => self.lower_all(session, keeps, |holding| holding.granted <= serial),
+                ino => self.lower(session, ino, keeps, |holding| holding.granted <= serial),
+            }
+        }
+        self.advance(now);
+    }
+
+    /// Gives a session the write leases on inodes that its journal creates.
+    pub fn note_created(&mut self, session: SessionId, inos: impl IntoIterator<Item = Ino>) {
+        if !self.holders.contains_key(&session) || self.lease(session, WHOLE_VOLUME) == Lease::Write {
+            return;
+        }
+        for ino in inos {
+            // A late copy of the journal must not undo a recall.
+            if !self.holdings.contains_key(&ino) {
+                self.set(session, ino, Lease::Write, 0);
+            }
+        }
+    }
+
+    /// Forgets a session that is closed.
+    pub fn remove(&mut self, session: SessionId, now: Duration) {
+        self.lower_all(session, Lease::None, |_| true);
+        self.holders.remove(&session);
+        self.advance(now);
+    }
+
+    /// The highest lease that the session's row is known to allow for. Nothing higher is granted.
+    pub fn recorded(&self, session: SessionId) -> Lease {
+        self.holders.get(&session).map_or(Lease::None, |holder| holder.recorded)
+    }
+
+    /// Notes that the session's row now allows for `recorded`.
+    pub fn set_recorded(&mut self, session: SessionId, recorded: Lease, now: Duration) {
+        if let Some(holder) = self.holders.get_mut(&session) {
+            (holder.recorded, holder.wrote) = (recorded, now);
+        }
+    }
+
+    /// Whether a session is recorded as a writer but has had no write lease for a while. If so, it counts as a reader from now
+    /// on, and the caller should record that: a new leader then need not fence it.
+    pub fn demote_idle_writer(&mut self, session: SessionId, now: Duration) -> bool {
+        let Some(holder) = self.holders.get_mut(&session) else { return false };
+        if holder.writes > 0 {
+            holder.wrote = now;
+        }
+        let is_idle = holder.recorded == Lease::Write && now >= holder.wrote + WRITER_LINGER;
+        if is_idle {
+            holder.recorded = Lease::Read;
+        }
+        is_idle
+    }
+
+    /// Whether any session may have changes that the rows lack.
+    pub fn has_writers(&self) -> bool {
+        self.writes > 0
+    }
+
+    /// The sessions that take part, each with the number of its leases and of the write leases among them.
+    pub fn sessions(&self) -> impl Iterator<Item = (SessionId, usize, usize)> {
+        self.holders.iter().map(|(session, holder)| (*session, holder.held.len(), holder.writes))
+    }
+
+    /// The inodes that sessions have competed for lately, the most contended first.
+    pub fn contended(&self) -> Vec<Contended> {
+        self.contention.list()
+    }
+
+    /// Lets time pass: ends waits for silent sessions. Call it about once a second.
+    pub fn tick(&mut self, now: Duration) {
+        self.contention.prune(now);
+        self.advance(now);
+    }
+
+    /// Whether the session's leases of this generation are those in the table.
+    pub fn is_current(&self, session: SessionId, generation: u64) -> bool {
+        self.holders.get(&session).is_some_and(|holder| holder.is_joined && holder.generation == generation)
+    }
+
+    fn holdings(&self, ino: Ino) -> &[Holding] {
+        self.holdings.get(&ino).map_or(&[], Vec::as_slice)
+    }
+
+    fn holding(&self, session: SessionId, ino: Ino) -> Option<Holding> {
+        self.holdings(ino).iter().find(|holding| holding.session == session).copied()
+    }
+
+    fn lease(&self, session: SessionId, ino: Ino) -> Lease {
+        self.holding(session, ino).map_or(Lease::None, |holding| holding.lease)
+    }
+
+    /// Sets a session's lease on an inode, and drops the recall that this satisfies.
+    fn set(&mut self, session: SessionId, ino: Ino, lease: Lease, granted: u64) {
+        let before = self.lease(session, ino);
+        let Some(holder) = self.holders.get_mut(&session) else { return };
+        for writes in [&mut holder.writes, &mut self.writes] {
+            *writes = *writes + usize::from(lease == Lease::Write) - usize::from(before == Lease::Write);
+        }
+        if holder.recalls.get(&ino).is_some_and(|recall| lease <= recall.keeps) {
+            holder.recalls.remove(&ino);
+        }
+        let holdings = self.holdings.entry(ino).or_default();
+        holdings.retain(|holding| holding.session != session);
+        if lease > Lease::None {
+            holdings.reserve_exact(1);
+            holdings.push(Holding { session, lease, granted });
+            holder.held.insert(ino);
+        } else {
+            holder.held.remove(&ino);
+            if holdings.is_empty() {
+                self.holdings.remove(&ino);
+            }
+        }
+    }
+
+    fn lower(&mut self, session: SessionId, ino: Ino, keeps: Lease, applies: impl Fn(&Holding) -> bool) {
+        if let Some(holding) =
+            self.holding(session, ino).filter(|holding| holding.lease > keeps && applies(holding))
+        {
+            self.set(session, ino, keeps, holding.granted);
+        }
+    }
+
+    fn lower_all(&mut self, session: SessionId, keeps: Lease, applies: impl Fn(&Holding) -> bool) {
+        let held: Vec<Ino> =
+            self.holders.get(&session).into_iter().flat_map(|holder| &holder.held).copied().collect();
+        held.into_iter().for_each(|ino| self.lower(session, ino, keeps, &applies));
+    }
+}

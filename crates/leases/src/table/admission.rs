@@ -1,0 +1,310 @@
+//! Admission: reads, changes and requests for leases wait here until conflicting leases are returned.
+//!
+//! A change marks its inodes from its admission until it is applied, and no lease is granted on a marked inode. Changes do not
+//! exclude each other unless they concern the same name. Changes and requests for leases on one inode take turns in the order of
+//! their arrival, so that neither starves. Reads wait only for write leases.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use namespace::{Downgrade, Lease, WHOLE_VOLUME};
+use planted_bugs::Bug;
+use types::{Ino, SessionId};
+
+use super::{Event, HELD_MAX, Holding, Table};
+
+/// Identifies a request in its table.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Ticket(u64);
+
+/// What a request does to an inode.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Access {
+    /// Reads it.
+    Read,
+    /// Changes it, but none of its names.
+    Change,
+    /// Removes or moves a name of a file.
+    Unlink,
+    /// The same for a directory. This recalls the requester's own write lease too, under which it could be creating files there.
+    UnlinkDirectory,
+    /// Asks for a lease on it. A request with this access has no other.
+    Lease {
+        /// `Read` or `Write`.
+        lease: Lease,
+        /// The session's generation.
+        generation: u64,
+    },
+}
+
+/// Something that may have to wait for leases to be returned.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Request {
+    /// The session whose own leases do not conflict, if it is known.
+    pub session: Option<SessionId>,
+    /// The inodes that it concerns.
+    pub inodes: Vec<(Ino, Access)>,
+    /// Hashes of the names that it changes. While it runs, no other command changes what they refer to.
+    pub names: Vec<u64>,
+    /// It continues a change that is running, for which earlier requests may be waiting.
+    pub is_continuation: bool,
+}
+
+/// How a request's wait ended.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Verdict {
+    /// The read or the change may proceed.
+    Admitted,
+    /// The lease was granted with this serial number.
+    Granted(u64),
+    /// The session cannot have the lease now.
+    Refused,
+}
+
+impl Access {
+    /// The highest lease that other sessions may keep.
+    fn tolerates(self) -> Lease {
+        match self {
+            Access::Read | Access::Lease { lease: Lease::Read, .. } => Lease::Read,
+            Access::Change => Lease::Name,
+            Access::Unlink | Access::UnlinkDirectory | Access::Lease { .. } => Lease::None,
+        }
+    }
+
+    fn is_change(self) -> bool {
+        matches!(self, Access::Change | Access::Unlink | Access::UnlinkDirectory)
+    }
+}
+
+impl Request {
+    fn changed(&self) -> impl Iterator<Item = Ino> {
+        self.inodes.iter().filter(|(_, access)| access.is_change()).map(|(ino, _)| *ino)
+    }
+
+    fn wanted(&self) -> Option<(Ino, Lease, u64)> {
+        match self.inodes[..] {
+            [(ino, Access::Lease { lease, generation })] => Some((ino, lease, generation)),
+            _ => None,
+        }
+    }
+
+    /// Whether this request must wait for one that is ahead of it.
+    fn follows(&self, other: &Request) -> bool {
+        let overlap = |a: Ino, b: Ino| a == b || a == WHOLE_VOLUME || b == WHOLE_VOLUME;
+        match (self.wanted(), other.wanted()) {
+            (Some((ours, ..)), Some((theirs, ..))) => overlap(ours, theirs),
+            (Some((ours, ..)), None) => other.changed().any(|theirs| overlap(ours, theirs)),
+            (None, Some((theirs, ..))) => self.changed().any(|ours| overlap(ours, theirs)),
+            (None, None) => self.names.iter().any(|name| other.names.contains(name)),
+        }
+    }
+}
+
+impl Table {
+    /// Adds a request. An [`Event::Decided`] ends its wait, and [`Table::end`] must follow in any case.
+    pub fn begin(&mut self, request: Request, now: Duration) -> Ticket {
+        self.last_ticket += 1;
+        let ticket = Ticket(self.last_ticket);
+        self.decide(ticket, request, now);
+        ticket
+    }
+
+    /// Withdraws a request that waits, or reports that an admitted change is applied.
+    pub fn end(&mut self, ticket: Ticket, now: Duration) {
+        let waiting = self.waiting.len();
+        self.waiting.retain(|(other, _)| *other != ticket);
+        if self.running.remove(&ticket).is_some() || self.waiting.len() < waiting {
+            self.advance(now);
+        }
+    }
+
+    /// Whether a lease on the inode is likely to be kept long enough to pay for itself.
+    pub fn is_worth_leasing(&self, ino: Ino, now: Duration) -> bool {
+        let is_marked =
+            self.requests().flat_map(Request::changed).any(|other| other == ino || other == WHOLE_VOLUME);
+        !is_marked && !self.contention.is_paused(ino, now)
+    }
+
+    /// Grants leases on those inodes that need no recall and are not contended. Returns them and the serial number.
+    pub fn grant_free(
+        &mut self,
+        session: SessionId,
+        generation: u64,
+        inos: &[Ino],
+        lease: Lease,
+        now: Duration,
+    ) -> (Vec<Ino>, u64) {
+        let wanted = self.requests().filter_map(|request| Some(request.wanted()?.0));
+        let busy: BTreeSet<Ino> = self.requests().flat_map(Request::changed).chain(wanted).collect();
+        let has_room = self.holders.get(&session).is_some_and(|holder| holder.held.len() < HELD_MAX);
+        if !has_room || !self.may_grant(session, generation, lease) || busy.contains(&WHOLE_VOLUME) {
+            return (Vec::new(), 0);
+        }
+        let tolerated = Access::Lease { lease, generation }.tolerates();
+        let is_free = |ino: &Ino| {
+            let is_in_use = match *ino {
+                WHOLE_VOLUME => {
+                    !busy.is_empty() || self.sessions().any(|(other, held, _)| other != session && held > 0)
+                }
+                ino => busy.contains(&ino) || self.contention.is_paused(ino, now),
+            };
+            let conflicts =
+                |(_, holding): (Ino, Holding)| holding.session != session && holding.lease > tolerated;
+            !is_in_use && !self.is_recalled(session, *ino) && !self.covering(*ino).any(conflicts)
+        };
+        let free: Vec<Ino> = inos.iter().copied().filter(is_free).collect();
+        let serial = self.grant(session, &free, lease, now);
+        (free, serial)
+    }
+
+    /// Looks at all waiting requests again, in their order.
+    pub(super) fn advance(&mut self, now: Duration) {
+        for (ticket, request) in core::mem::take(&mut self.waiting) {
+            self.decide(ticket, request, now);
+        }
+    }
+
+    /// Ends a request's wait, or puts it behind those that wait.
+    fn decide(&mut self, ticket: Ticket, mut request: Request, now: Duration) {
+        match self.verdict(&mut request, now) {
+            Some(verdict) => {
+                self.events.push(Event::Decided(ticket, verdict));
+                if request.changed().next().is_some() && !planted_bugs::is(Bug::GrantDuringChange) {
+                    self.running.insert(ticket, request);
+                }
+            }
+            None => self.waiting.push_back((ticket, request)),
+        }
+    }
+
+    fn verdict(&mut self, request: &mut Request, now: Duration) -> Option<Verdict> {
+        let wanted = request.session.zip(request.wanted());
+        if let Some((session, (ino, lease, generation))) = wanted {
+            if !self.may_grant(session, generation, lease) {
+                return Some(Verdict::Refused);
+            }
+            if self.is_recalled(session, ino) {
+                return None;
+            }
+        }
+        if !request.is_continuation && self.requests().any(|other| request.follows(other)) {
+            return None;
+        }
+        let (session, mut is_clear) = (request.session, true);
+        request.inodes.retain(|(ino, access)| {
+            let is_free = self.make_way(session, *ino, *access, now);
+            is_clear &= is_free;
+            // A read needs only the writes that were made before it arrived.
+            !is_free || *access != Access::Read
+        });
+        is_clear.then(|| match wanted {
+            Some((session, (ino, lease, _))) => Verdict::Granted(self.grant(session, &[ino], lease, now)),
+            None => Verdict::Admitted,
+        })
+    }
+
+    /// Recalls the leases that conflict with an access. Returns whether none is left.
+    fn make_way(&mut self, session: Option<SessionId>, ino: Ino, access: Access, now: Duration) -> bool {
+        if ino == WHOLE_VOLUME {
+            self.widen_leases(session);
+        }
+        let (mut is_free, mut has_recalled) = (true, false);
+        for (key, holding) in self.covering(ino).collect::<Vec<_>>() {
+            let keeps = match (Some(holding.session) == session, key) {
+                (true, _) if access == Access::UnlinkDirectory && key == ino => Lease::Read,
+                (true, _) => continue,
+                (false, WHOLE_VOLUME) if access.tolerates() == Lease::Name => Lease::None,
+                (false, _) => access.tolerates(),
+            };
+            if holding.lease > keeps && !self.expire(key, holding, now) {
+                is_free = false;
+                has_recalled |= self.recall(holding.session, key, keeps) && key != WHOLE_VOLUME;
+            }
+        }
+        if has_recalled {
+            self.contention.note(ino, now);
+        }
+        is_free
+    }
+
+    /// Counts each other session's leases as one on the whole volume, so that one recall covers them.
+    fn widen_leases(&mut self, except: Option<SessionId>) {
+        let others: Vec<_> =
+            self.sessions().filter(|(session, held, _)| Some(*session) != except && *held > 0).collect();
+        for (session, _, writes) in others {
+            let lease = if writes > 0 { Lease::Write } else { Lease::Read };
+            if self.lease(session, WHOLE_VOLUME) < lease {
+                let granted = self.holding(session, WHOLE_VOLUME).map_or(0, |holding| holding.granted);
+                self.set(session, WHOLE_VOLUME, lease, granted);
+            }
+        }
+    }
+
+    /// Ends a lease whose session is silent, if that needs no fencing. Returns whether it has ended.
+    fn expire(&mut self, key: Ino, holding: Holding, now: Duration) -> bool {
+        let Holding { session, lease, .. } = holding;
+        let Some(holder) = self.holders.get_mut(&session).filter(|holder| now >= holder.deadline) else {
+            return false;
+        };
+        holder.is_joined = false;
+        if lease == Lease::Write && !planted_bugs::is(Bug::WriterNotFenced) {
+            if !core::mem::replace(&mut holder.is_being_fenced, true) {
+                self.events.push(Event::Fence(session));
+            }
+            return false;
+        }
+        if self.lease(session, key) > Lease::None {
+            self.events.push(Event::Expired(session));
+            self.lower_all(session, Lease::None, |other| other.lease <= lease.max(Lease::Read));
+        }
+        true
+    }
+
+    /// Returns whether the recall is new.
+    fn recall(&mut self, session: SessionId, ino: Ino, keeps: Lease) -> bool {
+        let Some(holder) = self.holders.get_mut(&session) else { return false };
+        if holder.recalls.get(&ino).is_some_and(|recall| recall.keeps <= keeps) {
+            return false;
+        }
+        holder.serial += 1;
+        holder.recalls.insert(ino, Downgrade { ino, keeps, serial: holder.serial });
+        self.events.push(Event::Recalled(session));
+        true
+    }
+
+    fn grant(&mut self, session: SessionId, inos: &[Ino], lease: Lease, now: Duration) -> u64 {
+        let Some(holder) = self.holders.get_mut(&session) else { return 0 };
+        holder.serial += 1;
+        if lease == Lease::Write {
+            holder.wrote = now;
+        }
+        let serial = holder.serial;
+        inos.iter().for_each(|ino| self.set(session, *ino, lease.max(self.lease(session, *ino)), serial));
+        serial
+    }
+
+    fn may_grant(&self, session: SessionId, generation: u64, lease: Lease) -> bool {
+        self.is_current(session, generation) && self.recorded(session) >= lease
+    }
+
+    /// Whether a recall that the session has not acknowledged would take a new lease on the inode away again.
+    fn is_recalled(&self, session: SessionId, ino: Ino) -> bool {
+        let recalls = self.holders.get(&session).map(|holder| &holder.recalls);
+        recalls.is_some_and(|recalls| match ino {
+            WHOLE_VOLUME => !recalls.is_empty(),
+            ino => recalls.contains_key(&ino) || recalls.contains_key(&WHOLE_VOLUME),
+        })
+    }
+
+    /// The leases that cover an inode, each with its key.
+    fn covering(&self, ino: Ino) -> impl Iterator<Item = (Ino, Holding)> {
+        let keys = core::iter::once(WHOLE_VOLUME).chain((ino != WHOLE_VOLUME).then_some(ino));
+        keys.flat_map(|key| self.holdings(key).iter().map(move |holding| (key, *holding)))
+    }
+
+    /// The changes that run, and the requests that wait.
+    fn requests(&self) -> impl Iterator<Item = &Request> {
+        self.running.values().chain(self.waiting.iter().map(|(_, request)| request))
+    }
+}

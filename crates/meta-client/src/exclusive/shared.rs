@@ -1,0 +1,345 @@
+//! Write-back on a shared mount.
+//!
+//! A command enters the journal only if the mount has write leases on all inodes that it reads or changes. So the service never
+//! holds a journal back, and returning a lease never waits for another mount. Any other command waits for the journal, and is then
+//! sent directly.
+
+use std::sync::Arc;
+
+use arena::{CommandJournal, FoundCommandJournal};
+use clock::Clock;
+use namespace::{
+    Answer, Batch, Command, DirEntry, Expected, FileKind, Lease, Query, RenameMode, Reply, SlotRef,
+    WHOLE_VOLUME,
+};
+use tokio::sync::MutexGuard;
+use types::{Consistency, ExtentId, Ino, Nanos};
+
+use super::queue::Queue;
+use super::view::{Missing, View};
+use super::{Look, ResumeError, State, WriteBackClient, WriteBackOptions, look};
+use crate::leasing::Leases;
+use crate::{CallError, SessionError, SharedSession};
+
+/// How many leases one command asks for before it is sent directly. A rename needs four.
+const ACQUISITIONS_MAX: u32 = 6;
+
+/// What the client of a shared mount has in addition.
+pub(super) struct Shared {
+    pub(super) session: SharedSession,
+    leases: Leases,
+    /// Held while inode numbers are being reserved.
+    reserving: tokio::sync::Mutex<()>,
+}
+
+/// What one command has tried so far.
+pub(super) struct Route {
+    may_predict: bool,
+    acquisitions: u32,
+}
+
+/// The next step of a command.
+#[allow(clippy::large_enum_variant)] // it is matched at once, and the large variant is the common one
+pub(super) enum Plan {
+    /// It is treated as on an exclusive mount.
+    Journal(Look<(Batch, Reply)>),
+    /// It could be predicted after this.
+    Prepare(Need),
+    /// It is sent to the service outside the journal.
+    Direct,
+}
+
+/// What a prediction lacks.
+pub(super) enum Need {
+    /// A write lease. `is_first`: it is the first inode that the command changes.
+    Lease { ino: Ino, is_first: bool },
+    /// Numbers for new inodes.
+    Numbers,
+}
+
+impl Route {
+    pub(super) fn of(command: &Command) -> Route {
+        // The others depend on the volume's free space, on other sessions or on the volume's counter of inodes.
+        let may_predict = match command {
+            Command::Rename { mode, .. } => {
+                !matches!(mode, RenameMode::Whiteout | RenameMode::NoReplaceWhiteout)
+            }
+            Command::Create { .. }
+            | Command::CreateNameless { .. }
+            | Command::Link { .. }
+            | Command::Unlink { .. }
+            | Command::Rmdir { .. }
+            | Command::SetAttr { .. }
+            | Command::SetXattr { .. }
+            | Command::RemoveXattr { .. }
+            | Command::GrantWrite { .. }
+            | Command::Commit(_) => true,
+            _ => false,
+        };
+        Route { may_predict, acquisitions: 0 }
+    }
+}
+
+impl Shared {
+    /// Decides how a command is run. `known` has what [`View::with`] takes, unless the command cannot be predicted.
+    pub(super) fn plan(
+        &self,
+        state: &mut State,
+        queue: &Queue,
+        (slot, time): (SlotRef, Nanos),
+        command: &Command,
+        known: Option<(&[ExtentId], &[Vec<u8>])>,
+        route: &mut Route,
+    ) -> Result<Plan, SessionError> {
+        let creates = matches!(command, Command::Create { .. } | Command::CreateNameless { .. });
+        if let Some((fresh, absent)) = known.filter(|_| route.may_predict && self.leases.writes_back()) {
+            // Without a number the prediction only shows whether it is worth reserving some.
+            let number = creates.then_some(Ino(if state.reserved.is_empty() {
+                u64::MAX
+            } else {
+                state.reserved.start
+            }));
+            let is_leased = |ino| Some(ino) == number || self.leases.may_predict(ino);
+            let view =
+                View::new(&state.cache, slot.volume, queue.acked()).with(fresh, absent).leased(&is_leased);
+            let found = namespace::predict_shared(&view, slot, time, command, number);
+            match look(view, found)? {
+                _ if self.moves_directory(state, queue, slot, command) => {}
+                // The cached usage of the volume lacks what other mounts have freed.
+                Look::Found((_, reply)) if namespace::is_for_space(&reply) => {
+                    state.cache.forget_shared(queue.acked())
+                }
+                Look::Found((_, Reply::Attr(_))) if creates && state.reserved.is_empty() => {
+                    return Ok(Plan::Prepare(Need::Numbers));
+                }
+                Look::Missing(Missing::Unleased(ino)) => {
+                    let targets = command.targets();
+                    let is_first = targets.changed.first().copied().or(targets.read) == Some(ino);
+                    return Ok(Plan::Prepare(Need::Lease { ino, is_first }));
+                }
+                Look::Missing(Missing::Foreign) => {}
+                found => return Ok(Plan::Journal(found)),
+            }
+        }
+        let targets = command.targets();
+        let is_leased = |ino: &Ino| *ino != WHOLE_VOLUME && self.leases.may_journal(*ino);
+        let concerns_files = targets.names.is_empty() && !targets.changed.is_empty();
+        Ok(match concerns_files && targets.changed.iter().chain(&targets.read).all(is_leased) {
+            true => Plan::Journal(Look::Missing(Missing::Foreign)),
+            false => Plan::Direct,
+        })
+    }
+
+    /// Whether a rename may give a directory another parent. The service checks those for cycles, by the parents that it knows.
+    fn moves_directory(&self, state: &State, queue: &Queue, slot: SlotRef, command: &Command) -> bool {
+        let Command::Rename { parent, new_parent, .. } = command else { return false };
+        let is_leased = |ino| self.leases.may_cache(ino);
+        parent != new_parent
+            && command.targets().names.iter().any(|name| {
+                let view = View::new(&state.cache, slot.volume, queue.acked()).leased(&is_leased);
+                let query = Query::Lookup { volume: slot.volume, parent: name.parent, name: name.name.to_vec() };
+                matches!(namespace::query(&view, &query), Ok(Answer::Attr(attr)) if attr.kind == FileKind::Directory)
+            })
+    }
+
+    /// A predicted command is about to enter the journal.
+    pub(super) fn note_predicted(&self, state: &mut State, command: &Command, expected: Expected) {
+        let created = match expected {
+            Expected::Ino(ino) => {
+                state.reserved.next();
+                Some(ino)
+            }
+            _ => None,
+        };
+        self.leases.note_journaled(&command.targets().changed, created);
+    }
+}
+
+impl WriteBackClient {
+    /// As [`WriteBackClient::new`], for one of several mounts of a volume. It holds no leases until [`Leases::join`].
+    ///
+    /// # Errors
+    /// If the service does not answer.
+    pub async fn new_shared(
+        session: SharedSession,
+        consistency: Consistency,
+        clock: Arc<dyn Clock>,
+        options: WriteBackOptions,
+        journal: Arc<CommandJournal>,
+    ) -> Result<WriteBackClient, SessionError> {
+        let client = WriteBackClient::new(Arc::clone(session.session()), clock, options, journal).await?;
+        Ok(client.sharing(session, consistency))
+    }
+
+    /// As [`WriteBackClient::resume`], over a shared session that has been resumed.
+    ///
+    /// # Errors
+    /// If the journal cannot be sent.
+    pub async fn resume_shared(
+        session: SharedSession,
+        consistency: Consistency,
+        clock: Arc<dyn Clock>,
+        options: WriteBackOptions,
+        left: (Arc<CommandJournal>, FoundCommandJournal),
+    ) -> Result<WriteBackClient, ResumeError> {
+        if left.1.busy.is_some() {
+            session.repeat_journal(left.1.seq);
+        }
+        let client = WriteBackClient::send_left(Arc::clone(session.session()), clock, options, left).await?;
+        Ok(client.sharing(session, consistency))
+    }
+
+    fn sharing(mut self, session: SharedSession, consistency: Consistency) -> WriteBackClient {
+        let leases = Leases::new(Arc::clone(&self.session), consistency);
+        self.shared = Some(Shared { session, leases, reserving: tokio::sync::Mutex::new(()) });
+        self
+    }
+
+    /// The leases of a shared mount; `None` on an exclusive one, which needs none.
+    pub fn leases(&self) -> Option<&Leases> {
+        self.shared.as_ref().map(|shared| &shared.leases)
+    }
+
+    /// Makes sure that the mount has a write lease on a file, if it can get one at once. Returns whether it has.
+    ///
+    /// # Errors
+    /// If the session is over.
+    pub async fn lease_for_writing(&self, ino: Ino) -> Result<bool, SessionError> {
+        let Some(leases) = self.leases() else { return Ok(true) };
+        if let Some(time) = leases.acquire_for_cache(ino, &[], Lease::Write).await? {
+            let mut state = self.lock().await;
+            state.last = state.last.max(time);
+        }
+        Ok(leases.may_predict(ino))
+    }
+
+    /// Gives up leases whose return has begun, and waits until the changes that were made under them are durable.
+    ///
+    /// # Errors
+    /// If the session is over.
+    pub async fn lower_leases(&self, lowered: &[(Ino, Lease)]) -> Result<(), SessionError> {
+        let Some(leases) = self.leases() else { return Ok(()) };
+        let mut state = self.lock().await;
+        let mut may_have_changes = false;
+        for (ino, keeps) in lowered.iter().copied() {
+            may_have_changes |= ino == WHOLE_VOLUME
+                || state
+                    .cache
+                    .group(ino, self.queue.acked())
+                    .is_some_and(|group| group.is_busy(self.queue.acked()));
+            leases.lower(ino, keeps);
+            if keeps < Lease::Read {
+                state.cache.invalidate(ino, self.queue.acked());
+            }
+        }
+        let last = self.queue.last();
+        drop(state);
+        if may_have_changes {
+            self.queue.want(last);
+            self.queue.passed(last).await;
+        }
+        self.check()
+    }
+
+    /// Whether the cached rows of an inode may be used.
+    pub(super) fn may_cache(&self, ino: Ino) -> bool {
+        self.leases().is_none_or(|leases| leases.may_cache(ino))
+    }
+
+    /// Asks for a read lease on an inode and its siblings. Returns whether the inode's rows can now be cached.
+    pub(super) async fn lease_for_reading(
+        &self,
+        ino: Ino,
+        siblings: &[DirEntry],
+    ) -> Result<bool, SessionError> {
+        let Some(leases) = self.leases() else { return Ok(true) };
+        let others: Vec<Ino> = siblings.iter().map(|entry| entry.ino).filter(|other| *other != ino).collect();
+        leases.acquire_for_cache(ino, &others, Lease::Read).await?;
+        Ok(leases.may_cache(ino))
+    }
+
+    /// Has the service answer a query that the leases do not cover.
+    pub(super) async fn read_directly(&self, ino: Ino, query: Query) -> Result<Answer, SessionError> {
+        let state = self.lock().await;
+        let own =
+            state.cache.group(ino, self.queue.acked()).map_or(0, |group| group.changed.max(group.blocked));
+        drop(state);
+        self.queue.wait(own).await?;
+        if matches!(query, Query::Lookup { .. } | Query::ReadDir { attrs: true, .. }) {
+            // The inodes behind the names may have commands in the journal too.
+            match self.sync().await {
+                Ok(()) | Err(SessionError::Call(CallError::ReadOnly(_))) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.read_inode(ino, query).await
+    }
+
+    /// Sends a query about an inode to the service.
+    pub(super) async fn read_inode(&self, ino: Ino, query: Query) -> Result<Answer, SessionError> {
+        match self.leases() {
+            Some(leases) => leases.read(ino, query).await,
+            None => self.session.read(query).await,
+        }
+    }
+
+    /// Gets what a prediction lacks. If that is not to be had, the command will not be predicted.
+    pub(super) async fn prepare(
+        &self,
+        shared: &Shared,
+        need: Need,
+        route: &mut Route,
+    ) -> Result<(), SessionError> {
+        route.acquisitions += 1;
+        route.may_predict = match need {
+            _ if route.acquisitions > ACQUISITIONS_MAX => false,
+            // A single change is cheaper without a lease, which another mount would have to recall.
+            Need::Lease { ino, is_first: true } if !shared.leases.was_changed_lately(ino) => false,
+            Need::Lease { ino, .. } => self.lease_for_writing(ino).await?,
+            Need::Numbers => self.reserve_numbers(shared).await?,
+        };
+        Ok(())
+    }
+
+    /// Returns whether the mount has numbers for new inodes.
+    async fn reserve_numbers(&self, shared: &Shared) -> Result<bool, SessionError> {
+        let _one = shared.reserving.lock().await;
+        if !self.lock().await.reserved.is_empty() {
+            return Ok(true);
+        }
+        let Reply::Reserved { first, count } = self.session.call(Command::ReserveInodes).await? else {
+            return Ok(false);
+        };
+        let mut state = self.lock().await;
+        state.reserved = first.0..first.0 + count;
+        state.cache.forget_shared(self.queue.acked());
+        Ok(count > 0)
+    }
+
+    /// Sends a command outside the journal, after everything that is in it. The service recalls what other mounts cache of the
+    /// command's inodes, and this mount stops caching them itself.
+    pub(super) async fn call_directly(
+        &self,
+        shared: &Shared,
+        mut state: MutexGuard<'_, State>,
+        unique: u64,
+        command: Command,
+    ) -> Result<Reply, SessionError> {
+        let inos = match &command {
+            Command::UnpinAll { inos } => inos.clone(),
+            command => command.targets().changed,
+        };
+        let _changing = shared.leases.begin_change(&inos);
+        inos.iter().for_each(|ino| state.cache.invalidate(*ino, self.queue.acked()));
+        let last = self.queue.last();
+        drop(state);
+        self.queue.wait(last).await?;
+        let reply = shared.session.call_for(unique, command).await?;
+        let unlinked = reply.unlinked();
+        if !unlinked.is_empty() {
+            let mut state = self.lock().await;
+            unlinked.into_iter().for_each(|ino| state.cache.invalidate(ino, self.queue.acked()));
+        }
+        Ok(reply)
+    }
+}

@@ -1,0 +1,435 @@
+//! The leases of a shared mount: which it holds, and its requests about them.
+//!
+//! The mount polls with [`Leases::poll`] for as long as it lives. It answers a recall with [`Leases::begin_return`], flushes,
+//! invalidates the kernel's caches, calls [`WriteBackClient::lower_leases`](crate::WriteBackClient::lower_leases) and then
+//! [`Leases::release`].
+
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use leases::{Acquisition, Holdings};
+use namespace::{
+    Answer, Downgrade, LEASES_PER_MESSAGE, Lease, LeaseAction, LeaseRequest, LeaseResponse, Query,
+    WHOLE_VOLUME,
+};
+use rustc_hash::FxHashMap;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use types::{Consistency, Ino, Nanos};
+
+use crate::{CallError, Session, SessionError};
+
+/// After a refusal the mount does not ask for the same lease again for this long.
+const REFUSED_PAUSE: Duration = Duration::from_millis(100);
+
+/// After a direct change of an inode its rows are not cached for this long: the next change would drop them again.
+const CHANGED_PAUSE: Duration = Duration::from_millis(500);
+
+/// A second change of an inode within this time makes a write lease worth asking for.
+const CHANGED_LATELY: Duration = Duration::from_secs(5);
+
+/// See the module.
+pub struct Leases {
+    session: Arc<Session>,
+    consistency: Consistency,
+    began: Instant,
+    state: Mutex<State>,
+    /// The mount has joined, or a return has ended.
+    changed: Notify,
+}
+
+struct State {
+    holdings: Holdings,
+    /// The service is known or expected to grant leases.
+    is_supported: bool,
+    recent: FxHashMap<Ino, Recent>,
+}
+
+/// What has happened to an inode lately.
+#[derive(Default)]
+struct Recent {
+    /// Direct commands of this mount that are changing it.
+    changing: u32,
+    /// When the last one ended.
+    changed: Option<Duration>,
+    /// The lease that the service last refused, and when.
+    refused: Option<(Lease, Duration)>,
+}
+
+/// The answer to a poll.
+#[derive(Debug)]
+pub enum Polled {
+    /// These leases of this generation must be returned.
+    Recalls(u64, Vec<Downgrade>),
+    /// All leases must be returned, and then [`Leases::join`] be called.
+    Reset {
+        /// The argument for that.
+        leader: u64,
+        /// An earlier engine may have had leases.
+        had_leases: bool,
+    },
+    /// The service grants no leases.
+    Unsupported,
+}
+
+/// Inodes that a direct command is changing, until this is dropped.
+pub(crate) struct Changing<'a>(&'a Leases, Vec<Ino>);
+
+/// Leases that are being returned, until this is dropped.
+pub struct Returning<'a>(&'a Leases, Vec<Ino>);
+
+/// A request for leases. If it is dropped, its grants are ignored.
+struct Acquiring<'a>(&'a Leases, Acquisition);
+
+impl Drop for Changing<'_> {
+    fn drop(&mut self) {
+        let (mut state, now) = (self.0.state(), self.0.now());
+        for ino in &self.1 {
+            let recent = state.recent.entry(*ino).or_default();
+            (recent.changing, recent.changed) = (recent.changing - 1, Some(now));
+        }
+    }
+}
+
+impl Drop for Returning<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        self.1.iter().for_each(|ino| state.holdings.end_return(*ino));
+        self.0.changed.notify_waiters();
+    }
+}
+
+impl Drop for Acquiring<'_> {
+    fn drop(&mut self) {
+        self.0.state().holdings.end_acquire(self.1, &[], Lease::None, 0, Duration::ZERO);
+    }
+}
+
+impl State {
+    /// Whether this mount's own direct commands keep it from caching an inode.
+    fn is_changing(&self, ino: Ino, now: Duration) -> bool {
+        let is_paused = |changed| now < changed + CHANGED_PAUSE && self.holdings.lease(ino) < Lease::Write;
+        let is_changing = |key| {
+            self.recent
+                .get(&key)
+                .is_some_and(|recent| recent.changing > 0 || recent.changed.is_some_and(is_paused))
+        };
+        is_changing(ino) || is_changing(WHOLE_VOLUME)
+    }
+
+    /// Whether it makes sense to ask for a lease in order to cache an inode.
+    fn wants(&self, ino: Ino, lease: Lease, now: Duration) -> bool {
+        let refused = self.recent.get(&ino).and_then(|recent| recent.refused);
+        let is_refused = refused.is_some_and(|(refused, at)| lease >= refused && now < at + REFUSED_PAUSE);
+        let is_of_use = lease == Lease::Write || !self.is_changing(ino, now);
+        self.holdings.lease(ino) < lease && !self.holdings.is_returning(ino) && !is_refused && is_of_use
+    }
+}
+
+impl Leases {
+    pub(crate) fn new(session: Arc<Session>, consistency: Consistency) -> Leases {
+        // Each engine that resumes the session has a higher epoch.
+        let holdings = Holdings::new(u64::from(session.info().epoch.0) << u32::BITS);
+        let state = Mutex::new(State { holdings, is_supported: false, recent: FxHashMap::default() });
+        Leases { session, consistency, began: Instant::now(), state, changed: Notify::new() }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn now(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    /// The mount's mode.
+    pub fn consistency(&self) -> Consistency {
+        self.consistency
+    }
+
+    /// Whether the mode buffers changes under write leases.
+    pub fn writes_back(&self) -> bool {
+        matches!(self.consistency, Consistency::Cached | Consistency::CloseToOpen)
+    }
+
+    /// Whether the mode caches under read leases.
+    fn caches_reads(&self) -> bool {
+        matches!(self.consistency, Consistency::Strict | Consistency::Cached)
+    }
+
+    /// Whether the service grants leases, as far as is known.
+    pub fn is_supported(&self) -> bool {
+        self.state().is_supported
+    }
+
+    /// Notes whether the service grants leases. While it does not, requests are those of release 0.1.
+    pub fn set_supported(&self, is_supported: bool) {
+        self.state().is_supported = is_supported;
+        self.changed.notify_waiters();
+    }
+
+    /// The stamp to take before reading something whose lease is checked afterwards; see [`Holdings`].
+    pub fn stamp(&self) -> u64 {
+        self.state().holdings.stamp()
+    }
+
+    /// Whether what was read of an inode after `stamp` is still current, except for this mount's own changes.
+    pub fn is_current(&self, ino: Ino, stamp: u64) -> bool {
+        self.state().holdings.read_since(ino, self.now()).is_some_and(|since| since <= stamp)
+    }
+
+    /// For how long the kernel may cache what was read of an inode after `stamp`, unless it is recalled.
+    pub fn lifetime(&self, ino: Ino, stamp: u64) -> Duration {
+        let (state, now) = (self.state(), self.now());
+        let is_current = state.holdings.read_since(ino, now).is_some_and(|since| since <= stamp);
+        let is_stable = is_current && !state.holdings.is_returning(ino) && !state.is_changing(ino, now);
+        if is_stable { state.holdings.remaining(now) } else { Duration::ZERO }
+    }
+
+    /// Whether the mount has a valid lease on an inode that it is not returning.
+    pub fn holds(&self, ino: Ino, lease: Lease) -> bool {
+        let holdings = &self.state().holdings;
+        holdings.lease(ino) >= lease
+            && !holdings.is_returning(ino)
+            && !holdings.remaining(self.now()).is_zero()
+    }
+
+    /// If writes to a file may be buffered: a number that changes whenever the file's write lease was lost in between.
+    pub fn write_term(&self, ino: Ino) -> Option<u64> {
+        let (holdings, now) = (&mut self.state().holdings, self.now());
+        holdings.touch(ino, now);
+        holdings.write_since(ino, now).filter(|_| !holdings.is_returning(ino))
+    }
+
+    /// Whether the mount has a lease on an inode that the service may have ended.
+    pub fn is_doubtful(&self, ino: Ino) -> bool {
+        let holdings = &self.state().holdings;
+        holdings.lease(ino) > Lease::None && holdings.remaining(self.now()).is_zero()
+    }
+
+    /// Whether the mount has joined and its leases have run out since.
+    pub fn has_expired(&self) -> bool {
+        let holdings = &self.state().holdings;
+        holdings.is_joined() && holdings.remaining(self.now()).is_zero()
+    }
+
+    /// All leases, each with the time since it was granted, lowered or last used for a change.
+    pub fn list(&self) -> Vec<(Ino, Lease, Duration)> {
+        let now = self.now();
+        self.state()
+            .holdings
+            .list()
+            .map(|(ino, lease, used)| (ino, lease, now.saturating_sub(used)))
+            .collect()
+    }
+
+    /// The generation, and the serial number, with which leases are returned without a recall.
+    pub fn position(&self) -> (u64, u64) {
+        let holdings = &self.state().holdings;
+        (holdings.generation(), holdings.serial())
+    }
+
+    /// Takes a lease that an earlier engine held, in order to return it.
+    pub fn inherit(&self, ino: Ino, lease: Lease) {
+        self.state().holdings.inherit(ino, lease);
+    }
+
+    /// Forgets old changes and refusals. Call it about once a second.
+    pub fn trim(&self) {
+        let now = self.now();
+        let is_recent = |at: Option<Duration>, span| at.is_some_and(|at| now < at + span);
+        self.state().recent.retain(|_, recent| {
+            recent.changing > 0
+                || is_recent(recent.changed, CHANGED_LATELY)
+                || is_recent(recent.refused.map(|(_, at)| at), REFUSED_PAUSE)
+        });
+    }
+
+    /// Renews the leases, and waits a while for recalls with serial numbers above `after`. Dropping it is safe.
+    ///
+    /// # Errors
+    /// If the session is over.
+    pub async fn poll(&self, after: u64) -> Result<Polled, SessionError> {
+        let (generation, sent) = (self.state().holdings.generation(), self.now());
+        let response = match self.ask(generation, LeaseAction::Poll { after, waits: true }).await {
+            Err(SessionError::Call(CallError::Refused(_))) => LeaseResponse::Unsupported,
+            response => response?,
+        };
+        match response {
+            LeaseResponse::Recalls(recalls) => {
+                self.state().holdings.renewed(generation, sent, self.now());
+                Ok(Polled::Recalls(generation, recalls))
+            }
+            LeaseResponse::Reset { leader, had_leases } => Ok(Polled::Reset { leader, had_leases }),
+            _ => Ok(Polled::Unsupported),
+        }
+    }
+
+    /// Stops all use of the leases, which must then be returned.
+    pub fn invalidate(&self) {
+        self.state().holdings.invalidate();
+    }
+
+    /// Tells the service that the mount holds no leases, which must be true. Returns whether it can now acquire some.
+    ///
+    /// # Errors
+    /// If the session is over.
+    pub async fn join(&self, leader: u64) -> Result<bool, SessionError> {
+        let (generation, sent) = (self.state().holdings.next_generation(), self.now());
+        let has_joined = self.ask(generation, LeaseAction::Join { leader }).await? == LeaseResponse::Done;
+        if has_joined {
+            let holdings = &mut self.state().holdings;
+            holdings.joined(generation);
+            holdings.renewed(generation, sent, self.now());
+            self.changed.notify_waiters();
+        }
+        Ok(has_joined)
+    }
+
+    /// Stops new uses of the leases on these inodes.
+    pub fn begin_return(&self, inos: Vec<Ino>) -> Returning<'_> {
+        let mut state = self.state();
+        inos.iter().for_each(|ino| state.holdings.begin_return(*ino));
+        Returning(self, inos)
+    }
+
+    /// Tells the service of leases that were lowered.
+    ///
+    /// # Errors
+    /// If the session is over.
+    pub async fn release(&self, generation: u64, returned: &[Downgrade]) -> Result<(), SessionError> {
+        for some in returned.chunks(LEASES_PER_MESSAGE) {
+            self.ask(generation, LeaseAction::Release(some.to_vec())).await?;
+        }
+        Ok(())
+    }
+
+    /// Asks for the lease that the kernel's pages of a file need, and waits for its turn. The caller must check whether the mount
+    /// has the lease afterwards, and ask again if not.
+    ///
+    /// # Errors
+    /// If the session is over.
+    pub async fn acquire_for_pages(&self, ino: Ino, lease: Lease) -> Result<(), SessionError> {
+        let mut changed = pin!(self.changed.notified());
+        changed.as_mut().enable();
+        let may_ask = {
+            let holdings = &self.state().holdings;
+            !holdings.remaining(self.now()).is_zero() && !holdings.is_returning(ino)
+        };
+        if !may_ask || self.acquire(vec![ino], lease, true).await?.0.is_empty() {
+            let _ = tokio::time::timeout(REFUSED_PAUSE, changed).await;
+        }
+        Ok(())
+    }
+
+    /// Asks for a lease on `ino` and the `others`, unless the mount has it or is unlikely to get it. Returns the service's time if
+    /// it asked.
+    pub(crate) async fn acquire_for_cache(
+        &self,
+        ino: Ino,
+        others: &[Ino],
+        lease: Lease,
+    ) -> Result<Option<Nanos>, SessionError> {
+        let inos: Vec<Ino> = {
+            let (state, now) = (self.state(), self.now());
+            let is_used = if lease == Lease::Write { self.writes_back() } else { self.caches_reads() };
+            if !is_used || state.holdings.remaining(now).is_zero() || !state.wants(ino, lease, now) {
+                return Ok(None);
+            }
+            let others = others.iter().copied().filter(|other| state.wants(*other, lease, now));
+            std::iter::once(ino).chain(others).take(LEASES_PER_MESSAGE).collect()
+        };
+        let (_, time) = self.acquire(inos, lease, false).await?;
+        let (mut state, now) = (self.state(), self.now());
+        if state.holdings.lease(ino) < lease {
+            state.recent.entry(ino).or_default().refused = Some((lease, now));
+        }
+        Ok(Some(time))
+    }
+
+    async fn acquire(
+        &self,
+        inos: Vec<Ino>,
+        lease: Lease,
+        for_pages: bool,
+    ) -> Result<(Vec<Ino>, Nanos), SessionError> {
+        let (generation, acquiring) = {
+            let holdings = &mut self.state().holdings;
+            (holdings.generation(), Acquiring(self, holdings.begin_acquire()))
+        };
+        let LeaseResponse::Granted { inos, serial, time } =
+            self.ask(generation, LeaseAction::Acquire { inos, lease, for_pages }).await?
+        else {
+            return Ok((Vec::new(), Nanos(i64::MIN)));
+        };
+        self.state().holdings.end_acquire(acquiring.1, &inos, lease, serial, self.now());
+        Ok((inos, time))
+    }
+
+    /// Sends a query about an inode, which recalls only the write leases of other mounts.
+    pub(crate) async fn read(&self, ino: Ino, query: Query) -> Result<Answer, SessionError> {
+        let (is_supported, lease) = {
+            let state = self.state();
+            (state.is_supported, state.holdings.lease(ino))
+        };
+        // Maps are read even under a doubtful lease, for the page fills that its return waits for. Other readers ask for the
+        // attributes first.
+        let is_leased = match query {
+            Query::Lookup { .. } | Query::ReadDir { attrs: true, .. } => false,
+            Query::Map { .. } => lease >= Lease::Read,
+            _ => lease == Lease::Write,
+        };
+        if !is_supported && lease == Lease::None {
+            return self.session.read(query).await;
+        }
+        match self.ask(0, LeaseAction::Read { query, is_leased }).await? {
+            LeaseResponse::Answer(answer) => Ok(answer),
+            other => Err(CallError::Stopped(format!("unexpected response to a query: {other:?}")).into()),
+        }
+    }
+
+    async fn ask(&self, generation: u64, action: LeaseAction) -> Result<LeaseResponse, SessionError> {
+        let info = self.session.info();
+        self.session
+            .lease(LeaseRequest { volume: info.volume, session: info.session, generation, action })
+            .await
+    }
+
+    /// Whether cached rows of an inode may answer queries.
+    pub(crate) fn may_cache(&self, ino: Ino) -> bool {
+        let (state, now) = (self.state(), self.now());
+        state.holdings.read_since(ino, now).is_some() && !state.is_changing(ino, now)
+    }
+
+    /// Whether commands on an inode may be run over its cached rows.
+    pub(crate) fn may_predict(&self, ino: Ino) -> bool {
+        let (state, now) = (self.state(), self.now());
+        state.holdings.write_since(ino, now).is_some() && !state.is_changing(ino, now)
+    }
+
+    /// Whether commands on an inode may enter the journal.
+    pub(crate) fn may_journal(&self, ino: Ino) -> bool {
+        self.state().holdings.lease(ino) == Lease::Write
+    }
+
+    pub(crate) fn note_journaled(&self, changed: &[Ino], created: Option<Ino>) {
+        let (holdings, now) = (&mut self.state().holdings, self.now());
+        changed.iter().for_each(|ino| holdings.touch(*ino, now));
+        created.into_iter().for_each(|ino| holdings.created(ino, now));
+    }
+
+    pub(crate) fn was_changed_lately(&self, ino: Ino) -> bool {
+        self.state().recent.get(&ino).is_some_and(|recent| recent.changed.is_some())
+    }
+
+    pub(crate) fn begin_change(&self, inos: &[Ino]) -> Changing<'_> {
+        let mut state = self.state();
+        inos.iter().for_each(|ino| state.recent.entry(*ino).or_default().changing += 1);
+        Changing(self, inos.to_vec())
+    }
+
+    pub(crate) fn lower(&self, ino: Ino, keeps: Lease) {
+        self.state().holdings.lower(ino, keeps, self.now());
+    }
+}

@@ -1,0 +1,171 @@
+//! Leases of shared mounts: their levels, the messages about them, and the two commands that they need.
+//!
+//! The leader keeps the leases themselves in memory. The rows only record which sessions may hold any, so that a new leader
+//! knows whom to wait for. docs/design/leases.md describes the protocol.
+
+use alloc::vec::Vec;
+use types::{Errno, Ino, Nanos, SessionId, VolumeId};
+
+use crate::command::Reply;
+use crate::footprint;
+use crate::keys;
+use crate::query::{Answer, Query};
+use crate::row::session::Session;
+use crate::tx::{Fail, Outcome, Tx};
+use crate::wire::{wire_enum, wire_struct};
+
+/// The key of a lease on every inode of a volume. No inode has this number.
+pub const WHOLE_VOLUME: Ino = Ino(0);
+
+/// The most inodes in one message.
+pub const LEASES_PER_MESSAGE: usize = 4_096;
+
+/// The most inode numbers in one reservation.
+const RESERVED_MAX: u64 = 1_024;
+
+/// One reservation takes at most this fraction of the inodes that the volume has left.
+const RESERVED_DIVISOR: u64 = 64;
+
+/// What a lease on an inode allows. Each level includes those below it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub enum Lease {
+    /// Nothing.
+    #[default]
+    None,
+    /// Caching the names under which the inode was found.
+    Name,
+    /// Caching its attributes, entries and pages.
+    Read,
+    /// Changing it locally. No other session has a lease on it.
+    Write,
+}
+
+/// A lease that is recalled or returned.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Downgrade {
+    /// The inode, or [`WHOLE_VOLUME`] for every lease of the session.
+    pub ino: Ino,
+    /// The level that the session keeps.
+    pub keeps: Lease,
+    /// Grants with a higher serial number are not affected.
+    pub serial: u64,
+}
+
+/// A request of a shared session about its leases. It may arrive more than once.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LeaseRequest {
+    /// The session's volume.
+    pub volume: VolumeId,
+    /// The session.
+    pub session: SessionId,
+    /// Identifies the session's current set of leases. It grows each time the session drops all of them.
+    pub generation: u64,
+    /// What it asks for.
+    pub action: LeaseAction,
+}
+
+/// What a [`LeaseRequest`] asks for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum LeaseAction {
+    /// Renews all leases: `Recalls` or `Reset`.
+    Poll {
+        /// The serial number of the last recall that the session has received.
+        after: u64,
+        /// Whether the response may wait for a recall.
+        waits: bool,
+    },
+    /// Begins a generation, in which the session holds nothing: `Done` or `Reset`.
+    Join {
+        /// From the `Reset` that this answers.
+        leader: u64,
+    },
+    /// Asks for leases: `Granted`.
+    Acquire {
+        /// The service recalls conflicting leases for the first inode. The others are granted only if nothing conflicts.
+        inos: Vec<Ino>,
+        /// `Read` or `Write`.
+        lease: Lease,
+        /// The kernel needs pages of the first inode, so the request waits for its turn even if the inode is contended.
+        for_pages: bool,
+    },
+    /// Returns leases: `Done`.
+    Release(Vec<Downgrade>),
+    /// Runs a query about an inode without recalling the session's own leases: `Answer`.
+    Read {
+        /// The query.
+        query: Query,
+        /// The session has a read lease on the inode, so no other session can be writing it.
+        is_leased: bool,
+    },
+}
+
+/// The response to a [`LeaseRequest`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum LeaseResponse {
+    /// The request took effect.
+    Done,
+    /// The service does not grant leases, or not yet.
+    Unsupported,
+    /// The session is closed.
+    Fenced,
+    /// The service does not know this generation. The session must drop all leases, and then join.
+    Reset {
+        /// Identifies this leadership.
+        leader: u64,
+        /// The session, or an earlier engine of it, has been granted leases.
+        had_leases: bool,
+    },
+    /// The leases to return, by ascending serial number.
+    Recalls(Vec<Downgrade>),
+    /// The leases that were granted, which may be none.
+    Granted {
+        /// The inodes, or [`WHOLE_VOLUME`].
+        inos: Vec<Ino>,
+        /// The serial number of the grant.
+        serial: u64,
+        /// The service's time. Changes under a write lease must be stamped later.
+        time: Nanos,
+    },
+    /// The answer to a query.
+    Answer(Answer),
+}
+
+wire_enum!(Lease { 0 => None, 1 => Name, 2 => Read, 3 => Write });
+wire_struct!(Downgrade { ino, keeps, serial });
+wire_struct!(LeaseRequest { volume, session, generation, action });
+wire_enum!(LeaseAction {
+    1 => Poll { after, waits },
+    2 => Join { leader },
+    3 => Acquire { inos, lease, for_pages },
+    4 => Release(returned),
+    5 => Read { query, is_leased },
+});
+wire_enum!(LeaseResponse {
+    0 => Done,
+    1 => Unsupported,
+    2 => Fenced,
+    3 => Reset { leader, had_leases },
+    4 => Recalls(recalls),
+    5 => Granted { inos, serial, time },
+    6 => Answer(answer),
+});
+
+/// Records the highest lease that a shared session may hold.
+pub(crate) fn record(tx: &mut Tx<'_, '_>, session: SessionId, highest: Lease) -> Outcome<Reply> {
+    let key = keys::session(tx.id, session);
+    let row: Session = tx.get(&key)?.ok_or(Fail::Fenced)?;
+    if !row.is_shared || !tx.has_level_1()? {
+        return Err(Errno::EINVAL.into());
+    }
+    tx.put(key, &Session { leases: highest, ..row });
+    Ok(Reply::Done)
+}
+
+/// Sets inode numbers aside for files that a shared mount creates locally. Near the volume's limit it gets none, so that the
+/// service checks each new inode.
+pub(crate) fn reserve_inodes(tx: &mut Tx<'_, '_>) -> Outcome<Reply> {
+    let count = (footprint::inodes_left(&tx.volume) / RESERVED_DIVISOR).min(RESERVED_MAX);
+    let first = tx.volume.next_ino;
+    tx.volume.next_ino = Ino(first.0 + count);
+    Ok(Reply::Reserved { first, count })
+}

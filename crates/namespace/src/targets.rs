@@ -1,0 +1,111 @@
+//! The inodes and names that commands and queries concern, which determine the leases that they conflict with.
+
+use alloc::vec;
+use alloc::vec::Vec;
+use types::{Ino, VolumeId};
+
+use crate::command::{Command, Reply};
+use crate::lease::WHOLE_VOLUME;
+use crate::query::{Answer, Query};
+
+/// A name that a command creates, replaces or removes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TargetName<'a> {
+    /// Its directory.
+    pub parent: Ino,
+    /// The name.
+    pub name: &'a [u8],
+    /// If an inode has this name, it loses the name and is changed too.
+    pub is_unlinked: bool,
+}
+
+/// What a command concerns, as far as that is known before it runs.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Targets<'a> {
+    /// The inodes that it changes; [`WHOLE_VOLUME`] if it can change any.
+    pub changed: Vec<Ino>,
+    /// An inode that it only reads.
+    pub read: Option<Ino>,
+    /// The names that it changes.
+    pub names: Vec<TargetName<'a>>,
+}
+
+impl Command {
+    /// What the command concerns. A journal has no targets, because its mount holds the leases for all of its commands.
+    pub fn targets(&self) -> Targets<'_> {
+        let named = |parent: &Ino, name, is_unlinked| TargetName { parent: *parent, name, is_unlinked };
+        let (changed, read, names) = match self {
+            Command::ForRequest { command, .. } => return command.0.targets(),
+            Command::Create { parent, name, .. } => (vec![*parent], None, vec![named(parent, name, false)]),
+            Command::CreateNameless { parent, .. } => (vec![], Some(*parent), vec![]),
+            Command::Link { ino, parent, name } => {
+                (vec![*ino, *parent], None, vec![named(parent, name, false)])
+            }
+            Command::Unlink { parent, name, .. } | Command::Rmdir { parent, name, .. } => {
+                (vec![*parent], None, vec![named(parent, name, true)])
+            }
+            Command::Rename { parent, name, new_parent, new_name, .. } => (
+                vec![*parent, *new_parent],
+                None,
+                vec![named(parent, name, true), named(new_parent, new_name, true)],
+            ),
+            Command::SetAttr { ino, .. }
+            | Command::SetXattr { ino, .. }
+            | Command::RemoveXattr { ino, .. }
+            | Command::GrantWrite { ino }
+            | Command::Fallocate { ino, .. }
+            | Command::Touch { ino, .. }
+            | Command::Write { ino, .. }
+            | Command::Rewrite { ino, .. } => (vec![*ino], None, vec![]),
+            Command::Commit(commit) => (vec![commit.ino], None, vec![]),
+            Command::CopyRange { from, to, .. } => (vec![*to], Some(*from), vec![]),
+            // They change the quota that each inode below a directory counts for.
+            Command::SetQuota { .. } | Command::RemoveQuota { .. } | Command::CountQuota { .. } => {
+                (vec![WHOLE_VOLUME], None, vec![])
+            }
+            _ => return Targets::default(),
+        };
+        Targets { changed, read, names }
+    }
+}
+
+impl Reply {
+    /// The inodes that have lost a name by the command.
+    pub fn unlinked(&self) -> Vec<Ino> {
+        match self {
+            Reply::Removed(attr) => vec![attr.ino],
+            Reply::Renamed { moved, other } => other.iter().chain([moved]).map(|attr| attr.ino).collect(),
+            _ => Vec::new(),
+        }
+    }
+}
+
+impl Query {
+    /// The inode that the query is about, if it shows an inode's state to applications.
+    pub fn target(&self) -> Option<(VolumeId, Ino)> {
+        match self {
+            Query::Lookup { volume, parent: ino, .. }
+            | Query::GetAttr { volume, ino }
+            | Query::Parent { volume, ino }
+            | Query::ReadDir { volume, ino, .. }
+            | Query::ReadLink { volume, ino }
+            | Query::GetXattr { volume, ino, .. }
+            | Query::ListXattr { volume, ino }
+            | Query::Map { volume, ino, .. } => Some((*volume, *ino)),
+            _ => None,
+        }
+    }
+}
+
+impl Answer {
+    /// The inodes whose attributes the answer to a lookup or a listing contains.
+    pub fn inodes(&self) -> Vec<Ino> {
+        match self {
+            Answer::Attr(attr) => vec![attr.ino],
+            Answer::Entries(entries) => {
+                entries.iter().filter(|entry| entry.attr.is_some()).map(|entry| entry.ino).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! New inodes, and open(2) with `O_CREAT` of a name that another mount has made since the kernel's lookup.
+
+use namespace::{Attr, FileKind};
+use types::Errno;
+use vfs::{Ctx, Op, OpenFlags, Outcome, TimeToLive, without_set_id};
+
+use crate::mount::{NO_TIME, SharedMount};
+
+use crate::references::Place;
+
+/// How often other mounts may make and remove a name within one open(2).
+const RACES_MAX: u32 = 1_000;
+
+/// Permissions of the owner.
+const READ: u32 = 0o400;
+const WRITE: u32 = 0o200;
+
+impl SharedMount {
+    /// open(2) with `O_CREAT`, mkdir(2), mknod(2), symlink(2): `op` creates the inode at `place`.
+    pub(crate) async fn create(
+        &self,
+        ctx: Ctx,
+        place: Place,
+        op: Op,
+        open: Option<OpenFlags>,
+    ) -> Result<Outcome, Errno> {
+        for _ in 0..RACES_MAX {
+            let stamp = self.leases().stamp();
+            let flags = match (self.enter_with_room(op.clone(), ctx).await, open) {
+                (Ok((outcome, _entering)), _) => return self.entered(outcome, Some(place), stamp),
+                (Err(Errno::EEXIST), Some(flags)) if !flags.exclusive => flags,
+                (Err(error), _) => return Err(error),
+            };
+            match Box::pin(self.open_existing(ctx, &place, flags)).await {
+                Err(Errno::ENOENT) => {}
+                opened => return opened,
+            }
+        }
+        Err(Errno::ESTALE)
+    }
+
+    /// open(2) with `O_TMPFILE`.
+    pub(crate) async fn create_nameless(&self, ctx: Ctx, op: Op) -> Result<Outcome, Errno> {
+        let (outcome, _entering) = self.enter_with_room(op, ctx).await?;
+        let outcome = self.entered(outcome, None, 0)?;
+        if let Outcome::Created { attr, .. } = &outcome {
+            self.references.set_nameless(attr.ino, true);
+        }
+        Ok(outcome)
+    }
+
+    /// Counts the reference that the outcome of a new name or file gives the kernel.
+    ///
+    /// Its attributes get no lifetime: the kernel does not check such a reply against invalidations that have overtaken it.
+    pub(crate) fn entered(
+        &self,
+        outcome: Outcome,
+        place: Option<Place>,
+        stamp: u64,
+    ) -> Result<Outcome, Errno> {
+        let (attr, handle) = match outcome {
+            Outcome::Entry { attr, .. } => (attr, None),
+            Outcome::Created { attr, handle, .. } => (attr, Some(handle)),
+            other => return Ok(other),
+        };
+        let id = self.references.add(&attr, place.clone());
+        let ttl = TimeToLive {
+            entry: place.map_or(NO_TIME.entry, |place| self.name_lifetime(id, place, stamp)),
+            ..NO_TIME
+        };
+        let Some(handle) = handle else { return Ok(Outcome::Entry { nodeid: id.0, attr, ttl }) };
+        if let Some(pages) = &self.pages {
+            pages.open_created(id, handle, &attr)?;
+        }
+        Ok(Outcome::Created { nodeid: id.0, attr, ttl, handle, keep_cache: false, direct: true })
+    }
+
+    /// Opens the file of another mount as if it was created, so the kernel checks no permissions. What is in doubt is `ESTALE`: the
+    /// kernel walks the path again then, but only once.
+    async fn open_existing(&self, ctx: Ctx, place: &Place, flags: OpenFlags) -> Result<Outcome, Errno> {
+        let entering = self.entering.begin();
+        let attr = self.find_shown(ctx, place).await?.attr;
+        if !surely_may_open(ctx, &attr, flags) {
+            return Err(Errno::ESTALE);
+        }
+        let id = self.references.add(&attr, Some(place.clone()));
+        drop(entering);
+        let attr = if flags.truncate { Attr { size: 0, allocated: 0, ..attr } } else { attr };
+        match self.open(ctx, id, OpenFlags { write: flags.write || flags.truncate, ..flags }).await {
+            Ok(Outcome::Opened { handle, keep_cache, direct }) => {
+                Ok(Outcome::Created { nodeid: id.0, attr, ttl: NO_TIME, handle, keep_cache, direct })
+            }
+            other => {
+                self.references.drop_some(id, 1);
+                other
+            }
+        }
+    }
+}
+
+/// Whether the kernel would let the caller open a file, and clear no bits for it. Only of its owner does a request tell enough: others
+/// may need groups, capabilities or ACLs, and be refused for an unmapped owner, a sticky directory or `O_NOATIME`.
+fn surely_may_open(ctx: Ctx, attr: &Attr, flags: OpenFlags) -> bool {
+    let needed = if flags.read { READ } else { 0 } | if flags.write || flags.truncate { WRITE } else { 0 };
+    let is_plain = attr.kind == FileKind::File && without_set_id(attr.mode) == attr.mode;
+    is_plain && ctx.cred.uid == attr.uid && attr.mode & needed == needed
+}

@@ -1,0 +1,87 @@
+//! Attributes and data of files.
+
+use namespace::{FileKind, Lease};
+use types::{Consistency, Errno, FILE_SIZE_MAX};
+use vfs::{Ctx, Op, OpenFlags, Outcome};
+
+use crate::mount::{NO_TIME, SharedMount};
+use crate::nodeid::NodeId;
+
+impl SharedMount {
+    pub(crate) async fn getattr(&self, ctx: Ctx, id: NodeId) -> Result<Outcome, Errno> {
+        let shown = self.shown(ctx, || Op::GetAttr { ino: id.ino() }).await?;
+        self.references.note_attr(&shown.attr);
+        self.announce_growth(id, &shown.attr).await;
+        Ok(Outcome::Attr { attr: shown.attr, ttl: self.attr_lifetime(id, &shown) })
+    }
+
+    pub(crate) async fn setattr(&self, ctx: Ctx, id: NodeId, op: Op) -> Result<Outcome, Errno> {
+        if let Op::SetAttr { ino, set, .. } = &op
+            && self.is_rollback(*ino, ctx, set).await
+        {
+            return Err(Errno::EAGAIN);
+        }
+        match self.run_with_room(op, ctx).await? {
+            Outcome::Attr { attr, .. } => {
+                self.references.note_attr(&attr);
+                self.pages.iter().for_each(|pages| _ = pages.note_size(id, attr.size));
+                // Older kernels do not check this reply against invalidations that have overtaken it.
+                Ok(Outcome::Attr { attr, ttl: NO_TIME.attr })
+            }
+            other => Ok(other),
+        }
+    }
+
+    /// A descriptor uses the page cache only if it cannot write. A cached write would fill pages, and choose the offset of an
+    /// append, before the engine hears of it.
+    pub(crate) async fn open(&self, ctx: Ctx, id: NodeId, flags: OpenFlags) -> Result<Outcome, Errno> {
+        let (ino, leases) = (id.ino(), self.leases());
+        let shown = self.shown(ctx, || Op::GetAttr { ino }).await?;
+        if shown.attr.kind == FileKind::Directory && flags.write {
+            return Err(Errno::EISDIR);
+        }
+        let is_covered = match leases.consistency() {
+            Consistency::Strict | Consistency::Cached => leases.holds(ino, Lease::Read),
+            Consistency::CloseToOpen => {
+                if self.references.last_told(ino).1 != shown.attr.change {
+                    self.invalidate_attributes(vec![ino]).await;
+                }
+                true
+            }
+            Consistency::Uncached => false,
+        };
+        let handle = match self.run(Op::Open { ino, flags }, ctx).await? {
+            Outcome::Opened { handle, .. } => handle,
+            other => return Ok(other),
+        };
+        let is_cached =
+            self.pages.is_some() && is_covered && id.is_primary() && !flags.write && !flags.direct;
+        match self.open_pages(id, handle, &shown, is_cached).await {
+            Ok(keep_cache) => Ok(Outcome::Opened { handle, keep_cache, direct: !is_cached }),
+            Err(error) => self.run(Op::Release { ino, handle }, ctx).await.and(Err(error)),
+        }
+    }
+
+    pub(crate) async fn write(&self, ctx: Ctx, id: NodeId, op: &Op) -> Result<Outcome, Errno> {
+        let Op::Write { ino, offset, data, flags, .. } = op else { return Err(Errno::EINVAL) };
+        let mut tries = 0;
+        let result = loop {
+            match self.vfs.handle_write(op, ctx).await {
+                Err(error) if self.should_retry(ctx, error, tries).await? => tries += 1,
+                result => break result,
+            }
+        };
+        if flags.direct && result != Ok(Outcome::Written(data.len() as u32)) {
+            self.rollbacks.expect(*ino, ctx);
+        }
+        if let Ok(Outcome::Written(len @ 1..)) = result
+            && !flags.write_back
+        {
+            let end = offset + u64::from(len);
+            // An append lands at the real end of the file, which the kernel may not know.
+            let range = if flags.append { *offset..FILE_SIZE_MAX } else { *offset..end };
+            self.drop_written_pages(id, range, end).await;
+        }
+        result
+    }
+}

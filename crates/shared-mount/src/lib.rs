@@ -1,0 +1,45 @@
+//! Shared mounts: keeps the kernel's view of a volume coherent with its other mounts.
+//!
+//! [`SharedMount`] is a filesystem around [`vfs::Vfs`], which has the semantics and the engine's caches. It lets the kernel cache
+//! attributes, names and pages for as long as a lease lasts, and invalidates them when the lease is recalled. It also deals with
+//! what no lease prevents: dentries that outlive their names, files that other mounts remove, and locks between nodes.
+//!
+//! | module | has |
+//! |---|---|
+//! | `mount`, `filesystem` | the parts of a mount and the dispatch of operations; the implementation of [`vfs::Filesystem`] |
+//! | `names`, `create` | lookup, listings, links and renames; new inodes, and files that two mounts create at once |
+//! | `files` | opening, reading and writing files |
+//! | `recalls` | the poll that renews the leases, and their return |
+//! | `lifetimes` | how long the kernel caches attributes and names, and their invalidation |
+//! | `pages`, `open_files` | the kernel's pages under leases; the table of open files, which outlives the engine |
+//! | `claims` | renames of one file on two mounts at once |
+//! | `locks` | fcntl(2) and flock(2) |
+//! | `nodeid`, `references` | the kernel's node IDs; its lookup counts and dentries, and directories that other mounts move |
+//! | `orphans`, `in_flight` | the release of removed inodes, after the lookups that may have found them |
+//! | `rollback` | the kernel's rollback of failed writes, which is refused |
+//! | `room`, `statfs` | waiting for the space of removed files to be reclaimed; reporting free space |
+
+mod claims;
+mod create;
+mod files;
+mod filesystem;
+mod in_flight;
+mod lifetimes;
+mod locks;
+mod mount;
+mod names;
+mod nodeid;
+mod open_files;
+mod orphans;
+mod pages;
+mod recalls;
+mod references;
+mod rollback;
+mod room;
+mod statfs;
+#[cfg(test)]
+mod tests;
+
+pub use mount::{Notify, Parts, SharedMount};
+pub use open_files::OpenFiles;
+pub use orphans::{AskKernel, DoneLater, EntryName, InodesLater, PruneKernel};

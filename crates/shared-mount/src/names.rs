@@ -1,0 +1,187 @@
+//! Names: lookups, listings, links, unlinks and renames.
+
+use namespace::{Answer, Attr, FileKind, Lease, Query};
+use types::{Consistency, Errno, Ino};
+use vfs::{Ctx, Listed, Op, Outcome, RenameFlags, TimeToLive, errno};
+
+use crate::lifetimes::Shown;
+use crate::mount::{NO_TIME, SharedMount};
+use crate::nodeid::NodeId;
+use crate::references::{Lookup, Place};
+
+impl SharedMount {
+    pub(crate) async fn lookup(&self, ctx: Ctx, place: Place) -> Result<Outcome, Errno> {
+        let (id, shown) = match self.refer_to(ctx, &place).await {
+            Ok(found) => found,
+            // A cached absence could only be invalidated under the directory's lock.
+            Err(Errno::ENOENT) => return Ok(Outcome::NoEntry { ttl: NO_TIME.entry }),
+            Err(error) => return Err(error),
+        };
+        self.announce_growth(id, &shown.attr).await;
+        let entry =
+            if is_dot(&place.name) { NO_TIME.entry } else { self.name_lifetime(id, place, shown.stamp) };
+        Ok(Outcome::Entry {
+            nodeid: id.0,
+            attr: shown.attr,
+            ttl: TimeToLive { entry, attr: self.attr_lifetime(id, &shown) },
+        })
+    }
+
+    /// Looks a name up for the kernel, and counts the reference.
+    async fn refer_to(&self, ctx: Ctx, place: &Place) -> Result<(NodeId, Shown), Errno> {
+        let mut entering = self.entering.begin();
+        let mut shown = self.find_shown(ctx, place).await?;
+        match place.name.as_slice() {
+            // This mount has released the file, so it may vanish at any moment. Only a file handle leads here.
+            b"." if shown.attr.nlink == 0
+                && self.before.is_none()
+                && self.references.ids_of(shown.attr.ino).is_empty() =>
+            {
+                return Err(Errno::ESTALE);
+            }
+            b"." => return Ok((self.references.add_as(place.parent, &shown.attr), shown)),
+            b".." => return Ok((self.references.add(&shown.attr, None), shown)),
+            _ => {}
+        }
+        let mut may_move = false;
+        if self.references.has_elsewhere(&shown.attr, place) {
+            // It may be a rename of this mount, whose reply and this answer have passed each other. That may wait for `entering`.
+            drop(entering);
+            // The kernel does not look up again the name that mkdir(2) and its kind are to make.
+            may_move = Box::pin(ctx.is_in_creation(&*self.clock)).await != Some(true);
+            self.renaming.pass().await;
+            entering = self.entering.begin();
+            shown = self.find_shown(ctx, place).await?;
+        }
+        Box::pin(self.retire_if_moved(ctx, place, &shown.attr)).await?;
+        let given_before = self.given_before(&shown.attr).await;
+        let lookup = Lookup { pid: ctx.pid, time: self.clock.elapsed(), may_move, given_before };
+        let id = self.references.add_found(&shown.attr, place.clone(), lookup);
+        drop(entering);
+        self.last_lookups.note(ctx.pid, place.clone(), id);
+        Ok((id, shown))
+    }
+
+    /// The node ID that the kernel has of a directory from an earlier process. With another one it would drop the dentry, and working
+    /// directories would lose their paths.
+    async fn given_before(&self, attr: &Attr) -> Option<NodeId> {
+        if attr.kind != FileKind::Directory || self.before.is_none() {
+            return None;
+        }
+        match self.references.ids_of(attr.ino).is_empty() {
+            true => self.known_from_before(&[attr.ino]).await.first().copied(),
+            false => None,
+        }
+    }
+
+    /// What has this name now.
+    pub(crate) async fn find(&self, place: &Place) -> Result<Attr, Errno> {
+        let (parent, name) = (place.parent.ino(), place.name.clone());
+        match self.ask(Query::Lookup { volume: self.volume(), parent, name }).await? {
+            Answer::Attr(attr) => Ok(attr),
+            other => Err(errno::of_wrong_answer(&other)),
+        }
+    }
+
+    /// The same, with the attributes as applications see them.
+    pub(crate) async fn find_shown(&self, ctx: Ctx, place: &Place) -> Result<Shown, Errno> {
+        self.shown(ctx, || Op::Lookup { parent: place.parent.ino(), name: place.name.clone() }).await
+    }
+
+    pub(crate) async fn readdir(&self, ctx: Ctx, dir: NodeId, op: Op) -> Result<Outcome, Errno> {
+        let (_entering, leases) = (self.entering.begin(), self.leases());
+        if !matches!(leases.consistency(), Consistency::Cached | Consistency::CloseToOpen) {
+            return self.list_names(ctx, op).await;
+        }
+        let mut stamp = leases.stamp();
+        let mut outcome = self.run(op.clone(), ctx).await?;
+        let is_leased_since = |listed: &Listed| {
+            listed.entry.attr.is_some()
+                && !leases.is_current(listed.entry.ino, stamp)
+                && leases.holds(listed.entry.ino, Lease::Read)
+        };
+        if matches!(&outcome, Outcome::Entries(entries) if entries.iter().any(is_leased_since)) {
+            stamp = leases.stamp();
+            outcome = self.run(op, ctx).await?;
+        }
+        let Outcome::Entries(mut entries) = outcome else { return Ok(outcome) };
+        for Listed { entry, ttl } in &mut entries {
+            let is_stable = !std::mem::replace(ttl, NO_TIME).attr.is_zero();
+            let Some(attr) = entry.attr else { continue };
+            let (id, place) = (NodeId(attr.ino), Place { parent: dir, name: entry.name.clone() });
+            // A lookup deals with the node IDs that an earlier engine gave, and with the size of an open file.
+            let needs_lookup = attr.kind == FileKind::Directory
+                && self.before.is_some()
+                && self.references.ids_of(attr.ino).is_empty()
+                || self.pages.as_ref().is_some_and(|pages| pages.is_open(id));
+            if !needs_lookup && self.references.add_listed(&attr, place.clone()) {
+                *ttl = TimeToLive {
+                    entry: self.name_lifetime(id, place, stamp),
+                    attr: self.attr_lifetime(id, &Shown { attr, is_stable, stamp }),
+                };
+            } else {
+                entry.attr = None;
+            }
+        }
+        Ok(Outcome::Entries(entries))
+    }
+
+    /// A listing for a kernel that looks every name up again. If it asks for attributes, they are only brought into the engine's cache.
+    async fn list_names(&self, ctx: Ctx, op: Op) -> Result<Outcome, Errno> {
+        let Op::ReadDir { ino, handle, after, max, plus } = op else { return Err(Errno::EINVAL) };
+        let names = self.run(Op::ReadDir { ino, handle, after, max, plus: false }, ctx).await?;
+        if plus && self.leases().holds(ino, Lease::Read) {
+            // The lookups report an error themselves.
+            let _ = self.ask(Query::ReadDir { volume: self.volume(), ino, after, max, attrs: true }).await;
+        }
+        Ok(names)
+    }
+
+    pub(crate) async fn link(&self, ctx: Ctx, ino: Ino, place: Place) -> Result<Outcome, Errno> {
+        let (_entering, stamp) = (self.entering.begin(), self.leases().stamp());
+        // linkat(2) of an unlinked file is ENOENT. The kernel checks that itself, but does not know of an unlink on another mount.
+        if self.before.is_none() && !self.references.is_nameless(ino) && self.attr(ino).await?.nlink == 0 {
+            return Err(Errno::ENOENT);
+        }
+        let outcome =
+            self.run(Op::Link { ino, parent: place.parent.ino(), name: place.name.clone() }, ctx).await?;
+        self.references.set_nameless(ino, false);
+        self.invalidate_beside_alias(&place).await;
+        self.entered(outcome, Some(place), stamp)
+    }
+
+    /// unlink(2) and rmdir(2).
+    pub(crate) async fn unlink(&self, ctx: Ctx, place: Place, op: Op) -> Result<Outcome, Errno> {
+        let outcome = self.run(op, ctx).await?;
+        self.removed.note();
+        self.invalidate_beside_alias(&place).await;
+        Ok(outcome)
+    }
+
+    pub(crate) async fn rename(
+        &self,
+        ctx: Ctx,
+        old: Place,
+        new: Place,
+        flags: RenameFlags,
+    ) -> Result<Outcome, Errno> {
+        let (parent, name) = (old.parent.ino(), old.name.clone());
+        let (new_parent, new_name) = (new.parent.ino(), new.name.clone());
+        let _renaming = self.renaming.begin();
+        // Before the rename: a recall that comes right after it must find the dentries under their new names.
+        for (from, to) in [(&old, &new), (&new, &old)].into_iter().take(if flags.exchange { 2 } else { 1 }) {
+            self.references.at(from).into_iter().for_each(|id| self.lifetimes.note_move(id, to));
+        }
+        let outcome =
+            self.run_with_room(Op::Rename { parent, name, new_parent, new_name, flags }, ctx).await?;
+        self.invalidate_beside_alias(&old).await;
+        self.invalidate_beside_alias(&new).await;
+        self.references.rename(old, new, flags.exchange);
+        self.removed.note();
+        Ok(outcome)
+    }
+}
+
+fn is_dot(name: &[u8]) -> bool {
+    matches!(name, b"." | b"..")
+}

@@ -1,0 +1,349 @@
+//! The kernel's page cache on a shared mount.
+//!
+//! An open file has pages only under a lease. A store to a mapping sends no request, but filling the page does, so a fill needs a
+//! write lease while the file is open for both reading and writing. Pages that may be dirty thus exist in one kernel only.
+//!
+//! The pages of a closed file need no lease: the next open keeps them only if the file has not changed.
+
+mod recall;
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use meta_client::Leases;
+use namespace::{Attr, Lease, WHOLE_VOLUME};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use types::{Consistency, Errno, FILE_SIZE_MAX, Ino};
+use vfs::{Handle, Notice};
+
+use crate::lifetimes::Shown;
+use crate::mount::SharedMount;
+use crate::nodeid::NodeId;
+use crate::open_files::{Fact, OpenFiles, Slot};
+
+/// With this many fills waiting for leases, read-ahead is refused. The kernel has 64 background requests, and returning a lease
+/// needs some of them.
+const ACQUIRING_MAX: u32 = 32;
+
+/// The largest page that a kernel has. Only read-ahead fills more than a page at once.
+const MAX_PAGE: u64 = if cfg!(target_arch = "x86_64") { 4 << 10 } else { 64 << 10 };
+
+/// The files of which the kernel may have pages.
+pub(crate) struct Pages(Mutex<State>);
+
+struct State {
+    files: HashMap<NodeId, File>,
+    table: OpenFiles,
+    /// An earlier engine served the mount, so the kernel may have pages of any file.
+    is_resumed: bool,
+    /// Fills that wait for a lease.
+    acquiring: u32,
+}
+
+#[derive(Default)]
+struct File {
+    handles: Vec<(Handle, Slot)>,
+    /// The lease that covers its pages, if the kernel may have any. It is held until they are dropped.
+    leased: Option<(Lease, Slot)>,
+    /// When that lease was taken.
+    leased_at: Option<Instant>,
+    /// The kernel may have pages from before the file was opened, which no lease covers.
+    has_old_pages: bool,
+    /// The file's change counter when it was opened. No page is older.
+    version: Option<u64>,
+    /// The size that the kernel has for certain.
+    size: u64,
+    /// Fills that wait for a lease.
+    acquiring: u32,
+    /// While its pages are being dropped: the fills that are held back. Each is told if it may use the old lease.
+    held_back: Option<Vec<(Range<u64>, oneshot::Sender<()>)>>,
+    dropping: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl File {
+    /// Whether a process may store to its pages.
+    fn is_mappable(&self) -> bool {
+        self.handles.iter().any(|(handle, _)| handle.reads() && handle.writes())
+    }
+
+    fn lease(&self) -> Option<Lease> {
+        self.leased.map(|(lease, _)| lease)
+    }
+}
+
+impl State {
+    fn set_lease(&mut self, id: NodeId, lease: Option<Lease>) -> Result<(), Errno> {
+        let Some(file) = self.files.get_mut(&id) else { return Ok(()) };
+        let leased = lease
+            .map(|lease| self.table.add(id, Fact::Pages(lease)).map(|slot| (lease, slot)))
+            .transpose()?;
+        if let Some((_, slot)) = std::mem::replace(&mut file.leased, leased) {
+            self.table.remove(slot);
+        }
+        Ok(())
+    }
+
+    /// Adds a handle. Returns whether it is the file's only one.
+    fn open(&mut self, id: NodeId, handle: Handle, size: u64) -> Result<bool, Errno> {
+        let slot = self.table.add(id, Fact::Open(handle))?;
+        let file = self
+            .files
+            .entry(id)
+            .or_insert_with(|| File { has_old_pages: self.is_resumed, ..File::default() });
+        file.handles.push((handle, slot));
+        if file.handles.len() == 1 {
+            file.size = size;
+        }
+        Ok(file.handles.len() == 1)
+    }
+}
+
+impl Pages {
+    /// Takes over the open files of an earlier engine, and the leases on their pages.
+    pub(crate) fn new(mut table: OpenFiles, is_resumed: bool, leases: &Leases) -> Pages {
+        let mut files = HashMap::<NodeId, File>::new();
+        for (slot, id, fact) in table.take_found() {
+            // The engine may have died before the kernel dropped the old pages.
+            let file = files.entry(id).or_insert_with(|| File { has_old_pages: true, ..File::default() });
+            match fact {
+                Fact::Open(handle) => file.handles.push((handle, slot)),
+                // There are two records for a moment when a lease changes.
+                Fact::Pages(lease) if file.lease() >= Some(lease) => table.remove(slot),
+                Fact::Pages(lease) => {
+                    file.leased.replace((lease, slot)).into_iter().for_each(|(_, slot)| table.remove(slot));
+                    if lease > Lease::None {
+                        leases.inherit(id.ino(), lease);
+                    }
+                }
+            }
+        }
+        Pages(Mutex::new(State { files, table, is_resumed, acquiring: 0 }))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes the handle of a file that was just created.
+    pub(crate) fn open_created(&self, id: NodeId, handle: Handle, attr: &Attr) -> Result<(), Errno> {
+        self.state().open(id, handle, attr.size).map(drop)
+    }
+
+    pub(crate) fn close(&self, id: NodeId, handle: Handle) {
+        let state = &mut *self.state();
+        let Some(file) = state.files.get_mut(&id) else { return };
+        let Some(at) = file.handles.iter().position(|(other, _)| *other == handle) else { return };
+        let (_, slot) = file.handles.swap_remove(at);
+        state.table.remove(slot);
+        if !file.handles.is_empty() {
+            return;
+        }
+        if file.has_old_pages {
+            file.version = None;
+        }
+        if let Some((_, slot)) = file.leased.take() {
+            file.has_old_pages = true;
+            state.table.remove(slot);
+        }
+        if !file.has_old_pages && file.held_back.is_none() {
+            state.files.remove(&id);
+        }
+    }
+
+    /// The kernel has forgotten an inode, and its pages with it.
+    pub(crate) fn forget(&self, id: NodeId) {
+        let mut state = self.state();
+        // After a failover the lookup count can reach zero while the kernel still has the inode.
+        if state.files.get(&id).is_some_and(|file| file.handles.is_empty() && file.held_back.is_none()) {
+            state.files.remove(&id);
+        }
+    }
+
+    pub(crate) fn is_open(&self, id: NodeId) -> bool {
+        self.state().files.get(&id).is_some_and(|file| !file.handles.is_empty())
+    }
+
+    /// Notes the size of a file. Returns whether it has grown while it is open for reading.
+    pub(crate) fn note_size(&self, id: NodeId, size: u64) -> bool {
+        let mut state = self.state();
+        let Some(file) = state.files.get_mut(&id) else { return false };
+        std::mem::replace(&mut file.size, size) < size
+            && file.handles.iter().any(|(handle, _)| handle.reads())
+    }
+
+    /// The node IDs of an inode, or of all inodes, that have pages under at least this lease.
+    pub(crate) fn leased(&self, ino: Ino, least: Lease) -> Vec<NodeId> {
+        let files = &self.state().files;
+        let is_leased = |id: &NodeId| files.get(id).is_some_and(|file| file.lease() >= Some(least));
+        match ino {
+            WHOLE_VOLUME => files.keys().copied().filter(is_leased).collect(),
+            ino => NodeId::first_of(ino).filter(is_leased).collect(),
+        }
+    }
+
+    /// Whether a process may still store to the pages of an inode, or of any.
+    pub(crate) fn may_be_stored_to(&self, ino: Ino) -> bool {
+        let leased = self.leased(ino, Lease::Write);
+        let state = self.state();
+        leased.iter().any(|id| state.files.get(id).is_some_and(File::is_mappable))
+    }
+}
+
+/// Counts a fill as waiting for a lease, until it is dropped.
+struct Acquiring<'a>(&'a Pages, NodeId);
+
+impl Drop for Acquiring<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        state.acquiring -= 1;
+        if let Some(file) = state.files.get_mut(&self.1) {
+            file.acquiring = file.acquiring.saturating_sub(1);
+        }
+    }
+}
+
+/// What a fill waits for.
+enum Wait {
+    /// The end of the invalidation that is under way, or leave to use the old lease.
+    Invalidation(oneshot::Receiver<()>),
+    Lease(Lease),
+}
+
+impl SharedMount {
+    /// The lease that new pages of a file need.
+    fn lease_for(&self, file: &File) -> Lease {
+        match self.leases() {
+            leases if !leases.is_supported() => Lease::None,
+            _ if file.is_mappable() => Lease::Write,
+            leases if leases.consistency() == Consistency::CloseToOpen => Lease::None,
+            _ => Lease::Read,
+        }
+    }
+
+    /// Notes a new handle, and returns whether the kernel may keep the pages that it has.
+    pub(crate) async fn open_pages(
+        &self,
+        id: NodeId,
+        handle: Handle,
+        shown: &Shown,
+        is_cached: bool,
+    ) -> Result<bool, Errno> {
+        let Some(pages) = &self.pages else { return Ok(false) };
+        let (leases, ino, version) = (self.leases(), id.ino(), Some(shown.attr.change));
+        let (keeps, lacks_write_lease) = {
+            let mut state = pages.state();
+            let is_first = state.open(id, handle, self.references.last_told(ino).0)?;
+            let file = state.files.get_mut(&id).expect("it was just opened");
+            let lease = self.lease_for(file);
+            let is_covered =
+                lease == Lease::None || leases.holds(ino, lease) && leases.is_current(ino, shown.stamp);
+            let is_unchanged = file.version == version;
+            if is_first || lease == Lease::None {
+                file.version = version;
+                file.has_old_pages |= !is_unchanged && file.leased.is_some();
+            }
+            let lacks_write_lease = lease == Lease::Write && file.lease().is_some_and(|held| held < lease);
+            let revalidates = file.has_old_pages
+                && is_first
+                && is_cached
+                && is_covered
+                && is_unchanged
+                && file.held_back.is_none();
+            let keeps = !file.has_old_pages || revalidates && state.set_lease(id, Some(lease)).is_ok();
+            state.files.entry(id).and_modify(|file| file.has_old_pages = !keeps);
+            (keeps, lacks_write_lease)
+        };
+        if lacks_write_lease {
+            Box::pin(self.recall_pages(id)).await;
+        }
+        Ok(keeps)
+    }
+
+    /// Waits until the kernel may fill this range of its page cache.
+    pub(crate) async fn lease_pages(&self, id: NodeId, range: Range<u64>) -> Result<(), Errno> {
+        let Some(pages) = &self.pages else { return Ok(()) };
+        let mut acquiring = None;
+        loop {
+            let wait = {
+                let state = &mut *pages.state();
+                let Some(file) = state.files.get_mut(&id) else { return Ok(()) };
+                // Every open that could have caused this fill has dropped them.
+                file.has_old_pages = false;
+                let lease = self.lease_for(file);
+                if let Some(held_back) = &mut file.held_back {
+                    let (sender, receiver) = oneshot::channel();
+                    held_back.push((range.clone(), sender));
+                    Wait::Invalidation(receiver)
+                } else if file.leased.is_some() {
+                    return Ok(());
+                } else if lease == Lease::None || self.leases().holds(id.ino(), lease) {
+                    file.leased_at = Some(Instant::now());
+                    return state.set_lease(id, Some(lease));
+                } else if acquiring.is_some() {
+                    Wait::Lease(lease)
+                } else if state.acquiring >= ACQUIRING_MAX && range.end - range.start > MAX_PAGE {
+                    // This is read-ahead. The kernel reads the page that it needs again, as a foreground request.
+                    return Err(Errno::EAGAIN);
+                } else {
+                    (state.acquiring, file.acquiring) = (state.acquiring + 1, file.acquiring + 1);
+                    acquiring = Some(Acquiring(pages, id));
+                    Wait::Lease(lease)
+                }
+            };
+            match wait {
+                Wait::Invalidation(released) => {
+                    if released.await.is_ok() {
+                        return Ok(());
+                    }
+                }
+                Wait::Lease(_) if self.is_over() => return Err(Errno::EIO),
+                Wait::Lease(lease) => {
+                    self.leases()
+                        .acquire_for_pages(id.ino(), lease)
+                        .await
+                        .map_err(|error| self.vfs.session_failed(&error))?;
+                }
+            }
+        }
+    }
+
+    /// Makes sure that the kernel knows that an open file has grown. It discards the attributes of a reply that another reply or an
+    /// invalidation has overtaken, and a read would then end at the old size.
+    pub(crate) async fn announce_growth(&self, id: NodeId, attr: &Attr) {
+        if self.pages.as_ref().is_some_and(|pages| pages.note_size(id, attr.size)) {
+            (self.notify)(vec![Notice::Size(id.0, attr.size)]).await;
+        }
+    }
+
+    /// Drops the pages that were filled while a direct write was under way. The kernel now takes the file to reach to `end`.
+    pub(crate) async fn drop_written_pages(&self, id: NodeId, range: Range<u64>, end: u64) {
+        let Some(pages) = &self.pages else { return };
+        pages.state().files.entry(id).and_modify(|file| file.size = file.size.max(end));
+        let notices: Vec<_> = pages
+            .leased(id.ino(), Lease::None)
+            .into_iter()
+            .map(|id| Notice::Pages(id.0, range.clone()))
+            .collect();
+        if !notices.is_empty() {
+            (self.notify)(notices).await;
+        }
+    }
+
+    /// Drops the pages of an inode's own node ID.
+    pub(crate) async fn drop_primary_pages(&self, ino: Ino) {
+        if self.pages.as_ref().is_some_and(|pages| pages.leased(ino, Lease::None).contains(&NodeId(ino))) {
+            (self.notify)(vec![Notice::Pages(ino, 0..FILE_SIZE_MAX)]).await;
+        }
+    }
+
+    /// Has the kernel write the dirty pages of one file, or of all.
+    pub(crate) async fn write_mapped_pages(&self, id: Option<NodeId>) {
+        let Some(pages) = &self.pages else { return };
+        let mapped = pages.leased(id.map_or(WHOLE_VOLUME, NodeId::ino), Lease::Write);
+        if !mapped.is_empty() {
+            (self.notify)(mapped.into_iter().map(|id| Notice::Pages(id.0, 0..FILE_SIZE_MAX)).collect()).await;
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Drops the pages of an open file before their lease is returned.
+//!
+//! The kernel's invalidation waits for each page that is being filled, and readers refill pages behind it. So fills are held back
+//! while it runs. If it does not finish soon it is waiting for one of them: they are then served under the old lease, and another
+//! round drops just their ranges. A page that a later fill asks for is already gone, so no round waits for that one.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use namespace::Lease;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use types::{FILE_SIZE_MAX, Ino};
+use vfs::Notice;
+
+use super::{File, Pages};
+use crate::mount::SharedMount;
+use crate::nodeid::NodeId;
+
+/// How long fills are held back before they are assumed to be in the way.
+const PATIENCE: Duration = Duration::from_millis(2);
+
+/// How long pages are kept at least, under a read lease and under a write lease, so that their users make progress.
+const READ_HOLD: Duration = Duration::from_millis(2);
+const WRITE_HOLD: Duration = Duration::from_millis(10);
+
+/// How long a recall waits for the grant that it has overtaken.
+const GRANT_WAIT: Duration = Duration::from_millis(20);
+
+impl Pages {
+    fn with_file<T>(&self, id: NodeId, action: impl FnOnce(&mut File) -> T) -> Option<T> {
+        self.state().files.get_mut(&id).map(action)
+    }
+
+    /// Waits until the pages that a lease on the inode was taken for have had their turn.
+    pub(crate) async fn let_fills_finish(&self, ino: Ino) {
+        let until = Instant::now() + GRANT_WAIT;
+        for id in NodeId::first_of(ino) {
+            while self.with_file(id, |file| file.acquiring > 0 && file.leased.is_none()) == Some(true)
+                && Instant::now() < until
+            {
+                sleep(Duration::from_millis(1)).await;
+            }
+            let hold = |file: &mut File| {
+                Some(file.leased_at? + if file.lease()? == Lease::Write { WRITE_HOLD } else { READ_HOLD })
+            };
+            if let Some(until) = self.with_file(id, hold).flatten().filter(|until| Instant::now() < *until) {
+                sleep_until(until).await;
+            }
+        }
+    }
+}
+
+impl SharedMount {
+    /// Drops the pages that the lowered leases no longer cover. Their return must have begun.
+    pub(crate) async fn recall_pages_of(&self, lowered: &[(Ino, Lease)]) {
+        /// Files whose pages are dropped at once, each on a thread of its own.
+        const AT_ONCE: usize = 16;
+        let Some(pages) = &self.pages else { return };
+        let uncovered = |(ino, keeps): &(Ino, Lease)| {
+            pages.leased(*ino, if *keeps < Lease::Read { Lease::None } else { Lease::Write })
+        };
+        let ids: Vec<NodeId> = lowered.iter().flat_map(uncovered).collect();
+        for some in ids.chunks(AT_ONCE) {
+            join_all(some.iter().map(|id| self.recall_pages(*id))).await;
+        }
+    }
+
+    /// Has the kernel write and drop all pages of a file. Later fills need a lease again.
+    pub(super) async fn recall_pages(&self, id: NodeId) {
+        let Some(pages) = &self.pages else { return };
+        let Some(dropping) = pages.with_file(id, |file| Arc::clone(&file.dropping)) else { return };
+        let _one = dropping.lock().await;
+        let begins = |file: &mut File| file.leased.is_some() && file.held_back.insert(Vec::new()).is_empty();
+        if pages.with_file(id, begins) != Some(true) {
+            return;
+        }
+        let mut left = Vec::from([Range { start: 0, end: FILE_SIZE_MAX }]);
+        while !left.is_empty() {
+            let served = self.drop_ranges(pages, id, &left).await;
+            left = pages.with_file(id, |file| without(&served, file)).unwrap_or_default();
+        }
+        let mut state = pages.state();
+        // Removing a record cannot fail.
+        let _ = state.set_lease(id, None);
+        state.files.entry(id).and_modify(|file| file.held_back = None);
+    }
+
+    /// One round. Returns the ranges that were filled under the old lease meanwhile.
+    async fn drop_ranges(&self, pages: &Pages, id: NodeId, ranges: &[Range<u64>]) -> Vec<Range<u64>> {
+        let mut dropped =
+            (self.notify)(ranges.iter().map(|range| Notice::Pages(id.0, range.clone())).collect());
+        let mut served = Vec::new();
+        while timeout(PATIENCE, &mut dropped).await.is_err() {
+            let is_done = pages.with_file(id, |file| {
+                // The invalidation ends later, and then drops pages that are current, which is harmless.
+                let is_done = without(ranges, file).is_empty();
+                for (range, fill) in file.held_back.iter_mut().filter(|_| !is_done).flat_map(std::mem::take) {
+                    served.push(range);
+                    let _ = fill.send(());
+                }
+                is_done
+            });
+            if is_done != Some(false) {
+                break;
+            }
+        }
+        served
+    }
+}
+
+/// The parts of `ranges` for which no fill is held back.
+fn without(ranges: &[Range<u64>], file: &File) -> Vec<Range<u64>> {
+    let mut left = ranges.to_vec();
+    for (held, _) in file.held_back.iter().flatten() {
+        let around = |range: &Range<u64>| {
+            [range.start..range.end.min(held.start), range.start.max(held.end)..range.end]
+        };
+        left = left.iter().flat_map(around).filter(|range| !range.is_empty()).collect();
+    }
+    left
+}

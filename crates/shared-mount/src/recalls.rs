@@ -1,0 +1,209 @@
+//! The mount's side of the lease protocol: the poll that renews its leases, and their return.
+//!
+//! Returning a lease never waits for another mount. Its steps are a flush through the journal, which the service does not hold
+//! back, and invalidations of the kernel's caches, whose waits are bounded.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use meta_client::{Polled, SessionError};
+use namespace::{Downgrade, Lease, WHOLE_VOLUME};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+use types::{Consistency, Ino};
+
+use crate::mount::SharedMount;
+
+/// The pause between checks whether the service has begun to grant leases, and between tries of a flush that has failed.
+const RETRY: Duration = Duration::from_millis(500);
+
+/// The shortest time between two polls that bring nothing. The service answers at once if many polls of this node are waiting.
+const POLL_MIN: Duration = Duration::from_millis(50);
+
+/// How often the leases are checked for having run out.
+const EXPIRY_CHECK: Duration = Duration::from_millis(250);
+
+/// How often idle leases are returned, and how often a mount that is returning all of them shows that it is alive.
+const BEAT: Duration = Duration::from_secs(1);
+
+/// A write lease that was not used for this long becomes a read lease, whose holder need not be fenced if it dies.
+const WRITE_IDLE: Duration = Duration::from_secs(5);
+
+/// A lease on names only is returned after this time, when the names have expired.
+const NAME_IDLE: Duration = Duration::from_secs(2);
+
+/// Above this many leases the oldest are returned, until a quarter of the room is free.
+const LEASES_MAX: usize = 1 << 16;
+
+impl SharedMount {
+    /// Keeps the mount's leases, and returns them when they are recalled, until the session is over.
+    pub async fn run_leases(self: Arc<Self>) {
+        let error = tokio::select! {
+            error = self.poll_leases() => error,
+            error = self.return_idle_leases() => error,
+        };
+        if error != SessionError::Closed {
+            self.vfs.session_failed(&error);
+        }
+        // From now on the kernel must ask, and is told that the session is over.
+        let _ = self.return_all(false).await;
+    }
+
+    async fn poll_leases(self: &Arc<Self>) -> SessionError {
+        let (leases, mut returns) = (self.leases(), JoinSet::new());
+        let (mut after, mut last_leader) = (0, 0);
+        loop {
+            while returns.try_join_next().is_some() {}
+            if !leases.is_supported() && !self.vfs.may_take_leases() {
+                sleep(RETRY).await;
+                continue;
+            }
+            let sent = Instant::now();
+            let polled = tokio::select! {
+                polled = leases.poll(after) => polled,
+                () = self.expiry() => Ok(Polled::Reset { leader: last_leader, had_leases: false }),
+            };
+            match polled {
+                Ok(Polled::Recalls(_, recalls)) if recalls.is_empty() => sleep_until(sent + POLL_MIN).await,
+                Ok(Polled::Recalls(generation, recalls)) => {
+                    after = recalls.iter().map(|recall| recall.serial).fold(after, u64::max);
+                    // Names take longest, so they do not hold up the others.
+                    let has_names = |recall: &Downgrade| {
+                        recall.keeps == Lease::None && self.lifetimes.has_names(recall.ino)
+                    };
+                    let (slow, quick): (Vec<_>, Vec<_>) = recalls.into_iter().partition(has_names);
+                    for recalls in [quick, slow].into_iter().filter(|recalls| !recalls.is_empty()) {
+                        let mount = Arc::clone(self);
+                        // An error ends the next poll too.
+                        returns.spawn(async move { mount.answer_recalls(generation, recalls).await.is_ok() });
+                    }
+                }
+                Ok(Polled::Reset { leader, had_leases }) => {
+                    (after, last_leader) = (0, leader);
+                    match self.rejoin(leader, had_leases).await {
+                        Ok(true) => {}
+                        Ok(false) => sleep_until(sent + POLL_MIN).await,
+                        Err(error) => return error,
+                    }
+                }
+                Ok(Polled::Unsupported) => {
+                    leases.set_supported(false);
+                    sleep(RETRY).await;
+                }
+                Err(error) => return error,
+            }
+        }
+    }
+
+    /// Resolves when the leases have run out, because the service did not answer or this process was stopped.
+    async fn expiry(&self) {
+        while !self.leases().has_expired() {
+            sleep(EXPIRY_CHECK).await;
+        }
+        tracing::warn!("the leases of a shared mount have run out; dropping its caches");
+    }
+
+    /// Drops all leases and begins a new generation. Returns whether the service has accepted that.
+    async fn rejoin(&self, leader: u64, had_leases: bool) -> Result<bool, SessionError> {
+        self.leases().set_supported(true);
+        let stay_alive = async {
+            loop {
+                sleep(BEAT).await;
+                let _ = self.leases().poll(0).await;
+            }
+        };
+        tokio::select! {
+            returned = self.return_all(had_leases) => returned?,
+            () = stay_alive => {}
+        }
+        self.leases().join(leader).await
+    }
+
+    /// `had_leases`: an earlier engine may have let the kernel cache names and attributes.
+    async fn return_all(&self, had_leases: bool) -> Result<(), SessionError> {
+        self.leases().invalidate();
+        let _returning = self.leases().begin_return(vec![WHOLE_VOLUME]);
+        self.lower(&[(WHOLE_VOLUME, Lease::None)]).await?;
+        if had_leases {
+            self.lifetimes.outlast_inherited().await;
+        }
+        Ok(())
+    }
+
+    async fn answer_recalls(&self, generation: u64, recalls: Vec<Downgrade>) -> Result<(), SessionError> {
+        if let Some(pages) = &self.pages {
+            join_all(recalls.iter().map(|recall| pages.let_fills_finish(recall.ino))).await;
+        }
+        self.return_leases(generation, recalls).await
+    }
+
+    async fn return_leases(&self, generation: u64, mut returned: Vec<Downgrade>) -> Result<(), SessionError> {
+        let leases = self.leases();
+        let _returning = leases.begin_return(returned.iter().map(|one| one.ino).collect());
+        for one in &mut returned {
+            let is_useless = match one.keeps {
+                Lease::Name => !self.lifetimes.has_names(one.ino),
+                _ => matches!(leases.consistency(), Consistency::CloseToOpen | Consistency::Uncached),
+            };
+            if is_useless {
+                one.keeps = Lease::None;
+            }
+        }
+        self.lower(&returned.iter().map(|one| (one.ino, one.keeps)).collect::<Vec<_>>()).await?;
+        leases.release(generation, &returned).await
+    }
+
+    /// Gives up everything that the lowered leases do not cover. Their return must have begun.
+    async fn lower(&self, lowered: &[(Ino, Lease)]) -> Result<(), SessionError> {
+        let inos: Vec<Ino> = lowered.iter().map(|(ino, _)| *ino).collect();
+        let flush = async {
+            // Other mounts wait meanwhile: they must not see the file without its acknowledged writes.
+            while self.vfs.flush_for_recall(&inos).await.is_err() && !self.is_over() {
+                sleep(RETRY).await;
+            }
+        };
+        tokio::join!(flush, self.recall_pages_of(lowered), self.end_lifetimes(lowered));
+        if self.is_over() {
+            return Err(SessionError::Fenced);
+        }
+        self.vfs.client().lower_leases(lowered).await
+    }
+
+    async fn return_idle_leases(&self) -> SessionError {
+        loop {
+            sleep(BEAT).await;
+            self.lifetimes.trim();
+            let (generation, serial) = self.leases().position();
+            let idle = self.idle_leases().into_iter().map(|(ino, keeps)| Downgrade { ino, keeps, serial });
+            let idle: Vec<_> = idle.collect();
+            if !idle.is_empty()
+                && let Err(error) = self.return_leases(generation, idle).await
+            {
+                return error;
+            }
+        }
+    }
+
+    /// The leases to return without a recall, each with the level to keep.
+    fn idle_leases(&self) -> Vec<(Ino, Lease)> {
+        let mut held = self.leases().list();
+        let mut excess = if held.len() > LEASES_MAX { held.len() - LEASES_MAX / 4 * 3 } else { 0 };
+        if excess > 0 {
+            held.sort_unstable_by_key(|(_, _, idle)| std::cmp::Reverse(*idle));
+        }
+        let has_pages =
+            |ino| self.pages.as_ref().is_some_and(|pages| !pages.leased(ino, Lease::None).is_empty());
+        let may_be_stored_to = |ino| self.pages.as_ref().is_some_and(|pages| pages.may_be_stored_to(ino));
+        let keeps = |(ino, lease, idle): (Ino, Lease, Duration)| match lease {
+            _ if excess > 0 && ino != WHOLE_VOLUME && !has_pages(ino) => {
+                excess -= 1;
+                Some((ino, Lease::None))
+            }
+            Lease::Write if idle >= WRITE_IDLE && !may_be_stored_to(ino) => Some((ino, Lease::Read)),
+            Lease::Name if idle >= NAME_IDLE => Some((ino, Lease::None)),
+            _ => None,
+        };
+        held.into_iter().filter_map(keeps).collect()
+    }
+}

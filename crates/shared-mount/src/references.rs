@@ -1,0 +1,335 @@
+//! What the kernel has of each inode: its node IDs, their lookup counts, and their dentries.
+//!
+//! A directory has one dentry for each node ID. When a lookup finds it below another parent, the kernel moves that dentry, and working
+//! directories with it. But it only tries the locks for that (`__d_unalias` in fs/dcache.c): while a rename(2) has them, the caller's
+//! own too, it walks the path once more, and then answers `ESTALE`. So a mount risks one such move at a time, and none for a while
+//! after one that was not seen to succeed. Otherwise the directory gets an alias for its new parent, which needs no move.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use namespace::{Attr, FileKind};
+use types::Ino;
+use vfs::Op;
+
+use crate::nodeid::NodeId;
+
+/// How long no dentry is moved after a move that may have failed: longer than the caller's second walk takes.
+const PAUSE: Duration = Duration::from_secs(10);
+
+/// More parents than a path has.
+const DEPTH_MAX: usize = 4_096;
+
+/// A dentry: a name in a directory.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct Place {
+    pub(crate) parent: NodeId,
+    pub(crate) name: Vec<u8>,
+}
+
+impl Place {
+    /// As an operation has it.
+    pub(crate) fn new(parent: Ino, name: Vec<u8>) -> Place {
+        Place { parent: NodeId(parent), name }
+    }
+}
+
+/// The circumstances of a lookup.
+#[derive(Clone, Copy)]
+pub(crate) struct Lookup {
+    /// The caller's thread.
+    pub(crate) pid: u32,
+    pub(crate) time: Duration,
+    /// The kernel would walk the path once more after a move that fails.
+    pub(crate) may_move: bool,
+    /// The node ID that the kernel has from an earlier process.
+    pub(crate) given_before: Option<NodeId>,
+}
+
+/// An inode that the kernel refers to.
+#[derive(Default)]
+struct Reference {
+    /// The size and the change counter in the last reply.
+    size: u64,
+    change: u64,
+    is_nameless: bool,
+    /// Not empty.
+    ids: Vec<Known>,
+}
+
+/// One of its node IDs.
+struct Known {
+    id: NodeId,
+    lookups: u64,
+    /// Its last dentry.
+    place: Option<Place>,
+    /// Lookups are answered with another one.
+    is_retired: bool,
+}
+
+/// A move of a dentry that the kernel was given to do. It has succeeded if the caller's next request is for the directory's attributes;
+/// a later one may come by a descriptor.
+struct Move {
+    id: NodeId,
+    /// The caller, until its next request.
+    pid: Option<u32>,
+    since: Duration,
+}
+
+#[derive(Default)]
+struct Table {
+    inodes: HashMap<Ino, Reference>,
+    /// The reverse of [`Known::place`]; of several with one place the last, whose dentry the kernel finds.
+    places: HashMap<Place, NodeId>,
+    moving: Option<Move>,
+}
+
+/// The references from replies of this process.
+#[derive(Default)]
+pub(crate) struct References(Mutex<Table>);
+
+impl Table {
+    fn ids(&self, ino: Ino) -> &[Known] {
+        self.inodes.get(&ino).map_or(&[], |reference| &reference.ids)
+    }
+
+    fn known(&mut self, id: NodeId) -> Option<&mut Known> {
+        self.inodes.get_mut(&id.ino())?.ids.iter_mut().find(|known| known.id == id)
+    }
+
+    fn place_of(&self, id: NodeId) -> Option<&Place> {
+        self.ids(id.ino()).iter().find(|known| known.id == id)?.place.as_ref()
+    }
+
+    fn set_place(&mut self, id: NodeId, place: Option<Place>) {
+        let Some(known) = self.known(id) else { return };
+        if let Some(before) = std::mem::replace(&mut known.place, place.clone())
+            && self.places.get(&before) == Some(&id)
+        {
+            self.places.remove(&before);
+        }
+        self.places.extend(place.map(|place| (place, id)));
+    }
+
+    fn set_retired(&mut self, id: NodeId, is_retired: bool) {
+        if let Some(known) = self.known(id) {
+            known.is_retired = is_retired;
+        }
+    }
+
+    fn enter(&mut self, id: NodeId) -> &mut Known {
+        let ids = &mut self.inodes.entry(id.ino()).or_default().ids;
+        let at = ids.iter().position(|known| known.id == id).unwrap_or_else(|| {
+            ids.reserve_exact(1);
+            ids.push(Known { id, lookups: 0, place: None, is_retired: false });
+            ids.len() - 1
+        });
+        &mut ids[at]
+    }
+
+    fn note_attr(&mut self, attr: &Attr) {
+        if let Some(reference) = self.inodes.get_mut(&attr.ino) {
+            (reference.size, reference.change) = (attr.size, attr.change);
+        }
+    }
+
+    fn add(&mut self, id: NodeId, attr: &Attr, place: Option<Place>) -> NodeId {
+        self.enter(id).lookups += 1;
+        self.note_attr(attr);
+        if place.as_ref().is_some_and(|place| self.places.get(place) != Some(&id)) {
+            self.set_place(id, place);
+        }
+        id
+    }
+
+    fn usable(&self, ino: Ino) -> impl Iterator<Item = &Known> {
+        self.ids(ino).iter().filter(|known| !known.is_retired)
+    }
+
+    /// A node ID that the kernel can put at this place without moving a dentry to another parent.
+    fn fitting(&self, attr: &Attr, place: Option<&Place>) -> Option<NodeId> {
+        let Some(place) = place.filter(|_| attr.kind == FileKind::Directory) else {
+            return self.usable(attr.ino).next().map(|known| known.id);
+        };
+        let is_beside = |known: &&Known| known.place.as_ref().is_some_and(|was| was.parent == place.parent);
+        let there = self.places.get(place);
+        self.usable(attr.ino).filter(is_beside).map(|known| known.id).max_by_key(|id| Some(id) == there)
+    }
+
+    /// A node ID that the kernel does not have or, if it has all, the one that it has had for longest, which becomes the newest.
+    fn unused(&mut self, attr: &Attr) -> NodeId {
+        let is_free = |id: &NodeId| self.ids(attr.ino).iter().all(|known| known.id != *id);
+        let free = match attr.kind {
+            FileKind::Directory => NodeId::all_of(attr.ino).find(is_free),
+            _ => NodeId::first_of(attr.ino).find(is_free),
+        };
+        free.unwrap_or_else(|| {
+            let ids = &mut self.inodes.entry(attr.ino).or_default().ids;
+            ids[0].is_retired = false;
+            ids.rotate_left(1);
+            ids[ids.len() - 1].id
+        })
+    }
+
+    /// Whether the kernel has `id` at or above `below`: it moves no dentry below itself, but answers `ELOOP`.
+    fn is_above(&self, id: NodeId, below: NodeId) -> bool {
+        let parents = std::iter::successors(Some(below), |id| Some(self.place_of(*id)?.parent));
+        parents.take(DEPTH_MAX).any(|parent| parent == id)
+    }
+
+    /// Begins the move of a directory's dentry to `parent`, if one may be risked.
+    fn begin_move(
+        &mut self,
+        ino: Ino,
+        parent: NodeId,
+        Lookup { pid, time, may_move, .. }: Lookup,
+    ) -> Option<NodeId> {
+        if !may_move || self.moving.as_ref().is_some_and(|last| time < last.since + PAUSE) {
+            return None;
+        }
+        let id = self.usable(ino).map(|known| known.id).find(|id| !self.is_above(*id, parent))?;
+        // Until then it is not known where the kernel has it.
+        self.set_retired(id, true);
+        self.moving = Some(Move { id, pid: Some(pid), since: time });
+        Some(id)
+    }
+}
+
+impl References {
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.table().inodes.len()
+    }
+
+    /// Counts a reply with an inode, and returns the node ID for it.
+    pub(crate) fn add(&self, attr: &Attr, place: Option<Place>) -> NodeId {
+        let mut table = self.table();
+        let id = table.fitting(attr, place.as_ref()).unwrap_or_else(|| table.unused(attr));
+        table.add(id, attr, place)
+    }
+
+    /// The same for a lookup, for which the kernel may move a dentry.
+    pub(crate) fn add_found(&self, attr: &Attr, place: Place, lookup: Lookup) -> NodeId {
+        let mut table = self.table();
+        let id = (lookup.given_before.filter(|_| table.ids(attr.ino).is_empty()))
+            .or_else(|| table.fitting(attr, Some(&place)))
+            .or_else(|| table.begin_move(attr.ino, place.parent, lookup))
+            .unwrap_or_else(|| table.unused(attr));
+        table.add(id, attr, Some(place))
+    }
+
+    /// The same for an entry of a listing, which can only carry the inode's own number. Returns `false`, and counts nothing, if the
+    /// kernel needs an alias for it.
+    pub(crate) fn add_listed(&self, attr: &Attr, place: Place) -> bool {
+        let (mut table, id) = (self.table(), NodeId(attr.ino));
+        let fits = table.ids(attr.ino).is_empty() || table.fitting(attr, Some(&place)) == Some(id);
+        if fits {
+            table.add(id, attr, Some(place));
+        }
+        fits
+    }
+
+    /// The node ID of the kernel's dentry at a place.
+    pub(crate) fn at(&self, place: &Place) -> Option<NodeId> {
+        self.table().places.get(place).copied()
+    }
+
+    /// Whether the kernel has a directory, but not below this parent.
+    pub(crate) fn has_elsewhere(&self, attr: &Attr, place: &Place) -> bool {
+        let table = self.table();
+        let is_known = attr.kind == FileKind::Directory && !table.ids(attr.ino).is_empty();
+        is_known && table.fitting(attr, Some(place)).is_none()
+    }
+
+    /// Counts a reply with a node ID that the kernel has.
+    pub(crate) fn add_as(&self, id: NodeId, attr: &Attr) -> NodeId {
+        self.table().add(id, attr, None)
+    }
+
+    /// Notes a request of the thread `pid`, which may tell of a move.
+    pub(crate) fn note_request(&self, pid: u32, op: &Op) {
+        let mut table = self.table();
+        let Some(moving) = table.moving.as_mut().filter(|moving| moving.pid == Some(pid)) else { return };
+        moving.pid = None;
+        let id = moving.id;
+        if *op == (Op::GetAttr { ino: id.0 }) {
+            table.moving = None;
+            table.set_retired(id, false);
+        }
+    }
+
+    /// Lookups get another node ID than this one from now on.
+    pub(crate) fn retire(&self, id: NodeId) {
+        self.table().set_retired(id, true);
+    }
+
+    /// The same for one that the kernel has from an earlier process.
+    pub(crate) fn retire_given_before(&self, id: NodeId) {
+        self.table().enter(id).is_retired = true;
+    }
+
+    /// The kernel moves its dentry after a rename, whichever inode had the name at the service.
+    pub(crate) fn rename(&self, old: Place, new: Place, exchange: bool) {
+        let mut table = self.table();
+        let (moved, other) = (table.places.get(&old).copied(), table.places.get(&new).copied());
+        if let Some(moved) = moved {
+            table.set_place(moved, Some(new));
+        }
+        if let Some(other) = other.filter(|_| exchange) {
+            table.set_place(other, Some(old));
+        }
+    }
+
+    pub(crate) fn place_of(&self, id: NodeId) -> Option<Place> {
+        self.table().place_of(id).cloned()
+    }
+
+    pub(crate) fn drop_place(&self, id: NodeId) {
+        self.table().set_place(id, None);
+    }
+
+    /// The node IDs of an inode that the kernel has from this process.
+    pub(crate) fn ids_of(&self, ino: Ino) -> Vec<NodeId> {
+        self.table().ids(ino).iter().filter(|known| known.lookups > 0).map(|known| known.id).collect()
+    }
+
+    /// FUSE_FORGET: subtracts from the lookup count. It may be over the known count, which lacks the replies of an earlier process.
+    pub(crate) fn drop_some(&self, id: NodeId, count: u64) {
+        let mut table = self.table();
+        let Some(known) = table.known(id) else { return };
+        known.lookups = known.lookups.saturating_sub(count);
+        if known.lookups > 0 {
+            return;
+        }
+        table.set_place(id, None);
+        let ids = &mut table.inodes.entry(id.ino()).or_default().ids;
+        ids.retain(|known| known.id != id);
+        if ids.is_empty() {
+            table.inodes.remove(&id.ino());
+        }
+    }
+
+    /// The size and the change counter that the kernel was last told of an inode.
+    pub(crate) fn last_told(&self, ino: Ino) -> (u64, u64) {
+        self.table().inodes.get(&ino).map_or((0, 0), |reference| (reference.size, reference.change))
+    }
+
+    pub(crate) fn note_attr(&self, attr: &Attr) {
+        self.table().note_attr(attr);
+    }
+
+    /// Marks an inode that this mount has created without a name (`O_TMPFILE`), or that it has given one.
+    pub(crate) fn set_nameless(&self, ino: Ino, is_nameless: bool) {
+        if let Some(reference) = self.table().inodes.get_mut(&ino) {
+            reference.is_nameless = is_nameless;
+        }
+    }
+
+    pub(crate) fn is_nameless(&self, ino: Ino) -> bool {
+        self.table().inodes.get(&ino).is_some_and(|reference| reference.is_nameless)
+    }
+}

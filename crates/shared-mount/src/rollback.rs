@@ -1,0 +1,52 @@
+//! The kernel's rollback of a failed write: it sets the file to the size that it knows, which other mounts may have changed.
+//!
+//! Linux does so when an asynchronous write behind that size fails (`fuse_do_truncate` in fs/fuse/file.c), also if no request of it
+//! came, as for a buffer that cannot be read. The SETATTR is that of ftruncate(2), but its caller waits for another system call. It is
+//! refused: what others have appended would go, while a failed write leaves no more behind than a part of its own bytes.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, PoisonError};
+
+use namespace::SetAttr;
+use types::Ino;
+use vfs::Ctx;
+
+use crate::mount::SharedMount;
+
+/// Failed writes that are remembered: more than the requests that a kernel has in flight.
+const FAILED_MAX: usize = 1_024;
+
+/// Failed writes after which the kernel may roll back, by file and caller. They count where callers cannot be seen, as those of another
+/// process namespace.
+#[derive(Default)]
+pub(crate) struct Rollbacks(Mutex<VecDeque<(Ino, u32)>>);
+
+impl Rollbacks {
+    /// Notes that a write has failed, or was cut short, which fails an asynchronous one.
+    pub(crate) fn expect(&self, ino: Ino, ctx: Ctx) {
+        let mut failed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if failed.len() == FAILED_MAX {
+            failed.pop_front();
+        }
+        failed.push_back((ino, ctx.pid));
+    }
+
+    /// Whether a write of this caller has failed since the last call.
+    fn take(&self, ino: Ino, ctx: Ctx) -> bool {
+        let mut failed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = failed.len();
+        failed.retain(|noted| *noted != (ino, ctx.pid));
+        failed.len() < before
+    }
+}
+
+impl SharedMount {
+    /// Whether this SETATTR is such a rollback, and not an application's truncate(2).
+    pub(crate) async fn is_rollback(&self, ino: Ino, ctx: Ctx, set: &SetAttr) -> bool {
+        if set.size.is_none() || *set != (SetAttr { size: set.size, ..SetAttr::default() }) {
+            return false;
+        }
+        let is_expected = self.rollbacks.take(ino, ctx);
+        ctx.is_rolled_back(&*self.clock).await.unwrap_or(is_expected)
+    }
+}

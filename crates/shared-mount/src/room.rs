@@ -1,0 +1,79 @@
+//! Waiting for free space: a call that gets ENOSPC or EDQUOT waits while the space of removed files is being reclaimed, as a rule for a
+//! second or two.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use types::Errno;
+use vfs::{Ctx, Op, Outcome};
+
+use crate::in_flight::Flight;
+use crate::mount::SharedMount;
+
+/// How often a call checks for free space, and the interval.
+const WAITS: u32 = 25;
+const WAIT: Duration = Duration::from_millis(100);
+
+/// How many more checks for free space are worth while because this mount has removed something. An inode without data counts too,
+/// and is in no counter of the volume until it is reclaimed.
+#[derive(Default)]
+pub(crate) struct Removed(AtomicU32);
+
+impl Removed {
+    pub(crate) fn note(&self) {
+        self.0.store(WAITS, Ordering::Relaxed);
+    }
+
+    fn may_come(&self) -> bool {
+        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
+    }
+}
+
+impl SharedMount {
+    /// Whether space of removed files is still to be reclaimed. If so, this has waited for a moment.
+    async fn room_comes(&self) -> Result<bool, Errno> {
+        let given_up = self.give_up_forgotten().await?;
+        let volume = self.vfs.volume_info().await?;
+        let comes = given_up > 0
+            || volume.leaving + volume.dead > 0
+            || self.removed.may_come()
+            || self.bytes_being_released().await? > 0;
+        if comes {
+            self.clock.sleep(WAIT).await;
+        }
+        Ok(comes)
+    }
+
+    /// Whether an operation that failed for the `tries`-th time should be run again. If so, this has waited for a moment.
+    pub(crate) async fn should_retry(&self, ctx: Ctx, error: Errno, tries: u32) -> Result<bool, Errno> {
+        if !matches!(error, Errno::ENOSPC | Errno::EDQUOT) || tries >= WAITS || self.is_over() {
+            return Ok(false);
+        }
+        // Drops the record of the refusal.
+        self.vfs.answered(ctx.unique);
+        Box::pin(self.room_comes()).await
+    }
+
+    /// As [`SharedMount::run`], for an operation that may need space or quota.
+    pub(crate) async fn run_with_room(&self, op: Op, ctx: Ctx) -> Result<Outcome, Errno> {
+        self.enter_with_room(op, ctx).await.map(|(outcome, _)| outcome)
+    }
+
+    /// The same for an operation whose reply gives the kernel a reference, with the entry of the try that succeeded. None is held
+    /// during the wait, which is for the end of all that are.
+    pub(crate) async fn enter_with_room(&self, op: Op, ctx: Ctx) -> Result<(Outcome, Flight<'_>), Errno> {
+        let mut tries = 0;
+        loop {
+            let entry = self.entering.begin();
+            let error = match self.run(op.clone(), ctx).await {
+                Ok(outcome) => return Ok((outcome, entry)),
+                Err(error) => error,
+            };
+            drop(entry);
+            if !self.should_retry(ctx, error, tries).await? {
+                return Err(error);
+            }
+            tries += 1;
+        }
+    }
+}

@@ -1,0 +1,304 @@
+//! Several mounts of one volume, over the real state machine and extents, in memory.
+
+mod coherence;
+mod compact;
+mod files;
+mod locks;
+mod privileges;
+mod races;
+mod takeover;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use arena::{Arena, Owner};
+use clock::SimClock;
+use extents::memory::MemoryStore;
+use extents::{Extents, FixedPlacement, Group};
+use meta_client::{CallError, MetaFuture, MetaService, SharedSession, WriteBackClient, WriteBackOptions};
+use namespace::{Answer, Attr, Command, Cred, Entry, Envelope, MemoryRows, NewKind, Query, Reply};
+use types::{Consistency, Errno, GroupId, Ino, Nanos, VolumeId};
+use vfs::{Ctx, Filesystem, Handle, Op, OpenFlags, Outcome, ReadFlags, Vfs, WriteFlags};
+
+use crate::{AskKernel, EntryName, InodesLater, Notify, Parts, PruneKernel, SharedMount};
+
+const ROOT: Cred = Cred { uid: 0, gid: 0 };
+
+const READ_WRITE: OpenFlags = OpenFlags {
+    read: true,
+    write: true,
+    append: false,
+    truncate: false,
+    exclusive: true,
+    direct: false,
+    sync: false,
+    keeps_atime: false,
+};
+
+const APPEND: WriteFlags =
+    WriteFlags { kill_priv: false, sync: false, direct: false, append: true, write_back: false };
+
+/// The metadata service: the real state machine over rows in memory. It yields to other tasks before each reply.
+#[derive(Default)]
+struct Service(Mutex<(MemoryRows, i64)>);
+
+impl Service {
+    fn apply(&self, envelope: Envelope) -> Reply {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        state.1 += 1_000;
+        let entry = Entry { time: Nanos(state.1), commands: vec![envelope] };
+        let (batch, mut replies) = namespace::apply(&state.0, &entry).expect("sound rows");
+        state.0.commit(&batch);
+        replies.remove(0)
+    }
+
+    fn order(&self, command: Command) -> Reply {
+        self.apply(Envelope { slot: None, command })
+    }
+}
+
+impl MetaService for Service {
+    fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
+        let reply = self.apply(envelope);
+        Box::pin(async move {
+            tokio::task::yield_now().await;
+            Ok(reply)
+        })
+    }
+
+    fn read(&self, query: Query) -> MetaFuture<Answer> {
+        let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let answer =
+            namespace::query(&state.0, &query).map_err(|error| CallError::Stopped(error.to_string()));
+        Box::pin(async move {
+            tokio::task::yield_now().await;
+            answer
+        })
+    }
+}
+
+/// Inodes that the kernel was asked to forget, with a name of each.
+type Pruned = Vec<(Ino, Option<EntryName>)>;
+
+/// A volume on one disk.
+struct World {
+    service: Arc<Service>,
+    store: Arc<MemoryStore>,
+    group: GroupId,
+    volume: VolumeId,
+    clock: SimClock,
+    processes: AtomicU64,
+    /// What kernels were told to drop.
+    pruned: Arc<Mutex<Pruned>>,
+}
+
+/// One of its mounts, with a fake kernel that numbers all requests.
+struct Mount {
+    shared: Arc<SharedMount>,
+    extents: Arc<Extents>,
+    unique: AtomicU64,
+}
+
+impl World {
+    fn new() -> World {
+        World::of_size(1 << 30)
+    }
+
+    fn of_size(bytes: u64) -> World {
+        let service = Arc::new(Service::default());
+        assert_eq!(service.order(Command::RegisterNode { node: 7, incarnation: 1 }), Reply::Done);
+        assert_eq!(service.order(Command::AddDisk { disk: [0; 16], bytes }), Reply::Done);
+        let Reply::Group(group) = service.order(Command::AddGroup { disks: vec![[0; 16]] }) else {
+            panic!("no group")
+        };
+        let (name, hash_key) = (b"v".to_vec(), [3; 16]);
+        let create = Command::CreateVolume { name, limit: bytes, hash_key, mode: 0o777, cred: ROOT };
+        let Reply::Volume(volume) = service.order(create) else { panic!("no volume") };
+        let store = Arc::new(MemoryStore::new(1 << 30));
+        let (clock, processes, pruned) = (SimClock::new(Nanos(0)), AtomicU64::new(0), Arc::default());
+        World { service, store, group, volume, clock, processes, pruned }
+    }
+
+    async fn mount(&self) -> Mount {
+        let service = Arc::clone(&self.service) as Arc<dyn MetaService>;
+        let session = SharedSession::open(service, self.volume, 7, 1).await.expect("a session");
+        self.over(session, false).await
+    }
+
+    async fn over(&self, session: SharedSession, is_next: bool) -> Mount {
+        // Each process numbers its extents anew.
+        let first = self.processes.fetch_add(1, Ordering::Relaxed) << 32 | 1;
+        let info = session.session().info();
+        let placement = FixedPlacement::of(vec![Group::numbered(self.group, vec![self.store.clone()])]);
+        let extents = Arc::new(Extents::new(info.volume, info.session, first, placement, None));
+        let clock = Arc::new(self.clock.clone());
+        // A kernel that has forgotten everything.
+        let before = is_next.then(|| kernel(|_| Vec::new()));
+        let pruned = Arc::clone(&self.pruned);
+        let prune_kernel: PruneKernel = Arc::new(move |some| {
+            pruned.lock().unwrap_or_else(PoisonError::into_inner).extend(some);
+            Box::pin(std::future::ready(()))
+        });
+        let owner = Owner { volume: info.volume, session: info.session, epoch: info.epoch };
+        let arena = Arc::new(Arena::create(owner, arena::Options::default()).expect("an arena"));
+        let (options, journal) = (WriteBackOptions::default(), Arc::clone(arena.journal()));
+        let client =
+            WriteBackClient::new_shared(session, Consistency::Strict, clock.clone(), options, journal).await;
+        let session = Arc::new(client.expect("a client"));
+        let (reservations, memory) = Default::default();
+        let parts = vfs::Parts {
+            session,
+            arena,
+            extents: Arc::clone(&extents),
+            clock: clock.clone(),
+            reservations,
+            memory,
+        };
+        let vfs = Arc::new(Vfs::start(parts).await.expect("nothing to replay"));
+        let notify: Notify = Arc::new(|_| Box::pin(std::future::ready(Vec::new())));
+        let parts = Parts { vfs, clock, before, prune_kernel, notify, expires_names: true, open_files: None };
+        Mount { shared: Arc::new(SharedMount::new(parts)), extents, unique: AtomicU64::new(2) }
+    }
+
+    /// Failover: the process that served a mount has died, and another one resumes.
+    async fn taken_over(&self, mount: Mount) -> Mount {
+        let (info, next) = (mount.shared.session().info(), mount.unique.load(Ordering::Relaxed));
+        let service = Arc::clone(&self.service) as Arc<dyn MetaService>;
+        drop(mount);
+        let session = SharedSession::resume(service, info.volume, info.session).await.expect("it goes on");
+        let mount = self.over(session, true).await;
+        mount.unique.store(next, Ordering::Relaxed);
+        mount
+    }
+
+    /// The rows are sound, also when all is reclaimed that can be.
+    fn check(&self) {
+        let reclaim = Command::Reclaim { volume: self.volume, steps: 1_000 };
+        while self.service.order(reclaim.clone()) != Reply::Left(0) {}
+        let state = self.service.0.lock().unwrap_or_else(PoisonError::into_inner);
+        assert_eq!(namespace::check(&state.0, self.volume, &mut |_| {}), Ok(vec![]));
+    }
+}
+
+impl Mount {
+    fn ctx(&self, uid: u32) -> Ctx {
+        let unique = self.unique.fetch_add(2, Ordering::Relaxed);
+        Ctx { cred: Cred { uid, gid: uid }, pid: 0, unique, resent: false }
+    }
+
+    async fn run(&self, op: Op) -> Result<Outcome, Errno> {
+        // The adapter moves the future between threads.
+        fn send<T: Send>(future: T) -> T {
+            future
+        }
+        let ctx = self.ctx(0);
+        let outcome = send(self.shared.serve(op, ctx)).await;
+        self.shared.answered(ctx.unique);
+        outcome
+    }
+
+    async fn create(&self, name: &str) -> (Ino, Handle) {
+        match self.run(create(name)).await {
+            Ok(Outcome::Created { attr, handle, direct: true, keep_cache: false, .. }) => (attr.ino, handle),
+            other => panic!("create {name}: {other:?}"),
+        }
+    }
+
+    async fn lookup(&self, parent: Ino, name: &str) -> Result<Attr, Errno> {
+        match self.run(Op::Lookup { parent, name: name.into() }).await? {
+            Outcome::Entry { attr, ttl, .. } => {
+                assert!(ttl.entry.is_zero() && ttl.attr.is_zero());
+                Ok(attr)
+            }
+            Outcome::NoEntry { ttl } if ttl.is_zero() => Err(Errno::ENOENT),
+            other => panic!("lookup {name}: {other:?}"),
+        }
+    }
+
+    async fn attr(&self, ino: Ino) -> Result<Attr, Errno> {
+        match self.run(Op::GetAttr { ino }).await? {
+            Outcome::Attr { attr, ttl } if ttl.is_zero() => Ok(attr),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    async fn write(&self, ino: Ino, offset: u64, data: &[u8]) -> Result<u32, Errno> {
+        self.write_as(ino, offset, data, WriteFlags::default()).await
+    }
+
+    async fn append(&self, ino: Ino, data: &[u8]) -> Result<u32, Errno> {
+        self.write_as(ino, 0, data, APPEND).await
+    }
+
+    async fn write_as(&self, ino: Ino, offset: u64, data: &[u8], flags: WriteFlags) -> Result<u32, Errno> {
+        let handle = Handle::new(READ_WRITE, 0, 0);
+        match self.run(Op::Write { ino, handle, offset, data: data.to_vec(), flags }).await? {
+            Outcome::Written(bytes) => Ok(bytes),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    async fn read(&self, ino: Ino, offset: u64, len: u32) -> Result<Vec<u8>, Errno> {
+        let handle = Handle::new(READ_WRITE, 0, 0);
+        match self.run(Op::Read { ino, handle, offset, len, flags: ReadFlags::default() }).await? {
+            Outcome::Bytes(bytes) => Ok(bytes),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    async fn names(&self, ino: Ino) -> Result<Vec<(String, Ino)>, Errno> {
+        let handle = Handle::new(READ_WRITE, 0, 0);
+        let mut names = Vec::new();
+        let mut after = 0;
+        loop {
+            let entries = match self.run(Op::ReadDir { ino, handle, after, max: 7, plus: false }).await? {
+                Outcome::Entries(entries) => entries,
+                other => panic!("{other:?}"),
+            };
+            let Some(last) = entries.last() else { break };
+            after = last.entry.cookie;
+            let named = entries.into_iter().map(|listed| (listed.entry.name, listed.entry.ino));
+            names.extend(named.map(|(name, ino)| (String::from_utf8(name).expect("a name of ours"), ino)));
+        }
+        names.retain(|(name, _)| name != "." && name != "..");
+        names.sort();
+        Ok(names)
+    }
+
+    /// The number of a file's map rows.
+    async fn map_rows(&self, ino: Ino) -> usize {
+        let query = Query::Map { volume: self.shared.volume(), ino, start: 0, end: u64::MAX, max: 10_000 };
+        match self.shared.ask(query).await {
+            Ok(Answer::Map { segments, .. }) => segments.len(),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// The kernel refers to an inode no more.
+    async fn forget(&self, ino: Ino) {
+        assert_eq!(self.run(Op::Forget { ino, count: u64::MAX }).await, Ok(Outcome::Done));
+    }
+}
+
+/// The kernel's answer about inodes from replies of an earlier process.
+fn kernel(knows: fn(Vec<Ino>) -> Vec<Ino>) -> AskKernel {
+    Arc::new(move |inos| -> InodesLater { Box::pin(std::future::ready(knows(inos))) })
+}
+
+fn create(name: &str) -> Op {
+    let (parent, name, open) = (Ino::ROOT, name.into(), Some(READ_WRITE));
+    Op::Create { parent, name, kind: NewKind::File, mode: 0o644, umask: 0, open }
+}
+
+fn pattern(len: usize, seed: u64) -> Vec<u8> {
+    (0..len as u64).map(|at| (at * 31 + at / 4096 + seed * 7) as u8 | 1).collect()
+}
+
+/// Draws numbers below a bound, the same ones for a seed.
+fn random(seed: u64) -> impl FnMut(u64) -> u64 {
+    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+    move |below| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (state >> 33) % below
+    }
+}

@@ -1,0 +1,117 @@
+//! What differs on a shared mount, where other mounts change the volume too.
+//!
+//! What a node remembers is used only while the lease under which it was learned lasts. Writes are buffered under a write lease,
+//! and written through otherwise.
+//!
+//! | module | has |
+//! |---|---|
+//! | `buffer` | buffering under a write lease, and its credit of space |
+//! | `write_through` | writes that are durable when they return |
+//! | `privileges` | removal of file capabilities when data changes |
+//! | `compact` | compaction of small writes beside other writers |
+
+mod buffer;
+mod compact;
+mod privileges;
+mod write_through;
+
+use meta_client::{Leases, SessionError, WriteBackClient};
+use namespace::{Answer, Command, Query, QuotaInfo, Reply, VolumeInfo};
+use types::{Errno, Ino};
+
+pub(crate) use self::buffer::credit_of;
+pub(crate) use self::compact::Pieces;
+use crate::errno;
+use crate::node::Node;
+use crate::op::{Handle, ReadFlags, StatFs};
+use crate::vfs::Vfs;
+
+/// The leases under which a node's state was learned.
+#[derive(Debug, Default)]
+pub(crate) struct Leased {
+    /// The lease stamp from before its attributes were read.
+    pub(crate) attr_stamp: Option<u64>,
+    /// The term of the write lease under which its grant was taken.
+    pub(crate) term: Option<u64>,
+    /// It has had no file capabilities during that term.
+    pub(crate) has_no_capability: bool,
+    /// Writes that are being written through. None is buffered meanwhile.
+    pub(crate) writing_through: u32,
+}
+
+impl Vfs {
+    /// The leases of a shared mount.
+    pub fn leases(&self) -> Option<&Leases> {
+        self.volume.session.leases()
+    }
+
+    pub(crate) fn is_shared(&self) -> bool {
+        self.leases().is_some()
+    }
+
+    /// Whether the cluster's feature level allows leases.
+    pub fn may_take_leases(&self) -> bool {
+        self.volume.extents.metadata_features().level >= 1
+    }
+
+    /// The mount's client of the metadata service.
+    pub fn client(&self) -> &WriteBackClient {
+        &self.volume.session
+    }
+
+    /// Runs a query. `Answer::Failed` is an error here.
+    pub async fn ask(&self, query: Query) -> Result<Answer, Errno> {
+        self.volume.ask(query).await
+    }
+
+    /// Runs a command that belongs to no request. `Reply::Failed` is an error here.
+    pub async fn call(&self, command: Command) -> Result<Reply, Errno> {
+        self.volume.call(command).await
+    }
+
+    /// The errno for an error of [`Vfs::client`]. Notes if the session is over.
+    pub fn session_failed(&self, error: &SessionError) -> Errno {
+        self.volume.session_failed(error)
+    }
+
+    /// Reads the volume's row, and applies its number of copies.
+    pub async fn volume_info(&self) -> Result<VolumeInfo, Errno> {
+        match self.ask(Query::Volume { volume: self.volume.id() }).await? {
+            Answer::Volume(volume) => {
+                self.volume.extents.set_copies(volume.options.copies);
+                Ok(volume)
+            }
+            other => Err(errno::of_wrong_answer(&other)),
+        }
+    }
+
+    /// What statfs(2) reports on a shared mount for an inode with these quotas, the innermost first.
+    pub fn free_space(&self, volume: &VolumeInfo, quotas: &[QuotaInfo]) -> StatFs {
+        self.complete_commits();
+        let room = self.room.left(self.volume.extents.grown_space(), volume.leaving + volume.dead);
+        StatFs::of(volume, quotas, room, self.space.charged().growth, |_| 0)
+    }
+
+    /// Commits the buffered writes of these files.
+    pub async fn flush_files(&self, inos: &[Ino]) -> Result<(), Errno> {
+        let dirty = inos.iter().copied().filter(|ino| self.arena.summary(*ino).is_some());
+        self.flush_these(dirty.collect()).await.1.pop().map_or(Ok(()), Err)
+    }
+
+    /// Checks a read, and returns the size of the file as far as it is known without asking.
+    pub(crate) async fn prepare_shared_read(
+        &self,
+        node: &Node,
+        handle: Handle,
+        flags: ReadFlags,
+    ) -> Result<u64, Errno> {
+        if !handle.reads() {
+            return Err(Errno::EBADF);
+        }
+        // Another mount may be buffering writes by now, and the map would be read without recalling them.
+        if !flags.fills_pages && self.leases().is_some_and(|leases| leases.is_doubtful(node.ino)) {
+            self.fetch_attr(node).await?;
+        }
+        Ok(self.current_attr(node).map_or(u64::MAX, |attr| attr.size))
+    }
+}

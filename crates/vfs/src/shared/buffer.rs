@@ -1,0 +1,145 @@
+//! Buffered writes on a shared mount.
+//!
+//! A write is buffered only under a write lease, outside directory quotas, and within the mount's credit of space. The service
+//! never refuses the commit of a buffered write, so the credit bounds how far a mount can take the volume beyond its size.
+
+use std::sync::PoisonError;
+
+use namespace::{VolumeInfo, WHOLE_VOLUME};
+use types::{Dseq, EXTENT_MAX, Errno, FILE_SIZE_MAX, Grant, Ino};
+
+use crate::errno;
+use crate::node::{Node, NodeState};
+use crate::op::{Ctx, Handle, Outcome, WriteFlags};
+use crate::space::Charge;
+use crate::vfs::Vfs;
+use crate::write::Piece;
+
+/// The most credit. It lasts for up to a second.
+const CREDIT_MAX: u64 = 128 << 20;
+
+/// The credit is at most this fraction of the volume's free space.
+const CREDIT_DIVISOR: u64 = 8;
+
+/// With less free space than this, writes are not buffered, and the service checks each one.
+const FREE_MIN: u64 = 32 << 20;
+
+/// How many bytes a mount may add to a volume with buffered writes before it asks again.
+pub(crate) fn credit_of(volume: &VolumeInfo) -> u64 {
+    let free = volume.limit.saturating_sub(volume.used);
+    if free < FREE_MIN { 0 } else { CREDIT_MAX.min(free / CREDIT_DIVISOR) }
+}
+
+impl Vfs {
+    /// May be a short write: of data that is longer than an extent, or than the free space of any placement group.
+    pub(crate) async fn write_shared(
+        &self,
+        ctx: Ctx,
+        node: &Node,
+        handle: Handle,
+        offset: u64,
+        data: &[u8],
+        flags: WriteFlags,
+    ) -> Result<Outcome, Errno> {
+        if !handle.writes() {
+            return Err(Errno::EBADF);
+        }
+        if data.is_empty() {
+            return Ok(Outcome::Written(0));
+        }
+        let data = &data[..data.len().min(EXTENT_MAX as usize)];
+        let at = (!flags.append).then_some(offset);
+        if at.is_some_and(|at| at.saturating_add(data.len() as u64) > FILE_SIZE_MAX) {
+            return Err(Errno::EFBIG);
+        }
+        let _one_append = if flags.append { Some(node.appending.lock().await) } else { None };
+        let is_sync = handle.is_sync() || flags.sync;
+        if !is_sync && self.leases().is_some_and(|leases| leases.writes_back()) {
+            match self.buffer(ctx, node, at, data, flags.kill_priv).await {
+                Err(Errno::EAGAIN) => {}
+                buffered => return buffered.map(|()| Outcome::Written(data.len() as u32)),
+            }
+        }
+        Box::pin(self.write_through(ctx, node, at, data, flags)).await.map(Outcome::Written)
+    }
+
+    /// Buffers a write at an offset, or at the end of the file. `EAGAIN` if it must be written through.
+    async fn buffer(
+        &self,
+        ctx: Ctx,
+        node: &Node,
+        at: Option<u64>,
+        data: &[u8],
+        clears_set_id: bool,
+    ) -> Result<(), Errno> {
+        let term = Some(self.write_term(node).await?);
+        let attr = self.known_attr(node).await?;
+        self.check_data(&attr, true)?;
+        let offset = at.unwrap_or_else(|| self.size_now(node, attr));
+        let label = self.label_of(node).await?;
+        if label != Ino(0) || offset + data.len() as u64 > FILE_SIZE_MAX {
+            return Err(Errno::EAGAIN);
+        }
+        let kill_priv = self.buffered_write_kills_priv(node, &attr, clears_set_id).await?;
+        let (unique, request) = (ctx.unique, ctx.unique);
+        self.write_piece(
+            node,
+            &Piece { offset, data, unique, request, is_first: true, kill_priv, label, term },
+        )
+        .await
+    }
+
+    /// The term of the file's write lease, which is acquired if needed. `EAGAIN` without one.
+    async fn write_term(&self, node: &Node) -> Result<u64, Errno> {
+        let term = || self.leases().and_then(|leases| leases.write_term(node.ino));
+        if term().is_none() {
+            Box::pin(self.volume.session.lease_for_writing(node.ino))
+                .await
+                .map_err(|error| self.volume.session_failed(&error))?;
+        }
+        let mut state = node.state();
+        let term = term().ok_or(Errno::EAGAIN)?;
+        if state.leased.term != Some(term) {
+            // An engine of release 0.1 would ignore the records of a shared mount; it must refuse the arena instead.
+            self.arena.allow_intents().map_err(|failed| errno::of_memory(&failed))?;
+            // Other mounts may have written the file since the last term.
+            (state.leased.term, state.leased.has_no_capability) = (Some(term), false);
+            (state.grant, state.is_in_extents) = (None, false);
+        }
+        Ok(term)
+    }
+
+    /// Whether a write that was prepared in `term` can still be accepted.
+    pub(crate) fn may_buffer(&self, ino: Ino, state: &NodeState, term: Option<u64>) -> bool {
+        // A flush rewrites whole blocks, and would undo a write that went past it.
+        self.leases().is_none_or(|leases| state.leased.writing_through == 0 && leases.write_term(ino) == term)
+    }
+
+    /// Whether a shared mount can write a file under the grant that it was created with.
+    pub(crate) fn has_unused_grant(&self, node: &Node) -> bool {
+        self.is_shared()
+            && self.current_attr(node).is_some_and(|attr| (attr.grant, attr.applied) == (Grant(0), Dseq(0)))
+    }
+
+    /// Charges a write for which the credit did not suffice. `EAGAIN` if a new one does not either.
+    pub(crate) async fn renew_credit(&self, charge: Charge) -> Result<Charge, Errno> {
+        self.space.refresh(&self.volume).await?;
+        self.space.let_disks_grow(&self.volume, charge).await;
+        if self.charge(charge) { Ok(charge) } else { Err(Errno::EAGAIN) }
+    }
+
+    /// Commits the buffered writes of files whose leases are being returned, or of all files for [`WHOLE_VOLUME`].
+    pub async fn flush_for_recall(&self, inos: &[Ino]) -> Result<(), Errno> {
+        // A write that saw the lease before its return began is in the arena after this.
+        drop(self.writes_ended.write().unwrap_or_else(PoisonError::into_inner));
+        match inos.contains(&WHOLE_VOLUME) {
+            true => {
+                self.flush_files(
+                    &self.arena.dirty(usize::MAX).iter().map(|dirty| dirty.ino).collect::<Vec<_>>(),
+                )
+                .await
+            }
+            false => self.flush_files(inos).await,
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Compaction on a shared mount. Each small write that is written through has an extent of its own at first.
+//!
+//! Once a second a mount checks the windows of 1 MiB that it has written in pieces, and rewrites those that have more or emptier
+//! extents than they need. While a window is still being written, it must be much worse for that. A mount that writes also walks
+//! slowly over the whole volume, to find what it or other mounts have missed.
+
+mod rewrite;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use namespace::{Answer, Attr, Query, Scattered};
+use types::{BLOCK, EXTENT_MAX, Errno, Ino};
+
+use crate::errno;
+use crate::vfs::Vfs;
+
+/// The most windows that are noted for compaction; further ones are left to the walk.
+const WINDOWS_MAX: usize = 1_024;
+
+/// The most windows that one call rewrites, so that the mount's other maintenance gets its turn.
+const REWRITES_MAX: usize = 16;
+
+/// The map rows that one query weighs.
+const LOOK: u32 = 1_024;
+
+/// A window with this many more map rows than one extent needs is compacted, whatever space that saves.
+const NEEDLESS_ROWS: u32 = 32;
+
+/// The same for a window that is still being written.
+const NEEDLESS_ROWS_BUSY: u32 = 256;
+
+/// The calls of [`Vfs::compact_shared`] before each walk.
+const WALK_REST: u32 = 60;
+
+/// A window of a file, by its first byte.
+type Window = (Ino, u64);
+
+/// The windows that may be worth compacting.
+#[derive(Default)]
+pub(crate) struct Pieces(Mutex<Noted>);
+
+#[derive(Default)]
+struct Noted {
+    /// Written in pieces during this round, and during the previous one.
+    written: BTreeSet<Window>,
+    written_before: BTreeSet<Window>,
+    /// To be checked in the next round, even if nobody writes to them.
+    again: BTreeSet<Window>,
+    /// The rest of this round, each window with whether it is still being written.
+    due: VecDeque<(Window, bool)>,
+    /// Where the walk goes on, if there is one.
+    walk: Option<(Ino, u64)>,
+    /// Calls since the last walk, and whether this mount has written since it began.
+    rested: u32,
+    has_written: bool,
+}
+
+impl Pieces {
+    fn noted(&self) -> MutexGuard<'_, Noted> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes a write to a file that now has these attributes. `starts` are the offsets of its short pieces.
+    pub(crate) fn note(&self, attr: &Attr, starts: &[u64]) {
+        let mut noted = self.noted();
+        noted.has_written = true;
+        // Inline data has no extent.
+        let room = if attr.size > BLOCK { WINDOWS_MAX.saturating_sub(noted.written.len()) } else { 0 };
+        noted.written.extend(starts.iter().take(room).map(|start| window_at(attr.ino, *start)));
+    }
+}
+
+impl Noted {
+    /// Begins the next round, unless this one has windows left.
+    fn begin_round(&mut self) {
+        if !self.due.is_empty() {
+            return;
+        }
+        let (written, again) = (std::mem::take(&mut self.written), std::mem::take(&mut self.again));
+        let is_busy = |window| written.contains(window) && self.written_before.contains(window);
+        self.due = written.union(&again).map(|window| (*window, is_busy(window))).collect();
+        self.written_before = written;
+    }
+
+    /// Where the walk looks now, if it is time for that and there is room for what it finds.
+    fn walk_from(&mut self) -> Option<(Ino, u64)> {
+        if self.walk.is_none() {
+            self.rested = self.rested.saturating_add(1);
+            if self.rested >= WALK_REST && self.has_written {
+                (self.walk, self.rested, self.has_written) = (Some((Ino(0), 0)), 0, false);
+            }
+        }
+        self.walk.filter(|_| self.again.len() < WINDOWS_MAX)
+    }
+}
+
+fn window_at(ino: Ino, offset: u64) -> Window {
+    (ino, offset / EXTENT_MAX * EXTENT_MAX)
+}
+
+fn is_worth_it(window: &Scattered, is_busy: bool) -> bool {
+    let (rows, part) = if is_busy { (NEEDLESS_ROWS_BUSY, 1) } else { (NEEDLESS_ROWS, 2) };
+    window.needless_rows > rows || window.waste >= BLOCK && part * window.waste >= window.bytes
+}
+
+impl Vfs {
+    /// Compacts some of the windows that need it, and takes one step of the walk. A shared mount calls this once a second, in
+    /// place of [`Vfs::run_compactor`].
+    pub async fn compact_shared(&self) -> Result<(), Errno> {
+        self.walk().await?;
+        self.pieces.noted().begin_round();
+        let mut rewrites = 0;
+        while rewrites < REWRITES_MAX {
+            let Some((window, is_busy)) = self.pieces.noted().due.pop_front() else { break };
+            let (weighed, _) = self.scattered(window).await?;
+            let Some(weighed) = weighed.into_iter().find(|one| window_at(one.ino, one.start) == window)
+            else {
+                continue;
+            };
+            if is_worth_it(&weighed, is_busy) {
+                rewrites += 1;
+                self.rewrite_window(window.0, window.1).await?;
+            }
+            // Writes may have come during the rewrite, or may be the last ones.
+            if is_busy {
+                self.pieces.noted().again.insert(window);
+            }
+        }
+        Ok(())
+    }
+
+    async fn walk(&self) -> Result<(), Errno> {
+        let Some(from) = self.pieces.noted().walk_from() else { return Ok(()) };
+        let (weighed, next) = self.scattered(from).await?;
+        let found = weighed.iter().filter(|one| is_worth_it(one, false));
+        let mut noted = self.pieces.noted();
+        noted.again.extend(found.map(|one| window_at(one.ino, one.start)));
+        noted.walk = next;
+        Ok(())
+    }
+
+    /// Weighs some windows from this place on. Also returns where the next ones begin.
+    async fn scattered(
+        &self,
+        (ino, start): (Ino, u64),
+    ) -> Result<(Vec<Scattered>, Option<(Ino, u64)>), Errno> {
+        match self.ask(Query::Scattered { volume: self.volume.id(), ino, start, look: LOOK }).await? {
+            Answer::Scattered { windows, next } => Ok((windows, next)),
+            other => Err(errno::of_wrong_answer(&other)),
+        }
+    }
+}

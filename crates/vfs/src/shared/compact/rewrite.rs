@@ -1,0 +1,152 @@
+//! Rewrites the bytes of a window as one extent, while other mounts go on writing to it.
+//!
+//! A rewrite commits only if the map rows that it replaces are unchanged, and a busy window changes before its bytes are read and
+//! stored. So after a conflict the new extent is committed for just those bytes that have not been overwritten.
+
+use futures_util::future::join_all;
+use namespace::{Answer, Command, ExtentRow, MapSegment, Query, Reply, Segment};
+use types::{EXTENT_MAX, Errno, Ino};
+
+use crate::errno;
+use crate::vfs::Vfs;
+
+/// The most map rows that one rewrite replaces.
+const ROWS: u32 = 8_192;
+
+/// The most pieces that are read at once.
+const READS: usize = 32;
+
+/// How often a commit is tried.
+const COMMITS: u32 = 8;
+
+/// A map row, and where its bytes are in the new extent.
+struct Piece {
+    row: Segment,
+    source: ExtentRow,
+    new_offset: u32,
+}
+
+impl Vfs {
+    /// Rewrites the map rows that begin in the window at `start`. What cannot be read or stored now is left as it is.
+    pub(super) async fn rewrite_window(&self, ino: Ino, start: u64) -> Result<(), Errno> {
+        let rows = self.rows_with_data(ino, start, start + EXTENT_MAX).await?;
+        let (mut pieces, mut bytes) = (Vec::new(), 0);
+        for (row, source) in rows {
+            // The last row may reach far into the next window.
+            if u64::from(bytes + row.len) > EXTENT_MAX {
+                self.join_pieces(ino, &std::mem::take(&mut pieces)).await?;
+                bytes = 0;
+            }
+            pieces.push(Piece { row, source, new_offset: bytes });
+            bytes += row.len;
+        }
+        self.join_pieces(ino, &pieces).await
+    }
+
+    /// The map rows that begin in `start..end` and name an extent; none if the file is gone.
+    async fn rows_with_data(
+        &self,
+        ino: Ino,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<(Segment, ExtentRow)>, Errno> {
+        let segments =
+            match self.ask(Query::Map { volume: self.volume.id(), ino, start, end, max: ROWS }).await {
+                Ok(Answer::Map { segments, .. }) => segments,
+                Ok(Answer::Inline { .. }) | Err(Errno::ESTALE) => Vec::new(),
+                Ok(other) => return Err(errno::of_wrong_answer(&other)),
+                Err(error) => return Err(error),
+            };
+        let with_data = |segment: MapSegment| {
+            let (extent, offset) = segment.data.filter(|_| segment.start >= start)?;
+            Some((
+                Segment { start: segment.start, len: segment.len as u32, extent: extent.id, offset },
+                extent,
+            ))
+        };
+        Ok(segments.into_iter().filter_map(with_data).collect())
+    }
+
+    /// Copies ascending pieces into one extent, and commits that.
+    async fn join_pieces(&self, ino: Ino, pieces: &[Piece]) -> Result<(), Errno> {
+        if pieces.len() < 2 && pieces.iter().all(|piece| piece.row.len == piece.source.plain_len) {
+            return Ok(());
+        }
+        let mut plain = Vec::new();
+        for pieces in pieces.chunks(READS) {
+            let reads = pieces
+                .iter()
+                .map(|Piece { row, source, .. }| self.volume.read(source, row.offset..row.offset + row.len));
+            for read in join_all(reads).await {
+                // The piece was overwritten, and its writer has noted the window; or it is damaged, which read(2) reports.
+                let Ok(read) = read else { return Ok(()) };
+                plain.extend_from_slice(&read);
+            }
+        }
+        let Some(_room) = self.room.take(plain.len() as u64, || self.volume.extents.space()) else {
+            return Ok(());
+        };
+        let Ok(extent) = self.volume.extents.seal(&plain).await else { return Ok(()) };
+        let committed = self.commit_unchanged(ino, pieces, extent).await;
+        match committed {
+            Ok(true) => self.volume.extents.committed(extent.id),
+            // Whether the commit took effect is unknown: the sweep frees the fragments if no row names them.
+            Err(_) if self.is_over() => {}
+            _ => self.volume.extents.discard(&extent).await,
+        }
+        committed.map(drop)
+    }
+
+    /// Maps the bytes of `pieces` that are still in the file to `extent`. `false` if too few are left, or the commit is refused.
+    async fn commit_unchanged(&self, ino: Ino, pieces: &[Piece], extent: ExtentRow) -> Result<bool, Errno> {
+        let (Some(first), Some(last)) = (pieces.first(), pieces.last()) else { return Ok(false) };
+        for _ in 0..COMMITS {
+            let rows = self.rows_with_data(ino, first.row.start, end_of(&last.row)).await?;
+            let (mut from, mut to) = (Vec::new(), Vec::<Segment>::new());
+            for (row, _) in rows {
+                let Some(offset) = new_offset(pieces, &row) else { continue };
+                from.push(row);
+                match to.last_mut() {
+                    Some(last) if end_of(last) == row.start && last.offset + last.len == offset => {
+                        last.len += row.len
+                    }
+                    _ => to.push(Segment { extent: extent.id, offset, ..row }),
+                }
+            }
+            if from.iter().map(|row| row.len).sum::<u32>() * 2 < extent.plain_len {
+                break;
+            }
+            let command = Command::Rewrite { ino, from, extents: vec![extent], to };
+            let asked = self.table.asked();
+            match self
+                .volume
+                .session
+                .call(command)
+                .await
+                .map_err(|error| self.volume.session_failed(&error))?
+            {
+                Reply::Attr(attr) => {
+                    self.table.store_change(&self.node(ino), asked, attr);
+                    return Ok(true);
+                }
+                Reply::Failed(Errno::EAGAIN) => {}
+                _ => return Ok(false),
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Where the bytes of a current map row are in the new extent, if the row is what is left of one of the pieces. Extents never
+/// change, so the same bytes of the same extent are the same data.
+fn new_offset(pieces: &[Piece], row: &Segment) -> Option<u32> {
+    let piece = pieces[..pieces.partition_point(|piece| piece.row.start <= row.start)].last()?;
+    let skipped =
+        u32::try_from(row.start - piece.row.start).ok().filter(|_| end_of(row) <= end_of(&piece.row))?;
+    (row.extent == piece.row.extent && row.offset == piece.row.offset + skipped)
+        .then_some(piece.new_offset + skipped)
+}
+
+fn end_of(row: &Segment) -> u64 {
+    row.start + u64::from(row.len)
+}

@@ -1,0 +1,149 @@
+//! Write-through: the data is stored, and the service then adds it to the file as that is by then.
+
+use extents::SealError;
+use namespace::limits::INLINE_MAX;
+use namespace::{Command, ExtentRow, Reply};
+use types::{BLOCK, EXTENT_MAX, Errno};
+
+use crate::errno;
+use crate::node::Node;
+use crate::op::{Ctx, WriteFlags};
+use crate::vfs::Vfs;
+
+/// The retries of a write because other mounts have changed the file from inline to extents, or back.
+const TRIES: u32 = 1_000;
+
+/// How often a write has the disks grow.
+const GROWTHS_MAX: u32 = 25;
+
+/// The smallest part of a write that is stored by itself (a short write).
+const PART_MIN: usize = 64 << 10;
+
+/// Keeps writes to a file from being buffered, until it is dropped.
+struct WritingThrough<'a>(&'a Node);
+
+impl Drop for WritingThrough<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        state.leased.writing_through -= 1;
+        // The write may have put the first bytes into the row.
+        state.is_in_extents = false;
+    }
+}
+
+impl Vfs {
+    /// Writes at an offset, or appends. Returns the number of bytes, which are durable.
+    pub(super) async fn write_through(
+        &self,
+        ctx: Ctx,
+        node: &Node,
+        at: Option<u64>,
+        data: &[u8],
+        flags: WriteFlags,
+    ) -> Result<u32, Errno> {
+        node.state().leased.writing_through += 1;
+        let _writing = WritingThrough(node);
+        self.flush_node(node).await?;
+        // The last known mode saves a round trip for each write.
+        let seen = node.state().attr();
+        let mode = match seen {
+            _ if flags.kill_priv => 0,
+            Some(attr) => attr.mode,
+            None => self.known_attr(node).await?.mode,
+        };
+        let kill_priv = self.kill_priv_flag(node.ino, mode, flags.kill_priv).await?;
+
+        let (mut extent, mut len): (Option<ExtentRow>, _) = (None, data.len());
+        // The first block may be inline, and its bytes are then part of the command. Only the service knows whether it is.
+        let guess = at.unwrap_or_else(|| seen.map_or(0, |attr| attr.size));
+        let (mut is_inline, mut has_head) = (guess + len as u64 <= INLINE_MAX, guess < INLINE_MAX);
+        let (asked, mut tries) = (self.table.asked(), 0);
+        let written = loop {
+            if !is_inline && extent.is_none() {
+                let sealed = self.seal_what_fits(&data[..len]).await?;
+                len = sealed.plain_len as usize;
+                extent = Some(sealed);
+            }
+            let head = if is_inline || has_head {
+                data[..len.min(INLINE_MAX as usize)].to_vec()
+            } else {
+                Vec::new()
+            };
+            let command = Command::Write {
+                ino: node.ino,
+                at,
+                len: len as u32,
+                head,
+                extent: extent.filter(|_| !is_inline),
+                kill_priv,
+            };
+            match self.call_for(ctx, command).await {
+                Err(Errno::EAGAIN) if tries < TRIES => {
+                    tries += 1;
+                    self.volume.session.answered(ctx.unique);
+                    // With the head in the command, only one of the two ways can be refused twice unless the file changes in between.
+                    (is_inline, has_head) = (!is_inline && has_head && len as u64 <= INLINE_MAX, true);
+                }
+                written => break written,
+            }
+        };
+        if let Some(extent) = &extent {
+            match &written {
+                Ok(_) if !is_inline => self.volume.extents.committed(extent.id),
+                // Whether the commit took effect is unknown: the sweep frees the fragments if no row names them.
+                Err(_) if self.is_over() => {}
+                _ => self.volume.extents.discard(extent).await,
+            }
+        }
+        match written? {
+            Reply::Written { attr, bytes } => {
+                self.table.store_change(node, asked, attr);
+                let start = at.unwrap_or(attr.size.saturating_sub(bytes.into()));
+                self.pieces.note(
+                    &attr,
+                    if u64::from(bytes) < EXTENT_MAX / 2 { std::slice::from_ref(&start) } else { &[] },
+                );
+                Ok(bytes)
+            }
+            other => Err(errno::of_wrong_reply(&other)),
+        }
+    }
+
+    /// Stores `data` as an extent, or only its first bytes if no placement group has room for all of it.
+    async fn seal_what_fits(&self, mut data: &[u8]) -> Result<ExtentRow, Errno> {
+        let extents = &self.volume.extents;
+        let (mut growths, mut has_refreshed) = (0, false);
+        loop {
+            let len = data.len() as u64;
+            let error = match self.room.take(len, || extents.space()) {
+                None if growths < GROWTHS_MAX
+                    && extents.make_free(self.room.needs(len, extents.space().total)).await =>
+                {
+                    growths += 1;
+                    continue;
+                }
+                None => SealError::NoSpace(len as u32),
+                Some(_taken) => match extents.seal(data).await {
+                    Ok(extent) => return Ok(extent),
+                    Err(error) => error,
+                },
+            };
+            // The volume's number of copies may have changed a moment ago.
+            if matches!(error, SealError::NoGroup | SealError::NoSpace(_)) && !has_refreshed {
+                has_refreshed = true;
+                self.volume_info().await?;
+                continue;
+            }
+            match errno::of_seal(&error) {
+                Errno::ENOSPC if data.len() >= 2 * PART_MIN => {
+                    data = &data[..(data.len() / 2).next_multiple_of(BLOCK as usize)]
+                }
+                Errno::ENOSPC => return Err(Errno::ENOSPC),
+                errno => {
+                    tracing::error!(%error, "cannot store written data");
+                    return Err(errno);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Lease requests from other processes.
+
+use std::sync::Arc;
+
+use meta_client::protocol::{Refusal, Response};
+use namespace::{LeaseAction, LeaseRequest, LeaseResponse};
+
+use super::{Caller, Inner, Refused, answer_none, bounded, rights};
+
+impl Inner {
+    pub(super) async fn lease(
+        self: Arc<Inner>,
+        caller: Caller,
+        mut request: LeaseRequest,
+    ) -> Result<Vec<u8>, Refused> {
+        rights::check_lease(&caller, &request)?;
+        let (volume, session) = (request.volume, request.session);
+        match Arc::clone(&self).owner(volume, session).await {
+            Ok(Some(node)) if node == caller.node => {}
+            Ok(Some(_)) => {
+                return Err(Refused(
+                    Refusal::NotYours,
+                    format!("session {session} of volume {volume} belongs to another node"),
+                ));
+            }
+            Ok(None) => return bounded(&Response::Lease(LeaseResponse::Fenced)),
+            Err(error) => return answer_none(error),
+        }
+        // A node may keep only so many polls waiting.
+        let mut _permit = None;
+        if let LeaseAction::Poll { waits, .. } = &mut request.action {
+            _permit = self.polls.enter(caller.node);
+            *waits &= _permit.is_some();
+        }
+        let reads_files = matches!(request.action, LeaseAction::Read { .. });
+        let response = self.service.lease(request);
+        let response =
+            async { response.await.map_or_else(answer_none, |response| bounded(&Response::Lease(response))) };
+        if reads_files { self.start_blocking(response).await } else { response.await }
+    }
+}
