@@ -28,7 +28,13 @@ pub fn run(what: &SessionWhat) -> anyhow::Result<ExitCode> {
     match what {
         // Print the response unchanged: a newer server may report fields that this binary does not know.
         SessionWhat::List { json: true, .. } => print_line(text)?,
-        SessionWhat::List { .. } => print(table(&sessions))?,
+        SessionWhat::List { .. } => {
+            print(table(&sessions))?;
+            if sessions.iter().any(|session| !session.contended.is_empty()) {
+                print_line("\nContended in the last seconds, and therefore not cached:")?;
+                print(contended(&sessions))?;
+            }
+        }
         SessionWhat::Evict { id, yes, .. } => {
             let Some(session) = sessions.iter().find(|session| session.id == *id) else {
                 bail!("session {id} not found; `holdfast session list` shows the open sessions");
@@ -48,7 +54,8 @@ pub fn run(what: &SessionWhat) -> anyhow::Result<ExitCode> {
 }
 
 fn table(sessions: &[SessionReport]) -> Table {
-    let mut table = Table::new(&["SESSION", "VOLUME", "NODE", "SHARED", "LAST SEEN"]);
+    let mut table =
+        Table::new(&["SESSION", "VOLUME", "NODE", "SHARED", "LAST SEEN", "READ LEASES", "WRITE LEASES"]);
     for session in sessions {
         table.row([
             session.id.clone(),
@@ -56,7 +63,21 @@ fn table(sessions: &[SessionReport]) -> Table {
             session.node.clone(),
             if session.shared { "yes" } else { "no" }.to_string(),
             session.silent_seconds.map_or("-".to_string(), |seconds| format!("{seconds} s ago")),
+            session.read_leases.to_string(),
+            session.write_leases.to_string(),
         ]);
+    }
+    table
+}
+
+fn contended(sessions: &[SessionReport]) -> Table {
+    let mut table = Table::new(&["VOLUME", "RECALLS", "FILE"]);
+    for of_volume in sessions.chunk_by(|a, b| a.volume == b.volume) {
+        for file in &of_volume[0].contended {
+            let path =
+                file.path.as_ref().map_or_else(|| format!("(removed, inode {})", file.ino), String::clone);
+            table.row([of_volume[0].volume.clone(), file.recalls.to_string(), path]);
+        }
     }
     table
 }

@@ -3,6 +3,7 @@
 mod admin;
 mod admission;
 mod estimate;
+mod leases;
 mod level;
 pub(crate) mod replicas;
 pub mod report;
@@ -78,16 +79,6 @@ impl Backend {
         let volumes = self.service.volumes().context("cannot list the volumes")?;
         let (service, driver) = (self.service.clone(), self.driver.clone());
         Ok(Providing::start(service, driver, &volumes).await)
-    }
-
-    /// Puts the lease server in front of `service`. All mounts must use the result.
-    pub fn lease_to_mounts(&self, service: Arc<dyn MetaService>) -> Arc<dyn MetaService> {
-        self.leases.get_or_init(|| LeaseServer::start(service)).clone()
-    }
-
-    /// The lease server, once mounts are served.
-    pub fn leases(&self) -> Option<&Arc<LeaseServer>> {
-        self.leases.get()
     }
 
     /// Stops everything in order. All that was accepted is stored before.

@@ -299,9 +299,11 @@ impl Pages for MetadataPages {
             let report = Report {
                 why: why.reduce(|all, one| format!("{all}; {one}")),
                 metadata: Some(MetadataReport {
-                    fenced_sessions: fencing.fenced(),
                     level_blockers: level.blockers(),
-                    ..about::with_volumes(metadata, backend)
+                    ..about::with_volumes(
+                        MetadataReport { fenced_sessions: fencing.fenced(), ..metadata },
+                        backend,
+                    )
                 }),
                 refused: answers.refused(),
                 ..placed
@@ -357,9 +359,12 @@ impl Pages for MetadataPages {
     fn sessions(&self) -> Pin<Box<dyn Future<Output = Result<Vec<SessionReport>, String>> + Send + '_>> {
         Box::pin(async move {
             let leading = self.leading.read().await;
-            let Some(Leading { nodes, fencing, .. }) = &*leading else { return Err(self.elsewhere()) };
+            let Some(Leading { backend, nodes, fencing, .. }) = &*leading else {
+                return Err(self.elsewhere());
+            };
             let state = |node| NodeState { name: nodes.name_of(node), silent: Some(nodes.silent(node)) };
-            sessions::list(&**fencing, &state).await.map_err(|error| format!("{error:#}"))
+            let listed = sessions::list(&**fencing, &state).await.map_err(|error| format!("{error:#}"))?;
+            Ok(backend.with_leases(listed).await)
         })
     }
 

@@ -126,10 +126,10 @@ impl Pages for LivePages {
     fn sessions(&self) -> Pin<Box<dyn Future<Output = Result<Vec<SessionReport>, String>> + Send + '_>> {
         Box::pin(async move {
             let parts = self.parts().await.ok_or("stopping")?;
-            parts.backend.as_ref().ok_or(ELSEWHERE)?;
+            let backend = parts.backend.as_ref().ok_or(ELSEWHERE)?;
             let here = |_| NodeState { name: Some("this one".to_string()), silent: None };
             let listed = sessions::list(parts.service.as_ref(), &here).await;
-            listed.map_err(|error| format!("{error:#}"))
+            Ok(backend.with_leases(listed.map_err(|error| format!("{error:#}"))?).await)
         })
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Names are `holdfast_<part>_<what>_<unit>`; docs/reference/metrics.md lists them, and a test compares it with a scrape.
 
+mod leases;
 mod placement;
 
 use std::collections::BTreeMap;
@@ -356,6 +357,7 @@ fn registry(report: &Report) -> Registry {
 
 /// Registers the counters. Most also exist as gauges under another name, for older dashboards.
 fn counters(registry: &mut Registry, report: &Report) {
+    leases::register(registry, report);
     let mut counter =
         |name: &str, help: &str, unit: Option<Unit>, label: &str, counts: Vec<(String, u64)>| {
             let family = Family::<Labels, Counter>::default();

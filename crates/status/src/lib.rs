@@ -8,6 +8,7 @@
 //! | `report` | the status document, [`Report`] |
 //! | `certificate` | the state of a process's certificate |
 //! | `sessions`, `locks` | entries of the session and lock listings |
+//! | `leases` | the leases of shared mounts, and the files that are contended |
 //! | `quota` | the quota request and its response |
 //! | `admin` | requests that move data, jobs and storage nodes |
 //! | `volume` | requests to list, create, resize and delete volumes |
@@ -21,6 +22,7 @@ mod states;
 pub mod access;
 pub mod admin;
 mod certificate;
+mod leases;
 mod locks;
 pub mod quota;
 mod report;
@@ -29,6 +31,7 @@ mod sessions;
 pub mod volume;
 
 pub use certificate::CertificateReport;
+pub use leases::{ContendedReport, LeaseReport};
 pub use locks::LockReport;
 pub use report::{
     DataReport, DiskReport, DiskState, MemoryReport, MetadataReport, MountReport, QuotaReport, QuotaState,

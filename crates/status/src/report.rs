@@ -337,6 +337,9 @@ pub struct MetadataReport {
     /// Sessions that were ended because their nodes were gone, or by `holdfast session evict`, since this process leads.
     #[serde(default)]
     pub fenced_sessions: u64,
+    /// The leases of shared mounts; only the leader knows them.
+    #[serde(default)]
+    pub leases: crate::LeaseReport,
     /// The committed feature level.
     #[serde(default)]
     pub feature_level: u32,

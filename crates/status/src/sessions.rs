@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::ContendedReport;
+
 /// A mount that has a volume open.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct SessionReport {
@@ -16,4 +18,13 @@ pub struct SessionReport {
     /// Seconds since its node was last seen; `None` for a mount of the process that runs the metadata service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_seconds: Option<u64>,
+    /// The read leases that it holds.
+    #[serde(default)]
+    pub read_leases: u64,
+    /// The write leases that it holds. A lease on the whole volume counts once.
+    #[serde(default)]
+    pub write_leases: u64,
+    /// The most contended files of its volume.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub contended: Vec<ContendedReport>,
 }

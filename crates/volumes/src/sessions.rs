@@ -36,6 +36,9 @@ pub async fn list(
                 node: name.unwrap_or_else(|| format!("{:016x}", open.info.node)),
                 shared: open.is_shared,
                 silent_seconds: silent.map(|silent| silent.as_secs()),
+                read_leases: 0,
+                write_leases: 0,
+                contended: Vec::new(),
             });
         }
     }

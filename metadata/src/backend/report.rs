@@ -186,6 +186,7 @@ pub fn metadata(dir: &DataDir, figures: &Figures, replica: Option<&Replica>) -> 
         volumes: 0,
         volumes_deleted: 0,
         fenced_sessions: 0,
+        leases: status::LeaseReport::default(),
         feature_level: figures.feature_level,
         supported_level: namespace::FEATURE_LEVEL,
         level_blockers: Vec::new(),
@@ -197,5 +198,12 @@ pub fn with_volumes(report: MetadataReport, backend: &Backend) -> MetadataReport
     let volumes = backend.service.volumes().unwrap_or_default();
     let deleted = volumes.iter().filter(|volume| volume.is_deleted()).count();
     let (volumes, volumes_deleted) = ((volumes.len() - deleted) as u64, deleted as u64);
-    MetadataReport { volumes, volumes_deleted, ..report }
+    let (leases, fenced) = backend.lease_report();
+    MetadataReport {
+        volumes,
+        volumes_deleted,
+        leases,
+        fenced_sessions: report.fenced_sessions + fenced,
+        ..report
+    }
 }

@@ -1,0 +1,45 @@
+//! Metrics of the leases of shared mounts.
+
+use std::sync::atomic::AtomicU64;
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::{Registry, Unit};
+use status::Report;
+
+use super::Labels;
+
+fn label(name: &str, value: &str) -> Labels {
+    vec![(name.to_string(), value.to_string())]
+}
+
+/// Registers them. They have samples only in a process that runs the metadata service.
+pub(super) fn register(registry: &mut Registry, report: &Report) {
+    let (held, waited) =
+        (Family::<Labels, Gauge>::default(), Family::<Labels, Counter<f64, AtomicU64>>::default());
+    let [grants, recalls, waits, expired] = std::array::from_fn(|_| Family::<Labels, Counter>::default());
+    if let Some(leases) = report.metadata.as_ref().map(|metadata| &metadata.leases) {
+        for (kind, now, granted) in
+            [("read", leases.read, leases.read_grants), ("write", leases.write, leases.write_grants)]
+        {
+            held.get_or_create(&label("kind", kind)).set(now as i64);
+            grants.get_or_create(&label("kind", kind)).inc_by(granted);
+        }
+        let partition = label("partition", "0");
+        recalls.get_or_create(&partition).inc_by(leases.recalls);
+        waits.get_or_create(&partition).inc_by(leases.waits);
+        waited.get_or_create(&partition).inc_by(leases.wait_microseconds as f64 / 1e6);
+        expired.get_or_create(&partition).inc_by(leases.expired);
+    }
+    registry.register("leases", "Leases that shared mounts hold", held);
+    registry.register("lease_grants", "Leases granted to shared mounts", grants);
+    registry.register("lease_recalls", "Leases recalled because another mount needed the file", recalls);
+    registry.register("lease_waits", "Requests that waited for a lease to be returned", waits);
+    registry.register_with_unit("lease_wait", "Time that requests waited for leases", Unit::Seconds, waited);
+    registry.register(
+        "lease_expiries",
+        "Times that the read leases of an unresponsive mount ran out",
+        expired,
+    );
+}

@@ -1,0 +1,36 @@
+//! The leases of shared mounts, in the status document and the session list.
+
+use serde::{Deserialize, Serialize};
+
+/// The leases of all volumes. Counters begin when this process becomes the leader.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LeaseReport {
+    /// Read leases that are held.
+    pub read: u64,
+    /// Write leases that are held.
+    pub write: u64,
+    /// Read leases that were granted.
+    pub read_grants: u64,
+    /// Write leases that were granted on request.
+    pub write_grants: u64,
+    /// Leases that were recalled.
+    pub recalls: u64,
+    /// Requests that waited for a lease to be returned.
+    pub waits: u64,
+    /// The time that they waited, in all.
+    pub wait_microseconds: u64,
+    /// How often the read leases of an unresponsive mount ran out.
+    pub expired: u64,
+}
+
+/// A file or directory whose leases were recalled repeatedly in the last seconds.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ContendedReport {
+    /// Its inode number.
+    pub ino: u64,
+    /// Its path in the volume; `None` if it has no name any more.
+    pub path: Option<String>,
+    /// How often in a row its leases were recalled.
+    pub recalls: u64,
+}
