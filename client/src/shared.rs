@@ -92,11 +92,16 @@ pub(crate) fn around(vfs: Arc<Vfs>, options: &MountOptions) -> Result<Arc<Shared
         notify: notify(device),
         expires_names: agreed.expires(),
         open_files: memory
-            .map(|memory| OpenFiles::open(File::from(memory)))
+            .map(|memory| OpenFiles::open(File::from(memory), uptime()))
             .transpose()
             .map_err(StartError::OpenFiles)?,
     };
     Ok(Arc::new(SharedMount::new(parts)))
+}
+
+/// The machine's monotonic clock, by which the kernel counts the lifetimes of names and attributes.
+fn uptime() -> Duration {
+    rustix::time::clock_gettime(rustix::time::ClockId::Monotonic).try_into().unwrap_or_default()
 }
 
 /// Sends notices on a thread for each call, because some wait for requests that in turn wait for other notices.

@@ -43,7 +43,7 @@ impl SharedMount {
         let is_covered = match leases.consistency() {
             Consistency::Strict | Consistency::Cached => leases.holds(ino, Lease::Read),
             Consistency::CloseToOpen => {
-                if self.references.last_told(ino).1 != shown.attr.change {
+                if self.references.last_change(ino) != Some(shown.attr.change) {
                     self.invalidate_attributes(vec![ino]).await;
                 }
                 true
@@ -78,6 +78,7 @@ impl SharedMount {
             && !flags.write_back
         {
             let end = offset + u64::from(len);
+            self.references.note_write(*ino, end);
             // An append lands at the real end of the file, which the kernel may not know.
             let range = if flags.append { *offset..FILE_SIZE_MAX } else { *offset..end };
             self.drop_written_pages(id, range, end).await;

@@ -14,6 +14,7 @@ use vfs::{Ctx, Notice, Op, Outcome};
 
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
+use crate::open_files::Expiry;
 use crate::references::Place;
 
 /// The longest lifetime.
@@ -22,8 +23,14 @@ const LIFETIME: Duration = Duration::from_secs(1);
 /// The kernel starts a lifetime when the caller wakes up, which is assumed to be within this time of the reply.
 const WAKE_MAX: Duration = Duration::from_millis(100);
 
+/// How far the recorded expiry runs ahead, so that it need not be written for each reply.
+const EXPIRY_STEP: Duration = Duration::from_millis(20);
+
 /// The pause before an inode that the kernel has not entered yet is invalidated again.
 const RETRY: Duration = Duration::from_millis(1);
+
+/// After a recall, the names of an inode are not cached for this long. Each further recall would wait for them.
+const RECALLED_PAUSE: Duration = Duration::from_secs(3);
 
 /// Attributes that were read for the kernel.
 #[derive(Clone, Copy)]
@@ -41,6 +48,8 @@ pub(crate) struct Lifetimes {
     expires_names: bool,
     /// After a failover: when everything that the previous engine gave out has expired.
     inherited_until: Option<Instant>,
+    /// The same for the next engine. A mount of release 0.1 has no place for it.
+    expiry: Option<Mutex<Expiry>>,
 }
 
 /// When an inode's attributes and names were last given a lifetime.
@@ -48,6 +57,8 @@ pub(crate) struct Lifetimes {
 struct Given {
     attr: Option<Instant>,
     names: Vec<(Place, Instant)>,
+    /// When its lease was last recalled.
+    recalled: Option<Instant>,
 }
 
 fn end_of(given: Instant) -> Instant {
@@ -55,12 +66,21 @@ fn end_of(given: Instant) -> Instant {
 }
 
 impl Lifetimes {
-    pub(crate) fn new(expires_names: bool, is_resumed: bool) -> Lifetimes {
+    pub(crate) fn new(expires_names: bool, is_resumed: bool, expiry: Option<Expiry>) -> Lifetimes {
+        let latest = end_of(Instant::now());
         Lifetimes {
             given: Mutex::default(),
             expires_names,
-            inherited_until: is_resumed.then(|| end_of(Instant::now())),
+            inherited_until: is_resumed.then(|| expiry.as_ref().map_or(latest, Expiry::at).min(latest)),
+            expiry: expiry.map(Mutex::new),
         }
+    }
+
+    /// Makes sure that the next engine waits for a lifetime that begins now. Returns whether it will.
+    fn record_expiry(&self, now: Instant) -> bool {
+        let Some(expiry) = &self.expiry else { return true };
+        let mut expiry = expiry.lock().unwrap_or_else(PoisonError::into_inner);
+        end_of(now) <= expiry.at() || expiry.set(end_of(now) + EXPIRY_STEP).is_ok()
     }
 
     fn given(&self) -> MutexGuard<'_, HashMap<Ino, Given>> {
@@ -77,6 +97,10 @@ impl Lifetimes {
         }
     }
 
+    pub(crate) fn note_recall(&self, ino: Ino) {
+        self.given().entry(ino).or_default().recalled = Some(Instant::now());
+    }
+
     /// Whether the kernel may be caching a name of the inode.
     pub(crate) fn has_names(&self, ino: Ino) -> bool {
         let now = Instant::now();
@@ -89,7 +113,8 @@ impl Lifetimes {
         self.given().retain(|_, given| {
             given.attr = given.attr.filter(|at| now < end_of(*at));
             given.names.retain(|(_, at)| now < end_of(*at));
-            given.attr.is_some() || !given.names.is_empty()
+            given.recalled = given.recalled.filter(|at| now < *at + RECALLED_PAUSE);
+            given.attr.is_some() || !given.names.is_empty() || given.recalled.is_some()
         });
     }
 
@@ -137,6 +162,11 @@ impl SharedMount {
             _ if !id.is_primary() || !place.parent.is_primary() => Duration::ZERO,
             Consistency::Strict | Consistency::Uncached => Duration::ZERO,
             Consistency::CloseToOpen => LIFETIME,
+            Consistency::Cached
+                if self.lifetimes.given().get(&id.ino()).is_some_and(|given| given.recalled.is_some()) =>
+            {
+                Duration::ZERO
+            }
             Consistency::Cached => self.give(id.ino(), stamp, |given, now| {
                 given.names.retain(|(other, at)| *other != place && now < end_of(*at));
                 given.names.push((place, now));
@@ -148,9 +178,11 @@ impl SharedMount {
         // Locked before the lease is checked: a return that begins afterwards finds the note.
         let mut given = self.lifetimes.given();
         let lifetime = self.leases().lifetime(ino, stamp).saturating_sub(WAKE_MAX).min(LIFETIME);
-        if !lifetime.is_zero() {
-            note(given.entry(ino).or_default(), Instant::now());
+        let now = Instant::now();
+        if lifetime.is_zero() || !self.lifetimes.record_expiry(now) {
+            return Duration::ZERO;
         }
+        note(given.entry(ino).or_default(), now);
         lifetime
     }
 
@@ -179,11 +211,10 @@ impl SharedMount {
         }
         tokio::join!(self.end_attributes(attrs), self.end_names(names));
         let mut all = self.lifetimes.given();
-        for (ino, keeps) in lowered {
-            match keeps {
-                Lease::None => _ = all.remove(ino),
-                Lease::Name => all.get_mut(ino).into_iter().for_each(|given| given.attr = None),
-                Lease::Read | Lease::Write => {}
+        for (ino, keeps) in lowered.iter().filter(|(_, keeps)| *keeps < Lease::Read) {
+            if let Some(given) = all.get_mut(ino) {
+                given.attr = None;
+                given.names.retain(|_| *keeps == Lease::Name);
             }
         }
     }

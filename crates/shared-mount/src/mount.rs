@@ -57,6 +57,8 @@ pub struct SharedMount {
     pub(crate) notify: Notify,
     pub(crate) lifetimes: Lifetimes,
     pub(crate) pages: Option<Pages>,
+    /// Another mount is reading many files that this one has written.
+    pub(crate) is_scanned: tokio::sync::Notify,
     /// Operations in flight that may give the kernel a reference.
     pub(crate) entering: InFlight,
     pub(crate) renaming: InFlight,
@@ -70,13 +72,15 @@ pub struct SharedMount {
 impl SharedMount {
     /// A mount over `parts`. [`SharedMount::run_leases`] has to run beside it, and [`SharedMount::tidy`] be called once a second.
     pub fn new(parts: Parts) -> SharedMount {
-        let Parts { vfs, clock, before, prune_kernel, notify, expires_names, open_files } = parts;
+        let Parts { vfs, clock, before, prune_kernel, notify, expires_names, mut open_files } = parts;
         let leases = vfs.leases().expect("a shared mount has a shared session");
         leases.set_supported(vfs.may_take_leases());
+        let expiry = open_files.as_mut().and_then(OpenFiles::take_expiry);
         let pages = open_files.map(|open_files| Pages::new(open_files, before.is_some(), leases));
         SharedMount {
-            lifetimes: Lifetimes::new(expires_names, before.is_some()),
+            lifetimes: Lifetimes::new(expires_names, before.is_some(), expiry),
             pages,
+            is_scanned: tokio::sync::Notify::new(),
             vfs,
             clock,
             references: References::default(),

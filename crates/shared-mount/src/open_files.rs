@@ -1,13 +1,16 @@
 //! The table of a mount's open files, in memory that outlives the engine; docs/FORMATS/open-files.md has its format.
 //!
 //! The kernel keeps open files and their pages across a failover. The next engine must know them in order to drop the pages
-//! before it returns the leases that covered them.
+//! before it returns the leases that covered them. It also keeps names and attributes, so the header says when those expire.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::os::unix::fs::FileExt;
+use std::time::Duration;
 
 use namespace::Lease;
+use tokio::time::Instant;
+
 use types::{Errno, Ino};
 use vfs::Handle;
 
@@ -15,8 +18,8 @@ use crate::nodeid::NodeId;
 
 const RECORD: usize = 16;
 
-/// The first record.
-const HEADER: [u8; RECORD] = *b"HFOPENS\x01\0\0\0\0\0\0\0\0";
+/// The first half of the first record. The second half is the [`Expiry`].
+const MAGIC: [u8; 8] = *b"HFOPENS\x01";
 
 /// What a record says of a node ID.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,6 +41,28 @@ pub struct OpenFiles {
     /// The number of records, including the header.
     count: u64,
     found: Vec<(Slot, NodeId, Fact)>,
+    expiry: Option<Expiry>,
+}
+
+/// The time by which all names and attributes that the kernel has cached under leases will have expired.
+pub(crate) struct Expiry {
+    memory: File,
+    /// One moment, by this process's clock and by the machine's.
+    origin: (Instant, Duration),
+    at: Instant,
+}
+
+impl Expiry {
+    pub(crate) fn at(&self) -> Instant {
+        self.at
+    }
+
+    pub(crate) fn set(&mut self, at: Instant) -> io::Result<()> {
+        let uptime = self.origin.1 + at.saturating_duration_since(self.origin.0);
+        self.memory.write_all_at(&(uptime.as_nanos() as u64).to_le_bytes(), MAGIC.len() as u64)?;
+        self.at = at;
+        Ok(())
+    }
 }
 
 impl Fact {
@@ -62,20 +87,27 @@ impl Fact {
 }
 
 impl OpenFiles {
-    /// Reads the table in `memory`, or creates it if that is empty.
+    /// Reads the table in `memory`, or creates it if that is empty. `uptime` is the present time by a monotonic clock that all
+    /// engines of the mount share.
+
     ///
     /// # Errors
     /// The memory cannot be read or written, or has another format.
-    pub fn open(mut memory: File) -> io::Result<OpenFiles> {
+    pub fn open(mut memory: File, uptime: Duration) -> io::Result<OpenFiles> {
+        let origin = (Instant::now(), uptime);
         let mut bytes = Vec::new();
         memory.rewind()?;
         memory.read_to_end(&mut bytes)?;
         if bytes.is_empty() {
-            memory.write_all_at(&HEADER, 0)?;
-        } else if !bytes.starts_with(&HEADER) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "unsupported format version"));
+            bytes = [MAGIC, [0; 8]].concat();
+            memory.write_all_at(&bytes, 0)?;
         }
-        let mut table = OpenFiles { memory, free: Vec::new(), count: 1, found: Vec::new() };
+        let Some(expiry) = bytes.strip_prefix(&MAGIC).and_then(<[u8]>::first_chunk) else {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "unsupported format version"));
+        };
+        let at = origin.0 + Duration::from_nanos(u64::from_le_bytes(*expiry)).saturating_sub(uptime);
+        let expiry = Some(Expiry { memory: memory.try_clone()?, origin, at });
+        let mut table = OpenFiles { memory, free: Vec::new(), count: 1, found: Vec::new(), expiry };
         for record in bytes.as_chunks::<RECORD>().0.iter().skip(1) {
             let (slot, record) = (Slot(table.count), u128::from_le_bytes(*record));
             table.count += 1;
@@ -90,6 +122,11 @@ impl OpenFiles {
     /// The records that an earlier engine left. The second call returns nothing.
     pub(crate) fn take_found(&mut self) -> Vec<(Slot, NodeId, Fact)> {
         std::mem::take(&mut self.found)
+    }
+
+    /// The header's expiry. The second call returns nothing.
+    pub(crate) fn take_expiry(&mut self) -> Option<Expiry> {
+        self.expiry.take()
     }
 
     /// Adds a record. `ENOMEM` if the table cannot grow.
@@ -112,5 +149,44 @@ impl OpenFiles {
 
     fn write(&self, slot: Slot, record: u128) -> io::Result<()> {
         self.memory.write_all_at(&record.to_le_bytes(), slot.0 * RECORD as u64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Seek, Write};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_next_engine_finds_the_records_in_this_format() {
+        let mut memory = tempfile::tempfile().expect("a file");
+        let open = |memory: &File, nanos| {
+            OpenFiles::open(memory.try_clone().expect("a descriptor"), Duration::from_nanos(nanos))
+        };
+        let (id, handle) = (NodeId(Ino(7)), Fact::Open(Handle(3 << 60 | 9)));
+        let mut table = open(&memory, 100).expect("a new table");
+        let mut expiry = table.take_expiry().expect("the header");
+        assert_eq!(expiry.at(), Instant::now());
+        expiry.set(Instant::now() + Duration::from_nanos(50)).expect("room");
+        let closed = table.add(id, handle).expect("room");
+        let kept =
+            [handle, Fact::Pages(Lease::Write)].map(|fact| (table.add(id, fact).expect("room"), id, fact));
+        table.remove(closed);
+
+        let mut bytes = Vec::new();
+        memory.rewind().and_then(|()| memory.read_to_end(&mut bytes)).expect("its bytes");
+        let words = [150, 0, 0, 7, 3 << 60 | 9, 7, 3].map(u64::to_le_bytes);
+        assert_eq!(bytes, [&b"HFOPENS\x01"[..], words.as_flattened()].concat());
+        let mut next = open(&memory, 120).expect("the table");
+        assert_eq!(
+            next.take_expiry().map(|expiry| expiry.at()),
+            Some(Instant::now() + Duration::from_nanos(30))
+        );
+        assert_eq!(next.take_found(), kept);
+        assert_eq!(next.add(id, handle), Ok(closed), "a free record is used again");
+
+        memory.rewind().and_then(|()| memory.write_all(b"HFOPENS\x02")).expect("another version");
+        assert!(open(&memory, 120).is_err());
     }
 }

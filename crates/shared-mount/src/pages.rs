@@ -234,7 +234,7 @@ impl SharedMount {
         let (leases, ino, version) = (self.leases(), id.ino(), Some(shown.attr.change));
         let (keeps, lacks_write_lease) = {
             let mut state = pages.state();
-            let is_first = state.open(id, handle, self.references.last_told(ino).0)?;
+            let is_first = state.open(id, handle, self.references.take_certain_size(ino))?;
             let file = state.files.get_mut(&id).expect("it was just opened");
             let lease = self.lease_for(file);
             let is_covered =

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use meta_client::{Polled, SessionError};
 use namespace::{Downgrade, Lease, WHOLE_VOLUME};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use types::{Consistency, Ino};
 
 use crate::mount::SharedMount;
@@ -29,6 +29,11 @@ const BEAT: Duration = Duration::from_secs(1);
 
 /// A write lease that was not used for this long becomes a read lease, whose holder need not be fenced if it dies.
 const WRITE_IDLE: Duration = Duration::from_secs(5);
+
+/// This many recalls by readers within the window suggest that another mount is going through the files that this one has written.
+/// Write leases that were not used within the window are then returned all at once.
+const SCAN_RECALLS: usize = 4;
+const SCAN_WINDOW: Duration = Duration::from_millis(50);
 
 /// A lease on names only is returned after this time, when the names have expired.
 const NAME_IDLE: Duration = Duration::from_secs(2);
@@ -53,6 +58,7 @@ impl SharedMount {
     async fn poll_leases(self: &Arc<Self>) -> SessionError {
         let (leases, mut returns) = (self.leases(), JoinSet::new());
         let (mut after, mut last_leader) = (0, 0);
+        let mut read_by_others = (Instant::now(), 0);
         loop {
             while returns.try_join_next().is_some() {}
             if !leases.is_supported() && !self.vfs.may_take_leases() {
@@ -68,6 +74,15 @@ impl SharedMount {
                 Ok(Polled::Recalls(_, recalls)) if recalls.is_empty() => sleep_until(sent + POLL_MIN).await,
                 Ok(Polled::Recalls(generation, recalls)) => {
                     after = recalls.iter().map(|recall| recall.serial).fold(after, u64::max);
+                    recalls.iter().for_each(|recall| self.lifetimes.note_recall(recall.ino));
+                    if sent > read_by_others.0 + SCAN_WINDOW {
+                        read_by_others = (sent, 0);
+                    }
+                    read_by_others.1 += usize::from(recalls.iter().any(|recall| recall.keeps == Lease::Read));
+                    if read_by_others.1 == SCAN_RECALLS {
+                        read_by_others.1 += 1;
+                        self.is_scanned.notify_one();
+                    }
                     // Names take longest, so they do not hold up the others.
                     let has_names = |recall: &Downgrade| {
                         recall.keeps == Lease::None && self.lifetimes.has_names(recall.ino)
@@ -172,10 +187,14 @@ impl SharedMount {
 
     async fn return_idle_leases(&self) -> SessionError {
         loop {
-            sleep(BEAT).await;
+            let write_idle = match timeout(BEAT, self.is_scanned.notified()).await {
+                Ok(()) => SCAN_WINDOW,
+                Err(_) => WRITE_IDLE,
+            };
             self.lifetimes.trim();
             let (generation, serial) = self.leases().position();
-            let idle = self.idle_leases().into_iter().map(|(ino, keeps)| Downgrade { ino, keeps, serial });
+            let idle =
+                self.idle_leases(write_idle).into_iter().map(|(ino, keeps)| Downgrade { ino, keeps, serial });
             let idle: Vec<_> = idle.collect();
             if !idle.is_empty()
                 && let Err(error) = self.return_leases(generation, idle).await
@@ -186,7 +205,7 @@ impl SharedMount {
     }
 
     /// The leases to return without a recall, each with the level to keep.
-    fn idle_leases(&self) -> Vec<(Ino, Lease)> {
+    fn idle_leases(&self, write_idle: Duration) -> Vec<(Ino, Lease)> {
         let mut held = self.leases().list();
         let mut excess = if held.len() > LEASES_MAX { held.len() - LEASES_MAX / 4 * 3 } else { 0 };
         if excess > 0 {
@@ -200,7 +219,7 @@ impl SharedMount {
                 excess -= 1;
                 Some((ino, Lease::None))
             }
-            Lease::Write if idle >= WRITE_IDLE && !may_be_stored_to(ino) => Some((ino, Lease::Read)),
+            Lease::Write if idle >= write_idle && !may_be_stored_to(ino) => Some((ino, Lease::Read)),
             Lease::Name if idle >= NAME_IDLE => Some((ino, Lease::None)),
             _ => None,
         };

@@ -53,6 +53,10 @@ struct Reference {
     /// The size and the change counter in the last reply.
     size: u64,
     change: u64,
+    /// A reply has told of growth since the file was last opened. The kernel may have discarded that reply.
+    has_grown: bool,
+    /// There has been a reply.
+    is_told: bool,
     is_nameless: bool,
     /// Not empty.
     ids: Vec<Known>,
@@ -130,7 +134,8 @@ impl Table {
 
     fn note_attr(&mut self, attr: &Attr) {
         if let Some(reference) = self.inodes.get_mut(&attr.ino) {
-            (reference.size, reference.change) = (attr.size, attr.change);
+            reference.has_grown |= reference.is_told && attr.size > reference.size;
+            (reference.size, reference.change, reference.is_told) = (attr.size, attr.change, true);
         }
     }
 
@@ -313,9 +318,21 @@ impl References {
         }
     }
 
-    /// The size and the change counter that the kernel was last told of an inode.
-    pub(crate) fn last_told(&self, ino: Ino) -> (u64, u64) {
-        self.table().inodes.get(&ino).map_or((0, 0), |reference| (reference.size, reference.change))
+    /// The change counter that the kernel was last told of an inode.
+    pub(crate) fn last_change(&self, ino: Ino) -> Option<u64> {
+        self.table().inodes.get(&ino).map(|reference| reference.change)
+    }
+
+    /// The size that the kernel has for certain of a file that is being opened.
+    pub(crate) fn take_certain_size(&self, ino: Ino) -> u64 {
+        let mut table = self.table();
+        let Some(reference) = table.inodes.get_mut(&ino) else { return 0 };
+        if std::mem::take(&mut reference.has_grown) { 0 } else { reference.size }
+    }
+
+    /// The kernel has extended a file to `end` by a write of its own.
+    pub(crate) fn note_write(&self, ino: Ino, end: u64) {
+        self.table().inodes.entry(ino).and_modify(|reference| reference.size = reference.size.max(end));
     }
 
     pub(crate) fn note_attr(&self, attr: &Attr) {

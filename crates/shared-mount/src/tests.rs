@@ -3,18 +3,21 @@
 mod coherence;
 mod compact;
 mod files;
+mod leases;
 mod locks;
 mod privileges;
 mod races;
 mod takeover;
 
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arena::{Arena, Owner};
 use clock::SimClock;
 use extents::memory::MemoryStore;
-use extents::{Extents, FixedPlacement, Group};
+use extents::{Extents, FixedPlacement, Group, MetadataFeatures};
+use lease_server::LeaseServer;
 use meta_client::{CallError, MetaFuture, MetaService, SharedSession, WriteBackClient, WriteBackOptions};
 use namespace::{Answer, Attr, Command, Cred, Entry, Envelope, MemoryRows, NewKind, Query, Reply};
 use types::{Consistency, Errno, GroupId, Ino, Nanos, VolumeId};
@@ -83,6 +86,8 @@ type Pruned = Vec<(Ino, Option<EntryName>)>;
 /// A volume on one disk.
 struct World {
     service: Arc<Service>,
+    /// In front of `service`, at feature level 1.
+    leases: Option<Arc<LeaseServer>>,
     store: Arc<MemoryStore>,
     group: GroupId,
     volume: VolumeId,
@@ -96,6 +101,7 @@ struct World {
 struct Mount {
     shared: Arc<SharedMount>,
     extents: Arc<Extents>,
+    arena: OwnedFd,
     unique: AtomicU64,
 }
 
@@ -116,34 +122,68 @@ impl World {
         let Reply::Volume(volume) = service.order(create) else { panic!("no volume") };
         let store = Arc::new(MemoryStore::new(1 << 30));
         let (clock, processes, pruned) = (SimClock::new(Nanos(0)), AtomicU64::new(0), Arc::default());
-        World { service, store, group, volume, clock, processes, pruned }
+        World { service, leases: None, store, group, volume, clock, processes, pruned }
+    }
+
+    fn with_leases(mut self) -> World {
+        let raise = Command::Placement(namespace::PlacementChange::RaiseLevel { level: 1 });
+        assert_eq!(self.service.order(raise), Reply::Done);
+        self.leases = Some(LeaseServer::start(self.service.clone()));
+        self
     }
 
     async fn mount(&self) -> Mount {
-        let service = Arc::clone(&self.service) as Arc<dyn MetaService>;
-        let session = SharedSession::open(service, self.volume, 7, 1).await.expect("a session");
-        self.over(session, false).await
+        self.mount_as(Consistency::Strict).await
     }
 
-    async fn over(&self, session: SharedSession, is_next: bool) -> Mount {
+    async fn mount_as(&self, consistency: Consistency) -> Mount {
+        let service =
+            self.leases.clone().map_or_else(|| self.service.clone() as Arc<dyn MetaService>, |leases| leases);
+        let session = SharedSession::open(service, self.volume, 7, 1).await.expect("a session");
+        let mount = self.over(session, consistency, None).await;
+        if self.leases.is_some() {
+            tokio::spawn(Arc::clone(&mount.shared).run_leases());
+            while mount.shared.leases().position().0 as u32 == 0 {
+                tokio::task::yield_now().await;
+            }
+            mount
+                .shared
+                .leases()
+                .acquire_for_pages(Ino::ROOT, namespace::Lease::Read)
+                .await
+                .expect("it has joined");
+        }
+        mount
+    }
+
+    /// `left` is the arena of the process that served the mount before.
+    async fn over(&self, session: SharedSession, consistency: Consistency, left: Option<OwnedFd>) -> Mount {
         // Each process numbers its extents anew.
         let first = self.processes.fetch_add(1, Ordering::Relaxed) << 32 | 1;
         let info = session.session().info();
-        let placement = FixedPlacement::of(vec![Group::numbered(self.group, vec![self.store.clone()])]);
+        let features =
+            MetadataFeatures { level: self.leases.is_some().into(), ..MetadataFeatures::default() };
+        let placement = FixedPlacement::with_features(
+            vec![Group::numbered(self.group, vec![self.store.clone()])],
+            features,
+        );
         let extents = Arc::new(Extents::new(info.volume, info.session, first, placement, None));
         let clock = Arc::new(self.clock.clone());
         // A kernel that has forgotten everything.
-        let before = is_next.then(|| kernel(|_| Vec::new()));
+        let before = left.is_some().then(|| kernel(|_| Vec::new()));
         let pruned = Arc::clone(&self.pruned);
         let prune_kernel: PruneKernel = Arc::new(move |some| {
             pruned.lock().unwrap_or_else(PoisonError::into_inner).extend(some);
             Box::pin(std::future::ready(()))
         });
         let owner = Owner { volume: info.volume, session: info.session, epoch: info.epoch };
-        let arena = Arc::new(Arena::create(owner, arena::Options::default()).expect("an arena"));
+        let arena = Arc::new(match left {
+            Some(left) => Arena::recover(left).expect("the arena").0,
+            None => Arena::create(owner, arena::Options::default()).expect("an arena"),
+        });
+        let kept = arena.as_fd().try_clone_to_owned().expect("a descriptor");
         let (options, journal) = (WriteBackOptions::default(), Arc::clone(arena.journal()));
-        let client =
-            WriteBackClient::new_shared(session, Consistency::Strict, clock.clone(), options, journal).await;
+        let client = WriteBackClient::new_shared(session, consistency, clock.clone(), options, journal).await;
         let session = Arc::new(client.expect("a client"));
         let (reservations, memory) = Default::default();
         let parts = vfs::Parts {
@@ -157,16 +197,17 @@ impl World {
         let vfs = Arc::new(Vfs::start(parts).await.expect("nothing to replay"));
         let notify: Notify = Arc::new(|_| Box::pin(std::future::ready(Vec::new())));
         let parts = Parts { vfs, clock, before, prune_kernel, notify, expires_names: true, open_files: None };
-        Mount { shared: Arc::new(SharedMount::new(parts)), extents, unique: AtomicU64::new(2) }
+        Mount { shared: Arc::new(SharedMount::new(parts)), extents, arena: kept, unique: AtomicU64::new(2) }
     }
 
     /// Failover: the process that served a mount has died, and another one resumes.
     async fn taken_over(&self, mount: Mount) -> Mount {
         let (info, next) = (mount.shared.session().info(), mount.unique.load(Ordering::Relaxed));
         let service = Arc::clone(&self.service) as Arc<dyn MetaService>;
+        let left = mount.arena.try_clone().expect("a descriptor");
         drop(mount);
         let session = SharedSession::resume(service, info.volume, info.session).await.expect("it goes on");
-        let mount = self.over(session, true).await;
+        let mount = self.over(session, Consistency::Strict, Some(left)).await;
         mount.unique.store(next, Ordering::Relaxed);
         mount
     }

@@ -235,7 +235,8 @@ impl WriteBackClient {
         let last = self.queue.last();
         drop(state);
         if may_have_changes {
-            self.queue.want(last);
+            // Other mounts wait for this, so it may use the reserve of a read-only service. Without one it waits for space.
+            let _ = self.queue.drain_for_deletion().await;
             self.queue.passed(last).await;
         }
         self.check()

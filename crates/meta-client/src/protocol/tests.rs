@@ -1,4 +1,7 @@
-use namespace::{Answer, Command, Envelope, Query, Reply, SlotRef};
+use namespace::{
+    Answer, Command, Downgrade, Envelope, Lease, LeaseAction, LeaseRequest, LeaseResponse, Query, Reply,
+    SlotRef,
+};
 use types::{Epoch, Errno, Ino, SessionId, VolumeId};
 
 use super::{ProtocolError, Refusal, Request, Response, Ticket};
@@ -104,4 +107,43 @@ fn noise_is_read_or_refused() {
         }
     }
     assert!(read > 1000, "{read} of them were messages");
+}
+
+#[test]
+fn lease_messages_have_the_bytes_of_the_format() {
+    let request = |action| {
+        Request::Lease(LeaseRequest { volume: VolumeId(1), session: SessionId(2), generation: 3, action })
+    };
+    let word = |number: u64| number.to_le_bytes();
+    let head = [&[1, 6, 1, 1, 0, 0, 0][..], &word(2), &word(3)].concat();
+    let downgrade = Downgrade { ino: Ino(4), keeps: Lease::Name, serial: 5 };
+    let downgrades = [&[1, 0, 0, 0][..], &word(4), &[1], &word(5)].concat();
+    for (action, body) in [
+        (LeaseAction::Poll { after: 4, waits: true }, [&[1][..], &word(4), &[1]].concat()),
+        (LeaseAction::Join { leader: 4 }, [&[2][..], &word(4)].concat()),
+        (
+            LeaseAction::Acquire { inos: vec![Ino(4)], lease: Lease::Write, for_pages: false },
+            [&[3, 1, 0, 0, 0][..], &word(4), &[3, 0]].concat(),
+        ),
+        (LeaseAction::Release(vec![downgrade]), [&[4][..], &downgrades].concat()),
+        (LeaseAction::Read { query: Query::Time, is_leased: true }, vec![5, 42, 1]),
+    ] {
+        let (request, bytes) = (request(action), [&head[..], &body].concat());
+        assert_eq!(request.to_bytes(), bytes);
+        assert_eq!(Request::from_bytes(&bytes), Ok(request));
+        assert!((0..bytes.len()).all(|len| Request::from_bytes(&bytes[..len]).is_err()));
+    }
+    for (response, body) in [
+        (LeaseResponse::Fenced, vec![2]),
+        (LeaseResponse::Reset { leader: 4, had_leases: true }, [&[3][..], &word(4), &[1]].concat()),
+        (LeaseResponse::Recalls(vec![downgrade]), [&[4][..], &downgrades].concat()),
+        (
+            LeaseResponse::Granted { inos: Vec::new(), serial: 4, time: types::Nanos(5) },
+            [&[5, 0, 0, 0, 0][..], &word(4), &word(5)].concat(),
+        ),
+    ] {
+        let (response, bytes) = (Response::Lease(response), [&[1, 8, 1][..], &body].concat());
+        assert_eq!(response.to_bytes(), bytes);
+        assert_eq!(Response::from_bytes(&bytes), Ok(response));
+    }
 }

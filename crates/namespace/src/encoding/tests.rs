@@ -254,6 +254,7 @@ fn replies_survive_their_bytes() {
         Reply::Held(SessionInfo { volume: VolumeId(1), session: SessionId(2), epoch: Epoch(3), node: 4 }),
         Reply::Granted(Grant(3)),
         Reply::Left(4),
+        Reply::Reserved { first: Ino(5), count: 6 },
         Reply::SlotMisuse,
         Reply::ReplyGone,
         Reply::Fenced,
@@ -439,6 +440,21 @@ fn version_5_as_it_was_written() {
         assert_eq!(decode_envelope(&older), Ok(envelope));
         older[0] = 4;
         assert_eq!(decode_envelope(&older), Err(DecodeError::Version(4)));
+    }
+}
+
+/// The bytes of version 9, which needs feature level 1.
+#[test]
+fn version_9_as_it_was_written() {
+    let record =
+        Command::RecordLeases { volume: VolumeId(1), session: SessionId(2), highest: crate::Lease::Write };
+    for (command, bytes) in [(record, "1a 01000000 0200000000000000 03"), (Command::ReserveInodes, "36")] {
+        let envelope = Envelope { slot: None, command };
+        let mut encoded = encode_envelope(&envelope);
+        assert_eq!(hex(&encoded), format!("0900{}", bytes.replace(' ', "")));
+        assert_eq!(decode_envelope(&encoded), Ok(envelope));
+        encoded[0] = 8;
+        assert_eq!(decode_envelope(&encoded), Err(DecodeError::Version(8)));
     }
 }
 

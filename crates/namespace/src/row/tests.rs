@@ -147,7 +147,10 @@ fn version_1_as_it_was_written() {
     check((key.clone(), session_key), numbered.clone(), &format!("{fields} 0600000000000000"));
     // One that others may have the volume beside, which releases up to commit 9bf3430 do not know.
     let shared = Session { is_shared: true, ..numbered };
-    check((key, session_key), shared.clone(), &format!("{fields} 0600000000000000 01"));
+    check((key.clone(), session_key), shared.clone(), &format!("{fields} 0600000000000000 01"));
+    // A session that may hold leases records the highest level after that.
+    let leasing = Session { leases: crate::Lease::Write, ..shared.clone() };
+    check((key, session_key), leasing, &format!("{fields} 0600000000000000 01 03"));
     let mut other = value(&shared);
     other.pop();
     other.push(2);

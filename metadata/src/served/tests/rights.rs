@@ -44,6 +44,7 @@ fn without_slot() -> Vec<(Command, Told)> {
         (Command::Reopen { volume, session, epoch: Epoch(1), nonce: 1 }, [IF_ITS_SESSION, NONE, YES]),
         (Command::OpenSession { volume, node: NODE, incarnation: 1 }, NO_ROLE),
         (Command::Placement(namespace::PlacementChange::RaiseLevel { level: 1 }), NO_ROLE),
+        (Command::RecordLeases { volume, session, highest: namespace::Lease::Read }, NO_ROLE),
         (Command::Restored { epoch: Epoch(1), sessions: vec![], keep_until: Nanos(0) }, NO_ROLE),
         (Command::CloseSession { volume, session }, [IF_ITS_SESSION, NONE, YES]),
         (Command::Settle { volume, session, settled: 1 }, [IF_ITS_SESSION, NONE, YES]),
@@ -121,6 +122,7 @@ fn with_slot() -> Vec<Command> {
         },
         Command::Unlock { ino, owner: OWNER, start: 0, last: 1 },
         Command::ForRequest { request: 1, command: Plain(Box::new(Command::Unpin { ino })) },
+        Command::ReserveInodes,
         Command::Rewrite { ino, from: vec![], extents: vec![], to: vec![] },
     ]
 }
@@ -198,7 +200,7 @@ fn every_command_for_every_role() {
             let read = namespace::decode_envelope(&[version, 0, tag]);
             matches!(read, Err(DecodeError::Tag { what: "Command", .. }))
         };
-        assert_eq!((1..=8).all(unknown), !tags.contains(&tag), "command {tag} has no row above");
+        assert_eq!((1..=9).all(unknown), !tags.contains(&tag), "command {tag} has no row above");
     }
 }
 

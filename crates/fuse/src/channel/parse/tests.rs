@@ -182,7 +182,13 @@ fn table() -> Vec<(u32, Vec<u8>, Op, Shape)> {
         (
             code::READ,
             list(4096),
-            Op::Read { ino: INO, handle: HANDLE, offset: 50, len: 4096, flags: ReadFlags::default() },
+            Op::Read {
+                ino: INO,
+                handle: HANDLE,
+                offset: 50,
+                len: 4096,
+                flags: ReadFlags { fills_pages: true, ..ReadFlags::default() },
+            },
             Shape::Bytes,
         ),
         (
@@ -192,7 +198,7 @@ fn table() -> Vec<(u32, Vec<u8>, Op, Shape)> {
                     .u64(3)
                     .u64(50)
                     .u32(9)
-                    .u32(0)
+                    .u32(2)
                     .u64(0)
                     .u32((libc::O_NOATIME | libc::O_DIRECT) as u32)
                     .u32(0)
@@ -202,7 +208,7 @@ fn table() -> Vec<(u32, Vec<u8>, Op, Shape)> {
                 handle: HANDLE,
                 offset: 50,
                 len: 9,
-                flags: ReadFlags { direct: true, keeps_atime: true, fills_pages: true },
+                flags: ReadFlags { direct: true, keeps_atime: true, fills_pages: false },
             },
             Shape::Bytes,
         ),

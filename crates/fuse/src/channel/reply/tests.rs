@@ -168,7 +168,9 @@ fn names_with_attributes_are_entries_and_dots_stand_for_themselves() {
     let entries =
         vec![listed(1, b".", false), listed(2, b"f", true), listed(3, b"bare", false), listed(4, b"g", true)];
     let (body, told) = list(Shape::ListingPlus { size: 4096, asked: 4 }, entries);
-    assert_eq!((told, body.bytes.len()), (2, 2 * 160), "what lacks attributes is left for the next request");
+    assert_eq!((told, body.bytes.len()), (4, 4 * 160));
+    assert_eq!(body.bytes[320..448], [0; 128], "an entry without attributes has no node ID");
+    assert_eq!(&body.bytes[472..476], b"bare");
     let plus = words(&body.bytes[160..312], &format!("888844{ATTR}8844"));
     assert_eq!(plus, [vec![12, 0, 3, 5, 4, 6], attr_words(12), vec![12, 2, 1, 8]].concat());
     assert_eq!(body.bytes[312], b'f');
