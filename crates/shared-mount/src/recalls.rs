@@ -45,6 +45,7 @@ impl SharedMount {
     /// Keeps the mount's leases, and returns them when they are recalled, until the session is over.
     pub async fn run_leases(self: Arc<Self>) {
         let error = tokio::select! {
+            biased;
             error = self.poll_leases() => error,
             error = self.return_idle_leases() => error,
         };
@@ -67,6 +68,7 @@ impl SharedMount {
             }
             let sent = Instant::now();
             let polled = tokio::select! {
+                biased;
                 polled = leases.poll(after) => polled,
                 () = self.expiry() => Ok(Polled::Reset { leader: last_leader, had_leases: false }),
             };
@@ -129,6 +131,7 @@ impl SharedMount {
             }
         };
         tokio::select! {
+            biased;
             returned = self.return_all(had_leases) => returned?,
             () = stay_alive => {}
         }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use namespace::{Command, Content, Expected, JOURNAL_COMMANDS_MAX, Journaled, NewKind, Reply};
 use request_id::RequestId;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, oneshot};
 
 use super::cache::Seq;
 use crate::{CallError, SessionError};
@@ -115,7 +115,9 @@ impl State {
 /// See the module.
 pub(super) struct Queue {
     state: Mutex<State>,
-    progress: watch::Sender<Progress>,
+    progress: Mutex<Progress>,
+    /// Wakes callers in the order in which they began to wait, so that a simulation can be repeated.
+    progressed: Notify,
     /// There is something to send, or a caller waits.
     pub(super) work: Notify,
     /// A request was answered, so that its entry can go.
@@ -139,7 +141,8 @@ impl Queue {
         };
         Arc::new(Queue {
             state: Mutex::new(state),
-            progress: watch::Sender::new(Progress { acked, ..Progress::default() }),
+            progress: Mutex::new(Progress { acked, ..Progress::default() }),
+            progressed: Notify::new(),
             work: Notify::new(),
             room: Notify::new(),
         })
@@ -200,22 +203,41 @@ impl Queue {
         })
     }
 
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn advance(&self, change: impl FnOnce(&mut Progress)) {
+        change(&mut self.progress());
+        self.progressed.notify_waiters();
+    }
+
+    async fn until(&self, is_reached: impl Fn(&Progress) -> bool) -> Progress {
+        loop {
+            let (progressed, now) = (self.progressed.notified(), self.progress().clone());
+            if is_reached(&now) {
+                return now;
+            }
+            progressed.await;
+        }
+    }
+
     pub(super) fn acked(&self) -> Seq {
-        self.progress.borrow().acked
+        self.progress().acked
     }
 
     pub(super) fn over(&self) -> Option<SessionError> {
-        self.progress.borrow().over.clone()
+        self.progress().over.clone()
     }
 
     /// Whether the service was read-only when it was last heard from.
     pub(super) fn is_refused(&self) -> bool {
-        self.progress.borrow().refusing.is_some()
+        self.progress().refusing.is_some()
     }
 
     /// The service accepts all changes again.
     pub(super) fn clear_refusal(&self) {
-        self.progress.send_modify(|progress| progress.refusing = None);
+        self.advance(|progress| progress.refusing = None);
     }
 
     /// Sends all waiting commands, even to a read-only service, so that a deletion can follow them.
@@ -243,15 +265,10 @@ impl Queue {
         if self.acked() >= seq {
             return Ok(());
         }
-        let mut progress = self.progress.subscribe();
-        let refusals = progress.borrow().refusals;
+        let refusals = self.progress().refusals;
         // A service that refuses is asked once more for each waiting caller.
         self.want(seq);
-        let now = progress
-            .wait_for(|now| now.acked >= seq || now.over.is_some() || now.refusals > refusals)
-            .await
-            .expect("the queue has the sender")
-            .clone();
+        let now = self.until(|now| now.acked >= seq || now.over.is_some() || now.refusals > refusals).await;
         match now {
             Progress { acked, .. } if acked >= seq => Ok(()),
             Progress { over: Some(over), .. } => Err(over),
@@ -263,9 +280,7 @@ impl Queue {
 
     /// Waits until the command at `seq`, and all before it, are durable at the service, or never will be. Does not hurry.
     pub(super) async fn passed(&self, seq: Seq) {
-        let mut progress = self.progress.subscribe();
-        // The queue has the sender, so there is an answer.
-        let _ = progress.wait_for(|now| now.acked >= seq || now.over.is_some()).await;
+        self.until(|now| now.acked >= seq || now.over.is_some()).await;
     }
 
     /// Waits until there is room for one more, or a reason that there will not be any.
@@ -363,7 +378,7 @@ impl Queue {
             told.extend(item.waiter.zip(reply));
         }
         drop(state);
-        self.progress.send_modify(|progress| {
+        self.advance(|progress| {
             progress.acked = last;
             progress.refusing = read_only.map(CallError::ReadOnly);
         });
@@ -390,7 +405,7 @@ impl Queue {
             refused.push(waiter);
         }
         drop(state);
-        self.progress.send_modify(|progress| {
+        self.advance(|progress| {
             progress.refusing = Some(why.clone());
             progress.refusals += 1;
         });
@@ -408,7 +423,7 @@ impl Queue {
     pub(super) fn end(&self, why: &SessionError) {
         let waiters: Vec<Waiter> =
             self.state().items.iter_mut().filter_map(|item| item.waiter.take()).collect();
-        self.progress.send_modify(|progress| {
+        self.advance(|progress| {
             progress.over.get_or_insert_with(|| why.clone());
         });
         for waiter in waiters {

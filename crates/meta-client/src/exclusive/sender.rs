@@ -101,6 +101,7 @@ async fn gather(queue: &Queue, clock: &dyn Clock) {
     let mut linger = clock.sleep(LINGER);
     loop {
         tokio::select! {
+            biased;
             () = &mut linger => return,
             () = queue.work.notified() => if queue.due().1 { return },
         }
