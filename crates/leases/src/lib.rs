@@ -29,3 +29,6 @@ pub const SERVICE_TERM: Duration = Duration::from_secs(10);
 
 /// How long a mount relies on its leases after it has sent a poll. The difference allows for clocks that run at different rates.
 pub const MOUNT_TERM: Duration = Duration::from_secs(9);
+
+#[cfg(test)]
+mod tests;
