@@ -5,6 +5,7 @@
 //! sent directly.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use arena::{CommandJournal, FoundCommandJournal};
 use clock::Clock;
@@ -30,6 +31,17 @@ pub(super) struct Shared {
     leases: Leases,
     /// Held while inode numbers are being reserved.
     reserving: tokio::sync::Mutex<()>,
+    /// Direct commands that remove or move a name. Each changes a file that is not known until its reply.
+    unlinking: AtomicU32,
+}
+
+/// Counts a command in [`Shared::unlinking`], until it is dropped.
+struct Unlinking<'a>(&'a Shared);
+
+impl Drop for Unlinking<'_> {
+    fn drop(&mut self) {
+        self.0.unlinking.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// What one command has tried so far.
@@ -92,7 +104,11 @@ impl Shared {
         route: &mut Route,
     ) -> Result<Plan, SessionError> {
         let creates = matches!(command, Command::Create { .. } | Command::CreateNameless { .. });
-        if let Some((fresh, absent)) = known.filter(|_| route.may_predict && self.leases.writes_back()) {
+        // The service may be changing this very file, and a prediction would give its change counter a second meaning.
+        let may_be_unlinked =
+            self.unlinking.load(Ordering::Relaxed) > 0 && command.targets().names.is_empty();
+        let may_predict = route.may_predict && self.leases.writes_back() && !may_be_unlinked;
+        if let Some((fresh, absent)) = known.filter(|_| may_predict) {
             // Without a number the prediction only shows whether it is worth reserving some.
             let number = creates.then_some(Ino(if state.reserved.is_empty() {
                 u64::MAX
@@ -191,7 +207,8 @@ impl WriteBackClient {
 
     fn sharing(mut self, session: SharedSession, consistency: Consistency) -> WriteBackClient {
         let leases = Leases::new(Arc::clone(&self.session), consistency);
-        self.shared = Some(Shared { session, leases, reserving: tokio::sync::Mutex::new(()) });
+        let (reserving, unlinking) = Default::default();
+        self.shared = Some(Shared { session, leases, reserving, unlinking });
         self
     }
 
@@ -331,6 +348,10 @@ impl WriteBackClient {
             command => command.targets().changed,
         };
         let _changing = shared.leases.begin_change(&inos);
+        let _unlinking = command.targets().names.iter().any(|name| name.is_unlinked).then(|| {
+            shared.unlinking.fetch_add(1, Ordering::Relaxed);
+            Unlinking(shared)
+        });
         inos.iter().for_each(|ino| state.cache.invalidate(*ino, self.queue.acked()));
         let last = self.queue.last();
         drop(state);
