@@ -165,12 +165,12 @@ impl Pages {
         self.state().files.get(&id).is_some_and(|file| !file.handles.is_empty())
     }
 
-    /// Notes the size of a file. Returns whether it has grown while it is open for reading.
-    pub(crate) fn note_size(&self, id: NodeId, size: u64) -> bool {
+    /// Notes the size of a file. Returns the old size if it has grown while it is open for reading.
+    pub(crate) fn note_size(&self, id: NodeId, size: u64) -> Option<u64> {
         let mut state = self.state();
-        let Some(file) = state.files.get_mut(&id) else { return false };
-        std::mem::replace(&mut file.size, size) < size
-            && file.handles.iter().any(|(handle, _)| handle.reads())
+        let file = state.files.get_mut(&id)?;
+        let old = std::mem::replace(&mut file.size, size);
+        (old < size && file.handles.iter().any(|(handle, _)| handle.reads())).then_some(old)
     }
 
     /// The node IDs of an inode, or of all inodes, that have pages under at least this lease.
@@ -312,8 +312,9 @@ impl SharedMount {
     /// Makes sure that the kernel knows that an open file has grown. It discards the attributes of a reply that another reply or an
     /// invalidation has overtaken, and a read would then end at the old size.
     pub(crate) async fn announce_growth(&self, id: NodeId, attr: &Attr) {
-        if self.pages.as_ref().is_some_and(|pages| pages.note_size(id, attr.size)) {
-            (self.notify)(vec![Notice::Size(id.0, attr.size)]).await;
+        if let Some(old) = self.pages.as_ref().and_then(|pages| pages.note_size(id, attr.size)) {
+            // A write of this mount may not have dropped its pages yet, and they have zeros behind the old end.
+            (self.notify)(vec![Notice::Pages(id.0, old..attr.size), Notice::Size(id.0, attr.size)]).await;
         }
     }
 
