@@ -17,7 +17,7 @@ pub struct Args {
     #[arg(long, value_name = "N|new", default_value = "1", value_parser = tooling::seed::parse)]
     pub seed: u64,
 
-    /// Simulate only this component: store, metadata, replicas, placement or placement-scale.
+    /// Simulate only this component: store, metadata, intents, leases, replicas, placement or placement-scale.
     #[arg(long)]
     pub component: Option<String>,
 
@@ -25,7 +25,7 @@ pub struct Args {
     #[arg(long)]
     pub bugs: bool,
 
-    /// Simulate this many groups of metadata replicas instead, or clusters with `--component placement`, one for each seed.
+    /// Simulate this many groups of metadata replicas instead, or worlds of `--component leases` or `placement`, one for each seed.
     #[arg(long, value_name = "N", conflicts_with_all = ["points", "bugs"])]
     pub seeds: Option<u64>,
 
@@ -52,6 +52,11 @@ impl Args {
     /// So many small clusters with overlapping faults.
     pub fn clusters(seeds: u64, seed: u64) -> Args {
         Args { component: Some("placement".into()), seeds: Some(seeds), ..Args::points(0, seed) }
+    }
+
+    /// So many worlds of shared mounts under leases.
+    pub fn shared_mounts(seeds: u64, seed: u64) -> Args {
+        Args { component: Some("leases".into()), seeds: Some(seeds), ..Args::points(0, seed) }
     }
 
     /// One cluster of so many nodes.

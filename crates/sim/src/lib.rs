@@ -8,6 +8,7 @@
 //! [`placement`] runs whole clusters instead, one for each seed, through faults of nodes and disks.
 
 pub mod intents;
+pub mod leases;
 pub mod meta;
 pub mod placement;
 pub mod replicas;
@@ -30,5 +31,6 @@ pub const COMPONENTS: &[Component] = &[
     Component { name: "store", run: store::run },
     Component { name: "metadata", run: meta::run },
     Component { name: "intents", run: intents::run },
+    Component { name: "leases", run: leases::run },
     Component { name: "replicas", run: replicas::run },
 ];

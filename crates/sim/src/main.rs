@@ -2,6 +2,7 @@
 //!
 //! `sim --seeds N [--minutes M] [--seed S]`: so many worlds of metadata replicas instead, each for M minutes of its time.
 //!
+//! `sim --component leases --seeds N [--seed S]`: so many worlds of shared mounts.
 //! `sim --component placement [--seeds N] [--seed S]`: so many clusters with overlapping faults.
 //! `sim --component placement-scale [--nodes N] [--seed S]`: one large cluster.
 
@@ -23,6 +24,12 @@ const REPLICAS: &str = "replicas";
 
 /// The component that runs a mount.
 const INTENTS: &str = "intents";
+
+/// The component that runs shared mounts.
+const LEASES: &str = "leases";
+
+/// So many worlds of shared mounts include every kind of event.
+const COVERING_WORLDS: u64 = 25;
 
 /// The options of the command line.
 struct Options {
@@ -63,10 +70,11 @@ impl Options {
                 ),
             }
         }
-        let has_seeds = options.includes(REPLICAS) || options.includes(clusters::FAULTS);
+        let has_seeds =
+            options.includes(REPLICAS) || options.includes(LEASES) || options.includes(clusters::FAULTS);
         ensure!(
             options.seeds.is_none() || has_seeds && !options.bugs,
-            "--seeds is for the components {REPLICAS} and {}, without --bugs",
+            "--seeds is for the components {REPLICAS}, {LEASES} and {}, without --bugs",
             clusters::FAULTS
         );
         ensure!(options.nodes >= 4, "--nodes must be at least 4, so that three copies fit after a loss");
@@ -95,6 +103,7 @@ fn main() -> ExitCode {
             _ if options.bugs => find_bugs(&options, &options.components()?),
             (Some(clusters::FAULTS), seeds) => Ok(clusters::run_faults(options.seed, seeds.unwrap_or(100))),
             (Some(clusters::SCALE), _) => Ok(clusters::run_scale(options.seed, options.nodes)),
+            (Some(LEASES), Some(seeds)) => Ok(run_shared_mounts(options.seed, seeds)),
             (_, Some(seeds)) => Ok(run_worlds(&options, seeds)),
             (_, None) => crash(&options, &options.components()?),
         }
@@ -141,6 +150,9 @@ fn crash(options: &Options, components: &[Component]) -> anyhow::Result<bool> {
 fn print_report(component: &Component, report: &Report, took: Duration) {
     for (operation, prefixes) in report.pairs() {
         println!("  {operation:<24} {prefixes:>9} pairs");
+    }
+    for (event, count) in report.events() {
+        println!("  {event:<28} {count:>5}");
     }
     println!(
         "  {}: {} pairs, {} crashes, {} violations, {:.1} s",
@@ -194,6 +206,37 @@ fn run_worlds(options: &Options, seeds: u64) -> bool {
     wrong == 0
 }
 
+/// Runs worlds of shared mounts, one for each seed; true if no promise was broken.
+fn run_shared_mounts(first: u64, seeds: u64) -> bool {
+    let (began, mut wrong, mut counts) = (Instant::now(), 0, BTreeMap::new());
+    println!("{seeds} worlds of shared mounts from seed {first}");
+    for seed in (0..seeds).map(|number| first.wrapping_add(number)) {
+        let seen = sim::leases::one(seed);
+        for (name, count) in seen.calls.into_iter().chain(seen.events) {
+            *counts.entry(name).or_insert(0) += count;
+        }
+        if let Some(text) = seen.wrong {
+            wrong += 1;
+            println!("  VIOLATED seed {seed}: {text}");
+            println!("    again: cargo xtask sim --component {LEASES} --seeds 1 --seed {seed}");
+        }
+    }
+    for (name, count) in &counts {
+        println!("  {name:<28} {count:>9}");
+    }
+    for event in sim::leases::EVENTS {
+        if seeds >= COVERING_WORLDS && counts.get(event).is_none_or(|count| *count == 0) {
+            wrong += 1;
+            println!("  VIOLATED: no world had any {event}");
+        }
+    }
+    println!(
+        "sim: {seeds} worlds of shared mounts, {wrong} violations, {:.1} s",
+        began.elapsed().as_secs_f64()
+    );
+    wrong == 0
+}
+
 /// Plants each bug in turn; true if every one was caught by some component. Each has a short look first: no component sees
 /// all bugs.
 fn find_bugs(options: &Options, components: &[Component]) -> anyhow::Result<bool> {
@@ -210,6 +253,7 @@ fn find_bugs(options: &Options, components: &[Component]) -> anyhow::Result<bool
         let fits = |component: &&Component| {
             (!bug.needs_replicas() || component.name == REPLICAS)
                 && bug.is_in_intent_log() == (component.name == INTENTS)
+                && bug.is_in_leases() == (component.name == LEASES)
         };
         let components: Vec<&Component> = components.iter().filter(fits).collect();
         if components.is_empty() {

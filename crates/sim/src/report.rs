@@ -25,6 +25,8 @@ pub struct Report {
     pairs: BTreeMap<String, u64>,
     /// Crashes in all: one pair may be cut in several ways (clean, torn, lost, failed).
     crashes: u64,
+    /// How often other things happened that show what the run has covered.
+    events: BTreeMap<&'static str, u64>,
     violations: Vec<Violation>,
     violations_seen: u64,
 }
@@ -41,6 +43,16 @@ impl Report {
     pub fn crashed(&mut self, operation: &str, prefixes: u64, crashes: u64) {
         *self.pairs.entry(operation.to_owned()).or_default() += prefixes;
         self.crashes += crashes;
+    }
+
+    /// Notes that something happened `count` times that is not a point.
+    pub fn saw(&mut self, event: &'static str, count: u64) {
+        *self.events.entry(event).or_default() += count;
+    }
+
+    /// How often each such thing happened.
+    pub fn events(&self) -> &BTreeMap<&'static str, u64> {
+        &self.events
     }
 
     /// Notes a broken promise.
@@ -81,6 +93,7 @@ impl Report {
         for (operation, prefixes) in other.pairs {
             *self.pairs.entry(operation).or_default() += prefixes;
         }
+        other.events.into_iter().for_each(|(event, count)| self.saw(event, count));
         self.crashes += other.crashes;
         self.violations_seen += other.violations_seen;
         let room = VIOLATIONS_KEPT - self.violations.len();

@@ -10,18 +10,19 @@ use crate::sim;
 const CRASHES: &str = "sim::crashes";
 const REPLICAS: &str = "sim::replicas";
 const PLACEMENT: &str = "sim::placement";
+const LEASES: &str = "sim::leases";
 const BUGS: &str = "sim-bugs";
 
 /// The names of the suites.
-pub const SUITES: [&str; 4] = [CRASHES, REPLICAS, PLACEMENT, BUGS];
+pub const SUITES: [&str; 5] = [CRASHES, REPLICAS, PLACEMENT, LEASES, BUGS];
 
 /// Runs one of [`SUITES`].
 pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut String) -> anyhow::Result<()> {
     ensure!(one.tests.is_empty(), "this suite runs only as a whole; `cargo xtask sim` has finer controls");
     let seed = run.args.seed;
     let simulations = match (one.entry.suite.name.as_str(), run.args.long) {
-        (CRASHES, false) => vec![sim::Args::points(if run.args.full { 28_000 } else { 10_000 }, seed)],
-        (CRASHES, true) => vec![sim::Args::points(200_000, seed)],
+        (CRASHES, false) => vec![sim::Args::points(if run.args.full { 35_000 } else { 12_500 }, seed)],
+        (CRASHES, true) => vec![sim::Args::points(250_000, seed)],
         (REPLICAS, false) => vec![sim::Args::worlds(20, 1, seed)],
         (REPLICAS, true) => vec![sim::Args::worlds(2_000, 1, seed), sim::Args::worlds(50, 10, seed)],
         (PLACEMENT, true) => vec![sim::Args::clusters(20_000, seed), sim::Args::large_cluster(50, seed)],
@@ -29,6 +30,8 @@ pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut St
             vec![sim::Args::clusters(2_000, seed), sim::Args::large_cluster(50, seed)]
         }
         (PLACEMENT, false) => vec![sim::Args::clusters(12, seed)],
+        (LEASES, true) => vec![sim::Args::shared_mounts(5_000, seed)],
+        (LEASES, false) => vec![sim::Args::shared_mounts(if run.args.full { 500 } else { 30 }, seed)],
         _ if run.args.full || run.args.long => {
             let bugs = sim::Args { bugs: true, ..sim::Args::points(20_000, seed) };
             vec![bugs.clone(), sim::Args { component: Some("placement".into()), ..bugs }]

@@ -1,0 +1,175 @@
+//! The metadata service: the real state machine over rows in memory, behind a new lease server for each leadership.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::bail;
+use lease_server::LeaseServer;
+use meta_client::{CallError, MetaFuture, MetaService};
+use namespace::{Answer, Command, Cred, Entry, Envelope, MemoryRows, PlacementChange, Query, Reply};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+use types::{Nanos, SessionId, VolumeId};
+
+use super::{Dice, lock};
+
+pub(super) const VOLUME: VolumeId = VolumeId(1);
+
+/// The time of day at which every world begins.
+pub(super) const START: Nanos = Nanos(1 << 60);
+
+pub(super) struct Service {
+    dice: Dice,
+    began: Instant,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    rows: MemoryRows,
+    term: u64,
+    leader: Option<Arc<LeaseServer>>,
+    /// Commands that are logged and not applied yet, in their order.
+    log: VecDeque<(Envelope, oneshot::Sender<Reply>)>,
+    /// When each fenced session was closed.
+    closed: BTreeMap<SessionId, Instant>,
+    /// The counters of earlier leaders.
+    figures: BTreeMap<&'static str, u64>,
+}
+
+/// The service as the lease server of one term sees it.
+struct Leadership {
+    service: Arc<Service>,
+    term: u64,
+}
+
+fn deposed() -> CallError {
+    CallError::Stopped("this replica no longer leads".into())
+}
+
+impl Service {
+    /// A service at feature level 1, with one disk and one volume.
+    pub(super) fn start(seed: u64) -> Arc<Service> {
+        let service =
+            Arc::new(Service { dice: Dice::new(seed), began: Instant::now(), state: Mutex::default() });
+        let (name, cred) = (b"leases".to_vec(), Cred { uid: 0, gid: 0 });
+        for command in [
+            Command::Placement(PlacementChange::RaiseLevel { level: 1 }),
+            Command::AddDisk { disk: [0; 16], bytes: 1 << 30 },
+            Command::AddGroup { disks: vec![[0; 16]] },
+            Command::CreateVolume { name, limit: 1 << 30, hash_key: [1; 16], mode: 0o700, cred },
+        ] {
+            service.apply(Envelope { slot: None, command });
+        }
+        service.elect();
+        service
+    }
+
+    pub(super) fn leader(&self) -> Option<Arc<LeaseServer>> {
+        lock(&self.state).leader.clone()
+    }
+
+    /// Deposes the leader, and elects another after `gap`. A prefix of the commands that it has logged is applied without a reply.
+    pub(super) async fn change_leader(self: &Arc<Self>, gap: Duration) {
+        let figures = self.figures();
+        let (log, _leader) = {
+            let mut state = lock(&self.state);
+            (state.term, state.figures) = (state.term + 1, figures);
+            (std::mem::take(&mut state.log), state.leader.take())
+        };
+        let kept = self.dice.below(log.len() as u64 + 1) as usize;
+        log.into_iter().take(kept).for_each(|(envelope, _)| _ = self.apply(envelope));
+        sleep(gap).await;
+        self.elect();
+    }
+
+    fn elect(self: &Arc<Self>) {
+        let mut state = lock(&self.state);
+        state.leader =
+            Some(LeaseServer::start(Arc::new(Leadership { service: Arc::clone(self), term: state.term })));
+    }
+
+    /// When each fenced session was closed.
+    pub(super) fn closed(&self) -> BTreeMap<SessionId, Instant> {
+        lock(&self.state).closed.clone()
+    }
+
+    pub(super) fn is_closed(&self, session: SessionId) -> bool {
+        lock(&self.state).closed.contains_key(&session)
+    }
+
+    /// The counters of all leaders so far.
+    pub(super) fn figures(&self) -> BTreeMap<&'static str, u64> {
+        let mut all = lock(&self.state).figures.clone();
+        if let Some(figures) = self.leader().map(|leader| leader.figures()) {
+            for (name, count) in [
+                ("read leases", figures.read_grants),
+                ("write leases", figures.write_grants),
+                ("recalls", figures.recalls),
+                ("expired readers", figures.expired),
+                ("fenced writers", figures.fenced),
+            ] {
+                *all.entry(name).or_default() += count;
+            }
+        }
+        all
+    }
+
+    /// Runs fsck on the volume.
+    pub(super) fn check(&self) -> anyhow::Result<()> {
+        match namespace::check(&lock(&self.state).rows, VOLUME, &mut |_| {})?.first() {
+            Some(problem) => bail!("fsck: {problem}"),
+            None => Ok(()),
+        }
+    }
+
+    /// Ends the last leadership, whose lease server refers to this.
+    pub(super) fn stop(&self) {
+        let _leader = lock(&self.state).leader.take();
+    }
+
+    fn apply(&self, envelope: Envelope) -> Reply {
+        let state = &mut *lock(&self.state);
+        if let Command::CloseSession { session, .. } = envelope.command {
+            state.closed.entry(session).or_insert_with(Instant::now);
+        }
+        let time = Nanos(START.0 + self.began.elapsed().as_nanos() as i64);
+        let entry = Entry { time, commands: vec![envelope] };
+        let (batch, mut replies) = namespace::apply(&state.rows, &entry).expect("rows in memory can be read");
+        state.rows.commit(&batch);
+        replies.remove(0)
+    }
+}
+
+impl MetaService for Leadership {
+    fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
+        let (service, term, (tell, reply)) = (Arc::clone(&self.service), self.term, oneshot::channel());
+        let mut state = lock(&self.service.state);
+        if state.term == term {
+            state.log.push_back((envelope, tell));
+            tokio::spawn(async move {
+                service.dice.delay(3, 60).await;
+                let next = Some(lock(&service.state))
+                    .filter(|state| state.term == term)
+                    .and_then(|mut state| state.log.pop_front());
+                if let Some((envelope, tell)) = next {
+                    let _ = tell.send(service.apply(envelope));
+                }
+            });
+        }
+        Box::pin(async move { reply.await.map_err(|_| deposed()) })
+    }
+
+    fn read(&self, query: Query) -> MetaFuture<Answer> {
+        let (service, term) = (Arc::clone(&self.service), self.term);
+        Box::pin(async move {
+            service.dice.delay(0, 10).await;
+            let answer = Some(lock(&service.state))
+                .filter(|state| state.term == term)
+                .map(|state| namespace::query(&state.rows, &query).expect("rows in memory can be read"));
+            service.dice.delay(0, 10).await;
+            answer.ok_or_else(deposed)
+        })
+    }
+}
