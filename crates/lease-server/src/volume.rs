@@ -15,8 +15,8 @@ use crate::figures::{SessionLeases, VolumeLeases};
 use crate::server::Common;
 
 /// After this time a request that waits is sent back to be retried. A connection carries a limited number of calls, and the
-/// release that they wait for may need one of them.
-const WAIT_MAX: Duration = Duration::from_secs(1);
+/// release that they wait for may need one of them. The longest recall, that of a name, takes 1.1 s.
+const WAIT_MAX: Duration = Duration::from_millis(1500);
 
 /// The pause before a session that could not be closed is tried again.
 const FENCE_RETRY: Duration = Duration::from_millis(500);

@@ -9,6 +9,10 @@ use crate::nodeid::NodeId;
 
 impl SharedMount {
     pub(crate) async fn getattr(&self, ctx: Ctx, id: NodeId) -> Result<Outcome, Errno> {
+        // A read that waits for this reply goes on to use the cached pages.
+        if self.leases().is_doubtful(id.ino()) {
+            Box::pin(self.recall_pages(id)).await;
+        }
         let shown = self.shown(ctx, || Op::GetAttr { ino: id.ino() }).await?;
         self.references.note_attr(&shown.attr);
         self.announce_growth(id, &shown.attr).await;
@@ -24,7 +28,7 @@ impl SharedMount {
         match self.run_with_room(op, ctx).await? {
             Outcome::Attr { attr, .. } => {
                 self.references.note_attr(&attr);
-                self.pages.iter().for_each(|pages| _ = pages.note_size(id, attr.size));
+                self.pages.iter().for_each(|pages| pages.note_size(id, attr.size));
                 // Older kernels do not check this reply against invalidations that have overtaken it.
                 Ok(Outcome::Attr { attr, ttl: NO_TIME.attr })
             }

@@ -165,12 +165,13 @@ impl Pages {
         self.state().files.get(&id).is_some_and(|file| !file.handles.is_empty())
     }
 
-    /// Notes the size of a file. Returns the old size if it has grown while it is open for reading.
-    pub(crate) fn note_size(&self, id: NodeId, size: u64) -> Option<u64> {
-        let mut state = self.state();
-        let file = state.files.get_mut(&id)?;
-        let old = std::mem::replace(&mut file.size, size);
-        (old < size && file.handles.iter().any(|(handle, _)| handle.reads())).then_some(old)
+    /// Notes a size that the kernel takes for certain.
+    pub(crate) fn note_size(&self, id: NodeId, size: u64) {
+        self.with_file(id, |file| file.size = size);
+    }
+
+    fn with_file<T>(&self, id: NodeId, action: impl FnOnce(&mut File) -> T) -> Option<T> {
+        self.state().files.get_mut(&id).map(action)
     }
 
     /// The node IDs of an inode, or of all inodes, that have pages under at least this lease.
@@ -312,10 +313,19 @@ impl SharedMount {
     /// Makes sure that the kernel knows that an open file has grown. It discards the attributes of a reply that another reply or an
     /// invalidation has overtaken, and a read would then end at the old size.
     pub(crate) async fn announce_growth(&self, id: NodeId, attr: &Attr) {
-        if let Some(old) = self.pages.as_ref().and_then(|pages| pages.note_size(id, attr.size)) {
-            // A write of this mount may not have dropped its pages yet, and they have zeros behind the old end.
-            (self.notify)(vec![Notice::Pages(id.0, old..attr.size), Notice::Size(id.0, attr.size)]).await;
-        }
+        let Some(pages) = &self.pages else { return };
+        let is_read = |file: &File| file.handles.iter().any(|(handle, _)| handle.reads());
+        let grown_from = |file: &mut File| {
+            if attr.size <= file.size || !is_read(file) {
+                file.size = attr.size;
+            }
+            Some(file.size).filter(|old| *old < attr.size)
+        };
+        let Some(old) = pages.with_file(id, grown_from).flatten() else { return };
+        // A write of this mount may not have dropped its pages yet, and they have zeros behind the old end.
+        (self.notify)(vec![Notice::Pages(id.0, old..attr.size), Notice::Size(id.0, attr.size)]).await;
+        // Noted only now, so that no other reply relies on a notice that is still under way.
+        pages.with_file(id, |file| file.size = if file.size == old { attr.size } else { file.size });
     }
 
     /// Drops the pages that were filled while a direct write was under way. The kernel now takes the file to reach to `end`.

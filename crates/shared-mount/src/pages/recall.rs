@@ -29,10 +29,6 @@ const WRITE_HOLD: Duration = Duration::from_millis(10);
 const GRANT_WAIT: Duration = Duration::from_millis(20);
 
 impl Pages {
-    fn with_file<T>(&self, id: NodeId, action: impl FnOnce(&mut File) -> T) -> Option<T> {
-        self.state().files.get_mut(&id).map(action)
-    }
-
     /// Waits until the pages that a lease on the inode was taken for have had their turn.
     pub(crate) async fn let_fills_finish(&self, ino: Ino) {
         let until = Instant::now() + GRANT_WAIT;
@@ -68,7 +64,7 @@ impl SharedMount {
     }
 
     /// Has the kernel write and drop all pages of a file. Later fills need a lease again.
-    pub(super) async fn recall_pages(&self, id: NodeId) {
+    pub(crate) async fn recall_pages(&self, id: NodeId) {
         let Some(pages) = &self.pages else { return };
         let Some(dropping) = pages.with_file(id, |file| Arc::clone(&file.dropping)) else { return };
         let _one = dropping.lock().await;

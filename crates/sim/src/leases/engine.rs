@@ -202,7 +202,7 @@ impl Mount {
         });
         let open_files = match self.mode {
             Consistency::Uncached => None,
-            _ => Some(OpenFiles::open(File::from(self.open_files.try_clone()?))?),
+            _ => Some(OpenFiles::open(File::from(self.open_files.try_clone()?), self.clock.elapsed())?),
         };
         let shared = Arc::new(SharedMount::new(shared_mount::Parts {
             vfs: Arc::clone(&vfs),
