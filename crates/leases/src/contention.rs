@@ -13,6 +13,9 @@ const STREAK: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
+/// A pause ends early when the inode has not changed for this long.
+const QUIET: Duration = Duration::from_millis(100);
+
 /// How long an inode is still reported after its pause.
 const REPORTED: Duration = Duration::from_secs(10);
 
@@ -28,7 +31,16 @@ pub struct Contended {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Streak {
     recalls: u32,
-    paused_until: Duration,
+    /// The latest end of its pause.
+    limit: Duration,
+    /// Its last recall, or its last change during the pause.
+    changed: Duration,
+}
+
+impl Streak {
+    fn paused_until(&self) -> Duration {
+        self.limit.min(self.changed + QUIET)
+    }
 }
 
 /// The recent recalls of a volume.
@@ -38,22 +50,29 @@ pub(crate) struct Contention(BTreeMap<Ino, Streak>);
 impl Contention {
     /// Notes that a request has caused recalls of an inode.
     pub(crate) fn note(&mut self, ino: Ino, now: Duration) {
-        let last = self.0.get(&ino).filter(|streak| now < streak.paused_until + STREAK);
+        let last = self.0.get(&ino).filter(|streak| now < streak.paused_until() + STREAK);
         let before = last.map_or(0, |streak| streak.recalls);
         let pause = match before.checked_sub(1) {
             Some(doublings) => PAUSE_MAX.min(PAUSE_MIN * (1 << doublings.min(8))),
             None => Duration::ZERO,
         };
-        self.0.insert(ino, Streak { recalls: before.saturating_add(1), paused_until: now + pause });
+        self.0.insert(ino, Streak { recalls: before.saturating_add(1), limit: now + pause, changed: now });
+    }
+
+    /// Notes a change that needed no recall, which prolongs a pause.
+    pub(crate) fn note_change(&mut self, ino: Ino, now: Duration) {
+        if let Some(streak) = self.0.get_mut(&ino).filter(|streak| now < streak.limit) {
+            streak.changed = now;
+        }
     }
 
     pub(crate) fn is_paused(&self, ino: Ino, now: Duration) -> bool {
-        self.0.get(&ino).is_some_and(|streak| now < streak.paused_until)
+        self.0.get(&ino).is_some_and(|streak| now < streak.paused_until())
     }
 
     pub(crate) fn prune(&mut self, now: Duration) {
         self.0.retain(|_, streak| {
-            now < streak.paused_until + if streak.recalls > 1 { REPORTED } else { STREAK }
+            now < streak.paused_until() + if streak.recalls > 1 { REPORTED } else { STREAK }
         });
     }
 

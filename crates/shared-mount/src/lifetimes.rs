@@ -29,7 +29,7 @@ const EXPIRY_STEP: Duration = Duration::from_millis(20);
 /// The pause before an inode that the kernel has not entered yet is invalidated again.
 const RETRY: Duration = Duration::from_millis(1);
 
-/// After a recall, the names of an inode are not cached for this long. Each further recall would wait for them.
+/// After the names of an inode were recalled, they are not cached for this long. Each further recall would wait for them.
 const RECALLED_PAUSE: Duration = Duration::from_secs(3);
 
 /// Attributes that were read for the kernel.
@@ -57,7 +57,7 @@ pub(crate) struct Lifetimes {
 struct Given {
     attr: Option<Instant>,
     names: Vec<(Place, Instant)>,
-    /// When its lease was last recalled.
+    /// When its names were last recalled.
     recalled: Option<Instant>,
 }
 

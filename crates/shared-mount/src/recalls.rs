@@ -76,7 +76,8 @@ impl SharedMount {
                 Ok(Polled::Recalls(_, recalls)) if recalls.is_empty() => sleep_until(sent + POLL_MIN).await,
                 Ok(Polled::Recalls(generation, recalls)) => {
                     after = recalls.iter().map(|recall| recall.serial).fold(after, u64::max);
-                    recalls.iter().for_each(|recall| self.lifetimes.note_recall(recall.ino));
+                    let of_names = recalls.iter().filter(|recall| recall.keeps == Lease::None);
+                    of_names.for_each(|recall| self.lifetimes.note_recall(recall.ino));
                     if sent > read_by_others.0 + SCAN_WINDOW {
                         read_by_others = (sent, 0);
                     }

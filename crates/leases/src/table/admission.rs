@@ -114,7 +114,9 @@ impl Table {
     pub fn end(&mut self, ticket: Ticket, now: Duration) {
         let waiting = self.waiting.len();
         self.waiting.retain(|(other, _)| *other != ticket);
-        if self.running.remove(&ticket).is_some() || self.waiting.len() < waiting {
+        let applied = self.running.remove(&ticket);
+        applied.iter().flat_map(Request::changed).for_each(|ino| self.contention.note_change(ino, now));
+        if applied.is_some() || self.waiting.len() < waiting {
             self.advance(now);
         }
     }
