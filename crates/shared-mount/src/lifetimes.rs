@@ -162,16 +162,19 @@ impl SharedMount {
             _ if !id.is_primary() || !place.parent.is_primary() => Duration::ZERO,
             Consistency::Strict | Consistency::Uncached => Duration::ZERO,
             Consistency::CloseToOpen => LIFETIME,
-            Consistency::Cached
-                if self.lifetimes.given().get(&id.ino()).is_some_and(|given| given.recalled.is_some()) =>
-            {
-                Duration::ZERO
-            }
+            Consistency::Cached if self.is_name_contended(id.ino(), &place) => Duration::ZERO,
             Consistency::Cached => self.give(id.ino(), stamp, |given, now| {
                 given.names.retain(|(other, at)| *other != place && now < end_of(*at));
                 given.names.push((place, now));
             }),
         }
+    }
+
+    /// Whether a recall of the name is likely, and would be slow: callers keep the lock of a directory that several mounts change.
+    fn is_name_contended(&self, ino: Ino, place: &Place) -> bool {
+        let leases = self.leases();
+        leases.lifetime(place.parent.ino(), leases.stamp()).is_zero()
+            || self.lifetimes.given().get(&ino).is_some_and(|given| given.recalled.is_some())
     }
 
     fn give(&self, ino: Ino, stamp: u64, note: impl FnOnce(&mut Given, Instant)) -> Duration {

@@ -12,6 +12,7 @@ mod workload;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use ::bench::Scale;
 use anyhow::{Context, ensure};
@@ -64,6 +65,9 @@ const SCALE: Scale =
 
 /// The same for subjects that need a round trip for each call.
 const SMALL: Scale = Scale { names: 100, listed: 300, unpacked: 200, read_passes: 8, ..SCALE };
+
+/// Both mounts change the root directory between rounds, which suspends its leases for a moment. Some rounds are shorter than that.
+const SETTLE: Duration = Duration::from_millis(250);
 
 /// The rows that change files.
 const WRITES: [Workload; 5] = [CREATE, UNTAR, SMALL_APPENDS, APPEND, STREAM];
@@ -209,6 +213,7 @@ fn one_round(
         fs::create_dir(prepared).context("create a directory")?;
         workload.prepare(prepared, scale).context("prepare the files")?;
     }
+    std::thread::sleep(SETTLE);
     let rate = std::thread::scope(|scope| {
         let threads: Vec<_> =
             workers.iter().map(|[_, dir]| scope.spawn(|| workload.measure(dir, scale))).collect();
