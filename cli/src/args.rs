@@ -21,6 +21,7 @@ mod quota;
 #[cfg(test)]
 mod reference;
 mod session;
+mod snapshot;
 mod up;
 mod volume;
 
@@ -37,8 +38,9 @@ pub use offline::{DumpArgs, DumpWhat, FsckArgs};
 pub use operator::{OperatorArgs, OperatorWhat};
 pub use quota::{Limit, QuotaArgs, QuotaOf, QuotaWhat};
 pub use session::{SessionArgs, SessionWhat};
+pub use snapshot::{SnapshotArgs, SnapshotName, SnapshotWhat};
 pub use up::{Begin, ClientArgs, ClientWhat, HolderArgs, MountArg, UpArgs};
-pub use volume::{VolumeArgs, VolumeSize, VolumeTarget, VolumeWhat};
+pub use volume::{CloneSource, VolumeArgs, VolumeSize, VolumeTarget, VolumeWhat};
 
 /// Holdfast: a shared POSIX filesystem on your own disks.
 #[derive(Parser, Debug)]
@@ -79,8 +81,10 @@ pub enum Command {
     Operator(OperatorArgs),
     /// Show the status of a running Holdfast process.
     Status(StatusArgs),
-    /// List, create, resize and delete volumes.
+    /// List, create, clone, resize, delete and recover volumes.
     Volume(VolumeArgs),
+    /// Take, list, compare, restore and delete snapshots.
+    Snapshot(SnapshotArgs),
     /// List, drain, retire and rebalance disks.
     Disk(DiskArgs),
     /// List storage nodes, prepare them for a shutdown, and set their zones.

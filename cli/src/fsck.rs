@@ -236,9 +236,10 @@ async fn check_disks(agent: &NodeAgent, findings: &mut Findings) -> anyhow::Resu
 
 async fn check_extents(rows: &dyn Rows, groups: &[Group], findings: &mut Findings) -> anyhow::Result<()> {
     let (mut lacking, mut out_of_reach) = (BTreeMap::<DiskId, u64>::new(), BTreeMap::<DiskId, u64>::new());
-    for volume in volumes(rows)? {
+    // In the order of their IDs, so that a clone follows the volumes whose extents it shares.
+    let mut lost = BTreeSet::new();
+    for volume in volumes(rows)?.into_iter().collect::<BTreeSet<_>>() {
         let mut progress = Progress::new("extents");
-        let mut lost = BTreeSet::new();
         let mut live: Vec<ExtentRow> = Vec::new();
         namespace::extents(rows, volume, &mut |row, alive| {
             if alive {

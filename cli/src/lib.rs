@@ -8,7 +8,7 @@
 //! | `args` | commands and flags |
 //! | `up` | `holdfast up`: the holder process, and the engine process that combines metadata, disks and mounts |
 //! | `serve` | `holdfast metadata serve` and `holdfast agent` |
-//! | `cert`, `operator`, `status`, `volume`, `locks`, `quota`, `session`, `sync`, `bench` | the commands of these names |
+//! | `cert`, `operator`, `status`, `volume`, `snapshot`, `locks`, `quota`, `session`, `sync`, `bench` | the commands of these names |
 //! | `disk`, `node`, `job`, `policy`, `scrub`, `server` | the commands that move and verify data; their requests to the server |
 //! | `commits`, `upgrade` | `holdfast bench-commits`; `holdfast client upgrade` |
 //! | `backup`, `restore`, `replicas` | `holdfast metadata`: backup, restore; listing, removal and recovery of replicas |
@@ -44,6 +44,7 @@ pub mod scrub;
 pub mod serve;
 pub mod server;
 pub mod session;
+pub mod snapshot;
 pub mod status;
 pub mod sync;
 pub mod table;
@@ -77,6 +78,7 @@ pub fn run() -> ExitCode {
         Command::Operator(args) => operator::run(&args.what),
         Command::Status(args) => status::run(&args),
         Command::Volume(args) => volume::run(&args),
+        Command::Snapshot(args) => snapshot::run(&args),
         Command::Disk(args) => disk::run(&args),
         Command::Node(args) => node::run(&args),
         Command::Job(args) => job::run(&args),

@@ -205,14 +205,16 @@ fn compare(rows: &dyn Rows, agent: &NodeAgent) -> anyhow::Result<Vec<Damaged>> {
         bail!("unexpected result of the placement group query");
     };
     let groups = agent.groups(groups);
-    let Answer::Volumes(volumes) = query(rows, &Query::Volumes).context("cannot read the volumes")? else {
+    let Answer::Volumes(mut volumes) = query(rows, &Query::Volumes).context("cannot read the volumes")?
+    else {
         bail!("unexpected result of the volume query");
     };
-    let mut damaged = Vec::new();
+    // A clone follows the volumes whose extents it shares.
+    volumes.sort_by_key(|volume| volume.id);
+    let (mut damaged, mut lost) = (Vec::new(), BTreeSet::<ExtentId>::new());
     let mut progress = Progress::new("extents checked");
     let mut done = 0;
     for volume in volumes {
-        let mut lost: BTreeSet<ExtentId> = BTreeSet::new();
         namespace::extents(rows, volume.id, &mut |row, alive| {
             if alive && is_lost(&row, &groups, agent) {
                 lost.insert(row.id);

@@ -1,15 +1,16 @@
-//! `holdfast volume`: lists, creates, resizes and deletes volumes.
+//! `holdfast volume`: lists, creates, clones, changes, deletes and recovers volumes.
 
-use std::io::{IsTerminal, stdin};
+mod deleted;
+
 use std::process::ExitCode;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::bail;
 use daemon::runtime::on_this_thread;
 use status::admin::{AdminAnswer, AdminRequest};
 use status::volume::{VolumeChange, VolumeReport, VolumeRequest};
-use types::ByteSize;
+use types::{ByteSize, Period};
 
-use crate::args::{VolumeArgs, VolumeTarget, VolumeWhat};
+use crate::args::{CloneSource, VolumeArgs, VolumeTarget, VolumeWhat};
 use crate::output::{note, print, print_line};
 use crate::server::{Server, UNEXPECTED, print_json};
 use crate::table::Table;
@@ -19,8 +20,9 @@ pub fn run(args: &VolumeArgs) -> anyhow::Result<ExitCode> {
     let server = Server::of(&args.server)?;
     on_this_thread()?.block_on(async {
         match &args.what {
-            VolumeWhat::List { json: true } => print_json(&list(&server).await?),
-            VolumeWhat::List { json: false } => print(table(&list(&server).await?)),
+            VolumeWhat::List { deleted, json: true } => print_json(&list(&server, *deleted).await?),
+            VolumeWhat::List { deleted: false, .. } => print(table(&list(&server, false).await?)),
+            VolumeWhat::List { deleted: true, .. } => print(deleted::table(&list(&server, true).await?)),
             VolumeWhat::Create { target, size, redundancy, consistency, json } => {
                 let consistency = consistency.map(|mode| mode.to_string());
                 let create = VolumeChange::Create { bytes: size.0, copies: *redundancy, consistency };
@@ -29,14 +31,49 @@ pub fn run(args: &VolumeArgs) -> anyhow::Result<ExitCode> {
             VolumeWhat::Resize { target, size, json } => {
                 show(change(&server, target, VolumeChange::Resize { bytes: size.0 }).await?, *json)
             }
-            VolumeWhat::Delete { target, yes } => delete(&server, target, *yes).await,
+            VolumeWhat::Clone { source, target, read_only, size, consistency, json } => {
+                let (CloneSource { volume: source, snapshot }, bytes) =
+                    (source.clone(), size.map(|size| size.0));
+                let consistency = consistency.map(|mode| mode.to_string());
+                let clone =
+                    VolumeChange::Clone { source, snapshot, bytes, consistency, read_only: *read_only };
+                show(change(&server, target, clone).await?, *json)
+            }
+            VolumeWhat::Flatten { target } => {
+                match report(change(&server, target, VolumeChange::Flatten).await?)? {
+                    VolumeReport { name, flattening: true, .. } => {
+                        print_line(format_args!("{name}: flattening in the background"))
+                    }
+                    VolumeReport { name, .. } => print_line(format_args!("{name}: it reads no other volume")),
+                }
+            }
+            VolumeWhat::Set { target, snapshot_schedule, snapshot_limit, trash_retention, json } => {
+                let [snapshot_schedule, snapshot_limit, trash_retention] =
+                    [snapshot_schedule, snapshot_limit, trash_retention].map(Clone::clone);
+                let volume = report(
+                    change(
+                        &server,
+                        target,
+                        VolumeChange::Set { snapshot_schedule, snapshot_limit, trash_retention },
+                    )
+                    .await?,
+                )?;
+                if *json { print_json(&volume) } else { print_settings(&volume) }
+            }
+            VolumeWhat::Delete { target, yes } => deleted::delete(&server, target, *yes).await,
+            VolumeWhat::Undelete { target, new_name } => {
+                deleted::undelete(&server, target, new_name.as_deref()).await
+            }
+            VolumeWhat::Purge { target, yes } => deleted::purge(&server, target, *yes).await,
         }
     })?;
     Ok(ExitCode::SUCCESS)
 }
 
-async fn list(server: &Server) -> anyhow::Result<Vec<VolumeReport>> {
-    match server.ask(AdminRequest::Volume(VolumeRequest::List)).await? {
+/// The volumes that are in use, or the deleted ones.
+pub(crate) async fn list(server: &Server, deleted: bool) -> anyhow::Result<Vec<VolumeReport>> {
+    let request = if deleted { VolumeRequest::ListDeleted } else { VolumeRequest::List };
+    match server.ask(AdminRequest::Volume(request)).await? {
         AdminAnswer::Volumes { volumes } => Ok(volumes),
         _ => bail!(UNEXPECTED),
     }
@@ -47,8 +84,13 @@ async fn change(server: &Server, target: &VolumeTarget, change: VolumeChange) ->
     server.ask(AdminRequest::Volume(VolumeRequest::Change { name, change, bypass_kubernetes })).await
 }
 
-fn show(answer: AdminAnswer, json: bool) -> anyhow::Result<()> {
+fn report(answer: AdminAnswer) -> anyhow::Result<VolumeReport> {
     let AdminAnswer::Volume(volume) = answer else { bail!(UNEXPECTED) };
+    Ok(volume)
+}
+
+fn show(answer: AdminAnswer, json: bool) -> anyhow::Result<()> {
+    let volume = report(answer)?;
     if volume.limit_bytes < volume.size_bytes {
         note(format_args!(
             "a quota limits volume {} to {}; to use its full size, run `holdfast quota set MOUNT --bytes none`",
@@ -59,44 +101,49 @@ fn show(answer: AdminAnswer, json: bool) -> anyhow::Result<()> {
     if json { print_json(&volume) } else { print(table(&[volume])) }
 }
 
-async fn delete(server: &Server, target: &VolumeTarget, yes: bool) -> anyhow::Result<()> {
-    let name = &target.name;
-    let Some(volume) = list(server).await?.into_iter().find(|volume| volume.name == *name) else {
-        bail!("volume {name} does not exist; {} shows the volumes", server.command("volume list"));
-    };
-    if !yes {
-        confirm(&volume)?;
-    }
-    change(server, target, VolumeChange::Delete { id: volume.id }).await?;
-    print_line(format_args!("{name}: deleted; its space is being freed in the background"))
+fn print_settings(volume: &VolumeReport) -> anyhow::Result<()> {
+    let limit = volume.snapshot_limit_bytes.map_or("none".to_owned(), |bytes| ByteSize(bytes).to_string());
+    let retention = Period(volume.trash_retention_seconds as u32);
+    print_line(format_args!(
+        "snapshot schedule  {}\nsnapshot limit     {limit}\ntrash retention    {retention}",
+        volume.snapshot_schedule
+    ))
 }
 
-/// Asks the user to type the volume's name.
-fn confirm(volume: &VolumeReport) -> anyhow::Result<()> {
-    let VolumeReport { name, used_bytes, mounted_on, .. } = volume;
-    ensure!(
-        mounted_on.is_empty(),
-        "cannot delete volume {name} while it is mounted on {}; unmount it first, or use `holdfast session evict` if that \
-         node is gone",
-        mounted_on.join(", ")
-    );
-    ensure!(
-        stdin().is_terminal(),
-        "cannot ask for confirmation without a terminal; add --yes to delete volume {name} and all its files"
-    );
-    print(format_args!(
-        "Delete volume {name} and all its files ({})? This cannot be undone. Type the volume's name to confirm: ",
-        ByteSize(*used_bytes)
-    ))?;
-    let mut line = String::new();
-    stdin().read_line(&mut line).context("cannot read the answer")?;
-    ensure!(line.trim() == name, "canceled; the volume was not deleted");
-    Ok(())
+/// The number of a volume's snapshots, and what they hold.
+fn snapshots(volume: &VolumeReport) -> String {
+    match (volume.snapshots, volume.held_bytes) {
+        (0, 0) => "-".to_owned(),
+        (count, 0) => count.to_string(),
+        (count, held) => format!("{count} holding {}", ByteSize(held)),
+    }
+}
+
+fn notes(volume: &VolumeReport) -> String {
+    let flags = [
+        (volume.read_only, "read-only"),
+        (volume.flattening, "flattening"),
+        (volume.rolling_back, "rolling back"),
+    ];
+    let flags = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned());
+    let notes: Vec<String> =
+        volume.source.iter().map(|source| format!("clone of {source}")).chain(flags).collect();
+    if notes.is_empty() { "-".to_owned() } else { notes.join(", ") }
 }
 
 fn table(volumes: &[VolumeReport]) -> Table {
-    let mut table =
-        Table::new(&["VOLUME", "SIZE", "QUOTA", "USED", "INODES", "REDUNDANCY", "CONSISTENCY", "MOUNTED ON"]);
+    let mut table = Table::new(&[
+        "VOLUME",
+        "SIZE",
+        "QUOTA",
+        "USED",
+        "INODES",
+        "REDUNDANCY",
+        "CONSISTENCY",
+        "MOUNTED ON",
+        "SNAPSHOTS",
+        "NOTE",
+    ]);
     for volume in volumes {
         let has_quota = volume.limit_bytes < volume.size_bytes;
         table.row([
@@ -108,6 +155,8 @@ fn table(volumes: &[VolumeReport]) -> Table {
             volume.redundancy.clone(),
             volume.consistency.clone(),
             if volume.mounted_on.is_empty() { "-".to_string() } else { volume.mounted_on.join(",") },
+            snapshots(volume),
+            notes(volume),
         ]);
     }
     table

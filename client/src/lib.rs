@@ -27,6 +27,7 @@ pub mod mounts;
 pub mod quotas;
 mod report;
 mod shared;
+mod snapshots;
 mod start;
 pub mod unmount;
 pub mod volume_server;

@@ -14,8 +14,8 @@ use types::{Errno, Ino};
 use vfs::Vfs;
 
 use crate::figures::Figures;
-use crate::heartbeat;
 use crate::start::OpenVolume;
+use crate::{heartbeat, snapshots};
 
 /// A mounted volume.
 ///
@@ -39,7 +39,8 @@ struct Loops {
     stop_flusher: oneshot::Sender<()>,
     compactor: JoinHandle<()>,
     stop_compactor: oneshot::Sender<()>,
-    leases: Option<JoinHandle<()>>,
+    /// The poll for recalls or, on an exclusive mount, for flush requests.
+    poll: JoinHandle<()>,
 }
 
 /// Why accepted data or commands are not durable yet.
@@ -83,7 +84,11 @@ impl Mount {
             }
         };
         let heartbeat = heartbeat::spawn(Arc::clone(&session), extents, clock, tidy);
-        let leases = shared.clone().map(|shared| tokio::spawn(shared.run_leases()));
+        let kernel = Arc::new(kernel);
+        let poll = match shared.clone() {
+            Some(shared) => tokio::spawn(shared.run_leases()),
+            None => tokio::spawn(snapshots::flush_on_request(Arc::clone(&kernel), Arc::clone(&vfs))),
+        };
         let (flushed, compacted) = (Arc::clone(&vfs), Arc::clone(&vfs));
         let (stop_flusher, stop) = stop_channel();
         let flusher = tokio::spawn(async move { flushed.run_flusher(stop).await });
@@ -107,9 +112,9 @@ impl Mount {
             stop_flusher,
             compactor,
             stop_compactor,
-            leases,
+            poll,
         }));
-        Mount { kernel: Arc::new(kernel), shared, vfs, arena, session, loops }
+        Mount { kernel, shared, vfs, arena, session, loops }
     }
 
     /// The mount point as the mount table shows it.
@@ -204,7 +209,7 @@ impl Mount {
     /// waits for the first one, which gets the result. Not cancel safe.
     pub async fn stop(&self) -> Result<(), StopError> {
         let mut loops = self.loops.lock().await;
-        let Some(Loops { heartbeat, flusher, counting, stop_flusher, compactor, stop_compactor, leases }) =
+        let Some(Loops { heartbeat, flusher, counting, stop_flusher, compactor, stop_compactor, poll }) =
             loops.take()
         else {
             return Ok(());
@@ -237,7 +242,7 @@ impl Mount {
         }
         let closed = self.session.close().await;
         // Only now: other mounts may be waiting for a lease until the session is closed.
-        leases.iter().for_each(JoinHandle::abort);
+        poll.abort();
         Ok(closed?)
     }
 }

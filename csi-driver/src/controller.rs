@@ -225,9 +225,9 @@ impl Controller for Volumes {
 
 /// The volume options in the parameters of a StorageClass. Each parameter has the name of its option.
 fn volume_options(parameters: &HashMap<String, String>) -> Result<VolumeOptions, Status> {
-    check_parameters(parameters, VolumeOptions::NAMES)?;
+    check_parameters(parameters, VolumeOptions::PARAMETERS)?;
     let mut options = VolumeOptions::default();
-    for name in VolumeOptions::NAMES {
+    for name in VolumeOptions::PARAMETERS {
         let mut values = parameters.iter().filter(|(key, _)| is_one_of(key, &[name]));
         if let Some((_, value)) = values.next() {
             if values.next().is_some() {
@@ -261,7 +261,7 @@ fn check_parameters(parameters: &HashMap<String, String>, allowed: &[&str]) -> R
         None => Ok(()),
         Some(key) => Err(Status::invalid_argument(format!(
             "unknown parameter {key:?}; remove it from the StorageClass (supported parameters: {})",
-            VolumeOptions::NAMES.join(", ")
+            VolumeOptions::PARAMETERS.join(", ")
         ))),
     }
 }

@@ -106,6 +106,13 @@ impl Handler for Fake {
         }
         match request {
             Request::Cluster => return Ok(Answer::Cluster { id: CLUSTER.to_string() }),
+            Request::Undelete { .. }
+            | Request::Clone { .. }
+            | Request::Modify { .. }
+            | Request::TakeSnapshot { .. }
+            | Request::DeleteSnapshot { .. }
+            | Request::Snapshots { .. }
+            | Request::Rollback { .. } => return Err(Refusal::new(Kind::Invalid, "not supported")),
             Request::Create { name, bytes, options, .. } => {
                 let id = volumes.keys().last().unwrap_or(&0) + 1;
                 let made = Volume {

@@ -23,7 +23,7 @@ use meta_client::MetaService;
 use placement::{Background, Driver, Pace, Providing, Scrubbing};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
-use volumes::Site;
+use volumes::{Keeper, Site};
 
 use crate::{Backup, OnFailure, Options, Service};
 
@@ -40,6 +40,8 @@ pub struct Backend {
     pub background: Background,
     /// The periodic scrub.
     pub scrub: Scrubbing,
+    /// Scheduled snapshots and the trash.
+    snapshots: Keeper,
     /// The leases of shared mounts, once mounts are served.
     leases: OnceLock<Arc<LeaseServer>>,
     /// One backup at a time: each keeps tables of its moment on the disk.
@@ -69,6 +71,7 @@ impl Backend {
             driver,
             background,
             scrub,
+            snapshots: Keeper::default(),
             leases: OnceLock::new(),
             backups: Arc::new(Semaphore::new(1)),
         }
@@ -83,6 +86,7 @@ impl Backend {
 
     /// Stops everything in order. All that was accepted is stored before.
     pub async fn stop(self) -> anyhow::Result<()> {
+        self.snapshots.stop();
         self.background.stop().await;
         self.scrub.stop().await;
         let stopped = self.service.close().await;
@@ -96,7 +100,7 @@ impl Backend {
     /// The handler of administrative requests.
     pub fn admin(&self, site: Site) -> Admin {
         let (service, driver) = (self.service.clone(), self.driver.clone());
-        Admin { service, driver, scrub: self.scrub.control(), site }
+        Admin { service, driver, leases: self.leases.get().cloned(), scrub: self.scrub.control(), site }
     }
 
     /// Takes the permit for a backup. Further backups are rejected until it is dropped.

@@ -28,11 +28,15 @@ const EVERY: VolumeId = VolumeId(0);
 pub(crate) struct Deleted(Arc<Mutex<BTreeSet<VolumeId>>>);
 
 impl Deleted {
-    /// Notes what a command may leave to reclaim. Answers whether it ends sessions, whose locks others may wait for: then it is to be
+    /// Notes what a command may leave to reclaim. Returns whether no later command is sure to do so: then it is to be
     /// noted again when it has been applied, for the look that it needs could have been before.
     pub(crate) fn note(&self, envelope: &Envelope) -> bool {
         let volume = match (&envelope.command, envelope.slot) {
             (Command::RegisterNode { .. }, _) => EVERY,
+            (Command::Snapshot(change), _) => match change.reclaims() {
+                Some(volume) => volume,
+                None => return false,
+            },
             (
                 Command::CloseSession { volume, .. }
                 | Command::Settle { volume, .. }
@@ -48,7 +52,10 @@ impl Deleted {
             _ => return false,
         };
         self.add(volume);
-        matches!(envelope.command, Command::CloseSession { .. } | Command::RegisterNode { .. })
+        matches!(
+            envelope.command,
+            Command::CloseSession { .. } | Command::RegisterNode { .. } | Command::Snapshot(_)
+        )
     }
 
     fn add(&self, volume: VolumeId) {
@@ -102,6 +109,11 @@ pub(crate) async fn reclaim(leading: Leading, deleted: Deleted, watch: &Watch) {
                 // The next round goes on, so that several volumes take turns.
                 Ok(Reply::Left(left)) if left > 0 => {
                     deleted.add(volume);
+                    pause = BETWEEN;
+                }
+                Ok(Reply::Volume(other)) => {
+                    deleted.add(volume);
+                    deleted.add(other);
                     pause = BETWEEN;
                 }
                 Ok(_) => {}

@@ -16,7 +16,10 @@ use std::task::{Context, Poll, Waker};
 
 use meta_client::protocol::{Refusal, Request, Response, Ticket};
 use meta_client::{CallError, MetaService};
-use namespace::{Answer, Command, Envelope, MESSAGE_MAX, Query, Reply, SessionInfo, row_of_session};
+use namespace::{
+    Answer, Command, Envelope, MESSAGE_MAX, Query, Reply, SessionInfo, SnapshotAnswer, SnapshotQuery,
+    row_of_session, volume_of_extent_query,
+};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use types::{SessionId, VolumeId};
@@ -36,6 +39,8 @@ const OWNERS_MAX: usize = 1 << 16;
 #[derive(Clone)]
 pub struct Served(Arc<Inner>);
 
+type Readers = Mutex<HashMap<(VolumeId, u64), SessionInfo>>;
+
 struct Inner {
     service: Arc<dyn MetaService>,
     out_of_room: Box<dyn Fn() -> Option<String> + Send + Sync>,
@@ -43,9 +48,13 @@ struct Inner {
     /// The nodes of sessions. Numbers of sessions are never used again, so what is here stays true.
     owners: Mutex<HashMap<(VolumeId, SessionId), u64>>,
     /// The session by which a node last had the right to read a volume. It may be closed by now.
-    readers: Mutex<HashMap<(VolumeId, u64), SessionInfo>>,
+    readers: Readers,
+    /// The same for sessions on clones of the volume.
+    clone_readers: Readers,
     late: Mutex<LastCommands>,
     polls: Polls,
+    /// Polls for flush requests, apart so that they leave room for those of locks and leases.
+    flush_polls: Polls,
     refused: [AtomicU64; Refusal::ALL.len()],
 }
 
@@ -57,8 +66,19 @@ impl Served {
     ) -> Served {
         let out_of_room = Box::new(out_of_room);
         let (reads, refused) = (Arc::new(Semaphore::new(READS_MAX)), Default::default());
-        let (owners, readers, late, polls) = Default::default();
-        Served(Arc::new(Inner { service, out_of_room, reads, owners, readers, late, polls, refused }))
+        let (owners, readers, clone_readers, late, polls, flush_polls) = Default::default();
+        Served(Arc::new(Inner {
+            service,
+            out_of_room,
+            reads,
+            owners,
+            readers,
+            clone_readers,
+            late,
+            polls,
+            flush_polls,
+            refused,
+        }))
     }
 
     /// The response to a request of `caller`, at most [`MESSAGE_MAX`] bytes and a few. Has to be polled by a tokio
@@ -84,10 +104,10 @@ impl Served {
         }
     }
 
-    /// Whether each node has a session on the volume; `None` if the service cannot be read now.
+    /// Whether each node has a session on the volume or, if it only reads, on a clone of it; `None` if the service cannot be read now.
     pub fn has_sessions(
         &self,
-        nodes: Vec<(VolumeId, u64)>,
+        nodes: Vec<(VolumeId, u64, bool)>,
     ) -> impl Future<Output = Option<Vec<bool>>> + Send + use<> {
         let inner = Arc::clone(&self.0);
         async move {
@@ -95,7 +115,9 @@ impl Served {
             let runtime = Handle::current();
             let read = tokio::task::spawn_blocking(move || {
                 let _permit = permit;
-                let has = |(volume, node)| runtime.block_on(inner.has_session(volume, node)).ok();
+                let has = |(volume, node, only_reads)| {
+                    runtime.block_on(inner.may_use(volume, node, only_reads)).ok()
+                };
                 nodes.into_iter().map(has).collect()
             });
             read.await.ok()?
@@ -151,7 +173,7 @@ impl Inner {
 
     async fn read_here(&self, caller: Caller, right: Right, query: Query) -> Result<Vec<u8>, Refused> {
         if let Right::OfVolume(volume) = right {
-            match self.has_session(volume, caller.node).await {
+            match self.may_use(volume, caller.node, volume_of_extent_query(&query).is_some()).await {
                 Ok(true) => {}
                 Ok(false) => {
                     let why = format!("node {:016x} has no session on volume {volume}", caller.node);
@@ -226,17 +248,34 @@ impl Inner {
         Ok(Some(found.node))
     }
 
+    /// Whether a node has a volume open. To read its extents, having a clone open is enough.
+    async fn may_use(&self, volume: VolumeId, node: u64, reads_extents: bool) -> Result<bool, CallError> {
+        Ok(self.has_session(volume, node).await?
+            || reads_extents && self.has_clone_session(volume, node).await?)
+    }
+
+    async fn has_clone_session(&self, volume: VolumeId, node: u64) -> Result<bool, CallError> {
+        if self.is_still_open(&self.clone_readers, volume, node).await? {
+            return Ok(true);
+        }
+        let answer =
+            self.service.read(Query::Snapshots(SnapshotQuery::CloneSession { volume, node })).await?;
+        let Answer::Snapshots(SnapshotAnswer::CloneSession(Some(found))) = answer else { return Ok(false) };
+        remember(&self.clone_readers, (volume, node), found);
+        Ok(true)
+    }
+
+    /// Whether the session that was last found for a volume and a node is open.
+    async fn is_still_open(&self, found: &Readers, volume: VolumeId, node: u64) -> Result<bool, CallError> {
+        let last =
+            found.lock().unwrap_or_else(PoisonError::into_inner).get(&(volume, node)).map(row_of_session);
+        let Some(last) = last else { return Ok(false) };
+        Ok(matches!(self.service.read(last).await?, Answer::Rows(rows) if !rows.is_empty()))
+    }
+
     /// Whether a node has a volume open. Each query asks this, so as a rule it reads one row, however many nodes share the volume.
     async fn has_session(&self, volume: VolumeId, node: u64) -> Result<bool, CallError> {
-        let last = self
-            .readers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&(volume, node))
-            .map(row_of_session);
-        if let Some(last) = last
-            && matches!(self.service.read(last).await?, Answer::Rows(rows) if !rows.is_empty())
-        {
+        if self.is_still_open(&self.readers, volume, node).await? {
             return Ok(true);
         }
         let Some(found) = self.sessions(volume).await?.into_iter().find(|info| info.node == node) else {

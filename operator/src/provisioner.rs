@@ -58,6 +58,13 @@ impl Handler for Provisioner {
                     Ok(Answer::Volume(api_volume(&resource)?))
                 }
                 Request::Volumes { after, most } => self.list(after, most).await,
+                Request::Undelete { .. }
+                | Request::Clone { .. }
+                | Request::Modify { .. }
+                | Request::TakeSnapshot { .. }
+                | Request::DeleteSnapshot { .. }
+                | Request::Snapshots { .. }
+                | Request::Rollback { .. } => Err(Refusal::new(Kind::Invalid, "not supported")),
                 Request::Attach { .. }
                 | Request::AttachShared { .. }
                 | Request::Flush { .. }

@@ -3,8 +3,8 @@
 use clap::{Parser, Subcommand};
 use types::{ByteSize, Consistency, spelling};
 
-use super::ServerArg;
 use super::parse::copies;
+use super::{ServerArg, SnapshotName};
 
 /// Arguments of `volume`.
 #[derive(Parser, Debug)]
@@ -23,6 +23,10 @@ pub struct VolumeArgs {
 pub enum VolumeWhat {
     /// List all volumes, with their sizes and the nodes that have them mounted.
     List {
+        /// List deleted volumes instead: those in the trash, and those whose data snapshots or clones still use.
+        #[arg(long)]
+        deleted: bool,
+
         /// Print JSON instead of a table.
         #[arg(long)]
         json: bool,
@@ -75,9 +79,68 @@ pub enum VolumeWhat {
         #[arg(long)]
         json: bool,
     },
-    /// Delete a volume and all its files.
+    /// Create a volume with the content of a snapshot or of another volume.
     ///
-    /// The volume must not be mounted. This cannot be undone.
+    /// This takes the same short time at any size, because the two share their data. The clone has the redundancy of its source.
+    Clone {
+        /// The snapshot, or a volume to clone as it is now.
+        #[arg(value_name = "VOLUME[@SNAPSHOT]", value_parser = source)]
+        source: CloneSource,
+
+        /// The new volume.
+        #[command(flatten)]
+        target: VolumeTarget,
+
+        /// Make the clone read-only for good, for example to browse or back up a snapshot.
+        #[arg(long)]
+        read_only: bool,
+
+        /// Maximum size of the contents, at least that of the source [default: that of the source].
+        #[arg(long, value_name = "SIZE")]
+        size: Option<ByteSize>,
+
+        /// Consistency mode of the clone's shared mounts [default: that of the source].
+        #[arg(long, value_name = "MODE")]
+        consistency: Option<Consistency>,
+
+        /// Print JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Make a clone independent of its source, in the background.
+    ///
+    /// Only metadata is copied, and the clone may be in use. Afterwards its source snapshot can free its space.
+    Flatten {
+        /// The clone.
+        #[command(flatten)]
+        target: VolumeTarget,
+    },
+    /// Show or change a volume's schedule of snapshots, their limit, and its time in the trash.
+    Set {
+        /// The volume.
+        #[command(flatten)]
+        target: VolumeTarget,
+
+        /// Take snapshots at these intervals and keep this many of each, for example 1h:24,1d:7; or `none`.
+        #[arg(long, value_name = "SCHEDULE")]
+        snapshot_schedule: Option<String>,
+
+        /// Take no snapshot while the existing ones hold more than this, for example 100GiB; or `none`.
+        #[arg(long, value_name = "SIZE")]
+        snapshot_limit: Option<String>,
+
+        /// Keep the volume in the trash for this long after its deletion, for example 7d; 0 for not at all, or `default` for 24h.
+        #[arg(long, value_name = "DURATION")]
+        trash_retention: Option<String>,
+
+        /// Print JSON instead of text.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Move a volume to the trash.
+    ///
+    /// The volume must not be mounted. It stays in the trash for 24 hours, or until the disks run short of space. Its snapshots and
+    /// clones are kept.
     Delete {
         /// The volume.
         #[command(flatten)]
@@ -87,6 +150,46 @@ pub enum VolumeWhat {
         #[arg(long)]
         yes: bool,
     },
+    /// Recover a volume from the trash.
+    ///
+    /// If several deleted volumes have the name, give it as NAME~ID, as `holdfast volume list --deleted` shows it.
+    Undelete {
+        /// The volume.
+        #[command(flatten)]
+        target: VolumeTarget,
+
+        /// Recover it under another name.
+        #[arg(long = "as", value_name = "NAME")]
+        new_name: Option<String>,
+    },
+    /// Delete a volume in the trash for good, and free its space.
+    ///
+    /// This cannot be undone. If several deleted volumes have the name, give it as NAME~ID.
+    Purge {
+        /// The volume.
+        #[command(flatten)]
+        target: VolumeTarget,
+
+        /// Do not ask for confirmation; required if standard input is not a terminal.
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+/// What a volume is cloned from.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CloneSource {
+    /// A volume.
+    pub volume: String,
+    /// One of its snapshots, or `None` for its present content.
+    pub snapshot: Option<String>,
+}
+
+fn source(text: &str) -> Result<CloneSource, &'static str> {
+    if !text.contains('@') {
+        return Ok(CloneSource { volume: text.to_owned(), snapshot: None });
+    }
+    text.parse().map(|SnapshotName { volume, name }| CloneSource { volume, snapshot: Some(name) })
 }
 
 /// The volume that a command changes.

@@ -36,6 +36,7 @@ pub fn blank_report() -> Report {
         volumes: 3,
         volumes_deleted: 2,
         fenced_sessions: 1,
+        snapshots: status::snapshot::SnapshotSummary { snapshots: 3, ..Default::default() },
         leases: status::LeaseReport {
             read: 5,
             write: 2,

@@ -4,6 +4,7 @@
 
 mod leases;
 mod placement;
+mod snapshots;
 
 use std::collections::BTreeMap;
 
@@ -358,6 +359,7 @@ fn registry(report: &Report) -> Registry {
 /// Registers the counters. Most also exist as gauges under another name, for older dashboards.
 fn counters(registry: &mut Registry, report: &Report) {
     leases::register(registry, report);
+    snapshots::register(registry, report);
     let mut counter =
         |name: &str, help: &str, unit: Option<Unit>, label: &str, counts: Vec<(String, u64)>| {
             let family = Family::<Labels, Counter>::default();

@@ -3,7 +3,7 @@
 use std::io;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use fuse_mount::{Look, MountPoint};
 use rustix::io::Errno;
@@ -64,6 +64,7 @@ pub struct Session {
     place: MountPoint,
     figures: Arc<Figures>,
     ended: watch::Receiver<Option<Ended>>,
+    filesystem: Weak<dyn Filesystem>,
 }
 
 impl Session {
@@ -93,9 +94,17 @@ impl Session {
                 Arc::new(PageCoherence::new(filesystem, notifier))
             }
         };
-        let server = Server::new(filesystem, runtime, Arc::clone(&figures), threads, kept.was_served);
+        let (served, filesystem) = (Arc::clone(&filesystem), Arc::downgrade(&filesystem));
+        let server = Server::new(served, runtime, Arc::clone(&figures), threads, kept.was_served);
         let ended = channel::take_over(server, kept, threads)?;
-        Ok(Session { place: kept.place.clone(), figures, ended })
+        Ok(Session { place: kept.place.clone(), figures, ended, filesystem })
+    }
+
+    /// Stores all writes, including the kernel's dirty pages, as syncfs(2) would if the kernel passed it on.
+    pub async fn sync(&self) -> Result<(), types::Errno> {
+        let Some(filesystem) = self.filesystem.upgrade() else { return Ok(()) };
+        let ctx = vfs::Ctx { cred: namespace::Cred { uid: 0, gid: 0 }, pid: 0, unique: 0, resent: false };
+        filesystem.handle(vfs::Op::SyncFs, ctx).await.map(drop)
     }
 
     /// The mount point as the mount table shows it.

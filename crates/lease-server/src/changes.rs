@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use leases::{Access, Request};
 use meta_client::{CallError, MetaFuture, MetaService, RunToEnd};
-use namespace::{Answer, Command, Envelope, Expected, FileKind, Query, Reply, SlotRef, TargetName, Targets};
+use namespace::{
+    Answer, Command, Envelope, Expected, FileKind, Query, Reply, SlotRef, SnapshotChange, TargetName, Targets,
+};
 use types::{Ino, SessionId, VolumeId};
 
 use crate::server::Server;
@@ -36,7 +38,10 @@ impl Server {
             }
             (Command::CloseSession { volume, session }, _) => Some(Closes::Session(*volume, *session)),
             (Command::RegisterNode { .. }, _) => Some(Closes::AnySession),
-            (Command::DeleteVolume { volume }, _) => Some(Closes::Volume(*volume)),
+            (
+                Command::DeleteVolume { volume } | Command::Snapshot(SnapshotChange::Trash { volume, .. }),
+                _,
+            ) => Some(Closes::Volume(*volume)),
             _ => None,
         };
         // Sent before the future is polled, so that these commands are logged in the order of the calls.

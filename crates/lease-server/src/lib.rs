@@ -14,6 +14,7 @@
 
 mod changes;
 mod figures;
+mod flushes;
 mod reads;
 mod requests;
 mod server;

@@ -16,7 +16,7 @@ use crate::server::Server;
 use crate::volume::Volume;
 
 /// How long a poll waits for a recall.
-const POLL_WAIT: Duration = Duration::from_secs(2);
+pub(crate) const POLL_WAIT: Duration = Duration::from_secs(2);
 
 /// A session in one of its generations.
 #[derive(Clone, Copy)]
@@ -39,6 +39,11 @@ impl Server {
                 volume.with(|table, now| table.release(session, generation, &returned, now));
                 Ok(LeaseResponse::Done)
             }
+            LeaseAction::AwaitFlush { flushed, waits } => match volume.is_open(session).await? {
+                true => Ok(volume.flushes.poll(flushed, waits).await),
+                false => Ok(LeaseResponse::Fenced),
+            },
+            LeaseAction::FlushMounts => volume.flush_mounts().await.map(LeaseResponse::Flushed),
             LeaseAction::Read { query, is_leased } => {
                 // After a leader change it is not known who holds what, and the holders need such reads to flush.
                 let answer =

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use types::{SessionId, VolumeId};
 
 use crate::figures::{SessionLeases, VolumeLeases};
+use crate::flushes::Flushes;
 use crate::server::Common;
 
 /// After this time a request that waits is sent back to be retried. A connection carries a limited number of calls, and the
@@ -27,12 +28,15 @@ pub(crate) struct Volume {
     state: Mutex<State>,
     /// Held while a session's highest lease is being recorded.
     pub(crate) recording: tokio::sync::Mutex<()>,
+    pub(crate) flushes: Flushes,
 }
 
 struct State {
     table: Table,
     waiters: HashMap<Ticket, oneshot::Sender<Verdict>>,
     polls: HashMap<SessionId, Arc<Notify>>,
+    /// How many silent writers were fenced.
+    fenced: u64,
 }
 
 /// A request in the table, until this is dropped. No lease is granted on the inodes that it changes meanwhile.
@@ -50,8 +54,9 @@ impl Drop for Admission {
 
 impl Volume {
     pub(crate) fn new(id: VolumeId, table: Table, common: Arc<Common>) -> Arc<Volume> {
-        let state = Mutex::new(State { table, waiters: HashMap::new(), polls: HashMap::new() });
-        Arc::new(Volume { id, common, state, recording: tokio::sync::Mutex::new(()) })
+        let state = Mutex::new(State { table, waiters: HashMap::new(), polls: HashMap::new(), fenced: 0 });
+        let flushes = Flushes::new(common.leader);
+        Arc::new(Volume { id, common, state, recording: tokio::sync::Mutex::new(()), flushes })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -90,6 +95,11 @@ impl Volume {
             Ok(Ok(verdict)) => Ok((verdict, admission)),
             _ => Err(CallError::Lost("another mount has not returned its lease yet".into())),
         }
+    }
+
+    /// How many silent writers were fenced.
+    pub(crate) fn fenced(&self) -> u64 {
+        self.state().fenced
     }
 
     /// What wakes a session's poll.
@@ -147,6 +157,7 @@ impl Volume {
         }
         tracing::warn!(volume = %self.id, %session, "fenced an unresponsive mount: another mount needs a file that it was writing");
         self.common.counters.fenced.add(1);
+        self.state().fenced += 1;
         self.remove(session);
     }
 }

@@ -214,7 +214,7 @@ impl Session {
     }
 
     /// Sends a request about the session's leases until it is answered. Dropping it is safe.
-    pub(crate) async fn lease(&self, request: LeaseRequest) -> Result<LeaseResponse, SessionError> {
+    pub async fn lease(&self, request: LeaseRequest) -> Result<LeaseResponse, SessionError> {
         let inner = &self.inner;
         if let Some(over) = inner.over().clone() {
             return Err(over);

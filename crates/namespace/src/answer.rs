@@ -26,6 +26,7 @@ use crate::row::session::{Pinned, Session};
 use crate::row::volume::Volume;
 use crate::rows::{Rows, RowsError};
 use crate::scattered::scattered;
+use crate::snapshots::{self, layered::Layered};
 use crate::tx::{Fail, Outcome, live_inode};
 use crate::xattrs;
 
@@ -34,6 +35,17 @@ use crate::xattrs;
 /// # Errors
 /// Rows that cannot be read or are not what this program writes. A question is never the cause.
 pub fn query(rows: &dyn Rows, query: &Query) -> Result<Answer, RowsError> {
+    match query.volume_of_files() {
+        Some(volume) => query_present(&Layered::present(rows, volume)?, query),
+        None => query_present(rows, query),
+    }
+}
+
+/// As [`query`], over rows that already include what a clone inherits, as those in a mount's cache do.
+///
+/// # Errors
+/// As [`query`].
+pub fn query_present(rows: &dyn Rows, query: &Query) -> Result<Answer, RowsError> {
     match answer(rows, query) {
         Ok(answer) => Ok(answer),
         Err(Fail::Errno(errno)) => Ok(Answer::Failed(errno)),
@@ -76,8 +88,8 @@ fn answer(rows: &dyn Rows, query: &Query) -> Outcome<Answer> {
             file_map(rows, *volume, *ino, *start..*end, *max as usize)
         }
         Query::VolumeByName { name } => {
-            let row: Option<VolumeName> = row::get(rows, &keys::volume_name(name))?;
-            volume_info(rows, row.ok_or(Errno::ENOENT)?.volume)
+            let VolumeName { volume } = row::get(rows, &keys::volume_name(name))?.ok_or(Errno::ENOENT)?;
+            volume_info(&Layered::present(rows, volume)?, volume)
         }
         Query::Volume { volume } => volume_info(rows, *volume),
         Query::Volumes => volumes(rows),
@@ -99,6 +111,7 @@ fn answer(rows: &dyn Rows, query: &Query) -> Outcome<Answer> {
         Query::Groups => Ok(Answer::Groups(groups(rows)?)),
         Query::Disks => Ok(Answer::Disks(disks(rows)?)),
         Query::Placement(query) => Ok(Answer::Placement(placement::answer::answer(rows, query)?)),
+        Query::Snapshots(query) => snapshots::answer::answer(rows, query).map(Answer::Snapshots),
         Query::Sessions { volume } => sessions(rows, *volume),
         Query::NextSession { volume } => Ok(Answer::NextSession(volume_row(rows, *volume)?.next_session)),
         Query::Pinned { volume, session, after, max } => {
@@ -310,7 +323,7 @@ fn quotas(rows: &dyn Rows, volume: VolumeId, after: Ino, max: usize) -> Outcome<
 }
 
 /// At most the last `max` names of an inode's path, and the directory that they begin in.
-fn path_end(rows: &dyn Rows, volume: VolumeId, ino: Ino, max: usize) -> Outcome<(Vec<u8>, Ino)> {
+pub(crate) fn path_end(rows: &dyn Rows, volume: VolumeId, ino: Ino, max: usize) -> Outcome<(Vec<u8>, Ino)> {
     let mut names: Vec<Vec<u8>> = Vec::new();
     let mut at = ino;
     while at != Ino::ROOT && names.len() < max {
@@ -452,7 +465,7 @@ fn extent_rows(rows: &dyn Rows, ids: &[ExtentId]) -> Outcome<Answer> {
     for id in ids {
         let row = row::get::<Extent>(rows, &keys::extent(*id))?.filter(|extent| extent.refs > 0);
         if let Some(extent) = row
-            && deletion::is_in_use(rows, id.volume)?
+            && deletion::has_data(rows, id.volume)?
         {
             extents.push(extent.row(*id));
         }

@@ -1,13 +1,17 @@
 //! Applies a log entry: its commands, one after the other.
 
 use alloc::vec::Vec;
-use types::{Errno, Nanos, SessionId, VolumeOptions};
+use types::{Errno, Nanos, SessionId, VolumeId, VolumeOptions};
 
 use crate::cluster::NewVolume;
 use crate::command::{Command, Entry, Envelope, Reply, SlotRef};
 use crate::overlay::Overlay;
 use crate::row::cluster::Clock;
+use crate::row::snapshot::Lineage;
 use crate::rows::{Batch, Rows, RowsError};
+use crate::snapshots::layered::{Layered, PRESENT};
+use crate::snapshots::versions::Versions;
+use crate::snapshots::{self, catalog};
 use crate::tx::{Fail, Outcome, Tx};
 use crate::{
     attrs, cluster, commit, copy, deletion, fallocate, footprint, groups, intent, journal, keys, lease,
@@ -65,6 +69,7 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
         Command::TakeSlot { group, old, new } => groups::take_slot(over, *group, old, new),
         Command::RetireDisk { disk } => groups::retire_disk(over, disk),
         Command::Placement(change) => placement::change::apply(over, change),
+        Command::Snapshot(change) => snapshots::change::apply(over, now, change),
         Command::CreateVolume { name, limit, hash_key, mode, cred } => {
             let (limit, hash_key, mode, cred) = (*limit, *hash_key, *mode, *cred);
             let new = NewVolume { name, limit, hash_key, mode, cred, options: VolumeOptions::default() };
@@ -115,9 +120,12 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
             with(over, now, *volume, |tx| sessions::settle(tx, *session, *settled))
         }
         Command::DeleteVolume { volume } => deletion::delete(over, *volume),
-        Command::Reclaim { volume, steps } => match deletion::reclaim(over, *volume, *steps)? {
-            Some(reply) => Ok(reply),
-            None => with(over, now, *volume, |tx| reclaim::reclaim(tx, *steps)),
+        Command::Reclaim { volume, steps } => match catalog::lineage(over, *volume)? {
+            Some(lineage) => snapshots::background::reclaim(over, now, *volume, &lineage, *steps),
+            None => match deletion::reclaim(over, *volume, *steps)? {
+                Some(reply) => Ok(reply),
+                None => with_lineage(over, now, *volume, None, |tx| reclaim::reclaim(tx, *steps)),
+            },
         },
         // The rest is a mount's, and a mount has slots.
         command => {
@@ -130,13 +138,39 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
     }
 }
 
-pub(crate) fn with<'r>(
-    over: &mut Overlay<'r>,
+/// Runs a transaction on a volume.
+pub(crate) fn with(
+    over: &mut Overlay<'_>,
     now: Nanos,
-    volume: types::VolumeId,
-    work: impl FnOnce(&mut Tx<'_, 'r>) -> Outcome<Reply>,
+    volume: VolumeId,
+    work: impl FnOnce(&mut Tx<'_, '_>) -> Outcome<Reply>,
 ) -> Outcome<Reply> {
-    let mut tx = Tx::begin(over, now, volume)?;
+    let lineage = catalog::lineage(over, volume)?;
+    with_lineage(over, now, volume, lineage.as_ref(), work)
+}
+
+/// As [`with`], for a caller that has read the volume's lineage. The transaction sees only the present rows.
+pub(crate) fn with_lineage(
+    over: &mut Overlay<'_>,
+    now: Nanos,
+    volume: VolumeId,
+    lineage: Option<&Lineage>,
+    work: impl FnOnce(&mut Tx<'_, '_>) -> Outcome<Reply>,
+) -> Outcome<Reply> {
+    let Some(lineage) = lineage.filter(|lineage| lineage.has_versions()) else {
+        return transact(Tx::begin(over, now, volume)?, work);
+    };
+    let present = Layered::at(over, volume, lineage, PRESENT)?;
+    let mut changes = Overlay::once(&present);
+    let mut tx = Tx::begin(&mut changes, now, volume)?;
+    tx.is_clone = lineage.is_layered();
+    let reply = transact(tx, work)?;
+    let batch = changes.into_batch();
+    Versions::begin(over, volume, lineage)?.store(batch)?;
+    Ok(reply)
+}
+
+fn transact(mut tx: Tx<'_, '_>, work: impl FnOnce(&mut Tx<'_, '_>) -> Outcome<Reply>) -> Outcome<Reply> {
     let reply = work(&mut tx)?;
     footprint::store(&mut tx)?;
     tx.finish();
@@ -146,6 +180,10 @@ pub(crate) fn with<'r>(
 /// A command of a mount.
 pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> Outcome<Reply> {
     let holder = |pinned: bool| -> Option<SessionId> { pinned.then_some(slot.session) };
+    if tx.volume.is_read_only() && !is_for_readers(tx, command)? {
+        return Err(Errno::EROFS.into());
+    }
+
     match command {
         Command::Create { parent, name, kind, mode, umask, cred } => {
             names::create(tx, *parent, name, kind, names::NewMode { asked: *mode, umask: *umask }, *cred)
@@ -216,6 +254,7 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
         | Command::TakeSlot { .. }
         | Command::RetireDisk { .. }
         | Command::Placement(_)
+        | Command::Snapshot(_)
         | Command::CreateVolume { .. }
         | Command::CreateWithOptions { .. }
         | Command::SetLimit { .. }
@@ -233,4 +272,20 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
         | Command::Restored { .. }
         | Command::Journal { .. } => Err(Errno::EINVAL.into()),
     }
+}
+
+/// Whether a read-only volume accepts a command of a mount.
+fn is_for_readers(tx: &Tx<'_, '_>, command: &Command) -> Result<bool, RowsError> {
+    Ok(match command {
+        // The replay of intents and the count of a quota finish what the snapshot has caught halfway.
+        Command::Commit(commit) => tx.is_prediction || intent::has_intents(tx, commit.ino)?,
+        Command::CountQuota { .. }
+        | Command::Touch { .. }
+        | Command::Unpin { .. }
+        | Command::UnpinAll { .. }
+        | Command::Lock { .. }
+        | Command::Unlock { .. }
+        | Command::ForRequest { .. } => true,
+        _ => false,
+    })
 }

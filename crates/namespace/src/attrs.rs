@@ -98,8 +98,9 @@ pub fn is_due_for_touch(atime: Nanos, mtime: Nanos, ctime: Nanos, now: Nanos) ->
 /// The file was read. No change in the sense of `change`: no cache of it becomes stale.
 pub(crate) fn touch(tx: &mut Tx<'_, '_>, ino: Ino, at: Nanos) -> Outcome<Reply> {
     let at = at.min(tx.now);
+    let is_read_only = tx.volume.is_read_only();
     let inode = tx.inode(ino)?;
-    if at > inode.atime && is_due_for_touch(inode.atime, inode.mtime, inode.ctime, at) {
+    if !is_read_only && at > inode.atime && is_due_for_touch(inode.atime, inode.mtime, inode.ctime, at) {
         tx.edit(ino)?.atime = at;
     }
     Ok(Reply::Attr(tx.inode(ino)?.attr(ino)))

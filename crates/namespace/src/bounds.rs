@@ -56,7 +56,9 @@ impl Query {
             | Query::Groups
             | Query::Disks
             // Refused for every other process.
-            | Query::Placement(_)
+                        | Query::Placement(_)
+            | Query::Snapshots(_)
+
             | Query::Time => return Ok(()),
         };
         if asked > most { Err(TooMany { asked, most }) } else { Ok(()) }

@@ -5,6 +5,7 @@ mod deleted;
 mod footprint;
 mod holds;
 mod intents;
+mod lineage;
 mod locks;
 mod projects;
 mod tree;
@@ -21,10 +22,12 @@ use crate::query::{ExtentRow, GroupSlot, SlotState};
 use crate::row;
 use crate::row::cluster::{Clock, Counters, Disk, Group, Node, Restored, VolumeName};
 use crate::row::data::Extent;
+use crate::row::deletion::{Deletion, DeletionPhase};
 use crate::row::inode::Inode;
 use crate::row::placement::{Closed, Level, OpenLayout, Record};
 use crate::row::volume::Volume;
 use crate::rows::{Rows, RowsError};
+use crate::snapshots::layered::Layered;
 use crate::wire::Wire;
 
 /// Problems that one check lists; the first are the ones to look at.
@@ -114,6 +117,14 @@ pub enum Fault {
     BadIntent(&'static str),
     #[error("the row's state is inconsistent with its directory or volume")]
     WrongState,
+    #[error("the snapshot that the clone reads does not exist")]
+    NoSource,
+    #[error("no snapshot sees this version")]
+    UnseenVersion,
+    #[error("the index lacks the birth or the death of this version")]
+    MissingIndexEntry,
+    #[error("the index entry belongs to no version")]
+    StrayIndexEntry,
 }
 
 /// Compares all rows of a volume with each other: names and inodes lead to each other, counts are right, maps do not
@@ -140,7 +151,7 @@ pub fn check(
 }
 
 /// Visits every extent row of a volume, in order of id, with whether a file's map names it, until `each` answers
-/// `false`. A store can be compared with them. Nothing that is in a deleted volume is a file.
+/// `false`. A store can be compared with them. In a deleted volume that holds only for what the trash, snapshots or clones keep.
 ///
 /// # Errors
 /// Rows that cannot be read or are not what this program writes.
@@ -149,7 +160,7 @@ pub fn extents(
     volume: VolumeId,
     each: &mut dyn FnMut(ExtentRow, bool) -> bool,
 ) -> Result<(), RowsError> {
-    let has_files = deletion::is_in_use(rows, volume)?;
+    let has_files = deletion::has_data(rows, volume)?;
     let prefix = keys::prefix(volume, kind::EXTENT);
     row::scan(rows, &prefix, &keys::after(&prefix), false, &mut |key, extent: Extent| {
         keys::extent_of(key).is_none_or(|id| each(extent.row(id), has_files && extent.refs > 0))
@@ -297,18 +308,50 @@ impl Check<'_> {
         if name.is_none_or(|name| name.volume != self.id) {
             self.problem(&key, Fault::NoVolume);
         }
-        let deletion = self.one(&keys::deletion(self.id))?;
-        if deletion.is_some() != volume.is_deleted() {
+        let (deletion, (lineage, is_trashed)) =
+            (self.one::<Deletion>(&keys::deletion(self.id))?, self.catalog()?);
+        if (deletion.is_some() || is_trashed) != volume.is_deleted() || deletion.is_some() && is_trashed {
             self.problem(&key, Fault::WrongState);
         }
-        if let Some(deletion) = deletion {
-            return self.deleted(&volume, &deletion);
+        if let Some(deletion) = &deletion {
+            self.deleted(&volume, deletion)?;
         }
-        let mut inodes = self.inodes(&volume)?;
-        self.holds(&volume, &mut inodes)?;
-        self.names(&volume, &mut inodes)?;
+        let mut named = BTreeMap::new();
+        // A rollback leaves the present rows inconsistent until its last step.
+        if deletion.is_none() && lineage.as_ref().is_none_or(|lineage| lineage.rollback.is_none()) {
+            let present = Layered::present(self.rows, self.id)?;
+            named = self.through(&present, |check| check.files(&volume))?;
+        }
+        let has_snapshots = deletion.as_ref().is_none_or(|deletion| deletion.phase == DeletionPhase::Files);
+        if let Some(lineage) = lineage.as_ref().filter(|_| has_snapshots) {
+            self.snapshots(lineage)?;
+        }
+        if !deletion::holds_data(&volume.name) {
+            return Ok(());
+        }
+        if lineage.is_some() || deletion.is_some() {
+            named = self.shared_references(lineage.as_ref())?;
+        }
+        self.extents(named)
+    }
+
+    /// Runs checks over another view of the volume's rows.
+    fn through<T>(&mut self, rows: &dyn Rows, checks: impl FnOnce(&mut Check<'_>) -> T) -> T {
+        let problems = core::mem::take(&mut self.problems);
+        let mut check = Check { rows, id: self.id, progress: self.progress, read: self.read, problems };
+        let result = checks(&mut check);
+        (self.read, self.problems) = (check.read, check.problems);
+        result
+    }
+
+    /// The files of the volume in one state. Returns their references to extents.
+    fn files(&mut self, volume: &Volume) -> Result<BTreeMap<types::ExtentId, data::Named>, RowsError> {
+        let key = keys::volume(self.id);
+        let mut inodes = self.inodes(volume)?;
+        self.holds(volume, &mut inodes)?;
+        self.names(volume, &mut inodes)?;
         self.reachable(&inodes);
-        self.data(&mut inodes)?;
+        let named = self.data(&mut inodes)?;
         self.intents(&inodes)?;
         let mut used = 0;
         for (ino, seen) in &inodes {
@@ -317,11 +360,11 @@ impl Check<'_> {
             self.compare(&key, "xattr bytes", u64::from(seen.inode.xattr_bytes), seen.xattr_bytes);
             used += seen.allocated;
         }
-        self.projects(&volume, &inodes)?;
+        self.projects(volume, &inodes)?;
         self.attribute_bytes(&inodes)?;
         self.compare(&key, "used", volume.used, used);
         self.compare(&key, "inodes", volume.inodes, inodes.len() as u64);
-        Ok(())
+        Ok(named)
     }
 
     /// Keys of the volume's range whose kind nothing reads.
@@ -346,6 +389,9 @@ impl Check<'_> {
             kind::ATTRIBUTE_BYTES,
             kind::LOGGED,
             kind::INTENT,
+            kind::CATALOG,
+            kind::HISTORY,
+            kind::INDEX,
         ]
         .into();
         let mut from = keys::prefix(self.id, 0);

@@ -14,7 +14,7 @@ use crate::row::inode::Inode;
 use crate::row::project::{NONE, UNLIMITED};
 use crate::row::session::Session;
 use crate::row::volume::{HASH_BITS, Volume};
-use crate::rows::RowsError;
+use crate::rows::{Rows, RowsError};
 use crate::sessions;
 use crate::tx::Outcome;
 use crate::wire::Last;
@@ -52,10 +52,10 @@ pub(crate) fn register_node(over: &mut Overlay<'_>, node: u64, incarnation: u64)
 }
 
 /// All volumes, by name.
-pub(crate) fn volumes(over: &Overlay<'_>) -> Result<Vec<VolumeId>, RowsError> {
+pub(crate) fn volumes(rows: &dyn Rows) -> Result<Vec<VolumeId>, RowsError> {
     let prefix = keys::prefix(keys::CLUSTER, keys::kind::NAME);
     let mut volumes = Vec::new();
-    row::scan(over, &prefix, &keys::after(&prefix), false, &mut |_, row: VolumeName| {
+    row::scan(rows, &prefix, &keys::after(&prefix), false, &mut |_, row: VolumeName| {
         volumes.push(row.volume);
         true
     })?;
@@ -87,19 +87,13 @@ pub(crate) struct NewVolume<'a> {
 /// A volume and its root directory.
 pub(crate) fn create_volume(over: &mut Overlay<'_>, now: Nanos, new: NewVolume<'_>) -> Outcome<Reply> {
     let NewVolume { name, limit, hash_key, mode, cred, options } = new;
-    let can_be = |copies: u8| (1..=SLOTS_MAX).contains(&usize::from(copies));
-    if !is_volume_name(name) || !options.copies.is_none_or(can_be) {
-        return Err(Errno::EINVAL.into());
-    }
+    check_new(name, &options)?;
     if !options.extensions().is_empty() && feature_level(over)? < 1 {
         return Err(Errno::EOPNOTSUPP.into());
     }
     if let Some(known) = row::get::<VolumeName>(over, &keys::volume_name(name))? {
         return Ok(Reply::Volume(known.volume));
     }
-    let mut counters = counters(over)?;
-    let id = counters.volume;
-    counters.volume = VolumeId(id.0.checked_add(1).ok_or(Errno::ENOSPC)?);
     let root = Inode {
         mode: mode & 0o7777,
         uid: cred.uid,
@@ -124,11 +118,33 @@ pub(crate) fn create_volume(over: &mut Overlay<'_>, now: Nanos, new: NewVolume<'
         counting: NONE,
         options: Last((!options.is_default()).then_some(options)),
     };
-    over.put(keys::counters(), row::value(&counters));
-    over.put(keys::volume_name(name), row::value(&VolumeName { volume: id }));
-    over.put(keys::volume(id), row::value(&volume));
+    let id = add_volume(over, &volume)?;
     over.put(keys::inode(id, Ino::ROOT), row::value(&root));
     Ok(Reply::Volume(id))
+}
+
+/// `EINVAL` unless a volume can have this name and these options.
+pub(crate) fn check_new(name: &[u8], options: &VolumeOptions) -> Outcome<()> {
+    let can_be = |copies: u8| (1..=SLOTS_MAX).contains(&usize::from(copies));
+    if is_volume_name(name) && options.copies.is_none_or(can_be) { Ok(()) } else { Err(Errno::EINVAL.into()) }
+}
+
+/// Stores a volume's own rows under the next ID.
+pub(crate) fn add_volume(over: &mut Overlay<'_>, volume: &Volume) -> Outcome<VolumeId> {
+    let mut counters = counters(over)?;
+    let id = counters.volume;
+    counters.volume = VolumeId(id.0.checked_add(1).ok_or(Errno::ENOSPC)?);
+    over.put(keys::counters(), row::value(&counters));
+    over.put(keys::volume_name(&volume.name), row::value(&VolumeName { volume: id }));
+    over.put(keys::volume(id), row::value(volume));
+    Ok(id)
+}
+
+/// Stores a volume under a name that is free.
+pub(crate) fn rename(over: &mut Overlay<'_>, id: VolumeId, volume: Volume, name: Vec<u8>) {
+    over.delete(keys::volume_name(&volume.name));
+    over.put(keys::volume_name(&name), row::value(&VolumeName { volume: id }));
+    over.put(keys::volume(id), row::value(&Volume { name, ..volume }));
 }
 
 /// What a directory's size is said to be: its names have no bytes of their own.

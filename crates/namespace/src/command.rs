@@ -11,6 +11,7 @@ use crate::lock::{Lock, LockOwner};
 use crate::placement::PlacementChange;
 use crate::query::ExtentRow;
 pub use crate::reply::Reply;
+use crate::snapshots::SnapshotChange;
 pub use crate::wanted::{FallocateMode, NewKind, RenameMode, SetAttr, SetTime, XattrMode};
 
 /// One entry of the log: commands that are applied in order, at one time.
@@ -178,6 +179,8 @@ pub enum Command {
     },
     /// A change by the placement driver that needs feature level 1.
     Placement(PlacementChange),
+    /// A change of snapshots, clones or the trash.
+    Snapshot(SnapshotChange),
     /// A volume is made; if one has the name its id is answered and nothing changes.
     CreateVolume {
         /// 1 to 63 of `a-z 0-9 -`.

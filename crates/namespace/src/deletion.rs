@@ -2,6 +2,8 @@
 //!
 //! No session can be opened any more, so no row has to agree with another one but for what tells of space: extents are
 //! dead or not, the volume counts the inodes that are left and what they take. The volume's own rows go last.
+//!
+//! A volume with a lineage may share extents. `snapshots::background` deletes its files first, and no extent dies here.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -13,13 +15,15 @@ use crate::keys::{self, class, kind};
 use crate::overlay::Overlay;
 use crate::reclaim::STEPS_MAX;
 use crate::row;
-use crate::row::cluster::VolumeName;
+
 use crate::row::data::Extent;
 use crate::row::deletion::{Deletion, DeletionPhase};
 use crate::row::inode::Inode;
-use crate::row::session::Session;
+
 use crate::row::volume::Volume;
 use crate::rows::{Rows, RowsError};
+use crate::sessions;
+use crate::snapshots::{self, catalog, trash};
 use crate::tx::Outcome;
 
 impl Volume {
@@ -29,9 +33,44 @@ impl Volume {
     }
 }
 
-/// Whether a volume is there and not deleted.
-pub(crate) fn is_in_use(rows: &dyn Rows, volume: VolumeId) -> Result<bool, RowsError> {
-    Ok(row::get::<Volume>(rows, &keys::volume(volume))?.is_some_and(|volume| !volume.is_deleted()))
+/// Separates the name of a deleted volume from its ID, if none of its data is needed any more.
+const DISCARDED: u8 = b'#';
+
+/// The same if the trash, snapshots or clones may need its data.
+pub(crate) const KEPT: u8 = b'~';
+
+/// Whether the data of a volume with this name may still be read.
+pub(crate) fn holds_data(name: &[u8]) -> bool {
+    !name.contains(&DISCARDED)
+}
+
+/// Whether a volume exists and its data may still be read.
+pub(crate) fn has_data(rows: &dyn Rows, volume: VolumeId) -> Result<bool, RowsError> {
+    Ok(row::get::<Volume>(rows, &keys::volume(volume))?.is_some_and(|volume| holds_data(&volume.name)))
+}
+
+/// Whether a volume has files: it is in use or in the trash.
+pub(crate) fn has_files(rows: &dyn Rows, volume: VolumeId) -> Result<bool, RowsError> {
+    Ok(rows.get(&keys::volume(volume))?.is_some() && rows.get(&keys::deletion(volume))?.is_none())
+}
+
+/// `ENOENT` if the volume does not exist or was deleted.
+pub(crate) fn volume_in_use(rows: &dyn Rows, id: VolumeId) -> Outcome<Volume> {
+    Ok(row::get::<Volume>(rows, &keys::volume(id))?
+        .filter(|volume| !volume.is_deleted())
+        .ok_or(Errno::ENOENT)?)
+}
+
+/// `EBUSY` while a volume is mounted or being rolled back.
+pub(crate) fn check_idle(rows: &dyn Rows, id: VolumeId) -> Outcome<()> {
+    let is_rolling_back = catalog::lineage(rows, id)?.is_some_and(|lineage| lineage.rollback.is_some());
+    if is_rolling_back || sessions::is_mounted(rows, id)? { Err(Errno::EBUSY.into()) } else { Ok(()) }
+}
+
+/// It contains the ID, because another volume of that name may be deleted before this one is gone.
+pub(crate) fn name_after_deletion(volume: &Volume, id: VolumeId, separator: u8) -> Vec<u8> {
+    let name = volume.name.iter().copied().take_while(|byte| *byte != KEPT);
+    name.chain([separator]).chain(format!("{id}").bytes()).collect()
 }
 
 /// Its name is free, and reclaim begins with it. `EBUSY` while a session has it open.
@@ -41,24 +80,23 @@ pub(crate) fn delete(over: &mut Overlay<'_>, id: VolumeId) -> Outcome<Reply> {
         let was_there = id != keys::CLUSTER && id < cluster::counters(over)?.volume;
         return if was_there { Ok(Reply::Gone) } else { Err(Errno::ENOENT.into()) };
     };
-    if volume.is_deleted() {
+    if over.get(&keys::deletion(id))?.is_some() {
         return Ok(Reply::Done);
     }
-    let sessions = keys::prefix(id, kind::SESSION);
-    let mut is_open = false;
-    row::scan(over, &sessions, &keys::after(&sessions), false, &mut |_, _: Session| {
-        is_open = true;
-        false
-    })?;
-    if is_open {
-        return Err(Errno::EBUSY.into());
+    check_idle(over, id)?;
+    if trash::get(over, id)?.is_some() {
+        over.delete(snapshots::keys::catalog(id, snapshots::keys::entry::TRASHED));
     }
-    over.delete(keys::volume_name(&volume.name));
-    // With the number: another one of that name may be deleted before this one is gone.
-    volume.name.extend(format!("#{id}").bytes());
-    over.put(keys::volume_name(&volume.name), row::value(&VolumeName { volume: id }));
-    over.put(keys::volume(id), row::value(&volume));
-    let deletion = Deletion { phase: DeletionPhase::Extents, cursor: Vec::new(), extents: 0 };
+    let (separator, phase) = match catalog::lineage(over, id)? {
+        Some(_) => {
+            (volume.used, volume.inodes) = (0, 0);
+            (KEPT, DeletionPhase::Files)
+        }
+        None => (DISCARDED, DeletionPhase::Extents),
+    };
+    let name = name_after_deletion(&volume, id, separator);
+    cluster::rename(over, id, volume, name);
+    let deletion = Deletion { phase, cursor: Vec::new(), extents: 0 };
     over.put(keys::deletion(id), row::value(&deletion));
     Ok(Reply::Done)
 }
@@ -99,7 +137,7 @@ fn behind(mut key: Vec<u8>) -> Vec<u8> {
     key
 }
 
-/// Extents die, whatever maps still name them. How many were looked at.
+/// Extents are counted. Unless clones may share them, they die, whatever maps still name them. How many were looked at.
 fn bury_extents(
     over: &mut Overlay<'_>,
     id: VolumeId,
@@ -109,7 +147,7 @@ fn bury_extents(
     let extents = keys::prefix(id, kind::EXTENT);
     let from = extents.clone().max(core::mem::take(&mut deletion.cursor));
     let rows = some(over, &from, &keys::after(&extents), max)?;
-    let used = rows.len();
+    let (used, may_be_shared) = (rows.len(), has_data(over, id)?);
     deletion.cursor = rows.last().map_or(from, |(key, _)| behind(key.clone()));
     for (key, value) in rows {
         let (Some(extent_id), Ok(extent)) = (keys::extent_of(&key), row::body::<Extent>(&value)) else {
@@ -118,7 +156,7 @@ fn bury_extents(
             continue;
         };
         deletion.extents += 1;
-        if extent.refs > 0 {
+        if extent.refs > 0 && !may_be_shared {
             over.put(key, row::value(&Extent { refs: 0, live: 0, ..extent }));
             over.put(keys::dead_extent(extent_id), row::value(&row::Empty));
         }

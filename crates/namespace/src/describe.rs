@@ -20,7 +20,11 @@ use crate::row::placement::{Closed, Level, OpenLayout, Record};
 use crate::row::project::{Project, Unvisited};
 use crate::row::reclaim::{DeadSession, Tail};
 use crate::row::session::{Pinned, Session, Slot, Writer};
+use crate::row::snapshot::{Lineage, Pruning, Snapshot};
 use crate::row::volume::{AttributeBytes, Volume};
+use crate::snapshots::keys::{entry, in_volume, is_versioned, of_indexed, of_version};
+use crate::snapshots::layered::TOMBSTONE;
+use crate::snapshots::{Retention, Trashed};
 use crate::wire::Wire;
 
 /// A key in hexadecimal.
@@ -33,8 +37,9 @@ pub(crate) fn key_text(key: &[u8]) -> String {
 pub fn describe(key: &[u8], value: &[u8]) -> String {
     let unknown = || format!("{}: unknown row, {} bytes", key_text(key), value.len());
     let Some(name) = key_name(key) else { return unknown() };
-    let Some((_, kind, mut rest)) = KeyReader::open(key) else { return unknown() };
+    let Some((volume, kind, mut rest)) = KeyReader::open(key) else { return unknown() };
     let body = match kind {
+        _ if value == TOMBSTONE => "deleted in this clone".to_string(),
         kind::CLOCK => body::<Clock>(value),
         kind::COUNTERS => body::<Counters>(value),
         kind::NODE => body::<Node>(value),
@@ -88,6 +93,28 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
         kind::WRITER => body::<Writer>(value),
         kind::PINNED => body::<Pinned>(value),
         kind::PROJECT => body::<Project>(value),
+        kind::INDEX => with::<row::Empty>(value, |_| "changed".to_string()),
+        kind::HISTORY => {
+            let Some((local, _)) = of_version(key) else { return unknown() };
+            let row = describe(&in_volume(volume, local), value);
+            format!("born {} {}", row::born(value), row.split_once(": ").map_or("", |(_, body)| body))
+        }
+        kind::CATALOG => match rest.byte() {
+            Some(entry::LINEAGE) => body::<Lineage>(value),
+            Some(entry::SNAPSHOT) => with::<Snapshot>(value, |row| {
+                let Snapshot { name, time, is_flushed, is_deleted, clones, volume, .. } = row;
+                format!(
+                    "{} time {} flushed {is_flushed} deleted {is_deleted} clones {clones} used {} inodes {}",
+                    name.escape_ascii(),
+                    time.0,
+                    volume.used,
+                    volume.inodes
+                )
+            }),
+            Some(entry::PRUNING) => body::<Pruning>(value),
+            Some(entry::RETENTION) => body::<Retention>(value),
+            _ => body::<Trashed>(value),
+        },
         kind::LOCK => match LockKey::of(key) {
             Some(LockKey::Held { .. }) => body::<Held>(value),
             Some(LockKey::Queued { .. }) => body::<Waiting>(value),
@@ -150,6 +177,22 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
         kind::WRITER => format!("writer ino {}", rest.u64()?),
         kind::PINNED => format!("pinned ino {}", rest.u64()?),
         kind::PROJECT => format!("project {}", rest.u64()?),
+        kind::CATALOG => match rest.byte()? {
+            entry::LINEAGE => "lineage".to_string(),
+            entry::SNAPSHOT => format!("snapshot {}", rest.u64()?),
+            entry::PRUNING => format!("pruning of snapshot {}", rest.u64()?),
+            entry::RETENTION => "retention".to_string(),
+            entry::TRASHED => "trash".to_string(),
+            _ => return None,
+        },
+        kind::HISTORY => {
+            let (local, died) = of_version(key).filter(|(local, _)| is_versioned(local))?;
+            return Some(format!("{} until {died}", key_name(&in_volume(volume, local))?));
+        }
+        kind::INDEX => {
+            let (local, number) = of_indexed(key).filter(|(local, _)| is_versioned(local))?;
+            return Some(format!("{} at {number}", key_name(&in_volume(volume, &local))?));
+        }
         kind::LOCK => {
             rest.rest();
             LockKey::of(key)?.to_string()

@@ -36,6 +36,7 @@ const WITH_EXTENDED_OPTIONS: u8 = 6;
 const WITH_PLACEMENT: u8 = 7;
 const WITH_INTENTS: u8 = 8;
 const WITH_LEASES: u8 = 9;
+const WITH_SNAPSHOTS: u8 = 10;
 
 /// The tag of [`Command::Journal`].
 pub(crate) const JOURNAL: u8 = 45;
@@ -45,7 +46,7 @@ pub(crate) const FOR_REQUEST: u8 = 52;
 
 /// The tags of commands that no other command holds: those that hold commands themselves, and those that a release may not know
 /// which knows the one around them.
-pub(crate) const STANDS_ALONE: [u8; 5] = [JOURNAL, FOR_REQUEST, LOCK, UNLOCK, PLACEMENT];
+pub(crate) const STANDS_ALONE: [u8; 6] = [JOURNAL, FOR_REQUEST, LOCK, UNLOCK, PLACEMENT, SNAPSHOT];
 
 /// The tags of [`Command::Lock`] and [`Command::Unlock`].
 const LOCK: u8 = 48;
@@ -53,6 +54,9 @@ const UNLOCK: u8 = 49;
 
 /// The tag of [`Command::Placement`].
 const PLACEMENT: u8 = 24;
+
+/// The tag of [`Command::Snapshot`].
+const SNAPSHOT: u8 = 27;
 
 /// The tag of [`Reply::Journaled`].
 pub(crate) const JOURNALED: u8 = 21;
@@ -143,6 +147,7 @@ fn versioned_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
 /// The lowest version that has these commands. Of those within a journal only intents count: see docs/FORMATS/rows.md.
 fn version_of(commands: &[Envelope]) -> u8 {
     let version = |envelope: &Envelope| match envelope.command {
+        Command::Snapshot(_) => WITH_SNAPSHOTS,
         Command::RecordLeases { .. } | Command::ReserveInodes => WITH_LEASES,
         Command::Intent(_) | Command::OpenAdopting { .. } => WITH_INTENTS,
         Command::Journal { ref commands }
@@ -177,7 +182,7 @@ fn is_version_of(version: u8, commands: &[Envelope]) -> Result<(), DecodeError> 
 fn versioned(bytes: &[u8]) -> Result<(u8, Reader<'_>), DecodeError> {
     let mut reader = Reader::new(bytes);
     match u8::read(&mut reader)? {
-        version @ VERSION..=WITH_LEASES => Ok((version, reader)),
+        version @ VERSION..=WITH_SNAPSHOTS => Ok((version, reader)),
         version => Err(DecodeError::Version(version)),
     }
 }
@@ -312,6 +317,7 @@ wire_enum!(Command {
     24 => Placement(change),
     25 => OpenAdopting { volume, node, incarnation, session, nonce },
     26 => RecordLeases { volume, session, highest },
+        27 => Snapshot(change),
     32 => Create { parent, name, kind, mode, umask, cred },
     33 => Link { ino, parent, name },
     34 => Unlink { parent, name, pinned, cred },

@@ -1,6 +1,7 @@
 //! The commands that the service still accepts while it is read-only for lack of space.
 
 use crate::command::Command;
+use crate::snapshots::SnapshotChange;
 
 impl Command {
     /// Whether a command of a mount removes or truncates something.
@@ -42,6 +43,12 @@ impl Command {
             | Command::SlotAbsent { .. }
             | Command::TakeSlot { .. }
             | Command::RetireDisk { .. }
+            | Command::Snapshot(
+                SnapshotChange::Delete(_)
+                | SnapshotChange::Trash { .. }
+                | SnapshotChange::AgeTrash { .. }
+                | SnapshotChange::Purge(_),
+            )
             | Command::Placement(_) => true,
             command => command.deletes(),
         }

@@ -9,7 +9,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use types::{Errno, ExtentId, Grant, Ino, Nanos, SessionId, VolumeId};
 
-use crate::apply::{mounted, with};
+use crate::apply::{mounted, with_lineage};
 use crate::command::{Command, Reply, SlotRef};
 use crate::encoding;
 use crate::keys::{self, KeyReader, PREFIX, kind};
@@ -19,6 +19,7 @@ use crate::row::cluster::Clock;
 use crate::row::inode::Inode;
 use crate::row::session::Session;
 use crate::rows::{Batch, Rows, RowsError};
+use crate::snapshots::catalog;
 use crate::tx::{Fail, Tx};
 use crate::wire::{DecodeError, Reader, Wire, wire_enum};
 
@@ -109,9 +110,10 @@ pub(crate) fn run(over: &mut Overlay<'_>, slot: SlotRef, commands: &[Journaled])
     let mut replies = Vec::new();
     let session: Option<Session> = row::get(over, &keys::session(slot.volume, slot.session))?;
     let is_shared = session.is_some_and(|session| session.is_shared);
+    let lineage = catalog::lineage(over, slot.volume)?;
     for (at, item) in commands.iter().enumerate() {
         let answered = item.expected != Expected::Reply;
-        let outcome = with(over, item.time, slot.volume, |tx| {
+        let outcome = with_lineage(over, item.time, slot.volume, lineage.as_ref(), |tx| {
             tx.answered = answered;
             (tx.may_be_shared, tx.is_under_lease) = (is_shared, is_shared);
             if is_shared && let Expected::Ino(ino) = item.expected {
@@ -177,7 +179,8 @@ fn predict_with(
     prepare: impl FnOnce(&mut Tx<'_, '_>),
 ) -> Result<(Batch, Reply), RowsError> {
     let mut over = Overlay::once(rows);
-    let outcome = with(&mut over, time, slot.volume, |tx| {
+    // A mount caches only the present rows, and leaves their versions to the service.
+    let outcome = with_lineage(&mut over, time, slot.volume, None, |tx| {
         tx.is_prediction = true;
         prepare(tx);
         mounted(tx, slot, command)

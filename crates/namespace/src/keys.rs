@@ -3,6 +3,8 @@
 use alloc::vec::Vec;
 use types::{Dseq, ExtentId, GroupId, Ino, SessionId, VolumeId};
 
+use crate::rows::{Rows, RowsError};
+
 /// The first byte of every key that belongs to the Raft adapter: the applied index, membership. Nothing here reads
 /// or writes below it.
 pub const RAFT_TABLE: u8 = 0;
@@ -46,6 +48,9 @@ pub(crate) mod kind {
     pub(crate) const ATTRIBUTE_BYTES: u8 = b'B';
     pub(crate) const LOGGED: u8 = b'R';
     pub(crate) const INTENT: u8 = b'Z';
+    pub(crate) const CATALOG: u8 = b'C';
+    pub(crate) const HISTORY: u8 = b'H';
+    pub(crate) const INDEX: u8 = b'J';
 }
 
 /// What a reclaim row is about; the first byte of its key behind the kind.
@@ -293,4 +298,14 @@ pub(crate) fn map_ino(key: &[u8]) -> Ino {
 /// The number in the last eight bytes of a key: a cookie, a map row's start, an inode.
 pub(crate) fn last_u64(key: &[u8]) -> u64 {
     key.last_chunk::<8>().map_or(0, |bytes| u64::from_be_bytes(*bytes))
+}
+
+/// The last numbers of the first `max` keys that start with `prefix`.
+pub(crate) fn numbers_under(rows: &dyn Rows, prefix: &[u8], max: usize) -> Result<Vec<u64>, RowsError> {
+    let mut numbers = Vec::new();
+    rows.scan(prefix, &after(prefix), false, &mut |key, _| {
+        numbers.push(last_u64(key));
+        numbers.len() < max
+    })?;
+    Ok(numbers)
 }

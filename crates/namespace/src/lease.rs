@@ -97,6 +97,15 @@ pub enum LeaseAction {
         /// The session has a read lease on the inode, so no other session can be writing it.
         is_leased: bool,
     },
+    /// An exclusive mount asks whether a snapshot needs its buffered writes: `Flush`, or `Done` if none does.
+    AwaitFlush {
+        /// The number of the last `Flush` that it has carried out, or 0.
+        flushed: u64,
+        /// Whether the response may wait for a snapshot.
+        waits: bool,
+    },
+    /// Only within the service's process, without a session: has all mounts of the volume flush. `Flushed`.
+    FlushMounts,
 }
 
 /// The response to a [`LeaseRequest`].
@@ -128,9 +137,25 @@ pub enum LeaseResponse {
     },
     /// The answer to a query.
     Answer(Answer),
+    /// The mount must make all calls that it has answered durable, and then report this number.
+    Flush(u64),
+    /// The result of `FlushMounts`.
+    Flushed(Flushed),
+}
+
+/// Whether the mounts of a volume have flushed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Flushed {
+    /// Every call that returned before the request is durable.
+    All,
+    /// A mount did not respond, or is too old to. What it has synced is durable.
+    Unresponsive,
+    /// A mount responds, but has not finished in time.
+    Late,
 }
 
 wire_enum!(Lease { 0 => None, 1 => Name, 2 => Read, 3 => Write });
+wire_enum!(Flushed { 0 => All, 1 => Unresponsive, 2 => Late });
 wire_struct!(Downgrade { ino, keeps, serial });
 wire_struct!(LeaseRequest { volume, session, generation, action });
 wire_enum!(LeaseAction {
@@ -138,7 +163,9 @@ wire_enum!(LeaseAction {
     2 => Join { leader },
     3 => Acquire { inos, lease, for_pages },
     4 => Release(returned),
-    5 => Read { query, is_leased },
+        5 => Read { query, is_leased },
+    6 => AwaitFlush { flushed, waits },
+    7 => FlushMounts,
 });
 wire_enum!(LeaseResponse {
     0 => Done,
@@ -147,7 +174,9 @@ wire_enum!(LeaseResponse {
     3 => Reset { leader, had_leases },
     4 => Recalls(recalls),
     5 => Granted { inos, serial, time },
-    6 => Answer(answer),
+        6 => Answer(answer),
+    7 => Flush(number),
+    8 => Flushed(result),
 });
 
 /// Records the highest lease that a shared session may hold.

@@ -20,6 +20,7 @@
 //! | `essential` | the commands that a service without free space still accepts |
 //! | `lock`, `locks` | advisory file locks: request and info types; owners and the wait queue |
 //! | `reclaim`, `leaving`, `deletion` | garbage collection of files and extents; the space that it will free; volume deletion |
+//! | `snapshots` | snapshots, clones, rollback and the trash |
 //! | `cluster`, `groups` | nodes and volumes; disks and placement groups |
 //! | `level`, `placement` | the feature level; closed groups, slot moves, relocation of extents and the placement driver's records |
 //! | `journal` | commands that an exclusive mount runs locally, on both the client and the service |
@@ -80,6 +81,7 @@ mod scattered;
 mod sessions;
 mod skipped;
 mod slots;
+mod snapshots;
 mod targets;
 #[cfg(test)]
 mod tests;
@@ -91,7 +93,7 @@ mod wire;
 mod write;
 mod xattrs;
 
-pub use answer::query;
+pub use answer::{query, query_present};
 pub use apply::apply;
 pub use attrs::is_due_for_touch;
 pub use bounds::{MESSAGE_MAX, TooMany};
@@ -120,10 +122,10 @@ pub use journal::{
 };
 pub use keys::{NAMESPACE_TABLE, RAFT_TABLE, is_of_disks, volume_of_range};
 pub use lease::{
-    Downgrade, LEASES_PER_MESSAGE, Lease, LeaseAction, LeaseRequest, LeaseResponse, WHOLE_VOLUME,
+    Downgrade, Flushed, LEASES_PER_MESSAGE, Lease, LeaseAction, LeaseRequest, LeaseResponse, WHOLE_VOLUME,
 };
 pub use level::{FEATURE_LEVEL, feature_level, row_of_level};
-pub use located::{live_extent, row_of_extent};
+pub use located::{live_extent, row_of_extent, volume_of_extent_query};
 pub use lock::{Lock, LockInfo, LockKind, LockOwner, LockRange};
 pub use locks::answer::{LockedFile, granted_requests, granted_to, is_granted_to, locked_by, locked_files};
 pub use memory::MemoryRows;
@@ -141,6 +143,11 @@ pub use query::{
 pub use rows::{Batch, Rows, RowsError, Write};
 pub use skipped::{epoch_by_clock, generation, skip_used_numbers};
 pub use slots::{SlotUse, slots_of, used_slots};
+pub use snapshots::{
+    CLONE_DEPTH_MAX, Catalog, FLATTENED_ABOVE, FileChange, GROUP_VOLUMES_MAX, HeldSpace, HeldTally,
+    OldReference, Retention, SNAPSHOTS_MAX, SnapshotAnswer, SnapshotChange, SnapshotId, SnapshotInfo,
+    SnapshotQuery, Trashed,
+};
 pub use targets::{TargetName, Targets};
 pub use time::{is_far_ahead, next_time};
 pub use wire::DecodeError;

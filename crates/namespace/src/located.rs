@@ -24,3 +24,10 @@ pub fn live_extent(id: ExtentId, rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Option<E
     let extent: Extent = row::parse(key, value)?;
     Ok((extent.refs > 0).then(|| extent.row(id)))
 }
+
+/// The volume of the extent, if the query is a [`row_of_extent`].
+pub fn volume_of_extent_query(query: &Query) -> Option<types::VolumeId> {
+    let Query::RowsAt { keys } = query else { return None };
+    let id = keys::extent_of(keys.first()?)?;
+    (*query == row_of_extent(id)).then_some(id.volume)
+}

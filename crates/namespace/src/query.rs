@@ -8,6 +8,7 @@ use types::{
 use crate::cluster::is_volume_name;
 use crate::lock::{LockInfo, LockOwner, LockRange};
 use crate::placement::{PlacementAnswer, PlacementQuery};
+use crate::snapshots::{SnapshotAnswer, SnapshotQuery};
 
 /// What an inode is.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -220,9 +221,14 @@ pub struct VolumeInfo {
 }
 
 impl VolumeInfo {
-    /// Whether it was deleted, and is only there until all of its space is free. It cannot be opened any more.
+    /// Whether it was deleted: it is in the trash, or only there until all of its space is free. It cannot be opened.
     pub fn is_deleted(&self) -> bool {
         !is_volume_name(&self.name)
+    }
+
+    /// Whether its data may still be read: it is not deleted, or the trash, snapshots or clones keep its data.
+    pub fn holds_data(&self) -> bool {
+        crate::deletion::holds_data(&self.name)
     }
 }
 
@@ -502,6 +508,8 @@ pub enum Query {
     Time,
     /// `Placement`: for the placement driver, in the service's own process.
     Placement(PlacementQuery),
+    /// `Snapshots`: for the service's own process.
+    Snapshots(SnapshotQuery),
 }
 
 /// What was read.
@@ -572,6 +580,8 @@ pub enum Answer {
     Time(Nanos),
     /// The answer to the placement driver.
     Placement(PlacementAnswer),
+    /// The answer to `Snapshots`.
+    Snapshots(SnapshotAnswer),
     /// What map rows take.
     Scattered {
         /// Windows of files, in order.

@@ -91,9 +91,15 @@ fn inode_rows(tx: &mut Tx<'_, '_>, ino: Ino, max: usize) -> Outcome<usize> {
     let mut edit = MapEdit::begin(tx, ino)?;
     if inode.may_have_map() {
         let maps = keys::of_inode(tx.id, kind::MAP, ino);
-        for (key, row) in some::<Map>(tx, &maps, &keys::after(&maps), max)? {
-            edit.remove(tx, keys::last_u64(&key), &row);
+        // An inode without a name has no cookie, so a clone keeps its position among the map rows there.
+        let mut next = inode.cookie;
+        for (key, row) in some::<Map>(tx, &keys::map(tx.id, ino, next), &keys::after(&maps), max)? {
+            next = keys::last_u64(&key);
+            edit.remove(tx, next, &row);
             used += 1;
+        }
+        if tx.is_clone {
+            tx.stored_inode(ino)?.into_iter().for_each(|inode| inode.cookie = next);
         }
     }
     if used < max && inode.xattr_bytes > 0 {

@@ -39,7 +39,7 @@ pub enum Reply {
         /// What was replaced or exchanged.
         other: Option<Attr>,
     },
-    /// The volume has this id (`CreateVolume`).
+    /// The volume has this id (`CreateVolume`, a clone). From `Reclaim`: more is left, and that volume now has work too.
     Volume(VolumeId),
     /// The group has this id (`AddGroup`).
     Group(GroupId),

@@ -10,6 +10,7 @@ pub(crate) mod placement;
 pub(crate) mod project;
 pub(crate) mod reclaim;
 pub(crate) mod session;
+pub(crate) mod snapshot;
 pub(crate) mod volume;
 
 use alloc::format;
@@ -22,7 +23,7 @@ use crate::wire::{DecodeError, Reader, Wire};
 /// The row version that this program writes.
 const VERSION: u8 = 1;
 
-/// The snapshot number at which rows are born: there are no snapshots yet.
+/// The birth number of a row that all snapshots see. `snapshots::versions` replaces it where that matters.
 const BORN: u64 = 0;
 
 /// Bytes before the body.
@@ -61,6 +62,22 @@ pub(crate) fn body<T: Wire>(value: &[u8]) -> Result<T, DecodeError> {
         }
         version => Err(DecodeError::Version(version)),
     }
+}
+
+/// The number of the first snapshot that sees this version of a row.
+pub(crate) fn born(value: &[u8]) -> u64 {
+    value.get(1..).and_then(<[u8]>::first_chunk).map_or(BORN, |born| u64::from_le_bytes(*born))
+}
+
+pub(crate) fn set_born(value: &mut [u8], born: u64) {
+    if let Some(field) = value.get_mut(1..HEADER) {
+        field.copy_from_slice(&born.to_le_bytes());
+    }
+}
+
+/// The bytes of a value's body.
+pub(crate) fn without_header(value: &[u8]) -> &[u8] {
+    value.get(HEADER..).unwrap_or_default()
 }
 
 /// [`body`], with the key named in the error.

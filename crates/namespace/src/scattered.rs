@@ -9,7 +9,9 @@ use crate::map;
 use crate::query::{Answer, Scattered};
 use crate::row;
 use crate::row::data::{Extent, Map, MapData};
+use crate::row::snapshot::Lineage;
 use crate::rows::{Rows, RowsError};
+use crate::snapshots::catalog;
 use crate::tx::{Outcome, live_inode};
 
 /// Map rows that one question may look at, whatever it asks for.
@@ -20,6 +22,7 @@ const LOOK_MAX: usize = 16_384;
 pub(crate) fn scattered(rows: &dyn Rows, volume: VolumeId, from: (Ino, u64), look: usize) -> Outcome<Answer> {
     let look = look.clamp(1, LOOK_MAX);
     let found = some_rows(rows, volume, from, look)?;
+    let lineage = catalog::lineage(rows, volume)?.filter(Lineage::has_versions);
     let mut windows: Vec<&[(Ino, u64, Map)]> =
         found.chunk_by(|one, next| one.0 == next.0 && one.1 / EXTENT_MAX == next.1 / EXTENT_MAX).collect();
     let mut next = None;
@@ -35,7 +38,7 @@ pub(crate) fn scattered(rows: &dyn Rows, volume: VolumeId, from: (Ino, u64), loo
     }
     let mut answers = Vec::new();
     for window in windows {
-        answers.extend(weigh(rows, volume, window)?);
+        answers.extend(weigh(rows, volume, lineage.as_ref(), window)?);
     }
     Ok(Answer::Scattered { windows: answers, next })
 }
@@ -59,12 +62,14 @@ fn some_rows(
 fn weigh(
     rows: &dyn Rows,
     volume: VolumeId,
+    lineage: Option<&Lineage>,
     window: &[(Ino, u64, Map)],
 ) -> Result<Option<Scattered>, RowsError> {
     let Some((ino, ..)) = window.first() else { return Ok(None) };
     let Some(inode) = live_inode(rows, volume, *ino)? else { return Ok(None) };
     let tail = map::tail(rows, volume, *ino, &inode)?;
-    let mut extents: BTreeMap<ExtentId, u64> = BTreeMap::new();
+    // The bytes in each extent, and whether a snapshot or the source of a clone has one of the rows too.
+    let mut extents: BTreeMap<ExtentId, (u64, bool)> = BTreeMap::new();
     let (mut count, mut runs, mut bytes) = (0, 0, 0);
     let (mut start, mut end) = (u64::MAX, u64::MAX);
     for (_, at, row) in window {
@@ -76,16 +81,26 @@ fn weigh(
         runs += u32::from(end != *at);
         bytes += row.len;
         (start, end) = (start.min(*at), at + row.len);
-        *extents.entry(id).or_default() += row.len;
+        let (mine, is_shared) = extents.entry(id).or_default();
+        *mine += row.len;
+        if let Some(lineage) = lineage {
+            let born = rows.get(&keys::map(volume, *ino, *at))?.map_or(0, |value| row::born(&value));
+            *is_shared |= lineage.is_seen(born) || born == 0 && lineage.origin().is_some();
+        }
     }
     if count == 0 {
         return Ok(None);
     }
     // Of what an extent takes beside its live bytes, a header among it, the window has its share. What it would take
     // in one extent is not waste.
-    let (mut waste, mut frees): (u64, u64) = (0, 0);
-    for (id, mine) in extents {
+    let (mut waste, mut frees, mut duplicated): (u64, u64, u64) = (0, 0, 0);
+    for (id, (mine, is_shared)) in extents {
         let Some(extent) = row::get::<Extent>(rows, &keys::extent(id))? else { continue };
+        // The rest of a row that was split is new, but its extent is counted in the old version too.
+        if is_shared || lineage.is_some() && extent.live > u64::from(extent.plain_len) {
+            duplicated += mine;
+            continue;
+        }
         let beside = u64::from(extent.plain_len).saturating_sub(extent.live) + BLOCK;
         waste += beside * mine / extent.live.max(1);
         if mine >= extent.live {
@@ -97,8 +112,8 @@ fn weigh(
         start,
         end,
         bytes,
-        needless_rows: count - runs,
-        waste: waste.saturating_sub(BLOCK),
+        needless_rows: if duplicated > waste { 0 } else { count - runs },
+        waste: waste.saturating_sub(BLOCK + duplicated),
         frees,
     }))
 }

@@ -15,6 +15,8 @@ use crate::row;
 use crate::row::cluster::Node;
 use crate::row::reclaim::{DeadSession, SessionPhase};
 use crate::row::session::{Pinned, Session, Writer};
+use crate::rows::{Rows, RowsError};
+use crate::snapshots::catalog;
 use crate::tx::{Fail, Outcome, Tx};
 
 /// Opens an exclusive session, each time anew.
@@ -108,11 +110,14 @@ fn next_epoch(tx: &mut Tx<'_, '_>) -> Outcome<Epoch> {
     Ok(epoch)
 }
 
-/// The first session that has the volume. `ENOENT` if it cannot be opened, `ESTALE` if this start of the node is not its
+/// The first session that has the volume. `ENOENT` if it is deleted, `EBUSY` during a rollback, `ESTALE` if this start of the node is not its
 /// newest.
 fn holder(tx: &Tx<'_, '_>, node: u64, incarnation: u64) -> Outcome<Option<(SessionId, Session)>> {
     if tx.volume.is_deleted() {
         return Err(Errno::ENOENT.into());
+    }
+    if catalog::lineage(tx.over, tx.id)?.is_some_and(|lineage| lineage.rollback.is_some()) {
+        return Err(Errno::EBUSY.into());
     }
     let registered: Option<Node> = tx.get(&keys::node(node))?;
     if registered.is_none_or(|registered| registered.incarnation != incarnation) {
@@ -141,6 +146,10 @@ fn begin(
     let key = keys::session(tx.id, id);
     tx.put(key, &session);
     Ok(Reply::Session(session.info(tx.id, id)))
+}
+
+pub(crate) fn is_mounted(rows: &dyn Rows, volume: VolumeId) -> Result<bool, RowsError> {
+    Ok(!keys::numbers_under(rows, &keys::prefix(volume, keys::kind::SESSION), 1)?.is_empty())
 }
 
 /// The session is no more; its rows are left to reclaim.

@@ -6,7 +6,9 @@ use types::{Ino, VolumeId};
 
 use crate::command::{Command, Reply};
 use crate::lease::WHOLE_VOLUME;
+use crate::placement::PlacementQuery;
 use crate::query::{Answer, Query};
+use crate::snapshots::keys::{is_versioned, local};
 
 /// A name that a command creates, replaces or removes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -81,6 +83,26 @@ impl Reply {
 }
 
 impl Query {
+    /// The volume whose files the query reads.
+    pub(crate) fn volume_of_files(&self) -> Option<VolumeId> {
+        let of_key = |key: &Vec<u8>| crate::keys::volume_of_range(key, key);
+        match self {
+            Query::Path { volume, .. }
+            | Query::PathEnd { volume, .. }
+            | Query::Quotas { volume, .. }
+            | Query::QuotasOf { volume, .. }
+            | Query::Scattered { volume, .. }
+            | Query::Pinned { volume, .. }
+            | Query::TestLock { volume, .. }
+            | Query::Locks { volume, .. }
+            | Query::Volume { volume }
+            | Query::Placement(PlacementQuery::Parts { volume, .. }) => Some(*volume),
+            Query::Rows { from, .. } => of_key(from),
+            Query::RowsAt { keys } => keys.iter().filter(|key| is_versioned(local(key))).find_map(of_key),
+            query => query.target().map(|(volume, _)| volume),
+        }
+    }
+
     /// The inode that the query is about, if it shows an inode's state to applications.
     pub fn target(&self) -> Option<(VolumeId, Ino)> {
         match self {

@@ -74,6 +74,8 @@ pub(crate) struct Tx<'o, 'r> {
     pub(crate) reserved_ino: Option<Ino>,
     /// An exclusive mount runs the command over its cached rows.
     pub(crate) is_prediction: bool,
+    /// The volume inherits rows, so a scan steps over a tombstone for each one that it has deleted.
+    pub(crate) is_clone: bool,
     /// What the command adds to the volume's attribute bytes; see `footprint`.
     pub(crate) attributes_added: u64,
     /// What it removes from them.
@@ -96,6 +98,7 @@ impl<'o, 'r> Tx<'o, 'r> {
             is_under_lease: false,
             reserved_ino: None,
             is_prediction: false,
+            is_clone: false,
             attributes_added: 0,
             attributes_removed: 0,
         })

@@ -65,7 +65,10 @@ impl Driver {
             AdminRequest::Rebalance => self.start_rebalance(by).await,
             AdminRequest::SetRedundancy { volume, copies } => self.set_redundancy(&volume, copies, by).await,
             AdminRequest::UpdateNodes { nodes } => self.update_nodes(&nodes).await,
-            AdminRequest::Volume(_) | AdminRequest::Policy { .. } | AdminRequest::Scrub(_) => {
+            AdminRequest::Volume(_)
+            | AdminRequest::Snapshot(_)
+            | AdminRequest::Policy { .. }
+            | AdminRequest::Scrub(_) => {
                 Err(Refusal::Invalid("the placement driver does not handle this request".into()))
             }
             // A cluster's leader handles it before it gets here.

@@ -354,6 +354,18 @@ impl Driver {
         self.presence().stores()
     }
 
+    /// The space of the working disks, as the volumes with the most copies can use it.
+    pub fn usable_space(&self) -> store::Space {
+        let (view, mut nodes) = (self.view(), BTreeMap::<_, (u64, u64)>::new());
+        for disk in view.disks.iter().filter(|disk| disk.works && view.is_in_use(disk)) {
+            let (total, free) = nodes.entry(disk.node).or_default();
+            (*total, *free) = (*total + disk.space.total, *free + disk.space.free);
+        }
+        let copies = view.widths.last().map_or(1, |widest| nodes.len().min(*widest));
+        let (totals, free) = nodes.into_values().unzip();
+        store::Space { total: extents::capacity(totals, copies), free: extents::capacity(free, copies) }
+    }
+
     /// The number of copies of volumes that set none. In a cluster their mounts write to the widest groups, and the
     /// setting of the directory in which they were created is unknown to other replicas.
     pub fn default_copies(&self) -> u8 {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use meta_client::{CallError, MetaFuture, MetaService};
-use namespace::{Answer, Command, Envelope, Query, Reply, VolumeInfo};
+use namespace::{Answer, Command, Envelope, Query, Reply, SnapshotChange, VolumeInfo};
 use types::Errno;
 
 use crate::Driver;
@@ -29,6 +29,27 @@ impl Providing {
             provide(&driver, usize::from(copies)).await;
         }
         Arc::new(Providing { service, driver })
+    }
+
+    /// Replies `EOPNOTSUPP` while an old replica could not decode the command, or an old client could not mount the clone.
+    fn snapshot(&self, change: SnapshotChange, is_promised: bool) -> MetaFuture<Reply> {
+        let (service, driver) = (Arc::clone(&self.service), Arc::clone(&self.driver));
+        Box::pin(async move {
+            let is_supported = match &change {
+                // Deleting a volume is no reason to end the time in which an upgrade can be rolled back.
+                SnapshotChange::Trash { .. } => driver.level() > 0,
+                SnapshotChange::Clone { options, .. } if !options.extensions().is_empty() => {
+                    options_blocker(&driver).await.is_none()
+                }
+                _ => driver.require_level().await.is_ok(),
+            };
+            let envelope = Envelope { slot: None, command: Command::Snapshot(change) };
+            match (is_supported, is_promised) {
+                (false, _) => Ok(Reply::Failed(Errno::EOPNOTSUPP)),
+                (true, false) => service.call(envelope).await,
+                (true, true) => service.call_promised(envelope).await,
+            }
+        })
     }
 }
 
@@ -61,6 +82,7 @@ impl MetaService for Providing {
         let (copies, has_extensions) = match &envelope.command {
             Command::CreateWithOptions { options, .. } => (options.copies, !options.extensions().is_empty()),
             Command::CreateVolume { .. } => (None, false),
+            Command::Snapshot(change) => return self.snapshot(change.clone(), false),
             _ => return self.service.call(envelope),
         };
         let (service, driver) = (Arc::clone(&self.service), Arc::clone(&self.driver));
@@ -80,6 +102,7 @@ impl MetaService for Providing {
     fn call_promised(&self, envelope: Envelope) -> MetaFuture<Reply> {
         match envelope.command {
             Command::CreateWithOptions { .. } | Command::CreateVolume { .. } => self.call(envelope),
+            Command::Snapshot(change) => self.snapshot(change, true),
             _ => self.service.call_promised(envelope),
         }
     }

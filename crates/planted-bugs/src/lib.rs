@@ -68,11 +68,17 @@ pub enum Bug {
     LeaseFromResponse = 29,
     /// The write lease of a silent mount is dropped without fencing its session.
     WriterNotFenced = 30,
+    /// A deleted snapshot is removed although a clone reads it.
+    CloneHoldsNothing = 31,
+    /// The copy of an inherited row in a clone's history does not count as a reference to its extent.
+    InheritedVersionUncounted = 32,
+    /// Deleting a snapshot drops versions that an older one sees too.
+    PruneIgnoresOlderSnapshots = 33,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 30] = [
+    pub const ALL: [Bug; 33] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -103,6 +109,9 @@ impl Bug {
         Bug::LeaderForgetsLeases,
         Bug::LeaseFromResponse,
         Bug::WriterNotFenced,
+        Bug::CloneHoldsNothing,
+        Bug::InheritedVersionUncounted,
+        Bug::PruneIgnoresOlderSnapshots,
     ];
 
     /// Whether it takes several replicas of a Raft group to show.
@@ -122,7 +131,12 @@ impl Bug {
 
     /// Whether it is in the lease protocol, and takes several shared mounts to show.
     pub fn is_in_leases(self) -> bool {
-        self as u8 >= Bug::GrantDuringChange as u8
+        (Bug::GrantDuringChange as u8..=Bug::WriterNotFenced as u8).contains(&(self as u8))
+    }
+
+    /// Whether it is in snapshots or clones. The crate `snapshot-model` catches those.
+    pub fn is_in_snapshots(self) -> bool {
+        self as u8 >= Bug::CloneHoldsNothing as u8
     }
 }
 

@@ -30,6 +30,8 @@ pub(crate) struct Claim {
     pub(crate) peer: Arc<Name>,
     /// `None` if the call needs no session.
     pub(crate) volume: Option<VolumeId>,
+    /// The call only reads, for which a session on a clone of the volume is enough.
+    pub(crate) only_reads: bool,
 }
 
 /// The leader's answer to a [`Claim`].
@@ -53,7 +55,8 @@ pub(crate) async fn judge(
         return Err(Malformed(format!("{} claims exceed the limit of {CLAIMS_MAX}", call.claims.len())));
     }
     let claims = call.claims.iter().map(|claim| claim.read(agent.cluster)).collect::<Result<Vec<_>, _>>()?;
-    let sessions = claims.iter().filter_map(|claim| Some((claim.volume?, node_number(&claim.peer))));
+    let sessions =
+        claims.iter().filter_map(|claim| Some((claim.volume?, node_number(&claim.peer), claim.only_reads)));
     let Some(are_open) = metadata.has_sessions(sessions.collect()).await else { return Ok(None) };
     let mut are_open = are_open.into_iter();
     let verdict = |claim: &Claim| {

@@ -275,7 +275,11 @@ fn claim_of(peer: &Arc<Name>, call: &Message) -> Result<Option<Claim>, Refused> 
         (Role::Client, kind::READ) => Some(fragment_id(&decode::<ReadCall>(&call.head)?.id)?),
         _ => None,
     };
-    Ok(Some(Claim { peer: Arc::clone(peer), volume: fragment.map(|id| id.extent.volume) }))
+    Ok(Some(Claim {
+        peer: Arc::clone(peer),
+        volume: fragment.map(|id| id.extent.volume),
+        only_reads: kind == kind::READ,
+    }))
 }
 
 impl Serve for AgentServer {

@@ -45,8 +45,9 @@ pub trait Metadata: Send + Sync + 'static {
     /// Those of these extents that no row names and no session can commit any more; none if that cannot be checked now.
     fn garbage(&self, extents: Vec<ExtentId>) -> Later<Vec<ExtentId>>;
 
-    /// Whether each node, by its number, has a session on the volume. The answer is linearizable; `None` if there is none now.
-    fn has_sessions(&self, nodes: Vec<(VolumeId, u64)>) -> Later<Option<Vec<bool>>>;
+    /// Whether each node, by its number, has a session on the volume. If the flag is set it only reads, and a session on a clone counts too.
+    /// The answer is linearizable; `None` if there is none now.
+    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, bool)>) -> Later<Option<Vec<bool>>>;
 
     /// Counts a connection or call that was refused.
     fn rejected(&self, why: Rejection);

@@ -98,9 +98,11 @@ impl Metadata for Counts {
         Box::pin(std::future::ready(extents))
     }
 
-    fn has_sessions(&self, nodes: Vec<(VolumeId, u64)>) -> Later<Option<Vec<bool>>> {
+    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, bool)>) -> Later<Option<Vec<bool>>> {
         let closed = self.closed.lock().expect("volumes");
-        Box::pin(std::future::ready(Some(nodes.iter().map(|(volume, _)| !closed.contains(volume)).collect())))
+        Box::pin(std::future::ready(Some(
+            nodes.iter().map(|(volume, ..)| !closed.contains(volume)).collect(),
+        )))
     }
 
     fn rejected(&self, why: Rejection) {

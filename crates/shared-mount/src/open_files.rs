@@ -89,7 +89,6 @@ impl Fact {
 impl OpenFiles {
     /// Reads the table in `memory`, or creates it if that is empty. `uptime` is the present time by a monotonic clock that all
     /// engines of the mount share.
-
     ///
     /// # Errors
     /// The memory cannot be read or written, or has another format.

@@ -137,8 +137,10 @@ impl World {
     }
 
     async fn mount_as(&self, consistency: Consistency) -> Mount {
-        let service =
-            self.leases.clone().map_or_else(|| self.service.clone() as Arc<dyn MetaService>, |leases| leases);
+        let service: Arc<dyn MetaService> = match self.leases.clone() {
+            Some(leases) => leases,
+            None => self.service.clone(),
+        };
         let session = SharedSession::open(service, self.volume, 7, 1).await.expect("a session");
         let mount = self.over(session, consistency, None).await;
         if self.leases.is_some() {

@@ -8,6 +8,7 @@ use uuid::Uuid;
 
 use crate::access::{AccessRequest, RefusedNode};
 use crate::scrub::{ScrubRequest, ScrubStatus};
+use crate::snapshot::{ChangedFile, SnapshotReport, SnapshotRequest};
 use crate::volume::{VolumeReport, VolumeRequest};
 
 /// A request together with its author, who is recorded in the history of jobs.
@@ -99,6 +100,8 @@ pub enum AdminRequest {
     /// Lists volumes ([`AdminAnswer::Volumes`]), creates or resizes one ([`AdminAnswer::Volume`]), or deletes one
     /// ([`AdminAnswer::Done`]).
     Volume(VolumeRequest),
+    /// Lists, takes, compares or deletes snapshots.
+    Snapshot(SnapshotRequest),
 }
 
 /// The answer to an [`AdminRequest`].
@@ -142,6 +145,18 @@ pub enum AdminAnswer {
     },
     /// A volume, after the request has taken effect.
     Volume(VolumeReport),
+    /// Snapshots.
+    Snapshots {
+        /// By volume, oldest first.
+        snapshots: Vec<SnapshotReport>,
+    },
+    /// One page of a diff.
+    Changes {
+        /// The files, in no particular order.
+        files: Vec<ChangedFile>,
+        /// The cursor of the next page, if there is one.
+        next: Option<Vec<u8>>,
+    },
     /// Nothing was changed.
     Refused {
         /// What is wrong and what to do.

@@ -28,6 +28,7 @@ pub mod quota;
 mod report;
 pub mod scrub;
 mod sessions;
+pub mod snapshot;
 pub mod volume;
 
 pub use certificate::CertificateReport;

@@ -340,6 +340,9 @@ pub struct MetadataReport {
     /// The leases of shared mounts; only the leader knows them.
     #[serde(default)]
     pub leases: crate::LeaseReport,
+    /// Snapshots, clones and the trash; only the leader knows them.
+    #[serde(default)]
+    pub snapshots: crate::snapshot::SnapshotSummary,
     /// The committed feature level.
     #[serde(default)]
     pub feature_level: u32,

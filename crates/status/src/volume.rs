@@ -6,8 +6,10 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "kebab-case")]
 pub enum VolumeRequest {
-    /// Lists all volumes.
+    /// Lists all volumes that are in use.
     List,
+    /// Lists the deleted volumes that still hold data.
+    ListDeleted,
     /// Changes a volume.
     Change {
         /// The volume's name.
@@ -37,10 +39,42 @@ pub enum VolumeChange {
         /// The size, or `None` for the capacity of the disks.
         bytes: Option<u64>,
     },
-    /// Deletes the volume and its files.
+    /// Moves the volume to the trash, or deletes it for good.
     Delete {
         /// Its ID, so that a repeated request spares a new volume with the same name.
         id: u32,
+        /// Skip the trash, or remove the volume from it.
+        #[serde(default)]
+        purge: bool,
+    },
+    /// Takes a volume out of the trash, under the name in the request.
+    Undelete {
+        /// Its ID.
+        id: u32,
+    },
+    /// Creates the volume with the content of another. Succeeds if it exists as a clone of that.
+    Clone {
+        /// The other volume.
+        source: String,
+        /// The name of one of its snapshots, or `None` for its present content.
+        snapshot: Option<String>,
+        /// The size, or `None` for that of the source.
+        bytes: Option<u64>,
+        /// The consistency mode, or `None` for that of the source.
+        consistency: Option<String>,
+        /// The clone cannot be changed.
+        read_only: bool,
+    },
+    /// Makes a clone independent of its source.
+    Flatten,
+    /// Changes the settings that are given.
+    Set {
+        /// The schedule of snapshots, such as `1h:24,1d:7`.
+        snapshot_schedule: Option<String>,
+        /// The most that its snapshots may hold.
+        snapshot_limit: Option<String>,
+        /// Its time in the trash.
+        trash_retention: Option<String>,
     },
 }
 
@@ -65,4 +99,26 @@ pub struct VolumeReport {
     pub consistency: String,
     /// The nodes that have it mounted, sorted.
     pub mounted_on: Vec<String>,
+    /// It is a clone that cannot be changed.
+    pub read_only: bool,
+    /// Its snapshots.
+    pub snapshots: u64,
+    /// The data that only its snapshots hold, before replication.
+    pub held_bytes: u64,
+    /// The snapshot that it reads, as `VOLUME@SNAPSHOT`, if it is a clone that is not flattened.
+    pub source: Option<String>,
+    /// It is being flattened.
+    pub flattening: bool,
+    /// It is being rolled back.
+    pub rolling_back: bool,
+    /// Its schedule of snapshots, or `none`.
+    pub snapshot_schedule: String,
+    /// No snapshot is taken while `held_bytes` exceeds this.
+    pub snapshot_limit_bytes: Option<u64>,
+    /// How long it stays in the trash after its deletion.
+    pub trash_retention_seconds: u64,
+    /// If it is in the trash: when it was deleted, in seconds since 1970.
+    pub deleted_at: Option<u64>,
+    /// If it is in the trash: about how long it still stays there.
+    pub trash_seconds_left: Option<u64>,
 }

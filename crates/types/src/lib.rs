@@ -8,6 +8,7 @@ mod consistency;
 mod errno;
 mod ids;
 mod redundancy;
+mod retention;
 mod size;
 pub mod spelling;
 mod time;
@@ -19,8 +20,9 @@ pub use ids::{
     Dseq, Epoch, ExtentId, FragmentId, FragmentKind, Grant, GroupId, Ino, LayoutId, SessionId, VolumeId,
 };
 pub use redundancy::{COPIES_MAX, copies};
+pub use retention::{Period, RetentionError, Schedule, SnapshotLimit};
 pub use size::{ByteOffset, ByteSize, SizeError};
-pub use time::Nanos;
+pub use time::{Nanos, calendar};
 pub use volume_options::{OptionError, VolumeOptions};
 
 /// The unit of checksums, of allocation and of file usage, in bytes.

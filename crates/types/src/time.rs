@@ -29,6 +29,25 @@ impl fmt::Debug for Nanos {
     }
 }
 
+/// Seconds since 1970 in UTC: the year, month, day, hour, minute and second.
+pub fn calendar(seconds: u64) -> [u64; 6] {
+    // Years are counted from March 1, so that the leap day comes last. The calendar repeats every 146,097 days.
+    let (days, second) = (seconds / 86_400 + 719_468, seconds % 86_400);
+    let (era, day_of_era) = (days / 146_097, days % 146_097);
+    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    let from_march = (5 * day_of_year + 2) / 153;
+    let (month, day) = ((from_march + 2) % 12 + 1, day_of_year - (153 * from_march + 2) / 5 + 1);
+    [
+        era * 400 + year_of_era + u64::from(month <= 2),
+        month,
+        day,
+        second / 3_600,
+        second / 60 % 60,
+        second % 60,
+    ]
+}
+
 #[cfg(test)]
 mod tests {
     use super::Nanos;

@@ -21,6 +21,8 @@ pub struct VolumeOptions {
     /// The mode of the volume's shared mounts (option `consistency`). The default, `strict`, is never encoded: it reads back
     /// as `None`.
     pub consistency: Option<Consistency>,
+    /// The volume is a clone that cannot be changed (option `readOnly`).
+    pub is_read_only: bool,
 }
 
 impl VolumeOptions {
@@ -30,12 +32,18 @@ impl VolumeOptions {
     /// The name of the option that sets [`VolumeOptions::consistency`].
     pub const CONSISTENCY: &str = "consistency";
 
+    /// The name of the option that sets [`VolumeOptions::is_read_only`].
+    pub const READ_ONLY: &str = "readOnly";
+
     /// The names of all options. Append new names: stored lists of options have this order.
-    pub const NAMES: &[&str] = &[Self::REDUNDANCY, Self::CONSISTENCY];
+    pub const NAMES: &[&str] = &[Self::REDUNDANCY, Self::CONSISTENCY, Self::READ_ONLY];
+
+    /// The options that a StorageClass can set.
+    pub const PARAMETERS: &[&str] = &[Self::REDUNDANCY, Self::CONSISTENCY];
 
     /// Options that set at most the number of copies.
     pub fn with_copies(copies: Option<u8>) -> VolumeOptions {
-        VolumeOptions { copies, consistency: None }
+        VolumeOptions { copies, ..VolumeOptions::default() }
     }
 
     /// Sets an option from its text form.
@@ -57,6 +65,9 @@ impl VolumeOptions {
                 let mode = value.parse().map_err(|_| invalid(Consistency::CHOICES.to_string()))?;
                 self.consistency = unless_default(mode);
             }
+            Self::READ_ONLY => {
+                self.is_read_only = value.parse().map_err(|_| invalid("true or false".to_string()))?
+            }
             _ => return Err(OptionError::Unknown(name.to_string())),
         }
         Ok(())
@@ -67,6 +78,7 @@ impl VolumeOptions {
         match name {
             Self::REDUNDANCY => self.copies.map(|copies| format!("replica:{copies}")),
             Self::CONSISTENCY => self.consistency.and_then(unless_default).map(|mode| mode.to_string()),
+            Self::READ_ONLY => self.is_read_only.then(|| "true".to_string()),
             _ => None,
         }
     }
@@ -111,7 +123,7 @@ impl fmt::Display for OptionError {
                 write!(
                     f,
                     "unknown volume option {name:?}; supported options: {}",
-                    VolumeOptions::NAMES.join(", ")
+                    VolumeOptions::PARAMETERS.join(", ")
                 )
             }
             OptionError::Invalid { name, value, expected } => {
@@ -130,7 +142,8 @@ mod tests {
     use super::{Consistency, OptionError, VolumeOptions};
 
     /// A valid value for each option, in the order of `NAMES`.
-    const EXAMPLES: &[(&str, &str)] = &[("redundancy", "replica:3"), ("consistency", "cached")];
+    const EXAMPLES: &[(&str, &str)] =
+        &[("redundancy", "replica:3"), ("consistency", "cached"), ("readOnly", "true")];
 
     #[test]
     fn every_option_returns_the_value_that_was_set() {
@@ -159,7 +172,8 @@ mod tests {
 
     #[test]
     fn strict_is_the_same_as_no_consistency() {
-        let mut options = VolumeOptions { copies: None, consistency: Some(Consistency::Strict) };
+        let mut options =
+            VolumeOptions { copies: None, consistency: Some(Consistency::Strict), is_read_only: false };
         assert!(options.is_default() && options.extensions().is_empty());
         options.set("consistency", "Strict").expect("a mode");
         assert_eq!(options, VolumeOptions::default());

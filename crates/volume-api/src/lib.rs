@@ -12,7 +12,7 @@ mod request;
 mod server;
 
 pub use client::{AskError, Client};
-pub use request::{Answer, Kind, Refusal, Request, Volume};
+pub use request::{Answer, Kind, Refusal, Request, Settings, Snapshot, Volume};
 pub use server::{Handler, bind, serve};
 
 /// The attribute of a PersistentVolume (`volumeAttributes`) that is `true` if several nodes may have the volume mounted at

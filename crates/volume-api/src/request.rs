@@ -36,10 +36,81 @@ pub enum Request {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         access_modes: Vec<String>,
     },
-    /// Deletes a volume with all that is in it. Its space comes back in the background. [`Kind::InUse`] while it is mounted.
+    /// Moves a volume to the trash, unless its retention is 0. [`Kind::InUse`] while it is mounted.
     Delete {
         /// Its id.
         volume: u32,
+    },
+    /// Takes a volume out of the trash: [`Answer::Volume`]. One that is in use stays as it is.
+    Undelete {
+        /// Its id.
+        volume: u32,
+        /// Its name from now on.
+        name: String,
+    },
+    /// As [`Request::Create`], with the content of a snapshot or of another volume. [`Kind::NotFound`] if that does not exist, and
+    /// [`Kind::Invalid`] if it is larger than `bytes` or has fewer copies than the options ask for.
+    Clone {
+        /// The other volume's id.
+        source: u32,
+        /// The number of one of its snapshots, or `None` for its present content.
+        snapshot: Option<u64>,
+        /// As in `Create`.
+        name: String,
+        /// As in `Create`.
+        bytes: u64,
+        /// The volume's options. Without a redundancy it gets that of the source.
+        #[serde(flatten, with = "crate::options")]
+        options: VolumeOptions,
+        /// As in `Create`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        claim: Option<String>,
+        /// As in `Create`.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        access_modes: Vec<String>,
+    },
+    /// Changes those settings of a volume that are given: [`Answer::Volume`].
+    Modify {
+        /// Its id.
+        volume: u32,
+        /// The settings.
+        settings: Settings,
+    },
+    /// Takes a snapshot of each volume at the same instant: [`Answer::Snapshots`]. [`Kind::Exists`] if snapshots of other volumes
+    /// have this name, and [`Kind::Full`] if a volume has reached a limit of its snapshots.
+    TakeSnapshot {
+        /// 1 to 63 of `a` to `z`, `0` to `9` and `-`.
+        name: String,
+        /// The ids of the volumes.
+        volumes: Vec<u32>,
+    },
+    /// Deletes a snapshot, if it exists.
+    DeleteSnapshot {
+        /// Its volume's id.
+        volume: u32,
+        /// Its number.
+        number: u64,
+    },
+    /// Lists snapshots in the order of their volumes and numbers, also those of deleted volumes: [`Answer::Snapshots`].
+    Snapshots {
+        /// Only those of this volume.
+        volume: Option<u32>,
+        /// Only those with this name.
+        name: Option<String>,
+        /// From the next volume and number on; zeros for the first.
+        after: (u32, u64),
+        /// So many at most; fewer may come, none only if there are no more.
+        most: u32,
+    },
+    /// Restores a snapshot of a volume. Done means that this has finished; until then it is [`Kind::Later`]. [`Kind::InUse`] while the
+    /// volume is mounted.
+    Rollback {
+        /// The volume's id.
+        volume: u32,
+        /// The snapshot's number.
+        number: u64,
+        /// The name for a snapshot of the present. If it exists, the rollback is not begun again.
+        saved_as: String,
     },
     /// Sets the size of a volume: [`Answer::Volume`]. [`Kind::Invalid`] if that is less than it has.
     Grow {
@@ -124,8 +195,42 @@ pub enum Answer {
         /// In the order of their ids.
         volumes: Vec<Volume>,
     },
+    /// These are snapshots.
+    Snapshots {
+        /// In the order of their volumes and numbers.
+        snapshots: Vec<Snapshot>,
+    },
     /// It is not done.
     Refused(Refusal),
+}
+
+/// A snapshot.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Snapshot {
+    /// Its volume's id.
+    pub volume: u32,
+    /// Its number, which that volume never uses again.
+    pub number: u64,
+    /// Its name, which all members of a group snapshot share.
+    pub name: String,
+    /// When it was taken, in nanoseconds since 1970.
+    pub created: i64,
+    /// The size that its volume had.
+    pub bytes: u64,
+    /// Whether all mounts had flushed. If not, it has what they had synced.
+    pub is_flushed: bool,
+}
+
+/// The settings of a volume that can be changed at any time, in their text form.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+#[serde(default)]
+pub struct Settings {
+    /// A [`types::Schedule`].
+    pub snapshot_schedule: Option<String>,
+    /// A [`types::SnapshotLimit`].
+    pub snapshot_limit: Option<String>,
+    /// A [`types::Period`], or `default`.
+    pub trash_retention: Option<String>,
 }
 
 /// A volume.

@@ -1,17 +1,21 @@
-//! Answers the requests of `holdfast volume`: list, create, resize and delete.
+//! Answers the requests of `holdfast volume`: list, create, clone, change, delete and recover.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Context, bail, ensure};
 use meta_client::{CallError, MetaService};
-use namespace::{Command, Envelope, Reply, VOLUME_NAME_MAX, VolumeInfo, is_volume_name};
+use namespace::{VOLUME_NAME_MAX, VolumeInfo, is_volume_name};
 use status::admin::AdminAnswer;
 use status::volume::{VolumeChange, VolumeReport, VolumeRequest};
-use types::{ByteSize, COPIES_MAX, Consistency, Errno, VolumeId, VolumeOptions};
+use types::{ByteSize, COPIES_MAX, Consistency, VolumeId, VolumeOptions};
+use volume_api::{Kind, Refusal, Settings};
 
 use crate::create::{UpgradePending, make_volume, volume_named};
 use crate::sessions;
 use crate::size::{FixedSizes, capacity_for, in_blocks, set_size, size_of};
+use crate::snapshots::catalog::Entry;
+use crate::snapshots::clones::{self, NewClone};
+use crate::snapshots::{text, trash};
 
 /// In a cluster, a new volume has one copy per node up to this number, as on Kubernetes.
 const COPIES_DEFAULT_MAX: u8 = 3;
@@ -45,7 +49,8 @@ impl VolumeAdmin<'_> {
     /// Carries out a request by the user `by`.
     pub async fn handle(&self, by: &str, request: VolumeRequest) -> AdminAnswer {
         let answer = match request {
-            VolumeRequest::List => self.list().await,
+            VolumeRequest::List => self.list(false).await,
+            VolumeRequest::ListDeleted => self.list(true).await,
             VolumeRequest::Change { bypass_kubernetes: false, .. } if self.site.is_kubernetes => {
                 return AdminAnswer::refused(MANAGED);
             }
@@ -55,20 +60,30 @@ impl VolumeAdmin<'_> {
             }
         };
         answer.unwrap_or_else(|error| AdminAnswer::Refused {
-            temporary: error.is::<CallError>() || error.is::<UpgradePending>(),
+            temporary: error.is::<CallError>()
+                || error.is::<UpgradePending>()
+                || error.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.kind == Kind::Later),
             why: format!("{error:#}"),
         })
     }
 
-    async fn list(&self) -> anyhow::Result<AdminAnswer> {
+    async fn list(&self, deleted: bool) -> anyhow::Result<AdminAnswer> {
         let mut volumes = Vec::new();
-        for volume in sessions::volumes(self.service).await? {
-            volumes.push(self.report(&volume).await?);
+        for entry in
+            Entry::all(self.service).await?.iter().filter(|entry| entry.volume.is_deleted() == deleted)
+        {
+            volumes.push(VolumeReport {
+                held_bytes: entry.held(self.service).await?.total,
+                ..self.describe(entry).await?
+            });
         }
         Ok(AdminAnswer::Volumes { volumes })
     }
 
     async fn change(&self, name: &str, change: VolumeChange) -> anyhow::Result<AdminAnswer> {
+        if let VolumeChange::Delete { id, purge } = change {
+            return self.delete(name, VolumeId(id), purge).await.map(|()| AdminAnswer::Done);
+        }
         ensure!(
             is_volume_name(name.as_bytes()),
             "invalid volume name {name:?}; use 1 to {VOLUME_NAME_MAX} lowercase letters, digits and hyphens"
@@ -79,8 +94,32 @@ impl VolumeAdmin<'_> {
                 self.create(name, bytes, copies, consistency).await?;
             }
             VolumeChange::Resize { bytes } => self.resize(name, bytes).await?,
-            VolumeChange::Delete { id } => {
-                return self.delete(name, VolumeId(id)).await.map(|()| AdminAnswer::Done);
+            VolumeChange::Delete { .. } => unreachable!("it was handled above"),
+            VolumeChange::Undelete { id } => {
+                trash::undelete(self.service, &Entry::by_id(self.service, VolumeId(id)).await?, name).await?
+            }
+            VolumeChange::Clone { source, snapshot, bytes, consistency, read_only } => {
+                let source = Entry::named(self.service, &source).await?;
+                let snapshot = snapshot
+                    .map(|name| source.snapshot_named(&name).map(|snapshot| snapshot.number))
+                    .transpose()?;
+                let consistency =
+                    consistency.map(|mode| mode.parse()).transpose()?.or(source.volume.options.consistency);
+                let options = VolumeOptions { copies: None, consistency, is_read_only: read_only };
+                let new = NewClone { name, snapshot, bytes: bytes.map(in_blocks).transpose()?, options };
+                let id = clones::create(self.service, &source, new).await?;
+                self.fix_size(
+                    id,
+                    bytes.is_some()
+                        || self.site.fixed_sizes.as_ref().is_some_and(|sizes| sizes.has(source.volume.id)),
+                )?;
+            }
+            VolumeChange::Flatten => {
+                clones::flatten(self.service, &Entry::named(self.service, name).await?).await?
+            }
+            VolumeChange::Set { snapshot_schedule, snapshot_limit, trash_retention } => {
+                let settings = Settings { snapshot_schedule, snapshot_limit, trash_retention };
+                trash::modify(self.service, &Entry::named(self.service, name).await?, &settings).await?;
             }
         }
         Ok(AdminAnswer::Volume(self.report(&self.find(name).await?).await?))
@@ -172,24 +211,28 @@ impl VolumeAdmin<'_> {
         set_size(self.service, volume.id, size).await
     }
 
-    async fn delete(&self, name: &str, id: VolumeId) -> anyhow::Result<()> {
+    async fn delete(&self, name: &str, id: VolumeId, purge: bool) -> anyhow::Result<()> {
         let Some(volume) = volume_named(self.service, name).await? else { return Ok(()) };
         ensure!(
             volume.id == id,
             "volume {name} was deleted and created again in the meantime; the new volume is unchanged"
         );
-        let envelope = Envelope { slot: None, command: Command::DeleteVolume { volume: id } };
-        // A deletion frees space, so it must also work while the metadata is read-only.
-        match self.service.call_promised(envelope).await.context("cannot delete the volume")? {
-            Reply::Done | Reply::Gone => self.fix_size(id, false),
-            Reply::Failed(Errno::EBUSY) => bail!(
+        let Some(entry) = Entry::of(self.service, volume).await? else { return Ok(()) };
+        match trash::delete(self.service, &entry, purge).await {
+            // A volume in the trash keeps its chosen size.
+            Ok(()) => {
+                if purge {
+                    self.fix_size(id, false)
+                } else {
+                    Ok(())
+                }
+            }
+            Err(refusal) if refusal.kind == Kind::InUse => bail!(
                 "cannot delete volume {name} while it is mounted on {}; unmount it first, or use `holdfast session \
                  evict` if that node is gone",
                 self.mounted_on(id).await?.join(", ")
             ),
-            other => {
-                bail!("cannot delete the volume: unexpected response from the metadata service: {other:?}")
-            }
+            Err(refusal) => Err(refusal.into()),
         }
     }
 
@@ -211,7 +254,32 @@ impl VolumeAdmin<'_> {
     }
 
     async fn report(&self, volume: &VolumeInfo) -> anyhow::Result<VolumeReport> {
+        self.describe(&Entry::by_id(self.service, volume.id).await?).await
+    }
+
+    /// The snapshot that a clone reads.
+    async fn source(&self, Entry { catalog, .. }: &Entry) -> anyhow::Result<Option<String>> {
+        let Some(id) = catalog.source.filter(|_| catalog.depth > 0) else { return Ok(None) };
+        let Some(source) = Entry::get(self.service, id.volume).await? else { return Ok(None) };
+        let snapshot = source.catalog.snapshots.iter().find(|snapshot| snapshot.number == id.number);
+        Ok(snapshot.map(|snapshot| format!("{}@{}", source.name(), text(&snapshot.name))))
+    }
+
+    /// The report without `held_bytes`, which takes time to measure.
+    async fn describe(&self, entry: &Entry) -> anyhow::Result<VolumeReport> {
+        let Entry { volume, catalog } = entry;
         Ok(VolumeReport {
+            read_only: volume.options.is_read_only,
+            snapshots: entry.snapshots().count() as u64,
+            held_bytes: 0,
+            source: self.source(entry).await?,
+            flattening: catalog.is_flattening,
+            rolling_back: catalog.is_rolling_back,
+            snapshot_schedule: entry.schedule().to_string(),
+            snapshot_limit_bytes: catalog.retention.held_limit,
+            trash_retention_seconds: entry.trash_seconds(),
+            deleted_at: catalog.trashed.map(|trashed| trashed.since.secs().max(0) as u64),
+            trash_seconds_left: catalog.trashed.map(|trashed| trashed.seconds_left),
             name: String::from_utf8_lossy(&volume.name).into_owned(),
             id: volume.id.0,
             size_bytes: size_of(self.service, volume.id).await?.unwrap_or(volume.limit),

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `lifecycle` | requests to create, describe, list, expand and delete volumes |
 //! | `admin` | the requests of `holdfast volume` |
+//! | `snapshots` | snapshots, clones and the trash |
 //! | `create` | lookup by name, and creation |
 //! | `size` | the size of a volume, and the capacity of the disks |
 //! | `busy` | one attach, detach or delete of a volume at a time |
@@ -20,6 +21,7 @@ mod lifecycle;
 pub mod locks;
 pub mod sessions;
 mod size;
+mod snapshots;
 
 pub use admin::{Site, VolumeAdmin};
 pub use busy::{Busy, Turn};
@@ -27,6 +29,8 @@ pub use calls::disk_rows;
 pub use create::{find_volume, make_volume, open_volume, volume_named};
 pub use lifecycle::{Volumes, failed};
 pub use size::{FixedSizes, capacity_for, set_size, size_of};
+pub use snapshots::admin::SnapshotAdmin;
+pub use snapshots::keeper::{DiskSpace, Keeper};
 
 /// The name of the volume API's socket in the directory of `--run`.
 pub const SOCKET: &str = "client.sock";

@@ -1,10 +1,10 @@
-//! Handles the volume requests that need no mount: create, describe, list, expand and delete.
+//! Handles the volume requests that need no mount: those about volumes and their snapshots.
 
 use std::path::PathBuf;
 
 use anyhow::anyhow;
 use meta_client::MetaService;
-use namespace::{Command, Envelope, Query, Reply, VolumeInfo, is_volume_name};
+use namespace::{Query, SnapshotId, VolumeInfo, is_volume_name};
 use placement::Driver;
 use types::{ByteSize, Errno, VolumeId, VolumeOptions};
 use volume_api::{Answer, Kind, Refusal, Request, Volume};
@@ -13,6 +13,9 @@ use crate::calls::disk_rows;
 use crate::create::{UpgradePending, make_volume};
 use crate::sessions::close_left;
 use crate::size::{in_blocks, set_size};
+use crate::snapshots::catalog::Entry;
+use crate::snapshots::clones::{self, NewClone};
+use crate::snapshots::{requests, taking, trash};
 
 /// Volumes that one answer lists.
 const LISTED_MAX: u32 = 128;
@@ -34,11 +37,12 @@ pub struct Volumes<'a> {
 impl Volumes<'_> {
     /// Handles a request. Returns `None` for requests that concern a mount.
     pub async fn handle(&self, request: &Request) -> Result<Option<Answer>, Refusal> {
+        let service = self.service;
         Ok(Some(match request {
             Request::Cluster => Answer::Cluster { id: self.cluster.clone() },
             Request::Create { name, bytes, options, .. } => self.create(name, size(*bytes)?, options).await?,
             Request::Grow { volume, bytes } => self.grow(VolumeId(*volume), size(*bytes)?).await?,
-            Request::Volume { volume } => Answer::Volume(self.tell(&self.find(VolumeId(*volume)).await?)),
+            Request::Volume { volume } => self.describe(VolumeId(*volume)).await?,
             Request::Volumes { after, most } => {
                 let most = (*most).clamp(1, LISTED_MAX) as usize;
                 let mut all = match self.service.read(Query::Volumes).await.map_err(failed)? {
@@ -55,11 +59,48 @@ impl Volumes<'_> {
                 Answer::Volumes { volumes: later.map(|volume| self.tell(volume)).collect() }
             }
             Request::Delete { volume } => self.delete(VolumeId(*volume)).await?,
+            Request::Undelete { volume, name } => {
+                trash::undelete(service, &Entry::by_id(service, VolumeId(*volume)).await?, name).await?;
+                self.describe(VolumeId(*volume)).await?
+            }
+            Request::Clone { source, snapshot, name, bytes, options, .. } => {
+                let new = NewClone {
+                    name,
+                    snapshot: *snapshot,
+                    bytes: Some(size(*bytes)?),
+                    options: options.clone(),
+                };
+                self.describe(
+                    clones::create(service, &Entry::by_id(service, VolumeId(*source)).await?, new).await?,
+                )
+                .await?
+            }
+            Request::Modify { volume, settings } => {
+                trash::modify(service, &Entry::by_id(service, VolumeId(*volume)).await?, settings).await?;
+                self.describe(VolumeId(*volume)).await?
+            }
+            Request::TakeSnapshot { name, volumes } => requests::take(service, name, volumes).await?,
+            Request::DeleteSnapshot { volume, number } => {
+                taking::delete(service, SnapshotId { volume: VolumeId(*volume), number: *number }).await?;
+                Answer::Done
+            }
+            Request::Snapshots { volume, name, after, most } => {
+                requests::list(service, *volume, name.as_deref(), *after, *most).await?
+            }
+            Request::Rollback { volume, number, saved_as } => {
+                requests::roll_back(service, VolumeId(*volume), *number, saved_as).await?
+            }
             _ => return Ok(None),
         }))
     }
 
     async fn create(&self, name: &str, bytes: u64, options: &VolumeOptions) -> Result<Answer, Refusal> {
+        if options.is_read_only {
+            return Err(Refusal::new(
+                Kind::Invalid,
+                "only a clone can be read-only; a new volume would stay empty",
+            ));
+        }
         if !is_volume_name(name.as_bytes()) {
             return Err(Refusal::new(Kind::Invalid, format!("{name:?} is not a valid volume name")));
         }
@@ -108,24 +149,21 @@ impl Volumes<'_> {
             return Err(Refusal::new(Kind::Invalid, why));
         }
         set_size(self.service, volume, bytes).await.map_err(failed)?;
+        self.describe(volume).await
+    }
+
+    async fn describe(&self, volume: VolumeId) -> Result<Answer, Refusal> {
         Ok(Answer::Volume(self.tell(&self.find(volume).await?)))
     }
 
     async fn delete(&self, volume: VolumeId) -> Result<Answer, Refusal> {
         // It is not served here: what is open was left so by a dead engine.
         close_left(self.service, volume, self.node, &[]).await.map_err(failed)?;
-        let command = Command::DeleteVolume { volume };
-        match self.service.call(Envelope { slot: None, command }).await.map_err(failed)? {
-            // Deleting a volume that does not exist succeeds.
-            Reply::Done | Reply::Gone | Reply::Failed(Errno::ENOENT) => Ok(Answer::Done),
-            Reply::Failed(Errno::EBUSY) => Err(Refusal::new(
-                Kind::InUse,
-                format!("volume {volume} is in use on another node; unmount it there first"),
-            )),
-            other => Err(failed(anyhow!(
-                "cannot delete the volume: unexpected response from the metadata service: {other:?}"
-            ))),
+        // Deleting a volume that does not exist succeeds.
+        if let Some(entry) = Entry::get(self.service, volume).await? {
+            trash::delete(self.service, &entry, false).await?;
         }
+        Ok(Answer::Done)
     }
 
     /// A volume that is there.

@@ -84,13 +84,17 @@ impl FixedSizes {
     ) -> anyhow::Result<()> {
         let Some(volume) = volume_named(service, name).await? else { return Ok(()) };
         // A read-only service cannot resize the volume, but must let it be mounted so that files can be deleted.
-        if self.path(volume.id).exists() || service.read_only().is_some() {
+        if self.has(volume.id) || service.read_only().is_some() {
             return Ok(());
         }
         match capacity_for(service, volume.options.copies.unwrap_or(copies)).await? {
             0 => Ok(()),
             bytes => set_size(service, volume.id, bytes).await,
         }
+    }
+
+    pub(crate) fn has(&self, volume: VolumeId) -> bool {
+        self.path(volume).exists()
     }
 
     fn path(&self, volume: VolumeId) -> PathBuf {

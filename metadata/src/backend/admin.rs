@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use lease_server::LeaseServer;
+use meta_client::MetaService;
 use placement::{Driver, Providing, ScrubControl};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::volume::VolumeRequest;
-use volumes::{Site, VolumeAdmin};
+use volumes::{Site, SnapshotAdmin, VolumeAdmin};
 
 use crate::Service;
 
@@ -14,6 +16,8 @@ use crate::Service;
 pub struct Admin {
     pub(super) service: Arc<Service>,
     pub(super) driver: Arc<Driver>,
+    /// The service as mounts use it, once they are served.
+    pub(super) leases: Option<Arc<LeaseServer>>,
     pub(super) scrub: ScrubControl,
     pub(super) site: Site,
 }
@@ -34,8 +38,19 @@ impl Admin {
         match call.request {
             AdminRequest::Scrub(request) => self.scrub.handle(&call.by, request).await,
             AdminRequest::Volume(request) => self.volume(&call.by, request).await,
+            AdminRequest::Snapshot(request) => {
+                let service = self.service().await;
+                SnapshotAdmin { service: service.as_ref(), site: &self.site }.handle(&call.by, request).await
+            }
             AdminRequest::Policy { volume } => self.policy(&volume),
             _ => self.driver.admin(call).await,
+        }
+    }
+
+    async fn service(&self) -> Arc<dyn MetaService> {
+        match self.leases.clone() {
+            Some(leases) => leases,
+            None => Providing::start(self.service.clone(), Arc::clone(&self.driver), &[]).await,
         }
     }
 
@@ -44,7 +59,7 @@ impl Admin {
             Ok(count) => count,
             Err(error) => return AdminAnswer::later(format!("cannot list the disks: {error}")),
         };
-        let service = Providing::start(self.service.clone(), Arc::clone(&self.driver), &[]).await;
+        let service = self.service().await;
         let (site, default_copies) = (&self.site, self.driver.default_copies());
         VolumeAdmin { service: service.as_ref(), site, default_copies, failure_domains }
             .handle(by, request)
@@ -56,7 +71,7 @@ impl Admin {
             Ok(volumes) => volumes,
             Err(error) => return AdminAnswer::later(format!("cannot list the volumes: {error}")),
         };
-        match volumes.iter().find(|volume| !volume.is_deleted() && volume.name == name.as_bytes()) {
+        match volumes.iter().find(|volume| volume.holds_data() && volume.name == name.as_bytes()) {
             Some(volume) => {
                 AdminAnswer::Policy { copies: volume.options.copies.unwrap_or(self.driver.default_copies()) }
             }

@@ -37,7 +37,7 @@ pub fn seen_by_follower(replica: &Replica) -> (DataReport, Option<String>) {
         let states: Vec<SlotState> = group.slots.iter().map(|slot| slot.state).collect();
         Slots { held: states.iter().filter(|state| **state == SlotState::In).count(), states }
     };
-    let volumes = volumes.iter().filter(|volume| !volume.is_deleted()).map(|volume| volume.options.copies);
+    let volumes = volumes.iter().filter(|volume| volume.holds_data()).map(|volume| volume.options.copies);
     estimate(&groups.iter().map(slots).collect::<Vec<_>>(), &volumes.collect::<Vec<_>>())
 }
 

@@ -14,9 +14,14 @@ use super::Backend;
 const CONTENDED_MAX: usize = 10;
 
 impl Backend {
-    /// Puts the lease server in front of `service`. All mounts must use the result.
+    /// Puts the lease server in front of `service`. All mounts must use the result. Scheduled snapshots begin, since they need it too.
     pub fn lease_to_mounts(&self, service: Arc<dyn MetaService>) -> Arc<dyn MetaService> {
-        self.leases.get_or_init(|| LeaseServer::start(service)).clone()
+        let start = || {
+            let (server, driver) = (LeaseServer::start(service), Arc::clone(&self.driver));
+            self.snapshots.start(server.clone(), Box::new(move || driver.usable_space()));
+            server
+        };
+        self.leases.get_or_init(start).clone()
     }
 
     /// The figures of leases, and the number of sessions that were fenced because of one.

@@ -187,6 +187,7 @@ pub fn metadata(dir: &DataDir, figures: &Figures, replica: Option<&Replica>) -> 
         volumes_deleted: 0,
         fenced_sessions: 0,
         leases: status::LeaseReport::default(),
+        snapshots: status::snapshot::SnapshotSummary::default(),
         feature_level: figures.feature_level,
         supported_level: namespace::FEATURE_LEVEL,
         level_blockers: Vec::new(),
@@ -203,6 +204,7 @@ pub fn with_volumes(report: MetadataReport, backend: &Backend) -> MetadataReport
         volumes,
         volumes_deleted,
         leases,
+        snapshots: backend.snapshots.summary(),
         fenced_sessions: report.fenced_sessions + fenced,
         ..report
     }

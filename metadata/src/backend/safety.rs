@@ -22,9 +22,10 @@ impl Demand {
     pub fn of(backend: &Backend, jobs: &[JobReport]) -> Demand {
         let mut widths = BTreeMap::new();
         let Ok(volumes) = backend.service.volumes() else { return Demand { widths, converting: true } };
-        for volume in volumes.iter().filter(|volume| !volume.is_deleted()) {
+        for volume in volumes.iter().filter(|volume| volume.holds_data()) {
             let copies = volume.options.copies.unwrap_or(backend.driver.default_copies());
-            *widths.entry(usize::from(copies)).or_default() |= volume.used > 0;
+            *widths.entry(usize::from(copies)).or_default() |=
+                volume.used > 0 || backend.snapshots.has_any(volume.id) || volume.is_deleted();
         }
         Demand { widths, converting: jobs.iter().any(|job| job.kind == JobKind::Redundancy) }
     }

@@ -28,8 +28,13 @@ impl Inner {
         }
         // A node may keep only so many polls waiting.
         let mut _permit = None;
-        if let LeaseAction::Poll { waits, .. } = &mut request.action {
-            _permit = self.polls.enter(caller.node);
+        let polling = match &mut request.action {
+            LeaseAction::Poll { waits, .. } => Some((waits, &self.polls)),
+            LeaseAction::AwaitFlush { waits, .. } => Some((waits, &self.flush_polls)),
+            _ => None,
+        };
+        if let Some((waits, polls)) = polling {
+            _permit = polls.enter(caller.node);
             *waits &= _permit.is_some();
         }
         let reads_files = matches!(request.action, LeaseAction::Read { .. });

@@ -83,7 +83,7 @@ fn owner_of(command: &Command) -> Owner {
         | Command::Reclaim { .. } => Owner::Operator,
         // A second one is EBUSY by the first, and ends all sessions that were opened since.
         Command::OpenSession { .. } | Command::Restored { .. } => Owner::Service,
-        Command::Placement(_) | Command::RecordLeases { .. } => Owner::Service,
+        Command::Placement(_) | Command::Snapshot(_) | Command::RecordLeases { .. } => Owner::Service,
         Command::Create { .. }
         | Command::CreateNameless { .. }
         | Command::Link { .. }
@@ -161,7 +161,13 @@ pub(super) fn check_lease(caller: &Caller, request: &LeaseRequest) -> Result<(),
         LeaseAction::Read { query, .. } => return of_query(caller, query).map(drop),
         LeaseAction::Acquire { inos, .. } => inos.len(),
         LeaseAction::Release(returned) => returned.len(),
-        LeaseAction::Poll { .. } | LeaseAction::Join { .. } => 0,
+        LeaseAction::FlushMounts => {
+            return Err(Refused(
+                Refusal::NotAllowed,
+                "only the metadata service asks mounts to flush".into(),
+            ));
+        }
+        LeaseAction::Poll { .. } | LeaseAction::Join { .. } | LeaseAction::AwaitFlush { .. } => 0,
     };
     if count > LEASES_PER_MESSAGE {
         return Err(Refused(
@@ -184,7 +190,7 @@ enum About {
     Both,
     /// Everything.
     All,
-    /// What only the placement driver reads, in this process.
+    /// What only the leader reads, in this process.
     Driver,
 }
 
@@ -228,7 +234,7 @@ fn about(query: &Query) -> About {
         | Query::Garbage { .. }
         | Query::ExtentRows { .. } => About::Disks,
         Query::Groups | Query::Disks | Query::Time => About::Both,
-        Query::Placement(_) => About::Driver,
+        Query::Placement(_) | Query::Snapshots(_) => About::Driver,
     }
 }
 
@@ -237,7 +243,7 @@ pub(super) fn of_query(caller: &Caller, query: &Query) -> Result<Right, Refused>
     query.check_size().map_err(|error| Refused(Refusal::TooMuch, error.to_string()))?;
     match (about(query), caller.role) {
         (About::Driver, _) => {
-            Err(Refused(Refusal::NotAllowed, "only the placement driver may send this query".into()))
+            Err(Refused(Refusal::NotAllowed, "only the metadata service itself may send this query".into()))
         }
         (_, Role::Operator)
         | (About::Both, _)

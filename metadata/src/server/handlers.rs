@@ -174,7 +174,7 @@ impl Metadata for Asked {
         })
     }
 
-    fn has_sessions(&self, nodes: Vec<(VolumeId, u64)>) -> Later<Option<Vec<bool>>> {
+    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, bool)>) -> Later<Option<Vec<bool>>> {
         Box::pin(self.served.has_sessions(nodes))
     }
 

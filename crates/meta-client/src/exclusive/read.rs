@@ -112,7 +112,7 @@ impl WriteBackClient {
         let is_leased = |ino| self.may_cache(ino);
         let view = View::new(&state.cache, self.info().volume, self.queue.acked()).with(&[], absent);
         let view = if self.shared.is_some() { view.leased(&is_leased) } else { view };
-        let found = namespace::query(&view, query);
+        let found = namespace::query_present(&view, query);
         look(view, found)
     }
 }

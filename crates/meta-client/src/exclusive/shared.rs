@@ -154,7 +154,7 @@ impl Shared {
             && command.targets().names.iter().any(|name| {
                 let view = View::new(&state.cache, slot.volume, queue.acked()).leased(&is_leased);
                 let query = Query::Lookup { volume: slot.volume, parent: name.parent, name: name.name.to_vec() };
-                matches!(namespace::query(&view, &query), Ok(Answer::Attr(attr)) if attr.kind == FileKind::Directory)
+                matches!(namespace::query_present(&view, &query), Ok(Answer::Attr(attr)) if attr.kind == FileKind::Directory)
             })
     }
 

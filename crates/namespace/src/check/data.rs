@@ -15,15 +15,22 @@ use crate::rows::RowsError;
 
 /// How often, and with how many bytes, maps name an extent; how far into it.
 #[derive(Default)]
-struct Named {
+pub(super) struct Named {
     refs: u64,
     live: u64,
     end: u64,
 }
 
+impl Named {
+    pub(super) fn add(&mut self, offset: u32, len: u64) {
+        (self.refs, self.live) = (self.refs + 1, self.live.saturating_add(len));
+        self.end = self.end.max(len.saturating_add(offset.into()));
+    }
+}
+
 impl Check<'_> {
-    /// `N`, `M`, `E` and the list of dead extents.
-    pub(super) fn data(&mut self, inodes: &mut Inodes) -> Result<(), RowsError> {
+    /// `N` and `M`. Returns the references to extents.
+    pub(super) fn data(&mut self, inodes: &mut Inodes) -> Result<BTreeMap<ExtentId, Named>, RowsError> {
         self.each(kind::INLINE, |check, key, row: Inline| {
             let Some(seen) = inodes.get_mut(&keys::last_u64(key)) else {
                 return check.problem(key, Fault::NoInode);
@@ -40,8 +47,7 @@ impl Check<'_> {
                 self.problem(&keys::inode(self.id, Ino(*ino)), Fault::WrongFlag);
             }
         }
-        let named = self.maps(inodes)?;
-        self.extents(named)
+        self.maps(inodes)
     }
 
     fn maps(&mut self, inodes: &mut Inodes) -> Result<BTreeMap<ExtentId, Named>, RowsError> {
@@ -73,13 +79,7 @@ impl Check<'_> {
                 if end > seen.inode.size && !cut && !seen.condemned {
                     check.problem(key, Fault::BehindEnd);
                 }
-                let named = named.entry(id).or_default();
-                named.refs += 1;
-                named.live += row.len;
-                named.end = named.end.max(u64::from(offset) + row.len);
-                if id.volume != check.id {
-                    check.problem(key, Fault::NoExtent(id));
-                }
+                named.entry(id).or_default().add(offset, row.len);
             }
             if row.generation > seen.inode.map_gen || seen.inode.kind != FileKind::File {
                 check.problem(key, Fault::WrongFlag);
@@ -88,7 +88,8 @@ impl Check<'_> {
         Ok(named)
     }
 
-    fn extents(&mut self, mut named: BTreeMap<ExtentId, Named>) -> Result<(), RowsError> {
+    /// `E` and the list of dead extents.
+    pub(super) fn extents(&mut self, mut named: BTreeMap<ExtentId, Named>) -> Result<(), RowsError> {
         let mut dead = BTreeSet::new();
         self.each(kind::EXTENT, |check, key, row: Extent| {
             let Some(id) = keys::extent_of(key) else { return };

@@ -16,6 +16,13 @@ impl Check<'_> {
     /// `S`, of which there is none; `I` and `E`, which are counted; the list of dead extents.
     pub(super) fn deleted(&mut self, volume: &Volume, deletion: &Deletion) -> Result<(), RowsError> {
         self.each(kind::SESSION, |check, key, _: Session| check.problem(key, Fault::WrongState))?;
+        // `Check::extents` covers the extents that clones may share.
+        if crate::deletion::holds_data(&volume.name) {
+            let mut counted = 0;
+            self.each(kind::EXTENT, |_, key, _: Extent| counted += u64::from(deletion.has_counted(key)))?;
+            self.compare(&keys::deletion(self.id), "extents", deletion.extents, counted);
+            return Ok(());
+        }
         let (mut inodes, mut used) = (0, 0_u64);
         self.each(kind::INODE, |_, _, row: Inode| {
             inodes += 1;

@@ -112,7 +112,8 @@ mod tests {
 
     #[test]
     fn a_consistency_is_stored_by_name_unless_it_is_strict() {
-        let with = |mode| create(VolumeOptions { copies: Some(3), consistency: Some(mode) });
+        let with =
+            |mode| create(VolumeOptions { copies: Some(3), consistency: Some(mode), is_read_only: false });
         let bytes =
             command(6, b"\xff\xff\xff\xff\xff\x01\x03\x01\0\0\0\x0b\0\0\0consistency\x06\0\0\0cached");
         assert_eq!(encode_envelope(&with(Consistency::Cached)), bytes);

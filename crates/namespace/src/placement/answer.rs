@@ -54,7 +54,7 @@ fn extents(
     look: usize,
 ) -> Result<PlacementAnswer, RowsError> {
     let (mut live, mut seen, mut next) = (Vec::new(), 0, None);
-    if deletion::is_in_use(rows, volume)? {
+    if deletion::has_data(rows, volume)? {
         let prefix = keys::prefix(volume, kind::EXTENT);
         let from = after
             .map_or(prefix.clone(), |after| keys::with(volume, kind::EXTENT, &[&after.to_bytes(), &[0]]));
@@ -76,7 +76,7 @@ fn parts(
     look: usize,
 ) -> Result<PlacementAnswer, RowsError> {
     let (mut maps, mut next) = (Vec::new(), None);
-    if deletion::is_in_use(rows, volume)? {
+    if deletion::has_files(rows, volume)? {
         let end = keys::after(&keys::prefix(volume, kind::MAP));
         row::scan(rows, &keys::map(volume, ino, start), &end, false, &mut |key, row: Map| {
             let at = (keys::map_ino(key), keys::last_u64(key));

@@ -169,7 +169,8 @@ fn set_copies(over: &mut Overlay<'_>, id: VolumeId, copies: u8) -> Outcome<()> {
         return Err(Errno::EINVAL.into());
     }
     let volume = row::get::<Volume>(over, &keys::volume(id))?;
-    let mut volume = volume.filter(|volume| !volume.is_deleted()).ok_or(Errno::ENOENT)?;
+    let mut volume =
+        volume.filter(|volume| crate::deletion::holds_data(&volume.name)).ok_or(Errno::ENOENT)?;
     let mut options = volume.options.0.unwrap_or_default();
     options.copies = Some(copies);
     volume.options = Last(Some(options));

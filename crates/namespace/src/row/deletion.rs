@@ -13,11 +13,15 @@ pub(crate) enum DeletionPhase {
     Rest,
     /// None: fragments of dead extents are still to be freed.
     Fragments,
+    /// Before the others, if the volume has a lineage: its files, whose extents lose their references one by one. It lasts
+    /// until the last snapshot has gone.
+    Files,
 }
 wire_enum!(DeletionPhase {
     0 => Extents,
     1 => Rest,
-    2 => Fragments,
+        2 => Fragments,
+    3 => Files,
 });
 
 /// One for each deleted volume, without a number of its own.
@@ -26,7 +30,7 @@ pub(crate) struct Deletion {
     pub(crate) phase: DeletionPhase,
     /// The next key to look at.
     pub(crate) cursor: Vec<u8>,
-    /// Extent rows before the cursor: all dead, and not dropped yet.
+    /// Extent rows before the cursor that are not dropped yet. All are dead, except those that clones share.
     pub(crate) extents: u64,
 }
 wire_struct!(Deletion { phase, cursor, extents });
@@ -34,6 +38,10 @@ wire_struct!(Deletion { phase, cursor, extents });
 impl Deletion {
     /// Whether an extent's row is among those that are counted.
     pub(crate) fn has_counted(&self, key: &[u8]) -> bool {
-        self.phase != DeletionPhase::Extents || key < self.cursor.as_slice()
+        match self.phase {
+            DeletionPhase::Files => false,
+            DeletionPhase::Extents => key < self.cursor.as_slice(),
+            DeletionPhase::Rest | DeletionPhase::Fragments => true,
+        }
     }
 }

@@ -70,6 +70,10 @@ impl Volume {
         }
     }
 
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.options.0.as_ref().is_some_and(|options| options.is_read_only)
+    }
+
     /// The most bytes of file data.
     pub(crate) fn most_bytes(&self) -> u64 {
         self.limit.min(self.quota_bytes)

@@ -29,6 +29,7 @@ impl Driver {
             _ => {}
         }
         let from = volume.options.copies.unwrap_or_else(|| self.default_copies());
+        self.check_relatives(&volume, from, copies).await?;
         self.check_redundancy(&volume, from, copies).await?;
         self.require_level().await?;
         let changing = self.lock_changes().await;
@@ -47,6 +48,31 @@ impl Driver {
             self.change(PlacementChange::SetCopies { volume: volume.id, copies }).await?;
         }
         Ok(AdminAnswer::Job(job))
+    }
+
+    /// Shared data has the copies of the volume that wrote it, so no clone may ask for more than those.
+    async fn check_relatives(&self, volume: &VolumeInfo, from: u8, to: u8) -> Result<(), Refusal> {
+        let name = |volume: &VolumeInfo| String::from_utf8_lossy(&volume.name).into_owned();
+        let ancestors = self.ancestors(volume.id).await?;
+        for other in self.volumes().await? {
+            let (copies, ours, theirs) =
+                (other.options.copies.unwrap_or_else(|| self.default_copies()), name(volume), name(&other));
+            if to > from && to > copies && ancestors.contains(&other.id) {
+                return Err(Refusal::Invalid(format!(
+                    "volume {ours} shares data with {theirs}, which has replica:{copies}; raise the redundancy of {theirs} first"
+                )));
+            }
+            if to < from
+                && to < copies
+                && !other.is_deleted()
+                && self.ancestors(other.id).await?.contains(&volume.id)
+            {
+                return Err(Refusal::Invalid(format!(
+                    "the clone {theirs} shares data with {ours} and has replica:{copies}; lower the redundancy of {theirs} first"
+                )));
+            }
+        }
+        Ok(())
     }
 
     async fn check_redundancy(&self, volume: &VolumeInfo, from: u8, to: u8) -> Result<(), Refusal> {

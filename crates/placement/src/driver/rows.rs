@@ -7,7 +7,7 @@ use std::sync::Arc;
 use meta_client::MetaService;
 use namespace::{
     Answer, Command, Envelope, FEATURE_LEVEL, PlacementAnswer, PlacementChange, PlacementQuery, Query, Reply,
-    VolumeInfo,
+    SnapshotAnswer, SnapshotQuery, VolumeInfo,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -154,14 +154,25 @@ impl Driver {
         Ok(())
     }
 
-    /// The volumes that are not deleted, in the order of their IDs.
+    /// The volumes whose data may still be read, in the order of their IDs.
     pub(crate) async fn volumes(&self) -> Result<Vec<VolumeInfo>, DriverError> {
         let Answer::Volumes(mut volumes) = self.service.read(Query::Volumes).await? else {
             return Err(DriverError::Protocol);
         };
-        volumes.retain(|volume| !volume.is_deleted());
+        volumes.retain(VolumeInfo::holds_data);
         volumes.sort_by_key(|volume| volume.id);
         Ok(volumes)
+    }
+
+    /// The volumes whose extents a clone may share.
+    pub(crate) async fn ancestors(
+        &self,
+        volume: types::VolumeId,
+    ) -> Result<Vec<types::VolumeId>, DriverError> {
+        Ok(match self.service.read(Query::Snapshots(SnapshotQuery::Catalog(volume))).await? {
+            Answer::Snapshots(SnapshotAnswer::Catalog(catalog)) => catalog.ancestors,
+            _ => Vec::new(),
+        })
     }
 
     /// The layout number to which extents may be relocated. All lower ones are closed for good.

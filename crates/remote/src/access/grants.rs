@@ -216,7 +216,7 @@ mod tests {
 
     fn claim(volume: u32) -> Claim {
         let peer = Name { cluster: uuid::Uuid::nil(), role: Role::Client, node: "a".into() };
-        Claim { peer: Arc::new(peer), volume: Some(VolumeId(volume)) }
+        Claim { peer: Arc::new(peer), volume: Some(VolumeId(volume)), only_reads: false }
     }
 
     fn changed(volume: u32) -> HereDone {

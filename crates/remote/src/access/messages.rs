@@ -21,19 +21,26 @@ pub(crate) struct ClaimHead {
     role: u32,
     #[prost(uint32, optional, tag = "3")]
     volume: Option<u32>,
+    #[prost(bool, tag = "4")]
+    only_reads: bool,
 }
 
 impl ClaimHead {
-    pub(crate) fn new(Claim { peer, volume }: &Claim) -> ClaimHead {
+    pub(crate) fn new(Claim { peer, volume, only_reads }: &Claim) -> ClaimHead {
         let role = ROLES.iter().position(|role| *role == peer.role).unwrap_or(0) as u32;
-        ClaimHead { node: peer.node.clone(), role, volume: volume.map(|volume| volume.0) }
+        ClaimHead {
+            node: peer.node.clone(),
+            role,
+            volume: volume.map(|volume| volume.0),
+            only_reads: *only_reads,
+        }
     }
 
     pub(crate) fn read(&self, cluster: Uuid) -> Result<Claim, Malformed> {
         let role = ROLES.get(self.role as usize);
         let role = *role.ok_or_else(|| Malformed(format!("unknown role {} in a claim", self.role)))?;
         let peer = Arc::new(Name { cluster, role, node: self.node.clone() });
-        Ok(Claim { peer, volume: self.volume.map(VolumeId) })
+        Ok(Claim { peer, volume: self.volume.map(VolumeId), only_reads: self.only_reads })
     }
 }
 

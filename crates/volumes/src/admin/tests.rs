@@ -148,7 +148,8 @@ async fn the_volume_api_waits_for_the_upgrade_and_compares_the_consistency() {
     let volumes =
         Volumes { service: &service, node: 1, cluster: String::new(), dir_of: &|_| None, driver: None };
     let create = async |consistency| {
-        let (name, options) = ("v".to_owned(), VolumeOptions { copies: None, consistency });
+        let (name, options) =
+            ("v".to_owned(), VolumeOptions { copies: None, consistency, is_read_only: false });
         let request = Request::Create { name, bytes: MIB, options, claim: None, access_modes: Vec::new() };
         match volumes.handle(&request).await.map_err(|refusal| refusal.kind)? {
             Some(Answer::Volume(volume)) => Ok(volume.consistency),

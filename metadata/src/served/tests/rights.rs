@@ -45,6 +45,7 @@ fn without_slot() -> Vec<(Command, Told)> {
         (Command::OpenSession { volume, node: NODE, incarnation: 1 }, NO_ROLE),
         (Command::Placement(namespace::PlacementChange::RaiseLevel { level: 1 }), NO_ROLE),
         (Command::RecordLeases { volume, session, highest: namespace::Lease::Read }, NO_ROLE),
+        (Command::Snapshot(namespace::SnapshotChange::Flatten(volume)), NO_ROLE),
         (Command::Restored { epoch: Epoch(1), sessions: vec![], keep_until: Nanos(0) }, NO_ROLE),
         (Command::CloseSession { volume, session }, [IF_ITS_SESSION, NONE, YES]),
         (Command::Settle { volume, session, settled: 1 }, [IF_ITS_SESSION, NONE, YES]),
@@ -166,6 +167,7 @@ fn queries() -> Vec<(Query, Told)> {
         (Query::Groups, ALL),
         (Query::Disks, ALL),
         (Query::Time, ALL),
+        (Query::Snapshots(namespace::SnapshotQuery::Catalog(volume)), NO_ROLE),
         (Query::Placement(namespace::PlacementQuery::State), NO_ROLE),
     ]
 }
@@ -200,7 +202,7 @@ fn every_command_for_every_role() {
             let read = namespace::decode_envelope(&[version, 0, tag]);
             matches!(read, Err(DecodeError::Tag { what: "Command", .. }))
         };
-        assert_eq!((1..=9).all(unknown), !tags.contains(&tag), "command {tag} has no row above");
+        assert_eq!((1..=10).all(unknown), !tags.contains(&tag), "command {tag} has no row above");
     }
 }
 

@@ -1,0 +1,184 @@
+//! `holdfast snapshot`: takes, lists, compares, restores and deletes snapshots.
+
+use std::io::Write;
+use std::process::ExitCode;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, bail, ensure};
+use daemon::runtime::on_this_thread;
+use status::admin::{AdminAnswer, AdminRequest};
+use status::snapshot::{ChangedFile, SnapshotReport, SnapshotRequest};
+use types::{ByteSize, calendar};
+
+use crate::args::{SnapshotArgs, SnapshotName, SnapshotWhat};
+use crate::output::{self, note, print, print_line};
+use crate::server::{Server, UNEXPECTED, print_json};
+use crate::table::Table;
+use crate::text::{count, escaped, time};
+use crate::volume;
+
+/// How often a rollback is asked whether it has finished.
+const POLL: Duration = Duration::from_millis(200);
+
+/// Runs a subcommand of `snapshot`.
+pub fn run(args: &SnapshotArgs) -> anyhow::Result<ExitCode> {
+    let server = Server::of(&args.server)?;
+    on_this_thread()?.block_on(async {
+        match &args.what {
+            SnapshotWhat::Create { name, volumes, json } => {
+                let taken = snapshots(&server, SnapshotRequest::Create { name: name.clone(), volumes: volumes.clone() }).await?;
+                for snapshot in taken.iter().filter(|snapshot| !snapshot.flushed) {
+                    note(format_args!(
+                        "a mount of volume {} did not respond, so the snapshot lacks the writes that it had not synced",
+                        snapshot.volume
+                    ));
+                }
+                show(&taken, *json)
+            }
+            SnapshotWhat::List { volume, json } => show(&snapshots(&server, SnapshotRequest::List { volume: volume.clone() }).await?, *json),
+            SnapshotWhat::Diff { from, to, json } => diff(&server, from, to.as_deref(), *json).await,
+            SnapshotWhat::Rollback { snapshot, bypass_kubernetes } => roll_back(&server, snapshot, *bypass_kubernetes).await,
+            SnapshotWhat::Delete { snapshot, dry_run, bypass_kubernetes } => delete(&server, snapshot, *dry_run, *bypass_kubernetes).await,
+        }
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn snapshots(server: &Server, request: SnapshotRequest) -> anyhow::Result<Vec<SnapshotReport>> {
+    match server.ask(AdminRequest::Snapshot(request)).await? {
+        AdminAnswer::Snapshots { snapshots } => Ok(snapshots),
+        _ => bail!(UNEXPECTED),
+    }
+}
+
+fn show(snapshots: &[SnapshotReport], json: bool) -> anyhow::Result<()> {
+    if json {
+        return print_json(&snapshots);
+    }
+    let mut table = Table::new(&["SNAPSHOT", "CREATED", "USED", "INODES", "EXCLUSIVE", "CLONES", "NOTE"]);
+    for snapshot in snapshots {
+        let note = match snapshot {
+            SnapshotReport { deleted: true, .. } => "deleted; kept for its clones",
+            SnapshotReport { flushed: false, .. } => "only synced writes",
+            _ => "-",
+        };
+        table.row([
+            format!("{}@{}", snapshot.volume, snapshot.name),
+            time(snapshot.created),
+            ByteSize(snapshot.used_bytes).to_string(),
+            snapshot.inodes.to_string(),
+            ByteSize(snapshot.exclusive_bytes).to_string(),
+            snapshot.clones.to_string(),
+            note.to_owned(),
+        ]);
+    }
+    print(table)
+}
+
+async fn diff(server: &Server, from: &SnapshotName, to: Option<&str>, json: bool) -> anyhow::Result<()> {
+    let to = to.map(|to| to.strip_prefix(&format!("{}@", from.volume)).unwrap_or(to).to_owned());
+    ensure!(
+        to.as_ref().is_none_or(|to| !to.contains('@')),
+        "both snapshots must be of volume {}",
+        from.volume
+    );
+    let (mut all, mut next) = (Vec::new(), Some(Vec::new()));
+    while let Some(cursor) = next {
+        let request = SnapshotRequest::Diff {
+            volume: from.volume.clone(),
+            from: from.name.clone(),
+            to: to.clone(),
+            cursor,
+        };
+        let AdminAnswer::Changes { files, next: following } =
+            server.ask(AdminRequest::Snapshot(request)).await?
+        else {
+            bail!(UNEXPECTED)
+        };
+        all.extend(files);
+        next = following;
+    }
+    all.sort_by_cached_key(|file| {
+        (file.new_path.clone().or_else(|| file.old_path.clone()), file.new_path.is_some())
+    });
+    if json {
+        return print_json(&all);
+    }
+    output::write(|out| {
+        all.iter()
+            .flat_map(lines)
+            .try_for_each(|line| writeln!(out, "{line}").context("cannot write the output"))
+    })
+}
+
+fn lines(file: &ChangedFile) -> Vec<String> {
+    let shown =
+        |path: &String| format!("{}{}", escaped(path), if file.directory && path != "/" { "/" } else { "" });
+    match (file.old_path.as_ref().map(shown), file.new_path.as_ref().map(shown)) {
+        (Some(old), Some(new)) => {
+            let renamed = file.renamed.then(|| format!("R {old} -> {new}"));
+            renamed.into_iter().chain(file.modified.then(|| format!("M {new}"))).collect()
+        }
+        (old, new) => {
+            old.map(|old| format!("- {old}")).into_iter().chain(new.map(|new| format!("+ {new}"))).collect()
+        }
+    }
+}
+
+async fn roll_back(server: &Server, snapshot: &SnapshotName, bypass_kubernetes: bool) -> anyhow::Result<()> {
+    let now = SystemTime::UNIX_EPOCH.elapsed().context("the clock is before 1970")?;
+    let [year, month, day, hour, minute, second] = calendar(now.as_secs());
+    let saved_as = format!(
+        "before-rollback-{year}{month:02}{day:02}-{hour:02}{minute:02}{second:02}-{:03}",
+        now.subsec_millis()
+    );
+    let SnapshotName { volume, name } = snapshot.clone();
+    let request = SnapshotRequest::Rollback {
+        volume: volume.clone(),
+        snapshot: name,
+        saved_as: saved_as.clone(),
+        bypass_kubernetes,
+    };
+    server.ask(AdminRequest::Snapshot(request)).await?;
+    while volume::list(server, false).await?.iter().any(|report| report.name == volume && report.rolling_back)
+    {
+        tokio::time::sleep(POLL).await;
+    }
+    print_line(format_args!(
+        "{volume}: rolled back to {}; its previous state is the snapshot {volume}@{saved_as}",
+        snapshot.name
+    ))
+}
+
+async fn delete(
+    server: &Server,
+    snapshot: &SnapshotName,
+    dry_run: bool,
+    bypass_kubernetes: bool,
+) -> anyhow::Result<()> {
+    let all = snapshots(server, SnapshotRequest::List { volume: Some(snapshot.volume.clone()) }).await?;
+    let Some(found) = all.iter().find(|found| found.name == snapshot.name && !found.deleted) else {
+        bail!("snapshot {snapshot} does not exist; {} shows the snapshots", server.command("snapshot list"));
+    };
+    if !dry_run {
+        let request = SnapshotRequest::Delete {
+            volume: snapshot.volume.clone(),
+            number: found.number,
+            bypass_kubernetes,
+        };
+        server.ask(AdminRequest::Snapshot(request)).await?;
+    }
+    let (freed, clones) = (ByteSize(found.exclusive_bytes), count(found.clones.into(), "clone"));
+    match (dry_run, found.clones) {
+        (true, 0) => print_line(format_args!("{snapshot}: deleting it would free {freed}")),
+        (true, _) => print_line(format_args!(
+            "{snapshot}: deleting it would free nothing yet, because it has {clones}"
+        )),
+        (false, 0) => {
+            print_line(format_args!("{snapshot}: deleted; {freed} will be freed in the background"))
+        }
+        (false, _) => {
+            print_line(format_args!("{snapshot}: deleted; its space stays in use for its {clones}"))
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! Deleted volumes: `holdfast volume delete`, `undelete`, `purge` and `list --deleted`.
+
+use std::io::{IsTerminal, stdin};
+
+use anyhow::{Context, bail, ensure};
+use status::volume::{VolumeChange, VolumeReport};
+use types::ByteSize;
+
+use super::{change, list, snapshots};
+use crate::args::VolumeTarget;
+use crate::output::{print, print_line};
+use crate::server::Server;
+use crate::table::Table;
+use crate::text::{count, span, time};
+
+pub(super) async fn delete(server: &Server, target: &VolumeTarget, yes: bool) -> anyhow::Result<()> {
+    let name = &target.name;
+    let Some(volume) = list(server, false).await?.into_iter().find(|volume| volume.name == *name) else {
+        bail!("volume {name} does not exist; {} shows the volumes", server.command("volume list"));
+    };
+    if !yes {
+        ensure!(
+            volume.mounted_on.is_empty(),
+            "cannot delete volume {name} while it is mounted on {}; unmount it first, or use `holdfast session evict` if that \
+             node is gone",
+            volume.mounted_on.join(", ")
+        );
+        confirm(&volume, name, volume.trash_retention_seconds == 0)?;
+    }
+    change(server, target, VolumeChange::Delete { id: volume.id, purge: false }).await?;
+    let deleted = list(server, true).await?.into_iter().find(|deleted| deleted.id == volume.id);
+    match deleted.and_then(|deleted| deleted.trash_seconds_left) {
+        Some(left) => print_line(format_args!(
+            "{name}: moved to the trash for {}; {} recovers it",
+            span(left),
+            server.command(&format!("volume undelete {name}"))
+        )),
+        None => print_gone(&volume),
+    }
+}
+
+pub(super) async fn undelete(
+    server: &Server,
+    target: &VolumeTarget,
+    new_name: Option<&str>,
+) -> anyhow::Result<()> {
+    let volume = find_in_trash(server, &target.name).await?;
+    let name = new_name.unwrap_or(former_name(&volume)).to_owned();
+    let target = VolumeTarget { name, bypass_kubernetes: target.bypass_kubernetes };
+    change(server, &target, VolumeChange::Undelete { id: volume.id }).await?;
+    print_line(format_args!("{}: recovered", target.name))
+}
+
+pub(super) async fn purge(server: &Server, target: &VolumeTarget, yes: bool) -> anyhow::Result<()> {
+    let volume = find_in_trash(server, &target.name).await?;
+    if !yes {
+        confirm(&volume, &target.name, true)?;
+    }
+    // No claim and no resource refers to a volume in the trash.
+    let target = VolumeTarget { name: volume.name.clone(), bypass_kubernetes: true };
+    change(server, &target, VolumeChange::Delete { id: volume.id, purge: true }).await?;
+    print_gone(&volume)
+}
+
+fn print_gone(volume: &VolumeReport) -> anyhow::Result<()> {
+    let kept = match volume.snapshots {
+        0 => String::new(),
+        number => format!(", except for the data of its {}", count(number, "snapshot")),
+    };
+    print_line(format_args!("{}: deleted; its space is being freed in the background{kept}", volume.name))
+}
+
+fn former_name(volume: &VolumeReport) -> &str {
+    volume.name.split_once('~').map_or(&volume.name, |(name, _)| name)
+}
+
+async fn find_in_trash(server: &Server, name: &str) -> anyhow::Result<VolumeReport> {
+    let mut found = list(server, true).await?;
+    found
+        .retain(|volume| volume.deleted_at.is_some() && (volume.name == name || former_name(volume) == name));
+    let names: Vec<&str> = found.iter().map(|volume| volume.name.as_str()).collect();
+    ensure!(
+        names.len() <= 1,
+        "several volumes in the trash were called {name}; choose one of {}",
+        names.join(", ")
+    );
+    found.pop().with_context(|| {
+        format!(
+            "volume {name} is not in the trash; {} shows what is",
+            server.command("volume list --deleted")
+        )
+    })
+}
+
+/// Asks the user to type the volume's name.
+fn confirm(volume: &VolumeReport, name: &str, is_final: bool) -> anyhow::Result<()> {
+    ensure!(
+        stdin().is_terminal(),
+        "cannot ask for confirmation without a terminal; add --yes to delete volume {name} and all its files"
+    );
+    let outlook = if is_final { "This cannot be undone." } else { "It moves to the trash." };
+    print(format_args!(
+        "Delete volume {name} and all its files ({})? {outlook} Type the volume's name to confirm: ",
+        ByteSize(volume.used_bytes)
+    ))?;
+    let mut line = String::new();
+    stdin().read_line(&mut line).context("cannot read the answer")?;
+    ensure!(line.trim() == name, "canceled; the volume was not deleted");
+    Ok(())
+}
+
+pub(super) fn table(volumes: &[VolumeReport]) -> Table {
+    let mut table = Table::new(&["VOLUME", "ID", "USED", "SNAPSHOTS", "DELETED", "STATE"]);
+    for volume in volumes {
+        let state = match (volume.trash_seconds_left, volume.snapshots) {
+            (Some(left), _) => format!("in the trash for {}", span(left)),
+            (None, 1..) => "gone, except for its snapshots".to_owned(),
+            (None, 0) => "gone, except for data that clones use".to_owned(),
+        };
+        table.row([
+            volume.name.clone(),
+            volume.id.to_string(),
+            ByteSize(volume.used_bytes).to_string(),
+            snapshots(volume),
+            volume.deleted_at.map_or("-".to_owned(), time),
+            state,
+        ]);
+    }
+    table
+}

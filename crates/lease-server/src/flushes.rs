@@ -1,0 +1,101 @@
+//! Before a snapshot, the mounts of its volume flush. A shared mount returns its write leases; an exclusive one polls for requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leases::{Access, Request};
+use meta_client::CallError;
+use namespace::{Flushed, Lease, LeaseResponse, WHOLE_VOLUME};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use crate::requests::POLL_WAIT;
+use crate::volume::Volume;
+
+/// How long a snapshot waits for the mounts. A silent shared mount is fenced shortly before.
+const FLUSH_WAIT: Duration = Duration::from_secs(11);
+
+/// A mount that is flushing polls every second, so one that has not for this long is gone.
+const SILENT: Duration = Duration::from_secs(4);
+
+/// How often a wait checks whether the session still exists.
+const LOOK: Duration = Duration::from_millis(100);
+
+/// The flush requests to the exclusive mount of a volume.
+pub(crate) struct Flushes(watch::Sender<Numbers>);
+
+#[derive(Clone, Copy)]
+struct Numbers {
+    /// The last request.
+    requested: u64,
+    /// The last one that a mount has carried out.
+    flushed: u64,
+    polled: Option<Instant>,
+}
+
+impl Flushes {
+    /// `leader` is random, so a number that another leader gave out does not count here.
+    pub(crate) fn new(leader: u64) -> Flushes {
+        Flushes(watch::Sender::new(Numbers { requested: leader >> 1, flushed: leader >> 1, polled: None }))
+    }
+
+    /// Answers a mount's poll.
+    pub(crate) async fn poll(&self, flushed: u64, waits: bool) -> LeaseResponse {
+        self.0.send_modify(|numbers| {
+            numbers.polled = Some(Instant::now());
+            if (numbers.flushed..=numbers.requested).contains(&flushed) {
+                numbers.flushed = flushed;
+            }
+        });
+        let mut numbers = self.0.subscribe();
+        let pending = numbers.wait_for(|numbers| numbers.flushed < numbers.requested);
+        match timeout(if waits { POLL_WAIT } else { Duration::ZERO }, pending).await {
+            Ok(Ok(numbers)) => LeaseResponse::Flush(numbers.requested),
+            _ => LeaseResponse::Done,
+        }
+    }
+}
+
+impl Volume {
+    /// Waits until every call that a mount has answered so far is durable.
+    pub(crate) async fn flush_mounts(self: &Arc<Self>) -> Result<Flushed, CallError> {
+        let sessions = self.common.sessions(self.id).await?;
+        let deadline = Instant::now() + FLUSH_WAIT;
+        if sessions.iter().any(|open| !open.is_shared) {
+            return self.flush_exclusive(deadline).await;
+        }
+        let fenced = self.fenced();
+        while sessions.iter().any(|open| open.leases == Lease::Write) {
+            match self
+                .admit(Request { inodes: vec![(WHOLE_VOLUME, Access::Read)], ..Request::default() })
+                .await
+            {
+                Ok(_) => break,
+                Err(_) if Instant::now() >= deadline => return Ok(Flushed::Late),
+                Err(_) => {}
+            }
+        }
+        Ok(if self.fenced() == fenced { Flushed::All } else { Flushed::Unresponsive })
+    }
+
+    async fn flush_exclusive(&self, deadline: Instant) -> Result<Flushed, CallError> {
+        let mut request = 0;
+        self.flushes.0.send_modify(|numbers| {
+            numbers.requested += 1;
+            request = numbers.requested;
+        });
+        let mut numbers = self.flushes.0.subscribe();
+        while timeout(LOOK, numbers.wait_for(|numbers| numbers.flushed >= request)).await.is_err() {
+            let is_live = numbers.borrow().polled.is_some_and(|polled| polled.elapsed() < SILENT);
+            // A mount flushes before it closes its session, unless that is done for it.
+            let is_closed = self.common.sessions(self.id).await?.iter().all(|open| open.is_shared);
+            match (is_closed, Instant::now() >= deadline, is_live) {
+                (true, _, true) => break,
+                (true, _, false) | (_, true, false) => return Ok(Flushed::Unresponsive),
+                (false, true, true) => return Ok(Flushed::Late),
+                (false, false, _) => {}
+            }
+        }
+        Ok(Flushed::All)
+    }
+}

@@ -1,0 +1,290 @@
+//! Snapshots, clones, rollback and the trash. docs/design/snapshots.md explains the design.
+//!
+//! Versioning lies below the commands. They read through [`layered::Layered`], and [`versions::Versions`] stores what they change.
+//!
+//! | module | has |
+//! |---|---|
+//! | `change`, `trash` | the commands |
+//! | `catalog` | a volume's lineage and its snapshots |
+//! | `keys`, `index` | the keys of old versions; the index of what changed when |
+//! | `layered`, `merge` | reading a snapshot or a clone |
+//! | `versions` | changing a row that snapshots may see |
+//! | `background`, `prune`, `flatten`, `rollback` | the work that `Reclaim` does in steps |
+//! | `answer`, `diff`, `held` | the queries |
+
+pub(crate) mod answer;
+pub(crate) mod background;
+pub(crate) mod catalog;
+pub(crate) mod change;
+mod diff;
+mod encoding;
+mod flatten;
+mod held;
+pub(crate) mod index;
+pub(crate) mod keys;
+pub(crate) mod layered;
+mod merge;
+mod prune;
+mod rollback;
+pub(crate) mod trash;
+pub(crate) mod versions;
+
+use alloc::vec::Vec;
+use types::{ExtentId, Ino, Nanos, VolumeId, VolumeOptions};
+
+pub use self::held::{HeldSpace, HeldTally};
+use crate::query::{FileKind, SessionInfo};
+
+/// The most snapshots of one volume.
+pub const SNAPSHOTS_MAX: usize = 1024;
+
+/// The most volumes of one group snapshot.
+pub const GROUP_VOLUMES_MAX: usize = 256;
+
+/// A clone that reads through more volumes than this is flattened.
+pub const FLATTENED_ABOVE: usize = 4;
+
+/// No clone reads through more volumes than this.
+pub const CLONE_DEPTH_MAX: usize = 8;
+
+/// A snapshot. A volume never uses a number twice.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct SnapshotId {
+    /// Its volume.
+    pub volume: VolumeId,
+    /// Its number, from 1 on.
+    pub number: u64,
+}
+
+/// What the leader does for a volume by itself. The state machine only stores it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Retention {
+    /// Scheduled snapshots: the interval in seconds, and how many are kept.
+    pub schedule: Vec<(u32, u32)>,
+    /// No snapshot is taken while the existing ones hold more bytes than this.
+    pub held_limit: Option<u64>,
+    /// For how many seconds it stays in the trash, if not for the default time.
+    pub trash_seconds: Option<u64>,
+}
+
+/// A volume's stay in the trash.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Trashed {
+    /// When it was deleted.
+    pub since: Nanos,
+    /// The remaining time, as the leader last recorded it.
+    pub seconds_left: u64,
+}
+
+/// A command about snapshots, clones or the trash. All are idempotent, and need feature level 1.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum SnapshotChange {
+    /// Takes a snapshot of each volume. `EEXIST` if only some have one with this name, `EMLINK` beyond [`SNAPSHOTS_MAX`], and
+    /// `EBUSY` during a rollback.
+    Create {
+        /// Its name, which follows the rules for volume names.
+        name: Vec<u8>,
+        /// The volumes, each with whether its mounts have flushed.
+        volumes: Vec<(VolumeId, bool)>,
+    },
+    /// Deletes a snapshot. Its rows stay as long as clones read them. `EBUSY` if a rollback needs it.
+    Delete(SnapshotId),
+    /// Creates a volume with the content of a snapshot, and replies with its ID. `EEXIST` if another volume has the name, and
+    /// `EAGAIN` beyond [`CLONE_DEPTH_MAX`].
+    Clone {
+        /// The snapshot.
+        source: SnapshotId,
+        /// The new volume's name.
+        name: Vec<u8>,
+        /// Its size, which is at least that of the snapshot.
+        limit: u64,
+        /// Its options.
+        options: VolumeOptions,
+    },
+    /// Begins to copy the rows that a clone inherits, after which it no longer needs its source.
+    Flatten(VolumeId),
+    /// Takes a snapshot of the present, and begins to restore an earlier one. `EBUSY` while the volume is mounted, `EAGAIN` until
+    /// its last session is reclaimed, and `ENOSPC` if the content no longer fits.
+    Rollback {
+        /// The snapshot to restore.
+        to: SnapshotId,
+        /// The name for the snapshot of the present. If it exists, the command has run before.
+        saved_as: Vec<u8>,
+    },
+    /// Replaces a volume's settings.
+    SetRetention {
+        /// The volume.
+        volume: VolumeId,
+        /// The settings.
+        retention: Retention,
+    },
+    /// Moves a volume to the trash, which frees its name. `EBUSY` while it is mounted.
+    Trash {
+        /// The volume.
+        volume: VolumeId,
+        /// How long it stays there.
+        seconds: u64,
+    },
+    /// Records the remaining time of a volume in the trash.
+    AgeTrash {
+        /// The volume.
+        volume: VolumeId,
+        /// The remaining time.
+        seconds_left: u64,
+    },
+    /// Takes a volume out of the trash. `EEXIST` if another volume has the name.
+    Untrash {
+        /// The volume.
+        volume: VolumeId,
+        /// Its name from now on.
+        name: Vec<u8>,
+    },
+    /// Deletes a volume for good if it is in the trash; `ENOENT` if it is not.
+    Purge(VolumeId),
+}
+
+impl SnapshotChange {
+    /// The volume that has work for `Reclaim` after the command.
+    pub fn reclaims(&self) -> Option<VolumeId> {
+        match self {
+            SnapshotChange::Delete(id) | SnapshotChange::Rollback { to: id, .. } => Some(id.volume),
+            SnapshotChange::Flatten(volume) | SnapshotChange::Purge(volume) => Some(*volume),
+            _ => None,
+        }
+    }
+}
+
+/// A query about snapshots and clones, for the service's own process.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum SnapshotQuery {
+    /// Everything about one volume.
+    Catalog(VolumeId),
+    /// One page of the files that differ between a snapshot and a later state.
+    Changes {
+        /// The snapshot.
+        from: SnapshotId,
+        /// A later snapshot of the same volume, or `None` for the present.
+        to: Option<u64>,
+        /// Empty, or the last page's `next`.
+        cursor: Vec<u8>,
+        /// How many changed inodes to look at.
+        look: u32,
+    },
+    /// One page of the extents that old versions of a volume's rows refer to; see [`HeldTally`].
+    Held {
+        /// The volume.
+        volume: VolumeId,
+        /// Empty, or the last page's `next`.
+        cursor: Vec<u8>,
+        /// How many versions to look at.
+        look: u32,
+    },
+    /// A session of the node on a clone that may share extents of the volume.
+    CloneSession {
+        /// The volume.
+        volume: VolumeId,
+        /// The node.
+        node: u64,
+    },
+}
+
+/// The answer to a [`SnapshotQuery`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum SnapshotAnswer {
+    /// To `Catalog`.
+    Catalog(Catalog),
+    /// To `Changes`.
+    Changes {
+        /// The changes, in no particular order.
+        changes: Vec<FileChange>,
+        /// The cursor of the next page, if there is one.
+        next: Option<Vec<u8>>,
+    },
+    /// To `Held`.
+    Held {
+        /// The references.
+        references: Vec<OldReference>,
+        /// The cursor of the next page, if there is one.
+        next: Option<Vec<u8>>,
+    },
+    /// To `CloneSession`.
+    CloneSession(Option<SessionInfo>),
+}
+
+/// The snapshots of a volume, its origin and its settings.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Catalog {
+    /// Its snapshots, oldest first, including deleted ones that clones still read.
+    pub snapshots: Vec<SnapshotInfo>,
+    /// The snapshot that it was cloned from.
+    pub source: Option<SnapshotId>,
+    /// How many volumes it reads through; 0 unless it is a clone that is not flattened.
+    pub depth: u32,
+    /// The volumes whose extents it may share.
+    pub ancestors: Vec<VolumeId>,
+    /// It is being flattened.
+    pub is_flattening: bool,
+    /// It is being rolled back.
+    pub is_rolling_back: bool,
+    /// The rows of deleted snapshots are being removed.
+    pub is_pruning: bool,
+    /// Its settings.
+    pub retention: Retention,
+    /// Its stay in the trash.
+    pub trashed: Option<Trashed>,
+}
+
+/// A snapshot in a [`Catalog`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SnapshotInfo {
+    /// Its number.
+    pub number: u64,
+    /// Its name.
+    pub name: Vec<u8>,
+    /// When it was taken.
+    pub time: Nanos,
+    /// Whether all mounts had flushed.
+    pub is_flushed: bool,
+    /// It was deleted, and stays only for its clones.
+    pub is_deleted: bool,
+    /// How many clones read it.
+    pub clones: u32,
+    /// The volume's size at the time.
+    pub size: u64,
+    /// The bytes of its files.
+    pub used: u64,
+    /// Its inodes.
+    pub inodes: u64,
+}
+
+/// A file that differs between two states of a volume. At least one path is set.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FileChange {
+    /// Its inode.
+    pub ino: Ino,
+    /// Its type.
+    pub kind: FileKind,
+    /// A path in the earlier state, unless it was created since.
+    pub old_path: Option<Vec<u8>>,
+    /// A path in the later state, unless it was removed.
+    pub new_path: Option<Vec<u8>>,
+    /// Its own name or directory has changed.
+    pub is_renamed: bool,
+    /// Its content or its attributes have changed.
+    pub is_modified: bool,
+}
+
+/// An old version of a map row that refers to an extent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct OldReference {
+    /// The extent.
+    pub extent: ExtentId,
+    /// All references to it.
+    pub refs: u32,
+    /// Its size.
+    pub bytes: u32,
+    /// The first snapshot number that sees the version.
+    pub born: u64,
+    /// The first number that does not see it any more.
+    pub died: u64,
+}

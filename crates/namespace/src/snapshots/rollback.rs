@@ -1,0 +1,73 @@
+//! Rollback: the rows that have changed since a snapshot get their old values again. No counter goes back.
+
+use alloc::vec::Vec;
+use types::{Errno, Nanos, VolumeId};
+
+use super::keys::{VERSIONED, in_volume};
+use super::layered::Layered;
+use super::versions::Versions;
+use super::{SnapshotId, catalog, change, index};
+use crate::keys::{self, class};
+use crate::overlay::Overlay;
+use crate::row;
+use crate::row::snapshot::{Lineage, Rollback};
+use crate::row::volume::Volume;
+use crate::rows::Rows;
+use crate::tx::Outcome;
+use crate::{deletion, sessions};
+
+pub(super) fn begin(over: &mut Overlay<'_>, now: Nanos, to: SnapshotId, saved_as: &[u8]) -> Outcome<()> {
+    let (volume, snapshot) = (deletion::volume_in_use(over, to.volume)?, catalog::visible(over, to)?);
+    if change::has_snapshot(over, to.volume, saved_as)? {
+        return Ok(());
+    }
+    if volume.is_read_only() {
+        return Err(Errno::EROFS.into());
+    }
+    if sessions::is_mounted(over, to.volume)? {
+        return Err(Errno::EBUSY.into());
+    }
+    // Their rows refer to the present inodes.
+    if !keys::numbers_under(over, &keys::reclaim_class(to.volume, class::SESSION), 1)?.is_empty() {
+        return Err(Errno::EAGAIN.into());
+    }
+    if snapshot.volume.used > volume.limit && snapshot.volume.limit > volume.limit {
+        return Err(Errno::ENOSPC.into());
+    }
+    let mut lineage = change::take(over, now, to.volume, saved_as, true)?;
+    lineage.rollback = Some(Rollback { to: to.number, from: lineage.newest, cursor: Vec::new() });
+    catalog::put_lineage(over, to.volume, &lineage);
+    Ok(())
+}
+
+/// Restores up to `max` rows.
+pub(super) fn step(
+    over: &mut Overlay<'_>,
+    volume: VolumeId,
+    lineage: &Lineage,
+    rollback: &Rollback,
+    max: usize,
+) -> Outcome<()> {
+    let page = index::page(over, volume, &VERSIONED, (rollback.to, rollback.from), &rollback.cursor, max)?;
+    let restored = Layered::at(over, volume, lineage, rollback.to)?;
+    let values = page.entries.iter().map(|(local, _)| restored.get(&in_volume(volume, local)));
+    let values = values.collect::<Result<Vec<_>, _>>()?;
+    let mut versions = Versions::begin(over, volume, lineage)?;
+    for ((local, _), value) in page.entries.iter().zip(values) {
+        versions.set(local, value)?;
+    }
+    versions.finish()?;
+    if page.next.is_none() {
+        let snapshot = catalog::visible(over, SnapshotId { volume, number: rollback.to })?;
+        let Volume { used, inodes, quota_bytes, quota_inodes, counting, .. } = snapshot.volume;
+        let present = deletion::volume_in_use(over, volume)?;
+        over.put(
+            keys::volume(volume),
+            row::value(&Volume { used, inodes, quota_bytes, quota_inodes, counting, ..present }),
+        );
+        change::start_from(over, volume, &snapshot);
+    }
+    let rollback = page.next.map(|cursor| Rollback { cursor, ..*rollback });
+    catalog::put_lineage(over, volume, &Lineage { rollback, ..lineage.clone() });
+    Ok(())
+}

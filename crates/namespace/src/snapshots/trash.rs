@@ -1,0 +1,55 @@
+//! The trash: deleted volumes that can still be recovered. Such a volume has another name, and all of its rows.
+
+use types::{Errno, Nanos, VolumeId};
+
+use super::Trashed;
+use super::keys::{self, entry};
+use crate::cluster::{self, is_volume_name};
+use crate::overlay::Overlay;
+use crate::row::volume::Volume;
+use crate::rows::{Rows, RowsError};
+use crate::tx::Outcome;
+use crate::{deletion, row};
+
+pub(crate) fn get(rows: &dyn Rows, volume: VolumeId) -> Result<Option<Trashed>, RowsError> {
+    row::get(rows, &keys::catalog(volume, entry::TRASHED))
+}
+
+pub(super) fn put(over: &mut Overlay<'_>, now: Nanos, id: VolumeId, seconds_left: u64) -> Outcome<()> {
+    let volume: Volume = row::get(over, &crate::keys::volume(id))?.ok_or(Errno::ENOENT)?;
+    if !volume.is_deleted() {
+        deletion::check_idle(over, id)?;
+        let name = deletion::name_after_deletion(&volume, id, deletion::KEPT);
+        cluster::rename(over, id, volume, name);
+        over.put(keys::catalog(id, entry::TRASHED), row::value(&Trashed { since: now, seconds_left }));
+    }
+    Ok(())
+}
+
+pub(super) fn age(over: &mut Overlay<'_>, id: VolumeId, seconds_left: u64) -> Outcome<()> {
+    let trashed = get(over, id)?.ok_or(Errno::ENOENT)?;
+    over.put(keys::catalog(id, entry::TRASHED), row::value(&Trashed { seconds_left, ..trashed }));
+    Ok(())
+}
+
+pub(super) fn take_out(over: &mut Overlay<'_>, id: VolumeId, name: &[u8]) -> Outcome<()> {
+    let volume: Volume = row::get(over, &crate::keys::volume(id))?.ok_or(Errno::ENOENT)?;
+    if !is_volume_name(name) {
+        return Err(Errno::EINVAL.into());
+    }
+    if volume.name == name {
+        return Ok(());
+    }
+    get(over, id)?.ok_or(Errno::ENOENT)?;
+    if over.get(&crate::keys::volume_name(name))?.is_some() {
+        return Err(Errno::EEXIST.into());
+    }
+    cluster::rename(over, id, volume, name.to_vec());
+    over.delete(keys::catalog(id, entry::TRASHED));
+    Ok(())
+}
+
+pub(super) fn purge(over: &mut Overlay<'_>, id: VolumeId) -> Outcome<()> {
+    get(over, id)?.ok_or(Errno::ENOENT)?;
+    deletion::delete(over, id).map(drop)
+}

@@ -1,0 +1,21 @@
+//! Random histories of snapshots, clones, rollbacks and deletions on the real state machine, beside a full copy of each volume and
+//! snapshot.
+//!
+//! Background work runs only where the leader would be woken for it, in steps of a few rows between other commands. Nodes crash
+//! with files open, and commands are repeated as after a lost reply. In the end everything is deleted in a random order.
+//!
+//! | module | has |
+//! |---|---|
+//! | `service` | the rows, the disks, and the leader's background work |
+//! | `tree` | the copy of a volume's files, and how it is read from the rows |
+//! | `files` | random calls of a mount |
+//! | `history` | random changes of snapshots and volumes, and the comparisons |
+
+mod files;
+mod history;
+mod service;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+pub use history::{Counts, run};

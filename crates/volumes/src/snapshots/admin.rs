@@ -1,0 +1,150 @@
+//! Answers the requests of `holdfast snapshot`.
+
+use meta_client::MetaService;
+use namespace::{
+    Answer, FileChange, FileKind, HeldSpace, Query, SnapshotAnswer, SnapshotId, SnapshotInfo, SnapshotQuery,
+};
+use status::admin::AdminAnswer;
+use status::snapshot::{ChangedFile, SnapshotReport, SnapshotRequest};
+use types::Errno;
+use volume_api::{Kind, Refusal};
+
+use super::catalog::Entry;
+use super::{Done, refused, taking, text, unavailable, unexpected};
+use crate::admin::Site;
+
+/// Changed inodes that one page of a diff covers.
+const DIFF_PAGE: u32 = 256;
+
+const MANAGED: &str = "Kubernetes manages these volumes; delete the VolumeSnapshot or set spec.rollbackTo of the Volume \
+                       instead, or add --bypass-kubernetes";
+
+/// The snapshots, as an administrator manages them.
+pub struct SnapshotAdmin<'a> {
+    /// The metadata service, which must be able to flush mounts.
+    pub service: &'a dyn MetaService,
+    /// The installation.
+    pub site: &'a Site,
+}
+
+impl SnapshotAdmin<'_> {
+    /// Carries out a request by the user `by`.
+    pub async fn handle(&self, by: &str, request: SnapshotRequest) -> AdminAnswer {
+        let is_change = !matches!(request, SnapshotRequest::List { .. } | SnapshotRequest::Diff { .. });
+        match self.answer(&request).await {
+            Ok(answer) if is_change => {
+                tracing::info!(by, ?request, "changed snapshots on request");
+                answer
+            }
+            Ok(answer) => answer,
+            Err(refusal) => AdminAnswer::Refused { temporary: refusal.kind == Kind::Later, why: refusal.why },
+        }
+    }
+
+    async fn answer(&self, request: &SnapshotRequest) -> Done<AdminAnswer> {
+        let service = self.service;
+        match request {
+            SnapshotRequest::Delete { bypass_kubernetes: false, .. }
+            | SnapshotRequest::Rollback { bypass_kubernetes: false, .. }
+                if self.site.is_kubernetes =>
+            {
+                Err(Refusal::new(Kind::Invalid, MANAGED))
+            }
+            SnapshotRequest::List { volume: Some(name) } => {
+                self.list(vec![Entry::named(service, name).await?]).await
+            }
+            SnapshotRequest::List { volume: None } => self.list(Entry::all(service).await?).await,
+            SnapshotRequest::Create { name, volumes } => self.create(name, volumes).await,
+            SnapshotRequest::Delete { volume, number, .. } => {
+                let id =
+                    SnapshotId { volume: Entry::named(service, volume).await?.volume.id, number: *number };
+                taking::delete(service, id).await.map(|()| AdminAnswer::Done)
+            }
+            SnapshotRequest::Diff { volume, from, to, cursor } => {
+                self.diff(&Entry::named(service, volume).await?, from, to.as_deref(), cursor).await
+            }
+            SnapshotRequest::Rollback { volume, snapshot, saved_as, .. } => {
+                let entry = Entry::named(service, volume).await?;
+                taking::roll_back(service, &entry, entry.snapshot_named(snapshot)?, saved_as)
+                    .await
+                    .map(|()| AdminAnswer::Done)
+            }
+        }
+    }
+
+    async fn list(&self, entries: Vec<Entry>) -> Done<AdminAnswer> {
+        let mut snapshots = Vec::new();
+        for entry in &entries {
+            let held = entry.held(self.service).await?;
+            snapshots.extend(entry.catalog.snapshots.iter().map(|snapshot| report(entry, snapshot, &held)));
+        }
+        Ok(AdminAnswer::Snapshots { snapshots })
+    }
+
+    async fn create(&self, name: &str, volumes: &[String]) -> Done<AdminAnswer> {
+        taking::check_chosen_name(name)?;
+        let mut entries = Vec::new();
+        for volume in volumes {
+            entries.push(Entry::named(self.service, volume).await?);
+        }
+        taking::take(self.service, name, &entries).await?;
+        let mut snapshots = Vec::new();
+        for entry in entries {
+            let entry = Entry::by_id(self.service, entry.volume.id).await?;
+            snapshots.push(report(&entry, entry.snapshot_named(name)?, &HeldSpace::default()));
+        }
+        Ok(AdminAnswer::Snapshots { snapshots })
+    }
+
+    async fn diff(&self, entry: &Entry, from: &str, to: Option<&str>, cursor: &[u8]) -> Done<AdminAnswer> {
+        let id = SnapshotId { volume: entry.volume.id, number: entry.snapshot_named(from)?.number };
+        let number = to.map(|to| entry.snapshot_named(to).map(|snapshot| snapshot.number)).transpose()?;
+        if to.is_none() && cursor.is_empty() {
+            entry.check_in_use()?;
+            taking::flush(self.service, entry).await?;
+        }
+        let query = SnapshotQuery::Changes { from: id, to: number, cursor: cursor.to_vec(), look: DIFF_PAGE };
+        match self.service.read(Query::Snapshots(query)).await.map_err(unavailable)? {
+            Answer::Snapshots(SnapshotAnswer::Changes { changes, next }) => {
+                Ok(AdminAnswer::Changes { files: changes.into_iter().map(changed_file).collect(), next })
+            }
+            Answer::Failed(Errno::EINVAL) => Err(Refusal::new(
+                Kind::Invalid,
+                format!("snapshot {from} is the later one; give the earlier snapshot first"),
+            )),
+            Answer::Failed(Errno::EBUSY) => Err(Refusal::new(
+                Kind::Later,
+                "the volume is being rolled back; wait until that has finished",
+            )),
+            Answer::Failed(errno) => Err(refused("compare the snapshots", errno)),
+            other => Err(unexpected(other)),
+        }
+    }
+}
+
+fn report(entry: &Entry, snapshot: &SnapshotInfo, held: &HeldSpace) -> SnapshotReport {
+    SnapshotReport {
+        volume: entry.name(),
+        name: text(&snapshot.name),
+        number: snapshot.number,
+        created: snapshot.time.secs().max(0) as u64,
+        flushed: snapshot.is_flushed,
+        deleted: snapshot.is_deleted,
+        clones: snapshot.clones,
+        size_bytes: snapshot.size,
+        used_bytes: snapshot.used,
+        inodes: snapshot.inodes,
+        exclusive_bytes: held.exclusive.get(&snapshot.number).copied().unwrap_or(0),
+    }
+}
+
+fn changed_file(change: FileChange) -> ChangedFile {
+    ChangedFile {
+        ino: change.ino.0,
+        directory: change.kind == FileKind::Directory,
+        old_path: change.old_path.as_deref().map(text),
+        new_path: change.new_path.as_deref().map(text),
+        renamed: change.is_renamed,
+        modified: change.is_modified,
+    }
+}

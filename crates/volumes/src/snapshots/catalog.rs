@@ -1,0 +1,128 @@
+//! Reads volumes, their snapshots, and the space that those hold.
+
+use meta_client::MetaService;
+use namespace::{
+    Answer, Catalog, HeldSpace, HeldTally, Query, SnapshotAnswer, SnapshotInfo, SnapshotQuery, VolumeInfo,
+};
+use types::{Errno, VolumeId};
+use volume_api::{Kind, Refusal};
+
+use super::{Done, text, unavailable, unexpected};
+
+/// Old versions that one query reads. Other tasks run between two queries.
+const LOOK: u32 = 1024;
+
+/// A volume with its catalog.
+pub(crate) struct Entry {
+    pub(crate) volume: VolumeInfo,
+    pub(crate) catalog: Catalog,
+}
+
+impl Entry {
+    /// The volume with this ID, even if it is deleted; `None` if nothing is left of it.
+    pub(crate) async fn get(service: &dyn MetaService, volume: VolumeId) -> Done<Option<Entry>> {
+        match service.read(Query::Volume { volume }).await.map_err(unavailable)? {
+            Answer::Volume(volume) => Entry::of(service, volume).await,
+            _ => Ok(None),
+        }
+    }
+
+    pub(crate) async fn of(service: &dyn MetaService, volume: VolumeInfo) -> Done<Option<Entry>> {
+        match service.read(Query::Snapshots(SnapshotQuery::Catalog(volume.id))).await.map_err(unavailable)? {
+            Answer::Snapshots(SnapshotAnswer::Catalog(catalog)) => Ok(Some(Entry { volume, catalog })),
+            Answer::Failed(Errno::ENOENT) => Ok(None),
+            other => Err(unexpected(other)),
+        }
+    }
+
+    /// As [`Entry::get`], for a volume that must exist.
+    pub(crate) async fn by_id(service: &dyn MetaService, volume: VolumeId) -> Done<Entry> {
+        let missing = || Refusal::new(Kind::NotFound, format!("volume with ID {volume} does not exist"));
+        Entry::get(service, volume).await?.ok_or_else(missing)
+    }
+
+    /// The volume with this name, which is `NAME~ID` if it is deleted.
+    pub(crate) async fn named(service: &dyn MetaService, name: &str) -> Done<Entry> {
+        let entry =
+            match service.read(Query::VolumeByName { name: name.into() }).await.map_err(unavailable)? {
+                Answer::Volume(volume) => Entry::of(service, volume).await?,
+                _ => None,
+            };
+        let why = format!("volume {name:?} does not exist; `holdfast volume list` shows the volumes");
+        entry.ok_or_else(|| Refusal::new(Kind::NotFound, why))
+    }
+
+    /// All volumes whose data may still be read, by name.
+    pub(crate) async fn all(service: &dyn MetaService) -> Done<Vec<Entry>> {
+        let mut entries = Vec::new();
+        for volume in volumes(service).await? {
+            entries.extend(Entry::of(service, volume).await?);
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(entries)
+    }
+
+    pub(crate) fn name(&self) -> String {
+        text(&self.volume.name)
+    }
+
+    /// Fails if the volume is deleted.
+    pub(crate) fn check_in_use(&self) -> Done<()> {
+        let name = self.name();
+        let why = match self.catalog.trashed {
+            _ if !self.volume.is_deleted() => return Ok(()),
+            Some(_) => format!("volume {name} is in the trash; recover it with `holdfast volume undelete`"),
+            None => format!("volume {name} was deleted"),
+        };
+        Err(Refusal::new(Kind::NotFound, why))
+    }
+
+    /// The snapshots that were not deleted, oldest first.
+    pub(crate) fn snapshots(&self) -> impl DoubleEndedIterator<Item = &SnapshotInfo> {
+        self.catalog.snapshots.iter().filter(|snapshot| !snapshot.is_deleted)
+    }
+
+    pub(crate) fn snapshot_named(&self, name: &str) -> Done<&SnapshotInfo> {
+        let why = format!(
+            "volume {} has no snapshot {name:?}; `holdfast snapshot list` shows the snapshots",
+            self.name()
+        );
+        self.snapshots()
+            .find(|snapshot| snapshot.name == name.as_bytes())
+            .ok_or_else(|| Refusal::new(Kind::NotFound, why))
+    }
+
+    pub(crate) fn snapshot_numbered(&self, number: u64) -> Done<&SnapshotInfo> {
+        let why = format!("snapshot {number} of volume {} does not exist", self.name());
+        self.snapshots()
+            .find(|snapshot| snapshot.number == number)
+            .ok_or_else(|| Refusal::new(Kind::NotFound, why))
+    }
+
+    /// Measures the space that the snapshots hold. The cost follows the changes that they have outlived.
+    pub(crate) async fn held(&self, service: &dyn MetaService) -> Done<HeldSpace> {
+        let mut tally =
+            HeldTally::new(self.catalog.snapshots.iter().map(|snapshot| snapshot.number).collect());
+        let mut next = (!self.catalog.snapshots.is_empty()).then(Vec::new);
+        while let Some(cursor) = next {
+            let query = Query::Snapshots(SnapshotQuery::Held { volume: self.volume.id, cursor, look: LOOK });
+            match service.read(query).await.map_err(unavailable)? {
+                Answer::Snapshots(SnapshotAnswer::Held { references, next: following }) => {
+                    references.into_iter().for_each(|reference| tally.add(reference));
+                    next = following;
+                }
+                other => return Err(unexpected(other)),
+            }
+            tokio::task::yield_now().await;
+        }
+        Ok(tally.finish())
+    }
+}
+
+/// The volumes whose data may still be read, by name.
+pub(super) async fn volumes(service: &dyn MetaService) -> Done<Vec<VolumeInfo>> {
+    match service.read(Query::Volumes).await.map_err(unavailable)? {
+        Answer::Volumes(volumes) => Ok(volumes.into_iter().filter(VolumeInfo::holds_data).collect()),
+        other => Err(unexpected(other)),
+    }
+}

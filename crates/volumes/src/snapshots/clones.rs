@@ -1,0 +1,122 @@
+//! Creates and flattens clones.
+
+use std::time::Duration;
+
+use meta_client::MetaService;
+use namespace::{CLONE_DEPTH_MAX, Reply, SnapshotChange, SnapshotId};
+use types::{ByteSize, Errno, VolumeId, VolumeOptions};
+use volume_api::{Kind, Refusal};
+
+use super::catalog::Entry;
+use super::{Done, check_name, refused, run, taking, unexpected};
+
+/// The snapshots from which the present content of a volume is cloned have names that start with this.
+pub(super) const TEMPORARY: &str = "auto-clone-";
+
+/// Such a snapshot is deleted as soon as the clone exists. One that is this old was left by a crash.
+pub(super) const TEMPORARY_MAX: Duration = Duration::from_secs(600);
+
+/// What a clone is to be.
+pub(crate) struct NewClone<'a> {
+    pub(crate) name: &'a str,
+    /// The number of a snapshot, or `None` for the present content.
+    pub(crate) snapshot: Option<u64>,
+    /// `None` for the size of the source.
+    pub(crate) bytes: Option<u64>,
+    /// Without a number of copies it gets that of the source.
+    pub(crate) options: VolumeOptions,
+}
+
+/// Creates a clone of `source`. Succeeds if it exists.
+pub(crate) async fn create(service: &dyn MetaService, source: &Entry, new: NewClone<'_>) -> Done<VolumeId> {
+    let (name, of) = (new.name, source.name());
+    check_name("volume", name)?;
+    match Entry::named(service, name).await {
+        Ok(existing) => {
+            let is_source = |id: SnapshotId| {
+                id.volume == source.volume.id && new.snapshot.is_none_or(|number| number == id.number)
+            };
+            let is_same = existing.catalog.source.is_some_and(is_source)
+                && existing.volume.options.is_read_only == new.options.is_read_only;
+            return if is_same { Ok(existing.volume.id) } else { Err(exists(name)) };
+        }
+        Err(refusal) if refusal.kind == Kind::NotFound => {}
+        Err(refusal) => return Err(refusal),
+    }
+    if let Some((wanted, has)) =
+        new.options.copies.zip(source.volume.options.copies).filter(|(wanted, has)| wanted > has)
+    {
+        let why = format!(
+            "a clone shares the data of {of}, which has replica:{has}, so it cannot have replica:{wanted}; ask for at most \
+             replica:{has}, or raise the redundancy of {of} first"
+        );
+        return Err(Refusal::new(Kind::Invalid, why));
+    }
+    let options =
+        VolumeOptions { copies: new.options.copies.or(source.volume.options.copies), ..new.options };
+    if let Some(number) = new.snapshot {
+        let limit = checked_size(source.snapshot_numbered(number)?.size, new.bytes)?;
+        return from_snapshot(service, SnapshotId { volume: source.volume.id, number }, name, limit, options)
+            .await;
+    }
+    checked_size(source.volume.limit, new.bytes)?;
+    let temporary =
+        format!("{TEMPORARY}{:016x}", getrandom::u64().map_err(|error| Refusal::new(Kind::Failed, error))?);
+    taking::take(service, &temporary, std::slice::from_ref(source)).await?;
+    let source = Entry::by_id(service, source.volume.id).await?;
+    let snapshot = source.snapshot_named(&temporary)?;
+    let id = SnapshotId { volume: source.volume.id, number: snapshot.number };
+    let cloned =
+        async { from_snapshot(service, id, name, checked_size(snapshot.size, new.bytes)?, options).await }
+            .await;
+    taking::delete(service, id).await.and(cloned)
+}
+
+fn exists(name: &str) -> Refusal {
+    Refusal::new(
+        Kind::Exists,
+        format!("volume {name} already exists and is not such a clone; choose another name"),
+    )
+}
+
+fn checked_size(source: u64, wanted: Option<u64>) -> Done<u64> {
+    let size = wanted.unwrap_or(source);
+    let why = format!(
+        "a clone cannot be smaller than its source: ask for at least {}, not {}",
+        ByteSize(source),
+        ByteSize(size)
+    );
+    if size >= source { Ok(size) } else { Err(Refusal::new(Kind::Invalid, why)) }
+}
+
+async fn from_snapshot(
+    service: &dyn MetaService,
+    source: SnapshotId,
+    name: &str,
+    limit: u64,
+    options: VolumeOptions,
+) -> Done<VolumeId> {
+    match run(service, SnapshotChange::Clone { source, name: name.into(), limit, options }).await? {
+        Ok(Reply::Volume(id)) => Ok(id),
+        Ok(other) => Err(unexpected(other)),
+        Err(Errno::EEXIST) => Err(exists(name)),
+        Err(Errno::EAGAIN) => Err(Refusal::new(
+            Kind::Later,
+            format!(
+                "the source is the last of {CLONE_DEPTH_MAX} nested clones; try again when it has been flattened"
+            ),
+        )),
+        Err(errno) => Err(refused("create the clone", errno)),
+    }
+}
+
+/// Begins to make a clone independent of its source. Does nothing to other volumes.
+pub(crate) async fn flatten(service: &dyn MetaService, entry: &Entry) -> Done<()> {
+    if entry.catalog.depth == 0 {
+        return Ok(());
+    }
+    run(service, SnapshotChange::Flatten(entry.volume.id))
+        .await?
+        .map(drop)
+        .map_err(|errno| refused("flatten the clone", errno))
+}

@@ -1,0 +1,285 @@
+//! What the leader does by itself: it takes scheduled snapshots, empties the trash, flattens clones, and measures what snapshots hold.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use meta_client::MetaService;
+use namespace::{SnapshotChange, SnapshotId};
+use status::snapshot::SnapshotSummary;
+use store::Space;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use types::VolumeId;
+
+use super::catalog::{self, Entry};
+use super::clones::{self, TEMPORARY, TEMPORARY_MAX};
+use super::{Done, run, schedule, taking};
+
+/// The pause between two looks at all volumes, and how many times longer than a look it is at least.
+const PASS: Duration = Duration::from_secs(2);
+const IDLE_FACTOR: u32 = 50;
+
+/// How often the free space is checked.
+const SPACE_CHECK: Duration = Duration::from_millis(200);
+
+/// How long the space of a purged volume is expected to take to become free.
+const FREEING: Duration = Duration::from_secs(3);
+
+/// On small disks the trash gives way at this much free space, or at half, because a fifth is written in a moment.
+const RESERVE: u64 = 2 << 30;
+
+/// How often the remaining time of a volume in the trash is recorded for the next leader.
+const RECORD_EVERY: u64 = 300;
+
+/// A clone is flattened when it has been the only user of a deleted snapshot for this long. Backup tools delete theirs sooner.
+const FLATTEN_AFTER: Duration = Duration::from_secs(3_600);
+
+/// Volumes whose schedules run at once. One with an unresponsive mount takes seconds.
+const SCHEDULES_MAX: usize = 64;
+
+/// Reports the space of the disks.
+pub type DiskSpace = Box<dyn Fn() -> Space + Send + Sync>;
+
+/// See the module.
+#[derive(Default)]
+pub struct Keeper {
+    figures: Arc<Figures>,
+    task: OnceLock<JoinHandle<()>>,
+}
+
+#[derive(Default)]
+struct Figures(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    summary: SnapshotSummary,
+    /// The volumes with snapshots, and what those hold.
+    held: HashMap<VolumeId, u64>,
+    failures: BTreeMap<VolumeId, String>,
+}
+
+impl Figures {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Keeper {
+    /// Starts the work, once. `service` must be able to flush mounts.
+    pub fn start(&self, service: Arc<dyn MetaService>, space: DiskSpace) {
+        let figures = Arc::clone(&self.figures);
+        self.task.get_or_init(|| {
+            tokio::spawn(async move {
+                let service = service.as_ref();
+                tokio::join!(
+                    keep(service, &figures),
+                    measure(service, &figures),
+                    make_room(service, &figures, space)
+                );
+            })
+        });
+    }
+
+    /// Ends the work. Each of its steps is one command, so none is left half done.
+    pub fn stop(&self) {
+        self.task.get().into_iter().for_each(JoinHandle::abort);
+    }
+
+    /// The figures for the status document.
+    pub fn summary(&self) -> SnapshotSummary {
+        let state = self.figures.state();
+        let failing_schedules = state.failures.values().cloned().collect();
+        SnapshotSummary { held_bytes: state.held.values().sum(), failing_schedules, ..state.summary.clone() }
+    }
+
+    /// Whether a volume had snapshots at the last look.
+    pub fn has_any(&self, volume: VolumeId) -> bool {
+        self.figures.state().held.contains_key(&volume)
+    }
+}
+
+impl Drop for Keeper {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+/// What this leader has seen, by its monotonic clock.
+#[derive(Default)]
+struct Timers {
+    /// When each volume in the trash expires, with the time of its deletion.
+    trash: HashMap<(VolumeId, types::Nanos), Instant>,
+    /// Since when each deleted snapshot has had one clone, or each temporary one has existed.
+    waiting: HashMap<SnapshotId, Instant>,
+}
+
+async fn keep(service: &dyn MetaService, figures: &Figures) {
+    let (mut timers, mut running, mut next) = (Timers::default(), HashSet::new(), Instant::now());
+    let mut schedules = FuturesUnordered::<BoxFuture<'_, (VolumeId, String, Done<()>)>>::new();
+    loop {
+        tokio::select! {
+            Some((volume, name, result)) = schedules.next() => {
+                running.remove(&volume);
+                note_schedule(figures, volume, &name, result);
+                continue;
+            }
+            () = tokio::time::sleep_until(next) => {}
+        }
+        let began = Instant::now();
+        let entries = Entry::all(service).await;
+        next = Instant::now() + PASS.max(began.elapsed() * IDLE_FACTOR);
+        let (Ok(entries), Some(now)) = (entries, wall_clock()) else { continue };
+        count(figures, &entries);
+        if let Err(error) = timers.run(service, &entries).await {
+            tracing::debug!(%error, "cannot maintain the trash and the clones; retrying");
+        }
+        for entry in entries.into_iter().filter(|entry| schedule::has_work(entry, now)) {
+            let (volume, name) = (entry.volume.id, entry.name());
+            if running.len() >= SCHEDULES_MAX {
+                next = Instant::now() + SPACE_CHECK;
+            } else if running.insert(volume) {
+                schedules
+                    .push(Box::pin(async move { (volume, name, schedule::run(service, entry, now).await) }));
+            }
+        }
+    }
+}
+
+fn wall_clock() -> Option<u64> {
+    Some(std::time::SystemTime::UNIX_EPOCH.elapsed().ok()?.as_secs())
+}
+
+fn note_schedule(figures: &Figures, volume: VolumeId, name: &str, result: Done<()>) {
+    let failures = &mut figures.state().failures;
+    match result {
+        Ok(()) => _ = failures.remove(&volume),
+        Err(error) => {
+            if failures.insert(volume, format!("{name}: {error}")).is_none() {
+                tracing::warn!(volume = name, %error, "cannot take a scheduled snapshot; retrying");
+            }
+        }
+    }
+}
+
+fn count(figures: &Figures, entries: &[Entry]) {
+    let State { summary, failures, .. } = &mut *figures.state();
+    let trashed = || entries.iter().filter(|entry| entry.catalog.trashed.is_some());
+    summary.snapshots = entries.iter().map(|entry| entry.snapshots().count() as u64).sum();
+    summary.clones =
+        entries.iter().filter(|entry| entry.catalog.depth > 0 && !entry.volume.is_deleted()).count() as u64;
+    (summary.trashed_volumes, summary.trashed_bytes) =
+        (trashed().count() as u64, trashed().map(|entry| entry.volume.used).sum());
+    let scheduled = entries
+        .iter()
+        .filter(|entry| !entry.volume.is_deleted() && !entry.catalog.retention.schedule.is_empty());
+    let scheduled: HashSet<VolumeId> = scheduled.map(|entry| entry.volume.id).collect();
+    failures.retain(|volume, _| scheduled.contains(volume));
+}
+
+impl Timers {
+    /// Purges what has expired in the trash, and lets go of the snapshots that are kept for nothing.
+    async fn run(&mut self, service: &dyn MetaService, entries: &[Entry]) -> Done<()> {
+        let (now, last) = (Instant::now(), std::mem::take(self));
+        for entry in entries {
+            if let Some(trashed) = entry.catalog.trashed {
+                let key = (entry.volume.id, trashed.since);
+                let expiry = last
+                    .trash
+                    .get(&key)
+                    .copied()
+                    .unwrap_or_else(|| now + Duration::from_secs(trashed.seconds_left));
+                self.trash.insert(key, expiry);
+            }
+            for snapshot in &entry.catalog.snapshots {
+                let is_temporary = !snapshot.is_deleted && snapshot.name.starts_with(TEMPORARY.as_bytes());
+                if is_temporary || snapshot.is_deleted && snapshot.clones == 1 {
+                    let id = SnapshotId { volume: entry.volume.id, number: snapshot.number };
+                    self.waiting.insert(id, last.waiting.get(&id).copied().unwrap_or(now));
+                }
+            }
+        }
+        let has_waited =
+            |id: SnapshotId, time| self.waiting.get(&id).is_some_and(|since| now - *since >= time);
+        for entry in entries {
+            let volume = entry.volume.id;
+            if let Some(trashed) = entry.catalog.trashed {
+                let seconds_left =
+                    self.trash[&(volume, trashed.since)].saturating_duration_since(now).as_secs();
+                if seconds_left == 0 {
+                    tracing::info!(volume = entry.name(), "purging a volume whose time in the trash is over");
+                    _ = run(service, SnapshotChange::Purge(volume)).await?;
+                } else if seconds_left + RECORD_EVERY <= trashed.seconds_left {
+                    _ = run(service, SnapshotChange::AgeTrash { volume, seconds_left }).await?;
+                }
+            }
+            let is_alone = entry.catalog.source.is_some_and(|source| has_waited(source, FLATTEN_AFTER));
+            if is_alone && !entry.catalog.is_flattening && !entry.volume.is_deleted() {
+                clones::flatten(service, entry).await?;
+            }
+            let ids = entry.snapshots().map(|snapshot| SnapshotId { volume, number: snapshot.number });
+            for id in ids.filter(|id| has_waited(*id, TEMPORARY_MAX)).collect::<Vec<_>>() {
+                taking::delete(service, id).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Measures what snapshots hold, in a small share of the time.
+async fn measure(service: &dyn MetaService, figures: &Figures) {
+    loop {
+        let (began, mut held) = (Instant::now(), HashMap::new());
+        if figures.state().summary != SnapshotSummary::default() {
+            for entry in Entry::all(service)
+                .await
+                .unwrap_or_default()
+                .iter()
+                .filter(|entry| !entry.catalog.snapshots.is_empty())
+            {
+                held.insert(entry.volume.id, entry.held(service).await.map_or(0, |held| held.total));
+            }
+        }
+        figures.state().held = held;
+        sleep(PASS.max(began.elapsed() * IDLE_FACTOR)).await;
+    }
+}
+
+/// Purges the oldest volumes in the trash while space is short, so that no write fails for their sake.
+async fn make_room(service: &dyn MetaService, figures: &Figures, space: DiskSpace) {
+    let (mut checks, mut purged) = (interval(SPACE_CHECK), Vec::<(Instant, u64)>::new());
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        checks.tick().await;
+        purged.retain(|(at, _)| at.elapsed() < FREEING);
+        let Space { total, free } = space();
+        let wanted = (total / 5).max(RESERVE.min(total / 2));
+        let needs_data = free + purged.iter().map(|(_, bytes)| bytes).sum::<u64>() < wanted;
+        let needs_rows = purged.is_empty() && service.read_only().is_some();
+        if (needs_data || needs_rows)
+            && let Ok(Some(oldest)) = oldest_in_trash(service, needs_rows).await
+            && let Ok(Ok(_)) = run(service, SnapshotChange::Purge(oldest.volume.id)).await
+        {
+            tracing::warn!(
+                volume = oldest.name(),
+                "purged a volume from the trash early because space is short"
+            );
+            figures.state().summary.purged_early += 1;
+            purged.push((Instant::now(), oldest.volume.used));
+            checks.reset_immediately();
+        }
+    }
+}
+
+async fn oldest_in_trash(service: &dyn MetaService, even_if_empty: bool) -> Done<Option<Entry>> {
+    let mut trashed = Vec::new();
+    for volume in catalog::volumes(service).await? {
+        if volume.is_deleted() && (even_if_empty || volume.used > 0) {
+            trashed.extend(Entry::of(service, volume).await?.filter(|entry| entry.catalog.trashed.is_some()));
+        }
+    }
+    Ok(trashed.into_iter().min_by_key(|entry| entry.catalog.trashed.map(|trashed| trashed.since)))
+}
