@@ -1,13 +1,12 @@
-//! The CSI Controller service: provisions, lists, expands and deletes volumes.
+//! The CSI Controller service: provisions, clones, lists, expands, modifies and deletes volumes, and takes snapshots.
 
 use std::collections::HashMap;
 
 use namespace::is_volume_name;
 use tonic::{Code, Request, Response, Status};
-use types::spelling::is_one_of;
-use types::{ByteSize, Consistency, VolumeOptions};
+use types::{ByteSize, Consistency};
 use uuid::Uuid;
-use volume_api::{Answer, Request as VolumeRequest, SHARED};
+use volume_api::{Answer, READ_ONLY, Request as VolumeRequest, SHARED, Settings};
 
 use crate::access::{Access, is_of_many_nodes, name_of};
 use crate::engine::{Engine, PATIENCE, unexpected};
@@ -17,21 +16,24 @@ use crate::proto::csi::controller_service_capability::rpc::Type as RpcType;
 use crate::proto::csi::controller_service_capability::{Rpc, Type};
 use crate::proto::csi::list_volumes_response::Entry;
 use crate::proto::csi::validate_volume_capabilities_response::Confirmed;
+use crate::proto::csi::volume_capability::access_mode::Mode;
 use crate::proto::csi::{
     ControllerExpandVolumeRequest, ControllerExpandVolumeResponse, ControllerGetCapabilitiesRequest,
     ControllerGetCapabilitiesResponse, ControllerGetVolumeRequest, ControllerGetVolumeResponse,
-    ControllerServiceCapability, CreateVolumeRequest, CreateVolumeResponse, DeleteVolumeRequest,
-    DeleteVolumeResponse, ListVolumesRequest, ListVolumesResponse, ValidateVolumeCapabilitiesRequest,
-    ValidateVolumeCapabilitiesResponse, Volume, controller_get_volume_response,
+    ControllerModifyVolumeRequest, ControllerModifyVolumeResponse, ControllerServiceCapability,
+    CreateSnapshotRequest, CreateSnapshotResponse, CreateVolumeRequest, CreateVolumeResponse,
+    DeleteSnapshotRequest, DeleteSnapshotResponse, DeleteVolumeRequest, DeleteVolumeResponse,
+    ListSnapshotsRequest, ListSnapshotsResponse, ListVolumesRequest, ListVolumesResponse,
+    ValidateVolumeCapabilitiesRequest, ValidateVolumeCapabilitiesResponse, Volume,
+    controller_get_volume_response,
 };
 use crate::size::Size;
+use crate::source::Source;
 use crate::waiting::blocking;
+use crate::{parameters, snapshots};
 
-/// The most volumes in one answer to ListVolumes.
+/// The most entries in one answer to ListVolumes or ListSnapshots.
 const LISTED_MAX: usize = 1_000;
-
-/// The prefix of parameters that csi-provisioner adds itself: the names of claim, namespace and volume.
-const ADDED: &str = "csi.storage.k8s.io/";
 
 /// The Controller service; it sends each call to the engine as a request.
 pub struct Volumes {
@@ -45,35 +47,8 @@ impl Controller for Volumes {
         &self,
         request: Request<CreateVolumeRequest>,
     ) -> Result<Response<CreateVolumeResponse>, Status> {
-        let request = request.into_inner();
-        if request.name.is_empty() {
-            return Err(Status::invalid_argument("name is required"));
-        }
-        let modes = Access::check_all(&request.volume_capabilities)?;
-        let options = volume_options(&request.parameters)?;
-        check_parameters(&request.mutable_parameters, &[])?;
-        if request.volume_content_source.is_some() {
-            return Err(Status::invalid_argument(
-                "cloning volumes and restoring snapshots are not supported; remove dataSource from the claim",
-            ));
-        }
-        let size = Size::parse(request.capacity_range.as_ref())?;
-        let engine = self.engine.clone();
-        let volume = blocking(move || {
-            let cluster = engine.cluster()?;
-            let (name, claim) = (volume_name(&request.name), claim(&request.parameters));
-            let access_modes = modes.iter().map(|mode| name_of(*mode).to_owned()).collect();
-            let wanted = options.consistency.unwrap_or_default();
-            let request = VolumeRequest::Create { name, bytes: size.bytes, options, claim, access_modes };
-            let volume = engine.ask_volume(&request)?;
-            check_consistency(&volume, wanted)?;
-            let mut made = csi_volume(cluster, &volume);
-            // Kubelet passes this to each node, but only the first of the access modes.
-            if modes.iter().any(|mode| is_of_many_nodes(*mode)) {
-                made.volume_context.insert(SHARED.to_owned(), true.to_string());
-            }
-            Ok(made)
-        });
+        let (request, engine) = (request.into_inner(), self.engine.clone());
+        let volume = blocking(move || create(&engine, request));
         Ok(Response::new(CreateVolumeResponse { volume: Some(volume.await?) }))
     }
 
@@ -112,21 +87,22 @@ impl Controller for Volumes {
         let engine = self.engine.clone();
         blocking(move || engine.find(handle)).await?;
         let is_shared = request.volume_context.get(SHARED).is_some_and(|shared| shared == "true");
-        let checked = Access::check_all(&request.volume_capabilities)
-            .and_then(|modes| match modes.into_iter().find(|mode| is_of_many_nodes(*mode) && !is_shared) {
+        let checked = Access::check_all(&request.volume_capabilities).and_then(|modes| {
+            match modes.into_iter().find(|mode| is_of_many_nodes(*mode) && !is_shared) {
                 Some(mode) => Err(Status::invalid_argument(format!(
                     "the volume was created for one node at a time and does not support {}",
                     name_of(mode)
                 ))),
-                None => volume_options(&request.parameters).map(drop),
-            })
-            .and_then(|()| check_parameters(&request.mutable_parameters, &[]));
+                None => parameters::of_volume(&request.parameters, &request.mutable_parameters).map(drop),
+            }
+        });
         let (confirmed, message) = match checked {
             Ok(()) => {
                 let confirmed = Confirmed {
                     volume_context: request.volume_context,
                     volume_capabilities: request.volume_capabilities,
                     parameters: request.parameters,
+                    mutable_parameters: request.mutable_parameters,
                 };
                 (Some(confirmed), String::new())
             }
@@ -140,11 +116,7 @@ impl Controller for Volumes {
         request: Request<ListVolumesRequest>,
     ) -> Result<Response<ListVolumesResponse>, Status> {
         let ListVolumesRequest { max_entries, starting_token } = request.into_inner();
-        let most = match usize::try_from(max_entries) {
-            Ok(0) => LISTED_MAX,
-            Ok(most) => most.min(LISTED_MAX),
-            Err(_) => return Err(Status::invalid_argument("max_entries must not be negative")),
-        };
+        let most = page_size(max_entries)?;
         let after = match starting_token.as_str() {
             "" => 0,
             token => token.parse().map_err(|_| {
@@ -168,6 +140,10 @@ impl Controller for Volumes {
             RpcType::ExpandVolume,
             RpcType::GetVolume,
             RpcType::SingleNodeMultiWriter,
+            RpcType::CreateDeleteSnapshot,
+            RpcType::ListSnapshots,
+            RpcType::CloneVolume,
+            RpcType::ModifyVolume,
         ];
         let capability = |one: RpcType| ControllerServiceCapability {
             r#type: Some(Type::Rpc(Rpc { r#type: one.into() })),
@@ -221,25 +197,86 @@ impl Controller for Volumes {
         let volume = Some(csi_volume(handle.cluster, &volume));
         Ok(Response::new(ControllerGetVolumeResponse { volume, status }))
     }
+
+    async fn controller_modify_volume(
+        &self,
+        request: Request<ControllerModifyVolumeRequest>,
+    ) -> Result<Response<ControllerModifyVolumeResponse>, Status> {
+        let (request, engine) = (request.into_inner(), self.engine.clone());
+        let handle = Handle::parse(&request.volume_id)?;
+        let settings = parameters::mutable_settings(&request.mutable_parameters)?;
+        blocking(move || {
+            engine.check_cluster(handle)?;
+            engine.ask_volume(&VolumeRequest::Modify { volume: handle.volume, settings })
+        })
+        .await?;
+        Ok(Response::new(ControllerModifyVolumeResponse {}))
+    }
+
+    async fn create_snapshot(
+        &self,
+        request: Request<CreateSnapshotRequest>,
+    ) -> Result<Response<CreateSnapshotResponse>, Status> {
+        let (request, engine) = (request.into_inner(), self.engine.clone());
+        let snapshot = blocking(move || snapshots::create(&engine, &request)).await?;
+        Ok(Response::new(CreateSnapshotResponse { snapshot: Some(snapshot) }))
+    }
+
+    async fn delete_snapshot(
+        &self,
+        request: Request<DeleteSnapshotRequest>,
+    ) -> Result<Response<DeleteSnapshotResponse>, Status> {
+        let (request, engine) = (request.into_inner(), self.engine.clone());
+        blocking(move || snapshots::delete(&engine, &request.snapshot_id)).await?;
+        Ok(Response::new(DeleteSnapshotResponse {}))
+    }
+
+    async fn list_snapshots(
+        &self,
+        request: Request<ListSnapshotsRequest>,
+    ) -> Result<Response<ListSnapshotsResponse>, Status> {
+        let (request, engine) = (request.into_inner(), self.engine.clone());
+        blocking(move || snapshots::list(&engine, &request)).await.map(Response::new)
+    }
 }
 
-/// The volume options in the parameters of a StorageClass. Each parameter has the name of its option.
-fn volume_options(parameters: &HashMap<String, String>) -> Result<VolumeOptions, Status> {
-    check_parameters(parameters, VolumeOptions::PARAMETERS)?;
-    let mut options = VolumeOptions::default();
-    for name in VolumeOptions::PARAMETERS {
-        let mut values = parameters.iter().filter(|(key, _)| is_one_of(key, &[name]));
-        if let Some((_, value)) = values.next() {
-            if values.next().is_some() {
-                return Err(Status::invalid_argument(format!(
-                    "the StorageClass sets {name} twice; remove one"
-                )));
-            }
-            let set = options.set(name, value);
-            set.map_err(|error| Status::invalid_argument(format!("{error} in the StorageClass")))?;
-        }
+/// Creates an empty volume or a clone; blocks.
+fn create(engine: &Engine, request: CreateVolumeRequest) -> Result<Volume, Status> {
+    if request.name.is_empty() {
+        return Err(Status::invalid_argument("name is required"));
     }
-    Ok(options)
+    let modes = Access::check_all(&request.volume_capabilities)?;
+    let (mut options, settings) = parameters::of_volume(&request.parameters, &request.mutable_parameters)?;
+    let size = Size::parse(request.capacity_range.as_ref())?;
+    let cluster = engine.cluster()?;
+    let source = request.volume_content_source.as_ref().map(|source| Source::find(engine, cluster, source));
+    let source = source.transpose()?;
+    let is_read_only = source.is_some() && modes.iter().all(|mode| *mode == Mode::MultiNodeReaderOnly);
+    options.is_read_only = is_read_only;
+    let (name, claim) = (volume_name(&request.name), parameters::claim(&request.parameters));
+    let access_modes = modes.iter().map(|mode| name_of(*mode).to_owned()).collect();
+    let wanted = options.consistency.unwrap_or_default();
+    let volume = engine.ask_volume(&match source {
+        None => VolumeRequest::Create { name, bytes: size.bytes, options, claim, access_modes },
+        Some(source) => {
+            let bytes = source.clone_size(request.capacity_range.map(|_| size))?;
+            let Source { volume: source, snapshot, .. } = source;
+            VolumeRequest::Clone { source, snapshot, name, bytes, options, claim, access_modes }
+        }
+    })?;
+    check_consistency(&volume, wanted)?;
+    // A read-only clone never changes and skips the trash, so the settings of its class do not apply.
+    if settings != Settings::default() && !is_read_only {
+        engine.ask_volume(&VolumeRequest::Modify { volume: volume.id, settings })?;
+    }
+    // Kubelet passes these attributes to each node, but only the first of the access modes.
+    let attributes = [(SHARED, modes.iter().any(|mode| is_of_many_nodes(*mode))), (READ_ONLY, is_read_only)];
+    let set = attributes.into_iter().filter(|(_, is_set)| *is_set);
+    Ok(Volume {
+        volume_context: set.map(|(name, _)| (name.to_owned(), true.to_string())).collect(),
+        content_source: request.volume_content_source,
+        ..csi_volume(cluster, &volume)
+    })
 }
 
 /// Rejects a volume with another mode. It existed before, or release 0.1 created it and ignored the option.
@@ -254,26 +291,17 @@ fn check_consistency(volume: &volume_api::Volume, wanted: Consistency) -> Result
     }
 }
 
-/// Rejects all parameters except the `allowed` ones and those that csi-provisioner adds.
-fn check_parameters(parameters: &HashMap<String, String>, allowed: &[&str]) -> Result<(), Status> {
-    let is_unknown = |key: &&String| !key.starts_with(ADDED) && !is_one_of(key, allowed);
-    match parameters.keys().filter(is_unknown).min() {
-        None => Ok(()),
-        Some(key) => Err(Status::invalid_argument(format!(
-            "unknown parameter {key:?}; remove it from the StorageClass (supported parameters: {})",
-            VolumeOptions::PARAMETERS.join(", ")
-        ))),
+/// The number of entries in a page of a listing.
+pub fn page_size(max_entries: i32) -> Result<usize, Status> {
+    match usize::try_from(max_entries) {
+        Ok(0) => Ok(LISTED_MAX),
+        Ok(most) => Ok(most.min(LISTED_MAX)),
+        Err(_) => Err(Status::invalid_argument("max_entries must not be negative")),
     }
 }
 
-/// The claim as `namespace/name`, if csi-provisioner runs with `--extra-create-metadata`.
-fn claim(parameters: &HashMap<String, String>) -> Option<String> {
-    let of = |what: &str| parameters.get(&format!("{ADDED}pvc/{what}"));
-    Some(format!("{}/{}", of("namespace")?, of("name")?))
-}
-
 /// The requested name if it is a valid volume name, else one derived from it.
-fn volume_name(asked: &str) -> String {
+pub fn volume_name(asked: &str) -> String {
     if is_volume_name(asked.as_bytes()) {
         return asked.to_string();
     }
@@ -285,6 +313,7 @@ fn csi_volume(cluster: Uuid, volume: &volume_api::Volume) -> Volume {
         capacity_bytes: signed(volume.bytes),
         volume_id: Handle { cluster, volume: volume.id }.to_string(),
         volume_context: HashMap::new(),
+        content_source: None,
     }
 }
 
@@ -309,7 +338,8 @@ fn list(engine: &Engine, mut after: u32, most: usize) -> Result<ListVolumesRespo
     Ok(ListVolumesResponse { entries, next_token })
 }
 
-fn signed(bytes: u64) -> i64 {
+/// A size as CSI encodes it.
+pub fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 

@@ -16,6 +16,9 @@ use crate::proto::csi::{
     VolumeContentSource,
 };
 
+#[path = "snapshot_tests.rs"]
+mod snapshots;
+
 const MIB: i64 = 1 << 20;
 
 fn service() -> (tempfile::TempDir, Fake, Volumes) {
@@ -160,9 +163,9 @@ async fn what_cannot_be_made_is_refused_in_words_and_nothing_is_made() {
             "\"redundnacy\"",
         ),
         (
-            CreateVolumeRequest { volume_content_source: Some(VolumeContentSource {}), ..good("a") },
+            CreateVolumeRequest { volume_content_source: Some(VolumeContentSource::default()), ..good("a") },
             Code::InvalidArgument,
-            "remove dataSource",
+            "needs a snapshot or a volume",
         ),
     ] {
         let refused = create(&service, bad).await.expect_err(sentence);

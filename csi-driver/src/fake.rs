@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use types::VolumeOptions;
-use volume_api::{Answer, Handler, Kind, Refusal, Request, Volume};
+use volume_api::{Answer, Handler, Kind, Refusal, Request, Snapshot, Volume};
 
 use crate::engine::Engine;
 use crate::handle::Handle;
@@ -16,10 +16,15 @@ use crate::handle::Handle;
 /// The id of its cluster.
 pub const CLUSTER: &str = "0a1b2c3d-0000-4000-8000-00000000ffff";
 
+/// The most snapshots of a volume.
+pub const SNAPSHOTS_MAX: usize = 3;
+
 /// The state of the fake engine.
 #[derive(Default, Debug)]
 pub struct State {
     pub volumes: BTreeMap<u32, Volume>,
+    /// By volume and number.
+    pub snapshots: BTreeMap<(u32, u64), Snapshot>,
     /// The FUSE devices of attached mounts.
     pub devices: BTreeMap<u32, OwnedFd>,
     /// The requests that change something, in their order.
@@ -96,24 +101,60 @@ fn known(volumes: &mut BTreeMap<u32, Volume>, id: u32) -> Result<&mut Volume, Re
     volumes.get_mut(&id).ok_or_else(|| Refusal::new(Kind::NotFound, format!("there is no volume {id}")))
 }
 
+fn take_snapshot(
+    snapshots: &mut BTreeMap<(u32, u64), Snapshot>,
+    name: &str,
+    of: &Volume,
+) -> Result<Snapshot, Refusal> {
+    let earlier: Vec<&Snapshot> = snapshots.values().filter(|snapshot| snapshot.volume == of.id).collect();
+    if let Some(same) = earlier.iter().find(|snapshot| snapshot.name == name) {
+        return Ok((*same).clone());
+    }
+    if earlier.len() >= SNAPSHOTS_MAX {
+        return Err(Refusal::new(Kind::Full, "it has too many snapshots"));
+    }
+    let (volume, number) = (of.id, earlier.last().map_or(1, |last| last.number + 1));
+    let (name, created) = (name.to_owned(), 7_000_000_005);
+    let snapshot = Snapshot { volume, number, name, created, bytes: of.bytes, is_flushed: true };
+    snapshots.insert((volume, number), snapshot.clone());
+    Ok(snapshot)
+}
+
 impl Handler for Fake {
     fn handle(&self, request: Request, device: Option<OwnedFd>) -> Result<Answer, Refusal> {
         self.stall(&request);
-        let State { volumes, devices, requests, elsewhere, flush_refusal, checks_mounts, .. } =
+        let State { volumes, snapshots, devices, requests, elsewhere, flush_refusal, checks_mounts, .. } =
             &mut *self.state();
-        if !matches!(request, Request::Cluster | Request::Volume { .. } | Request::Volumes { .. }) {
+        if !matches!(
+            request,
+            Request::Cluster | Request::Volume { .. } | Request::Volumes { .. } | Request::Snapshots { .. }
+        ) {
             requests.push(request.clone());
         }
         match request {
             Request::Cluster => return Ok(Answer::Cluster { id: CLUSTER.to_string() }),
-            Request::Undelete { .. }
-            | Request::Clone { .. }
-            | Request::Modify { .. }
-            | Request::TakeSnapshot { .. }
-            | Request::DeleteSnapshot { .. }
-            | Request::Snapshots { .. }
-            | Request::Rollback { .. } => return Err(Refusal::new(Kind::Invalid, "not supported")),
-            Request::Create { name, bytes, options, .. } => {
+            Request::Undelete { .. } | Request::Rollback { .. } => {
+                return Err(Refusal::new(Kind::Invalid, "only the operator sends this request"));
+            }
+            Request::TakeSnapshot { name, volumes: ids } => {
+                if snapshots.values().any(|other| other.name == name && !ids.contains(&other.volume)) {
+                    return Err(Refusal::new(Kind::Exists, "another volume has a snapshot of this name"));
+                }
+                let taken = ids.iter().map(|id| take_snapshot(snapshots, &name, known(volumes, *id)?));
+                return Ok(Answer::Snapshots { snapshots: taken.collect::<Result<_, _>>()? });
+            }
+            Request::DeleteSnapshot { volume, number } => _ = snapshots.remove(&(volume, number)),
+            Request::Snapshots { volume, name, after, most } => {
+                let listed = snapshots.values().filter(|one| {
+                    (one.volume, one.number) > after
+                        && volume.is_none_or(|volume| volume == one.volume)
+                        && name.as_ref().is_none_or(|name| *name == one.name)
+                });
+                return Ok(Answer::Snapshots {
+                    snapshots: listed.take(most.min(2) as usize).cloned().collect(),
+                });
+            }
+            Request::Create { name, bytes, options, .. } | Request::Clone { name, bytes, options, .. } => {
                 let id = volumes.keys().last().unwrap_or(&0) + 1;
                 let made = Volume {
                     id,
@@ -146,7 +187,9 @@ impl Handler for Fake {
                 volume.bytes = bytes;
                 return Ok(Answer::Volume(volume.clone()));
             }
-            Request::Volume { volume } => return Ok(Answer::Volume(known(volumes, volume)?.clone())),
+            Request::Volume { volume } | Request::Modify { volume, .. } => {
+                return Ok(Answer::Volume(known(volumes, volume)?.clone()));
+            }
             Request::Volumes { after, most } => {
                 // Fewer than asked for, as an engine may.
                 let listed = volumes.range(after + 1..).take(most.min(2) as usize);

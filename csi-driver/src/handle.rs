@@ -1,4 +1,4 @@
-//! The volume handle in a PersistentVolume: `v1.<cluster>.<number>`. It is immutable.
+//! The handles of volumes, `v1.<cluster>.<volume>`, and of snapshots, `s1.<cluster>.<volume>.<number>`. They are immutable.
 
 use std::fmt;
 
@@ -40,6 +40,40 @@ fn read(text: &str) -> Option<Handle> {
 impl fmt::Display for Handle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "v1.{}.{}", self.cluster, self.volume)
+    }
+}
+
+/// A snapshot handle.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SnapshotHandle {
+    /// The snapshot's volume, which may have been deleted.
+    pub of: Handle,
+    /// The snapshot's number in that volume.
+    pub number: u64,
+}
+
+impl SnapshotHandle {
+    /// As [`Handle::parse`].
+    pub fn parse(text: &str) -> Result<SnapshotHandle, Status> {
+        if text.is_empty() {
+            return Err(Status::invalid_argument("snapshot_id is required"));
+        }
+        let parts = text.strip_prefix("s1.").and_then(|rest| rest.rsplit_once('.'));
+        let handle = parts.and_then(|(volume, number)| {
+            Some(SnapshotHandle { of: read(&format!("v1.{volume}"))?, number: number.parse().ok()? })
+        });
+        handle.filter(|handle| handle.to_string() == text).ok_or_else(|| {
+            Status::not_found(format!(
+                "snapshot {text:?} does not exist; a Holdfast snapshot ID has the form s1.CLUSTER.VOLUME.NUMBER \
+                 (see snapshotHandle in the VolumeSnapshotContent)"
+            ))
+        })
+    }
+}
+
+impl fmt::Display for SnapshotHandle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "s1.{}.{}.{}", self.of.cluster, self.of.volume, self.number)
     }
 }
 

@@ -5,8 +5,9 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `identity`, `controller`, `node`, `registration` | the gRPC services |
-//! | `handle`, `access`, `size`, `place` | validation of requests: volume handles, capabilities, capacity ranges, paths |
+//! | `identity`, `controller`, `group_snapshots`, `node`, `registration` | the gRPC services |
+//! | `snapshots`, `source` | the controller's snapshot calls; the source of a clone |
+//! | `handle`, `access`, `parameters`, `size`, `place` | validation of requests: handles, capabilities, class parameters, capacity ranges, paths |
 //! | `staged`, `published`, `table` | a volume's mount on the node, its bind mounts in pods, and the mount table |
 //! | `group` | fsGroup |
 //! | `engine`, `waiting` | the client of the engine; blocking calls, serialized per volume |
@@ -21,16 +22,20 @@ mod engine;
 #[cfg(test)]
 mod fake;
 mod group;
+mod group_snapshots;
 mod handle;
 mod identity;
 mod keeping;
 mod node;
+mod parameters;
 mod place;
 mod proto;
 mod published;
 mod registration;
 mod size;
+mod snapshots;
 mod socket;
+mod source;
 mod staged;
 mod table;
 mod waiting;
@@ -49,6 +54,7 @@ use crate::keeping::Standby;
 use crate::node::Mounter;
 use crate::place::KubeletDir;
 use crate::proto::csi::controller_server::ControllerServer;
+use crate::proto::csi::group_controller_server::GroupControllerServer;
 use crate::proto::csi::identity_server::IdentityServer;
 use crate::proto::csi::node_server::NodeServer;
 use crate::proto::registration::registration_server::RegistrationServer;
@@ -108,12 +114,13 @@ fn told_to_end() -> anyhow::Result<impl Future<Output = ()>> {
     })
 }
 
-/// Runs the controller plugin: Identity and Controller, without Node.
+/// Runs the controller plugin: Identity, Controller and GroupController, without Node.
 async fn serve_volumes(run: &Path, endpoint: &Path) -> anyhow::Result<()> {
     let end = told_to_end()?;
     let driver = Server::builder()
         .add_service(IdentityServer::new(Identities))
         .add_service(ControllerServer::new(Volumes { engine: Engine::new(run) }))
+        .add_service(GroupControllerServer::new(Volumes { engine: Engine::new(run) }))
         .serve_with_incoming(connections(socket::listen(endpoint)?));
     tracing::info!(endpoint = %endpoint.display(), "serving the controller service");
     tokio::select! {
@@ -138,7 +145,8 @@ async fn serve(run: &Path, node: Node, endpoint: Option<PathBuf>) -> anyhow::Res
     tokio::spawn(mounter.clone().clear_up());
     let driver = Server::builder()
         .add_service(IdentityServer::new(Identities))
-        .add_service(ControllerServer::new(Volumes { engine }))
+        .add_service(ControllerServer::new(Volumes { engine: engine.clone() }))
+        .add_service(GroupControllerServer::new(Volumes { engine }))
         .add_service(NodeServer::new(mounter))
         .serve_with_incoming(connections(socket::listen(&endpoint)?));
     // After the driver's own socket: kubelet calls it as soon as it is registered.

@@ -131,7 +131,10 @@ impl Node for Mounter {
             let staging = parts.kubelet.place("staging_target_path", &request.staging_target_path)?;
             let target = parts.kubelet.place("target_path", &request.target_path)?;
             let mut access = Access::parse(request.volume_capability.as_ref())?;
-            if request.readonly {
+            // A read-only mount also skips the fsGroup walk, which a read-only clone would reject.
+            let is_read_only =
+                request.volume_context.get(volume_api::READ_ONLY).is_some_and(|is| is == "true");
+            if request.readonly || is_read_only {
                 access.attributes |= MountAttrFlags::MOUNT_ATTR_RDONLY;
             }
             let is_shared = is_shared(&request.volume_context, request.volume_capability.as_ref())?;

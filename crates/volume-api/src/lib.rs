@@ -10,6 +10,7 @@ mod options;
 mod packet;
 mod request;
 mod server;
+mod snapshots;
 
 pub use client::{AskError, Client};
 pub use request::{Answer, Kind, Refusal, Request, Settings, Snapshot, Volume};
@@ -18,3 +19,6 @@ pub use server::{Handler, bind, serve};
 /// The attribute of a PersistentVolume (`volumeAttributes`) that is `true` if several nodes may have the volume mounted at
 /// once. What is agreed with the kernel depends on it, so it is the same on each node for as long as the volume is there.
 pub const SHARED: &str = "shared";
+
+/// The attribute of a PersistentVolume that is `true` for a read-only clone. Every pod then gets a read-only mount.
+pub const READ_ONLY: &str = "readOnly";
