@@ -36,7 +36,14 @@ resizerImage:
   # Image tag.
   tag: v2.2.0
 
-# The operator, which reconciles Cluster and Volume resources. The chart's hook Jobs also use these settings.
+# The csi-snapshotter sidecar, which calls the CSI driver for a VolumeSnapshot. It runs only if snapshots are enabled.
+snapshotterImage:
+  # Image name, without the tag.
+  repository: registry.k8s.io/sig-storage/csi-snapshotter
+  # Image tag.
+  tag: v8.7.1
+
+# The operator, which reconciles Cluster, Volume and Snapshot resources. The chart's hook Jobs also use these settings.
 operator:
   # Resource requests and limits of the operator container.
   resources:
@@ -62,7 +69,7 @@ drainProtection:
 
 # The CSI controller, which provisions a volume for each claim.
 csiController:
-  # Resource requests and limits of each of the pod's three containers.
+  # Resource requests and limits of each of the pod's containers.
   resources:
     requests: {cpu: 10m, memory: 32Mi}
   # Node selector of the controller pod.
@@ -101,6 +108,16 @@ sharedStorageClass:
   create: true
   # Name of the StorageClass. If you change it, the old class remains for its claims.
   name: holdfast-shared
+
+# Support for VolumeSnapshots. Their CRDs and snapshot-controller belong to the Kubernetes cluster; the chart installs neither.
+snapshots:
+  # Run csi-snapshotter. With `auto`, it runs if the Kubernetes cluster has the API `snapshot.storage.k8s.io/v1`.
+  enabled: auto
+  # Also serve VolumeGroupSnapshots. With `auto`, this is done if the Kubernetes cluster has the API
+  # `groupsnapshot.storage.k8s.io/v1`.
+  groups: auto
+  # Create the VolumeSnapshotClass and the VolumeGroupSnapshotClass named `holdfast`, as the defaults for this driver.
+  createClasses: true
 
 # The Cluster resource, which describes the metadata service, the storage nodes and the clients.
 cluster:

@@ -1,14 +1,16 @@
-//! The Kubernetes operator: controllers that reconcile the custom resources `Cluster` and `Volume`.
+//! The Kubernetes operator: controllers that reconcile the custom resources `Cluster`, `Volume` and `Snapshot`.
 //!
-//! [`run`] starts both controllers and the cluster's certificate authority (CA). Helm hooks and users run the one-off
+//! [`run`] starts the controllers and the cluster's certificate authority (CA). Helm hooks and users run the one-off
 //! commands in [`definitions`], [`uninstall_check`] and [`static_pv`].
 //!
 //! | module | has |
 //! |---|---|
 //! | `cluster` | the `Cluster` controller: validation, pods, rollouts, drain protection, status, erasure |
-//! | `volume` | the `Volume` controller: creation, expansion, deletion |
+//! | `volume` | the `Volume` controller: creation, cloning, expansion, settings, rollback, deletion and recovery |
+//! | `snapshot`, `handle` | the `Snapshot` controller; the handles of volumes and snapshots |
+//! | `trash` | records of the claims whose volumes are in the trash |
 //! | `redundancy`, `progress` | changes of a volume's redundancy; the progress of jobs |
-//! | `provisioner`, `static_pv` | dynamic provisioning for the CSI driver, as Volume resources; static provisioning |
+//! | `provisioner`, `static_pv` | dynamic provisioning for the CSI driver, as Volume and Snapshot resources; static provisioning |
 //! | `certificates` | the CA that signs the certificates of pods |
 //! | `metadata_client` | the RPC client for the metadata service |
 //! | `definitions` | prints and applies the CRDs, and detects outdated ones |
@@ -28,17 +30,22 @@ mod events;
 mod failover;
 #[cfg(test)]
 mod golden;
+mod handle;
 mod http;
 mod leader;
 mod metadata_client;
 #[cfg(test)]
 mod mock_api;
+#[cfg(test)]
+mod mock_service;
 mod progress;
 pub mod provisioner;
 mod redundancy;
 mod settings;
+mod snapshot;
 mod standby;
 pub mod static_pv;
+mod trash;
 pub mod uninstall_check;
 mod volume;
 
@@ -134,6 +141,8 @@ async fn lead(operator: &Arc<Operator>) {
     tokio::select! {
         () = cluster::reconcile_all(Arc::clone(operator)) => {}
         () = volume::reconcile_all(Arc::clone(operator)) => {}
+        () = snapshot::reconcile_all(Arc::clone(operator)) => {}
+        () = trash::prune(Arc::clone(operator)) => {}
         () = failover::run(operator) => {}
     }
 }

@@ -12,7 +12,7 @@ use rpc::{CallError, Limits, Link, Message, RefusedCode, Repeat};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use tokio::sync::watch;
 use uuid::Uuid;
-use volume_api::{Answer, Refusal, Request, Volume};
+use volume_api::{Answer, Kind, Refusal, Request, Snapshot, Volume};
 
 use crate::api::MANAGER;
 use crate::cluster::Report;
@@ -60,6 +60,75 @@ impl MetadataError {
     /// The service cannot be reached, or its reply cannot be used.
     pub fn unavailable(why: impl std::fmt::Display) -> MetadataError {
         MetadataError::Unavailable(why.to_string())
+    }
+
+    /// The kind of refusal, if the service answered.
+    pub fn kind(&self) -> Option<Kind> {
+        match self {
+            MetadataError::Refused(refusal) => Some(refusal.kind),
+            MetadataError::Unavailable(_) => None,
+        }
+    }
+
+    /// Whether the same request may succeed without anyone's help, or may have taken effect.
+    pub fn is_temporary(&self) -> bool {
+        matches!(self.kind(), None | Some(Kind::Later | Kind::Failed))
+    }
+
+    /// The reason for a condition. The provisioner reads the kind of a refusal from it.
+    pub fn reason(&self) -> String {
+        self.kind().map_or_else(|| "Waiting".to_owned(), |kind| format!("{kind:?}"))
+    }
+}
+
+/// The requests about snapshots and settings, as a trait so that tests can answer them.
+pub trait VolumeService {
+    /// The cluster ID, as handles contain it.
+    fn cluster_id(&self) -> String;
+
+    /// Sends a request that release 0.1 does not know.
+    async fn request(&self, request: &Request) -> Result<Answer, MetadataError>;
+
+    /// Sends a request whose answer is a list of snapshots.
+    async fn snapshots(&self, request: &Request) -> Result<Vec<Snapshot>, MetadataError> {
+        match self.request(request).await? {
+            Answer::Snapshots { snapshots } => Ok(snapshots),
+            _ => Err(MetadataError::unexpected()),
+        }
+    }
+
+    /// A volume's snapshot with this number.
+    async fn snapshot(&self, volume: u32, number: u64) -> Result<Option<Snapshot>, MetadataError> {
+        Ok(self
+            .snapshots(&Request::snapshot(volume, number))
+            .await?
+            .into_iter()
+            .find(|one| one.number == number))
+    }
+
+    /// A volume's snapshot with this name.
+    async fn snapshot_named(&self, volume: u32, name: &str) -> Result<Option<Snapshot>, MetadataError> {
+        let request =
+            Request::Snapshots { volume: Some(volume), name: Some(name.to_owned()), after: (0, 0), most: 1 };
+        Ok(self.snapshots(&request).await?.pop())
+    }
+}
+
+impl VolumeService for MetadataClient {
+    fn cluster_id(&self) -> String {
+        self.cluster.to_string()
+    }
+
+    async fn request(&self, request: &Request) -> Result<Answer, MetadataError> {
+        let answer = self.send(request).await;
+        // A leader of release 0.1 calls a request invalid that it does not know.
+        if answer.as_ref().is_err_and(|error| error.kind() == Some(Kind::Invalid))
+            && self.feature_level().await? == 0
+        {
+            let why = "snapshots, clones and the trash need feature level 1; they become available when the upgrade has finished";
+            return Err(Refusal::new(Kind::Later, why).into());
+        }
+        answer
     }
 }
 
@@ -155,6 +224,11 @@ impl MetadataClient {
         let reply = self.call(message_kinds::REPORT, Vec::new()).await.map_err(MetadataError::unavailable)?;
         let report: Option<Report> = serde_json::from_slice(&reply).map_err(MetadataError::unavailable)?;
         report.ok_or_else(|| MetadataError::unavailable("it is starting or stopping"))
+    }
+
+    /// The feature level of the cluster. Release 0.1 has level 0.
+    pub async fn feature_level(&self) -> Result<u32, MetadataError> {
+        Ok(self.report().await?.metadata.map_or(0, |metadata| metadata.feature_level))
     }
 
     async fn call(&self, kind: u16, head: Vec<u8>) -> Result<Vec<u8>, CallError> {

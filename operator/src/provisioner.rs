@@ -1,25 +1,31 @@
-//! Dynamic provisioning: turns requests from the CSI controller into Volume resources, which the operator reconciles.
+//! Dynamic provisioning: turns requests from the CSI controller into Volume and Snapshot resources, which the operator reconciles.
 //!
 //! The driver sends requests to a Unix socket with the same protocol that it uses on a node (crate `volume-api`). This
 //! process needs no certificate and no connection to the storage cluster, only access to the API server.
 
+mod snapshots;
+
+use std::fmt::Debug;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use k8s_api::{AccessMode, Cluster, Quantity, Volume, VolumeSpec};
+use k8s_api::{AccessMode, Cluster, Condition, Quantity, Volume, VolumeSpec};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
+use kube::core::NamespaceResourceScope;
 use kube::runtime::wait::await_condition;
-use kube::{Api, Client, ResourceExt};
-use serde_json::json;
+use kube::{Api, Client, Resource, ResourceExt};
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
 use tokio::runtime::Handle;
-use volume_api::{Answer, Handler, Kind, Refusal, Request};
+use volume_api::{Answer, Handler, Kind, Refusal, Request, Settings};
 
 use crate::api::reason;
-use crate::volume::NUMBER;
+use crate::handle;
+use crate::volume::{NUMBER, settings};
 
 /// How long a request waits for the operator. The CSI sidecars time out after 30 s and retry.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -29,6 +35,20 @@ struct Provisioner {
     client: Client,
     namespace: String,
     runtime: Handle,
+}
+
+/// A resource that the operator reconciles.
+trait Reconciled:
+    Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned + Send + 'static
+{
+    /// The problem that its status reports.
+    fn message(self) -> Option<String>;
+}
+
+impl Reconciled for Volume {
+    fn message(self) -> Option<String> {
+        self.status?.message
+    }
 }
 
 /// Serves requests on `socket` until the process exits.
@@ -45,10 +65,11 @@ impl Handler for Provisioner {
             match request {
                 Request::Cluster => Ok(Answer::Cluster { id: self.cluster().await? }),
                 Request::Create { name, bytes, options, claim, access_modes } => {
-                    let access_modes = modes(&access_modes)?;
-                    let capacity = quantity(bytes);
-                    let spec =
-                        VolumeSpec { capacity, access_modes, claim, ..VolumeSpec::with_options(&options) };
+                    self.create(&name, bytes, new_spec(bytes, &options, claim, &access_modes)?).await
+                }
+                Request::Clone { source, snapshot, name, bytes, options, claim, access_modes } => {
+                    let source = Some(handle::format(&self.cluster().await?, source, snapshot));
+                    let spec = VolumeSpec { source, ..new_spec(bytes, &options, claim, &access_modes)? };
                     self.create(&name, bytes, spec).await
                 }
                 Request::Delete { volume } => self.delete(volume).await,
@@ -58,13 +79,17 @@ impl Handler for Provisioner {
                     Ok(Answer::Volume(api_volume(&resource)?))
                 }
                 Request::Volumes { after, most } => self.list(after, most).await,
-                Request::Undelete { .. }
-                | Request::Clone { .. }
-                | Request::Modify { .. }
-                | Request::TakeSnapshot { .. }
-                | Request::DeleteSnapshot { .. }
-                | Request::Snapshots { .. }
-                | Request::Rollback { .. } => Err(Refusal::new(Kind::Invalid, "not supported")),
+                Request::Modify { volume, settings } => self.modify(volume, &settings).await,
+                Request::TakeSnapshot { name, volumes } => self.take_snapshot(&name, &volumes).await,
+                Request::DeleteSnapshot { volume, number } => self.delete_snapshot(volume, number).await,
+                Request::Snapshots { volume, ref name, after, most } => match request.wanted_snapshot() {
+                    Some((volume, number)) => self.find_snapshot(volume, number).await,
+                    None => self.list_snapshots(volume, name.as_deref(), after, most).await,
+                },
+                Request::Undelete { .. } | Request::Rollback { .. } => Err(Refusal::new(
+                    Kind::Invalid,
+                    "the provisioner cannot recover or roll back volumes; set spec.volumeID or spec.rollbackTo of a Volume",
+                )),
                 Request::Attach { .. }
                 | Request::AttachShared { .. }
                 | Request::Flush { .. }
@@ -97,6 +122,9 @@ impl Provisioner {
 
     async fn create(&self, name: &str, bytes: u64, spec: VolumeSpec) -> Result<Answer, Refusal> {
         let name = &resource_name(name);
+        if spec.source.is_some() {
+            self.check_source_is_kept(name, &spec).await?;
+        }
         let made = self.volumes().create(&PostParams::default(), &Volume::new(name, spec.clone())).await;
         let is_new = match made {
             Ok(_) => true,
@@ -125,12 +153,15 @@ impl Provisioner {
             // the same claim created it.
             if is_new || is_of_claim(&volume, spec.claim.as_deref()) {
                 // If this fails, the caller must retry: the operator could otherwise create the volume later, without a claim.
-                match self.volumes().delete(name, &Default::default()).await {
-                    Err(kube::Error::Api(status)) if status.code == 404 => {}
-                    deleted => drop(deleted.map_err(api_failure)?),
-                }
+                self.remove::<Volume>(name).await?;
             }
             return Err(refusal);
+        }
+        if volume.status.as_ref().and_then(|status| status.source.as_ref()) != spec.source.as_ref() {
+            let why = format!(
+                "Volume {name} already exists with other content; delete the claim and create it again"
+            );
+            return Err(Refusal::new(Kind::Exists, why));
         }
         if volume.spec.capacity.bytes() != Some(bytes) || volume.spec.options() != spec.options() {
             let why = format!(
@@ -141,6 +172,43 @@ impl Provisioner {
             return Err(Refusal::new(Kind::Exists, why));
         }
         Ok(Answer::Volume(api_volume(&volume)?))
+    }
+
+    /// Fails if the installed CRD is outdated. The API server would drop `spec.source`, and the volume would be empty.
+    async fn check_source_is_kept(&self, name: &str, spec: &VolumeSpec) -> Result<(), Refusal> {
+        let dry_run = PostParams { dry_run: true, ..PostParams::default() };
+        match self.volumes().create(&dry_run, &Volume::new(name, spec.clone())).await {
+            Ok(volume) if volume.spec.source.is_none() => Err(outdated()),
+            // The real request reports these.
+            Err(kube::Error::Api(status)) if matches!(status.code, 409 | 422) => Ok(()),
+            made => made.map(drop).map_err(api_failure),
+        }
+    }
+
+    /// Sets the given settings in the spec, and waits until they have taken effect.
+    async fn modify(&self, number: u32, changes: &Settings) -> Result<Answer, Refusal> {
+        let name = self.find(number).await?.ok_or_else(|| missing(number))?.name_any();
+        let fields = Settings::NAMES.into_iter().zip(changes.values());
+        let spec: Map<String, Value> =
+            fields.filter_map(|(name, value)| Some((name.to_owned(), value?.into()))).collect();
+        let patched =
+            self.volumes().patch(&name, &PatchParams::default(), &Patch::Merge(json!({"spec": spec}))).await;
+        let has_changes = |settings: Settings| {
+            changes.values().into_iter().zip(settings.values()).all(|(new, has)| new.is_none() || new == has)
+        };
+        if !has_changes(settings::wanted(&patched.map_err(api_failure)?.spec)) {
+            return Err(outdated());
+        }
+        let outcome = |volume: &Volume| {
+            let status = volume.status.as_ref()?;
+            if has_changes(settings::applied(status)) {
+                return Some(api_volume(volume).map(Answer::Volume));
+            }
+            let is_current = status.observed_generation == volume.metadata.generation;
+            refusal_in(&status.conditions, settings::APPLIED).filter(|_| is_current).map(Err)
+        };
+        let volume = self.wait(&name, |volume| volume.is_none_or(|volume| outcome(volume).is_some())).await?;
+        volume.as_ref().and_then(outcome).unwrap_or_else(|| Err(missing(number)))
     }
 
     async fn delete(&self, number: u32) -> Result<Answer, Refusal> {
@@ -178,7 +246,7 @@ impl Provisioner {
 
     /// Refuses to delete a volume that another PersistentVolume references.
     async fn ensure_unreferenced(&self, number: u32) -> Result<(), Refusal> {
-        let handle = format!("v1.{}.{number}", self.cluster().await?);
+        let handle = handle::format(&self.cluster().await?, number, None);
         let api: Api<PersistentVolume> = Api::all(self.client.clone());
         let all = api.list(&ListParams::default()).await.map_err(api_failure)?;
         match all.items.iter().find(|volume| has_volume(volume, &handle)) {
@@ -228,25 +296,43 @@ impl Provisioner {
     }
 
     /// Watches the resource until `is_final` returns true. Returns `None` if the resource does not exist.
-    async fn wait(
+    async fn wait<K: Reconciled>(
         &self,
         name: &str,
-        is_final: impl Fn(Option<&Volume>) -> bool,
-    ) -> Result<Option<Volume>, Refusal> {
-        let watched = await_condition(self.volumes(), name, is_final);
-        match tokio::time::timeout(TIMEOUT, watched).await {
-            Ok(volume) => volume.map_err(unavailable),
+        is_final: impl Fn(Option<&K>) -> bool,
+    ) -> Result<Option<K>, Refusal> {
+        let api: Api<K> = Api::namespaced(self.client.clone(), &self.namespace);
+        match tokio::time::timeout(TIMEOUT, await_condition(api.clone(), name, is_final)).await {
+            Ok(resource) => resource.map_err(unavailable),
             Err(_) => {
-                let volume = self.volumes().get_opt(name).await.map_err(api_failure)?;
-                let why = volume.and_then(|volume| volume.status?.message);
+                let why = api.get_opt(name).await.map_err(api_failure)?.and_then(K::message);
                 let why = why.unwrap_or_else(|| {
                     "the operator has not reconciled it; check the logs of the holdfast-operator pods"
                         .to_owned()
                 });
-                Err(Refusal::new(Kind::Later, format!("timed out waiting for Volume {name}: {why}")))
+                Err(Refusal::new(
+                    Kind::Later,
+                    format!("timed out waiting for {} {name}: {why}", K::kind(&())),
+                ))
             }
         }
     }
+
+    /// Deletes a resource, but not its data. Succeeds if it does not exist.
+    async fn remove<K: Reconciled>(&self, name: &str) -> Result<(), Refusal> {
+        let api: Api<K> = Api::namespaced(self.client.clone(), &self.namespace);
+        crate::api::delete(&api, name).await.map_err(unavailable)
+    }
+}
+
+fn new_spec(
+    bytes: u64,
+    options: &types::VolumeOptions,
+    claim: Option<String>,
+    access_modes: &[String],
+) -> Result<VolumeSpec, Refusal> {
+    let (capacity, access_modes) = (quantity(bytes), modes(access_modes)?);
+    Ok(VolumeSpec { capacity, access_modes, claim, ..VolumeSpec::with_options(options) })
 }
 
 /// Whether the resource was created for this claim.
@@ -267,10 +353,15 @@ fn has_volume(volume: &PersistentVolume, handle: &str) -> bool {
 fn refused(volume: &Volume) -> Option<Refusal> {
     let status =
         volume.status.as_ref().filter(|status| status.observed_generation == volume.metadata.generation)?;
-    let ready = status.conditions.iter().find(|one| one.r#type == "Ready" && one.status == "False")?;
-    let kind = [Kind::Invalid, Kind::Exists, Kind::InUse, Kind::Full];
-    let kind = kind.into_iter().find(|kind| format!("{kind:?}") == ready.reason)?;
-    Some(Refusal::new(kind, &ready.message))
+    refusal_in(&status.conditions, "Ready")
+}
+
+/// The permanent error in the condition of the type `aspect`.
+fn refusal_in(conditions: &[Condition], aspect: &str) -> Option<Refusal> {
+    let failed = conditions.iter().find(|one| one.r#type == aspect && one.status == "False")?;
+    let kinds = [Kind::Invalid, Kind::Exists, Kind::InUse, Kind::Full, Kind::NotFound];
+    let kind = kinds.into_iter().find(|kind| format!("{kind:?}") == failed.reason)?;
+    Some(Refusal::new(kind, &failed.message))
 }
 
 /// Converts a Volume resource to the reply type of `volume-api`.
@@ -294,6 +385,11 @@ fn api_volume(volume: &Volume) -> Result<volume_api::Volume, Refusal> {
         }),
         None => Err(Refusal::new(Kind::Later, format!("Volume {name} has not been provisioned yet"))),
     }
+}
+
+fn outdated() -> Refusal {
+    let why = "the installed Volume CRD is outdated; run: kubectl apply --server-side --force-conflicts --filename manifests/crds.yaml";
+    Refusal::new(Kind::Later, why)
 }
 
 fn missing(number: u32) -> Refusal {

@@ -1,5 +1,7 @@
 //! Static provisioning: generates a PersistentVolume and a claim for a manually created Volume.
 
+use std::collections::BTreeMap;
+
 use anyhow::Context;
 use k8s_api::{AccessMode, Volume};
 use k8s_openapi::api::core::v1::{
@@ -10,7 +12,7 @@ use kube::Api;
 use kube::api::ObjectMeta;
 use serde_json::json;
 
-use crate::api::{quantities, string_map};
+use crate::api::quantities;
 
 /// A PersistentVolume and a claim for the Volume `name`, as YAML to apply in the application's namespace.
 pub async fn manifests(namespace: &str, name: &str) -> anyhow::Result<String> {
@@ -37,6 +39,12 @@ fn of(name: &str, volume: &Volume) -> anyhow::Result<String> {
     };
     let is_shared = modes.iter().any(|mode| mode.is_of_many_nodes());
     let modes: Vec<String> = serde_json::from_value(json!(modes))?;
+    let attributes = [(volume_api::SHARED, is_shared), (volume_api::READ_ONLY, volume.spec.read_only)];
+    let attributes: BTreeMap<String, String> = attributes
+        .into_iter()
+        .filter(|(_, is_set)| *is_set)
+        .map(|(name, _)| (name.into(), "true".into()))
+        .collect();
     let persistent = PersistentVolume {
         metadata: ObjectMeta { name: Some(pv_name.clone()), ..ObjectMeta::default() },
         spec: Some(PersistentVolumeSpec {
@@ -47,7 +55,7 @@ fn of(name: &str, volume: &Volume) -> anyhow::Result<String> {
             csi: Some(CSIPersistentVolumeSource {
                 driver: crate::DRIVER.into(),
                 volume_handle: handle.clone(),
-                volume_attributes: is_shared.then(|| string_map([(volume_api::SHARED, "true")])),
+                volume_attributes: Some(attributes).filter(|attributes| !attributes.is_empty()),
                 ..CSIPersistentVolumeSource::default()
             }),
             ..PersistentVolumeSpec::default()
@@ -105,5 +113,7 @@ mod tests {
         let text = of("data", &volume).expect("manifests");
         assert_eq!(text.matches("- ReadWriteMany\n").count(), 2, "{text}");
         assert!(text.contains("volumeAttributes:\n      shared: 'true'\n"), "{text}");
+        volume.spec.read_only = true;
+        assert!(of("data", &volume).expect("manifests").contains("      readOnly: 'true'\n"));
     }
 }

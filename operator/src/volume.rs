@@ -1,22 +1,26 @@
-//! The `Volume` controller. It creates and expands volumes, and deletes a volume and its data when `spec.erase` is set.
+//! The `Volume` controller. It creates, clones, recovers and expands volumes, and deletes a volume when `spec.erase` is set.
+
+mod rollback;
+pub mod settings;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use k8s_api::{Cluster, Volume, VolumePhase, VolumeStatus};
-use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
+use k8s_openapi::jiff::Timestamp;
+use kube::api::{ListParams, Patch, PatchParams};
 use kube::runtime::Controller;
 use kube::runtime::controller::{Action, Config};
 use kube::{Api, ResourceExt};
 use serde_json::json;
-use types::{ByteSize, Consistency, copies};
+use types::{ByteSize, Consistency, VolumeOptions, copies};
 use volume_api::{Answer, Kind, Refusal, Request};
 
-use crate::api::{ApiError, reason, set, set_ready, set_status};
-use crate::metadata_client::{MetadataClient, MetadataError};
+use crate::api::{ApiError, delete, reason, set, set_ready, set_status};
+use crate::metadata_client::{MetadataClient, MetadataError, VolumeService};
 use crate::redundancy::{self, Outcome};
-use crate::{Operator, connection};
+use crate::{Operator, connection, handle, trash};
 
 /// The requeue delay for a volume that is not Ready.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -59,12 +63,11 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
     let done = match operator.issuer.metadata_client() {
         None => Err(MetadataError::unavailable("the cluster has not been created yet, or its CA is missing")),
         Some(service) if volume.spec.erase => match erase(&volume, &service).await {
-            Ok(()) => {
-                let deleted = api.delete(&name, &DeleteParams::default()).await;
-                match deleted.map_err(|why| ApiError::new::<Volume>("delete", &name, why)) {
-                    Err(error) if !error.is_missing() => return Err(error),
-                    _ => return Ok(Action::await_change()),
+            Ok(id) => {
+                if let Some(id) = id {
+                    trash::record(&volume, id, &operator).await?;
                 }
+                return delete(&api, &name).await.map(|()| Action::await_change());
             }
             Err(error) => Err(error),
         },
@@ -89,19 +92,26 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
     let redundancy = redundancy::actual(&volume, &outcome);
     let mut status = status(&volume, &done, redundancy, cluster.as_ref());
     redundancy::record(&mut status, &volume, &outcome);
+    let mut is_busy = false;
+    if let (Ok(actual), Some(service)) = (&done, service.as_deref()) {
+        is_busy |= settings::sync(&volume, actual.id, service, &mut status).await;
+        is_busy |= rollback::sync(&volume, actual.id, service, &mut status, Timestamp::now()).await;
+        rollback::show_saved(&volume, &status, &operator).await?;
+    }
     set_status(&api, volume.as_ref(), &operator.known_status("Volume", &status).await).await?;
     if matches!(outcome, Outcome::Changing(_)) {
         // New progress in the status triggers the next reconcile at once.
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
     Ok(Action::requeue(match done {
+        Ok(_) if is_busy => RETRY_INTERVAL,
         Ok(_) if status.target_redundancy.is_some() || status.redundancy.is_none() => CHANGE_INTERVAL,
         Ok(_) => RESYNC_INTERVAL,
         Err(_) => RETRY_INTERVAL,
     }))
 }
 
-/// Creates or expands the volume to match the spec.
+/// Creates, recovers or expands the volume to match the spec.
 async fn provision(
     volume: &Volume,
     service: &MetadataClient,
@@ -116,25 +126,19 @@ async fn provision(
         ))
     })?;
     let actual = match volume.number().and_then(|id| u32::try_from(id).ok()) {
-        Some(id) => volume_in(service.send(&Request::Volume { volume: id }).await?)?,
+        Some(id) => adopt(volume, id, service, operator).await?,
         None => {
-            let name = volume.name_any();
-            let mut options = volume.spec.options().map_err(|error| invalid(error.to_string()))?;
-            if options.copies.is_none() {
-                options.copies = Some(default_copies(&service.cluster().to_string(), operator).await?);
-            }
-            if !options.extensions().is_empty() {
-                require_level(service.report().await?.metadata.map_or(0, |metadata| metadata.feature_level))?;
-            }
-            // Only the resource stores the claim and the access modes.
-            let (claim, access_modes) = (None, Vec::new());
-            let request = Request::Create { name: name.clone(), bytes, options, claim, access_modes };
-            match service.send(&request).await {
-                // A volume with this name outlived its resource, so adopt it.
-                Err(MetadataError::Refused(refusal)) if refusal.kind == Kind::Exists => {
-                    find(service, &name).await?.ok_or(refusal)?
+            settings::wanted(&volume.spec).check().map_err(|error| invalid(error.to_string()))?;
+            let options = volume.spec.options().map_err(|error| invalid(error.to_string()))?;
+            match &volume.spec.source {
+                None => create(volume.name_any(), bytes, options, service, operator).await?,
+                Some(source) => {
+                    let (source, snapshot) = handle::parse(&service.cluster_id(), source)?;
+                    let (name, claim, access_modes) = (volume.name_any(), None, Vec::new());
+                    let request =
+                        Request::Clone { source, snapshot, name, bytes, options, claim, access_modes };
+                    volume_in(service.request(&request).await?)?
                 }
-                made => volume_in(made?)?,
             }
         }
     };
@@ -142,6 +146,56 @@ async fn provision(
         return Ok(actual);
     }
     volume_in(service.send(&Request::Grow { volume: actual.id, bytes }).await?)
+}
+
+/// Creates an empty volume.
+async fn create(
+    name: String,
+    bytes: u64,
+    mut options: VolumeOptions,
+    service: &MetadataClient,
+    operator: &Operator,
+) -> Result<volume_api::Volume, MetadataError> {
+    if options.copies.is_none() {
+        options.copies = Some(default_copies(&service.cluster_id(), operator).await?);
+    }
+    if !options.extensions().is_empty() {
+        require_level(service.feature_level().await?)?;
+    }
+    // Only the resource stores the claim and the access modes.
+    let (claim, access_modes) = (None, Vec::new());
+    let request = Request::Create { name: name.clone(), bytes, options, claim, access_modes };
+    match service.send(&request).await {
+        // A volume with this name outlived its resource, so adopt it.
+        Err(MetadataError::Refused(refusal)) if refusal.kind == Kind::Exists => {
+            Ok(find(service, &name).await?.ok_or(refusal)?)
+        }
+        made => volume_in(made?),
+    }
+}
+
+/// Looks up the volume `id`. A new resource takes it out of the trash; one that had it before does not undo its deletion.
+async fn adopt(
+    volume: &Volume,
+    id: u32,
+    service: &MetadataClient,
+    operator: &Operator,
+) -> Result<volume_api::Volume, MetadataError> {
+    let found = service.send(&Request::Volume { volume: id }).await;
+    let is_missing = found.as_ref().is_err_and(|error| error.kind() == Some(Kind::NotFound));
+    if !is_missing || !is_new(volume) || service.feature_level().await? == 0 {
+        return volume_in(found?);
+    }
+    let name = volume.name_any();
+    let recovered = volume_in(service.send(&Request::Undelete { volume: id, name: name.clone() }).await?)?;
+    tracing::info!(name, id, "recovered a volume from the trash");
+    trash::forget(id, operator).await;
+    Ok(recovered)
+}
+
+/// Whether the resource has never had a volume.
+fn is_new(volume: &Volume) -> bool {
+    volume.status.as_ref().is_none_or(|status| status.volume_id.is_none())
 }
 
 /// Fails below feature level 1, where a leader of release 0.1 could create the volume and ignore its options. At level 1 no
@@ -177,17 +231,17 @@ fn volume_in(answer: Answer) -> Result<volume_api::Volume, MetadataError> {
     }
 }
 
-/// Deletes the volume and its data.
-async fn erase(volume: &Volume, service: &MetadataClient) -> Result<(), MetadataError> {
+/// Moves the volume to the trash. Returns its ID, if it existed.
+async fn erase(volume: &Volume, service: &MetadataClient) -> Result<Option<u32>, MetadataError> {
     let id = match volume.number().and_then(|id| u32::try_from(id).ok()) {
         Some(id) => Some(id),
         // The operator may have crashed between creating the volume and updating the status.
         None => find(service, &volume.name_any()).await?.map(|actual| actual.id),
     };
-    let Some(volume) = id else { return Ok(()) };
+    let Some(volume) = id else { return Ok(None) };
     match service.send(&Request::Delete { volume }).await {
-        Err(MetadataError::Refused(refusal)) if refusal.kind == Kind::NotFound => Ok(()),
-        done => done.map(drop),
+        Err(MetadataError::Refused(refusal)) if refusal.kind == Kind::NotFound => Ok(None),
+        done => done.map(|_| id),
     }
 }
 
@@ -227,7 +281,7 @@ fn status(
         Ok(actual) => {
             status.phase = VolumePhase::Ready;
             status.volume_id = Some(actual.id.into());
-            status.volume_handle = cluster.map(|cluster| format!("v1.{}.{}", cluster.cluster, actual.id));
+            status.volume_handle = cluster.map(|cluster| handle::format(&cluster.cluster, actual.id, None));
             status.capacity_bytes = i64::try_from(actual.bytes).ok();
             status.used = Some(ByteSize(actual.used).to_string());
             let warning = cluster
@@ -241,21 +295,17 @@ fn status(
                 warning.as_ref().map(|_| "add nodes or disks, or create a smaller volume".to_owned());
             status.message = warning;
             record_consistency(&mut status, volume, actual);
+            record_source(&mut status, volume);
             ("Serving".to_owned(), "the volume is ready to mount".to_owned())
         }
         Err(error) => {
-            let (reason, next) = match error {
-                MetadataError::Refused(refusal) => (format!("{:?}", refusal.kind), next_action(refusal.kind)),
-                MetadataError::Unavailable(_) => (
-                    "Waiting".to_owned(),
-                    Some("check the cluster's status: kubectl get clusters.holdfast.io -A"),
-                ),
-            };
+            let waiting = Some("check the cluster's status: kubectl get clusters.holdfast.io -A");
+            let next = error.kind().map_or(waiting, next_action);
             if volume.spec.erase {
                 status.phase = VolumePhase::Deleting;
             }
             (status.message, status.next_action) = (Some(error.to_string()), next.map(str::to_owned));
-            (reason, error.to_string())
+            (error.reason(), error.to_string())
         }
     };
     let is_ready = status.phase == VolumePhase::Ready && done.is_ok();
@@ -275,11 +325,24 @@ fn record_consistency(status: &mut VolumeStatus, volume: &Volume, actual: &volum
     }
 }
 
+/// Shows the source of a clone. An operator of release 0.1 ignores `spec.source` and creates an empty volume.
+fn record_source(status: &mut VolumeStatus, volume: &Volume) {
+    if is_new(volume) {
+        status.source = volume.spec.source.clone();
+    } else if status.source != volume.spec.source {
+        status.message =
+            Some("the volume was created empty, by an operator that does not support spec.source".to_owned());
+        status.next_action = Some("erase this Volume and create it again".to_owned());
+    }
+}
+
 fn next_action(kind: Kind) -> Option<&'static str> {
     match kind {
         Kind::InUse => Some("delete the pods that mount this volume"),
         Kind::Invalid => Some("correct the problem in the message and create a new Volume"),
-        Kind::NotFound => Some("remove spec.volumeID to create a new volume, or delete this resource"),
+        Kind::NotFound => Some(
+            "delete this resource, and create it again without spec.volumeID or with another spec.source",
+        ),
         Kind::Full => Some("add nodes or disks, or create a new Volume with a lower redundancy or capacity"),
         Kind::Exists | Kind::Later | Kind::Failed => None,
     }
@@ -384,6 +447,19 @@ mod tests {
         let adopted = of(actual());
         assert_eq!(adopted.consistency.as_deref(), Some("strict"));
         assert!(adopted.message.is_some_and(|message| message.contains("spec.consistency is cached")));
+    }
+
+    #[test]
+    fn a_volume_that_an_old_operator_created_empty_is_not_shown_as_a_clone() {
+        let mut volume = Volume::default();
+        volume.spec.source = Some("s1.C.1.1".to_owned());
+        let of = |volume: &Volume| status(volume, &Ok(actual()), None, Some(&cluster(u64::MAX)));
+        volume.status = Some(of(&volume));
+        assert_eq!((of(&volume).source, of(&volume).message), (volume.spec.source.clone(), None));
+        volume.status = Some(k8s_api::VolumeStatus { source: None, ..of(&volume) });
+        assert!(
+            of(&volume).source.is_none() && of(&volume).message.is_some_and(|text| text.contains("empty"))
+        );
     }
 
     #[test]

@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum bd29ac0b
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum aa51655b
 ---
 apiVersion: v1
 kind: Namespace
@@ -92,7 +92,7 @@ reclaimPolicy: Delete
 volumeBindingMode: Immediate
 
 ---
-# The permissions that csi-provisioner 6.3 and csi-resizer 2.2 need for a driver without snapshots, topology or attachments.
+# The permissions that csi-provisioner 6.3, csi-resizer 2.2 and csi-snapshotter 8.7 need for a driver without topology or attachments.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -114,7 +114,7 @@ rules:
     resources: [events]
     verbs: [create, update, patch]
   - apiGroups: [storage.k8s.io]
-    resources: [storageclasses]
+    resources: [storageclasses, volumeattributesclasses]
     verbs: [get, list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -203,7 +203,7 @@ subjects:
     name: holdfast-operator
     namespace: holdfast-system
 ---
-# Dynamic provisioning creates a Volume for each claim.
+# The driver creates a Volume for each claim, and a Snapshot for each VolumeSnapshot.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -214,7 +214,7 @@ metadata:
     app.kubernetes.io/component: csi-controller
 rules:
   - apiGroups: [holdfast.io]
-    resources: [volumes]
+    resources: [volumes, snapshots]
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [holdfast.io]
     resources: [clusters]
@@ -252,10 +252,10 @@ rules:
     resources: [clusters]
     verbs: [list, watch]
   - apiGroups: [holdfast.io]
-    resources: [volumes]
+    resources: [volumes, snapshots]
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [holdfast.io]
-    resources: [clusters/status, volumes/status]
+    resources: [clusters/status, volumes/status, snapshots/status]
     verbs: [patch]
   # Needed to set owner references to the Cluster if the OwnerReferencesPermissionEnforcement admission plugin is enabled.
   - apiGroups: [holdfast.io]
@@ -268,6 +268,10 @@ rules:
   - apiGroups: [""]
     resources: [services, serviceaccounts, configmaps]
     verbs: [create, patch, delete]
+  # The records of the volumes in the trash.
+  - apiGroups: [""]
+    resources: [configmaps]
+    verbs: [list]
   # The Secret that contains the cluster's CA.
   - apiGroups: [""]
     resources: [secrets]
@@ -824,7 +828,7 @@ metadata:
 rules:
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
-    resourceNames: [clusters.holdfast.io, volumes.holdfast.io]
+    resourceNames: [clusters.holdfast.io, snapshots.holdfast.io, volumes.holdfast.io]
     verbs: [create, patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -73,15 +73,45 @@ spec:
                 pattern: (?i)^ *(strict|cached|close-to-open|uncached) *$
                 type: string
               erase:
-                description: Set to true to delete the volume's data and then this resource. This cannot be undone. Deleting only the resource keeps the data.
+                description: Set to true to move the volume to the trash and then delete this resource. After `trashRetention`, the data is gone for good. Deleting only the resource keeps the volume.
+                type: boolean
+              readOnly:
+                description: Set to true, with `source`, for a clone that cannot be changed. It skips the trash. Immutable.
                 type: boolean
               redundancy:
                 description: 'Number of data copies, each on a different node: `replica:1` to `replica:8`. Editing it converts the existing data while the volume is in use. Default: the Cluster''s `status.redundancy` at creation.'
                 nullable: true
                 pattern: (?i)^ *replicas? *[:=-]? *[1-8] *$
                 type: string
+              rollbackTo:
+                description: Name or handle of one of the volume's snapshots. Each edit rolls the volume back to it once, if no pod has the volume mounted. The replaced content is kept as a Snapshot. See `status.rollback`.
+                maxLength: 80
+                minLength: 1
+                nullable: true
+                type: string
+              snapshotLimit:
+                description: 'No snapshot is taken while the volume''s snapshots hold more than this, for example `100Gi`. Default: `none`.'
+                maxLength: 256
+                nullable: true
+                type: string
+              snapshotSchedule:
+                description: 'Intervals at which snapshots are taken, each with the number to keep, for example `1h:24,1d:7`. Default: `none`.'
+                maxLength: 256
+                nullable: true
+                type: string
+              source:
+                description: Handle of a snapshot, `s1.CLUSTER.VOLUME.NUMBER`, or of a volume, `v1.CLUSTER.VOLUME`, whose content the volume starts with. The clone needs at least the capacity of its source. It has the source's redundancy, or a lower one. Immutable.
+                maxLength: 80
+                nullable: true
+                pattern: ^(v1[.][-0-9a-f]{36}|s1[.][-0-9a-f]{36}[.][0-9]+)[.][0-9]+$
+                type: string
+              trashRetention:
+                description: 'How long the volume stays in the trash after its deletion, for example `7d`. `"0"` deletes it at once. Default: `24h`.'
+                maxLength: 256
+                nullable: true
+                type: string
               volumeID:
-                description: ID of an existing volume to adopt. Immutable.
+                description: ID of an existing volume to adopt. A volume in the trash is recovered under the name of this resource. Immutable.
                 format: int64
                 maximum: 4294967295.0
                 minimum: 1.0
@@ -95,6 +125,14 @@ spec:
               rule: has(self.volumeID) == has(oldSelf.volumeID) && (!has(self.volumeID) || self.volumeID == oldSelf.volumeID)
             - message: 'consistency cannot be changed: it is chosen when the volume is created'
               rule: has(self.consistency) == has(oldSelf.consistency) && (!has(self.consistency) || self.consistency == oldSelf.consistency)
+            - message: 'source cannot be changed: it is chosen when the volume is created'
+              rule: has(self.source) == has(oldSelf.source) && (!has(self.source) || self.source == oldSelf.source)
+            - message: 'readOnly cannot be changed: clone the volume instead'
+              rule: (has(self.readOnly) && self.readOnly) == (has(oldSelf.readOnly) && oldSelf.readOnly)
+            - message: 'readOnly needs a source: a new volume would stay empty'
+              rule: '!has(self.readOnly) || !self.readOnly || has(self.source)'
+            - message: set either source, to create a clone, or volumeID, to adopt a volume
+              rule: '!has(self.source) || !has(self.volumeID)'
             - message: 'capacity cannot be decreased: volumes can only be expanded'
               rule: 'quantity(isQuantity(string(self.capacity)) ? string(self.capacity) : string(self.capacity).upperAscii().replace('' '', '''').replace(''KB'', ''k'').replace(''B'', '''').replace(''I'', ''i'')).compareTo(quantity(isQuantity(string(oldSelf.capacity)) ? string(oldSelf.capacity) : string(oldSelf.capacity).upperAscii().replace('' '', '''').replace(''KB'', ''k'').replace(''B'', '''').replace(''I'', ''i''))) >= 0'
             - message: capacity must be a size greater than 0, for example 10Gi
@@ -109,7 +147,7 @@ spec:
                 nullable: true
                 type: integer
               conditions:
-                description: Conditions for `kubectl wait` and other tools. `Ready` is true if the volume can be mounted. `CapacityOK` is false if the disks may fill up before the volume does. `RedundancyChanging` is true until an edit of `spec.redundancy` has taken effect.
+                description: Conditions for `kubectl wait` and other tools. `Ready` is true if the volume can be mounted. `CapacityOK` is false if the disks may fill up before the volume does. `RedundancyChanging` is true until an edit of `spec.redundancy` has taken effect. `SettingsApplied` is false while the snapshot and trash settings of the spec have not taken effect.
                 items:
                   properties:
                     lastTransitionTime:
@@ -176,8 +214,54 @@ spec:
                 description: Number of data copies, as `replica:N`. It keeps the old value until a change has finished.
                 nullable: true
                 type: string
+              rollback:
+                description: The rollback that `spec.rollbackTo` asked for.
+                nullable: true
+                properties:
+                  message:
+                    description: What the rollback waits for, or why it failed.
+                    nullable: true
+                    type: string
+                  phase:
+                    description: '`Running`, `Succeeded` or `Failed`. A failed rollback has changed nothing and is not tried again.'
+                    enum:
+                    - Running
+                    - Succeeded
+                    - Failed
+                    type: string
+                  savedAs:
+                    description: Name of the Snapshot that keeps the replaced content once the rollback has succeeded.
+                    type: string
+                  startTime:
+                    description: When the operator saw the edit, in RFC 3339 format.
+                    type: string
+                  to:
+                    description: The `spec.rollbackTo` that this status describes.
+                    type: string
+                required:
+                - phase
+                - savedAs
+                - startTime
+                - to
+                type: object
+              snapshotLimit:
+                description: The `spec.snapshotLimit` that has taken effect.
+                nullable: true
+                type: string
+              snapshotSchedule:
+                description: The `spec.snapshotSchedule` that has taken effect.
+                nullable: true
+                type: string
+              source:
+                description: Handle of the snapshot or volume from which this volume was cloned.
+                nullable: true
+                type: string
               targetRedundancy:
                 description: Redundancy to which the volume is being converted. Absent if no change is pending.
+                nullable: true
+                type: string
+              trashRetention:
+                description: The `spec.trashRetention` that has taken effect.
                 nullable: true
                 type: string
               used:

@@ -155,6 +155,20 @@ lack sharedStorageClass.
 {{- has $enabled (list "true" "false") | ternary $enabled (.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
 {{- end }}
 
+{{/* "true" if VolumeSnapshots are served, otherwise nothing. With `helm upgrade --reuse-values`, the values may lack snapshots. */}}
+{{- define "holdfast.snapshots" -}}
+{{- $enabled := toString (.Values.snapshots).enabled }}
+{{- if or (eq $enabled "true") (and (ne $enabled "false") (.Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1")) }}true{{ end }}
+{{- end }}
+
+{{/* The same for VolumeGroupSnapshots. csi-snapshotter cannot use the beta versions of their API. */}}
+{{- define "holdfast.groupSnapshots" -}}
+{{- $enabled := toString (.Values.snapshots).groups }}
+{{- if include "holdfast.snapshots" . }}
+{{- if or (eq $enabled "true") (and (ne $enabled "false") (.Capabilities.APIVersions.Has "groupsnapshot.storage.k8s.io/v1")) }}true{{ end }}
+{{- end }}
+{{- end }}
+
 {{/*
 The spec of a ResourceQuota that admits pods with the system priority classes. GKE rejects such pods unless a quota in their
 namespace has a matching scope. The quota sets no limits, so it counts nothing and never rejects a pod.

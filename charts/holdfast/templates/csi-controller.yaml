@@ -1,3 +1,5 @@
+{{- $snapshots := include "holdfast.snapshots" . }}
+{{- $groups := include "holdfast.groupSnapshots" . -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -7,7 +9,7 @@ metadata:
     {{- include "holdfast.labels" (dict "component" "csi-controller") | nindent 4 }}
 automountServiceAccountToken: false
 ---
-# The permissions that csi-provisioner 6.3 and csi-resizer 2.2 need for a driver without snapshots, topology or attachments.
+# The permissions that csi-provisioner 6.3, csi-resizer 2.2 and csi-snapshotter 8.7 need for a driver without topology or attachments.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -28,8 +30,34 @@ rules:
     resources: [events]
     verbs: [create, update, patch]
   - apiGroups: [storage.k8s.io]
-    resources: [storageclasses]
+    resources: [storageclasses, volumeattributesclasses]
     verbs: [get, list, watch]
+  {{- if $snapshots }}
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshotclasses]
+    verbs: [get, list, watch]
+  # csi-provisioner protects a snapshot with a finalizer while it is being restored.
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshots]
+    verbs: [get, list, watch, update]
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshotcontents]
+    verbs: [get, list, watch, update, patch]
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshotcontents/status]
+    verbs: [update, patch]
+  {{- end }}
+  {{- if $groups }}
+  - apiGroups: [groupsnapshot.storage.k8s.io]
+    resources: [volumegroupsnapshotclasses]
+    verbs: [get, list, watch]
+  - apiGroups: [groupsnapshot.storage.k8s.io]
+    resources: [volumegroupsnapshotcontents]
+    verbs: [get, list, watch, update, patch]
+  - apiGroups: [groupsnapshot.storage.k8s.io]
+    resources: [volumegroupsnapshotcontents/status]
+    verbs: [update, patch]
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -46,7 +74,7 @@ subjects:
     name: holdfast-csi-controller
     namespace: {{ .Release.Namespace }}
 ---
-# Dynamic provisioning creates a Volume for each claim.
+# The driver creates a Volume for each claim, and a Snapshot for each VolumeSnapshot.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -56,7 +84,7 @@ metadata:
     {{- include "holdfast.labels" (dict "component" "csi-controller") | nindent 4 }}
 rules:
   - apiGroups: [holdfast.io]
-    resources: [volumes]
+    resources: [volumes, snapshots]
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [holdfast.io]
     resources: [clusters]
@@ -124,7 +152,9 @@ spec:
             - --kube-api-qps=50
             - --kube-api-burst=100
             - --retry-interval-max=30s
+            {{- if not $snapshots }}
             - --snapshot-orphan-sweep-interval=0
+            {{- end }}
             - --timeout=30s
             - --worker-threads=16
           {{- include "holdfast.resources" .Values.csiController.resources | trim | nindent 10 }}
@@ -146,6 +176,25 @@ spec:
           {{- include "holdfast.restricted" . | nindent 10 }}
           volumeMounts:
             - {name: socket, mountPath: /csi}
+        {{- if $snapshots }}
+        {{- /* With `helm upgrade --reuse-values`, the values may lack snapshotterImage. */}}
+        {{- $repository := (.Values.snapshotterImage).repository | default "registry.k8s.io/sig-storage/csi-snapshotter" }}
+        {{- $tag := (.Values.snapshotterImage).tag | default "v8.7.1" }}
+        - name: csi-snapshotter
+          image: {{ include "holdfast.image" (dict "root" . "image" (dict "repository" $repository "tag" $tag)) }}
+          imagePullPolicy: {{ .Values.imagePullPolicy }}
+          args:
+            - --csi-address=/csi/csi.sock
+            - --feature-gates=CSIVolumeGroupSnapshot={{ $groups | default "false" }}
+            - --kube-api-qps=50
+            - --kube-api-burst=100
+            - --retry-interval-max=30s
+            - --timeout=30s
+          {{- include "holdfast.resources" .Values.csiController.resources | trim | nindent 10 }}
+          {{- include "holdfast.restricted" . | nindent 10 }}
+          volumeMounts:
+            - {name: socket, mountPath: /csi}
+        {{- end }}
       volumes:
         - {name: socket, emptyDir: {}}
         - {name: tmp, emptyDir: {}}

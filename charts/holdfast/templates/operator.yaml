@@ -24,10 +24,10 @@ rules:
     resources: [clusters]
     verbs: [list, watch]
   - apiGroups: [holdfast.io]
-    resources: [volumes]
+    resources: [volumes, snapshots]
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [holdfast.io]
-    resources: [clusters/status, volumes/status]
+    resources: [clusters/status, volumes/status, snapshots/status]
     verbs: [patch]
   # Needed to set owner references to the Cluster if the OwnerReferencesPermissionEnforcement admission plugin is enabled.
   - apiGroups: [holdfast.io]
@@ -40,6 +40,10 @@ rules:
   - apiGroups: [""]
     resources: [services, serviceaccounts, configmaps]
     verbs: [create, patch, delete]
+  # The records of the volumes in the trash.
+  - apiGroups: [""]
+    resources: [configmaps]
+    verbs: [list]
   # The Secret that contains the cluster's CA.
   - apiGroups: [""]
     resources: [secrets]

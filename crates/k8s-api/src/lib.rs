@@ -1,11 +1,11 @@
-//! The custom resources of Holdfast on Kubernetes: [`Cluster`] and [`Volume`].
+//! The custom resources of Holdfast on Kubernetes: [`Cluster`], [`Volume`] and [`Snapshot`].
 //!
 //! The custom resource definitions (CRDs) in `crds/` are generated from these types ([`definitions`]), descriptions included. A field
 //! exists only if the operator implements it.
 //!
 //! | module | has |
 //! |---|---|
-//! | `cluster`, `volume` | the two resources |
+//! | `cluster`, `volume`, `snapshot` | the resources |
 //! | `backup`, `maintenance` | parts of a `Cluster`: scheduled backups; drains, jobs and the scrub |
 //! | `condition`, `resources`, `toleration` | Kubernetes' own types: conditions, quantities and tolerations |
 //! | `spelling` | other spellings of redundancies and sizes |
@@ -15,6 +15,7 @@ mod cluster;
 mod condition;
 mod maintenance;
 mod resources;
+mod snapshot;
 mod spelling;
 mod toleration;
 mod volume;
@@ -26,18 +27,19 @@ pub use cluster::{
 pub use condition::{Condition, set_condition};
 pub use maintenance::{DiskDrainStatus, DrainStatus, JobStatus, Scrub};
 pub use resources::{Quantity, Resources};
+pub use snapshot::{Snapshot, SnapshotMember, SnapshotPhase, SnapshotSpec, SnapshotStatus};
 pub use toleration::Toleration;
-pub use volume::{AccessMode, Volume, VolumePhase, VolumeSpec, VolumeStatus};
+pub use volume::{AccessMode, RollbackPhase, RollbackStatus, Volume, VolumePhase, VolumeSpec, VolumeStatus};
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
 
-/// The API group of both kinds.
+/// The API group of all kinds.
 pub const GROUP: &str = "holdfast.io";
 
-/// Both CRDs, as an API server accepts them.
-pub fn definitions() -> [CustomResourceDefinition; 2] {
-    [Cluster::crd(), Volume::crd()].map(|definition| {
+/// All CRDs, as an API server accepts them.
+pub fn definitions() -> [CustomResourceDefinition; 3] {
+    [Cluster::crd(), Volume::crd(), Snapshot::crd()].map(|definition| {
         let mut document = serde_json::json!(definition);
         join_lines(&mut document);
         serde_json::from_value(document).expect("only texts have changed")
@@ -45,7 +47,7 @@ pub fn definitions() -> [CustomResourceDefinition; 2] {
 }
 
 /// The files of `crds/`: their names and their YAML.
-pub fn files() -> [(String, String); 2] {
+pub fn files() -> [(String, String); 3] {
     definitions().map(|definition| {
         let text = serde_yaml::to_string(&definition).expect("a definition is a document");
         (format!("{}.yaml", definition.spec.names.plural), text)

@@ -36,6 +36,13 @@ use crate::spelling::{self, cel_is_size, cel_size};
         .message("volumeID cannot be changed: it identifies the data of this Volume"),
     validation = Rule::new("has(self.consistency) == has(oldSelf.consistency) && (!has(self.consistency) || self.consistency == oldSelf.consistency)")
         .message("consistency cannot be changed: it is chosen when the volume is created"),
+    validation = Rule::new(immutable("source")).message("source cannot be changed: it is chosen when the volume is created"),
+    validation = Rule::new("(has(self.readOnly) && self.readOnly) == (has(oldSelf.readOnly) && oldSelf.readOnly)")
+        .message("readOnly cannot be changed: clone the volume instead"),
+    validation = Rule::new("!has(self.readOnly) || !self.readOnly || has(self.source)")
+        .message("readOnly needs a source: a new volume would stay empty"),
+    validation = Rule::new("!has(self.source) || !has(self.volumeID)")
+        .message("set either source, to create a clone, or volumeID, to adopt a volume"),
     validation = Rule::new(format!("{}.compareTo({}) >= 0", cel_size("self.capacity"), cel_size("oldSelf.capacity")))
         .message("capacity cannot be decreased: volumes can only be expanded"),
     validation = Rule::new(cel_is_size("self.capacity"))
@@ -68,15 +75,56 @@ pub struct VolumeSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<String>,
 
-    /// ID of an existing volume to adopt. Immutable.
+    /// ID of an existing volume to adopt. A volume in the trash is recovered under the name of this resource. Immutable.
     #[serde(rename = "volumeID", default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 4_294_967_295_i64))]
     pub volume_id: Option<i64>,
 
-    /// Set to true to delete the volume's data and then this resource. This cannot be undone. Deleting only
-    /// the resource keeps the data.
+    /// Handle of a snapshot, `s1.CLUSTER.VOLUME.NUMBER`, or of a volume, `v1.CLUSTER.VOLUME`, whose content the
+    /// volume starts with. The clone needs at least the capacity of its source. It has the source's redundancy, or a lower one. Immutable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(
+        length(max = 80),
+        regex(pattern = "^(v1[.][-0-9a-f]{36}|s1[.][-0-9a-f]{36}[.][0-9]+)[.][0-9]+$")
+    )]
+    pub source: Option<String>,
+
+    /// Set to true, with `source`, for a clone that cannot be changed. It skips the trash. Immutable.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub read_only: bool,
+
+    /// Name or handle of one of the volume's snapshots. Each edit rolls the volume back to it once, if no pod has the
+    /// volume mounted. The replaced content is kept as a Snapshot. See `status.rollback`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 80))]
+    pub rollback_to: Option<String>,
+
+    /// Intervals at which snapshots are taken, each with the number to keep, for example `1h:24,1d:7`. Default: `none`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 256))]
+    pub snapshot_schedule: Option<String>,
+
+    /// No snapshot is taken while the volume's snapshots hold more than this, for example `100Gi`. Default: `none`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 256))]
+    pub snapshot_limit: Option<String>,
+
+    /// How long the volume stays in the trash after its deletion, for example `7d`. `"0"` deletes it at once. Default: `24h`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 256))]
+    pub trash_retention: Option<String>,
+
+    /// Set to true to move the volume to the trash and then delete this resource. After `trashRetention`, the data is
+    /// gone for good. Deleting only the resource keeps the volume.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub erase: bool,
+}
+
+/// The CEL expression that forbids setting, changing or removing an optional field after creation.
+pub(crate) fn immutable(field: &str) -> String {
+    format!(
+        "has(self.{field}) == has(oldSelf.{field}) && (!has(self.{field}) || self.{field} == oldSelf.{field})"
+    )
 }
 
 impl VolumeSpec {
@@ -85,6 +133,7 @@ impl VolumeSpec {
         VolumeSpec {
             redundancy: options.get(VolumeOptions::REDUNDANCY),
             consistency: options.get(VolumeOptions::CONSISTENCY),
+            read_only: options.is_read_only,
             ..VolumeSpec::default()
         }
     }
@@ -93,7 +142,7 @@ impl VolumeSpec {
     pub fn options(&self) -> Result<VolumeOptions, OptionError> {
         let fields =
             [(VolumeOptions::REDUNDANCY, &self.redundancy), (VolumeOptions::CONSISTENCY, &self.consistency)];
-        let mut options = VolumeOptions::default();
+        let mut options = VolumeOptions { is_read_only: self.read_only, ..VolumeOptions::default() };
         for (name, value) in fields {
             if let Some(value) = value {
                 options.set(name, value)?;
@@ -170,12 +219,56 @@ pub struct VolumeStatus {
     /// Consistency mode that the volume was created with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consistency: Option<String>,
+    /// Handle of the snapshot or volume from which this volume was cloned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<String>,
+    /// The `spec.snapshotSchedule` that has taken effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_schedule: Option<String>,
+    /// The `spec.snapshotLimit` that has taken effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_limit: Option<String>,
+    /// The `spec.trashRetention` that has taken effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trash_retention: Option<String>,
+    /// The rollback that `spec.rollbackTo` asked for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollback: Option<RollbackStatus>,
     /// Conditions for `kubectl wait` and other tools. `Ready` is true if the volume can be mounted.
     /// `CapacityOK` is false if the disks may fill up before the volume does. `RedundancyChanging` is true
-    /// until an edit of `spec.redundancy` has taken effect.
+    /// until an edit of `spec.redundancy` has taken effect. `SettingsApplied` is false while the snapshot and trash
+    /// settings of the spec have not taken effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "condition_list")]
     pub conditions: Vec<Condition>,
+}
+
+/// The state of a rollback.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RollbackStatus {
+    /// The `spec.rollbackTo` that this status describes.
+    pub to: String,
+    /// `Running`, `Succeeded` or `Failed`. A failed rollback has changed nothing and is not tried again.
+    pub phase: RollbackPhase,
+    /// Name of the Snapshot that keeps the replaced content once the rollback has succeeded.
+    pub saved_as: String,
+    /// When the operator saw the edit, in RFC 3339 format.
+    pub start_time: String,
+    /// What the rollback waits for, or why it failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+}
+
+/// The phase of a rollback.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum RollbackPhase {
+    /// The rollback is under way, or waits.
+    Running,
+    /// The volume has the content of the snapshot.
+    Succeeded,
+    /// The rollback was refused.
+    Failed,
 }
 
 /// The phase of a volume.

@@ -1,6 +1,6 @@
 //! Erases a cluster's data on all nodes. The user confirms by setting `spec.erase` to the cluster ID.
 
-use k8s_api::Cluster;
+use k8s_api::{Cluster, Snapshot};
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Secret};
 use kube::api::ListParams;
@@ -87,15 +87,31 @@ pub async fn reconcile_step(
     {
         delete(&resources, &volume.name_any()).await?;
     }
+    delete_snapshots(operator).await?;
+    crate::trash::forget_all(operator).await?;
     delete(&daemons, &name).await?;
     delete(&secrets, &authority).await?;
     tracing::warn!(cluster = %id, "erased all cluster data as requested by spec.erase");
     Ok(observed(all, all))
 }
 
+/// Deletes all Snapshot resources. Their CRD is missing if the CRDs are outdated.
+async fn delete_snapshots(operator: &Operator) -> Result<(), ApiError> {
+    let api: Api<Snapshot> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
+    let all = api.list(&ListParams::default()).await;
+    let all = match all.map_err(|why| ApiError::new::<Snapshot>("list", "objects in this namespace", why)) {
+        Err(error) if error.is_missing() => return Ok(()),
+        all => all?,
+    };
+    for snapshot in all {
+        delete(&api, &snapshot.name_any()).await?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{confirmed_id, reconcile_step};
+    use super::{confirmed_id, delete_snapshots, reconcile_step};
     use crate::mock_api::MockApi;
     use k8s_api::{Cluster, ClusterStatus};
     use serde_json::json;
@@ -111,6 +127,17 @@ mod tests {
         assert_eq!(progress().await, Some((0, 0)));
         api.list("persistentvolumes", json!([]));
         assert_eq!(progress().await, Some((1, 1)));
+    }
+
+    #[tokio::test]
+    async fn snapshot_resources_are_deleted_and_a_missing_crd_blocks_nothing() {
+        let (api, operator) = MockApi::start().await;
+        delete_snapshots(&operator).await.expect("nothing to delete");
+        let snapshot = json!({"metadata": {"name": "a"}, "spec": {"volumes": [1]}});
+        api.list("snapshots", json!([snapshot]));
+        api.reply("DELETE snapshots/a", snapshot);
+        delete_snapshots(&operator).await.expect("deleted");
+        assert_eq!(api.changes()[0].what, "DELETE snapshots/a");
     }
 
     #[test]

@@ -339,7 +339,7 @@ fn assess_serving(
     }
     if !observed.unknown_fields.is_empty() {
         let message = format!(
-            "the installed Cluster and Volume CRDs are outdated and lack these fields: {}",
+            "the installed Holdfast CRDs are outdated and lack these fields: {}",
             observed.unknown_fields.join(", ")
         );
         let next = "kubectl apply --server-side --force-conflicts --filename manifests/crds.yaml".to_owned();

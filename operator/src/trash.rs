@@ -1,0 +1,144 @@
+//! Records which claim each volume in the trash belonged to.
+//!
+//! The metadata service does not know claims, and the `Volume` resource goes with its volume. So the operator keeps a
+//! ConfigMap for each volume in the trash, from which users take the ID to recover it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_api::{AccessMode, Volume};
+use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::jiff::Timestamp;
+use kube::api::{ListParams, ObjectMeta, PostParams};
+use kube::{Api, ResourceExt};
+use serde_json::json;
+use status::admin::{AdminAnswer, AdminRequest};
+use status::volume::VolumeRequest;
+use types::Period;
+
+use crate::Operator;
+use crate::api::{ApiError, delete, string_map};
+
+/// The label of the records. Its value is the volume's ID.
+const LABEL: &str = "holdfast.io/deleted-volume";
+
+/// How often the records of purged volumes are removed.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
+
+fn records(operator: &Operator) -> Api<ConfigMap> {
+    Api::namespaced(operator.client.clone(), &operator.settings.namespace)
+}
+
+fn name(id: u32) -> String {
+    format!("holdfast-deleted-volume-{id}")
+}
+
+/// Records the volume `id`, which has just been deleted. An existing record stays: a repeated deletion knows no claim.
+pub async fn record(volume: &Volume, id: u32, operator: &Operator) -> Result<(), ApiError> {
+    let (spec, name) = (&volume.spec, name(id));
+    let retention = volume.status.as_ref().and_then(|status| status.trash_retention.as_ref());
+    if spec.read_only || retention.is_some_and(|period| period.parse() == Ok(Period(0))) {
+        return Ok(());
+    }
+    let modes =
+        if spec.access_modes.is_empty() { &[AccessMode::ReadWriteOnce][..] } else { &spec.access_modes };
+    let data = string_map([
+        ("volumeID", &id.to_string()),
+        ("name", &volume.name_any()),
+        ("claim", spec.claim.as_deref().unwrap_or_default()),
+        ("capacity", &spec.capacity.to_string()),
+        ("accessModes", &json!(modes).to_string()),
+        ("deleted", &format!("{:.0}", Timestamp::now())),
+    ]);
+    let labels = Some(string_map([(LABEL, &id.to_string())]));
+    let metadata = ObjectMeta { name: Some(name.clone()), labels, ..ObjectMeta::default() };
+    let record = ConfigMap { metadata, data: Some(data), ..ConfigMap::default() };
+    match records(operator).create(&PostParams::default(), &record).await {
+        Ok(_) => Ok(()),
+        Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
+        Err(why) => match ApiError::new::<ConfigMap>("create", &name, why) {
+            // A quota or a policy must not block the deletion.
+            error if error.is_refusal() => {
+                tracing::warn!(%error, id, claim = spec.claim, "cannot record a deleted volume");
+                Ok(())
+            }
+            error => Err(error),
+        },
+    }
+}
+
+/// Removes the record of a volume that was recovered. After a failure, [`prune`] removes it.
+pub async fn forget(id: u32, operator: &Operator) {
+    if let Err(error) = delete(&records(operator), &name(id)).await {
+        tracing::debug!(%error, "cannot remove the record of a recovered volume");
+    }
+}
+
+/// Removes all records.
+pub async fn forget_all(operator: &Operator) -> Result<(), ApiError> {
+    remove_except(operator, list(operator).await?, &[]).await
+}
+
+/// Removes the records of volumes that have left the trash. Never returns.
+pub async fn prune(operator: Arc<Operator>) {
+    loop {
+        tokio::time::sleep(PRUNE_INTERVAL).await;
+        if let Err(error) = prune_once(&operator).await {
+            tracing::debug!(%error, "cannot remove the records of purged volumes; will retry");
+        }
+    }
+}
+
+async fn prune_once(operator: &Operator) -> anyhow::Result<()> {
+    // The records are listed first, because a volume enters the trash before it is recorded.
+    let records = list(operator).await?;
+    let Some(service) = operator.issuer.metadata_client().filter(|_| !records.is_empty()) else {
+        return Ok(());
+    };
+    if let AdminAnswer::Volumes { volumes } =
+        service.admin(AdminRequest::Volume(VolumeRequest::ListDeleted)).await?
+    {
+        let trashed = volumes.iter().filter(|volume| volume.trash_seconds_left.is_some());
+        remove_except(operator, records, &trashed.map(|volume| name(volume.id)).collect::<Vec<_>>()).await?;
+    }
+    Ok(())
+}
+
+async fn list(operator: &Operator) -> Result<Vec<String>, ApiError> {
+    let all = records(operator).list(&ListParams::default().labels(LABEL)).await;
+    let all = all.map_err(|why| ApiError::new::<ConfigMap>("list", "objects in this namespace", why))?;
+    Ok(all.items.iter().map(ResourceExt::name_any).collect())
+}
+
+async fn remove_except(operator: &Operator, names: Vec<String>, kept: &[String]) -> Result<(), ApiError> {
+    for name in names.iter().filter(|name| !kept.contains(name)) {
+        delete(&records(operator), name).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_api::{Volume, VolumeSpec};
+
+    use super::record;
+    use crate::mock_api::MockApi;
+
+    #[tokio::test]
+    async fn a_record_names_the_claim_of_a_volume_that_can_be_recovered() {
+        let (api, operator) = MockApi::start().await;
+        let spec =
+            VolumeSpec { capacity: "1Gi".into(), claim: Some("apps/data".into()), ..VolumeSpec::default() };
+        let mut volume = Volume::new("pvc-1", spec);
+        record(&volume, 17, &operator).await.expect("recorded");
+        let data = &api.changes()[0].body["data"];
+        assert_eq!(
+            [&data["volumeID"], &data["claim"], &data["accessModes"]],
+            ["17", "apps/data", "[\"ReadWriteOnce\"]"]
+        );
+        api.fail("POST configmaps");
+        record(&volume, 17, &operator).await.expect_err("to be repeated");
+        volume.spec.read_only = true;
+        record(&volume, 17, &operator).await.expect("no record is needed");
+    }
+}
