@@ -6,6 +6,7 @@ mod images;
 mod lab;
 mod outages;
 mod release;
+mod snapshotter;
 pub mod stage;
 
 use std::path::{Path, PathBuf};

@@ -15,6 +15,8 @@ pub enum Module {
     Cluster,
     /// Only the CSI sidecars of `cluster`.
     Sidecars,
+    /// csi-snapshotter and snapshot-controller.
+    Snapshotter,
     /// The CSI conformance tests.
     CsiSanity,
     /// Helm.
@@ -30,6 +32,7 @@ impl Module {
         match self {
             Module::Cluster => "cluster",
             Module::Sidecars => "sidecars",
+            Module::Snapshotter => "snapshotter",
             Module::CsiSanity => "csi-sanity",
             Module::Helm => "helm",
             Module::EtcdPut => "etcd-put",
@@ -105,6 +108,15 @@ impl Module {
         }
         fs::rename(&building, &built).context("put the programs into their place")?;
         Ok(built)
+    }
+
+    /// The source directory of a Go module that this one requires. It is downloaded if it is missing.
+    pub fn source_of(self, dependency: &str) -> anyhow::Result<PathBuf> {
+        let go = |args: &[&str]| {
+            shell::read(Command::new("go").current_dir(self.folder()).args(args).arg(dependency))
+        };
+        go(&["mod", "download"])?;
+        Ok(go(&["list", "-m", "-f", "{{.Dir}}"])?.trim().into())
     }
 
     /// What the linker writes into the programs: without its version Kubernetes takes itself for 0.0.

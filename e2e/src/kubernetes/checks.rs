@@ -29,6 +29,7 @@ mod rights;
 mod sanity;
 mod secrets;
 mod shared;
+mod snapshots;
 mod teardown;
 mod upgrade;
 mod values;
@@ -72,6 +73,7 @@ const LONG: &[(&str, Check)] = &[
     ("deleted-node", deleted_node::run),
     ("reinstall", reinstall::run),
     ("restore", restore::run),
+    ("snapshots", snapshots::run),
     ("kills", kills::run),
     ("leader", leader::run),
     ("ca-secret", ca_secret::run),

@@ -85,7 +85,7 @@ impl Cluster {
         let mut told = String::new();
         for args in [
             &["get", "pods,persistentvolumeclaims", "--output=wide"][..],
-            &["get", "clusters.holdfast.io,volumes.holdfast.io"],
+            &["get", "clusters.holdfast.io,volumes.holdfast.io,snapshots.holdfast.io"],
             &["events", "--types=Warning"],
             &[
                 "logs",

@@ -34,11 +34,17 @@ pub fn write_all(folder: &Path, tools: &Path) -> anyhow::Result<()> {
     let busybox = Image { name: "holdfast.test/busybox:1", programs, shell: true, entrypoint: None };
     busybox.write(&folder.join("busybox.tar"))?;
     for (name, program) in SIDECARS {
-        let (place, entrypoint) = (tools.join(program), format!("/bin/{program}"));
-        single(name, &place, &entrypoint).write(&folder.join(format!("{program}.tar")))?;
+        write_program(folder, tools, name, program)?;
     }
     // What `cluster.sh` waits for.
     fs::write(folder.join("complete"), "").context("say that all images are there")
+}
+
+/// Writes the image `name` into `folder`. It runs one program of `tools`.
+pub fn write_program(folder: &Path, tools: &Path, name: &str, program: &str) -> anyhow::Result<PathBuf> {
+    let archive = folder.join(format!("{program}.tar"));
+    single(name, &tools.join(program), &format!("/bin/{program}")).write(&archive)?;
+    Ok(archive)
 }
 
 /// An image with one program, which it runs.

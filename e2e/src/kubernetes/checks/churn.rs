@@ -23,7 +23,16 @@ const CLAIM: &str = r#"---
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: "NAME"}
-spec: {storageClassName: holdfast, accessModes: [ReadWriteOnce], resources: {requests: {storage: 100Mi}}}
+spec: {storageClassName: holdfast-e2e-churn, accessModes: [ReadWriteOnce], resources: {requests: {storage: 100Mi}}}
+"#;
+
+/// Its volumes skip the trash, so their space must be free soon after their deletion.
+const CLASS: &str = r#"
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: holdfast-e2e-churn}
+provisioner: csi.holdfast.io
+parameters: {trashRetention: "0"}
 "#;
 
 /// What is ended, in turn.
@@ -51,6 +60,7 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
         manifest.push_str("---\n");
         manifest.push_str(&pod.replace("NUMBER", &number));
     }
+    cluster.feed(&["apply", "--filename=-"], CLASS.as_bytes())?;
     let began = Instant::now();
     cluster.feed(&["apply", "--namespace", &namespace, "--filename=-"], manifest.as_bytes())?;
     let ended = until_all(cluster, 0, "used", || used(cluster, &namespace))?;
@@ -69,6 +79,7 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     let claims = "--output=jsonpath={.items[*].spec.claim}";
     let claims = cluster.ask(&["get", "volumes.holdfast.io", "--namespace", NAMESPACE, claims])?;
     ensure!(!claims.contains(&namespace), "there are still Volumes of deleted claims: {claims}");
+    cluster.feed(&["delete", "--filename=-"], CLASS.as_bytes())?;
     Ok(Outcome::Passed)
 }
 

@@ -1,6 +1,7 @@
 # What Kubernetes' own storage tests have to know of Holdfast: `cargo xtask e2e run external-storage`, with each of the access modes MODE.
 # The fields are those of DriverInfo in https://github.com/kubernetes/kubernetes/blob/master/test/e2e/storage/framework/testdriver.go
 StorageClass: {FromExistingClassName: holdfast}
+SnapshotClass: {FromExistingClassName: holdfast}
 DriverInfo:
   Name: csi.holdfast.io
   # Of the largest test files, 100 MiB, there are two at a time.
@@ -18,6 +19,8 @@ DriverInfo:
     multiplePVsSameID: true
     multipods: true
     persistence: true
+    pvcDataSource: true
     readWriteOncePod: true
     RWX: SHARED
+    snapshotDataSource: true
     volumeMountGroup: true

@@ -14,6 +14,7 @@ use super::Outcome;
 use super::sanity::Report;
 use crate::kubernetes::cluster::Cluster;
 use crate::kubernetes::lab::Lab;
+use crate::kubernetes::snapshotter;
 use tooling::go_tools::Module;
 
 /// The access modes that all claims of a run have, and whether many nodes may write.
@@ -51,14 +52,17 @@ pub fn run(cluster: &Cluster, _image: &str) -> anyhow::Result<Outcome> {
     fs::write(folder.join("registries.yaml"), format!("promoterE2eRegistry: {REGISTRY}\n"))?;
     // By its name ginkgo knows that it is compiled.
     symlink(tools.join("external-storage"), folder.join("e2e.test")).context("link the tests")?;
-    let mut failed = Vec::new();
-    for (mode, is_shared) in MODES {
-        let driver = include_str!("external-storage.yaml");
-        let driver = driver.replace("MODE", mode).replace("SHARED", is_shared);
-        fs::write(folder.join(format!("{mode}.yaml")), driver)?;
-        failed.extend(test(cluster, &folder, &tools, mode)?);
-    }
-    ensure!(failed.is_empty(), "Kubernetes' storage tests found:\n{}", failed.join("\n"));
+    snapshotter::with(cluster, &lab, || {
+        let mut failed = Vec::new();
+        for (mode, is_shared) in MODES {
+            let driver = include_str!("external-storage.yaml");
+            let driver = driver.replace("MODE", mode).replace("SHARED", is_shared);
+            fs::write(folder.join(format!("{mode}.yaml")), driver)?;
+            failed.extend(test(cluster, &folder, &tools, mode)?);
+        }
+        ensure!(failed.is_empty(), "Kubernetes' storage tests found:\n{}", failed.join("\n"));
+        Ok(())
+    })?;
     Ok(Outcome::Passed)
 }
 

@@ -23,6 +23,9 @@ const SOCKET: &str = "/var/lib/kubelet/plugins/csi.holdfast.io/csi.sock";
 /// Where it makes volumes: in an emptyDir of the pod with this id.
 const CONTROLLER: &str = "/var/lib/kubelet/pods/ID/volumes/kubernetes.io~empty-dir/socket/csi.sock";
 
+/// The parameters with which it modifies volumes.
+const MUTABLE: &str = "{snapshotLimit: 1Gi, trashRetention: \"0\"}";
+
 pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     if let Some(need) = super::missing_class(cluster)? {
         return Ok(Outcome::Skipped(need));
@@ -48,8 +51,17 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     let controller = format!("--csi.controllerendpoint=unix://{}", CONTROLLER.replace("ID", id));
     let (target, staging) =
         (format!("--csi.mountdir={folder}/target"), format!("--csi.stagingdir={folder}/staging"));
-    let tests =
-        ["/csi-sanity", &endpoint, &controller, &target, &staging, "--ginkgo.json-report=/report.json"];
+    cluster.feed(&[&exec[..], &["sh", "-c", "cat > /mutable.yaml"]].concat(), MUTABLE.as_bytes())?;
+    let mutable = "--csi.testvolumemutableparameters=/mutable.yaml";
+    let tests = [
+        "/csi-sanity",
+        &endpoint,
+        &controller,
+        &target,
+        &staging,
+        mutable,
+        "--ginkgo.json-report=/report.json",
+    ];
     let output = shell::output(&mut cluster.kubectl(TESTS_MAX, &[&exec[..], &tests].concat()))?;
     let report = cluster
         .ask(&[&exec[..], &["cat", "/report.json"]].concat())

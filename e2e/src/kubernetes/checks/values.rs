@@ -35,6 +35,7 @@ const REFUSED: &[(&str, &[&str])] = &[
     ("sharedStorageClass: {name: My_Class}", &["/sharedStorageClass/name", "My_Class"]),
     ("sharedStorageClass: {name: holdfast}", &["sharedStorageClass.name", "another name"]),
     ("sharedStorageClass: {isDefault: true}", &["/sharedStorageClass", "isDefault"]),
+    ("snapshots: {enabled: always}", &["/snapshots/enabled", "'auto'"]),
     ("cluster:", &["the value cluster is empty"]),
     ("csiNode:", &["the value csiNode is empty"]),
     ("kubeletDir:", &["the value kubeletDir is empty"]),
