@@ -172,6 +172,28 @@ fn level_text(metadata: &MetadataReport) -> Option<String> {
         .then(|| format!("feature level {feature_level} of {supported_level}: {why}\n"))
 }
 
+/// The space that snapshots and the trash hold, and the schedules that fail.
+fn kept_text(summary: &status::snapshot::SnapshotSummary) -> String {
+    let mut text = String::new();
+    if summary.snapshots > 0 || summary.held_bytes > 0 {
+        let (held, snapshots) =
+            (ByteSize(summary.held_bytes), crate::text::count(summary.snapshots, "snapshot"));
+        text.push_str(&format!("{held} held only by {snapshots}; see `holdfast snapshot list`\n"));
+    }
+    if summary.trashed_volumes > 0 {
+        let (bytes, volumes) =
+            (ByteSize(summary.trashed_bytes), crate::text::count(summary.trashed_volumes, "volume"));
+        text.push_str(&format!("{bytes} in the trash, in {volumes}; see `holdfast volume list --deleted`\n"));
+    }
+    text.extend(
+        summary
+            .failing_schedules
+            .iter()
+            .map(|why| format!("a scheduled snapshot failed: {}\n", escaped(why))),
+    );
+    text
+}
+
 fn for_people(report: &Report) -> String {
     let mut text = format!(
         "holdfast {} (process {}), {}, up for {} s, start number {}\n",
@@ -189,6 +211,7 @@ fn for_people(report: &Report) -> String {
         text.push_str(&format!("{}\n", escaped(&line)));
     }
     text.extend(report.metadata.as_ref().and_then(level_text));
+    text.extend(report.metadata.as_ref().map(|metadata| kept_text(&metadata.snapshots)));
     if let Some(certificate) = &report.certificate {
         // Warnings are part of `why`.
         if certificate.warnings.is_empty() {

@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `start`, `mount`, `shared` | one mount: opening and resuming, flushing and stopping, a mount of a shared volume |
 //! | `heartbeat`, `figures` | a mount's periodic work, and its counters |
+//! | `snapshots` | the flush that the metadata service requests before a snapshot |
 //! | `mounts`, `mounted` | all mounts of an engine; one of them with its volume |
 //! | `holder_link` | the connection to the holder, which keeps the mounts' descriptors |
 //! | `volume_server` | the server of the volume API: attach, flush and detach for a CSI driver |

@@ -8,8 +8,11 @@ use namespace::{LeaseAction, LeaseRequest, LeaseResponse};
 use tokio::time::{Instant, sleep, sleep_until};
 use vfs::Vfs;
 
-/// The pause between polls that do not wait, and between tries of a flush that has failed.
+/// The pause between signs of life during a flush, and between tries of a flush that has failed.
 const BEAT: Duration = Duration::from_secs(1);
+
+/// The shortest time between two polls that bring nothing. The service answers at once if many polls of this node are waiting.
+const POLL_MIN: Duration = Duration::from_millis(700);
 
 /// How often the feature level is checked until it allows snapshots.
 const LEVEL_CHECK: Duration = Duration::from_millis(200);
@@ -34,7 +37,7 @@ pub(crate) async fn flush_on_request(kernel: Arc<fuse::Session>, vfs: Arc<Vfs>) 
                     () = stay_alive(session, flushed) => return,
                 }
             }
-            Ok(_) | Err(SessionError::Call(_)) => sleep_until(sent + BEAT).await,
+            Ok(_) | Err(SessionError::Call(_)) => sleep_until(sent + POLL_MIN).await,
             Err(_) => return,
         }
     }

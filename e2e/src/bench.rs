@@ -11,6 +11,7 @@ mod commits;
 mod default_shape;
 mod network;
 mod shared;
+mod snapshots;
 
 /// Where the last recorded table stands.
 const PAGE: &str = "docs/reference/benchmarks.md";
@@ -62,6 +63,10 @@ pub struct Args {
     #[arg(long, conflicts_with_all = ["commits", "network", "default_shape"])]
     pub shared: bool,
 
+    /// Measure the cost of snapshots and clones instead.
+    #[arg(long, conflicts_with_all = ["commits", "network", "default_shape", "shared", "only"])]
+    pub snapshots: bool,
+
     /// With --shared, measure only this table. May be repeated.
     #[arg(long, requires = "shared")]
     pub group: Vec<shared::Group>,
@@ -97,6 +102,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     }
     if args.shared {
         return shared::run(&dir, args);
+    }
+    if args.snapshots {
+        return tell(args, "snapshots", &snapshots::run(&dir, args.rounds.into())?);
     }
     if args.network || args.default_shape {
         let old = default_shape::old_binary()?;

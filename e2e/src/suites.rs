@@ -74,6 +74,9 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("backup", Gate, system::backup::run),
         suite("quota", Gate, system::quota::run),
         suite("volumes::one-machine", Gate, system::volumes::run),
+        suite("snapshots::one-machine", Gate, system::snapshots::run),
+        suite("snapshots::cluster", Gate, system::snapshots::in_cluster),
+        suite("snapshots::postgres", Full, postgres::from_snapshots),
         suite("volumes::cluster", Full, system::volumes::in_cluster),
         suite("bad-input", Gate, system::bad_input::run),
         suite("real-work", Gate, |run, tally| real_work::run(run, tally, &ways::PLAIN[0])),
@@ -111,6 +114,7 @@ fn suites() -> Vec<(Suite, Body)> {
             kubernetes::full(tally, 1, &["claim", "churn", "arenas"])
         }),
         exclusive("cluster::platforms", Full, |_, tally| kubernetes::platforms(tally)),
+        exclusive("cluster::snapshots", Full, |_, tally| kubernetes::full(tally, 3, &["snapshots"])),
         exclusive("cluster::restore", Full, |_, tally| kubernetes::full(tally, 3, &["restore"])),
         exclusive("cluster::kills", Full, |_, tally| kubernetes::full(tally, 3, &["kills", "leader"])),
         exclusive("cluster::ca-secret", Full, |_, tally| kubernetes::full(tally, 3, &["ca-secret"])),

@@ -26,6 +26,7 @@ pub mod released;
 pub mod replicas;
 pub mod semantics;
 pub mod shared;
+pub mod snapshots;
 pub mod space;
 pub mod takeover;
 mod tmpfile;

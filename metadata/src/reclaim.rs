@@ -35,7 +35,7 @@ impl Deleted {
             (Command::RegisterNode { .. }, _) => EVERY,
             (Command::Snapshot(change), _) => match change.reclaims() {
                 Some(volume) => volume,
-                None => return false,
+                None => return true,
             },
             (
                 Command::CloseSession { volume, .. }
@@ -56,6 +56,14 @@ impl Deleted {
             envelope.command,
             Command::CloseSession { .. } | Command::RegisterNode { .. } | Command::Snapshot(_)
         )
+    }
+
+    /// Notes a command again, once it has been applied.
+    pub(crate) fn note_applied(&self, envelope: &Envelope, reply: &Reply) {
+        self.note(envelope);
+        if let Reply::Volume(clone) = reply {
+            self.add(*clone);
+        }
     }
 
     fn add(&self, volume: VolumeId) {

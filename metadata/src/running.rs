@@ -211,7 +211,7 @@ impl Running {
             let reply = reply.await.map_err(|why| unanswered(&why))?;
             latency.note(clock.elapsed().saturating_sub(began));
             if let Some((deleted, envelope)) = again {
-                deleted.note(&envelope);
+                deleted.note_applied(&envelope, &reply);
             }
             Ok(reply)
         })

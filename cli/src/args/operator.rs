@@ -18,12 +18,12 @@ pub struct OperatorArgs {
 pub enum OperatorWhat {
     /// Run the Kubernetes operator.
     ///
-    /// Reconciles the Cluster and Volume resources in its own namespace until it receives SIGINT or SIGTERM.
+    /// Reconciles the Cluster, Volume and Snapshot resources in its own namespace until it receives SIGINT or SIGTERM.
     /// The Helm chart starts this command and sets its environment variables.
     Run,
     /// Run the CSI controller, which creates a Volume for each PersistentVolumeClaim.
     ///
-    /// Serves the csi-provisioner and csi-resizer sidecars. The Helm chart starts this command.
+    /// Serves the csi-provisioner, csi-resizer and csi-snapshotter sidecars. The Helm chart starts this command.
     Claims {
         /// Path of the CSI socket.
         #[arg(long, value_name = "PATH")]

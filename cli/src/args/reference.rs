@@ -43,7 +43,7 @@ You can omit the `B`, as in `10Gi` or `10G`. A single lowercase letter, as in `1
 
 | Variable | Default | Description |
 |---|---|---|
-| `POD_NAMESPACE` | required | Namespace of the Cluster and Volume resources. `operator claims` and `operator pv` also require it. |
+| `POD_NAMESPACE` | required | Namespace of the Cluster, Volume and Snapshot resources. `operator claims` and `operator pv` also require it. |
 | `POD_NAME` | a random ID | Identity of this operator in leader election. |
 | `HOLDFAST_IMAGE` | required | Default image of the pods that the operator creates. |
 | `HOLDFAST_IMAGE_PULL_POLICY` | `IfNotPresent` | Image pull policy of those pods. |

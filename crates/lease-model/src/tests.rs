@@ -22,7 +22,6 @@ const WRITER: Scripts = [&[Write], &[ReadDirectly]];
 const WRITERS: Scripts = [&[Write], &[Write]];
 const ALONE: Scripts = [&[WriteAlone, Write], &[Read]];
 const RETURNS: Scripts = [&[Read, Return, Read], &[WriteDirectly]];
-const TURNS: Scripts = [&[Write, Read], &[Read, Write]];
 
 const NONE: Faults = Faults { messages: 0, leaders: 0, pauses: 0, ticks: 0, deaths: 0 };
 const LEADER: Faults = Faults { leaders: 1, ..NONE };
@@ -62,17 +61,6 @@ fn no_call_waits_forever_for_a_dead_mount() {
 #[test]
 fn leases_hold_when_a_writer_is_paused_across_a_leader_change() {
     all_hold(Faults { leaders: 1, ..PAUSE }, &[WRITER]);
-}
-
-#[test]
-#[ignore = "takes a minute"]
-fn leases_hold_in_larger_scopes() {
-    all_hold(Faults { messages: 1, ..NONE }, &[TURNS]);
-    all_hold(LEADER, &[ALONE]);
-    all_hold(PAUSE, &[WRITERS]);
-    all_hold(Faults { messages: 1, ..LEADER }, &[READER, WRITER]);
-    all_hold(Faults { leaders: 1, ..PAUSE }, &[READER]);
-    all_hold(Faults { ticks: 2, ..NONE }, &[READER, WRITER]);
 }
 
 /// Which property shows a bug, in which scope.

@@ -10,6 +10,7 @@
 //! | `volume` | one volume's lease table with the tasks that wait on it; fencing of silent writers |
 //! | `changes`, `reads` | commands and queries, with the recalls that precede them |
 //! | `requests` | the lease requests of mounts: polls, joins, grants and releases |
+//! | `flushes` | has the mounts of a volume flush before a snapshot |
 //! | `figures` | counters, and the report of what is contended |
 
 mod changes;

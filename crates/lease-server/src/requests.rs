@@ -15,8 +15,8 @@ use types::{Ino, Nanos, SessionId};
 use crate::server::Server;
 use crate::volume::Volume;
 
-/// How long a poll waits for a recall.
-pub(crate) const POLL_WAIT: Duration = Duration::from_secs(2);
+/// How long a poll waits for a recall. Both sides log a call that takes a second as slow.
+pub(crate) const POLL_WAIT: Duration = Duration::from_millis(750);
 
 /// A session in one of its generations.
 #[derive(Clone, Copy)]

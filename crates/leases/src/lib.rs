@@ -5,8 +5,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `table` | the sessions of a volume and their leases: joining, renewal, grants and releases |
-//! | `table/admission` | requests that wait for leases to be returned, and their order |
+//! | `table` | the sessions of a volume and their leases: joining, renewal, grants and releases; the order of waiting requests |
 //! | `contention` | inodes whose leases are recalled so often that caching them costs more than it saves |
 //! | `holdings` | the leases that one mount holds |
 

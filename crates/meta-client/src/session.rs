@@ -34,6 +34,9 @@ pub enum OpenSessionError {
     /// An exclusive mount was lost with synced writes in the intent log. Only another exclusive session can replay them.
     #[error("the volume has synced writes that an exclusive mount must replay first")]
     HasIntents,
+    /// A rollback of the volume has not finished.
+    #[error("the volume is being rolled back to a snapshot; mount it when that has finished")]
+    RollingBack,
     /// The service refused with an error that opening a session does not have.
     #[error("the metadata service refused the session: {0}")]
     Refused(Errno),
@@ -85,6 +88,8 @@ struct Inner {
     over: Mutex<Option<SessionError>>,
     /// What is sent was answered before.
     promises: AtomicBool,
+    /// [`Session::close`] has sent its command.
+    is_closing: AtomicBool,
 }
 
 impl Session {
@@ -133,6 +138,7 @@ impl Session {
                 Reply::Failed(Errno::EAGAIN) => {}
                 Reply::Failed(Errno::EUCLEAN) if is_shared => return Err(OpenSessionError::HasIntents),
                 Reply::Failed(Errno::EUCLEAN) => adopts = true,
+                Reply::Failed(Errno::EBUSY) => return Err(OpenSessionError::RollingBack),
                 Reply::Failed(Errno::ENOENT) => return Err(OpenSessionError::NoVolume(volume)),
                 // Metadata that was restored from a backup may not know this start of the node. Registering it
                 // fails if there is a later one.
@@ -174,7 +180,19 @@ impl Session {
         let (permits, slots) = (Semaphore::new(slots.free_count()), Mutex::new(slots));
         let (over, promises) = (Mutex::new(None), AtomicBool::new(false));
         let clock = SystemClock::new();
-        Session { inner: Arc::new(Inner { service, info, is_shared, clock, permits, slots, over, promises }) }
+        Session {
+            inner: Arc::new(Inner {
+                service,
+                info,
+                is_shared,
+                clock,
+                permits,
+                slots,
+                over,
+                promises,
+                is_closing: AtomicBool::new(false),
+            }),
+        }
     }
 
     /// The sequence of the next [`Session::call_journal`].
@@ -222,6 +240,8 @@ impl Session {
         match until_answered(&inner.clock, || inner.over().is_some(), || inner.service.lease(request.clone()))
             .await?
         {
+            // A poll can learn of the close before the reply to it arrives.
+            LeaseResponse::Fenced if inner.is_closing.load(Ordering::Acquire) => Err(SessionError::Closed),
             LeaseResponse::Fenced => Err(inner.end(SessionError::Fenced)),
             response => Ok(response),
         }
@@ -305,6 +325,8 @@ impl Session {
         let slots = SLOTS as u32 - u32::from(inner.is_shared);
         let all = inner.permits.acquire_many(slots).await.map_err(|_closed| inner.why_over())?;
         all.forget();
+        inner.is_closing.store(true, Ordering::Release);
+
         let SessionInfo { volume, session, .. } = inner.info;
         let command = Command::CloseSession { volume, session };
         let reply = inner.send(Envelope { slot: None, command }, false).await;

@@ -222,12 +222,16 @@ impl Check<'_> {
     }
 
     /// Every readable row of a kind whose key is whole.
-    fn each<T: Wire>(
+    fn each<T: Wire>(&mut self, kind: u8, each: impl FnMut(&mut Self, &[u8], T)) -> Result<(), RowsError> {
+        self.each_under(keys::prefix(self.id, kind), each)
+    }
+
+    /// The same for the keys that start with `prefix`.
+    fn each_under<T: Wire>(
         &mut self,
-        kind: u8,
+        prefix: Vec<u8>,
         mut each: impl FnMut(&mut Self, &[u8], T),
     ) -> Result<(), RowsError> {
-        let prefix = keys::prefix(self.id, kind);
         let rows = self.rows;
         rows.scan(&prefix, &keys::after(&prefix), false, &mut |key, value| {
             self.read += 1;
@@ -282,6 +286,14 @@ impl Check<'_> {
             self.compare(&keys::counters(), "groups", given, groups.len() as u64);
         }
         let mut lost = None;
+        self.each(kind::RECLAIMABLE, |check, key, _: row::snapshot::Reclaimable| {
+            let id = VolumeId(key.last_chunk().map_or(0, |id| u32::from_be_bytes(*id)));
+            match check.one::<Volume>(&keys::volume(id)) {
+                Ok(Some(volume)) if volume.is_deleted() => {}
+                Ok(_) => check.problem(key, Fault::WrongState),
+                Err(error) => lost = Some(error),
+            }
+        })?;
         self.each(kind::NAME, |check, key, row: VolumeName| {
             if ahead(row.volume.0, 0) {
                 check.problem(key, Fault::NumberAhead);

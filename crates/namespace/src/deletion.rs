@@ -239,5 +239,5 @@ fn store(over: &mut Overlay<'_>, id: VolumeId, deletion: &Deletion) -> Outcome<(
     for key in [keys::volume_name(&volume.name), keys::volume(id), keys::deletion(id)] {
         over.delete(key);
     }
-    Ok(())
+    Ok(trash::forget_bytes(over, id)?)
 }

@@ -20,7 +20,7 @@ use crate::row::placement::{Closed, Level, OpenLayout, Record};
 use crate::row::project::{Project, Unvisited};
 use crate::row::reclaim::{DeadSession, Tail};
 use crate::row::session::{Pinned, Session, Slot, Writer};
-use crate::row::snapshot::{Lineage, Pruning, Snapshot};
+use crate::row::snapshot::{Lineage, Pruning, Reclaimable, Snapshot};
 use crate::row::volume::{AttributeBytes, Volume};
 use crate::snapshots::keys::{entry, in_volume, is_versioned, of_indexed, of_version};
 use crate::snapshots::layered::TOMBSTONE;
@@ -46,6 +46,7 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
         kind::RESTORED => body::<Restored>(value),
         kind::LEVEL => body::<Level>(value),
         kind::LAYOUT => body::<OpenLayout>(value),
+        kind::RECLAIMABLE => body::<Reclaimable>(value),
         kind::CLOSED => body::<Closed>(value),
         kind::RECORD => with::<Record>(value, |row| row.value.escape_ascii().to_string()),
         kind::GROUP => {
@@ -156,6 +157,7 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
         kind::LAYOUT => "open layout".to_string(),
         kind::CLOSED => format!("closed group {}", rest.u32()?),
         kind::RECORD => format!("record {}", rest.rest().escape_ascii()),
+        kind::RECLAIMABLE => format!("trash of volume {}", rest.u32()?),
         kind::NODE => format!("node {}", rest.u64()?),
         kind::GROUP => format!("group {}", rest.u32()?),
         kind::DISK => format!("disk {}", key_text(rest.rest())),

@@ -28,6 +28,7 @@ pub(crate) mod kind {
     pub(crate) const LAYOUT: u8 = b'l';
     pub(crate) const CLOSED: u8 = b'h';
     pub(crate) const RECORD: u8 = b'k';
+    pub(crate) const RECLAIMABLE: u8 = b'b';
 
     pub(crate) const VOLUME: u8 = b'V';
     pub(crate) const INODE: u8 = b'I';
@@ -123,6 +124,10 @@ pub(crate) fn closed(group: GroupId) -> Vec<u8> {
 
 pub(crate) fn record(key: &[u8]) -> Vec<u8> {
     with(CLUSTER, kind::RECORD, &[key])
+}
+
+pub(crate) fn reclaimable(volume: VolumeId) -> Vec<u8> {
+    with(CLUSTER, kind::RECLAIMABLE, &[&volume.0.to_be_bytes()])
 }
 
 pub(crate) fn node(node: u64) -> Vec<u8> {

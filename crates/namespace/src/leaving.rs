@@ -1,4 +1,4 @@
-//! Space that reclaim will give back: of removed files, and of extents that nothing names any more.
+//! Space that reclaim will give back: of removed files, of extents that nothing names any more, and of the trash.
 
 use alloc::vec::Vec;
 use types::{ExtentId, Ino, VolumeId};
@@ -10,13 +10,14 @@ use crate::row::Empty;
 use crate::row::data::Extent;
 use crate::row::inode::Inode;
 use crate::rows::{Rows, RowsError};
+use crate::snapshots::trash;
 
 /// So many files and extents are counted at most, each. Reclaim keeps up unless more are removed at once.
 const COUNTED_MAX: usize = 4096;
 
 /// Tells in `info` what is to come back.
 pub(crate) fn count(rows: &dyn Rows, volume: VolumeId, info: VolumeInfo) -> Result<VolumeInfo, RowsError> {
-    let (mut leaving, mut dead) = (0, 0);
+    let (mut leaving, mut dead) = (0, trash::bytes(rows)?);
     let removed = items(rows, volume, class::INODE, |key| Some(Ino(keys::last_u64(key))))?;
     let inodes = info.inodes.saturating_sub(removed.len() as u64);
     for ino in removed {

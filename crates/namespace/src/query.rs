@@ -210,7 +210,7 @@ pub struct VolumeInfo {
     pub used: u64,
     /// Those of them that belong to removed files that are not open. They come back by themselves.
     pub leaving: u64,
-    /// Bytes on disks of what no file has any more, which come back too.
+    /// Bytes on disks that come back too: what no file has any more, and all volumes in the trash.
     pub dead: u64,
     /// Inodes: nameless ones included, but for removed ones that are not open.
     pub inodes: u64,

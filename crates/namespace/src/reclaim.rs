@@ -92,7 +92,7 @@ fn inode_rows(tx: &mut Tx<'_, '_>, ino: Ino, max: usize) -> Outcome<usize> {
     if inode.may_have_map() {
         let maps = keys::of_inode(tx.id, kind::MAP, ino);
         // An inode without a name has no cookie, so a clone keeps its position among the map rows there.
-        let mut next = inode.cookie;
+        let mut next = if tx.is_clone { inode.cookie } else { 0 };
         for (key, row) in some::<Map>(tx, &keys::map(tx.id, ino, next), &keys::after(&maps), max)? {
             next = keys::last_u64(&key);
             edit.remove(tx, next, &row);

@@ -10,6 +10,7 @@ use crate::query::{Answer, Scattered};
 use crate::row;
 use crate::row::data::{Extent, Map, MapData};
 use crate::row::snapshot::Lineage;
+use crate::row::volume::Volume;
 use crate::rows::{Rows, RowsError};
 use crate::snapshots::catalog;
 use crate::tx::{Outcome, live_inode};
@@ -20,9 +21,12 @@ const LOOK_MAX: usize = 16_384;
 /// Looks at some map rows from `from` on, whole windows of 1 MiB of a file. Each stands alone, so the walk may be cut
 /// anywhere; a window with more rows than are looked at is told in parts.
 pub(crate) fn scattered(rows: &dyn Rows, volume: VolumeId, from: (Ino, u64), look: usize) -> Outcome<Answer> {
+    if row::get::<Volume>(rows, &keys::volume(volume))?.is_some_and(|volume| volume.is_read_only()) {
+        return Ok(Answer::Scattered { windows: Vec::new(), next: None });
+    }
     let look = look.clamp(1, LOOK_MAX);
     let found = some_rows(rows, volume, from, look)?;
-    let lineage = catalog::lineage(rows, volume)?.filter(Lineage::has_versions);
+    let lineage = catalog::lineage(rows, volume)?;
     let mut windows: Vec<&[(Ino, u64, Map)]> =
         found.chunk_by(|one, next| one.0 == next.0 && one.1 / EXTENT_MAX == next.1 / EXTENT_MAX).collect();
     let mut next = None;

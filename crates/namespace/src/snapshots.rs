@@ -5,6 +5,7 @@
 //! | module | has |
 //! |---|---|
 //! | `change`, `trash` | the commands |
+//! | `encoding` | the commands, queries and answers as bytes |
 //! | `catalog` | a volume's lineage and its snapshots |
 //! | `keys`, `index` | the keys of old versions; the index of what changed when |
 //! | `layered`, `merge` | reading a snapshot or a clone |
@@ -144,7 +145,7 @@ pub enum SnapshotChange {
 }
 
 impl SnapshotChange {
-    /// The volume that has work for `Reclaim` after the command.
+    /// The volume that has work for `Reclaim` after the command. A new clone has some too.
     pub fn reclaims(&self) -> Option<VolumeId> {
         match self {
             SnapshotChange::Delete(id) | SnapshotChange::Rollback { to: id, .. } => Some(id.volume),

@@ -15,6 +15,7 @@ mod restored;
 mod rewrite;
 mod service;
 mod shared;
+mod snapshots;
 mod time;
 
 use alloc::collections::BTreeMap;

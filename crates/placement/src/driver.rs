@@ -359,7 +359,9 @@ impl Driver {
         let (view, mut nodes) = (self.view(), BTreeMap::<_, (u64, u64)>::new());
         for disk in view.disks.iter().filter(|disk| disk.works && view.is_in_use(disk)) {
             let (total, free) = nodes.entry(disk.node).or_default();
-            (*total, *free) = (*total + disk.space.total, *free + disk.space.free);
+            // A disk in a file grows as it fills.
+            let space = disk.store.as_ref().map_or(disk.space, |store| store.grown_space());
+            (*total, *free) = (*total + space.total, *free + space.free);
         }
         let copies = view.widths.last().map_or(1, |widest| nodes.len().min(*widest));
         let (totals, free) = nodes.into_values().unzip();

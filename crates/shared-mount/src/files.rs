@@ -25,6 +25,13 @@ impl SharedMount {
         {
             return Err(Errno::EAGAIN);
         }
+        // Earlier stores to a mapping would move the time when they are written. A truncation blocks write-back.
+        if let Op::SetAttr { set, .. } = &op
+            && set.mtime.is_some()
+            && set.size.is_none()
+        {
+            self.write_mapped_pages(Some(id)).await;
+        }
         match self.run_with_room(op, ctx).await? {
             Outcome::Attr { attr, .. } => {
                 self.references.note_attr(&attr);

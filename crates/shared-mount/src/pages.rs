@@ -331,7 +331,13 @@ impl SharedMount {
     /// Drops the pages that were filled while a direct write was under way. The kernel now takes the file to reach to `end`.
     pub(crate) async fn drop_written_pages(&self, id: NodeId, range: Range<u64>, end: u64) {
         let Some(pages) = &self.pages else { return };
-        pages.state().files.entry(id).and_modify(|file| file.size = file.size.max(end));
+        // A mapping may have stored behind the old end, in bytes that now must read as zeros.
+        let old_end = pages.with_file(id, |file| {
+            let old_end = file.size;
+            file.size = old_end.max(end);
+            old_end
+        });
+        let range = range.start.min(old_end.unwrap_or(range.start))..range.end;
         let notices: Vec<_> = pages
             .leased(id.ino(), Lease::None)
             .into_iter()

@@ -31,11 +31,13 @@ impl Removed {
 
 impl SharedMount {
     /// Whether space of removed files is still to be reclaimed. If so, this has waited for a moment.
-    async fn room_comes(&self) -> Result<bool, Errno> {
+    async fn room_comes(&self, tries: u32) -> Result<bool, Errno> {
         let given_up = self.give_up_forgotten().await?;
         let volume = self.vfs.volume_info().await?;
+        // Dead data may have counted toward a limit a moment ago. From then on it only takes space on the disks.
         let comes = given_up > 0
-            || volume.leaving + volume.dead > 0
+            || volume.leaving > 0
+            || volume.dead > 0 && (tries == 0 || self.vfs.are_disks_short())
             || self.removed.may_come()
             || self.bytes_being_released().await? > 0;
         if comes {
@@ -51,7 +53,7 @@ impl SharedMount {
         }
         // Drops the record of the refusal.
         self.vfs.answered(ctx.unique);
-        Box::pin(self.room_comes()).await
+        Box::pin(self.room_comes(tries)).await
     }
 
     /// As [`SharedMount::run`], for an operation that may need space or quota.

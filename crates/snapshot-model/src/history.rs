@@ -100,6 +100,13 @@ impl History<'_> {
             (72, _) => {
                 self.volumes.values_mut().for_each(|volume| volume.mount = None);
                 self.note("crashes");
+                if self.random.percent(20) {
+                    self.service.run(Command::Restored {
+                        epoch: types::Epoch(1),
+                        sessions: Vec::new(),
+                        keep_until: types::Nanos(0),
+                    })?;
+                }
                 self.service.restart_node()
             }
             (73..76, _) => self.compare(),
@@ -343,6 +350,13 @@ impl History<'_> {
     /// Deleting a snapshot frees what was said to be its own, in a copy of the service.
     fn compare_held(&mut self, id: SnapshotId) -> anyhow::Result<()> {
         self.service.settle()?;
+        for volume in self.service.volumes()? {
+            let Catalog { is_flattening, is_rolling_back, is_pruning, .. } = self.catalog(volume)?;
+            ensure!(
+                !(is_flattening || is_rolling_back || is_pruning),
+                "the background work of volume {volume} was not woken"
+            );
+        }
         let catalog = self.catalog(id.volume)?;
         let mut tally = HeldTally::new(catalog.snapshots.iter().map(|snapshot| snapshot.number).collect());
         let query = SnapshotQuery::Held { volume: id.volume, cursor: Vec::new(), look: u32::MAX };

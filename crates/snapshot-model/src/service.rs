@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, bail, ensure};
 use namespace::{
-    Answer, Command, Entry, Envelope, MemoryRows, PlacementChange, Query, Reply, SlotRef, SnapshotChange,
+    Answer, Command, Entry, Envelope, MemoryRows, PlacementChange, PlacementQuery, Query, Reply, SlotRef,
+    SnapshotChange, SnapshotQuery,
 };
-use types::{ExtentId, Nanos, VolumeId};
+use types::{ExtentId, Ino, Nanos, VolumeId};
 
 pub(crate) const NODE: u64 = 7;
 
@@ -36,11 +37,15 @@ impl Service {
             Command::DeleteVolume { volume } | Command::CloseSession { volume, .. } => Some(*volume),
             _ => slot.map(|slot| slot.volume),
         });
+        let is_clone = matches!(command, Command::Snapshot(SnapshotChange::Clone { .. }));
         self.time += 1_000;
         let entry = Entry { time: Nanos(self.time), commands: vec![Envelope { slot, command }] };
         let (batch, mut replies) =
             namespace::apply(&self.rows, &entry).with_context(|| format!("apply {entry:?}"))?;
         self.rows.commit(&batch);
+        if let (true, Reply::Volume(clone)) = (is_clone, &replies[0]) {
+            self.woken.insert(*clone);
+        }
         Ok(replies.remove(0))
     }
 
@@ -111,8 +116,13 @@ impl Service {
         bail!("the background work of {:?} does not end", self.woken)
     }
 
-    /// Runs fsck.
+    /// Runs fsck, and the queries that the leader sends about every volume, even a deleted one.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
+        for volume in self.volumes()? {
+            self.ask(Query::Volume { volume })?;
+            self.ask(Query::Snapshots(SnapshotQuery::Catalog(volume)))?;
+            self.ask(Query::Placement(PlacementQuery::Parts { volume, from: (Ino(0), 0), look: 100 }))?;
+        }
         for volume in self.volumes()?.into_iter().chain([VolumeId(0)]) {
             if let Some(problem) = namespace::check(&self.rows, volume, &mut |_| {})?.first() {
                 bail!("fsck: {problem}");

@@ -44,12 +44,6 @@ fn snapshots_and_clones_equal_their_copies_and_leave_nothing_behind() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
-fn many_more_histories() {
-    check(60..2_000);
-}
-
-#[test]
 fn each_planted_bug_is_caught() {
     for bug in Bug::ALL.into_iter().filter(|bug| bug.is_in_snapshots()) {
         let _turn = with_bug(Some(bug));

@@ -12,6 +12,7 @@
 //! | `quota` | the quota request and its response |
 //! | `admin` | requests that move data, jobs and storage nodes |
 //! | `volume` | requests to list, create, resize and delete volumes |
+//! | `snapshot` | requests about snapshots, and their reports |
 //! | `access` | requests that revoke and admit nodes |
 //! | `states` | the macro that defines states with their names in JSON |
 //! | `scrub` | requests to the scrub, and its settings |

@@ -1,6 +1,16 @@
 //! Identifiers, sizes and errno values that every crate shares.
 //!
 //! This crate does no I/O and knows no formats. Its types give numbers a meaning, and its conversions report invalid values.
+//!
+//! | module | has |
+//! |---|---|
+//! | `ids` | the types of identifiers |
+//! | `errno` | the errors of system calls |
+//! | `size`, `time` | byte counts and timestamps |
+//! | `volume_options`, `redundancy`, `consistency` | the options of a volume, and their text forms |
+//! | `retention` | snapshot schedules and limits, and the time in the trash |
+//! | `spelling` | parsers for keywords, booleans and durations |
+
 #![no_std]
 extern crate alloc;
 

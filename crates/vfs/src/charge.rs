@@ -14,6 +14,9 @@ use crate::vfs::Vfs;
 /// However much others delete and compaction finds, a write waits no longer than a minute.
 const WAITS_MAX: u32 = 600;
 
+/// How long a write waits for space that the service has announced, such as that of the trash.
+const ANNOUNCED_WAITS: u32 = 50;
+
 impl Vfs {
     /// Charges this, if it fits for sure although all of it may be new.
     pub(crate) fn charge(&self, charge: Charge) -> bool {
@@ -94,7 +97,7 @@ impl Vfs {
         }
         let mut hurry = None;
         let (walks, mut waits, mut has_waited) = (self.compaction.walks(), 0, false);
-        for _ in 0..WAITS_MAX {
+        for round in 0..WAITS_MAX {
             let flushed = self.flush_everything().await;
             let shrank = self.space.take_shrank();
             self.look_for(ino, &mut charge).await?;
@@ -106,7 +109,9 @@ impl Vfs {
             // Other mounts give back room on the disks only: what they delete, and within a second or so what they were promised
             // and did not need. They may always write more, so that is waited for once.
             let only_disks_are_full = self.space.fits(growth) && self.quotas.has_room(charge.label, growth);
-            let comes = self.space.others_shrank() || !has_waited && self.space.has_rivals();
+            let is_announced =
+                round < ANNOUNCED_WAITS && self.space.last_known().is_some_and(|volume| volume.dead > 0);
+            let comes = self.space.others_shrank() || !has_waited && self.space.has_rivals() || is_announced;
             if shrank || only_disks_are_full && comes {
                 (waits, has_waited) = (RECLAIM_WAITS, true);
             }

@@ -11,6 +11,10 @@ use crate::vfs::Vfs;
 
 impl Vfs {
     pub(crate) async fn open(&self, ctx: Ctx, ino: Ino, flags: OpenFlags) -> Result<Outcome, Errno> {
+        // The service would refuse the first write in any case.
+        if flags.write && self.space.is_read_only() {
+            return Err(Errno::EROFS);
+        }
         let node = self.node(ino);
         {
             // The caller of a shared mount has just read the attributes, and they may not be cached.

@@ -85,6 +85,12 @@ impl Vfs {
         }
     }
 
+    /// Whether less than a tenth of the disks is free.
+    pub fn are_disks_short(&self) -> bool {
+        let disks = self.volume.extents.grown_space();
+        disks.free <= disks.total / 10
+    }
+
     /// What statfs(2) reports on a shared mount for an inode with these quotas, the innermost first.
     pub fn free_space(&self, volume: &VolumeInfo, quotas: &[QuotaInfo]) -> StatFs {
         self.complete_commits();

@@ -225,6 +225,12 @@ impl Space {
         }
     }
 
+    /// Whether the volume is known to be a read-only clone.
+    pub(crate) fn is_read_only(&self) -> bool {
+        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        last.as_ref().is_some_and(|volume| volume.options.is_read_only)
+    }
+
     /// Asks the rows for the size of the volume, and how much of it is used.
     pub(crate) async fn refresh(&self, volume: &Volume) -> Result<VolumeInfo, Errno> {
         let mut looks = 0;

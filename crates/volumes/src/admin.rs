@@ -15,6 +15,7 @@ use crate::sessions;
 use crate::size::{FixedSizes, capacity_for, in_blocks, set_size, size_of};
 use crate::snapshots::catalog::Entry;
 use crate::snapshots::clones::{self, NewClone};
+use crate::snapshots::taking::has_level;
 use crate::snapshots::{text, trash};
 
 /// In a cluster, a new volume has one copy per node up to this number, as on Kubernetes.
@@ -99,7 +100,13 @@ impl VolumeAdmin<'_> {
                 trash::undelete(self.service, &Entry::by_id(self.service, VolumeId(id)).await?, name).await?
             }
             VolumeChange::Clone { source, snapshot, bytes, consistency, read_only } => {
+                // An earlier clone of this name would pass for a fresh one.
+                ensure!(
+                    volume_named(self.service, name).await?.is_none(),
+                    "volume {name} already exists; choose another name"
+                );
                 let source = Entry::named(self.service, &source).await?;
+
                 let snapshot = snapshot
                     .map(|name| source.snapshot_named(&name).map(|snapshot| snapshot.number))
                     .transpose()?;
@@ -277,7 +284,7 @@ impl VolumeAdmin<'_> {
             rolling_back: catalog.is_rolling_back,
             snapshot_schedule: entry.schedule().to_string(),
             snapshot_limit_bytes: catalog.retention.held_limit,
-            trash_retention_seconds: entry.trash_seconds(),
+            trash_retention_seconds: if has_level(self.service).await? { entry.trash_seconds() } else { 0 },
             deleted_at: catalog.trashed.map(|trashed| trashed.since.secs().max(0) as u64),
             trash_seconds_left: catalog.trashed.map(|trashed| trashed.seconds_left),
             name: String::from_utf8_lossy(&volume.name).into_owned(),

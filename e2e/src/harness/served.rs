@@ -73,6 +73,19 @@ impl Up {
         command
     }
 
+    /// Runs another `holdfast` command on the data directory, and returns what it prints. The arguments are separated by spaces.
+    pub fn ask(&self, line: &str) -> anyhow::Result<String> {
+        tooling::shell::read(Command::new(&self.program).args(line.split(' ')).arg("--data").arg(&self.data))
+    }
+
+    /// From the next start on, also mounts a volume in a directory of its name beside the first mount. Returns that directory.
+    pub fn also_mount(&mut self, volume: &str) -> anyhow::Result<PathBuf> {
+        let dir = self.mount.with_file_name(volume);
+        std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
+        self.args.push(format!("--mount={volume}={}", dir.display()));
+        Ok(dir)
+    }
+
     /// Starts without waiting for anything.
     pub fn spawn(&self) -> anyhow::Result<Served> {
         make_mount_point(&self.mount)?;

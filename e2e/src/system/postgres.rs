@@ -3,6 +3,7 @@
 
 mod clients;
 mod server;
+mod snapshots;
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -15,6 +16,7 @@ use tooling::tree;
 
 use clients::Clients;
 use server::Server;
+pub use snapshots::run as from_snapshots;
 
 use super::ways::Way;
 use super::{Run, Tally};
@@ -61,11 +63,11 @@ pub fn run(run: &Run, tally: &mut Tally, way: &Way) -> anyhow::Result<()> {
 struct Place(PathBuf);
 
 impl Place {
-    fn new(way: &Way) -> anyhow::Result<Place> {
+    fn new(suite: &str) -> anyhow::Result<Place> {
         // One per checked-out tree and suite: suites run side by side, and each finds the leftovers of its aborted run.
         let tree = fs::metadata(tree::target()).context("look at the target folder")?.ino();
-        let mode = way.consistency.unwrap_or("exclusive");
-        let place = Place(std::env::temp_dir().join(format!("holdfast-postgres-{tree}-{mode}")));
+
+        let place = Place(std::env::temp_dir().join(format!("holdfast-postgres-{tree}-{suite}")));
         place.clear();
         fs::create_dir(&place.0).with_context(|| format!("make {}", place.0.display()))?;
         Ok(place)
@@ -76,7 +78,7 @@ impl Place {
     }
 
     fn clear(&self) {
-        served::detach(&self.mount());
+        ["mnt", "base", "wal"].iter().for_each(|mount| served::detach(&self.0.join(mount)));
         // What cannot be removed makes the next `create_dir` fail, which says so.
         let _ = fs::remove_dir_all(&self.0);
     }
@@ -161,7 +163,7 @@ impl Bench {
 
 fn kills(run: &Run, way: &Way) -> anyhow::Result<u64> {
     let scratch = run.scratch("postgres")?;
-    let place = Place::new(way)?;
+    let place = Place::new(way.consistency.unwrap_or("exclusive"))?;
     let cycles = run.count(1, 10);
     let (mut bench, mut served) = Bench::new(run, way, &place, &scratch, scratch.join("data"))?;
     for cycle in 0..cycles {
@@ -175,7 +177,7 @@ fn kills(run: &Run, way: &Way) -> anyhow::Result<u64> {
 
 fn power_cuts(run: &Run, way: &Way) -> anyhow::Result<u64> {
     let scratch = run.scratch("postgres")?;
-    let place = Place::new(way)?;
+    let place = Place::new(way.consistency.unwrap_or("exclusive"))?;
     let cycles = run.count(1, 5);
     let mut disk = Disk::new(&scratch, DISK_BYTES)?;
     let (mut bench, mut served) = Bench::new(run, way, &place, &scratch, disk.folder().join("data"))?;

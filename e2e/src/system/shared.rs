@@ -2,6 +2,8 @@
 
 mod fenced;
 mod locks;
+mod mappings;
+
 pub mod nodes;
 mod storms;
 mod suites;
@@ -53,7 +55,7 @@ pub fn on_one_machine(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     fs::create_dir(&second).context("make the second mount point")?;
     up.args.extend(["--mount".to_string(), format!("default={}", second.display())]);
     let served = up.start()?;
-    for (name, test) in TESTS.iter().chain(locks::ALL) {
+    for (name, test) in TESTS.iter().chain(locks::ALL).chain(mappings::ALL) {
         let place = Place {
             mounts: [served.mount().to_owned(), second.clone()],
             served: &served,

@@ -61,7 +61,7 @@ fn lifecycle(dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Checks that a command failed with an error that contains `says`.
-fn refused(done: anyhow::Result<String>, says: &str) -> anyhow::Result<()> {
+pub(super) fn refused(done: anyhow::Result<String>, says: &str) -> anyhow::Result<()> {
     let error = done.err().with_context(|| format!("the command succeeded; expected {says:?}"))?;
     ensure!(format!("{error:#}").contains(says), "expected {says:?}, got: {error:#}");
     Ok(())

@@ -5,7 +5,7 @@ use types::{EXTENT_MAX, ExtentId, FILE_SIZE_MAX, Ino};
 
 use super::tree::numbers;
 use super::{Check, Fault, Inodes};
-use crate::keys::{self, KeyReader, class, kind};
+use crate::keys::{self, class, kind};
 use crate::limits::INLINE_MAX;
 use crate::query::FileKind;
 use crate::row::data::{Extent, Inline, Map, MapData, units};
@@ -106,11 +106,8 @@ impl Check<'_> {
         for id in named.into_keys() {
             self.problem(&keys::extent(id), Fault::NoExtent(id));
         }
-        self.each(kind::RECLAIM, |check, key, _: AnyBody| {
-            let Some((_, _, mut rest)) = KeyReader::open(key) else { return };
-            if rest.byte() == Some(class::DEAD_EXTENT)
-                && !keys::extent_of(key).is_some_and(|id| dead.remove(&id))
-            {
+        self.each_under(keys::reclaim_class(self.id, class::DEAD_EXTENT), |check, key, _: AnyBody| {
+            if !keys::extent_of(key).is_some_and(|id| dead.remove(&id)) {
                 check.problem(key, Fault::ListedAlive);
             }
         })?;

@@ -1,4 +1,4 @@
-//! `C`: a volume's lineage and its snapshots.
+//! `C`: a volume's lineage and its snapshots. `b`: the space in the trash.
 
 use alloc::vec::Vec;
 use types::{Nanos, SessionId, VolumeId};
@@ -80,6 +80,13 @@ pub(crate) struct Pruning {
     pub(crate) cursor: Vec<u8>,
 }
 wire_struct!(Pruning { cursor });
+
+/// `b`, by volume: it is in the trash or was purged from it, and its data is not freed yet.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Reclaimable {
+    pub(crate) bytes: u64,
+}
+wire_struct!(Reclaimable { bytes });
 
 impl Lineage {
     /// That of a volume before its first snapshot.

@@ -6,7 +6,7 @@ use types::{Nanos, VolumeId};
 use super::keys::{VERSIONED, is_versioned, local};
 use super::layered::TOMBSTONE;
 use super::versions::Versions;
-use super::{catalog, flatten, prune, rollback};
+use super::{catalog, flatten, prune, rollback, trash};
 use crate::command::Reply;
 use crate::overlay::Overlay;
 use crate::reclaim::STEPS_MAX;
@@ -58,8 +58,8 @@ pub(crate) fn reclaim(
         return Ok(flatten::step(over, volume, lineage, max)?.reply(left + u32::from(has_pruned)));
     };
     // New clones of its snapshots may be waiting for the flattening.
-    let mut progress =
-        if lineage.newest > 0 { flatten::step(over, volume, lineage, max)? } else { Progress::IDLE };
+    let flattens = lineage.newest > 0 || lineage.origin().is_none();
+    let mut progress = if flattens { flatten::step(over, volume, lineage, max)? } else { Progress::IDLE };
     if !progress.has_more {
         progress = delete_files(over, volume, lineage, deletion, has_pruned, max)?;
     }
@@ -83,11 +83,23 @@ fn delete_files(
     versions.finish()?;
     let mut progress = Progress { has_more: next.is_some(), released: None };
     deletion.cursor = next.unwrap_or_else(|| keys::prefix(volume, u8::MAX));
+    if !progress.has_more {
+        trash::forget_bytes(over, volume)?;
+    }
     if !progress.has_more && lineage.newest == 0 && !is_pruning {
-        let released = lineage.origin().map(|origin| catalog::release(over, origin)).transpose()?.flatten();
-        catalog::put_lineage(over, volume, &Lineage { inheritance: Inheritance::None, ..lineage.clone() });
-        (deletion.phase, deletion.cursor) = (DeletionPhase::Extents, Vec::new());
-        progress = Progress { has_more: true, released };
+        progress = Progress::MORE;
+        match lineage.origin() {
+            // The tombstones go next, while the lineage still says that there are some.
+            Some(origin) => {
+                progress.released = catalog::release(over, origin)?;
+                catalog::put_lineage(
+                    over,
+                    volume,
+                    &Lineage { inheritance: Inheritance::Sweeping(Vec::new()), ..lineage.clone() },
+                );
+            }
+            None => (deletion.phase, deletion.cursor) = (DeletionPhase::Extents, Vec::new()),
+        }
     }
     over.put(keys::deletion(volume), row::value(&deletion));
     Ok(progress)

@@ -101,7 +101,9 @@ pub(super) fn take(
         attribute_bytes: row::get::<AttributeBytes>(over, &footprint::key(id))?.map_or(0, |row| row.bytes),
         volume,
     };
-    let number = lineage.next;
+    // A restore from a backup forgets later snapshots, whose numbers may still be known outside.
+    let number = lineage.next.max(u64::from(crate::generation(over)?.0) << 31);
+
     (lineage.next, lineage.newest) = (number + 1, number);
     if lineage.oldest == 0 {
         lineage.oldest = number;

@@ -6,6 +6,7 @@ use super::Trashed;
 use super::keys::{self, entry};
 use crate::cluster::{self, is_volume_name};
 use crate::overlay::Overlay;
+use crate::row::snapshot::Reclaimable;
 use crate::row::volume::Volume;
 use crate::rows::{Rows, RowsError};
 use crate::tx::Outcome;
@@ -15,10 +16,33 @@ pub(crate) fn get(rows: &dyn Rows, volume: VolumeId) -> Result<Option<Trashed>, 
     row::get(rows, &keys::catalog(volume, entry::TRASHED))
 }
 
+/// The bytes that the trash can give back. Only so many volumes are counted, because every mount asks each second.
+pub(crate) fn bytes(rows: &dyn Rows) -> Result<u64, RowsError> {
+    const COUNTED_MAX: usize = 32;
+    let prefix = crate::keys::prefix(crate::keys::CLUSTER, crate::keys::kind::RECLAIMABLE);
+    let (mut sum, mut count) = (0_u64, 0);
+    row::scan(rows, &prefix, &crate::keys::after(&prefix), false, &mut |_, Reclaimable { bytes }| {
+        (sum, count) = (sum.saturating_add(bytes), count + 1);
+        count < COUNTED_MAX
+    })?;
+    Ok(sum)
+}
+
+/// A volume has no more space to give back.
+pub(crate) fn forget_bytes(over: &mut Overlay<'_>, id: VolumeId) -> Result<(), RowsError> {
+    if over.get(&crate::keys::reclaimable(id))?.is_some() {
+        over.delete(crate::keys::reclaimable(id));
+    }
+    Ok(())
+}
+
 pub(super) fn put(over: &mut Overlay<'_>, now: Nanos, id: VolumeId, seconds_left: u64) -> Outcome<()> {
     let volume: Volume = row::get(over, &crate::keys::volume(id))?.ok_or(Errno::ENOENT)?;
     if !volume.is_deleted() {
         deletion::check_idle(over, id)?;
+        if volume.used > 0 {
+            over.put(crate::keys::reclaimable(id), row::value(&Reclaimable { bytes: volume.used }));
+        }
         let name = deletion::name_after_deletion(&volume, id, deletion::KEPT);
         cluster::rename(over, id, volume, name);
         over.put(keys::catalog(id, entry::TRASHED), row::value(&Trashed { since: now, seconds_left }));
@@ -46,7 +70,7 @@ pub(super) fn take_out(over: &mut Overlay<'_>, id: VolumeId, name: &[u8]) -> Out
     }
     cluster::rename(over, id, volume, name.to_vec());
     over.delete(keys::catalog(id, entry::TRASHED));
-    Ok(())
+    Ok(forget_bytes(over, id)?)
 }
 
 pub(super) fn purge(over: &mut Overlay<'_>, id: VolumeId) -> Outcome<()> {

@@ -64,7 +64,7 @@ impl Driver {
             }
             if to < from
                 && to < copies
-                && !other.is_deleted()
+                && other.holds_data()
                 && self.ancestors(other.id).await?.contains(&volume.id)
             {
                 return Err(Refusal::Invalid(format!(

@@ -88,12 +88,12 @@ async fn a_mounted_volume_grows_but_is_neither_shrunk_nor_deleted() {
     bench.service.run(Command::OpenSession { volume: VolumeId(id), node: 7, incarnation: 1 });
     assert_eq!(bench.volume("v", Resize { bytes: None }).await.size_bytes, 256 * MIB);
     bench.refuses("v", Resize { bytes: Some(MIB) }, "mounted on n7").await;
-    bench.refuses("v", Delete { id }, "mounted on n7").await;
+    bench.refuses("v", Delete { id, purge: false }, "mounted on n7").await;
     bench.service.run(Command::RegisterNode { node: 7, incarnation: 2 });
-    assert_eq!(bench.change("v", Delete { id }).await, AdminAnswer::Done);
+    assert_eq!(bench.change("v", Delete { id, purge: false }).await, AdminAnswer::Done);
     assert_eq!(bench.list().await, []);
     bench.volume("v", Create { bytes: None, copies: None, consistency: None }).await;
-    bench.refuses("v", Delete { id }, "created again").await;
+    bench.refuses("v", Delete { id, purge: false }, "created again").await;
 }
 
 #[tokio::test]
@@ -101,12 +101,18 @@ async fn volumes_of_kubernetes_are_changed_only_on_purpose() {
     let mut bench = Bench::new(None);
     let id = bench.volume("v", Create { bytes: None, copies: None, consistency: None }).await.id;
     bench.site.is_kubernetes = true;
-    for change in
-        [Create { bytes: None, copies: None, consistency: None }, Resize { bytes: Some(MIB) }, Delete { id }]
-    {
+    for change in [
+        Create { bytes: None, copies: None, consistency: None },
+        Resize { bytes: Some(MIB) },
+        Delete { id, purge: false },
+    ] {
         bench.refuses("v", change, "PersistentVolumeClaim").await;
     }
-    let bypass = VolumeRequest::Change { name: "v".into(), change: Delete { id }, bypass_kubernetes: true };
+    let bypass = VolumeRequest::Change {
+        name: "v".into(),
+        change: Delete { id, purge: false },
+        bypass_kubernetes: true,
+    };
     assert_eq!(bench.ask(bypass).await, AdminAnswer::Done);
 }
 

@@ -85,7 +85,13 @@ impl SnapshotAdmin<'_> {
         taking::check_chosen_name(name)?;
         let mut entries = Vec::new();
         for volume in volumes {
-            entries.push(Entry::named(self.service, volume).await?);
+            let entry = Entry::named(self.service, volume).await?;
+            // An earlier snapshot of this name would pass for a fresh one.
+            if entry.snapshot_named(name).is_ok() {
+                let why = format!("snapshot {volume}@{name} already exists; choose another name");
+                return Err(Refusal::new(Kind::Exists, why));
+            }
+            entries.push(entry);
         }
         taking::take(self.service, name, &entries).await?;
         let mut snapshots = Vec::new();

@@ -23,11 +23,13 @@ use super::{Done, run, schedule, taking};
 const PASS: Duration = Duration::from_secs(2);
 const IDLE_FACTOR: u32 = 50;
 
-/// How often the free space is checked.
+/// How often the free space is checked, and how often while the trash was empty at the last look.
 const SPACE_CHECK: Duration = Duration::from_millis(200);
+const IDLE_SPACE_CHECK: Duration = Duration::from_millis(500);
 
-/// How long the space of a purged volume is expected to take to become free.
-const FREEING: Duration = Duration::from_secs(3);
+/// How long the space of a purged volume is waited for, and how long when half of the reserve is used up.
+const FREEING: Duration = Duration::from_secs(600);
+const FREEING_WHEN_URGENT: Duration = Duration::from_secs(3);
 
 /// On small disks the trash gives way at this much free space, or at half, because a fifth is written in a moment.
 const RESERVE: u64 = 2 << 30;
@@ -254,13 +256,18 @@ async fn make_room(service: &dyn MetaService, figures: &Figures, space: DiskSpac
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         checks.tick().await;
+        if figures.state().summary.trashed_volumes == 0 {
+            sleep(IDLE_SPACE_CHECK).await;
+        }
+
         purged.retain(|(at, _)| at.elapsed() < FREEING);
         let Space { total, free } = space();
         let wanted = (total / 5).max(RESERVE.min(total / 2));
-        let needs_data = free + purged.iter().map(|(_, bytes)| bytes).sum::<u64>() < wanted;
-        let needs_rows = purged.is_empty() && service.read_only().is_some();
-        if (needs_data || needs_rows)
-            && let Ok(Some(oldest)) = oldest_in_trash(service, needs_rows).await
+        let patience = if free < wanted / 2 { FREEING_WHEN_URGENT } else { FREEING };
+        let coming: u64 =
+            purged.iter().filter(|(at, _)| at.elapsed() < patience).map(|(_, bytes)| bytes).sum();
+        if free + coming < wanted
+            && let Ok(Some(oldest)) = oldest_in_trash(service).await
             && let Ok(Ok(_)) = run(service, SnapshotChange::Purge(oldest.volume.id)).await
         {
             tracing::warn!(
@@ -274,10 +281,10 @@ async fn make_room(service: &dyn MetaService, figures: &Figures, space: DiskSpac
     }
 }
 
-async fn oldest_in_trash(service: &dyn MetaService, even_if_empty: bool) -> Done<Option<Entry>> {
+async fn oldest_in_trash(service: &dyn MetaService) -> Done<Option<Entry>> {
     let mut trashed = Vec::new();
     for volume in catalog::volumes(service).await? {
-        if volume.is_deleted() && (even_if_empty || volume.used > 0) {
+        if volume.is_deleted() && volume.used > 0 {
             trashed.extend(Entry::of(service, volume).await?.filter(|entry| entry.catalog.trashed.is_some()));
         }
     }

@@ -50,6 +50,7 @@ pub(crate) async fn take(service: &dyn MetaService, name: &str, volumes: &[Entry
         Some(_) => return Err(exists(&existing.join(", "))),
         None => {}
     }
+    require_level(service).await?;
     for entry in volumes {
         check_room(service, entry).await?;
     }
@@ -64,6 +65,21 @@ pub(crate) async fn take(service: &dyn MetaService, name: &str, volumes: &[Entry
         )),
         Err(errno) => Err(refused("take a snapshot", errno)),
     }
+}
+
+/// Whether the feature level allows snapshots and the trash.
+pub(crate) async fn has_level(service: &dyn MetaService) -> Done<bool> {
+    Ok(service.read(namespace::row_of_level()).await.map_err(unavailable)?
+        != namespace::Answer::Rows(Vec::new()))
+}
+
+/// Mounts answer flush requests only from feature level 1 on. On one machine, any snapshot command raises the level.
+async fn require_level(service: &dyn MetaService) -> Done<()> {
+    if has_level(service).await? {
+        return Ok(());
+    }
+    let nothing = SnapshotChange::Delete(SnapshotId { volume: types::VolumeId(0), number: 0 });
+    run(service, nothing).await?.map(drop).map_err(|errno| refused("take a snapshot", errno))
 }
 
 async fn check_room(service: &dyn MetaService, entry: &Entry) -> Done<()> {

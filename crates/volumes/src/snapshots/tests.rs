@@ -1,1 +1,317 @@
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use lease_server::LeaseServer;
+use meta_client::MetaService;
+use meta_client::memory::MemoryService;
+use namespace::{
+    Command, Cred, Envelope, FallocateMode, LeaseAction, LeaseRequest, LeaseResponse, NewKind,
+    PlacementChange, Reply, SNAPSHOTS_MAX, SessionInfo, SlotRef,
+};
+use store::Space;
+use tokio::time::{Instant, sleep};
+use types::{Ino, VolumeId, VolumeOptions};
+use volume_api::{Answer, Kind, Request, Settings};
+
+use super::catalog::Entry;
+use super::{Done, schedule, text};
+use crate::{Keeper, Volumes};
+
+const MIB: u64 = 1 << 20;
+
+struct World {
+    rows: Arc<MemoryService>,
+    service: Arc<dyn MetaService>,
+}
+
+impl World {
+    fn new() -> World {
+        let rows = Arc::new(MemoryService::new());
+        rows.run(Command::Placement(PlacementChange::RaiseLevel { level: 1 }));
+        rows.run(Command::RegisterNode { node: 7, incarnation: 1 });
+        World { service: LeaseServer::start(rows.clone()), rows }
+    }
+
+    fn volume(&self, name: &str) -> u32 {
+        self.rows.create_volume(name, 8 * MIB).0
+    }
+
+    fn mount(&self, volume: u32) -> SessionInfo {
+        let opened =
+            self.rows.run(Command::OpenSession { volume: VolumeId(volume), node: 7, incarnation: 1 });
+        let Reply::Session(session) = opened else { panic!("{opened:?}") };
+        session
+    }
+
+    /// A volume that uses 1 MiB.
+    async fn used_volume(&self, name: &str) -> u32 {
+        let SessionInfo { volume, session, epoch, .. } = self.mount(self.volume(name));
+        let (cred, mode) = (Cred { uid: 0, gid: 0 }, FallocateMode::Allocate);
+        let create = Command::Create {
+            parent: Ino::ROOT,
+            name: b"f".into(),
+            kind: NewKind::File,
+            mode: 0o600,
+            umask: 0,
+            cred,
+        };
+        for (command, seq) in
+            [create, Command::Fallocate { ino: Ino(2), mode, offset: 0, len: MIB, kill_priv: false }]
+                .into_iter()
+                .zip(1..)
+        {
+            let reply = self
+                .rows
+                .call(Envelope { slot: Some(SlotRef { volume, session, epoch, slot: 0, seq }), command })
+                .await;
+            assert!(matches!(reply, Ok(Reply::Attr(_))), "{reply:?}");
+        }
+        self.rows.run(Command::CloseSession { volume, session });
+        volume.0
+    }
+
+    async fn ask(&self, request: Request) -> Done<Answer> {
+        let volumes = Volumes {
+            service: self.service.as_ref(),
+            node: 1,
+            cluster: String::new(),
+            dir_of: &|_| None,
+            driver: None,
+        };
+        Ok(volumes.handle(&request).await?.expect("it needs no mount"))
+    }
+
+    /// Takes a snapshot, and returns whether its first volume was flushed.
+    async fn take(&self, name: &str, volumes: &[u32]) -> Done<bool> {
+        match self.ask(Request::TakeSnapshot { name: name.into(), volumes: volumes.to_vec() }).await? {
+            Answer::Snapshots { snapshots } if snapshots.len() == volumes.len() => {
+                Ok(snapshots[0].is_flushed)
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    async fn modify(&self, volume: u32, settings: Settings) {
+        assert!(self.ask(Request::Modify { volume, settings }).await.is_ok());
+    }
+
+    async fn entry(&self, volume: u32) -> Option<Entry> {
+        Entry::get(self.service.as_ref(), VolumeId(volume)).await.expect("an answer")
+    }
+
+    async fn is_trashed(&self, volume: u32) -> bool {
+        self.entry(volume).await.is_some_and(|entry| entry.catalog.trashed.is_some())
+    }
+
+    async fn refuses(&self, request: Request, kind: Kind, says: &str) {
+        let state = async || {
+            let all = Entry::all(self.service.as_ref()).await.expect("the volumes");
+            all.into_iter().map(|entry| (entry.volume, entry.catalog)).collect::<Vec<_>>()
+        };
+        let before = state().await;
+        let refusal = self.ask(request.clone()).await.expect_err("a refusal");
+        assert!(refusal.kind == kind && refusal.why.contains(says), "{request:?}: {refusal:?}");
+        assert_eq!(state().await, before, "{request:?}");
+    }
+
+    /// Starts a keeper, on disks of 100 GiB of which `free` is free.
+    fn keeper(&self, free: &Arc<AtomicU64>) -> Keeper {
+        let (keeper, free) = (Keeper::default(), Arc::clone(free));
+        keeper.start(
+            Arc::clone(&self.service),
+            Box::new(move || Space { total: 100 << 30, free: free.load(Ordering::Relaxed) }),
+        );
+        keeper
+    }
+}
+
+fn clone(source: u32, snapshot: Option<u64>, name: &str, bytes: u64) -> Request {
+    let (name, options) = (name.to_owned(), VolumeOptions::default());
+    Request::Clone { source, snapshot, name, bytes, options, claim: None, access_modes: Vec::new() }
+}
+
+#[tokio::test(start_paused = true)]
+async fn bad_requests_are_explained_and_change_nothing() {
+    let world = World::new();
+    let (a, b) = (world.volume("a"), world.volume("b"));
+    assert_eq!(world.take("first", &[a]).await, Ok(true));
+    let take =
+        |name: &str, volumes: &[u32]| Request::TakeSnapshot { name: name.into(), volumes: volumes.to_vec() };
+    world.refuses(take("first", &[b]), Kind::Exists, "another volume").await;
+    world.refuses(take("first", &[a, b]), Kind::Exists, "already exists on a").await;
+    world.refuses(take("second", &[a, a]), Kind::Invalid, "twice").await;
+    world.refuses(take("second", &[a, 99]), Kind::NotFound, "ID 99").await;
+    world.refuses(take("auto-1", &[a]), Kind::Invalid, "reserved").await;
+    world.refuses(take("a@b", &[a]), Kind::Invalid, "invalid snapshot name").await;
+    world.refuses(clone(b, Some(1), "c", 8 * MIB), Kind::NotFound, "snapshot 1 of volume b").await;
+    world.refuses(clone(a, Some(1), "c", MIB), Kind::Invalid, "at least 8 MiB").await;
+    world.refuses(clone(a, None, "c", MIB), Kind::Invalid, "at least 8 MiB").await;
+    world.refuses(clone(a, Some(1), "b", 8 * MIB), Kind::Exists, "not such a clone").await;
+    let settings = Settings {
+        snapshot_schedule: Some("1h:2".into()),
+        trash_retention: Some("soon".into()),
+        ..Settings::default()
+    };
+    world.refuses(Request::Modify { volume: a, settings }, Kind::Invalid, "invalid duration").await;
+    for number in 0..SNAPSHOTS_MAX {
+        let create = namespace::SnapshotChange::Create {
+            name: format!("s{number}").into(),
+            volumes: vec![(VolumeId(b), true)],
+        };
+        assert_eq!(world.rows.run(Command::Snapshot(create)), Reply::Done);
+    }
+    world.refuses(take("second", &[a, b]), Kind::Full, "1024 snapshots").await;
+    world.mount(a);
+    world
+        .refuses(
+            Request::Rollback { volume: a, number: 1, saved_as: "saved".into() },
+            Kind::InUse,
+            "while it is mounted",
+        )
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_waits_for_a_live_mount_but_not_for_a_silent_one() {
+    let world = World::new();
+    let volume = world.volume("v");
+    let SessionInfo { session, .. } = world.mount(volume);
+    let poll = async |flushed| {
+        let action = LeaseAction::AwaitFlush { flushed, waits: true };
+        world
+            .service
+            .lease(LeaseRequest { volume: VolumeId(volume), session, generation: 0, action })
+            .await
+            .expect("a response")
+    };
+    let began = Instant::now();
+    assert_eq!(world.take("silent", &[volume]).await, Ok(false));
+    assert_eq!(began.elapsed().as_secs(), 11);
+
+    // The mount needs `seconds` for each flush, and polls meanwhile.
+    let mount = async |seconds: u32| {
+        let mut flushed = 0;
+        loop {
+            let LeaseResponse::Flush(request) = poll(flushed).await else { continue };
+            for _ in 0..seconds {
+                sleep(Duration::from_secs(1)).await;
+                poll(flushed).await;
+            }
+            flushed = request;
+        }
+    };
+    for (seconds, expected) in [(3, Ok(true)), (60, Err(Kind::Later))] {
+        let (name, volumes) = (format!("after-{seconds}"), [volume]);
+        tokio::select! {
+            taken = world.take(&name, &volumes) => assert_eq!(taken.map_err(|refusal| refusal.kind), expected),
+            _ = mount(seconds) => {}
+        }
+    }
+    assert_eq!(world.entry(volume).await.map(|entry| entry.snapshots().count()), Some(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_schedule_keeps_its_counts_and_spares_other_snapshots() {
+    let world = World::new();
+    let volume = world.volume("v");
+    world
+        .modify(volume, Settings { snapshot_schedule: Some("1h:2,1d:1".into()), ..Settings::default() })
+        .await;
+    assert_eq!(world.take("manual", &[volume]).await, Ok(true));
+    let names_after = async |hours: &[u64]| {
+        for hour in hours {
+            let entry = world.entry(volume).await.expect("the volume");
+            assert_eq!(schedule::run(world.service.as_ref(), entry, hour * 3_600 + 59).await, Ok(()));
+        }
+        world
+            .entry(volume)
+            .await
+            .expect("the volume")
+            .snapshots()
+            .map(|snapshot| text(&snapshot.name))
+            .collect::<Vec<_>>()
+    };
+    let expected = ["manual", "auto-1h-19700101-2300", "auto-1h-19700102-0000", "auto-1d-19700102-0000"];
+    assert_eq!(names_after(&[22, 23, 23, 24]).await, expected);
+    assert_eq!(
+        names_after(&[10_000]).await.len(),
+        4,
+        "a jump of the clock replaces one snapshot of each interval"
+    );
+    world.rows.run(Command::DeleteVolume { volume: VolumeId(volume) });
+    assert_eq!(names_after(&[10_001]).await, ["manual"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_time_in_the_trash_is_counted_across_leaders() {
+    let (world, free) = (World::new(), Arc::new(AtomicU64::new(50 << 30)));
+    let [kept, recovered, skipped] = ["kept", "recovered", "skipped"].map(|name| world.volume(name));
+    for (volume, retention) in [(kept, "20m"), (skipped, "0")] {
+        world
+            .modify(volume, Settings { trash_retention: Some(retention.into()), ..Settings::default() })
+            .await;
+    }
+    for volume in [kept, recovered, skipped] {
+        assert_eq!(world.ask(Request::Delete { volume }).await, Ok(Answer::Done));
+        assert_eq!(world.is_trashed(volume).await, volume != skipped);
+    }
+    world.volume("recovered");
+    world
+        .refuses(Request::Undelete { volume: recovered, name: "recovered".into() }, Kind::Exists, "new name")
+        .await;
+    assert!(world.ask(Request::Undelete { volume: recovered, name: "again".into() }).await.is_ok());
+    for is_trashed in [true, false] {
+        let keeper = world.keeper(&free);
+        sleep(Duration::from_secs(11 * 60)).await;
+        assert_eq!(
+            (world.is_trashed(kept).await, keeper.summary().trashed_volumes),
+            (is_trashed, u64::from(is_trashed))
+        );
+    }
+    world
+        .refuses(
+            Request::Undelete { volume: kept, name: "kept".into() },
+            Kind::NotFound,
+            "cannot be recovered",
+        )
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_oldest_volume_in_the_trash_gives_way_when_space_is_short() {
+    let (world, free) = (World::new(), Arc::new(AtomicU64::new(20 << 30)));
+    let (newer, older) = (world.used_volume("a").await, world.used_volume("b").await);
+    for volume in [older, newer] {
+        assert_eq!(world.ask(Request::Delete { volume }).await, Ok(Answer::Done));
+    }
+    let keeper = world.keeper(&free);
+    for (missing, expected) in [(0, (true, true)), (MIB / 2, (false, true))] {
+        free.store((20 << 30) - missing, Ordering::Relaxed);
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!((world.is_trashed(older).await, world.is_trashed(newer).await), expected);
+    }
+    assert_eq!(keeper.summary().purged_early, 1, "the space of the first is still expected");
+    free.store(9 << 30, Ordering::Relaxed);
+    sleep(Duration::from_secs(2)).await;
+    assert!(!world.is_trashed(newer).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_only_clone_of_a_deleted_snapshot_is_flattened_after_an_hour() {
+    let world = World::new();
+    let source = world.volume("source");
+    let Ok(Answer::Volume(made)) = world.ask(clone(source, None, "clone", 8 * MIB)).await else {
+        panic!("no clone")
+    };
+    assert_eq!(world.ask(clone(source, None, "clone", 8 * MIB)).await, Ok(Answer::Volume(made.clone())));
+    assert_eq!(
+        world.entry(source).await.map(|entry| (entry.snapshots().count(), entry.catalog.snapshots.len())),
+        Some((0, 1))
+    );
+    let _keeper = world.keeper(&Arc::new(AtomicU64::new(50 << 30)));
+    for (minutes, is_flattening) in [(59, false), (2, true)] {
+        sleep(Duration::from_secs(minutes * 60)).await;
+        assert_eq!(world.entry(made.id).await.map(|entry| entry.catalog.is_flattening), Some(is_flattening));
+    }
+}

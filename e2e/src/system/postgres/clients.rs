@@ -154,22 +154,12 @@ impl Clients {
 
     /// Compares what was told with what is there; returns how many commits the last cycle was told of.
     pub fn check(&self, server: &Server) -> anyhow::Result<u64> {
-        let answer = server.ask(SUMS)?;
-        let sums =
-            answer.split('|').map(str::parse).collect::<Result<Vec<i64>, _>>().context("read the sums")?;
-        let [accounts, tellers, branches, deltas, history, rotten] = sums[..] else {
-            bail!("the sums are {answer:?}")
-        };
+        let history = Clients::check_consistency(server)?;
         ensure!(
-            accounts == tellers && tellers == branches && branches == deltas,
-            "the books do not balance: accounts {accounts}, tellers {tellers}, branches {branches}, history {deltas}"
-        );
-        ensure!(
-            history as u64 >= self.transactions,
+            history >= self.transactions,
             "{} commits of pgbench were told, the history has {history}",
             self.transactions
         );
-        ensure!(rotten == 0, "{rotten} pages have a wrong checksum");
         for (teller, sure) in self.told.iter().enumerate() {
             let unsure: Vec<String> =
                 self.unsure[teller].iter().filter(|number| *number <= sure).map(u64::to_string).collect();
@@ -183,9 +173,25 @@ impl Clients {
                 .context("read a count")?;
             ensure!(there == wanted, "teller {teller} was told of {wanted} commits, {there} are there");
         }
+        Ok(self.cycle)
+    }
+
+    /// Checks the balances, the pages and the indexes. Returns the number of transactions of pgbench.
+    pub fn check_consistency(server: &Server) -> anyhow::Result<u64> {
+        let answer = server.ask(SUMS)?;
+        let sums =
+            answer.split('|').map(str::parse).collect::<Result<Vec<i64>, _>>().context("read the sums")?;
+        let [accounts, tellers, branches, deltas, history, rotten] = sums[..] else {
+            bail!("the sums are {answer:?}")
+        };
+        ensure!(
+            accounts == tellers && tellers == branches && branches == deltas,
+            "the books do not balance: accounts {accounts}, tellers {tellers}, branches {branches}, history {deltas}"
+        );
+        ensure!(rotten == 0, "{rotten} pages have a wrong checksum");
         let mut indexes = server.client("pg_amcheck");
         shell::read(indexes.args(["--heapallindexed", "--no-strict-names", "--database=postgres"]))?;
-        Ok(self.cycle)
+        Ok(history as u64)
     }
 }
 
@@ -212,6 +218,11 @@ fn tell(teller: usize, mut sure: u64, mut input: ChildStdin, output: ChildStdout
 }
 
 impl Running {
+    /// The commits that the tellers have been told of so far.
+    pub fn told(&self) -> u64 {
+        self.signals.told.load(Ordering::Acquire)
+    }
+
     /// Waits until tellers were told of `least` commits each, on average.
     pub fn wait(&self, least: u64, at_most: Duration) -> anyhow::Result<()> {
         let began = Instant::now();
