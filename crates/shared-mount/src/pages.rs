@@ -13,7 +13,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use meta_client::Leases;
 use namespace::{Attr, Lease, WHOLE_VOLUME};
-use tokio::sync::oneshot;
+use tokio::sync::futures::OwnedNotified;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use types::{Consistency, Errno, FILE_SIZE_MAX, Ino};
 use vfs::{Handle, Notice};
@@ -60,6 +61,8 @@ struct File {
     /// While its pages are being dropped: the fills that are held back. Each is told if it may use the old lease.
     held_back: Option<Vec<(Range<u64>, oneshot::Sender<()>)>>,
     dropping: Arc<tokio::sync::Mutex<()>>,
+    /// Wakes the fills that wait for a lease when its pages begin to be dropped, which waits for them.
+    drop_begun: Arc<Notify>,
 }
 
 impl File {
@@ -209,7 +212,8 @@ impl Drop for Acquiring<'_> {
 enum Wait {
     /// The end of the invalidation that is under way, or leave to use the old lease.
     Invalidation(oneshot::Receiver<()>),
-    Lease(Lease),
+    /// A lease, or the beginning of an invalidation.
+    Lease(Lease, OwnedNotified),
 }
 
 impl SharedMount {
@@ -283,14 +287,14 @@ impl SharedMount {
                     file.leased_at = Some(Instant::now());
                     return state.set_lease(id, Some(lease));
                 } else if acquiring.is_some() {
-                    Wait::Lease(lease)
+                    Wait::Lease(lease, Arc::clone(&file.drop_begun).notified_owned())
                 } else if state.acquiring >= ACQUIRING_MAX && range.end - range.start > MAX_PAGE {
                     // This is read-ahead. The kernel reads the page that it needs again, as a foreground request.
                     return Err(Errno::EAGAIN);
                 } else {
                     (state.acquiring, file.acquiring) = (state.acquiring + 1, file.acquiring + 1);
                     acquiring = Some(Acquiring(pages, id));
-                    Wait::Lease(lease)
+                    Wait::Lease(lease, Arc::clone(&file.drop_begun).notified_owned())
                 }
             };
             match wait {
@@ -299,13 +303,15 @@ impl SharedMount {
                         return Ok(());
                     }
                 }
-                Wait::Lease(_) if self.is_over() => return Err(Errno::EIO),
-                Wait::Lease(lease) => {
-                    self.leases()
-                        .acquire_for_pages(id.ino(), lease)
-                        .await
-                        .map_err(|error| self.vfs.session_failed(&error))?;
-                }
+                Wait::Lease(..) if self.is_over() => return Err(Errno::EIO),
+                // Another fill may get a lease meanwhile, whose recall may be ahead of this request at the service.
+                Wait::Lease(lease, drop_begun) => tokio::select! {
+                    biased;
+                    acquired = self.leases().acquire_for_pages(id.ino(), lease) => {
+                        acquired.map_err(|error| self.vfs.session_failed(&error))?;
+                    }
+                    () = drop_begun => {}
+                },
             }
         }
     }

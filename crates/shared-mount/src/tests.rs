@@ -5,6 +5,8 @@ mod compact;
 mod files;
 mod leases;
 mod locks;
+mod pages;
+
 mod privileges;
 mod races;
 mod takeover;
@@ -12,6 +14,7 @@ mod takeover;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use arena::{Arena, Owner};
 use clock::SimClock;
@@ -23,7 +26,7 @@ use namespace::{Answer, Attr, Command, Cred, Entry, Envelope, MemoryRows, NewKin
 use types::{Consistency, Errno, GroupId, Ino, Nanos, VolumeId};
 use vfs::{Ctx, Filesystem, Handle, Op, OpenFlags, Outcome, ReadFlags, Vfs, WriteFlags};
 
-use crate::{AskKernel, EntryName, InodesLater, Notify, Parts, PruneKernel, SharedMount};
+use crate::{AskKernel, EntryName, InodesLater, Notify, OpenFiles, Parts, PruneKernel, SharedMount};
 
 const ROOT: Cred = Cred { uid: 0, gid: 0 };
 
@@ -95,6 +98,8 @@ struct World {
     processes: AtomicU64,
     /// What kernels were told to drop.
     pruned: Arc<Mutex<Pruned>>,
+    /// If set, the next mount has a page cache, and its notices go here.
+    page_cache: Mutex<Option<Notify>>,
 }
 
 /// One of its mounts, with a fake kernel that numbers all requests.
@@ -122,7 +127,17 @@ impl World {
         let Reply::Volume(volume) = service.order(create) else { panic!("no volume") };
         let store = Arc::new(MemoryStore::new(1 << 30));
         let (clock, processes, pruned) = (SimClock::new(Nanos(0)), AtomicU64::new(0), Arc::default());
-        World { service, leases: None, store, group, volume, clock, processes, pruned }
+        World {
+            service,
+            leases: None,
+            store,
+            group,
+            volume,
+            clock,
+            processes,
+            pruned,
+            page_cache: Mutex::default(),
+        }
     }
 
     fn with_leases(mut self) -> World {
@@ -197,8 +212,13 @@ impl World {
             memory,
         };
         let vfs = Arc::new(Vfs::start(parts).await.expect("nothing to replay"));
-        let notify: Notify = Arc::new(|_| Box::pin(std::future::ready(Vec::new())));
-        let parts = Parts { vfs, clock, before, prune_kernel, notify, expires_names: true, open_files: None };
+        let page_cache = self.page_cache.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let open_files = page_cache.is_some().then(|| {
+            OpenFiles::open(tempfile::tempfile().expect("a file"), Duration::ZERO).expect("an empty table")
+        });
+        let notify = page_cache.unwrap_or_else(|| Arc::new(|_| Box::pin(std::future::ready(Vec::new()))));
+
+        let parts = Parts { vfs, clock, before, prune_kernel, notify, expires_names: true, open_files };
         Mount { shared: Arc::new(SharedMount::new(parts)), extents, arena: kept, unique: AtomicU64::new(2) }
     }
 

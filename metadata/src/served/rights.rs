@@ -147,8 +147,8 @@ pub(super) fn of_command(caller: &Caller, envelope: &Envelope) -> Result<Right, 
 /// Checks a lease request, except that its session must be one of the caller's node.
 pub(super) fn check_lease(caller: &Caller, request: &LeaseRequest) -> Result<(), Refused> {
     let count = match &request.action {
-        _ if caller.role != Role::Client => {
-            return Err(Refused(Refusal::NotAllowed, "only clients hold leases".into()));
+        _ if caller.role == Role::Agent => {
+            return Err(Refused(Refusal::NotAllowed, "agents may not hold leases".into()));
         }
         LeaseAction::Read { query, .. }
             if query.target().is_none_or(|(volume, _)| volume != request.volume) =>

@@ -68,7 +68,14 @@ impl SharedMount {
         let Some(pages) = &self.pages else { return };
         let Some(dropping) = pages.with_file(id, |file| Arc::clone(&file.dropping)) else { return };
         let _one = dropping.lock().await;
-        let begins = |file: &mut File| file.leased.is_some() && file.held_back.insert(Vec::new()).is_empty();
+        let begins = |file: &mut File| {
+            if file.leased.is_some() {
+                file.held_back = Some(Vec::new());
+                file.drop_begun.notify_waiters();
+            }
+            file.leased.is_some()
+        };
+
         if pages.with_file(id, begins) != Some(true) {
             return;
         }

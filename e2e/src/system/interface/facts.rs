@@ -38,10 +38,27 @@ impl Facts {
         let restricts = |line: &str| split(line).1.starts_with(RESTRICTION);
         let lost = self.0.difference(&current.0).filter(|line| !restricts(line));
         let added = current.0.difference(&self.0);
-        let imposed = added.filter(|line| restricts(line) && subjects.contains(split(line).0));
+        let is_about_old_subject = |line: &str| {
+            let (subject, rule) = split(line);
+            let field = optional_field_of(rule).map(|field| format!("{subject}.{field}"));
+            subjects.contains(field.as_deref().unwrap_or(subject))
+        };
+        let imposed = added.filter(|line| restricts(line) && is_about_old_subject(line));
+
         let lost = lost.map(|line| format!("missing or changed: {line}"));
         lost.chain(imposed.map(|line| format!("new restriction: {line}"))).collect()
     }
+}
+
+/// The field that a validation rule is about, if every object without that field passes it.
+fn optional_field_of(property: &str) -> Option<&str> {
+    let rule = property.strip_prefix("requires rule \"")?.strip_suffix('"')?;
+    let field = rule.split_once("has(self.")?.1.split_once(')')?.0;
+    let (has, had) = (format!("has(self.{field})"), format!("has(oldSelf.{field})"));
+    let passes = rule.starts_with(&format!("!{has} || ")) && !rule.contains('?')
+        || rule == format!("{has} == {had} && (!{has} || self.{field} == oldSelf.{field})")
+        || rule == format!("({has} && self.{field}) == ({had} && oldSelf.{field})");
+    passes.then_some(field)
 }
 
 fn split(line: &str) -> (&str, &str) {

@@ -160,6 +160,21 @@ spec:
             ("[size]", "[size, modes]", "Volume/v1: requires field modes"),
             ("maximum: 8", "maximum: 4", "requires maximum 4"),
             ("maximum: 8", "enum: [1]", "requires a listed value"),
+            (
+                "required:",
+                "x-kubernetes-validations: [rule: 'has(self.new)']\n        required:",
+                "requires rule",
+            ),
+            (
+                "required:",
+                "x-kubernetes-validations: [rule: '!has(self.size) || false']\n        required:",
+                "requires rule",
+            ),
+            (
+                "required:",
+                "x-kubernetes-validations: [rule: '!has(self.new) || false']\n        required:",
+                "",
+            ),
             ("The size", "Capacity", ""),
             ("[size]", "[]", ""),
             ("Many", "Many, Pod", ""),

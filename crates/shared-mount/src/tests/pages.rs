@@ -1,0 +1,80 @@
+//! Fills of the kernel's page cache, and the recall of their pages.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::RwLock;
+use tokio::time::{sleep, timeout};
+use types::{Errno, Ino};
+use vfs::{Handle, Notice, Op, OpenFlags, Outcome, ReadFlags};
+
+use super::{Mount, READ_WRITE, World, pattern};
+use crate::nodeid::NodeId;
+
+const PAGE: u32 = 4_096;
+
+/// A mount whose kernel drops no pages while one of them is locked.
+struct Caching {
+    mount: Mount,
+    page_locks: Arc<RwLock<()>>,
+}
+
+impl Caching {
+    async fn new(world: &World) -> Caching {
+        let page_locks = Arc::new(RwLock::new(()));
+        let locks = Arc::clone(&page_locks);
+        *world.page_cache.lock().expect("no test panics with it") = Some(Arc::new(move |notices| {
+            let locks = Arc::clone(&locks);
+            Box::pin(async move {
+                // No writer queues up, because it would keep new fills from locking their pages.
+                while notices.iter().any(|notice| matches!(notice, Notice::Pages(..)))
+                    && locks.try_write().is_err()
+                {
+                    sleep(Duration::from_millis(1)).await;
+                }
+                Vec::new()
+            })
+        }));
+        Caching { mount: world.mount().await, page_locks }
+    }
+
+    async fn open(&self, ino: Ino, write: bool) -> Handle {
+        let flags = OpenFlags { write, exclusive: false, ..READ_WRITE };
+        match self.mount.run(Op::Open { ino, flags }).await {
+            Ok(Outcome::Opened { handle, .. }) => handle,
+            other => panic!("open: {other:?}"),
+        }
+    }
+
+    async fn fill(&self, ino: Ino, handle: Handle, page: u32) -> Result<Outcome, Errno> {
+        let _locked = self.page_locks.read().await;
+        let flags = ReadFlags { fills_pages: true, ..ReadFlags::default() };
+        self.mount.run(Op::Read { ino, handle, offset: (page * PAGE).into(), len: PAGE, flags }).await
+    }
+}
+
+#[tokio::test]
+async fn a_recall_does_not_wait_for_a_fill_that_waits_for_another_lease() {
+    let world = World::new().with_leases();
+    let (slow, ours) = (Caching::new(&world).await, Caching::new(&world).await);
+    let (creator, data) = (world.mount().await, pattern(2 * PAGE as usize, 1));
+    let (ino, _) = creator.create("file").await;
+    assert_eq!(creator.append(ino, &data).await, Ok(2 * PAGE));
+    let page = |at: usize| Ok(Outcome::Bytes(data[at * PAGE as usize..][..PAGE as usize].to_vec()));
+
+    // This mount cannot return its read lease, so nobody gets a write lease.
+    assert_eq!(slow.fill(ino, slow.open(ino, false).await, 0).await, page(0));
+    let _stuck = slow.page_locks.read().await;
+
+    let (reader, writer) = (ours.open(ino, false).await, ours.open(ino, true).await);
+    let waiting = ours.fill(ino, reader, 0);
+    let recall = async {
+        sleep(Duration::from_millis(50)).await;
+        assert!(ours.page_locks.try_write().is_err(), "the first fill waits for a write lease");
+        assert!(ours.mount.run(Op::Release { ino, handle: writer }).await.is_ok());
+        assert_eq!(ours.fill(ino, reader, 1).await, page(1), "the read lease is enough now");
+        ours.mount.shared.recall_pages(NodeId(ino)).await;
+    };
+    let both = timeout(Duration::from_secs(30), async { tokio::join!(waiting, recall) }).await;
+    assert_eq!(both.expect("no deadlock").0, page(0));
+}
