@@ -51,6 +51,11 @@ spec:
                 description: Settings of the clients. One client serves all mounts on its node.
                 nullable: true
                 properties:
+                  fileCache:
+                    description: 'Space on each node for copies of the large files of read-only clones, for example `50Gi`. Pods read the copies at the speed of the node''s disk. Default: none.'
+                    maxLength: 64
+                    nullable: true
+                    x-kubernetes-int-or-string: true
                   nodeSelector:
                     additionalProperties:
                       type: string

@@ -189,6 +189,8 @@ cluster:
     paused: ""
   # The clients. One client serves all mounts on its node.
   client:
+    # Space on each node for copies of the large files of read-only clones, for example 50Gi. If empty, nothing is copied.
+    fileCache: ""
     # Resource requests and limits of each client. If empty, it requests 100m CPU and 256Mi of memory.
     # A limit applies to all mounts on the node together.
     resources: {}

@@ -240,6 +240,15 @@ fn for_people(report: &Report) -> String {
             ByteSize(mount.dirty_bytes).to_string(),
         ]);
     }
+    let mut cached = Table::new(&["FILE CACHE OF", "FILES", "SIZE", "OPENS"]);
+    for mount in report.mounts.iter().filter(|mount| mount.file_cache_files > 0) {
+        cached.row([
+            mount.volume.clone(),
+            mount.file_cache_files.to_string(),
+            ByteSize(mount.file_cache_bytes).to_string(),
+            mount.file_cache_opens.to_string(),
+        ]);
+    }
     let DataReport { copies, copies_now, groups, slots_filling, bad_copies, repaired, .. } = &report.data;
     // Only the process that places the data rebuilds and repairs it.
     let repairs = report.scrub.is_some();
@@ -296,6 +305,7 @@ fn for_people(report: &Report) -> String {
     // In a cluster, each process has only some of these sections.
     let parts = [
         (!report.mounts.is_empty(), mounts),
+        (report.mounts.iter().any(|mount| mount.file_cache_files > 0), cached),
         (report.data.groups > 0, data),
         (!report.disks.is_empty(), disks),
         (placement.nodes.iter().any(is_notable), node_table(&placement.nodes)),

@@ -17,6 +17,8 @@ pub struct Figures {
     pub locks: u64,
     /// Requests that wait for a lock.
     pub lock_waits: u64,
+    /// Its files in the file cache.
+    pub file_cache: file_cache::Figures,
     /// Bytes of accepted writes in the arena.
     pub arena_used: u64,
     /// The capacity of the arena.

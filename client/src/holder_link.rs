@@ -161,11 +161,20 @@ impl Link {
 
     /// The memory for a shared mount's table of open files, which is empty at the first call.
     pub fn open_files(&self, mount: u32) -> io::Result<OwnedFd> {
-        if let Some(memory) = self.item(mount, name("opens")) {
+        self.memory(mount, name("opens"), "holdfast-open-files")
+    }
+
+    /// The same for the table of a mount's files in the file cache.
+    pub fn cached_files(&self, mount: u32) -> io::Result<OwnedFd> {
+        self.memory(mount, name("cached"), "holdfast-cached-files")
+    }
+
+    fn memory(&self, mount: u32, name: holder::Name, label: &str) -> io::Result<OwnedFd> {
+        if let Some(memory) = self.item(mount, name.clone()) {
             return Ok(memory);
         }
-        let memory = rustix::fs::memfd_create("holdfast-open-files", rustix::fs::MemfdFlags::CLOEXEC)?;
-        self.keep(mount, name("opens"), memory.as_fd())?;
+        let memory = rustix::fs::memfd_create(label, rustix::fs::MemfdFlags::CLOEXEC)?;
+        self.keep(mount, name, memory.as_fd())?;
         Ok(memory)
     }
 

@@ -2,7 +2,8 @@
 //!
 //! [`open`] opens a volume for a mount whose device another process holds, [`resume`] takes over after the previous engine
 //! died (failover), and [`Opened::serve`] serves the mount. The parameters negotiated with the kernel determine whether the
-//! volume is shared: `vfs` serves both kinds, and `shared-mount` wraps it on a shared one. A [`Mount`] runs until [`Mount::unmount`]
+//! volume is shared: `vfs` serves both kinds, and `shared-mount` wraps it on a shared one. `file-cache` may wrap either
+//! if the volume is read-only. A [`Mount`] runs until [`Mount::unmount`]
 //! or umount(8) unmounts it. [`Mount::stop`] then flushes the remaining data and closes the session.
 //!
 //! A serving process needs a tokio runtime with a timer and at least two worker threads. Waiting requests, the flusher and
@@ -35,6 +36,7 @@ pub mod volume_server;
 
 pub use extents::Placement;
 pub use figures::Figures;
+pub use file_cache::FileCache;
 pub use fuse::{
     BUCKETS, Ended, Failures, HeldMount, LATENCY_BOUNDS_US, MountError, OpFigures, OpKind, UnmountError,
     User, check_mount_point, request_memory, sync,

@@ -1,10 +1,11 @@
 //! The handle of a running mount: unmount, flush, quotas, counters, and a clean stop.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use arena::Arena;
 use clock::Clock;
+use file_cache::CachedMount;
 use fuse::{Ended, UnmountError, User};
 use meta_client::{SessionError, WriteBackClient};
 use shared_mount::SharedMount;
@@ -24,6 +25,8 @@ pub struct Mount {
     kernel: Arc<fuse::Session>,
     /// What a shared mount has around `vfs`.
     shared: Option<Arc<SharedMount>>,
+    /// What a read-only volume may have around that.
+    cached: Weak<CachedMount>,
     vfs: Arc<Vfs>,
     arena: Arc<Arena>,
     session: Arc<WriteBackClient>,
@@ -70,9 +73,10 @@ impl Mount {
         kernel: fuse::Session,
         volume: OpenVolume,
         shared: Option<Arc<SharedMount>>,
+        cached: Weak<CachedMount>,
         clock: Arc<dyn Clock>,
     ) -> Mount {
-        let OpenVolume { vfs, arena, session, extents } = volume;
+        let OpenVolume { vfs, arena, session, extents, .. } = volume;
         let tidied = (Arc::clone(&vfs), shared.clone());
         let tidy = move || {
             let (vfs, shared) = tidied.clone();
@@ -114,7 +118,7 @@ impl Mount {
             stop_compactor,
             poll,
         }));
-        Mount { kernel, shared, vfs, arena, session, loops }
+        Mount { kernel, shared, cached, vfs, arena, session, loops }
     }
 
     /// The mount point as the mount table shows it.
@@ -175,6 +179,7 @@ impl Mount {
             pending: self.session.pending() as u64,
             locks: locks as u64,
             lock_waits: lock_waits as u64,
+            file_cache: self.cached.upgrade().map(|cached| cached.figures()).unwrap_or_default(),
             arena_used: self.arena.used(),
             arena_capacity: self.arena.capacity(),
         }

@@ -25,7 +25,7 @@ use volumes::{Volumes, find_volume, open_volume};
 
 use crate::holder_link::{Link, Name};
 use crate::mounted::Mounted;
-use crate::{DiskReservations, Memory, MountOptions, Opened, StartError};
+use crate::{DiskReservations, FileCache, Memory, MountOptions, Opened, StartError};
 
 /// The most memory of accepted writes of one mount, unless a test wants less. All of them share one budget.
 const ARENA_BYTES: u64 = 64 << 20;
@@ -71,6 +71,8 @@ pub struct Common {
     pub new_volumes: VolumeOptions,
     /// The mode of all shared mounts, or `None` for the option of each volume.
     pub consistency: Option<Consistency>,
+    /// The copies of files of read-only volumes.
+    pub file_cache: Arc<FileCache>,
     /// Metadata and disks are this process's own.
     pub is_alone: bool,
     /// The connection to a cluster's metadata service, which knows the names of nodes.
@@ -259,8 +261,11 @@ impl Mounts {
         } = &self.common;
         let kept = link.mount(number, was_served, tuning.slots == Some(1))?;
         let open_files = kept.agreed.leases_pages().then(|| link.open_files(number)).transpose();
+        let cached_files = kept.agreed.passes_through().then(|| link.cached_files(number)).transpose();
+        let cached_files = cached_files.context("cannot set up the table of cached files")?;
         Ok(MountOptions {
             kept,
+            file_cache: cached_files.map(|table| (Arc::clone(&self.common.file_cache), table)),
             open_files: open_files.context("cannot set up the table of open files")?,
             volume: name.to_string(),
             arena_bytes: tuning.arena_bytes.unwrap_or(ARENA_BYTES),
@@ -317,6 +322,11 @@ impl Mounts {
             link.let_go(number);
         }
         served
+    }
+
+    /// Whether files of read-only volumes may be copied to this node.
+    pub(crate) fn has_file_cache(&self) -> bool {
+        self.common.file_cache.is_enabled()
     }
 
     /// The metadata service of the mounts.

@@ -2,12 +2,13 @@
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arena::{Arena, Owner, Recovery};
 use clock::Clock;
 use extents::{Extents, Placement};
+use file_cache::{CachedMount, FileCache};
 use fuse::HeldMount;
 use meta_client::{
     CallError, MetaService, OpenSessionError, ResumeError, Session, SessionError, WriteBackClient,
@@ -33,6 +34,8 @@ pub struct MountOptions {
     pub kept: HeldMount,
     /// Memory for the table of open files, which the holder keeps, on a shared mount that caches pages.
     pub open_files: Option<OwnedFd>,
+    /// On a mount with passthrough: the file cache, and memory for the table of its files there, which the holder keeps.
+    pub file_cache: Option<(Arc<FileCache>, OwnedFd)>,
     /// The volume's name.
     pub volume: String,
     /// The most bytes of memory that accepted writes of this mount may take, at least 2 MiB and whole pages. How much they can
@@ -110,7 +113,7 @@ pub enum StartError {
     /// Everything was stored and the volume closed before the engine that did it died.
     #[error("volume '{0}' is already closed")]
     Closed(String),
-    /// The table of a shared mount's open files cannot be read.
+    /// The table of a mount's open or cached files cannot be read.
     #[error("cannot read the table of open files")]
     OpenFiles(#[source] io::Error),
     /// The session of an earlier engine cannot be resumed.
@@ -171,6 +174,7 @@ pub(crate) struct OpenVolume {
     pub(crate) arena: Arc<Arena>,
     pub(crate) session: Arc<WriteBackClient>,
     pub(crate) extents: Arc<Extents>,
+    pub(crate) is_read_only: bool,
 }
 
 impl OpenVolume {
@@ -186,7 +190,13 @@ impl OpenVolume {
             Arc::new(client.map_err(|source| StartError::WriteBackClient { volume: volume(), source })?);
         let (parts, extents) = parts(options, &arena, &session, volume_options);
         let vfs = Vfs::start(parts).await.map_err(|errno| StartError::Replay { volume: volume(), errno })?;
-        Ok(OpenVolume { vfs: Arc::new(vfs), arena, session, extents })
+        Ok(OpenVolume {
+            vfs: Arc::new(vfs),
+            arena,
+            session,
+            extents,
+            is_read_only: volume_options.is_read_only,
+        })
     }
 }
 
@@ -331,7 +341,8 @@ pub async fn resume(options: MountOptions, left: Left) -> Result<Opened, StartEr
     let (parts, extents) = parts(&options, &arena, &session, &volume_options);
     let vfs = Arc::new(Vfs::resume(parts).await.map_err(StartError::Adopt)?);
     tracing::info!(volume = options.volume, records, commands, "resuming the mount from the previous engine");
-    Ok(Opened { options, volume: OpenVolume { vfs, arena, session, extents } })
+    let is_read_only = volume_options.is_read_only;
+    Ok(Opened { options, volume: OpenVolume { vfs, arena, session, extents, is_read_only } })
 }
 
 /// Creates the arena of a new mount, for its accepted writes and its journal.
@@ -387,13 +398,22 @@ impl Opened {
                 Some(shared) => Arc::clone(shared) as Arc<dyn Filesystem>,
                 None => Arc::clone(&volume.vfs) as Arc<dyn Filesystem>,
             };
-            let (MountOptions { kept, threads, clock, .. }, runtime) = (options, Runtime::current());
+            let (MountOptions { kept, threads, clock, file_cache, .. }, runtime) =
+                (options, Runtime::current());
+            let cached = file_cache.filter(|_| volume.is_read_only).map(|(cache, table)| {
+                let device = Box::new(kept.device.try_clone()?);
+                CachedMount::new(Arc::clone(&filesystem), device, &cache, table.into())
+            });
+            let cached = cached.transpose().map_err(StartError::OpenFiles)?;
+            let filesystem = cached.clone().map_or(filesystem, |cached| cached);
+            // It ends with the threads that serve the mount.
+            let cached = cached.as_ref().map_or_else(Weak::new, Arc::downgrade);
             let kernel =
                 blocking(move || fuse::Session::resume(filesystem, &kept, threads, runtime)).await??;
-            Ok((kernel, shared, clock))
+            Ok((kernel, shared, cached, clock))
         };
         match served.await {
-            Ok((kernel, shared, clock)) => Ok(Mount::new(kernel, volume, shared, clock)),
+            Ok((kernel, shared, cached, clock)) => Ok(Mount::new(kernel, volume, shared, cached, clock)),
             Err(error) => {
                 if is_new {
                     tell_left_open(volume.session.close().await);

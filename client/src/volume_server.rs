@@ -133,9 +133,10 @@ async fn attach(
     if let Some(one) = mounts.of(volume) {
         released(&mounts, &one, END_WITHIN).await?;
     }
+    let passthrough = info.options.is_read_only && mounts.has_file_cache();
     let begun = tokio::task::spawn_blocking(move || {
-        let shake_hands = if is_shared { fuse_mount::shake_hands_shared } else { fuse_mount::shake_hands };
-        let agreed = shake_hands(std::os::fd::AsFd::as_fd(&device))?;
+        let features = fuse_mount::Features { is_shared, passthrough };
+        let agreed = fuse_mount::shake_hands_as(std::os::fd::AsFd::as_fd(&device), features)?;
         Ok(Begun { device, place, agreed })
     });
     let begun = begun.await.map_err(failed)?.map_err(|error: fuse_mount::InitError| failed(error))?;

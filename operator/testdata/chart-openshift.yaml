@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum aa51655b
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 914c1454
 ---
 apiVersion: v1
 kind: Namespace

@@ -71,6 +71,15 @@ pub struct UpArgs {
     #[arg(long, value_name = "MODE")]
     pub consistency: Option<Consistency>,
 
+    /// Keep up to SIZE of the large files of read-only clones on this node, for example 50GiB.
+    ///
+    /// The kernel reads these copies directly (FUSE passthrough), at the speed of the data directory's
+    /// filesystem. Needs root and Linux 6.9; otherwise files are read from the volume as usual.
+    ///
+    /// [default: no file cache]
+    #[arg(long, value_name = "SIZE")]
+    pub file_cache: Option<ByteSize>,
+
     /// Size of each disk file, for example 10GiB; allocated immediately.
     ///
     /// The minimum is 256MiB. Restart with a larger size to grow the files; they cannot shrink. Not allowed
@@ -119,6 +128,11 @@ pub struct UpArgs {
 }
 
 impl UpArgs {
+    /// The limit of the file cache; 0 if there is none.
+    pub fn file_cache_bytes(&self) -> u64 {
+        self.file_cache.map_or(0, |size| size.0)
+    }
+
     /// The address to bind for `--metrics`.
     pub fn metrics_address(&self) -> Option<SocketAddr> {
         let at = self.metrics?;

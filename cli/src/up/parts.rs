@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use client::Memory;
 use client::holder_link::{Link, NO_MOUNT, Name};
 use client::mounts::{self, Common, Found, Mounts};
+use client::{FileCache, Memory};
 use clock::{Clock, SystemClock};
 use daemon::data_dir::{DataDir, SetupState};
 use daemon::member::Member;
@@ -294,6 +294,7 @@ impl Start<'_> {
             memory: Arc::<Memory>::default(),
             new_volumes: VolumeOptions::with_copies(copies),
             consistency: self.args.consistency,
+            file_cache: FileCache::new(self.dir.path().to_path_buf(), self.args.file_cache_bytes()),
             is_alone: backend.is_some(),
             metadata: self.metadata,
             cluster: identity.cluster,

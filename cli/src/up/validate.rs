@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use daemon::data_dir::{DataDir, Found, SetupState, inspect};
 use daemon::startup::bind_metrics;
+use fuse_mount::Features;
 use node_agent::plan::{DiskOptions, DiskPlan, capacity_is_of_files, full_paths, known_disks, new_disks};
 
 use crate::args::{MountArg, UpArgs};
@@ -43,15 +44,17 @@ pub fn plan(args: &UpArgs) -> anyhow::Result<Plan> {
         Found::Ours(_) => Some(DataDir::open(&args.data)?),
         Found::Blank => None,
     };
-    let mounts = mounts(&args.mounts, &args.data, args.shared)?;
+    // Whether a volume is read-only is not known yet.
+    let features = Features { is_shared: args.shared, passthrough: args.file_cache_bytes() > 0 };
+    let mounts = mounts(&args.mounts, &args.data, features)?;
     let disks = disks(args, dir.as_ref())?;
     let metrics = args.metrics_address().map(bind_metrics).transpose()?;
     Ok(Plan { data: args.data.clone(), dir, mounts, disks, metrics })
 }
 
 /// Plans the mounts. Each needs a separate directory on which nothing is mounted. A volume is shared if it is named
-/// more than once, or if `are_shared` is set.
-fn mounts(asked: &[MountArg], data: &Path, are_shared: bool) -> anyhow::Result<Vec<holder::Plan>> {
+/// more than once, or if `features` says so.
+fn mounts(asked: &[MountArg], data: &Path, features: Features) -> anyhow::Result<Vec<holder::Plan>> {
     let mut plans: Vec<holder::Plan> = Vec::new();
     for MountArg { volume, dir } in asked {
         let dir = client::check_mount_point(dir)?;
@@ -65,8 +68,13 @@ fn mounts(asked: &[MountArg], data: &Path, are_shared: bool) -> anyhow::Result<V
                 dir.display()
             );
         }
-        let is_shared = are_shared || asked.iter().filter(|mount| mount.volume == *volume).count() > 1;
-        plans.push(holder::Plan { dir, volume: volume.clone(), is_shared });
+        let is_shared =
+            features.is_shared || asked.iter().filter(|mount| mount.volume == *volume).count() > 1;
+        plans.push(holder::Plan {
+            dir,
+            volume: volume.clone(),
+            features: Features { is_shared, ..features },
+        });
     }
     Ok(plans)
 }
@@ -152,7 +160,7 @@ fn not_within(mount: &Path, data: &Path) -> anyhow::Result<()> {
 mod tests {
     use std::path::Path;
 
-    use super::{mounts, not_within};
+    use super::{Features, mounts, not_within};
     use crate::args::MountArg;
 
     fn refusal<T: std::fmt::Debug>(done: anyhow::Result<T>, says: &str) {
@@ -179,10 +187,15 @@ mod tests {
             MountArg { volume: volume.to_string(), dir }
         });
         for (are_shared, expected) in [(false, [true, false, true]), (true, [true; 3])] {
-            let plans = mounts(&asked, Path::new("/nowhere"), are_shared).expect("separate directories");
-            assert_eq!(plans.iter().map(|plan| plan.is_shared).collect::<Vec<_>>(), expected);
+            let plans =
+                mounts(&asked, Path::new("/nowhere"), Features { is_shared: are_shared, passthrough: false })
+                    .expect("separate directories");
+            assert_eq!(plans.iter().map(|plan| plan.features.is_shared).collect::<Vec<_>>(), expected);
         }
         let twice = [asked[0].clone(), asked[0].clone()];
-        refusal(mounts(&twice, Path::new("/nowhere"), false), "overlap; choose separate directories");
+        refusal(
+            mounts(&twice, Path::new("/nowhere"), Features::default()),
+            "overlap; choose separate directories",
+        );
     }
 }

@@ -58,6 +58,7 @@ impl World {
         self.meta.register(1, self.starts);
         MountOptions {
             open_files: None,
+            file_cache: None,
             kept: fuse_mount::begin(&self.dir, "holdfast:main").expect("a mount").into(),
             volume: "main".to_string(),
             arena_bytes: 64 << 20,

@@ -63,7 +63,14 @@ impl Drop for Two {
 pub(crate) fn mount(world: &World, dir: &Path) -> Mount {
     fs::create_dir(dir).expect("a mount point");
     let options = MountOptions {
-        kept: fuse_mount::begin_shared(dir, "holdfast:main").expect("a mount").into(),
+        file_cache: None,
+        kept: fuse_mount::begin_as(
+            dir,
+            "holdfast:main",
+            fuse_mount::Features { is_shared: true, passthrough: false },
+        )
+        .expect("a mount")
+        .into(),
         volume: "main".to_string(),
         arena_bytes: 64 << 20,
         memory: Arc::default(),

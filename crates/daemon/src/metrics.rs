@@ -158,6 +158,10 @@ fn registry(report: &Report) -> Registry {
     gauges.each("client_nodes", "Inodes cached by the client", None, "volume", mounts, |m| {
         (m.volume.clone(), m.nodes)
     });
+    let help = "Size of the volume's files in the node's file cache";
+    gauges.each("client_file_cache", help, bytes(), "volume", mounts, |m| {
+        (m.volume.clone(), m.file_cache_bytes)
+    });
     // Metrics are summed over all mounts of a volume.
     let mut locks = BTreeMap::<&str, (u64, u64)>::new();
     for mount in mounts {
@@ -379,6 +383,8 @@ fn counters(registry: &mut Registry, report: &Report) {
     };
     counter("client_failed_flushes", "Failed flushes", None, "volume", mounts(|m| m.flush_failures));
     counter("client_intents", "Syncs served by the intent log", None, "volume", mounts(|m| m.intents));
+    let help = "Opens served by the node's file cache";
+    counter("client_file_cache_opens", help, None, "volume", mounts(|m| m.file_cache_opens));
     let help = "Files that lost unflushed writes";
     counter("client_lost_files", help, None, "volume", mounts(|m| m.lost));
     let help = "Bytes rewritten by compaction";

@@ -10,7 +10,7 @@
 //! | WRITEBACK_CACHE | the kernel would own size and mtime, and accept bytes that no space was reserved for |
 //! | ATOMIC_O_TRUNC | O_TRUNC comes as a truncate |
 //! | NO_OPEN_SUPPORT, NO_OPENDIR_SUPPORT | opens are counted |
-//! | PASSTHROUGH | it excludes every other kind of open of the inode |
+//! | PASSTHROUGH, without a file cache | the mount would count as a stacked filesystem, and release 0.1 could not take it over |
 //! | SECURITY_CTX, CREATE_SUPP_GROUP | nothing here reads what they add to requests |
 //! | SPLICE_*, OVER_IO_URING | docs/design/takeover.md has what was tried |
 
@@ -51,6 +51,7 @@ const FLAGS: &[(u64, &str)] = &[
     (INIT_EXT, "INIT_EXT"),
     (HAS_EXPIRE_ONLY, "HAS_EXPIRE_ONLY"),
     (DIRECT_IO_ALLOW_MMAP, "DIRECT_IO_ALLOW_MMAP"),
+    (PASSTHROUGH, "PASSTHROUGH"),
     (HAS_RESEND, "HAS_RESEND"),
     (ALLOW_IDMAP, "ALLOW_IDMAP"),
 ];
@@ -88,6 +89,8 @@ const INIT_EXT: u64 = 1 << 30;
 const HAS_EXPIRE_ONLY: u64 = 1 << 35;
 /// Maps of files that are opened with O_DIRECT.
 const DIRECT_IO_ALLOW_MMAP: u64 = 1 << 36;
+/// An open may name a local file that the kernel reads instead.
+const PASSTHROUGH: u64 = 1 << 37;
 const HAS_RESEND: u64 = 1 << 39;
 /// Id-mapped mounts, for pods with user namespaces.
 const ALLOW_IDMAP: u64 = 1 << 40;
@@ -120,7 +123,7 @@ const LOCKS: u64 = POSIX_LOCKS | FLOCK_LOCKS;
 const SHARED: u64 = EXCLUSIVE | LOCKS | AUTO_INVAL_DATA;
 
 /// All flags that can be negotiated.
-const KNOWN: u64 = EXCLUSIVE | SHARED;
+const KNOWN: u64 = EXCLUSIVE | SHARED | PASSTHROUGH;
 
 /// The names of flags, separated by bars; flags without a name here as a hexadecimal number.
 pub fn names_of(flags: u64) -> String {
@@ -143,6 +146,15 @@ const INIT_IN: usize = 64;
 const OUT_HEADER: usize = 16;
 const INIT_OUT: usize = 64;
 const PAGE: u32 = 4096;
+
+/// What distinguishes mounts in the negotiation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Features {
+    /// Other mounts change the volume too.
+    pub is_shared: bool,
+    /// Passthrough is used if the kernel has it.
+    pub passthrough: bool,
+}
 
 /// The result of the FUSE_INIT negotiation, valid for the lifetime of the mount.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -180,16 +192,11 @@ pub enum InitError {
 ///
 /// Blocks until the request is there, which is at once. Afterwards the device is ready to be served.
 pub fn shake_hands(device: BorrowedFd<'_>) -> Result<Agreed, InitError> {
-    shake_hands_as(device, false)
+    shake_hands_as(device, Features::default())
 }
 
-/// As [`shake_hands`], for a volume that has other mounts too.
-pub fn shake_hands_shared(device: BorrowedFd<'_>) -> Result<Agreed, InitError> {
-    shake_hands_as(device, true)
-}
-
-/// As [`shake_hands`]; `is_shared`: other mounts change the volume too.
-pub(crate) fn shake_hands_as(device: BorrowedFd<'_>, is_shared: bool) -> Result<Agreed, InitError> {
+/// As [`shake_hands`], with these features.
+pub fn shake_hands_as(device: BorrowedFd<'_>, features: Features) -> Result<Agreed, InitError> {
     // The kernel refuses a smaller one.
     let mut buffer = vec![0; 8192];
     let length = loop {
@@ -200,7 +207,7 @@ pub(crate) fn shake_hands_as(device: BorrowedFd<'_>, is_shared: bool) -> Result<
         }
     };
     let (unique, offer) = Offer::read(&buffer[..length])?;
-    let agreed = offer.agree(is_shared)?;
+    let agreed = offer.agree(features)?;
     rustix::io::write(device, &agreed.answer(unique))
         .map_err(|error| InitError::Device("written", error.into()))?;
     Ok(agreed)
@@ -235,8 +242,9 @@ impl Offer {
         Ok((unique, Offer { minor, max_readahead: word(IN_HEADER + 8), flags }))
     }
 
-    fn agree(self, is_shared: bool) -> Result<Agreed, InitError> {
+    fn agree(self, Features { is_shared, passthrough }: Features) -> Result<Agreed, InitError> {
         let (needed, wanted) = if is_shared { (NEEDED | LOCKS, SHARED) } else { (NEEDED, EXCLUSIVE) };
+        let wanted = if passthrough { wanted | PASSTHROUGH } else { wanted };
         let lacking = needed & !self.flags;
         if lacking != 0 {
             return Err(InitError::Lacks(lacking));
@@ -265,6 +273,11 @@ impl Agreed {
     /// Whether a shared mount may cache pages under leases. One that release 0.1 has mounted may not.
     pub fn leases_pages(&self) -> bool {
         self.flags & AUTO_INVAL_DATA != 0
+    }
+
+    /// Whether opens may be answered with backing files (FUSE_PASSTHROUGH, Linux 6.9).
+    pub fn passes_through(&self) -> bool {
+        self.flags & PASSTHROUGH != 0
     }
 
     /// Whether the kernel can resend requests that a dead process had read (FUSE_NOTIFY_RESEND, Linux 6.9).
@@ -307,7 +320,8 @@ impl Agreed {
         let pages = self.max_write.max(self.max_readahead).div_ceil(PAGE) as u16;
         reply.extend_from_slice(&pages.to_ne_bytes());
         reply.extend_from_slice(&[0; 2]);
-        push(&mut reply, &[(self.flags >> 32) as u32]);
+        // A stack depth of 1 allows backing files on ordinary filesystems, and one overlay on top of the mount.
+        push(&mut reply, &[(self.flags >> 32) as u32, self.passes_through().into()]);
         reply.resize(OUT_HEADER + INIT_OUT, 0);
         reply
     }
@@ -333,8 +347,8 @@ fn push(bytes: &mut Vec<u8>, words: &[u32]) {
 #[cfg(test)]
 mod tests {
     use super::{
-        AUTO_INVAL_DATA, Agreed, EXCLUSIVE, IN_HEADER, INIT_EXT, INIT_IN, InitError, KNOWN, LOCKS, MAJOR,
-        NEEDED, OPCODE_INIT, Offer, SHARED, WANTED, names_of, push, resends_soundly,
+        AUTO_INVAL_DATA, Agreed, EXCLUSIVE, Features, IN_HEADER, INIT_EXT, INIT_IN, InitError, KNOWN, LOCKS,
+        MAJOR, NEEDED, OPCODE_INIT, Offer, PASSTHROUGH, SHARED, WANTED, names_of, push, resends_soundly,
     };
 
     const FULL: Agreed = Agreed {
@@ -360,19 +374,35 @@ mod tests {
     fn what_the_kernel_offers_and_we_know_is_agreed() {
         let (unique, offer) = Offer::read(&request(&FULL)).expect("a FUSE_INIT");
         assert_eq!(unique, 1);
-        let again = offer.agree(false).expect("the same");
+        let again = offer.agree(Features::default()).expect("the same");
         assert_eq!(again, Agreed { offered: FULL.flags, ..FULL });
         assert!(again.is_known() && again.tells_groups());
         let all = Offer { flags: u64::MAX, ..offer };
-        let more = all.agree(false).expect("the same");
+        let more = all.agree(Features::default()).expect("the same");
         assert_eq!((more.flags, more.is_shared()), (EXCLUSIVE, false));
-        let shared = all.agree(true).expect("the same");
+        let shared = all.agree(Features { is_shared: true, passthrough: false }).expect("the same");
         assert_eq!((shared.flags, shared.is_shared(), shared.is_known()), (SHARED, true, true));
-        let without = Offer { flags: !LOCKS, ..offer }.agree(true).expect_err("no locks").to_string();
+        let without = Offer { flags: !LOCKS, ..offer }
+            .agree(Features { is_shared: true, passthrough: false })
+            .expect_err("no locks")
+            .to_string();
         assert!(without.contains("lacks POSIX_LOCKS | FLOCK_LOCKS;"), "{without}");
         let older = Agreed { flags: NEEDED | WANTED | INIT_EXT, ..FULL };
         assert!(older.is_known() && !older.tells_groups(), "a mount that an older program began");
         assert!(!Agreed { flags: KNOWN | 1 << 60, ..FULL }.is_known());
+    }
+
+    #[test]
+    fn passthrough_is_agreed_only_if_both_sides_want_it() {
+        let agreed = |flags, passthrough| {
+            let offer = Offer { minor: 40, max_readahead: 0, flags };
+            let agreed = offer.agree(Features { is_shared: false, passthrough }).expect("it is optional");
+            assert!(agreed.is_known());
+            (agreed.passes_through(), agreed.answer(1)[52..56] == 1_u32.to_ne_bytes())
+        };
+        assert_eq!(agreed(u64::MAX, true), (true, true));
+        assert_eq!(agreed(u64::MAX, false), (false, false));
+        assert_eq!(agreed(!PASSTHROUGH, true), (false, false));
     }
 
     #[test]
@@ -388,7 +418,7 @@ mod tests {
     #[test]
     fn an_old_or_strange_kernel_is_refused_in_words() {
         let offer = Offer { minor: 31, max_readahead: 0, flags: !(1 << 20) };
-        let refusal = offer.agree(false).expect_err("no ACLs").to_string();
+        let refusal = offer.agree(Features::default()).expect_err("no ACLs").to_string();
         assert!(refusal.contains("lacks POSIX_ACL;"), "{refusal}");
         let mut bytes = request(&FULL);
         bytes[40] = 8;

@@ -16,9 +16,11 @@
 //! | `sync` | the ioctl that makes all data of a mount durable |
 //! | `apart` | system calls that may block on replies from the calling process |
 //! | `notifier` | the descriptor for notifications that may block in the same way |
+//! | `backing` | backing files for passthrough |
 //! | `copied` | bind mounts with their own options |
 
 mod apart;
+mod backing;
 mod copied;
 mod fusermount;
 mod init;
@@ -31,14 +33,15 @@ mod sync;
 mod table;
 
 pub use apart::{apart, stay_apart};
+pub use backing::{close_backing, open_backing};
 pub use copied::copy;
 pub use init::{
-    Agreed, BACKGROUND_MAX, CONGESTED_FROM, InitError, NEEDED, TRANSFER_MAX, WANTED, names_of, shake_hands,
-    shake_hands_shared,
+    Agreed, BACKGROUND_MAX, CONGESTED_FROM, Features, InitError, NEEDED, TRANSFER_MAX, WANTED, names_of,
+    shake_hands, shake_hands_as,
 };
 pub use notifier::notifier;
 pub use place::{
-    Begun, Look, MountError, MountPoint, Mounted, Way, begin, begin_shared, check_mount_point, mount,
+    Begun, Look, MountError, MountPoint, Mounted, Way, begin, begin_as, check_mount_point, mount,
 };
 pub use point::is_dead;
 pub use resend::{RESENT, ask_for_resend};

@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use crate::init::{Agreed, InitError, shake_hands_as};
+use crate::init::{Agreed, Features, InitError, shake_hands_as};
 use crate::table::rows;
 use crate::{fusermount, point, privileged};
 
@@ -124,17 +124,13 @@ pub struct Begun {
 
 /// [Mounts](mount), and [negotiates](crate::shake_hands) with the kernel. After an error nothing is mounted.
 pub fn begin(dir: &Path, source: &str) -> Result<Begun, MountError> {
-    begin_as(dir, source, false)
+    begin_as(dir, source, Features::default())
 }
 
-/// As [`begin`], for a shared mount, whose volume has other mounts too.
-pub fn begin_shared(dir: &Path, source: &str) -> Result<Begun, MountError> {
-    begin_as(dir, source, true)
-}
-
-fn begin_as(dir: &Path, source: &str, is_shared: bool) -> Result<Begun, MountError> {
+/// As [`begin`], with these features.
+pub fn begin_as(dir: &Path, source: &str, features: Features) -> Result<Begun, MountError> {
     let Mounted { device, place } = mount(dir, source)?;
-    match shake_hands_as(device.as_fd(), is_shared) {
+    match shake_hands_as(device.as_fd(), features) {
         Ok(agreed) => Ok(Begun { device, place, agreed }),
         Err(error) => {
             place.give_up();

@@ -29,6 +29,7 @@ pub(crate) fn mismatch(outcome: &Outcome) -> Errno {
         Outcome::Attr { .. } => "Attr",
         Outcome::Created { .. } => "Created",
         Outcome::Opened { .. } => "Opened",
+        Outcome::Passthrough { .. } => "Passthrough",
         Outcome::Bytes(_) => "Bytes",
         Outcome::Written(_) => "Written",
         Outcome::Offset(_) => "Offset",

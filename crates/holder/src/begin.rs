@@ -31,8 +31,8 @@ pub struct Plan {
     pub dir: PathBuf,
     /// The volume to be served there; the mount table shows `holdfast:` and it.
     pub volume: String,
-    /// It has other mounts too.
-    pub is_shared: bool,
+    /// What is negotiated with the kernel.
+    pub features: fuse_mount::Features,
 }
 
 /// How a holder begins.
@@ -155,8 +155,8 @@ pub(crate) fn mount(plans: &[Plan], kept: &mut FdStore) -> Result<(), HoldError>
 }
 
 fn mount_one(plan: &Plan, number: u32, kept: &mut FdStore) -> Result<(), HoldError> {
-    let begin = if plan.is_shared { fuse_mount::begin_shared } else { fuse_mount::begin };
-    let Begun { device, place, agreed } = begin(&plan.dir, &format!("holdfast:{}", plan.volume))?;
+    let Begun { device, place, agreed } =
+        fuse_mount::begin_as(&plan.dir, &format!("holdfast:{}", plan.volume), plan.features)?;
     let device = Item { mount: number, name: Name::device(), descriptor: Arc::new(device) };
     kept.add_mount(StoredMount { number, volume: plan.volume.clone(), place: place.clone(), agreed })
         .and_then(|()| kept.put(device))

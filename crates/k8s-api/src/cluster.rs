@@ -152,6 +152,10 @@ pub struct Directory {
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Client {
+    /// Space on each node for copies of the large files of read-only clones, for example `50Gi`. Pods read the copies at the
+    /// speed of the node's disk. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_cache: Option<Quantity>,
     /// Labels of the nodes that can mount volumes. Default: all nodes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,

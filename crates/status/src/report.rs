@@ -177,6 +177,15 @@ pub struct MountReport {
     /// Requests that wait for a lock.
     #[serde(default)]
     pub lock_waits: u64,
+    /// Files that have a copy in the node's file cache.
+    #[serde(default)]
+    pub file_cache_files: u64,
+    /// Their total size.
+    #[serde(default)]
+    pub file_cache_bytes: u64,
+    /// Opens that the file cache has served since the engine started.
+    #[serde(default)]
+    pub file_cache_opens: u64,
     /// Inodes that are remembered.
     pub nodes: u64,
     /// Flushes of a file that failed since the mount; their data waits for the next.

@@ -152,7 +152,7 @@ pub enum Op {
     Rename { parent: Ino, name: Vec<u8>, new_parent: Ino, new_name: Vec<u8>, flags: RenameFlags },
     /// link(2): `Entry`. A file without a name may get one while it is open; the kernel refuses that to one that was unlinked.
     Link { ino: Ino, parent: Ino, name: Vec<u8> },
-    /// open(2): `Opened`.
+    /// open(2): `Opened`, or `Passthrough`.
     Open { ino: Ino, flags: OpenFlags },
     /// pread(2): `Bytes`, shorter only at the end of the file.
     Read { ino: Ino, handle: Handle, offset: u64, len: u32, flags: ReadFlags },
@@ -269,6 +269,12 @@ pub enum Outcome {
     Opened {
         handle: Handle,
         keep_cache: bool,
+        direct: bool,
+    },
+    /// An open file that the kernel reads from the backing file with this ID. `direct`: it only maps that, and sends reads.
+    Passthrough {
+        handle: Handle,
+        backing: u32,
         direct: bool,
     },
     Bytes(Vec<u8>),

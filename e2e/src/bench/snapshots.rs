@@ -1,14 +1,16 @@
-//! The cost of snapshots and clones on one machine: the time of their commands, and what they do to writes and lookups.
+//! The cost of snapshots and clones on one machine: the time of their commands, and what they do to writes, lookups and reads.
 
 use std::fs::{self, File};
+use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ::bench::Scale;
 use anyhow::{Context, ensure};
 
 use super::median;
 use crate::harness::served::Up;
+use crate::harness::wait::until;
 
 /// The files of the small and of the large volume.
 const SIZES: [(&str, usize); 2] = [("small", 1_000), ("large", 500_000)];
@@ -100,6 +102,11 @@ pub fn run(dir: &Path, rounds: usize) -> anyhow::Result<String> {
         "the source",
         lookups(&unmounted, rounds)?,
     );
+    for (other, rates) in
+        ["a plain directory", "no file cache"].into_iter().zip(warm_reads(&unmounted, dir, rounds)?)
+    {
+        line("warm sequential read of a read-only clone", "MB/s", other, rates);
+    }
     fs::remove_dir_all(&unmounted.data).context("remove the data")?;
     Ok(table)
 }
@@ -166,4 +173,44 @@ fn lookups(unmounted: &Up, rounds: usize) -> anyhow::Result<[f64; 2]> {
     });
     served.stop()?;
     rates
+}
+
+/// Reads of a file in the file cache, against the same file in a plain directory and on a writable volume.
+fn warm_reads(unmounted: &Up, dir: &Path, rounds: usize) -> anyhow::Result<[[f64; 2]; 2]> {
+    const BYTES: usize = 256 << 20;
+    const PASSES: usize = 20;
+    let (plain, writable) = (dir.join("warm"), unmounted.mount.join("warm"));
+    let served = unmounted.start()?;
+    let content = random::content(1, BYTES);
+    [&plain, &writable].into_iter().try_for_each(|path| fs::write(path, &content))?;
+    unmounted.ask("volume clone default immutable --read-only")?;
+    served.stop()?;
+
+    let mut up = unmounted.clone();
+    up.args.push("--file-cache=1GiB".into());
+    let cached = up.also_mount("immutable")?.join("warm");
+    let served = up.start()?;
+    let mut buffer = vec![0; 1 << 20];
+    let mut read = |path: &Path| {
+        let mut file = File::open(path)?;
+        while file.read(&mut buffer)? > 0 {}
+        anyhow::Ok(())
+    };
+    read(&cached)?;
+    until(Duration::from_secs(120), "the file copied", || Ok(up.ask("status")?.contains("FILE CACHE")))?;
+    // All three get their pages from the kernel's read-ahead, which decides their size.
+    let file = File::open(&plain)?;
+    file.sync_all()?;
+    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
+    let mut against = |other: &Path| {
+        in_turns(rounds, |turn, _| {
+            let path = [&cached, other][turn];
+            read(path)?;
+            Ok((PASSES * BYTES) as f64 / 1e3 / milliseconds(|| (0..PASSES).try_for_each(|_| read(path)))?)
+        })
+    };
+    let rates = [against(&plain)?, against(&writable)?];
+    served.stop()?;
+    fs::remove_file(&plain)?;
+    Ok(rates)
 }

@@ -1,6 +1,7 @@
 //! Snapshots, clones, rollback and the trash under real mounts, by the commands of the manual.
 
 mod cluster;
+mod file_cache;
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
@@ -30,6 +31,8 @@ const TESTS: &[Test] = &[
     ("a snapshot has every call that returned, and its clones live on without it", clones),
     ("a rollback restores a snapshot although the engine dies, and can be undone", rollback),
     ("a deleted volume is recovered, and gives way when its space is needed", trash),
+    ("an exclusive mount of a read-only clone uses the file cache across a failover", file_cache::exclusive),
+    ("a shared mount of a read-only clone uses the file cache across a failover", file_cache::shared),
 ];
 
 /// Runs the tests on one machine.

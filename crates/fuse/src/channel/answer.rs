@@ -100,7 +100,7 @@ impl Reply {
                 let (ino, handle) = (*nodeid, *handle);
                 [Some(Op::Release { ino, handle }), Some(Op::UndoLookup { ino })]
             }
-            (Manner::Open(ino), Outcome::Opened { handle, .. }) => {
+            (Manner::Open(ino), Outcome::Opened { handle, .. } | Outcome::Passthrough { handle, .. }) => {
                 [Some(Op::Release { ino, handle: *handle }), None]
             }
             (Manner::OpenDir(ino), Outcome::Opened { handle, .. }) => {

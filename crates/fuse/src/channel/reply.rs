@@ -86,6 +86,11 @@ pub(super) fn encode(shape: Shape, outcome: Outcome, has_locks: bool) -> Result<
         (Shape::Open, Outcome::Opened { handle, keep_cache, direct }) => {
             open_out(&mut message, handle, keep_cache, direct, has_locks);
         }
+        (Shape::Open, Outcome::Passthrough { handle, backing, direct }) => {
+            let noflush = if has_locks { 0 } else { fopen::NOFLUSH };
+            let direct = if direct { fopen::DIRECT_IO } else { 0 };
+            message.u64(handle.0).u32(fopen::PASSTHROUGH | noflush | direct).u32(backing);
+        }
         (Shape::Bytes, Outcome::Bytes(bytes)) => {
             moved = bytes.len() as u64;
             message = Message(bytes);

@@ -73,6 +73,8 @@ pub(super) mod fopen {
     pub const CACHE_DIR: u32 = 1 << 3;
     /// A close sends no FLUSH (Linux 5.16).
     pub const NOFLUSH: u32 = 1 << 5;
+    /// Reads and mappings go to a backing file (Linux 6.9).
+    pub const PASSTHROUGH: u32 = 1 << 7;
 }
 
 /// Of READ: it is on behalf of a process. The kernel fills its page cache without this.

@@ -33,7 +33,9 @@ fn part() {
     if part != "engine" {
         set_parent_process_death_signal(Some(Signal::KILL)).expect("ends with the test");
     }
-    let plans = || vec![Plan { dir: folder.join("mount"), volume: "tested".to_string(), is_shared: false }];
+    let plans = || {
+        vec![Plan { dir: folder.join("mount"), volume: "tested".to_string(), features: Default::default() }]
+    };
     match part.as_str() {
         "engine" => engine(&folder),
         "holder" => keep(&folder, Start::Mount(plans()), None),

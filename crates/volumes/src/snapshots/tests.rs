@@ -145,8 +145,8 @@ async fn bad_requests_are_explained_and_change_nothing() {
     world.refuses(take("auto-1", &[a]), Kind::Invalid, "reserved").await;
     world.refuses(take("a@b", &[a]), Kind::Invalid, "invalid snapshot name").await;
     world.refuses(clone(b, Some(1), "c", 8 * MIB), Kind::NotFound, "snapshot 1 of volume b").await;
-    world.refuses(clone(a, Some(1), "c", MIB), Kind::Invalid, "at least 8 MiB").await;
-    world.refuses(clone(a, None, "c", MIB), Kind::Invalid, "at least 8 MiB").await;
+    world.refuses(clone(a, Some(1), "c", MIB), Kind::Invalid, "at least 8.0 MiB").await;
+    world.refuses(clone(a, None, "c", MIB), Kind::Invalid, "at least 8.0 MiB").await;
     world.refuses(clone(a, Some(1), "b", 8 * MIB), Kind::Exists, "not such a clone").await;
     let settings = Settings {
         snapshot_schedule: Some("1h:2".into()),

@@ -21,6 +21,10 @@ const POINTS_MAX: u32 = 60;
 /// With fewer an engine was hardly ever ended in the midst of it.
 const POINTS_MIN: u32 = 2;
 
+/// How often a change is repeated that has reached too few points. The calls are counted for each thread, and the threads may share
+/// them so that none makes enough.
+const REPEATS_MAX: u32 = 20;
+
 /// A change of a mount.
 pub struct Change {
     pub name: &'static str,
@@ -45,7 +49,8 @@ pub const CHANGES: &[Change] = &[
 /// comes to the end of the change.
 pub fn ended_at_each(served: &Served, change: &Change) -> anyhow::Result<()> {
     let folder = served.mount().join("change");
-    for point in 1..=POINTS_MAX {
+    let (mut point, mut repeats) = (1, 0);
+    while point <= POINTS_MAX {
         fs::create_dir(&folder).context("make a folder")?;
         (change.prepare)(&folder)?;
         let engine = served.engine()?.pid;
@@ -54,7 +59,11 @@ pub fn ended_at_each(served: &Served, change: &Change) -> anyhow::Result<()> {
         drop(tracer);
         made?;
         fs::remove_dir_all(&folder).context("remove the folder")?;
-        if served.engine()?.pid == engine {
+        if served.engine()?.pid != engine {
+            point += 1;
+        } else if point <= POINTS_MIN && repeats < REPEATS_MAX {
+            repeats += 1;
+        } else {
             println!("points: {}: {} points", change.name, point - 1);
             ensure!(point > POINTS_MIN, "void: nothing was ended in the midst of it");
             return Ok(());

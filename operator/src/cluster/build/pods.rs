@@ -283,7 +283,12 @@ fn command(plan: &Plan<'_>, component: Component) -> Vec<String> {
             let capacity = storage.and_then(|storage| storage.directory.as_ref()?.size.as_ref()?.bytes());
             command.extend(capacity.map(|bytes| format!("--capacity={bytes}")));
         }
-        Component::Client => command.push(format!("--metadata={seeds}")),
+        Component::Client => {
+            command.push(format!("--metadata={seeds}"));
+            let size =
+                plan.cluster.spec.client.as_ref().and_then(|client| client.file_cache.as_ref()?.bytes());
+            command.extend(size.filter(|bytes| *bytes > 0).map(|bytes| format!("--file-cache={bytes}")));
+        }
     }
     command
 }

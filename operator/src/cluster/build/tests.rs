@@ -62,6 +62,19 @@ fn every_part_is_a_kind_that_kubernetes_knows() {
 }
 
 #[test]
+fn clients_have_a_file_cache_only_if_it_has_a_size() {
+    for (size, flag) in [(None, None), (Some("0"), None), (Some("1Gi"), Some("--file-cache=1073741824"))] {
+        let client = Client { file_cache: size.map(Into::into), ..Client::default() };
+        with_plan(ClusterSpec { client: Some(client), ..ClusterSpec::default() }, |plan| {
+            let workload = workload(plan, Component::Client);
+            let mut words =
+                container(&workload)["command"].as_array().into_iter().flatten().filter_map(Value::as_str);
+            assert_eq!(words.find(|word| word.starts_with("--file-cache")), flag);
+        });
+    }
+}
+
+#[test]
 fn what_the_resource_says_reaches_the_pods() {
     let storage = Storage {
         node_selector: [("disks".to_owned(), "many".to_owned())].into(),

@@ -142,6 +142,7 @@ impl Parts {
             Query::RowsAt { keys: self.list(name) },
             Query::Time,
             Query::Placement(crate::PlacementQuery::Parts { volume, from: (ino, self.n), look: max }),
+            Query::Snapshots(crate::SnapshotQuery::Held { volume, cursor: self.bytes.clone(), look: max }),
         ]
     }
 
@@ -207,6 +208,10 @@ impl Parts {
             Answer::Placement(crate::PlacementAnswer::Extents {
                 rows: self.list(self.extent_row()),
                 next: Some(self.extent()),
+            }),
+            Answer::Snapshots(crate::SnapshotAnswer::Changes {
+                changes: Vec::new(),
+                next: Some(self.bytes.clone()),
             }),
         ]
     }
