@@ -162,7 +162,13 @@ fn lookups(unmounted: &Up, rounds: usize) -> anyhow::Result<[f64; 2]> {
         last = next;
     }
     let mut up = unmounted.clone();
-    up.args.extend(["--shared".into(), "--consistency=uncached".into()]);
+    up.args.push("--consistency=uncached".into());
+    // A volume with two mounts is shared.
+    for volume in [last.as_str(), "large"] {
+        let second = up.mount.with_file_name(format!("second-{volume}"));
+        fs::create_dir(&second)?;
+        up.args.push(format!("--mount={volume}={}", second.display()));
+    }
     let mounts = [up.also_mount(&last)?, up.also_mount("large")?];
     let served = up.start()?;
     let rates = in_turns(rounds, |turn, round| {
