@@ -117,7 +117,8 @@ impl Vfs {
             }
             // Compaction brings back no byte of the volume or of a quota, only of the disks.
             let may_come = only_disks_are_full && self.compaction.may_find_room();
-            if waits == 0 && !may_come || self.compaction.walks() > walks + WALKS_MAX {
+            let has_walked_enough = self.compaction.walks() > walks + WALKS_MAX;
+            if waits == 0 && !may_come || has_walked_enough && !(only_disks_are_full && is_announced) {
                 // If flushing failed for another reason that is the one to tell.
                 return Err(flushed.err().map_or(self.full(&charge, growth), |failed| failed.errno));
             }
