@@ -66,11 +66,27 @@ spec:
                 description: The PersistentVolumeClaim for which the volume was provisioned, as `namespace/name`.
                 nullable: true
                 type: string
+              compression:
+                description: 'Compression of new data: `none`, `lz4` or `zstd`. Default: `none`.'
+                maxLength: 32
+                nullable: true
+                pattern: (?i)^ *(none|lz4|zstd) *$
+                type: string
               consistency:
                 description: 'Consistency mode when several nodes can mount the volume: `strict`, `cached`, `close-to-open` or `uncached`. Immutable. Default: `strict`.'
                 maxLength: 32
                 nullable: true
                 pattern: (?i)^ *(strict|cached|close-to-open|uncached) *$
+                type: string
+              dedupe:
+                description: 'Whether new data is deduplicated. Default: false.'
+                nullable: true
+                type: boolean
+              encryption:
+                description: 'Encryption of file data: `none` or `aes-256-gcm`. The PersistentVolume must name a Secret with the key. Immutable. Default: `none`, or that of the source of a clone.'
+                maxLength: 32
+                nullable: true
+                pattern: (?i)^ *(none|aes-256-gcm) *$
                 type: string
               erase:
                 description: Set to true to move the volume to the trash and then delete this resource. After `trashRetention`, the data is gone for good. Deleting only the resource keeps the volume.
@@ -79,9 +95,9 @@ spec:
                 description: Set to true, with `source`, for a clone that cannot be changed. It skips the trash. Immutable.
                 type: boolean
               redundancy:
-                description: 'Number of data copies, each on a different node: `replica:1` to `replica:8`. Editing it converts the existing data while the volume is in use. Default: the Cluster''s `status.redundancy` at creation.'
+                description: 'Number of data copies, `replica:1` to `replica:8`, or an erasure code such as `ec:4+2`. Each copy or shard is on a different node. Editing it converts the existing data while the volume is in use. Default: the Cluster''s `status.redundancy` at creation.'
                 nullable: true
-                pattern: (?i)^ *replicas? *[:=-]? *[1-8] *$
+                pattern: (?i)^ *replicas? *[:=-]? *[1-8] *$|^ *ec *[:=-]? *[0-9]{1,2} *[+] *[1-7] *$
                 type: string
               rollbackTo:
                 description: Name or handle of one of the volume's snapshots. Each edit rolls the volume back to it once, if no pod has the volume mounted. The replaced content is kept as a Snapshot. See `status.rollback`.
@@ -125,6 +141,8 @@ spec:
               rule: has(self.volumeID) == has(oldSelf.volumeID) && (!has(self.volumeID) || self.volumeID == oldSelf.volumeID)
             - message: 'consistency cannot be changed: it is chosen when the volume is created'
               rule: has(self.consistency) == has(oldSelf.consistency) && (!has(self.consistency) || self.consistency == oldSelf.consistency)
+            - message: 'encryption cannot be changed: copy the files to a new volume instead'
+              rule: has(self.encryption) == has(oldSelf.encryption) && (!has(self.encryption) || self.encryption == oldSelf.encryption)
             - message: 'source cannot be changed: it is chosen when the volume is created'
               rule: has(self.source) == has(oldSelf.source) && (!has(self.source) || self.source == oldSelf.source)
             - message: 'readOnly cannot be changed: clone the volume instead'
@@ -146,6 +164,10 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              compression:
+                description: Compression of new data.
+                nullable: true
+                type: string
               conditions:
                 description: Conditions for `kubectl wait` and other tools. `Ready` is true if the volume can be mounted. `CapacityOK` is false if the disks may fill up before the volume does. `RedundancyChanging` is true until an edit of `spec.redundancy` has taken effect. `SettingsApplied` is false while the snapshot and trash settings of the spec have not taken effect.
                 items:
@@ -185,6 +207,19 @@ spec:
                 description: Consistency mode that the volume was created with.
                 nullable: true
                 type: string
+              dedupe:
+                description: Whether new data is deduplicated.
+                nullable: true
+                type: boolean
+              encryption:
+                description: Encryption of file data.
+                nullable: true
+                type: string
+              keyVersion:
+                description: Version of the master key that protects the volume. Other versions can be removed from the Secret once no volume and no backup needs them.
+                format: int64
+                nullable: true
+                type: integer
               message:
                 description: Human-readable description of a problem. Absent if there is none.
                 nullable: true
@@ -211,7 +246,7 @@ spec:
                 - Deleting
                 type: string
               redundancy:
-                description: Number of data copies, as `replica:N`. It keeps the old value until a change has finished.
+                description: Redundancy, as `replica:N` or `ec:K+M`. It keeps the old value until a change has finished.
                 nullable: true
                 type: string
               rollback:
@@ -254,6 +289,10 @@ spec:
                 type: string
               source:
                 description: Handle of the snapshot or volume from which this volume was cloned.
+                nullable: true
+                type: string
+              stored:
+                description: Disk space that all copies and shards of the volume and its snapshots take.
                 nullable: true
                 type: string
               targetRedundancy:

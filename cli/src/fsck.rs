@@ -251,9 +251,8 @@ async fn check_extents(rows: &dyn Rows, groups: &[Group], findings: &mut Finding
         for (done, row) in live.iter().enumerate() {
             progress.at(done as u64, live.len() as u64);
             let problems = placement::verify::extent(groups, row).await;
-            let copies =
-                groups.iter().find(|group| group.id == row.group).map_or(0, |group| group.slots.len());
-            if problems.len() >= copies.max(1) {
+            let group = groups.iter().find(|group| group.id == row.group);
+            if problems.len() > group.map_or(0, |group| group.redundancy().tolerated()) {
                 lost.insert(row.id);
             }
             for problem in problems {

@@ -27,8 +27,8 @@ pub fn run(what: &OperatorWhat) -> anyhow::Result<ExitCode> {
         OperatorWhat::Crds => print(definitions::yaml())?,
         OperatorWhat::ApplyCrds => on_workers()?.block_on(definitions::apply())?,
         OperatorWhat::MayUninstall => on_workers()?.block_on(uninstall_check::may_uninstall())?,
-        OperatorWhat::Pv { name } => {
-            print(on_workers()?.block_on(static_pv::manifests(&namespace()?, name))?)?;
+        OperatorWhat::Pv { name, secret } => {
+            print(on_workers()?.block_on(static_pv::manifests(&namespace()?, name, secret.as_deref()))?)?;
         }
         OperatorWhat::Erase { cluster, dir } => erase(*cluster, dir)?,
         OperatorWhat::Idle => {

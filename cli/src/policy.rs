@@ -1,11 +1,11 @@
-//! `holdfast policy`: shows and changes the redundancy of a volume.
+//! `holdfast policy`: shows and changes the storage policy of a volume.
 
 use std::process::ExitCode;
 
 use anyhow::bail;
 use daemon::runtime::on_this_thread;
 use serde::Serialize;
-use status::admin::{AdminAnswer, AdminRequest, JobKind, JobReport};
+use status::admin::{AdminAnswer, AdminRequest, JobKind, JobReport, PathRule, Policy};
 
 use crate::args::{PolicyArgs, PolicyWhat};
 use crate::job::{follow, job_table};
@@ -16,9 +16,12 @@ use crate::text::{escaped, time};
 
 /// The output of `policy get --json`.
 #[derive(Serialize)]
-struct Policy<'a> {
+struct Shown<'a> {
     volume: &'a str,
-    redundancy: String,
+    #[serde(flatten)]
+    policy: Policy,
+    /// The directories and files with a policy of their own.
+    paths: Vec<PathRule>,
     /// The job that is converting existing data.
     job: Option<JobReport>,
 }
@@ -29,20 +32,58 @@ pub fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
     on_this_thread()?.block_on(async {
         match &args.what {
             PolicyWhat::Get { volume, json } => get(&server, volume, *json).await,
-            PolicyWhat::Set { volume, redundancy, wait } => {
-                match server
-                    .start(AdminRequest::SetRedundancy { volume: volume.clone(), copies: *redundancy })
-                    .await?
-                {
-                    Some(job) => follow(&server, job, *wait).await,
-                    None => print_line(format_args!("{}: already replica:{redundancy}", escaped(volume))),
+            PolicyWhat::Set { volume, path: Some(path), redundancy, compression, dedupe, wait, .. } => {
+                let rule = PathRule {
+                    path: path.clone(),
+                    redundancy: redundancy.map(|redundancy| redundancy.to_string()),
+                    compression: compression.map(|method| method.to_string()),
+                    dedupe: *dedupe,
+                };
+                set_path(&server, volume, rule, *wait).await
+            }
+            PolicyWhat::Unset { volume, path, wait } => {
+                set_path(&server, volume, PathRule { path: path.clone(), ..PathRule::default() }, *wait).await
+            }
+            PolicyWhat::Set { volume, path: None, redundancy, compression, dedupe, wait, encryption: _ } => {
+                // The redundancy comes first, because it is the one that the cluster may refuse.
+                let job = match redundancy {
+                    Some(redundancy) => {
+                        let set = AdminRequest::SetRedundancy {
+                            volume: volume.clone(),
+                            redundancy: redundancy.to_string(),
+                        };
+                        Some((redundancy, server.start(set).await?))
+                    }
+                    None => None,
+                };
+                if compression.is_some() || dedupe.is_some() {
+                    let compression = compression.map(|method| method.to_string());
+                    server
+                        .ask(AdminRequest::SetReduction {
+                            volume: volume.clone(),
+                            compression,
+                            dedupe: *dedupe,
+                        })
+                        .await?;
+                    let Policy { compression, dedupe, .. } = policy(&server, volume).await?;
+                    print_line(format_args!(
+                        "{}: new data gets compression {compression} and dedupe {dedupe}",
+                        escaped(volume)
+                    ))?;
+                }
+                match job {
+                    Some((_, Some(job))) => follow(&server, job, *wait).await,
+                    Some((redundancy, None)) => {
+                        print_line(format_args!("{}: already {redundancy}", escaped(volume)))
+                    }
+                    None => Ok(()),
                 }
             }
             PolicyWhat::History { volume, json } => {
                 let jobs = changes(&server, volume).await?;
                 if jobs.is_empty() {
                     // Fails for a misspelled name.
-                    copies(&server, volume).await?;
+                    policy(&server, volume).await?;
                 }
                 if *json { print_json(&jobs) } else { print(history(&jobs)) }
             }
@@ -51,29 +92,68 @@ pub fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn copies(server: &Server, volume: &str) -> anyhow::Result<u8> {
+async fn policy(server: &Server, volume: &str) -> anyhow::Result<Policy> {
     match server.ask(AdminRequest::Policy { volume: volume.to_string() }).await? {
-        AdminAnswer::Policy { copies } => Ok(copies),
+        AdminAnswer::Policy(policy) => Ok(policy),
         _ => bail!(UNEXPECTED),
     }
 }
 
-/// The jobs that changed the volume's redundancy, oldest first.
+async fn paths(server: &Server, volume: &str) -> anyhow::Result<Vec<PathRule>> {
+    match server.ask(AdminRequest::PathPolicies { volume: volume.to_string() }).await? {
+        AdminAnswer::PathPolicies { rules } => Ok(rules),
+        _ => bail!(UNEXPECTED),
+    }
+}
+
+async fn set_path(server: &Server, volume: &str, rule: PathRule, wait: bool) -> anyhow::Result<()> {
+    match server.start(AdminRequest::SetPathPolicy { volume: volume.to_string(), rule }).await? {
+        Some(job) => follow(server, job, wait).await,
+        None => match paths(server, volume).await? {
+            rules if rules.is_empty() => {
+                print_line(format_args!("{}: no path has a policy", escaped(volume)))
+            }
+            rules => print(path_table(rules)),
+        },
+    }
+}
+
+fn path_table(rules: Vec<PathRule>) -> Table {
+    let mut table = Table::new(&["PATH", "REDUNDANCY", "COMPRESSION", "DEDUPE"]);
+    for PathRule { path, redundancy, compression, dedupe } in rules {
+        let options = [redundancy, compression, dedupe.map(|dedupe| dedupe.to_string())];
+        let [redundancy, compression, dedupe] =
+            options.map(|option| option.unwrap_or_else(|| "inherited".into()));
+        table.row([path, redundancy, compression, dedupe]);
+    }
+    table
+}
+
+/// The jobs that changed the volume's policy, oldest first.
 async fn changes(server: &Server, volume: &str) -> anyhow::Result<Vec<JobReport>> {
     let (mut jobs, _) = server.jobs().await?;
-    jobs.retain(|job| job.kind == JobKind::Redundancy && job.target == volume);
+    jobs.retain(|job| matches!(job.kind, JobKind::Redundancy | JobKind::Reduction) && job.target == volume);
     Ok(jobs)
 }
 
 async fn get(server: &Server, volume: &str, json: bool) -> anyhow::Result<()> {
-    let redundancy = format!("replica:{}", copies(server, volume).await?);
-    let job = changes(server, volume).await?.pop().filter(|job| job.state.is_active());
+    let (policy, paths) = (policy(server, volume).await?, paths(server, volume).await?);
+    let job = changes(server, volume).await?.into_iter().rfind(|job| job.state.is_active());
     if json {
-        return print_json(&Policy { volume, redundancy, job });
+        return print_json(&Shown { volume, policy, paths, job });
     }
-    let mut table = Table::new(&["VOLUME", "REDUNDANCY"]);
-    table.row([volume.to_string(), redundancy]);
+    let Policy { redundancy, compression, encryption, dedupe, key_version, data_size } = policy;
+    let encryption = key_version.map_or(encryption.clone(), |version| format!("{encryption}, key {version}"));
+    let mut table =
+        Table::new(&["VOLUME", "REDUNDANCY", "COMPRESSION", "DEDUPE", "ENCRYPTION", "DATA", "STORED"]);
+    let sizes = data_size
+        .map(|size| [size.logical_bytes, size.stored_bytes].map(|bytes| types::ByteSize(bytes).to_string()));
+    let [data, stored] = sizes.unwrap_or_else(|| ["-".into(), "-".into()]);
+    table.row([volume.to_string(), redundancy, compression, dedupe.to_string(), encryption, data, stored]);
     print(table)?;
+    if !paths.is_empty() {
+        print(format_args!("\n{}", path_table(paths)))?;
+    }
     job.map_or(Ok(()), |job| print(format_args!("\n{}", job_table(&[job]))))
 }
 

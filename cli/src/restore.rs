@@ -24,7 +24,7 @@ use metadata::owner::{self, Owner};
 use metadata::{Head, Offline, Reader, Restored, Service};
 use namespace::{Answer, Command, Envelope, ExtentRow, Query, Reply, Rows, SlotState, query};
 use node_agent::{NodeAgent, OpenError, offline};
-use types::{Epoch, ExtentId, Nanos, SessionId, VolumeId};
+use types::{Epoch, ExtentId, FragmentId, Nanos, SessionId, VolumeId};
 use uuid::Uuid;
 
 use crate::args::RestoreArgs;
@@ -209,12 +209,11 @@ fn compare(rows: &dyn Rows, agent: &NodeAgent) -> anyhow::Result<Vec<Damaged>> {
     else {
         bail!("unexpected result of the volume query");
     };
-    // A clone follows the volumes whose extents it shares.
     volumes.sort_by_key(|volume| volume.id);
-    let (mut damaged, mut lost) = (Vec::new(), BTreeSet::<ExtentId>::new());
+    let mut lost = BTreeSet::<ExtentId>::new();
     let mut progress = Progress::new("extents checked");
     let mut done = 0;
-    for volume in volumes {
+    for volume in &volumes {
         namespace::extents(rows, volume.id, &mut |row, alive| {
             if alive && is_lost(&row, &groups, agent) {
                 lost.insert(row.id);
@@ -224,17 +223,39 @@ fn compare(rows: &dyn Rows, agent: &NodeAgent) -> anyhow::Result<Vec<Damaged>> {
             true
         })
         .context("cannot read the extents")?;
+    }
+    remove_moved(&mut lost, agent);
+    let mut damaged = Vec::new();
+    for volume in &volumes {
         damaged.extend(damage::files(rows, volume.id, &lost)?);
     }
     Ok(damaged)
 }
 
-/// Whether every disk that should have the extent is here, and none has it.
+/// Removes the extents that a job has moved since the backup. The next start finds them at their new locations.
+fn remove_moved(lost: &mut BTreeSet<ExtentId>, agent: &NodeAgent) {
+    let mut locations = BTreeMap::<FragmentId, BTreeSet<u8>>::new();
+    for disk in agent.disks() {
+        disk.store().each_fragment(&mut |id, _| {
+            if lost.contains(&id.extent) {
+                locations.entry(FragmentId { index: 0, ..*id }).or_default().insert(id.index);
+            }
+        });
+    }
+    for (location, indexes) in locations {
+        if indexes.len() >= location.kind.needed().into() {
+            lost.remove(&location.extent);
+        }
+    }
+}
+
+/// Whether too few of the disks that should have the extent have it, or are not here to tell.
 fn is_lost(row: &ExtentRow, groups: &[Group], agent: &NodeAgent) -> bool {
     let Some(group) = groups.iter().find(|group| group.id == row.group) else { return true };
-    let mut slots = group.slots.iter().enumerate().filter(|(_, slot)| slot.state == SlotState::In);
-    slots.all(|(index, slot)| {
+    let slots = group.slots.iter().enumerate().filter(|(_, slot)| slot.state == SlotState::In);
+    let may_have = slots.filter(|(index, slot)| {
         let here = agent.disks().iter().find(|disk| disk.store().disk() == slot.disk);
-        here.is_some_and(|disk| disk.store().entry(&group.fragment(row.id, row.layout, index)).is_none())
-    })
+        here.is_none_or(|disk| disk.store().entry(&group.fragment(row.id, row.layout, *index)).is_some())
+    });
+    may_have.count() < group.needed.into()
 }

@@ -211,6 +211,15 @@ fn for_people(report: &Report) -> String {
         text.push_str(&format!("{}\n", escaped(&line)));
     }
     text.extend(report.metadata.as_ref().and_then(level_text));
+    let size =
+        report.metadata.as_ref().and_then(|metadata| metadata.data_size).filter(|size| size.stored_bytes > 0);
+    text.extend(size.map(|size| {
+        format!(
+            "{} of file data takes {} on the disks\n",
+            ByteSize(size.logical_bytes),
+            ByteSize(size.stored_bytes)
+        )
+    }));
     text.extend(report.metadata.as_ref().map(|metadata| kept_text(&metadata.snapshots)));
     if let Some(certificate) = &report.certificate {
         // Warnings are part of `why`.

@@ -23,9 +23,30 @@ pub fn run(args: &VolumeArgs) -> anyhow::Result<ExitCode> {
             VolumeWhat::List { deleted, json: true } => print_json(&list(&server, *deleted).await?),
             VolumeWhat::List { deleted: false, .. } => print(table(&list(&server, false).await?)),
             VolumeWhat::List { deleted: true, .. } => print(deleted::table(&list(&server, true).await?)),
-            VolumeWhat::Create { target, size, redundancy, consistency, json } => {
+            VolumeWhat::Create {
+                target,
+                size,
+                redundancy,
+                compression,
+                encryption,
+                dedupe,
+                consistency,
+                json,
+            } => {
+                let (redundancy, compression, encryption, dedupe) =
+                    (*redundancy, *compression, *encryption, *dedupe);
+                let policy = types::VolumeOptions {
+                    redundancy,
+                    compression,
+                    encryption,
+                    dedupe,
+                    ..Default::default()
+                };
+                let options =
+                    policy.extensions().into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
                 let consistency = consistency.map(|mode| mode.to_string());
-                let create = VolumeChange::Create { bytes: size.0, copies: *redundancy, consistency };
+                let create =
+                    VolumeChange::Create { bytes: size.0, copies: policy.copies(), consistency, options };
                 show(change(&server, target, create).await?, *json)
             }
             VolumeWhat::Resize { target, size, json } => {

@@ -32,7 +32,7 @@ pub(crate) fn spawn<W: Future<Output = ()> + Send + 'static>(
         };
         tokio::select! {
             () = works => {}
-            () = follow_copies(session, &extents, clock.as_ref()) => {}
+            () = follow_options(session, &extents, clock.as_ref()) => {}
             () = settle(session, &extents, clock.as_ref()) => {}
         }
     })
@@ -60,15 +60,15 @@ async fn settle(session: &Session, extents: &Extents, clock: &dyn Clock) {
     }
 }
 
-/// Reads the volume's number of copies from the service, never from the mount's cached rows.
-async fn follow_copies(session: &Session, extents: &Extents, clock: &dyn Clock) {
+/// Reads the volume's options from the service, never from the mount's cached rows.
+async fn follow_options(session: &Session, extents: &Extents, clock: &dyn Clock) {
     loop {
         clock.sleep(BEAT).await;
-        // After an error the mount keeps its number, and `settle` notices if the session is over.
+        // After an error the mount keeps its options, and `settle` notices if the session is over.
         if let Ok(Answer::Volume(volume)) =
             session.read(Query::Volume { volume: session.info().volume }).await
         {
-            extents.set_copies(volume.options.copies);
+            extents.follow(&volume.options);
         }
     }
 }

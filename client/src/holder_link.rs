@@ -169,6 +169,14 @@ impl Link {
         self.memory(mount, name("cached"), "holdfast-cached-files")
     }
 
+    /// The same for the key of an encrypted volume. Unless it `is_needed`, only memory that an earlier engine has made is returned.
+    pub fn volume_key(&self, mount: u32, is_needed: bool) -> io::Result<Option<OwnedFd>> {
+        match is_needed {
+            true => self.memory(mount, name("key"), "holdfast-volume-key").map(Some),
+            false => Ok(self.item(mount, name("key"))),
+        }
+    }
+
     fn memory(&self, mount: u32, name: holder::Name, label: &str) -> io::Result<OwnedFd> {
         if let Some(memory) = self.item(mount, name.clone()) {
             return Ok(memory);

@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `start`, `mount`, `shared` | one mount: opening and resuming, flushing and stopping, a mount of a shared volume |
 //! | `heartbeat`, `figures` | a mount's periodic work, and its counters |
+//! | `keys` | the key of an encrypted volume |
 //! | `snapshots` | the flush that the metadata service requests before a snapshot |
 //! | `mounts`, `mounted` | all mounts of an engine; one of them with its volume |
 //! | `holder_link` | the connection to the holder, which keeps the mounts' descriptors |
@@ -23,6 +24,7 @@
 mod figures;
 mod heartbeat;
 pub mod holder_link;
+mod keys;
 mod mount;
 mod mounted;
 pub mod mounts;
@@ -41,6 +43,7 @@ pub use fuse::{
     BUCKETS, Ended, Failures, HeldMount, LATENCY_BOUNDS_US, MountError, OpFigures, OpKind, UnmountError,
     User, check_mount_point, request_memory, sync,
 };
+pub use keys::{Keys, UnlockError, read_key_file};
 pub use mount::{FlushError, Mount, StopError};
 pub use mounted::Mounted;
 pub use report::mount_report;

@@ -2,11 +2,13 @@
 
 use std::path::Path;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use arena::Arena;
 use clock::Clock;
 use file_cache::CachedMount;
 use fuse::{Ended, UnmountError, User};
+use futures_util::FutureExt;
 use meta_client::{SessionError, WriteBackClient};
 use shared_mount::SharedMount;
 use tokio::sync::{Mutex, oneshot};
@@ -17,6 +19,12 @@ use vfs::Vfs;
 use crate::figures::Figures;
 use crate::start::OpenVolume;
 use crate::{heartbeat, snapshots};
+
+/// The pause of deduplication while it has nothing to do.
+const DEDUPE_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long an unmount waits for the deduplication of the last writes.
+const DEDUPE_AT_STOP: Duration = Duration::from_secs(5);
 
 /// A mounted volume.
 ///
@@ -30,6 +38,8 @@ pub struct Mount {
     vfs: Arc<Vfs>,
     arena: Arc<Arena>,
     session: Arc<WriteBackClient>,
+    /// The master keys that were last found to protect the volume.
+    master: Mutex<Option<codec::MasterKeys>>,
     /// Until it is stopped.
     loops: Mutex<Option<Loops>>,
 }
@@ -40,6 +50,7 @@ struct Loops {
     flusher: JoinHandle<()>,
     counting: JoinHandle<()>,
     stop_flusher: oneshot::Sender<()>,
+    /// Compaction and deduplication.
     compactor: JoinHandle<()>,
     stop_compactor: oneshot::Sender<()>,
     /// The poll for recalls or, on an exclusive mount, for flush requests.
@@ -105,9 +116,13 @@ impl Mount {
         // A shared mount compacts in its heartbeat.
         let is_exclusive = shared.is_none();
         let compactor = tokio::spawn(async move {
-            if is_exclusive {
-                compacted.run_compactor(stop).await;
-            }
+            let stop = stop.shared();
+            let compact = async {
+                if is_exclusive {
+                    compacted.run_compactor(stop.clone()).await;
+                }
+            };
+            tokio::join!(compact, deduplicate(&compacted, stop.clone()));
         });
         let loops = Mutex::new(Some(Loops {
             heartbeat,
@@ -118,7 +133,7 @@ impl Mount {
             stop_compactor,
             poll,
         }));
-        Mount { kernel, shared, cached, vfs, arena, session, loops }
+        Mount { kernel, shared, cached, vfs, arena, session, master: Mutex::default(), loops }
     }
 
     /// The mount point as the mount table shows it.
@@ -162,6 +177,16 @@ impl Mount {
     /// Takes the limits of a directory, or of the volume, away; as [`Mount::set_quota`], and `ENODATA` if there are none.
     pub async fn remove_quota(&self, dir: Ino) -> Result<(), Errno> {
         self.vfs.remove_quota(dir).await
+    }
+
+    /// Wraps the key of an encrypted volume with the current master key, if the master keys have changed.
+    pub async fn rewrap(&self, master: &codec::MasterKeys) -> Result<(), crate::UnlockError> {
+        let mut previous = self.master.lock().await;
+        if previous.as_ref() != Some(master) && self.vfs.is_encrypted() {
+            crate::keys::unwrap(self.session.session(), master, previous.as_ref()).await?;
+            *previous = Some(master.clone());
+        }
+        Ok(())
     }
 
     /// What the mount has done and holds.
@@ -234,6 +259,11 @@ impl Mount {
             tracing::error!(%error, "compaction panicked");
         }
         let flushed = self.vfs.flush_everything().await;
+        let deadline = tokio::time::Instant::now() + DEDUPE_AT_STOP;
+        while flushed.is_ok()
+            && tokio::time::Instant::now() < deadline
+            && self.vfs.deduplicate().await == Ok(true)
+        {}
         heartbeat.abort();
         if let Err(error) = flushed {
             if let Err(error) = self.session.sync().await {
@@ -249,6 +279,16 @@ impl Mount {
         // Only now: other mounts may be waiting for a lease until the session is closed.
         poll.abort();
         Ok(closed?)
+    }
+}
+
+/// Deduplicates new data until it is told to stop. What fails stays duplicated.
+async fn deduplicate(vfs: &Vfs, stop: impl Future<Output = ()> + Clone) {
+    loop {
+        let pause = if vfs.deduplicate().await == Ok(true) { Duration::ZERO } else { DEDUPE_PAUSE };
+        if tokio::time::timeout(pause, stop.clone()).await.is_ok() {
+            return;
+        }
     }
 }
 

@@ -25,6 +25,13 @@ pub struct Mounted {
 }
 
 impl Mounted {
+    /// As [`Mount::rewrap`]. A failure is logged, and the mount works on with the key that it has.
+    pub(crate) async fn rewrap(&self, master: &codec::MasterKeys) {
+        if let Err(error) = self.mount.rewrap(master).await {
+            request_id::warn_limited!(volume = self.name, %error, "the next mount of this volume will fail with these master keys; restore the previous ones");
+        }
+    }
+
     /// The volume's figures now.
     pub async fn volume(&self, service: &dyn MetaService) -> anyhow::Result<VolumeInfo> {
         match service

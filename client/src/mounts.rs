@@ -5,16 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fmt;
 use std::os::fd::AsFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
 use budget::MemoryPlan;
 use clock::Clock;
+use codec::MasterKeys;
 use daemon::tuning::Tuning;
 use extents::Placement;
 use meta_client::{MetaService, OpenSessionError, ResumeError, SessionError};
-use namespace::SessionInfo;
+use namespace::{Answer, Query, SessionInfo};
 use placement::Driver;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -25,7 +26,7 @@ use volumes::{Volumes, find_volume, open_volume};
 
 use crate::holder_link::{Link, Name};
 use crate::mounted::Mounted;
-use crate::{DiskReservations, FileCache, Memory, MountOptions, Opened, StartError};
+use crate::{DiskReservations, FileCache, Keys, Memory, MountOptions, Opened, StartError, read_key_file};
 
 /// The most memory of accepted writes of one mount, unless a test wants less. All of them share one budget.
 const ARENA_BYTES: u64 = 64 << 20;
@@ -35,6 +36,9 @@ const READERS: usize = 2;
 
 /// How long to wait for a volume that another node has mounted. This is longer than it takes to fence a failed node.
 const PATIENCE: Duration = Duration::from_secs(20);
+
+/// How often the key file is read for a new version.
+const KEY_FILE_CHECK: Duration = Duration::from_secs(2);
 
 /// The delay before a failed flush is retried.
 const RETRY: Duration = Duration::from_secs(1);
@@ -71,6 +75,8 @@ pub struct Common {
     pub new_volumes: VolumeOptions,
     /// The mode of all shared mounts, or `None` for the option of each volume.
     pub consistency: Option<Consistency>,
+    /// The file with the master keys of encrypted volumes.
+    pub key_file: Option<std::path::PathBuf>,
     /// The copies of files of read-only volumes.
     pub file_cache: Arc<FileCache>,
     /// Metadata and disks are this process's own.
@@ -93,6 +99,8 @@ pub struct Mounts {
     served: Mutex<BTreeMap<u32, Arc<Mounted>>>,
     /// The sessions of those, and of others that are about to be served.
     sessions: Mutex<BTreeMap<u32, (VolumeId, SessionId)>>,
+    /// The master keys that a CSI driver has last sent for each volume, until it is detached.
+    offered: Mutex<BTreeMap<VolumeId, MasterKeys>>,
     /// They cannot be used any more.
     ended: Mutex<BTreeSet<u32>>,
     tell_ended: mpsc::UnboundedSender<u32>,
@@ -128,6 +136,7 @@ impl Mounts {
             common,
             served: Mutex::default(),
             sessions: Mutex::default(),
+            offered: Mutex::default(),
             ended: Mutex::default(),
             tell_ended,
             hear_ended: tokio::sync::Mutex::new(hear_ended),
@@ -144,7 +153,13 @@ impl Mounts {
                 mounts.common.link.let_go(number);
                 continue;
             }
-            match mounts.open(number, &name, found.remove(&number)).await {
+            let left = found.remove(&number);
+            let is_new = left.is_none();
+            match mounts.open(number, &name, left).await {
+                // Nothing uses the mounts yet, so the user gets the error instead of a dead mount.
+                Err(error) if is_new && matches!(error.downcast_ref(), Some(StartError::Locked { .. })) => {
+                    return Err(error);
+                }
                 Ok((volume, one)) => opened.push((number, name, volume, one)),
                 // It was unmounted before.
                 Err(error) if is_closed(&error) && !mounts.common.link.is_mounted(number) => {
@@ -187,6 +202,9 @@ impl Mounts {
                 .await
                 .with_context(|| format!("cannot serve volume {name}"))?;
         }
+        if let Some(path) = mounts.common.key_file.clone() {
+            tokio::spawn(follow_key_file(Arc::downgrade(&mounts), path));
+        }
         Ok(mounts)
     }
 
@@ -210,7 +228,8 @@ impl Mounts {
             let ours: Vec<_> = locked(&self.sessions).values().copied().collect();
             close_left(service.as_ref(), volume, *node, &ours).await?;
         }
-        let options = self.options(number, name, left.is_some())?;
+        let keys = self.keys(number, volume, left.is_some()).await?;
+        let options = MountOptions { keys, ..self.options(number, name, left.is_some())? };
         let opened = match left {
             None => {
                 let is_shared = options.kept.agreed.is_shared();
@@ -226,6 +245,41 @@ impl Mounts {
         let SessionInfo { volume, session, .. } = opened.session();
         locked(&self.sessions).insert(number, (volume, session));
         Ok((volume, opened))
+    }
+
+    /// How a mount gets its key, if the volume is encrypted.
+    async fn keys(&self, number: u32, volume: VolumeId, was_served: bool) -> anyhow::Result<Option<Keys>> {
+        let offered = locked(&self.offered).get(&volume).cloned();
+        let is_needed = !was_served && {
+            let answer = self.service().read(Query::Volume { volume }).await?;
+            matches!(answer, Answer::Volume(volume) if volume.options.is_encrypted())
+        };
+        let key_file = self.common.key_file.as_deref().filter(|_| is_needed && offered.is_none());
+        if is_needed || self.common.link.volume_key(number, false).is_ok_and(|kept| kept.is_some()) {
+            process::forbid_core_dumps();
+        }
+        let master = offered.or(key_file.map(read_key_file).transpose()?);
+        let memory = self
+            .common
+            .link
+            .volume_key(number, is_needed)
+            .context("cannot set up the memory for the volume's key")?;
+        Ok(memory.map(|memory| Keys { master, memory: memory.into() }))
+    }
+
+    /// Takes the master keys of a volume from a CSI driver: for its next attach or, if it is mounted, for a rotation.
+    pub(crate) fn offer_keys(&self, volume: VolumeId, master: MasterKeys) {
+        process::forbid_core_dumps();
+        if let Some(one) = self.of(volume) {
+            let master = master.clone();
+            tokio::spawn(async move { one.rewrap(&master).await });
+        }
+        locked(&self.offered).insert(volume, master);
+    }
+
+    /// Forgets the master keys of a volume that the driver has detached.
+    pub(crate) fn forget_keys(&self, volume: VolumeId) {
+        locked(&self.offered).remove(&volume);
     }
 
     /// Another node has the volume, and one of the two does not share it.
@@ -265,6 +319,7 @@ impl Mounts {
         let cached_files = cached_files.context("cannot set up the table of cached files")?;
         Ok(MountOptions {
             kept,
+            keys: None,
             file_cache: cached_files.map(|table| (Arc::clone(&self.common.file_cache), table)),
             open_files: open_files.context("cannot set up the table of open files")?,
             volume: name.to_string(),
@@ -432,6 +487,19 @@ impl Mounts {
     }
 }
 
+/// Wraps the keys of all mounts again when the key file gets a new version.
+async fn follow_key_file(mounts: Weak<Mounts>, path: std::path::PathBuf) {
+    loop {
+        tokio::time::sleep(KEY_FILE_CHECK).await;
+        let Some(all) = mounts.upgrade().map(|mounts| mounts.all()) else { return };
+        // The file may be in the middle of an edit, or was only there for the start.
+        let Ok(master) = read_key_file(&path) else { continue };
+        for one in all {
+            one.rewrap(&master).await;
+        }
+    }
+}
+
 /// Whether everything is stored, and the session is over: closed by an engine before it died, or by the metadata service.
 pub fn is_closed(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(StartError::Closed(_)))
@@ -454,6 +522,7 @@ fn is_its_own(error: &anyhow::Error) -> bool {
                 | StartError::Recover(_)
                 | StartError::Resume { .. }
                 | StartError::OpenFiles(_)
+                | StartError::Locked { .. }
                 | StartError::Adopt(_)
                 | StartError::Replay { .. }
                 | StartError::CommitIntents { .. }

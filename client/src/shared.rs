@@ -46,6 +46,7 @@ pub(crate) async fn open(
     };
     let opened = Arc::clone(session.session());
     let started = async {
+        options.unlock(volume, &opened).await?;
         let arena = create_arena(opened.info(), options, keep)?;
         let (clock, journal) = (Arc::clone(&options.clock), Arc::clone(arena.journal()));
         let client = WriteBackClient::new_shared(

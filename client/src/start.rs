@@ -19,6 +19,7 @@ use tokio::runtime::Handle as Runtime;
 use types::{Consistency, Errno, VolumeId, VolumeOptions};
 use vfs::{DiskReservations, Filesystem, Memory, Parts, Vfs};
 
+use crate::keys::{Keys, UnlockError};
 use crate::mount::Mount;
 use crate::shared;
 
@@ -36,6 +37,8 @@ pub struct MountOptions {
     pub open_files: Option<OwnedFd>,
     /// On a mount with passthrough: the file cache, and memory for the table of its files there, which the holder keeps.
     pub file_cache: Option<(Arc<FileCache>, OwnedFd)>,
+    /// The keys, if the volume is encrypted.
+    pub keys: Option<Keys>,
     /// The volume's name.
     pub volume: String,
     /// The most bytes of memory that accepted writes of this mount may take, at least 2 MiB and whole pages. How much they can
@@ -148,6 +151,15 @@ pub enum StartError {
         #[source]
         source: vfs::FlushAllError,
     },
+    /// The volume is encrypted, and its key is not available.
+    #[error("cannot unlock the encrypted volume '{volume}'")]
+    Locked {
+        /// Which volume.
+        volume: String,
+        /// Why.
+        #[source]
+        source: UnlockError,
+    },
     /// The mount cannot be served.
     #[error(transparent)]
     Kernel(#[from] fuse::ResumeError),
@@ -157,6 +169,16 @@ pub enum StartError {
 }
 
 impl MountOptions {
+    /// Gets the key of an encrypted volume. This must precede the arena, with which the next engine would resume the mount.
+    pub(crate) async fn unlock(&self, volume: &VolumeInfo, session: &Session) -> Result<(), StartError> {
+        let unlocked = match &self.keys {
+            _ if !volume.options.is_encrypted() => Ok(()),
+            Some(keys) => keys.unlock(session).await,
+            None => Err(UnlockError::NoMasterKey),
+        };
+        unlocked.map_err(|source| StartError::Locked { volume: self.volume.clone(), source })
+    }
+
     pub(crate) fn rows(&self) -> WriteBackOptions {
         WriteBackOptions { budget: Arc::clone(&self.memory.rows) }
     }
@@ -234,6 +256,7 @@ async fn open_exclusive(
 ) -> Result<OpenVolume, StartError> {
     let opened = Arc::new(open_session(options, volume.id, patience, Session::open).await?);
     let started = async {
+        options.unlock(volume, &opened).await?;
         let arena = create_arena(opened.info(), options, keep)?;
         let (clock, journal) = (Arc::clone(&options.clock), Arc::clone(arena.journal()));
         let client = WriteBackClient::new(Arc::clone(&opened), clock, options.rows(), journal).await;
@@ -321,7 +344,8 @@ pub async fn resume(options: MountOptions, left: Left) -> Result<Opened, StartEr
     let volume_options = match options.service.read(Query::Volume { volume }).await? {
         Answer::Volume(stored) => stored.options,
         // The volume is deleted, so the session is closed, which the next step reports.
-        _ => VolumeOptions::default(),
+        Answer::Failed(Errno::ENOENT) => VolumeOptions::default(),
+        _ => return Err(StartError::Protocol),
     };
     let resumed = match options.kept.agreed.is_shared() {
         true => shared::resume(&options, &volume_options, &arena, journal).await,
@@ -368,7 +392,11 @@ fn parts(
     // What an earlier engine has sealed and nothing names is garbage, under numbers that are never used again.
     let first = arena.engines_before() * COUNTERS + 1;
     let placement = Arc::clone(&options.placement);
-    let extents = Arc::new(Extents::new(info.volume, info.session, first, placement, volume_options.copies));
+    let extents = Arc::new(Extents::new(info.volume, info.session, first, placement, None));
+    extents.follow(volume_options);
+    if let Some(key) = options.keys.as_ref().and_then(Keys::kept) {
+        extents.unlock(key);
+    }
     let parts = Parts {
         session: Arc::clone(session),
         arena: Arc::clone(arena),
@@ -400,10 +428,12 @@ impl Opened {
             };
             let (MountOptions { kept, threads, clock, file_cache, .. }, runtime) =
                 (options, Runtime::current());
-            let cached = file_cache.filter(|_| volume.is_read_only).map(|(cache, table)| {
-                let device = Box::new(kept.device.try_clone()?);
-                CachedMount::new(Arc::clone(&filesystem), device, &cache, table.into())
-            });
+            let cached = file_cache.filter(|_| volume.is_read_only && !volume.extents.is_encrypted()).map(
+                |(cache, table)| {
+                    let device = Box::new(kept.device.try_clone()?);
+                    CachedMount::new(Arc::clone(&filesystem), device, &cache, table.into())
+                },
+            );
             let cached = cached.transpose().map_err(StartError::OpenFiles)?;
             let filesystem = cached.clone().map_or(filesystem, |cached| cached);
             // It ends with the threads that serve the mount.

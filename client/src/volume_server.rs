@@ -84,8 +84,21 @@ impl<E: Engine> VolumeHandler<E> {
                 let place = MountPoint { dir, way: Way::Privileged, dev, id: mount };
                 attach(guard, VolumeId(volume), place, device, is_shared).await
             }
+            Request::Keys { volume, keys } => {
+                let master = codec::MasterKeys::new(
+                    keys.0.iter().map(|(version, key)| (version.as_str(), key.as_str())),
+                );
+                let master = master.map_err(|error| {
+                    Refusal::new(Kind::Invalid, format!("the volume's Secret is invalid: {error}"))
+                })?;
+                guard.offer_keys(VolumeId(volume), master);
+                Ok(Answer::Done)
+            }
             Request::Flush { volume } => flush(guard, VolumeId(volume)).await,
-            Request::Detach { volume } => detach(guard, VolumeId(volume)).await,
+            Request::Detach { volume } => {
+                guard.forget_keys(VolumeId(volume));
+                detach(guard, VolumeId(volume)).await
+            }
             request => {
                 if let Request::Delete { volume } = &request
                     && let Some(one) = guard.of(VolumeId(*volume))
@@ -133,7 +146,7 @@ async fn attach(
     if let Some(one) = mounts.of(volume) {
         released(&mounts, &one, END_WITHIN).await?;
     }
-    let passthrough = info.options.is_read_only && mounts.has_file_cache();
+    let passthrough = info.options.is_read_only && !info.options.is_encrypted() && mounts.has_file_cache();
     let begun = tokio::task::spawn_blocking(move || {
         let features = fuse_mount::Features { is_shared, passthrough };
         let agreed = fuse_mount::shake_hands_as(std::os::fd::AsFd::as_fd(&device), features)?;
@@ -144,6 +157,9 @@ async fn attach(
     match mounts.attach(volume, &name, begun).await {
         Ok(()) => Ok(Answer::Done),
         Err(error) if error.is::<MountedElsewhere>() => Err(Refusal::new(Kind::InUse, error)),
+        Err(error) if matches!(error.downcast_ref(), Some(crate::StartError::Locked { .. })) => {
+            Err(Refusal::new(Kind::Invalid, format!("{error:#}")))
+        }
         Err(error) => Err(failed(error)),
     }
 }

@@ -204,9 +204,15 @@ impl Controller for Volumes {
     ) -> Result<Response<ControllerModifyVolumeResponse>, Status> {
         let (request, engine) = (request.into_inner(), self.engine.clone());
         let handle = Handle::parse(&request.volume_id)?;
-        let settings = parameters::mutable_settings(&request.mutable_parameters)?;
+        let (options, settings) = parameters::of_attributes_class(&request.mutable_parameters)?;
         blocking(move || {
             engine.check_cluster(handle)?;
+            if !options.is_empty() {
+                engine.ask(
+                    &VolumeRequest::SetPolicy { volume: handle.volume, options },
+                    crate::engine::PATIENCE,
+                )?;
+            }
             engine.ask_volume(&VolumeRequest::Modify { volume: handle.volume, settings })
         })
         .await?;

@@ -156,7 +156,7 @@ async fn what_cannot_be_made_is_refused_in_words_and_nothing_is_made() {
             "\"redundnacy\"",
         ),
         (with_redundancy("replica:0"), Code::InvalidArgument, "use replica:1 to replica:8"),
-        (with_redundancy("ec:4+2"), Code::InvalidArgument, "\"ec:4+2\""),
+        (with_redundancy("ec:1+2"), Code::InvalidArgument, "\"ec:1+2\""),
         (
             CreateVolumeRequest { mutable_parameters: parameters, ..good("a") },
             Code::InvalidArgument,

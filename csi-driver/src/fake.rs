@@ -207,6 +207,7 @@ impl Handler for Fake {
                 (served.dir, served.is_fenced) = (Some(dir), false);
                 devices.insert(volume, device);
             }
+            Request::SetPolicy { volume, .. } | Request::Keys { volume, .. } => _ = known(volumes, volume)?,
             Request::Flush { .. } => return flush_refusal.clone().map_or(Ok(Answer::Done), Err),
             Request::Detach { volume } => {
                 if *checks_mounts && devices.get(&volume).is_some_and(|device| !ends(device)) {

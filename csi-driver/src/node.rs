@@ -100,6 +100,7 @@ impl Node for Mounter {
             let is_shared = is_shared(&request.volume_context, request.volume_capability.as_ref())?;
             let handle = Handle::parse(&request.volume_id)?;
             let _turn = parts.turns.take(handle.volume)?;
+            staged::offer_keys(&parts.engine, handle, &request.secrets)?;
             parts.stage(handle, &place, is_shared)?;
             Ok(NodeStageVolumeResponse {})
         })
@@ -145,10 +146,15 @@ impl Node for Mounter {
                 // The call that had the turn may have published it.
                 if !published::is_published(&target)? {
                     // Kubelet considers the volume staged even if that mount is lost, so stage it again if needed.
+                    staged::offer_keys(&parts.engine, handle, &request.secrets)?;
                     let row = parts.stage(handle, &staging, is_shared)?;
                     published::publish(&staging, &row, &call, access)?;
                     return Ok(NodePublishVolumeResponse {});
                 }
+            }
+            // This is how a new master key reaches a running mount, which needs none itself.
+            if let Err(error) = staged::offer_keys(&parts.engine, handle, &request.secrets) {
+                tracing::debug!(%error, "cannot pass a volume's Secret to the engine");
             }
             published::check_published(&parts.engine, handle)?;
             Ok(NodePublishVolumeResponse {})

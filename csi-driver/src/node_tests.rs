@@ -67,6 +67,7 @@ impl Kubelet {
             staging_target_path: path.to_string(),
             volume_capability: Some(writer()),
             volume_context: context.clone(),
+            secrets: HashMap::new(),
         };
         self.service.node_stage_volume(Request::new(request)).await.map(drop)
     }
@@ -90,6 +91,7 @@ impl Kubelet {
             volume_capability: Some(capability),
             readonly: false,
             volume_context: HashMap::new(),
+            secrets: HashMap::new(),
         };
         self.service.node_publish_volume(Request::new(request)).await.map(drop)
     }

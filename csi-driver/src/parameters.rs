@@ -1,6 +1,6 @@
 //! The parameters of a StorageClass, a VolumeAttributesClass and a snapshot class, checked.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use tonic::Status;
 use types::VolumeOptions;
@@ -25,7 +25,10 @@ pub fn of_volume(class: &Parameters, mutable: &Parameters) -> Result<(VolumeOpti
             set.map_err(|error| Status::invalid_argument(format!("{error} in the {STORAGE_CLASS}")))?;
         }
     }
-    let (base, changed) = (settings(class, STORAGE_CLASS)?, mutable_settings(mutable)?);
+    let (base, (policy, changed)) = (settings(class, STORAGE_CLASS)?, of_attributes_class(mutable)?);
+    for (name, value) in policy {
+        options.set(&name, &value).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    }
     let settings = Settings {
         snapshot_schedule: changed.snapshot_schedule.or(base.snapshot_schedule),
         snapshot_limit: changed.snapshot_limit.or(base.snapshot_limit),
@@ -34,10 +37,24 @@ pub fn of_volume(class: &Parameters, mutable: &Parameters) -> Result<(VolumeOpti
     Ok((options, settings))
 }
 
-/// The settings in a VolumeAttributesClass.
-pub fn mutable_settings(parameters: &Parameters) -> Result<Settings, Status> {
-    check_names(parameters, ATTRIBUTES_CLASS, &Settings::NAMES)?;
-    settings(parameters, ATTRIBUTES_CLASS)
+/// The parts of the storage policy and the settings that a VolumeAttributesClass has.
+pub fn of_attributes_class(parameters: &Parameters) -> Result<(BTreeMap<String, String>, Settings), Status> {
+    if parameters.keys().any(|key| is_one_of(key, &[VolumeOptions::ENCRYPTION])) {
+        return Err(Status::invalid_argument(format!(
+            "encryption cannot be changed; remove it from the {ATTRIBUTES_CLASS}, and copy the files to a new claim instead"
+        )));
+    }
+    check_names(parameters, ATTRIBUTES_CLASS, &[VolumeOptions::MUTABLE, &Settings::NAMES].concat())?;
+    let mut policy = BTreeMap::new();
+    for name in VolumeOptions::MUTABLE {
+        if let Some(value) = value(parameters, ATTRIBUTES_CLASS, name)? {
+            let checked = VolumeOptions::default().set(name, &value);
+            checked
+                .map_err(|error| Status::invalid_argument(format!("{error} in the {ATTRIBUTES_CLASS}")))?;
+            policy.insert((*name).to_owned(), value);
+        }
+    }
+    Ok((policy, settings(parameters, ATTRIBUTES_CLASS)?))
 }
 
 /// Rejects all parameters except the `allowed` ones and those that the sidecars add. `class` is the kind that has them.

@@ -168,10 +168,14 @@ async fn an_attributes_class_overrides_the_settings_of_the_storage_class() {
         service.controller_modify_volume(Request::new(request)).await.map(drop).map_err(|error| error.code())
     };
     assert_eq!(modify(&volume, "snapshotLimit", "1Gi").await, Ok(()));
-    assert_eq!(modify(&volume, "redundancy", "replica:2").await, Err(Code::InvalidArgument));
+    assert_eq!(modify(&volume, "encryption", "aes-256-gcm").await, Err(Code::InvalidArgument));
+    assert_eq!(modify(&volume, "compression", "gzip").await, Err(Code::InvalidArgument));
     assert_eq!(modify(&volume, "snapshotSchedule", "1h").await, Err(Code::InvalidArgument));
     assert_eq!(modify(&foreign(&volume), "snapshotLimit", "2Gi").await, Err(Code::FailedPrecondition));
     assert_eq!(fake.state().requests.pop(), sent([None, Some("1Gi"), None]));
+    assert_eq!(modify(&volume, "redundancy", "ec:2+1").await, Ok(()));
+    let options = [("redundancy".to_owned(), "ec:2+1".to_owned())].into();
+    assert!(fake.state().requests.contains(&VolumeRequest::SetPolicy { volume: 1, options }));
 }
 
 #[tokio::test]

@@ -13,8 +13,24 @@ use crate::handle::Handle;
 use crate::place::{KubeletDir, KubeletPath};
 use crate::table;
 
+/// The engine only notes keys, so it answers at once.
+const KEYS_WITHIN: Duration = Duration::from_secs(5);
+
 /// How long unstaging may take to store the accepted writes; kubelet times out after two minutes.
 const STORED_WITHIN: Duration = Duration::from_secs(90);
+
+/// Passes the master keys of an encrypted volume to the engine, if kubelet has sent a Secret.
+pub fn offer_keys(
+    engine: &Engine,
+    handle: Handle,
+    secrets: &std::collections::HashMap<String, String>,
+) -> Result<(), Status> {
+    if secrets.is_empty() {
+        return Ok(());
+    }
+    let keys = volume_api::Secret(secrets.clone().into_iter().collect());
+    engine.ask_within(&Request::Keys { volume: handle.volume, keys }, KEYS_WITHIN).map(drop)
+}
 
 /// Mounts the volume on `place` and has the engine serve it, unless that is so already. Returns its row of the mount table. Other
 /// nodes may have a volume mounted too that `is_shared`; for any other one the engine waits, up to `tries` times.

@@ -23,7 +23,7 @@ use meta_client::MetaService;
 use placement::{Background, Driver, Pace, Providing, Scrubbing};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
-use volumes::{Keeper, Site};
+use volumes::{Keeper, Meter, Site};
 
 use crate::{Backup, OnFailure, Options, Service};
 
@@ -42,6 +42,7 @@ pub struct Backend {
     pub scrub: Scrubbing,
     /// Scheduled snapshots and the trash.
     snapshots: Keeper,
+    meter: Arc<Meter>,
     /// The leases of shared mounts, once mounts are served.
     leases: OnceLock<Arc<LeaseServer>>,
     /// One backup at a time: each keeps tables of its moment on the disk.
@@ -72,6 +73,7 @@ impl Backend {
             background,
             scrub,
             snapshots: Keeper::default(),
+            meter: Arc::default(),
             leases: OnceLock::new(),
             backups: Arc::new(Semaphore::new(1)),
         }
@@ -87,6 +89,7 @@ impl Backend {
     /// Stops everything in order. All that was accepted is stored before.
     pub async fn stop(self) -> anyhow::Result<()> {
         self.snapshots.stop();
+        self.meter.stop();
         self.background.stop().await;
         self.scrub.stop().await;
         let stopped = self.service.close().await;
@@ -100,7 +103,14 @@ impl Backend {
     /// The handler of administrative requests.
     pub fn admin(&self, site: Site) -> Admin {
         let (service, driver) = (self.service.clone(), self.driver.clone());
-        Admin { service, driver, leases: self.leases.get().cloned(), scrub: self.scrub.control(), site }
+        Admin {
+            service,
+            driver,
+            leases: self.leases.get().cloned(),
+            scrub: self.scrub.control(),
+            meter: self.meter.clone(),
+            site,
+        }
     }
 
     /// Takes the permit for a backup. Further backups are rejected until it is dropped.

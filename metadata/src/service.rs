@@ -80,6 +80,14 @@ impl Service {
         }
     }
 
+    /// The wrapped data key of an encrypted volume.
+    pub(crate) fn wrapped_key(&self, volume: types::VolumeId) -> Option<Vec<u8>> {
+        match self.leading.look(&namespace::row_of_key(volume)) {
+            Ok(Answer::Rows(rows)) => namespace::wrapped_key(&rows).ok(),
+            _ => None,
+        }
+    }
+
     /// Whether it answers; it does from the moment it was opened until it stops.
     pub fn is_ready(&self) -> bool {
         !self.leading.is_over()

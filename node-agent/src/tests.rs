@@ -42,6 +42,7 @@ async fn new_disk(folder: &Path, n: u8) -> PathBuf {
 /// A group on each of the disks 11 and 12.
 fn groups(agent: &NodeAgent) -> Vec<Group> {
     let row = |n: u8| GroupRow {
+        needed: 1,
         id: GroupId(n.into()),
         epoch: Epoch(1),
         slots: vec![GroupSlot { disk: [n; 16], state: SlotState::In }],

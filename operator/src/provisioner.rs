@@ -3,6 +3,7 @@
 //! The driver sends requests to a Unix socket with the same protocol that it uses on a node (crate `volume-api`). This
 //! process needs no certificate and no connection to the storage cluster, only access to the API server.
 
+mod policy;
 mod snapshots;
 
 use std::fmt::Debug;
@@ -80,7 +81,8 @@ impl Handler for Provisioner {
                 }
                 Request::Volumes { after, most } => self.list(after, most).await,
                 Request::Modify { volume, settings } => self.modify(volume, &settings).await,
-                Request::TakeSnapshot { name, volumes } => self.take_snapshot(&name, &volumes).await,
+                Request::SetPolicy { volume, options } => self.set_policy(volume, &options).await,
+Request::TakeSnapshot { name, volumes } => self.take_snapshot(&name, &volumes).await,
                 Request::DeleteSnapshot { volume, number } => self.delete_snapshot(volume, number).await,
                 Request::Snapshots { volume, ref name, after, most } => match request.wanted_snapshot() {
                     Some((volume, number)) => self.find_snapshot(volume, number).await,
@@ -93,6 +95,7 @@ impl Handler for Provisioner {
                 Request::Attach { .. }
                 | Request::AttachShared { .. }
                 | Request::Flush { .. }
+| Request::Keys { .. }
                 | Request::Detach { .. }
                 | Request::Fence { .. } => Err(Refusal::new(
                     Kind::Invalid,

@@ -6,6 +6,8 @@
 use k8s_api::{Volume, VolumeStatus};
 use status::admin::{AdminAnswer, AdminRequest};
 
+use types::Redundancy;
+
 use crate::api::set;
 use crate::metadata_client::{AdminError, MetadataClient};
 use crate::progress;
@@ -18,8 +20,8 @@ const CHANGING: &str = "RedundancyChanging";
 pub enum Outcome {
     /// It was not asked, did not reply, or is too old to answer.
     Unknown,
-    /// The volume has this many copies.
-    Settled(u8),
+    /// The volume has this redundancy.
+    Settled(Redundancy),
     /// A job is changing it, with this progress.
     Changing(String),
     /// The change has not started, for this reason.
@@ -43,14 +45,18 @@ pub fn pending(volume: &Volume) -> Option<&String> {
 
 /// Requests the pending change of the volume named `name`, or else reads its redundancy.
 pub async fn sync(volume: &Volume, name: &str, service: &MetadataClient) -> Outcome {
-    let Some(copies) = pending(volume).and_then(|wanted| types::copies(wanted)) else {
+    let settled = |text: &str| text.parse().map_or(Outcome::Unknown, Outcome::Settled);
+    let Some(wanted) = pending(volume) else {
         return match service.admin(AdminRequest::Policy { volume: name.to_owned() }).await {
-            Ok(AdminAnswer::Policy { copies }) => Outcome::Settled(copies),
+            Ok(AdminAnswer::Policy(policy)) => settled(&policy.redundancy),
             _ => Outcome::Unknown,
         };
     };
-    match service.admin(AdminRequest::SetRedundancy { volume: name.to_owned(), copies }).await {
-        Ok(AdminAnswer::Done) => Outcome::Settled(copies),
+    match service
+        .admin(AdminRequest::SetRedundancy { volume: name.to_owned(), redundancy: wanted.clone() })
+        .await
+    {
+        Ok(AdminAnswer::Done) => settled(wanted),
         Ok(AdminAnswer::Job(job)) => {
             let detail = job.message.as_ref().map(|message| format!("; {message}")).unwrap_or_default();
             Outcome::Changing(format!("job {} is {}, {}{detail}", job.id, job.state, progress::of(&job)))
@@ -63,8 +69,24 @@ pub async fn sync(volume: &Volume, name: &str, service: &MetadataClient) -> Outc
 /// The redundancy that the metadata service last reported for the volume. It is never inferred from a spec.
 pub fn actual(volume: &Volume, outcome: &Outcome) -> Option<String> {
     match outcome {
-        Outcome::Settled(copies) => Some(format!("replica:{copies}")),
+        Outcome::Settled(redundancy) => Some(redundancy.to_string()),
         _ => volume.status.as_ref()?.redundancy.clone(),
+    }
+}
+
+/// Whether the edit of this generation to `wanted` was accepted, or why not. `None` until that is known.
+pub fn verdict(status: &VolumeStatus, generation: Option<i64>, wanted: &str) -> Option<Result<(), String>> {
+    if status.redundancy.as_deref() == Some(wanted) && status.target_redundancy.is_none() {
+        return Some(Ok(()));
+    }
+    let is_current =
+        status.observed_generation >= generation && status.target_redundancy.as_deref() == Some(wanted);
+    let condition =
+        status.conditions.iter().find(|condition| condition.r#type == CHANGING).filter(|_| is_current)?;
+    match condition.reason.as_str() {
+        "Copying" => Some(Ok(())),
+        "Refused" => Some(Err(condition.message.clone())),
+        _ => None,
     }
 }
 
@@ -72,8 +94,8 @@ pub fn actual(volume: &Volume, outcome: &Outcome) -> Option<String> {
 pub fn record(status: &mut VolumeStatus, volume: &Volume, outcome: &Outcome) {
     status.observed_redundancy.clone_from(&volume.spec.redundancy);
     status.target_redundancy = pending(volume).cloned();
-    if let Outcome::Settled(copies) = outcome {
-        let actual = format!("replica:{copies}");
+    if let Outcome::Settled(redundancy) = outcome {
+        let actual = redundancy.to_string();
         if let Some(wanted) = volume.spec.redundancy.as_ref().filter(|wanted| **wanted != actual) {
             status.message = Some(format!("the volume has {actual}, although spec.redundancy is {wanted}"));
             status.next_action =
@@ -150,7 +172,7 @@ mod tests {
                 assert!(status.message.expect("a message").contains("to replica:3"));
                 assert_eq!(pending(&volume).map(String::as_str), Some("replica:3"));
             }
-            let status = reconcile(&mut volume, &Outcome::Settled(3));
+            let status = reconcile(&mut volume, &Outcome::Settled(types::Redundancy::copies(3)));
             assert_eq!((status.redundancy.as_deref(), status.message), (Some("replica:3"), None));
             assert_eq!((pending(&volume), status.conditions[0].status.as_str()), (None, "False"));
         }
@@ -159,7 +181,10 @@ mod tests {
     #[test]
     fn the_status_has_only_what_the_service_reported() {
         let mut volume = volume(Some("replica:3"));
-        assert_eq!(actual(&volume, &Outcome::Settled(1)).as_deref(), Some("replica:1"));
+        assert_eq!(
+            actual(&volume, &Outcome::Settled(types::Redundancy::copies(1))).as_deref(),
+            Some("replica:1")
+        );
         assert_eq!(actual(&volume, &Outcome::Unknown).as_deref(), Some("replica:3"));
         volume.status = None;
         assert_eq!(actual(&volume, &Outcome::Unknown), None);
@@ -177,7 +202,7 @@ mod tests {
     #[test]
     fn a_spec_that_differs_without_an_edit_changes_nothing() {
         let mut volume = volume(Some("replica:1"));
-        let status = reconcile(&mut volume, &Outcome::Settled(3));
+        let status = reconcile(&mut volume, &Outcome::Settled(types::Redundancy::copies(3)));
         assert_eq!(status.redundancy.as_deref(), Some("replica:3"));
         assert!(status.message.expect("a message").contains("although"));
         // Another field is edited.
@@ -185,7 +210,7 @@ mod tests {
         assert_eq!(pending(&volume), None);
         edit(&mut volume, None);
         assert_eq!(pending(&volume), None);
-        reconcile(&mut volume, &Outcome::Settled(3));
+        reconcile(&mut volume, &Outcome::Settled(types::Redundancy::copies(3)));
         edit(&mut volume, Some("replica:1"));
         assert!(pending(&volume).is_some());
         volume.status = None;

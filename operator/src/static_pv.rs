@@ -6,7 +6,7 @@ use anyhow::Context;
 use k8s_api::{AccessMode, Volume};
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec,
-    PersistentVolumeSpec, VolumeResourceRequirements,
+    PersistentVolumeSpec, SecretReference, VolumeResourceRequirements,
 };
 use kube::Api;
 use kube::api::ObjectMeta;
@@ -15,14 +15,18 @@ use serde_json::json;
 use crate::api::quantities;
 
 /// A PersistentVolume and a claim for the Volume `name`, as YAML to apply in the application's namespace.
-pub async fn manifests(namespace: &str, name: &str) -> anyhow::Result<String> {
+///
+/// `secret` is the Secret in Holdfast's `namespace` that has the master keys of an encrypted volume.
+pub async fn manifests(namespace: &str, name: &str, secret: Option<&str>) -> anyhow::Result<String> {
     let api: Api<Volume> = Api::namespaced(crate::connect().await?, namespace);
     let volume = api.get_opt(name).await.context("cannot get the Volume")?;
     let volume = volume.with_context(|| format!("Volume {name} does not exist in namespace {namespace}"))?;
-    of(name, &volume)
+    let secret =
+        secret.map(|secret| SecretReference { name: Some(secret.into()), namespace: Some(namespace.into()) });
+    of(name, &volume, secret)
 }
 
-fn of(name: &str, volume: &Volume) -> anyhow::Result<String> {
+fn of(name: &str, volume: &Volume, secret: Option<SecretReference>) -> anyhow::Result<String> {
     let handle = volume.status.as_ref().and_then(|status| status.volume_handle.as_ref());
     let handle = handle.with_context(|| {
         format!(
@@ -31,6 +35,12 @@ fn of(name: &str, volume: &Volume) -> anyhow::Result<String> {
             volume.metadata.namespace.as_deref().unwrap_or("NAMESPACE")
         )
     })?;
+    let encryption = volume.status.as_ref().and_then(|status| status.encryption.as_deref());
+    let is_encrypted = encryption.is_some_and(|encryption| encryption != types::Encryption::None.as_str());
+    anyhow::ensure!(
+        secret.is_some() || !is_encrypted,
+        "Volume {name} is encrypted; name the Secret with its key with --secret"
+    );
     let pv_name = format!("holdfast-{name}");
     let capacity = quantities([("storage", &volume.spec.capacity.to_string())]);
     let modes = match volume.spec.access_modes.as_slice() {
@@ -55,6 +65,8 @@ fn of(name: &str, volume: &Volume) -> anyhow::Result<String> {
             csi: Some(CSIPersistentVolumeSource {
                 driver: crate::DRIVER.into(),
                 volume_handle: handle.clone(),
+                node_stage_secret_ref: secret.clone(),
+                node_publish_secret_ref: secret,
                 volume_attributes: Some(attributes).filter(|attributes| !attributes.is_empty()),
                 ..CSIPersistentVolumeSource::default()
             }),
@@ -87,18 +99,18 @@ mod tests {
         let golden = read("static-pv");
         let volumes: Vec<Volume> = field(&golden, "volumes");
         let built: Vec<String> =
-            volumes.iter().map(|volume| of("data", volume).expect("manifests")).collect();
+            volumes.iter().map(|volume| of("data", volume, None).expect("manifests")).collect();
         assert_eq!(built, field::<Vec<String>>(&golden, "objects"));
     }
 
     #[test]
     fn a_static_volume_gets_a_matching_persistent_volume_and_claim() {
         let mut volume = Volume::new("data", VolumeSpec { capacity: "10Gi".into(), ..VolumeSpec::default() });
-        let early = of("data", &volume).expect_err("not ready").to_string();
+        let early = of("data", &volume, None).expect_err("not ready").to_string();
         assert!(early.contains("not ready yet"), "{early}");
         volume.status =
             Some(VolumeStatus { volume_handle: Some("v1.c.3".into()), ..VolumeStatus::default() });
-        let text = of("data", &volume).expect("manifests");
+        let text = of("data", &volume, None).expect("manifests");
         assert!(
             text.contains("volumeHandle: v1.c.3") && text.contains("volumeName: holdfast-data"),
             "{text}"
@@ -110,10 +122,10 @@ mod tests {
             "{text}"
         );
         volume.spec.access_modes = vec![AccessMode::ReadWriteOnce, AccessMode::ReadWriteMany];
-        let text = of("data", &volume).expect("manifests");
+        let text = of("data", &volume, None).expect("manifests");
         assert_eq!(text.matches("- ReadWriteMany\n").count(), 2, "{text}");
         assert!(text.contains("volumeAttributes:\n      shared: 'true'\n"), "{text}");
         volume.spec.read_only = true;
-        assert!(of("data", &volume).expect("manifests").contains("      readOnly: 'true'\n"));
+        assert!(of("data", &volume, None).expect("manifests").contains("      readOnly: 'true'\n"));
     }
 }

@@ -1,5 +1,6 @@
 //! The `Volume` controller. It creates, clones, recovers and expands volumes, and deletes a volume when `spec.erase` is set.
 
+mod reduction;
 mod rollback;
 pub mod settings;
 
@@ -14,7 +15,7 @@ use kube::runtime::Controller;
 use kube::runtime::controller::{Action, Config};
 use kube::{Api, ResourceExt};
 use serde_json::json;
-use types::{ByteSize, Consistency, VolumeOptions, copies};
+use types::{ByteSize, Consistency, Redundancy, VolumeOptions, copies};
 use volume_api::{Answer, Kind, Refusal, Request};
 
 use crate::api::{ApiError, delete, reason, set, set_ready, set_status};
@@ -95,6 +96,7 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
     let mut is_busy = false;
     if let (Ok(actual), Some(service)) = (&done, service.as_deref()) {
         is_busy |= settings::sync(&volume, actual.id, service, &mut status).await;
+        is_busy |= reduction::sync(&volume, &actual.name, service, &mut status).await;
         is_busy |= rollback::sync(&volume, actual.id, service, &mut status, Timestamp::now()).await;
         rollback::show_saved(&volume, &status, &operator).await?;
     }
@@ -156,8 +158,8 @@ async fn create(
     service: &MetadataClient,
     operator: &Operator,
 ) -> Result<volume_api::Volume, MetadataError> {
-    if options.copies.is_none() {
-        options.copies = Some(default_copies(&service.cluster_id(), operator).await?);
+    if options.redundancy.is_none() {
+        options.redundancy = Some(Redundancy::copies(default_copies(&service.cluster_id(), operator).await?));
     }
     if !options.extensions().is_empty() {
         require_level(service.feature_level().await?)?;
@@ -201,7 +203,7 @@ fn is_new(volume: &Volume) -> bool {
 /// Fails below feature level 1, where a leader of release 0.1 could create the volume and ignore its options. At level 1 no
 /// such replica can lead again.
 fn require_level(level: u32) -> Result<(), Refusal> {
-    let why = "cannot create a volume with a consistency other than strict yet: the cluster is at feature level 0; the \
+    let why = "cannot create a volume with these options yet: the cluster is at feature level 0; the \
                volume will be created when the upgrade has finished";
     if level >= 1 { Ok(()) } else { Err(Refusal::new(Kind::Later, why)) }
 }
@@ -255,7 +257,8 @@ struct ClusterInfo {
 /// Warns if the disks can fill up before the volume does. Volumes are thin-provisioned, so they can overcommit the
 /// disks.
 fn capacity_warning(actual: &volume_api::Volume, redundancy: Option<&str>, free: u64) -> Option<String> {
-    let room = free / u64::from(redundancy.and_then(copies).unwrap_or(1));
+    let redundancy = redundancy.and_then(|text| text.parse().ok()).unwrap_or(Redundancy::copies(1));
+    let room = free / redundancy.width() as u64 * redundancy.needed() as u64;
     let left = actual.bytes.saturating_sub(actual.used);
     (left > room).then(|| {
         format!(

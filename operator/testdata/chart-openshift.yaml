@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 914c1454
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 5aa52bcd
 ---
 apiVersion: v1
 kind: Namespace

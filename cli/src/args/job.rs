@@ -5,7 +5,7 @@ use status::scrub::{ScrubIntensity, ScrubWindow};
 use types::{ByteSize, spelling};
 
 use super::ServerArg;
-use super::parse::{copies, days_up_to};
+use super::parse::{boolean, compression, days_up_to};
 
 /// Arguments of `job`.
 #[derive(Parser, Debug)]
@@ -108,7 +108,7 @@ pub struct PolicyArgs {
 /// The subcommands of `policy`.
 #[derive(Subcommand, Debug)]
 pub enum PolicyWhat {
-    /// Show the redundancy of a volume.
+    /// Show the storage policy of a volume and of its directories and files, and the space that its data takes.
     Get {
         /// Name of the volume.
         volume: String,
@@ -117,22 +117,53 @@ pub enum PolicyWhat {
         #[arg(long)]
         json: bool,
     },
-    /// Change the redundancy of a volume, which can stay in use.
+    /// Change the storage policy of a volume, directory or file, which can stay in use.
     ///
-    /// A job converts the existing data.
+    /// A job converts the existing data to a new redundancy. Compression and deduplication apply to new
+    /// data. Encryption cannot be changed.
+    #[command(group(clap::ArgGroup::new("policy").required(true).multiple(true)))]
     Set {
         /// Name of the volume.
         volume: String,
 
-        /// Number of copies, from replica:1 to replica:8.
-        #[arg(long, value_name = "replica:N", value_parser = copies)]
-        redundancy: u8,
+        /// Change only this directory or file, given from the root of the volume.
+        #[arg(long)]
+        path: Option<String>,
+
+        /// Number of copies, from replica:1 to replica:8, or an erasure code such as ec:4+2.
+        #[arg(long, value_name = "SCHEME", group = "policy")]
+        redundancy: Option<types::Redundancy>,
+
+        /// Compression of new data: none, lz4 or zstd.
+        #[arg(long, value_name = "METHOD", value_parser = compression, group = "policy")]
+        compression: Option<types::Compression>,
+
+        /// Whether new data is deduplicated: true or false.
+        #[arg(long, value_name = "BOOL", value_parser = boolean, group = "policy")]
+        dedupe: Option<bool>,
+
+        /// Always refused, with the reason.
+        #[arg(long, hide = true, value_parser = |_: &str| Err::<String, _>(FIXED_ENCRYPTION), group = "policy")]
+        encryption: Option<String>,
 
         /// Wait until all data is converted; exit with code 1 if the job fails or is canceled.
         #[arg(long)]
         wait: bool,
     },
-    /// Show who changed the redundancy of a volume, and when.
+    /// Remove the policy of a directory or file, which then inherits that of its directory.
+    Unset {
+        /// Name of the volume.
+        volume: String,
+
+        /// The directory or file, given from the root of the volume.
+        #[arg(long)]
+        path: String,
+
+        /// Wait until all data is converted; exit with code 1 if the job fails or is canceled.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Show who changed the storage policy of a volume, and when.
     History {
         /// Name of the volume.
         volume: String,
@@ -203,6 +234,8 @@ fn days(text: &str) -> Result<u16, String> {
         false => days_up_to(365)(text).map_err(|why| format!("{why}, or `default`")),
     }
 }
+
+const FIXED_ENCRYPTION: &str = "encryption cannot be changed; create another volume and copy the files";
 
 #[cfg(test)]
 mod tests {

@@ -47,6 +47,9 @@ pub enum OperatorWhat {
         /// Name of the Volume resource.
         #[arg(value_name = "NAME")]
         name: String,
+        /// Secret in Holdfast's namespace that holds the keys of an encrypted volume.
+        #[arg(long, value_name = "NAME")]
+        secret: Option<String>,
     },
     /// Erase a cluster's data on this node (internal).
     #[command(hide = true)]

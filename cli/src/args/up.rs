@@ -80,6 +80,13 @@ pub struct UpArgs {
     #[arg(long, value_name = "SIZE")]
     pub file_cache: Option<ByteSize>,
 
+    /// Read the master keys of encrypted volumes from FILE.
+    ///
+    /// Each line is VERSION:KEY, with a number and at least 32 random characters. To rotate, add a line with
+    /// a higher number.
+    #[arg(long, value_name = "FILE")]
+    pub key_file: Option<PathBuf>,
+
     /// Size of each disk file, for example 10GiB; allocated immediately.
     ///
     /// The minimum is 256MiB. Restart with a larger size to grow the files; they cannot shrink. Not allowed

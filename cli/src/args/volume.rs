@@ -3,7 +3,7 @@
 use clap::{Parser, Subcommand};
 use types::{ByteSize, Consistency, spelling};
 
-use super::parse::copies;
+use super::parse::{compression, encryption};
 use super::{ServerArg, SnapshotName};
 
 /// Arguments of `volume`.
@@ -45,11 +45,25 @@ pub enum VolumeWhat {
         #[arg(long, value_name = "SIZE", value_parser = size, default_value = "max")]
         size: VolumeSize,
 
-        /// Number of copies of file data, from replica:1 to replica:8.
+        /// Number of copies of file data, from replica:1 to replica:8, or an erasure code such as ec:4+2.
         ///
         /// [default: one copy per storage node, up to 3; on one machine, the --redundancy of `holdfast up`]
-        #[arg(long, value_name = "replica:N", value_parser = copies)]
-        redundancy: Option<u8>,
+        #[arg(long, value_name = "SCHEME")]
+        redundancy: Option<types::Redundancy>,
+
+        /// Compression of file data: none, lz4 or zstd.
+        #[arg(long, value_name = "METHOD", value_parser = compression, default_value = "none")]
+        compression: types::Compression,
+
+        /// Encryption of file data: none or aes-256-gcm. It cannot be changed.
+        ///
+        /// Mounts then need `holdfast up --key-file`.
+        #[arg(long, value_name = "CIPHER", value_parser = encryption, default_value = "none")]
+        encryption: types::Encryption,
+
+        /// Store equal data only once.
+        #[arg(long)]
+        dedupe: bool,
 
         /// Consistency mode of the volume's shared mounts: strict, cached, close-to-open or uncached.
         ///

@@ -21,7 +21,7 @@ use node_agent::plan::DiskPlan;
 use node_agent::{NodeAgent, disks};
 use placement::Driver;
 use store::DiskId;
-use types::{ByteSize, VolumeOptions};
+use types::{ByteSize, Redundancy, VolumeOptions};
 use volumes::{FixedSizes, Site, capacity_for, disk_rows, volume_named};
 
 use crate::args::UpArgs;
@@ -256,7 +256,7 @@ impl Start<'_> {
         let asked = self.args.redundancy;
         for name in self.args.mounts.iter().map(|mount| &mount.volume) {
             match volume_named(service, name).await? {
-                Some(volume) if asked.is_some() && volume.options.copies != asked => {
+                Some(volume) if asked.is_some() && volume.options.copies() != asked => {
                     let has = volume.options.get(VolumeOptions::REDUNDANCY);
                     tracing::warn!(
                         volume = name,
@@ -265,10 +265,12 @@ impl Start<'_> {
                         has.as_deref().unwrap_or("the cluster's default redundancy")
                     );
                 }
-                None if capacity_for(service, asked.unwrap_or(1)).await? == 0 => self.starting.set(format!(
-                    "waiting for disks to create volume {name}; start `holdfast agent` on {}",
-                    count(asked.unwrap_or(1).into(), "node")
-                )),
+                None if capacity_for(service, Redundancy::copies(asked.unwrap_or(1))).await? == 0 => {
+                    self.starting.set(format!(
+                        "waiting for disks to create volume {name}; start `holdfast agent` on {}",
+                        count(asked.unwrap_or(1).into(), "node")
+                    ))
+                }
                 _ => {}
             }
         }
@@ -294,6 +296,7 @@ impl Start<'_> {
             memory: Arc::<Memory>::default(),
             new_volumes: VolumeOptions::with_copies(copies),
             consistency: self.args.consistency,
+            key_file: self.args.key_file.clone(),
             file_cache: FileCache::new(self.dir.path().to_path_buf(), self.args.file_cache_bytes()),
             is_alone: backend.is_some(),
             metadata: self.metadata,
@@ -326,7 +329,7 @@ async fn retired_disks(service: &dyn MetaService) -> anyhow::Result<Vec<DiskId>>
 /// Closes the disks. A failed disk was logged when it failed, and is not an error here if other disks have all its
 /// data.
 async fn close_disks(driver: &Driver, mut agent: NodeAgent) -> anyhow::Result<()> {
-    if driver.snapshot().iter().all(|group| group.held() > 0) {
+    if driver.snapshot().iter().all(|group| group.copies_held() > 0) {
         let failed = agent.disks().iter().filter(|disk| disk.has_failed());
         let failed: Vec<DiskId> = failed.map(|disk| disk.store().disk()).collect();
         if let Err(error) = agent.close_some(&failed).await {

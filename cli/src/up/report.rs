@@ -33,7 +33,7 @@ pub async fn report(parts: &Parts, since: Instant) -> Report {
         };
         mounts.push(mount);
         match volume {
-            Ok(volume) => copies.push(volume.options.copies),
+            Ok(volume) => copies.push(volume.options.redundancy),
             Err(error) => problem = Some((UpState::Failed, format!("{error:#}"))),
         }
     }

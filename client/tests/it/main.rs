@@ -59,6 +59,7 @@ impl World {
         MountOptions {
             open_files: None,
             file_cache: None,
+            keys: None,
             kept: fuse_mount::begin(&self.dir, "holdfast:main").expect("a mount").into(),
             volume: "main".to_string(),
             arena_bytes: 64 << 20,

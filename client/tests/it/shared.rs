@@ -64,6 +64,7 @@ pub(crate) fn mount(world: &World, dir: &Path) -> Mount {
     fs::create_dir(dir).expect("a mount point");
     let options = MountOptions {
         file_cache: None,
+        keys: None,
         kept: fuse_mount::begin_as(
             dir,
             "holdfast:main",

@@ -2,6 +2,7 @@
 //!
 //! Names are `holdfast_<part>_<what>_<unit>`; docs/reference/metrics.md lists them, and a test compares it with a scrape.
 
+mod data_size;
 mod leases;
 mod placement;
 mod snapshots;
@@ -364,6 +365,7 @@ fn registry(report: &Report) -> Registry {
 fn counters(registry: &mut Registry, report: &Report) {
     leases::register(registry, report);
     snapshots::register(registry, report);
+    data_size::register(registry, report);
     let mut counter =
         |name: &str, help: &str, unit: Option<Unit>, label: &str, counts: Vec<(String, u64)>| {
             let family = Family::<Labels, Counter>::default();

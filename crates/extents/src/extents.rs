@@ -1,25 +1,26 @@
 //! One session's extents: sealed, named, read.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use checksum::{block_crcs, content_crc};
+use codec::VolumeKey;
 use device::{IoBuf, IoError};
 use futures_util::FutureExt;
 use futures_util::future::{Either, select};
 use namespace::ExtentRow;
 use store::{PutError, ReadError, Space};
 use tokio::sync::watch;
-use types::{EXTENT_MAX, ExtentId, GroupId, LayoutId, SessionId, VolumeId};
+use types::{
+    Codec, Compression, EXTENT_MAX, ExtentId, GroupId, LayoutId, PathPolicy, PathSummary, Redundancy,
+    SessionId, VolumeId, VolumeOptions,
+};
 
 use self::put::{Sealing, Unsealed};
 pub use self::read::CurrentRow;
 use crate::counters::Counters;
 use crate::placement::{Discarded, Group, MetadataFeatures, Placement};
-use crate::targets::Targets;
-
-/// The codec of extents whose stored bytes are their plaintext.
-const CODEC_PLAIN: u32 = 0;
+use crate::targets::{Targets, takes};
 
 /// The space of disks that are not known yet.
 const UNKNOWN: Space = Space { total: 1 << 60, free: 1 << 60 };
@@ -36,6 +37,9 @@ pub enum SealError {
     /// Too many disks are away: no group has as many slots as it must have to be written.
     #[error("no placement group has enough available disks to accept writes")]
     NoGroup,
+    /// Nothing is stored in plaintext instead.
+    #[error("the volume is encrypted, and the mount has no key")]
+    NoKey,
     /// The session has used up its extent ids.
     #[error("the session has run out of extent IDs; remount the volume")]
     NoIds,
@@ -80,6 +84,12 @@ pub enum ReadExtentError {
         /// Its codec.
         codec: u32,
     },
+    /// The extent is encrypted.
+    #[error("extent {extent} is encrypted, and the mount has no key")]
+    NoKey {
+        /// Which extent.
+        extent: ExtentId,
+    },
     /// No slot holds the bytes that were written: rotten, of another length, of another content, or not there at all.
     #[error("extent {extent} is corrupt at stored byte {at}")]
     Damaged {
@@ -111,26 +121,36 @@ pub struct Extents {
     volume: VolumeId,
     session: SessionId,
     placement: Arc<dyn Placement>,
-    /// Slots of the groups that take its extents; `None`: the widest.
-    copies: watch::Sender<Option<usize>>,
+    options: watch::Sender<VolumeOptions>,
+    key: OnceLock<VolumeKey>,
     counters: Mutex<Counters>,
-    targets: Mutex<Option<KnownTargets>>,
+    /// For each redundancy in use.
+    targets: Mutex<Vec<KnownTargets>>,
     last: Mutex<LastSpace>,
     /// Extents whose fragments the placement driver is to delete once they are settled.
     discarded: Mutex<Vec<Discarded>>,
 }
 
-/// The targets among one version of the groups, for one number of copies.
+/// The targets among one version of the groups, for one redundancy.
 struct KnownTargets {
     groups: Weak<Vec<Group>>,
-    copies: Option<usize>,
+    redundancy: Option<Redundancy>,
     targets: Targets,
 }
 
-/// The groups and the number of copies at one moment.
+/// The groups and the redundancy at one moment. Without a redundancy, the widest groups of whole copies take the extents.
 pub(crate) struct Seen {
     groups: Arc<Vec<Group>>,
-    copies: Option<usize>,
+    redundancy: Option<Redundancy>,
+    /// What the path policy asks for.
+    label: Option<Redundancy>,
+}
+
+impl Seen {
+    /// The copies that every extent can fall back to.
+    fn copies(&self) -> Option<Redundancy> {
+        self.redundancy.map(Redundancy::as_copies)
+    }
 }
 
 /// What the disks had when some could be written last.
@@ -153,19 +173,61 @@ impl Extents {
         copies: Option<u8>,
     ) -> Extents {
         let counters = Mutex::new(Counters::from(first_counter));
-        let copies = watch::Sender::new(copies.map(usize::from));
+        let options = watch::Sender::new(VolumeOptions::with_copies(copies));
         let last = Mutex::new(LastSpace { now: UNKNOWN, grown: UNKNOWN });
         let (targets, discarded) = (Mutex::default(), Mutex::default());
-        Extents { volume, session, placement, copies, counters, targets, last, discarded }
+        Extents {
+            volume,
+            session,
+            placement,
+            options,
+            key: OnceLock::new(),
+            counters,
+            targets,
+            last,
+            discarded,
+        }
     }
 
-    /// Sets the volume's number of copies, as its row has it now. It applies to new extents, also to those that wait for a group,
-    /// and to [`Extents::space`].
-    pub fn set_copies(&self, copies: Option<u8>) {
-        let copies = copies.map(usize::from);
-        if self.copies.send_if_modified(|now| std::mem::replace(now, copies) != copies) {
-            tracing::info!(volume = %self.volume, copies, "the volume's number of copies has changed");
+    /// Takes the volume's options as its row has them now. They apply to new extents, and the redundancy also to those that wait for
+    /// a group, and to [`Extents::space`].
+    pub fn follow(&self, options: &VolumeOptions) {
+        if self.options.send_if_modified(|now| std::mem::replace(now, options.clone()) != *options) {
+            tracing::debug!(volume = %self.volume, ?options, "following the volume's options");
         }
+    }
+
+    /// Sets the key of an encrypted volume, which never changes.
+    pub fn unlock(&self, key: VolumeKey) {
+        self.key.get_or_init(|| key);
+    }
+
+    /// Whether file data may reach a disk only in extents.
+    pub fn is_encrypted(&self) -> bool {
+        self.options.borrow().is_encrypted()
+    }
+
+    /// What the volume's options say about its path policies.
+    pub fn paths(&self) -> PathSummary {
+        self.options.borrow().paths.clone()
+    }
+
+    /// The redundancy that a file with this policy gets, unless the volume sets none.
+    pub fn redundancy(&self, label: Option<Redundancy>) -> Option<Redundancy> {
+        self.options.borrow().redundancy_for(label)
+    }
+
+    /// Whether a file with this policy is deduplicated.
+    pub fn deduplicates(&self, policy: PathPolicy) -> bool {
+        policy.dedupe.unwrap_or_else(|| self.options.borrow().dedupe)
+    }
+
+    /// The fingerprint of an extent's plaintext. Extents with different labels are never equal.
+    pub fn fingerprint(&self, row: &ExtentRow, plaintext: &[u8]) -> [u8; 32] {
+        let mut fingerprint = codec::fingerprint(self.key.get(), plaintext);
+        let label = Redundancy::to_bits(row.codec.label()).to_le_bytes();
+        fingerprint.iter_mut().zip(label).for_each(|(byte, label)| *byte ^= label);
+        fingerprint
     }
 
     /// Makes `plaintext` an extent. On return it is durable on every present slot of one group, and a commit may name it.
@@ -174,32 +236,46 @@ impl Extents {
     /// no group can take it and the placement says that this passes, it waits. The id is in flight until [`Extents::committed`] or [`Extents::abandoned`] is told of it. On an error, or if the
     /// future is dropped, it is given up: a fragment that was stored is garbage.
     pub async fn seal(&self, plaintext: &[u8]) -> Result<ExtentRow, SealError> {
-        self.seal_buffer(&IoBuf::from_bytes(plaintext), plaintext.len()).await
+        self.seal_as(PathPolicy::INHERIT, plaintext).await
+    }
+
+    /// As [`Extents::seal`], for a file with this policy.
+    pub async fn seal_as(&self, policy: PathPolicy, plaintext: &[u8]) -> Result<ExtentRow, SealError> {
+        self.seal_buffer(policy, &IoBuf::from_bytes(plaintext), plaintext.len()).await
     }
 
     /// As [`Extents::seal`], without a copy: all slots share `buffer`, which has `len` bytes of plaintext, padded with zeros to a
     /// whole block.
-    pub(crate) async fn seal_buffer(&self, buffer: &IoBuf, len: usize) -> Result<ExtentRow, SealError> {
+    pub(crate) async fn seal_buffer(
+        &self,
+        policy: PathPolicy,
+        buffer: &IoBuf,
+        len: usize,
+    ) -> Result<ExtentRow, SealError> {
         if !(1..=EXTENT_MAX).contains(&(len as u64)) {
             return Err(SealError::Length(len));
         }
-        let len = len as u32;
+        let (compression, key) = self.reduction()?;
+        let encoded = codec::encode(policy.compression.unwrap_or(compression), key, &buffer[..len]);
+        let encoded =
+            encoded.map(|encoded| (encoded.codec, IoBuf::from_bytes(&encoded.stored), encoded.stored.len()));
+        let (codec, stored, stored_len) = encoded.unwrap_or_else(|| (Codec::PLAIN, buffer.clone(), len));
         let id = self.next_id().ok_or(SealError::NoIds)?;
         let in_flight = InFlight { extents: self, counter: id.counter };
-        let block_crcs = block_crcs(buffer);
+        let block_crcs = block_crcs(&stored);
         let content_crc = content_crc(&block_crcs);
         let row = ExtentRow {
             id,
             group: GroupId(0),
             layout: LayoutId(0),
-            codec: CODEC_PLAIN,
-            plain_len: len,
-            stored_len: len,
+            codec: codec.labeled(policy.redundancy),
+            plain_len: len as u32,
+            stored_len: stored_len as u32,
             content_crc,
         };
-        let mut sealing = Sealing { row, block_crcs, stored: buffer, in_flight };
+        let mut sealing = Sealing { row, copy: (stored, block_crcs), shards: None, in_flight };
         loop {
-            let seen = self.seen();
+            let seen = self.seen_for(policy.redundancy);
             let Err(Unsealed { error, passes, lost }) = self.put_in_a_group(&seen, &mut sealing).await else {
                 std::mem::forget(sealing.in_flight);
                 return Ok(sealing.row);
@@ -209,12 +285,21 @@ impl Extents {
             }
             let again = match passes {
                 true => self.changed(&seen).await,
-                false => !Arc::ptr_eq(&seen.groups, &self.placement.groups()) || seen.copies != self.copies(),
+                false => {
+                    !Arc::ptr_eq(&seen.groups, &self.placement.groups())
+                        || seen.redundancy != self.redundancy(seen.label)
+                }
             };
             if !again {
                 return Err(error);
             }
         }
+    }
+
+    fn reduction(&self) -> Result<(Compression, Option<&VolumeKey>), SealError> {
+        let options = self.options.borrow();
+        let key = options.is_encrypted().then(|| self.key.get().ok_or(SealError::NoKey));
+        Ok((options.compression, key.transpose()?))
     }
 
     /// What the metadata service supports at the moment.
@@ -243,18 +328,35 @@ impl Extents {
     }
 
     /// How much plaintext this process may reserve on the disks, in as many copies as are written now, header blocks not counted.
-    /// In a cluster that is a share of the free space, and asking for it makes the process count as a writer.
+    /// An erasure code counts as its copies, because any write may have to fall back to those. In a cluster that is a share of the free space, and asking for it makes the process count as a writer.
     ///
     /// While no group can be written and that passes, it is what was there before: writes wait then, and are not refused.
     pub fn space(&self) -> Space {
         self.placement.note_write();
-        self.placement.sharing().reservable(self.measured(Targets::space, |last| &mut last.now))
+        self.for_any_path(
+            self.placement.sharing().reservable(self.measured(Targets::space, |last| &mut last.now)),
+        )
+    }
+
+    /// Scales free space down to the most copies that a path asks for.
+    fn for_any_path(&self, space: Space) -> Space {
+        let (options, copies) = (self.options.borrow(), |of: Redundancy| of.as_copies().width() as u64);
+        let own = options.redundancy.map_or(1, copies);
+        match options.paths.schemes.iter().copied().map(copies).max().filter(|most| *most > own) {
+            Some(most) => Space { free: space.free / most * own, ..space },
+            None => space,
+        }
     }
 
     /// How much it can write over time, once the disks have grown as far as they may now. This asks their filesystems, so it is
     /// too slow for each write.
     pub fn grown_space(&self) -> Space {
-        self.placement.sharing().usable(self.measured(Targets::grown_space, |last| &mut last.grown))
+        let (seen, copies) = (self.seen(), self.measured(Targets::grown_space, |last| &mut last.grown));
+        let code = seen.redundancy.filter(|redundancy| redundancy.is_coded());
+        let coded = code.map(|code| self.with_targets_for(&seen, Some(code), Targets::grown_space));
+        self.placement
+            .sharing()
+            .usable(coded.filter(|coded| coded.free >= copies.free && coded.total > 0).unwrap_or(copies))
     }
 
     /// The part of [`Extents::space`] that stands for `bytes` of the disks.
@@ -286,42 +388,50 @@ impl Extents {
 
     /// Whether disks that are away now may have room when they are back: then it waits until there is something new.
     pub(crate) async fn room_may_come(&self, seen: &Seen) -> bool {
-        let may_take = |group: &Group| {
-            !group.is_closed() && seen.copies.is_none_or(|copies| group.slots.len() == copies)
-        };
+        let may_take = |group: &Group| !group.is_closed() && takes(group, seen.copies());
         seen.groups.iter().any(|group| may_take(group) && !group.is_reachable()) && self.changed(seen).await
     }
 
-    /// The groups and the number of copies as they are now.
-    pub(crate) fn seen(&self) -> Seen {
-        Seen { groups: self.placement.groups(), copies: self.copies() }
+    /// The groups and the redundancy as they are now.
+    fn seen(&self) -> Seen {
+        self.seen_for(None)
     }
 
-    fn copies(&self) -> Option<usize> {
-        *self.copies.borrow()
+    /// The same for a file whose policy asks for `label`.
+    pub(crate) fn seen_for(&self, label: Option<Redundancy>) -> Seen {
+        Seen { groups: self.placement.groups(), redundancy: self.redundancy(label), label }
     }
 
-    /// As [`Placement::changed`]; a new number of copies is a change too.
+    /// As [`Placement::changed`]; a new redundancy is a change too.
     async fn changed(&self, seen: &Seen) -> bool {
-        let mut copies = self.copies.subscribe();
-        let other_copies = pin!(copies.wait_for(|now| *now != seen.copies).map(drop));
-        match select(other_copies, self.placement.changed(&seen.groups)).await {
+        let mut options = self.options.subscribe();
+        let other_redundancy =
+            pin!(options.wait_for(|now| now.redundancy_for(seen.label) != seen.redundancy).map(drop));
+        match select(other_redundancy, self.placement.changed(&seen.groups)).await {
             Either::Left(_) => true,
             Either::Right((has_changed, _)) => has_changed,
         }
     }
 
-    /// Calls `work` with the targets among the groups `seen`, which are kept for the next call.
+    /// Calls `work` with the targets for whole copies among the groups `seen`, which are kept for the next call.
     fn with_targets<'a, T>(&self, seen: &'a Seen, work: impl FnOnce(&mut Targets, &'a [Group]) -> T) -> T {
-        let (groups, copies) = (Arc::downgrade(&seen.groups), seen.copies);
-        let mut known = self.targets.lock().unwrap_or_else(PoisonError::into_inner);
-        known.take_if(|known| !known.groups.ptr_eq(&groups) || known.copies != copies);
-        let known = known.get_or_insert_with(|| KnownTargets {
-            groups,
-            copies,
-            targets: Targets::of(&seen.groups, copies),
+        self.with_targets_for(seen, seen.copies(), work)
+    }
+
+    fn with_targets_for<'a, T>(
+        &self,
+        seen: &'a Seen,
+        redundancy: Option<Redundancy>,
+        work: impl FnOnce(&mut Targets, &'a [Group]) -> T,
+    ) -> T {
+        let groups = Arc::downgrade(&seen.groups);
+        let mut all = self.targets.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|known| known.groups.ptr_eq(&groups));
+        let at = all.iter().position(|known| known.redundancy == redundancy).unwrap_or_else(|| {
+            all.push(KnownTargets { groups, redundancy, targets: Targets::of(&seen.groups, redundancy) });
+            all.len() - 1
         });
-        work(&mut known.targets, &seen.groups)
+        work(&mut all[at].targets, &seen.groups)
     }
 
     /// Has the disks grow until so many bytes are free; `false`, and then nothing grows in vain, if they cannot be.
@@ -332,7 +442,7 @@ impl Extents {
             let seen = self.seen();
             let mut has_grown = false;
             let grown = self.with_targets(&seen, Targets::grown_space);
-            if self.placement.sharing().reservable(grown).free >= bytes {
+            if self.for_any_path(self.placement.sharing().reservable(grown)).free >= bytes {
                 for store in self.with_targets(&seen, Targets::written_disks) {
                     has_grown |= store.grow().await;
                 }
@@ -379,5 +489,6 @@ impl Drop for InFlight<'_> {
 mod discard;
 mod put;
 mod read;
+mod shards;
 #[cfg(test)]
 mod tests;

@@ -21,10 +21,11 @@ mod placement;
 mod sharing;
 mod targets;
 
+pub use codec::VolumeKey;
 pub use extents::{CurrentRow, Extents, ReadExtentError, SealError};
 pub use packing::capacity;
 pub use placement::{
     BadCopy, Discarded, FixedPlacement, Group, MetadataFeatures, Placement, Slot, Stores, find_group, join,
+    min_present,
 };
 pub use sharing::{Sharing, margin_of};
-pub use targets::space;

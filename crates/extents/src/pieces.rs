@@ -2,7 +2,7 @@
 
 use device::IoBuf;
 use namespace::ExtentRow;
-use types::BLOCK;
+use types::{BLOCK, PathPolicy};
 
 use crate::extents::{Extents, SealError};
 
@@ -25,14 +25,20 @@ impl Extents {
     /// the plaintext's parts in order, none but the last shorter than `least` bytes, which is at least a block.
     ///
     /// A disk that is full of holes takes smaller extents until compaction has made long runs again, instead of none.
-    pub async fn seal_in_pieces(&self, plaintext: &[u8], least: usize) -> Result<Vec<ExtentRow>, SealError> {
-        self.seal_buffer_in_pieces(&IoBuf::from_bytes(plaintext), plaintext.len(), least).await
+    pub async fn seal_in_pieces(
+        &self,
+        policy: PathPolicy,
+        plaintext: &[u8],
+        least: usize,
+    ) -> Result<Vec<ExtentRow>, SealError> {
+        self.seal_buffer_in_pieces(policy, &IoBuf::from_bytes(plaintext), plaintext.len(), least).await
     }
 
     /// As [`Extents::seal_in_pieces`], of the first `len` bytes of `buffer`, which is padded with zeros to the next whole block. As
     /// one extent they are not copied.
     pub async fn seal_buffer_in_pieces(
         &self,
+        policy: PathPolicy,
         buffer: &IoBuf,
         len: usize,
         least: usize,
@@ -43,12 +49,12 @@ impl Extents {
         let (mut rest, mut len) = (plaintext, plaintext.len());
         loop {
             len = len.min(rest.len());
-            let seen = self.seen();
+            let seen = self.seen_for(policy.redundancy);
             let piece = match len == plaintext.len() {
                 true => buffer.clone(),
                 false => IoBuf::from_bytes(&rest[..len]),
             };
-            match self.seal_buffer(&piece, len).await {
+            match self.seal_buffer(policy, &piece, len).await {
                 Ok(piece) => sealed.pieces.push(piece),
                 Err(SealError::NoSpace(_)) if len > least => {
                     len = (len / 2).next_multiple_of(BLOCK as usize).max(least);
@@ -74,7 +80,7 @@ impl Extents {
 mod tests {
     use std::sync::Arc;
 
-    use types::{GroupId, SessionId, VolumeId};
+    use types::{GroupId, PathPolicy, SessionId, VolumeId};
 
     use crate::memory::MemoryStore;
     use crate::{Extents, FixedPlacement, Group, SealError};
@@ -91,7 +97,8 @@ mod tests {
         let bytes: Vec<u8> = (0..1_000_001_u32).map(|at| (at % 251) as u8).collect();
         for run in [4096, 5000, 100_000, 1 << 20] {
             let extents = over(run, 1 << 24);
-            let pieces = extents.seal_in_pieces(&bytes, 4096).await.expect("there is space");
+            let pieces =
+                extents.seal_in_pieces(PathPolicy::INHERIT, &bytes, 4096).await.expect("there is space");
             let lens: Vec<u32> = pieces.iter().map(|piece| piece.plain_len).collect();
             assert!(lens.iter().all(|len| *len <= run), "{lens:?}");
             assert!(lens.iter().rev().skip(1).all(|len| len.is_multiple_of(4096)) || lens.len() == 1);
@@ -103,10 +110,10 @@ mod tests {
     #[tokio::test]
     async fn no_piece_is_too_small_and_none_is_left_behind() {
         let extents = over(4096, 1 << 24);
-        let refused = extents.seal_in_pieces(&[1; 100_000], 8192).await;
+        let refused = extents.seal_in_pieces(PathPolicy::INHERIT, &[1; 100_000], 8192).await;
         assert!(matches!(refused, Err(SealError::NoSpace(8192))), "{refused:?}");
         let extents = over(4096, 20 * 4096);
-        let refused = extents.seal_in_pieces(&[1; 100_000], 4096).await;
+        let refused = extents.seal_in_pieces(PathPolicy::INHERIT, &[1; 100_000], 4096).await;
         assert!(matches!(refused, Err(SealError::NoSpace(_))));
         assert_eq!(extents.in_flight(), 0, "those that were stored are given up");
         assert_eq!(extents.space().free, 20 * 4096, "and gone");

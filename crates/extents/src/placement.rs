@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use namespace::{ExtentRow, GroupRow, GroupSlot, SlotState};
 use store::{DiskId, FragmentStore, StoreFuture};
-use types::{Epoch, ExtentId, FragmentId, FragmentKind, GroupId, LayoutId};
+use types::{Epoch, ExtentId, FragmentId, FragmentKind, GroupId, LayoutId, Redundancy};
 
 use crate::sharing::Sharing;
 
@@ -28,8 +28,10 @@ pub struct Group {
     pub id: GroupId,
     /// Its epoch, as this process knows it.
     pub epoch: Epoch,
-    /// A whole copy goes to each present one; at least one, at most 256.
+    /// A fragment goes to each present one; at least one, at most 256.
     pub slots: Vec<Slot>,
+    /// How many slots give the data: 1 for whole copies, or the data shards of an erasure code.
+    pub needed: u8,
 }
 
 /// Disks that can be reached, by their ids.
@@ -44,6 +46,7 @@ pub fn join(rows: Vec<GroupRow>, stores: &Stores) -> Vec<Group> {
     let group = |row: GroupRow| Group {
         id: row.id,
         epoch: row.epoch,
+        needed: row.needed,
         slots: row.slots.into_iter().map(slot).collect(),
     };
     rows.into_iter().map(group).collect()
@@ -52,6 +55,16 @@ pub fn join(rows: Vec<GroupRow>, stores: &Stores) -> Vec<Group> {
 /// The group with this ID among `groups`, which are sorted by ID.
 pub fn find_group(groups: &[Group], id: GroupId) -> Option<&Group> {
     groups.binary_search_by_key(&id, |group| group.id).ok().map(|at| &groups[at])
+}
+
+/// The fewest present slots with which a group is written: one for up to two copies, else more than half. An erasure code needs all,
+/// because whole copies on other disks protect new data better than a degraded code does.
+pub fn min_present(redundancy: Redundancy) -> usize {
+    match redundancy.width() {
+        width if redundancy.is_coded() => width,
+        ..=2 => 1,
+        width => width / 2 + 1,
+    }
 }
 
 /// An extent that its writer has stored, at least on some slots, and will never commit.
@@ -176,7 +189,12 @@ impl Group {
     /// A group whose slots all hold everything, on `stores`; their disks are numbered. For tests.
     pub fn numbered(id: GroupId, stores: Vec<Arc<dyn FragmentStore>>) -> Group {
         let slot = |(at, store)| Slot::held(DiskId([at as u8; 16]), store);
-        Group { id, epoch: Epoch(1), slots: stores.into_iter().enumerate().map(slot).collect() }
+        Group { id, epoch: Epoch(1), slots: stores.into_iter().enumerate().map(slot).collect(), needed: 1 }
+    }
+
+    /// How it protects its extents.
+    pub fn redundancy(&self) -> Redundancy {
+        Redundancy::of_group(self.slots.len(), self.needed)
     }
 
     /// The slots that must be written, each with its index.
@@ -188,6 +206,11 @@ impl Group {
     pub fn held(&self) -> usize {
         let works = |slot: &&Slot| slot.store.as_ref().is_some_and(|store| !store.has_failed());
         self.slots.iter().filter(|slot| slot.state == SlotState::In).filter(works).count()
+    }
+
+    /// The number of whole copies that would survive as many further losses as the [held](Group::held) slots do. 0: it cannot be read.
+    pub fn copies_held(&self) -> usize {
+        (self.held() + 1).saturating_sub(self.needed.into())
     }
 
     /// Whether it takes no new extents. Writers are given epoch 0 for such a group, which its fenced disks reject, so that
@@ -206,17 +229,17 @@ impl Group {
         self.present().all(|(_, slot)| slot.store.is_some())
     }
 
-    /// With fewer present slots than this nothing is written: one for up to two copies, else more than half.
+    /// With fewer present slots than this nothing is written.
     pub fn min_present(&self) -> usize {
-        if self.slots.len() <= 2 { 1 } else { self.slots.len() / 2 + 1 }
+        min_present(self.redundancy())
     }
 
-    /// The name of the copy of an extent in the slot at `index`.
+    /// The name of the fragment of an extent in the slot at `index`.
     ///
     /// # Panics
     /// If `index` is over 255.
     pub fn fragment(&self, extent: ExtentId, layout: LayoutId, index: usize) -> FragmentId {
         let index = u8::try_from(index).expect("a group has at most 256 slots");
-        FragmentId { group: self.id, extent, layout, index, kind: FragmentKind::Data }
+        FragmentId { group: self.id, extent, layout, index, kind: FragmentKind::needing(self.needed) }
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use random::Random;
 use store::{FragmentStore, Space};
+use types::Redundancy;
 
 use crate::packing::Packing;
 use crate::placement::Group;
@@ -25,11 +26,9 @@ const DISKS_PER_CALL: usize = 8;
 /// How many choices of a group rely on one measurement of how far the disks can grow, which asks their filesystems.
 const CHOICES_PER_MEASUREMENT: usize = 64;
 
-/// How much plaintext the groups that are written now can hold in all, and still take: those of so many slots, or the widest.
-///
-/// Groups with a failed disk count only if all have one: a put will say what is wrong with them, and it is not that they are full.
-pub fn space(groups: &[Group], copies: Option<usize>) -> Space {
-    Targets::of(groups, copies).space(groups)
+/// Whether a group has this redundancy; without one, whether it holds whole copies.
+pub(crate) fn takes(group: &Group, redundancy: Option<Redundancy>) -> bool {
+    redundancy.map_or(group.needed == 1, |redundancy| group.redundancy() == redundancy)
 }
 
 /// An open group whose present slots are reachable, and enough to be written.
@@ -40,7 +39,7 @@ struct Open {
     disks: Vec<usize>,
 }
 
-/// The groups that take extents of one width. It holds only indexes, so that it keeps no store alive; each method must be given
+/// The groups that take extents of one redundancy. It holds only indexes, so that it keeps no store alive; each method must be given
 /// the groups that it was made of.
 pub(crate) struct Targets {
     /// For each disk, the indexes of a group and of its slot there.
@@ -84,12 +83,12 @@ enum Measure {
 }
 
 impl Targets {
-    /// Among `groups`, for extents of so many copies; without, of any number.
-    pub(crate) fn of(groups: &[Group], copies: Option<usize>) -> Targets {
+    /// Among `groups`, for extents of this redundancy; without, of any number of copies.
+    pub(crate) fn of(groups: &[Group], redundancy: Option<Redundancy>) -> Targets {
         let (mut numbers, mut disks, mut open) = (BTreeMap::new(), Vec::new(), Vec::new());
         for (at, group) in groups.iter().enumerate() {
             let has_enough = group.is_reachable() && group.present().count() >= group.min_present();
-            if group.is_closed() || !has_enough || copies.is_some_and(|copies| group.slots.len() != copies) {
+            if group.is_closed() || !has_enough || !takes(group, redundancy) {
                 continue;
             }
             let numbered = group.present().map(|(index, slot)| {
@@ -104,7 +103,8 @@ impl Targets {
         Targets { disks, open, failed, best, recent, growth }
     }
 
-    /// The space of the best groups.
+    /// How much plaintext the best groups can hold in all, and still take. Groups with a failed disk count only if all have one: a put
+    /// will say what is wrong with them, and it is not that they are full.
     pub(crate) fn space(&mut self, groups: &[Group]) -> Space {
         if let (space, left @ 1..) = self.recent {
             self.recent.1 = left - 1;
@@ -194,7 +194,11 @@ impl Targets {
         let spaces = self.best.disks.iter().map(|disk| of(self.store(groups, *disk).as_ref()));
         let (totals, frees) = spaces.map(|space| (space.total, space.free)).unzip();
         let total = self.best.fits(Measure::Total, totals);
-        Space { total, free: self.best.fits(free, frees).min(total) }
+        let needed = u64::from(groups[self.open[0].at].needed);
+        Space {
+            total: total.saturating_mul(needed),
+            free: self.best.fits(free, frees).min(total).saturating_mul(needed),
+        }
     }
 
     /// Chooses the best groups again if a disk has failed or recovered.

@@ -48,7 +48,8 @@ pub(crate) fn optional_size<'de, D: Deserializer<'de>>(from: D) -> Result<Option
 }
 
 pub(crate) fn redundancy<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
-    let usual = |text: String| types::copies(&text).map_or(text, |copies| format!("replica:{copies}"));
+    let usual =
+        |text: String| text.parse::<types::Redundancy>().map_or(text, |redundancy| redundancy.to_string());
     Ok(Option::deserialize(from)?.map(usual))
 }
 

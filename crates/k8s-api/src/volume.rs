@@ -36,6 +36,7 @@ use crate::spelling::{self, cel_is_size, cel_size};
         .message("volumeID cannot be changed: it identifies the data of this Volume"),
     validation = Rule::new("has(self.consistency) == has(oldSelf.consistency) && (!has(self.consistency) || self.consistency == oldSelf.consistency)")
         .message("consistency cannot be changed: it is chosen when the volume is created"),
+    validation = Rule::new(immutable("encryption")).message("encryption cannot be changed: copy the files to a new volume instead"),
     validation = Rule::new(immutable("source")).message("source cannot be changed: it is chosen when the volume is created"),
     validation = Rule::new("(has(self.readOnly) && self.readOnly) == (has(oldSelf.readOnly) && oldSelf.readOnly)")
         .message("readOnly cannot be changed: clone the volume instead"),
@@ -54,11 +55,28 @@ pub struct VolumeSpec {
     #[serde(deserialize_with = "spelling::size")]
     pub capacity: Quantity,
 
-    /// Number of data copies, each on a different node: `replica:1` to `replica:8`. Editing it converts
-    /// the existing data while the volume is in use. Default: the Cluster's `status.redundancy` at creation.
+    /// Number of data copies, `replica:1` to `replica:8`, or an erasure code such as `ec:4+2`. Each copy or shard is on a
+    /// different node. Editing it converts the existing data while the volume is in use. Default: the Cluster's `status.redundancy` at creation.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "spelling::redundancy")]
-    #[schemars(regex(pattern = "(?i)^ *replicas? *[:=-]? *[1-8] *$"))]
+    #[schemars(regex(
+        pattern = "(?i)^ *replicas? *[:=-]? *[1-8] *$|^ *ec *[:=-]? *[0-9]{1,2} *[+] *[1-7] *$"
+    ))]
     pub redundancy: Option<String>,
+
+    /// Compression of new data: `none`, `lz4` or `zstd`. Default: `none`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32), regex(pattern = "(?i)^ *(none|lz4|zstd) *$"))]
+    pub compression: Option<String>,
+
+    /// Whether new data is deduplicated. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dedupe: Option<bool>,
+
+    /// Encryption of file data: `none` or `aes-256-gcm`. The PersistentVolume must name a Secret with the key. Immutable.
+    /// Default: `none`, or that of the source of a clone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32), regex(pattern = "(?i)^ *(none|aes-256-gcm) *$"))]
+    pub encryption: Option<String>,
 
     /// Consistency mode when several nodes can mount the volume: `strict`, `cached`, `close-to-open` or
     /// `uncached`. Immutable. Default: `strict`.
@@ -133,6 +151,9 @@ impl VolumeSpec {
         VolumeSpec {
             redundancy: options.get(VolumeOptions::REDUNDANCY),
             consistency: options.get(VolumeOptions::CONSISTENCY),
+            compression: options.get(VolumeOptions::COMPRESSION),
+            dedupe: options.dedupe.then_some(true),
+            encryption: options.get(VolumeOptions::ENCRYPTION),
             read_only: options.is_read_only,
             ..VolumeSpec::default()
         }
@@ -140,9 +161,17 @@ impl VolumeSpec {
 
     /// The options that this spec sets, without the cluster's defaults.
     pub fn options(&self) -> Result<VolumeOptions, OptionError> {
-        let fields =
-            [(VolumeOptions::REDUNDANCY, &self.redundancy), (VolumeOptions::CONSISTENCY, &self.consistency)];
-        let mut options = VolumeOptions { is_read_only: self.read_only, ..VolumeOptions::default() };
+        let fields = [
+            (VolumeOptions::REDUNDANCY, &self.redundancy),
+            (VolumeOptions::CONSISTENCY, &self.consistency),
+            (VolumeOptions::COMPRESSION, &self.compression),
+            (VolumeOptions::ENCRYPTION, &self.encryption),
+        ];
+        let mut options = VolumeOptions {
+            is_read_only: self.read_only,
+            dedupe: self.dedupe.unwrap_or_default(),
+            ..VolumeOptions::default()
+        };
         for (name, value) in fields {
             if let Some(value) = value {
                 options.set(name, value)?;
@@ -207,7 +236,10 @@ pub struct VolumeStatus {
     /// Space that the volume's contents use, before replication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used: Option<String>,
-    /// Number of data copies, as `replica:N`. It keeps the old value until a change has finished.
+    /// Disk space that all copies and shards of the volume and its snapshots take.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored: Option<String>,
+    /// Redundancy, as `replica:N` or `ec:K+M`. It keeps the old value until a change has finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redundancy: Option<String>,
     /// Redundancy to which the volume is being converted. Absent if no change is pending.
@@ -216,6 +248,19 @@ pub struct VolumeStatus {
     /// The `spec.redundancy` that this status describes. The operator uses it to detect edits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_redundancy: Option<String>,
+    /// Compression of new data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compression: Option<String>,
+    /// Whether new data is deduplicated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dedupe: Option<bool>,
+    /// Encryption of file data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<String>,
+    /// Version of the master key that protects the volume. Other versions can be removed from the Secret once no volume and no
+    /// backup needs them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_version: Option<i64>,
     /// Consistency mode that the volume was created with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consistency: Option<String>,

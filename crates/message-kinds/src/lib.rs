@@ -50,6 +50,8 @@ pub const DELETE: u16 = 39;
 pub const FETCH: u16 = 40;
 /// See [`PUT`]. The space that each group takes on a disk.
 pub const USAGE: u16 = 41;
+/// See [`PUT`]. The agent computes the data from fragments of other agents.
+pub const RECODE: u16 = 42;
 
 /// See [`PUT`].
 pub const GROW: u16 = 48;
@@ -83,6 +85,7 @@ pub fn name(kind: u16) -> &'static str {
         DELETE => "delete",
         FETCH => "fetch",
         USAGE => "usage",
+        RECODE => "recode",
         GROW => "grow",
         _ => "unknown",
     }

@@ -317,6 +317,22 @@ impl Session {
         }
     }
 
+    /// Changes what the mount keeps for its volume's storage policy. Dropping the future is safe.
+    pub async fn change_policy(&self, change: namespace::PolicyChange) -> Result<Reply, SessionError> {
+        let SessionInfo { volume, session, .. } = self.inner.info;
+        if let Some(over) = self.inner.over().clone() {
+            return Err(over);
+        }
+        match self
+            .inner
+            .send(Envelope { slot: None, command: Command::Policy(volume, session, change) }, false)
+            .await?
+        {
+            Reply::Fenced => Err(self.inner.end(SessionError::Fenced)),
+            reply => Ok(reply),
+        }
+    }
+
     /// Ends the session when every command in flight has its reply; later ones get `Closed`.
     ///
     /// Durable on return. Dropping the future leaves the session open until a later incarnation of the node.

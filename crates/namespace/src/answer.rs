@@ -58,10 +58,14 @@ fn answer(rows: &dyn Rows, query: &Query) -> Outcome<Answer> {
     match query {
         Query::Lookup { volume, parent, name } => lookup(rows, *volume, *parent, name),
         Query::GetAttr { volume, ino } => Ok(Answer::Attr(live(rows, *volume, *ino)?.attr(*ino))),
-        Query::Parent { volume, ino } => match dir(rows, *volume, *ino)?.parent {
-            Ino(0) => Err(Errno::ENOENT.into()),
-            parent => Ok(Answer::Parent(parent)),
-        },
+        Query::Parent { volume, ino } => {
+            let inode = live(rows, *volume, *ino)?;
+            match inode.parent {
+                Ino(0) if inode.is_dir() || inode.nlink == 0 => Err(Errno::ENOENT.into()),
+                Ino(0) => Ok(Answer::Parent(first_place(rows, *volume, *ino)?.0)),
+                parent => Ok(Answer::Parent(parent)),
+            }
+        }
         Query::ReadDir { volume, ino, after, max, attrs } => {
             read_dir(rows, *volume, *ino, *after, *max as usize, *attrs)
         }
@@ -365,7 +369,12 @@ pub(crate) fn groups(rows: &dyn Rows) -> Result<Vec<GroupRow>, RowsError> {
     let prefix = keys::prefix(keys::CLUSTER, kind::GROUP);
     let mut groups = Vec::new();
     row::scan(rows, &prefix, &keys::after(&prefix), false, &mut |key, row: Group| {
-        groups.push(GroupRow { id: keys::group_of(key), epoch: row.epoch, slots: row.slots });
+        groups.push(GroupRow {
+            id: keys::group_of(key),
+            epoch: row.epoch,
+            needed: row.needed(),
+            slots: row.slots,
+        });
         true
     })?;
     Ok(groups)

@@ -60,7 +60,7 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
     match &envelope.command {
         Command::RegisterNode { node, incarnation } => cluster::register_node(over, *node, *incarnation),
         Command::AddDisk { disk, bytes } => groups::add_disk(over, disk, *bytes),
-        Command::AddGroup { disks } => groups::add_group(over, disks),
+        Command::AddGroup { disks } => groups::add_group(over, disks, 1),
         Command::DiskAbsent { disk } => groups::disk_absent(over, disk),
         Command::DiskBack { disk } => groups::disk_back(over, disk),
         Command::SlotFilled { group, disk, epoch } => groups::slot_filled(over, *group, disk, *epoch),
@@ -110,6 +110,7 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
         Command::Reopen { volume, session, epoch, nonce } => {
             with(over, now, *volume, |tx| sessions::reopen(tx, *session, *epoch, *nonce))
         }
+        Command::Policy(volume, session, change) => crate::policy::apply(over, *volume, *session, change),
         Command::RecordLeases { volume, session, highest } => {
             with(over, now, *volume, |tx| lease::record(tx, *session, *highest))
         }
@@ -264,6 +265,7 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
         | Command::OpenShared { .. }
         | Command::Reopen { .. }
         | Command::RecordLeases { .. }
+        | Command::Policy(..)
         | Command::CloseSession { .. }
         | Command::Settle { .. }
         | Command::Reclaim { .. }

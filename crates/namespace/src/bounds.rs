@@ -32,13 +32,12 @@ impl Query {
             }
             Query::RowsAt { keys } => (keys.len(), 8_192),
             Query::VolumesAfter { max, .. } | Query::Scattered { look: max, .. } => (*max as usize, 16_384),
-            Query::Map { max, .. }
-            | Query::Quotas { max, .. }
-            | Query::DeadExtents { max, .. }
-            | Query::Pinned { max, .. } => (*max as usize, 65_536),
-            // And all of one file.
+            Query::Quotas { max, .. } | Query::Pinned { max, .. } => (*max as usize, 65_536),
+Query::Map { max, .. } | Query::DeadExtents { max, .. } => (*max as usize, 32_768),
+// And all of one file.
             Query::Locks { max, .. } => (*max as usize, 32_768),
-            Query::Garbage { ids } | Query::ExtentRows { ids } => (ids.len(), 65_536),
+            Query::Garbage { ids } => (ids.len(), 65_536),
+Query::ExtentRows { ids } => (ids.len(), 32_768),
             Query::Lookup { .. }
             | Query::GetAttr { .. }
             | Query::Parent { .. }

@@ -404,6 +404,10 @@ impl Check<'_> {
             kind::CATALOG,
             kind::HISTORY,
             kind::INDEX,
+            kind::KEY,
+            kind::PATH_POLICIES,
+            kind::FINGERPRINT,
+            kind::FINGERPRINTED,
         ]
         .into();
         let mut from = keys::prefix(self.id, 0);

@@ -126,7 +126,11 @@ pub(crate) fn create_volume(over: &mut Overlay<'_>, now: Nanos, new: NewVolume<'
 /// `EINVAL` unless a volume can have this name and these options.
 pub(crate) fn check_new(name: &[u8], options: &VolumeOptions) -> Outcome<()> {
     let can_be = |copies: u8| (1..=SLOTS_MAX).contains(&usize::from(copies));
-    if is_volume_name(name) && options.copies.is_none_or(can_be) { Ok(()) } else { Err(Errno::EINVAL.into()) }
+    if is_volume_name(name) && options.copies().is_none_or(can_be) {
+        Ok(())
+    } else {
+        Err(Errno::EINVAL.into())
+    }
 }
 
 /// Stores a volume's own rows under the next ID.

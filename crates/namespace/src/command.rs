@@ -270,6 +270,8 @@ pub enum Command {
         /// Drawn by the process that goes on with it.
         nonce: u64,
     },
+    /// Changes what mounts keep for their volume's storage policy. Idempotent.
+    Policy(VolumeId, SessionId, crate::PolicyChange),
     /// Records the highest lease that a shared session may hold, so that the next leader waits for it. From feature level 1 on.
     RecordLeases {
         /// Which volume.

@@ -2,6 +2,7 @@
 
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 use core::fmt::Debug;
 use types::SessionId;
 
@@ -62,7 +63,7 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
                 &volume;
             let Volume { quota_bytes, quota_inodes, counting, options, .. } = &volume;
             let options = options.0.clone().unwrap_or_default();
-            let copies = options.copies.map(|copies| format!(" copies {copies}"));
+            let copies = options.copies().map(|copies| format!(" copies {copies}"));
             let others = options.extensions().into_iter().map(|(name, value)| format!(" {name} {value}"));
             let options: String = copies.into_iter().chain(others).collect();
             format!(
@@ -73,6 +74,12 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
             )
         }),
         kind::ATTRIBUTE_BYTES => body::<AttributeBytes>(value),
+        kind::KEY => with::<Vec<u8>>(value, |wrapped| format!("{} bytes", wrapped.len())),
+        kind::PATH_POLICIES => {
+            with::<Vec<(types::Ino, types::PathPolicy)>>(value, |policies| format!("{policies:?}"))
+        }
+        kind::FINGERPRINT => with::<types::ExtentId>(value, |id| format!("extent {id}")),
+        kind::FINGERPRINTED => with::<crate::Fingerprint>(value, |fingerprint| format!("{fingerprint:02x?}")),
         kind::INODE => body::<Inode>(value),
         kind::DENTRY => with::<Dentry>(value, |row| {
             format!("ino {} {:?} \"{}\"", row.ino, row.kind, row.name.escape_ascii())
@@ -164,6 +171,10 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
         kind::NAME => format!("volume name {}", rest.rest().escape_ascii()),
         kind::VOLUME => "volume".to_string(),
         kind::ATTRIBUTE_BYTES => "attribute bytes".to_string(),
+        kind::KEY => "wrapped key".to_string(),
+        kind::PATH_POLICIES => "path policies".to_string(),
+        kind::FINGERPRINT => format!("fingerprint {:02x?}", rest.rest()),
+        kind::FINGERPRINTED => format!("fingerprint of extent {}", rest.extent()?),
         kind::INODE => format!("inode {}", rest.u64()?),
         kind::DENTRY => format!("dentry dir {} cookie {}", rest.u64()?, rest.u64()?),
         kind::PARENT => format!("parent ino {} dir {} cookie {}", rest.u64()?, rest.u64()?, rest.u64()?),

@@ -17,6 +17,7 @@ use crate::wire::{DecodeError, Reader, Wire, wire_enum, wire_struct};
 
 mod options;
 mod questions;
+mod storage;
 
 pub use questions::{
     decode_answer, decode_lease_request, decode_lease_response, decode_query, encode_answer,
@@ -37,6 +38,7 @@ const WITH_PLACEMENT: u8 = 7;
 const WITH_INTENTS: u8 = 8;
 const WITH_LEASES: u8 = 9;
 const WITH_SNAPSHOTS: u8 = 10;
+const WITH_POLICIES: u8 = 11;
 
 /// The tag of [`Command::Journal`].
 pub(crate) const JOURNAL: u8 = 45;
@@ -46,7 +48,7 @@ pub(crate) const FOR_REQUEST: u8 = 52;
 
 /// The tags of commands that no other command holds: those that hold commands themselves, and those that a release may not know
 /// which knows the one around them.
-pub(crate) const STANDS_ALONE: [u8; 6] = [JOURNAL, FOR_REQUEST, LOCK, UNLOCK, PLACEMENT, SNAPSHOT];
+pub(crate) const STANDS_ALONE: [u8; 7] = [JOURNAL, FOR_REQUEST, LOCK, UNLOCK, PLACEMENT, SNAPSHOT, POLICY];
 
 /// The tags of [`Command::Lock`] and [`Command::Unlock`].
 const LOCK: u8 = 48;
@@ -57,6 +59,9 @@ const PLACEMENT: u8 = 24;
 
 /// The tag of [`Command::Snapshot`].
 const SNAPSHOT: u8 = 27;
+
+/// The tag of [`Command::Policy`].
+const POLICY: u8 = 28;
 
 /// The tag of [`Reply::Journaled`].
 pub(crate) const JOURNALED: u8 = 21;
@@ -147,6 +152,7 @@ fn versioned_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
 /// The lowest version that has these commands. Of those within a journal only intents count: see docs/FORMATS/rows.md.
 fn version_of(commands: &[Envelope]) -> u8 {
     let version = |envelope: &Envelope| match envelope.command {
+        Command::Policy(..) => WITH_POLICIES,
         Command::Snapshot(_) => WITH_SNAPSHOTS,
         Command::RecordLeases { .. } | Command::ReserveInodes => WITH_LEASES,
         Command::Intent(_) | Command::OpenAdopting { .. } => WITH_INTENTS,
@@ -182,7 +188,7 @@ fn is_version_of(version: u8, commands: &[Envelope]) -> Result<(), DecodeError> 
 fn versioned(bytes: &[u8]) -> Result<(u8, Reader<'_>), DecodeError> {
     let mut reader = Reader::new(bytes);
     match u8::read(&mut reader)? {
-        version @ VERSION..=WITH_SNAPSHOTS => Ok((version, reader)),
+        version @ VERSION..=WITH_POLICIES => Ok((version, reader)),
         version => Err(DecodeError::Version(version)),
     }
 }
@@ -317,7 +323,8 @@ wire_enum!(Command {
     24 => Placement(change),
     25 => OpenAdopting { volume, node, incarnation, session, nonce },
     26 => RecordLeases { volume, session, highest },
-        27 => Snapshot(change),
+    27 => Snapshot(change),
+    28 => Policy(volume, session, change),
     32 => Create { parent, name, kind, mode, umask, cred },
     33 => Link { ino, parent, name },
     34 => Unlink { parent, name, pinned, cred },

@@ -33,6 +33,7 @@ impl Command {
             | Command::OpenShared { .. }
             | Command::Reopen { .. }
             | Command::RecordLeases { .. }
+            | Command::Policy(_, _, crate::PolicyChange::SetKey { .. })
             | Command::CloseSession { .. }
             | Command::AddDisk { .. }
             | Command::AddGroup { .. }

@@ -2,8 +2,8 @@
 //!
 //! A slot's state says whether it must be written: *In* and *Filling* slots are, *Absent* ones are not. Every change
 //! of that raises the group's epoch, and stores refuse puts below it (fencing). An In slot has every acknowledged
-//! fragment of the group that its disk has not lost; so the last In slot of a group never turns Absent, whatever
-//! becomes of its disk: as long as it is away nothing can be written to the group that it would lack.
+//! fragment of the group that its disk has not lost; so a group never has fewer In slots than are needed to read it,
+//! whatever becomes of their disks: as long as one of these is away nothing can be written to the group that it would lack.
 
 use alloc::vec::Vec;
 use types::{Epoch, Errno, GroupId};
@@ -16,6 +16,7 @@ use crate::row;
 use crate::row::cluster::{Counters, Disk, Group};
 use crate::rows::RowsError;
 use crate::tx::Outcome;
+use crate::wire::Last;
 
 /// Most slots of a group, so most copies of an extent.
 pub(crate) const SLOTS_MAX: usize = 16;
@@ -42,10 +43,11 @@ pub(crate) fn add_disk(over: &mut Overlay<'_>, disk: &[u8; 16], bytes: u64) -> O
     Ok(Reply::Done)
 }
 
-/// A group over these disks, one slot each, all In. If one has just these disks its id is answered.
-pub(crate) fn add_group(over: &mut Overlay<'_>, disks: &[[u8; 16]]) -> Outcome<Reply> {
+/// A group over these disks, one slot each, all In, of which `needed` give the data. If there is such a group its id is answered.
+pub(crate) fn add_group(over: &mut Overlay<'_>, disks: &[[u8; 16]], needed: u8) -> Outcome<Reply> {
     let repeated = disks.iter().enumerate().any(|(at, disk)| disks[..at].contains(disk));
-    if disks.is_empty() || disks.len() > SLOTS_MAX || repeated {
+    let is_code = || usize::from(needed) < disks.len();
+    if disks.is_empty() || !(needed == 1 || needed > 1 && is_code()) || disks.len() > SLOTS_MAX || repeated {
         return Err(Errno::EINVAL.into());
     }
     for disk in disks {
@@ -53,7 +55,8 @@ pub(crate) fn add_group(over: &mut Overlay<'_>, disks: &[[u8; 16]]) -> Outcome<R
     }
     let groups = all(over)?;
     let same = |group: &Group| {
-        group.slots.len() == disks.len() && disks.iter().all(|disk| group.place_of(disk).is_some())
+        (group.slots.len(), group.needed()) == (disks.len(), needed)
+            && disks.iter().all(|disk| group.place_of(disk).is_some())
     };
     if let Some((id, _)) = groups.iter().find(|(_, group)| same(group)) {
         return Ok(Reply::Group(*id));
@@ -68,7 +71,10 @@ pub(crate) fn add_group(over: &mut Overlay<'_>, disks: &[[u8; 16]]) -> Outcome<R
     over.put(keys::counters(), row::value(&counters));
     let slots = disks.iter().map(|disk| GroupSlot { disk: *disk, state: SlotState::In }).collect();
     let epoch = crate::restored::row(over)?.map_or(Epoch(1), |restored| restored.first_epoch);
-    over.put(keys::group(id), row::value(&Group { epoch, slots }));
+    over.put(
+        keys::group(id),
+        row::value(&Group { epoch, slots, data_shards: Last((needed > 1).then_some(needed)) }),
+    );
     Ok(Reply::Group(id))
 }
 
@@ -193,10 +199,15 @@ impl Group {
         self.slots.iter().position(|slot| slot.disk == *disk)
     }
 
-    /// Whether the slot is In and no other one is.
+    /// How many slots give the data.
+    pub(crate) fn needed(&self) -> u8 {
+        self.data_shards.0.unwrap_or(1)
+    }
+
+    /// Whether the slot is In, and too few others are.
     fn is_last_in(&self, at: usize) -> bool {
         let is_in = |slot: &GroupSlot| slot.state == SlotState::In;
-        is_in(&self.slots[at]) && self.slots.iter().filter(|slot| is_in(slot)).count() == 1
+        is_in(&self.slots[at]) && self.slots.iter().filter(|slot| is_in(slot)).count() <= self.needed().into()
     }
 }
 

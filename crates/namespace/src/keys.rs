@@ -49,6 +49,10 @@ pub(crate) mod kind {
     pub(crate) const ATTRIBUTE_BYTES: u8 = b'B';
     pub(crate) const LOGGED: u8 = b'R';
     pub(crate) const INTENT: u8 = b'Z';
+    pub(crate) const KEY: u8 = b'K';
+    pub(crate) const PATH_POLICIES: u8 = b'Q';
+    pub(crate) const FINGERPRINT: u8 = b'F';
+    pub(crate) const FINGERPRINTED: u8 = b'A';
     pub(crate) const CATALOG: u8 = b'C';
     pub(crate) const HISTORY: u8 = b'H';
     pub(crate) const INDEX: u8 = b'J';

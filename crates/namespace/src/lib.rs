@@ -16,6 +16,8 @@
 //! | `intent` | the intent log: small synced writes that no commit includes yet |
 //! | `lease`, `targets` | leases: their messages and commands; the inodes that commands and queries concern |
 //! | `rewrite`, `scattered` | compaction: committing it, and finding candidates |
+//! | `policy`, `fingerprints`, `volume_key` | what mounts keep for a storage policy: the index for deduplication; the wrapped key of an encrypted volume |
+//! | `path_policies` | the storage policies of directories and files |
 //! | `projects`, `footprint` | quotas; the limits on a volume's inodes and attribute bytes |
 //! | `essential` | the commands that a service without free space still accepts |
 //! | `lock`, `locks` | advisory file locks: request and info types; owners and the wait queue |
@@ -24,7 +26,7 @@
 //! | `cluster`, `groups` | nodes and volumes; disks and placement groups |
 //! | `level`, `placement` | the feature level; closed groups, slot moves, relocation of extents and the placement driver's records |
 //! | `journal` | commands that an exclusive mount runs locally, on both the client and the service |
-//! | `query`, `answer`, `bounds`, `limits`, `files` | reads; limits of queries; limits of files and names; which files use which extents |
+//! | `query`, `cluster_rows`, `answer`, `bounds`, `limits`, `files` | reads; limits of queries; limits of files and names; which files use which extents |
 //! | `rows`, `row`, `keys`, `merged`, `memory` | the row store interface; row formats and keys; changes layered over stored rows; a store for tests |
 //! | `encoding`, `wire` | encoding of commands, replies and queries |
 //! | `check`, `describe`, `restored`, `skipped` | fsck; rows as text; ID allocation after a restore |
@@ -38,6 +40,7 @@ mod attrs;
 mod bounds;
 mod check;
 mod cluster;
+mod cluster_rows;
 mod command;
 mod commit;
 mod copy;
@@ -47,6 +50,7 @@ mod encoding;
 mod essential;
 mod fallocate;
 mod files;
+mod fingerprints;
 mod footprint;
 mod groups;
 mod intent;
@@ -66,7 +70,9 @@ mod names;
 mod opened;
 mod orphans;
 mod overlay;
+mod path_policies;
 mod placement;
+mod policy;
 mod projects;
 mod query;
 mod reclaim;
@@ -88,6 +94,7 @@ mod tests;
 mod time;
 mod truncate;
 mod tx;
+mod volume_key;
 mod wanted;
 mod wire;
 mod write;
@@ -110,6 +117,7 @@ pub use encoding::{
     encode_journaled, encode_lease_request, encode_lease_response, encode_query, encode_reply,
 };
 pub use files::maps;
+pub use fingerprints::{FINGERPRINTS_MAX, Fingerprint, fingerprinted, rows_of_fingerprints};
 pub use footprint::{attribute_bytes, attribute_bytes_of, volume_size, volume_size_of};
 pub use groups::{GROUPS_MAX, GROUPS_MAX_AT_LEVEL_0};
 pub use intent::{
@@ -132,10 +140,12 @@ pub use memory::MemoryRows;
 pub use merged::Merged;
 pub use opened::{OpenSession, open_sessions, row_of_session, row_of_session_id, sessions_of};
 pub use orphans::{bytes_kept, rows_of_orphans};
+pub use path_policies::{PATH_POLICIES_MAX, PathPolicies, Relabel, path_policies, row_of_path_policies};
 pub use placement::{
     FilePart, PlacementAnswer, PlacementChange, PlacementQuery, PlacementState, RECORD_KEY_MAX,
     RECORD_VALUE_MAX, Successor,
 };
+pub use policy::PolicyChange;
 pub use query::{
     Answer, Attr, DirEntry, DiskRow, ExtentRow, FileKind, GroupRow, GroupSlot, MapSegment, Query, QuotaInfo,
     QuotaState, Scattered, SessionInfo, SlotState, VolumeInfo,
@@ -150,4 +160,5 @@ pub use snapshots::{
 };
 pub use targets::{TargetName, Targets};
 pub use time::{is_far_ahead, next_time};
+pub use volume_key::{row_of_key, wrapped_key};
 pub use wire::DecodeError;

@@ -8,7 +8,7 @@ pub(crate) mod change;
 mod encoding;
 
 use alloc::vec::Vec;
-use types::{Epoch, ExtentId, GroupId, Ino, LayoutId, VolumeId};
+use types::{Compression, Epoch, ExtentId, GroupId, Ino, LayoutId, Redundancy, VolumeId};
 
 use crate::query::{DiskRow, ExtentRow, GroupRow};
 
@@ -98,6 +98,51 @@ pub enum PlacementChange {
         /// 1 to 16.
         copies: u8,
     },
+    /// Adds a group whose slots hold the shards of an erasure code: `Group`. Otherwise as [`Command::AddGroup`](crate::Command).
+    AddCodedGroup {
+        /// Its disks, data shards first.
+        disks: Vec<[u8; 16]>,
+        /// The number of data shards.
+        needed: u8,
+    },
+    /// Sets the erasure code of a volume's new extents.
+    SetCode {
+        /// The volume.
+        volume: VolumeId,
+        /// The code.
+        code: Redundancy,
+    },
+    /// Sets how a volume's new extents are reduced.
+    SetReduction {
+        /// The volume.
+        volume: VolumeId,
+        /// Their compression.
+        compression: Compression,
+        /// Whether they are deduplicated.
+        dedupe: bool,
+    },
+    /// Replaces the policies of a volume's directories and files.
+    SetPathPolicies {
+        /// The volume.
+        volume: VolumeId,
+        /// At most [`PATH_POLICIES_MAX`](crate::PATH_POLICIES_MAX).
+        policies: Vec<(Ino, types::PathPolicy)>,
+    },
+    /// Changes the labels of live extents.
+    Relabel {
+        /// The changes.
+        extents: Vec<crate::Relabel>,
+    },
+}
+
+impl PlacementChange {
+    /// The change that sets the redundancy of a volume's new extents.
+    pub fn set_redundancy(volume: VolumeId, redundancy: Redundancy) -> PlacementChange {
+        match redundancy.is_coded() {
+            true => PlacementChange::SetCode { volume, code: redundancy },
+            false => PlacementChange::SetCopies { volume, copies: redundancy.width() as u8 },
+        }
+    }
 }
 
 /// A disk that is being filled to take over a slot.

@@ -6,6 +6,7 @@ use types::{
 };
 
 use crate::cluster::is_volume_name;
+pub use crate::cluster_rows::{DiskRow, GroupRow, GroupSlot, SlotState};
 use crate::lock::{LockInfo, LockOwner, LockRange};
 use crate::placement::{PlacementAnswer, PlacementQuery};
 use crate::snapshots::{SnapshotAnswer, SnapshotQuery};
@@ -118,8 +119,8 @@ pub struct ExtentRow {
     pub group: GroupId,
     /// Its encoding.
     pub layout: LayoutId,
-    /// How stored bytes relate to plaintext; 0: equal.
-    pub codec: u32,
+    /// How its stored bytes relate to its plaintext.
+    pub codec: types::Codec,
     /// Bytes of plaintext.
     pub plain_len: u32,
     /// Stored bytes.
@@ -137,49 +138,6 @@ pub struct MapSegment {
     pub len: u64,
     /// The part of an extent that it is, or `None` for space that was set aside and reads as zeros.
     pub data: Option<(ExtentRow, u32)>,
-}
-
-/// What a slot of a placement group is for. In and Filling slots are *present*: a put is written to all of them.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[repr(u8)]
-pub enum SlotState {
-    /// It has all that was acknowledged.
-    In = 1,
-    /// It is written, and lacks some of what was written before.
-    Filling = 2,
-    /// Its disk is away: it is neither written nor read.
-    Absent = 3,
-}
-
-/// A slot of a placement group.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct GroupSlot {
-    /// Whose it is.
-    pub disk: [u8; 16],
-    /// What it is for.
-    pub state: SlotState,
-}
-
-/// A placement group.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct GroupRow {
-    /// Its id.
-    pub id: GroupId,
-    /// Raised whenever the set of slots that must be written changes.
-    pub epoch: Epoch,
-    /// Its slots, at the place that is the index in the names of their fragments.
-    pub slots: Vec<GroupSlot>,
-}
-
-/// A disk.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DiskRow {
-    /// Its uuid.
-    pub disk: [u8; 16],
-    /// Bytes that fragments may take of it.
-    pub bytes: u64,
-    /// It will not be used again.
-    pub retired: bool,
 }
 
 /// An open session.
@@ -304,11 +262,12 @@ pub enum Query {
         /// Which inode.
         ino: Ino,
     },
-    /// `Parent`: the directory that holds a directory (the root holds itself).
+    /// `Parent`: the directory that holds an inode's first name (the root holds itself), or `Failed(ENOENT)`. Release 0.1
+    /// answers only for directories.
     Parent {
         /// Which volume.
         volume: VolumeId,
-        /// Which directory.
+        /// Which inode.
         ino: Ino,
     },
     /// `Entries` with cookies larger than `after`, in their order, at most `max` (fewer only at the end).

@@ -237,6 +237,7 @@ pub(crate) fn drop_extents(over: &mut Overlay<'_>, ids: &[ExtentId]) -> Outcome<
         if row::get::<Extent>(over, &key)?.is_some_and(|extent| extent.refs == 0) {
             over.delete(key);
             over.delete(keys::dead_extent(*id));
+            crate::fingerprints::forget(over, *id)?;
             dropped.push(*id);
         }
     }

@@ -183,7 +183,7 @@ impl World {
             id,
             group: GroupId(1),
             layout: LayoutId(0),
-            codec: 0,
+            codec: types::Codec::PLAIN,
             plain_len,
             stored_len: plain_len,
             content_crc: 0,

@@ -2,6 +2,8 @@
 
 mod disks;
 mod nodes;
+mod paths;
+mod reduction;
 mod redundancy;
 mod report;
 
@@ -63,7 +65,14 @@ impl Driver {
                 self.fail_disk(id(disk), accept_data_loss, by).await
             }
             AdminRequest::Rebalance => self.start_rebalance(by).await,
-            AdminRequest::SetRedundancy { volume, copies } => self.set_redundancy(&volume, copies, by).await,
+            AdminRequest::SetRedundancy { volume, redundancy } => {
+                self.set_redundancy(&volume, &redundancy, by).await
+            }
+            AdminRequest::SetReduction { volume, compression, dedupe } => {
+                self.set_reduction(&volume, compression.as_deref(), dedupe, by).await
+            }
+            AdminRequest::PathPolicies { volume } => self.path_policies(&volume).await,
+            AdminRequest::SetPathPolicy { volume, rule } => self.set_path_policy(&volume, &rule, by).await,
             AdminRequest::UpdateNodes { nodes } => self.update_nodes(&nodes).await,
             AdminRequest::Volume(_)
             | AdminRequest::Snapshot(_)
@@ -95,9 +104,14 @@ impl Driver {
             return Err(Refusal::Invalid(format!("job {id} has already ended: it is {}", job.report.state)));
         }
         match job.goal {
-            Goal::Redundancy { from, .. } if state == JobState::Canceled => {
+            Goal::Redundancy { from, to, .. } if state == JobState::Canceled => {
+                let back = if from == to {
+                    "change the policy back".to_owned()
+                } else {
+                    format!("set the volume back to {from}")
+                };
                 return Err(Refusal::Invalid(format!(
-                    "a change of redundancy cannot stop halfway; pause the job, or set the volume back to replica:{from}"
+                    "a change of redundancy cannot stop halfway; pause the job, or {back}"
                 )));
             }
             Goal::Drain { disk, .. } if state == JobState::Canceled => {

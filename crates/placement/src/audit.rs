@@ -130,7 +130,7 @@ async fn compare(
     let Some(group) = driver.group(id) else { return Ok((None, Vec::new())) };
     let members = members(driver, &group);
     // A disk that returns requests another audit.
-    if members.len() < 2 {
+    if members.len() <= group.needed.into() {
         return Ok((None, Vec::new()));
     }
     let (mut lists, mut end) = (Vec::new(), None);
@@ -167,7 +167,7 @@ async fn compare(
     Ok((end, lists.into_iter().flatten().filter(|fragment| is_uncommitted(&fragment.id.extent)).collect()))
 }
 
-/// A disk that lacks its copy of a committed extent, which another one can supply.
+/// A disk that lacks its copy of a committed extent, which the others can supply.
 async fn lacking(
     driver: &Driver,
     group: &Group,
@@ -188,6 +188,16 @@ async fn lacking(
         || !copies::live_rows(driver.service(), [row.id].into_iter()).await?.values().eq([row])
     {
         return Ok(None);
+    }
+    if group.redundancy().is_coded() {
+        let sources = copies::sources_in(group, row.id, row.layout);
+        return match store::assemble(&sources, row.stored_len, Some(row.content_crc)).await {
+            Ok(_) => Ok(lacking),
+            Err(store::FetchError::Read(ReadError::Io(IoError::Gone))) => {
+                lacking.map_or(Ok(None), |disk| Err(SweepError::Read(disk)))
+            }
+            Err(_) => Ok(None),
+        };
     }
     for member in others {
         match member.store.check(name(member)).await {

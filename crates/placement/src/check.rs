@@ -137,8 +137,8 @@ async fn of_group(driver: &Driver, rows: &[ExtentRow]) -> Vec<(ExtentId, Health)
         }
     }
     let health = |copies: usize| match copies {
-        0 if silent.is_empty() => Health::Faulty(FileFault::Lost),
-        0 => Health::Faulty(FileFault::Unavailable),
+        copies if copies + silent.len() < group.needed.into() => Health::Faulty(FileFault::Lost),
+        copies if copies < group.needed.into() => Health::Faulty(FileFault::Unavailable),
         copies if copies < group.slots.len() => Health::Degraded,
         _ => Health::Whole,
     };

@@ -17,8 +17,9 @@ use meta_client::{CallError, MetaService};
 use namespace::{Answer, ExtentRow, Query, SlotState};
 use store::{
     DeleteError, DiskId, Fetch, FetchError, FragmentInfo, FragmentStore, ListError, PutError, ReadError,
+    Recode, Source,
 };
-use types::{ExtentId, FragmentId, GroupId, LayoutId};
+use types::{ExtentId, FragmentId, FragmentKind, GroupId, LayoutId};
 
 use crate::copies;
 use crate::driver::{Driver, DriverError};
@@ -138,7 +139,7 @@ impl Cleanup<'_> {
         let is_home = |fragment: FragmentId, row: &ExtentRow| {
             copies::is_at(fragment, row) && Some(fragment.index) == own_slot
         };
-        self.note_widths(
+        self.note_redundancy(
             group.as_ref(),
             live.iter().filter(|(fragment, row)| is_home(fragment.id, row)).map(|(_, row)| row),
         );
@@ -214,11 +215,11 @@ impl Cleanup<'_> {
         for (index, disk) in receivers {
             let to = self.driver.presence().store(disk);
             let Some(to) = to.filter(|_| self.driver.presence().works(disk)) else { continue };
-            let (from, stored_len) = (fragment.id, fragment.stored_len);
+            let (from, stored_len) =
+                (fragment.id, fragment.stored_len * u32::from(fragment.id.kind.needed()));
             let id = group.fragment(from.extent, from.layout, index);
-            let fetch =
-                Fetch { id, epoch: group.epoch, from, stored_len, content_crc: None, replaces: false };
-            match to.fetch(fetch, Arc::clone(store)).await {
+            let recode = Recode { id, epoch: group.epoch, stored_len, content_crc: None, replaces: false };
+            match self.recover(to, recode, (Arc::clone(store), from)).await {
                 Err(FetchError::Put(PutError::NoSpace(_))) => {}
                 Err(FetchError::Put(error)) => return Err(SweepError::Put(disk, error)),
                 Err(FetchError::Read(ReadError::Io(device::IoError::Gone))) => {
@@ -230,13 +231,39 @@ impl Cleanup<'_> {
         Ok(())
     }
 
-    /// Reports volumes that ask for another number of copies: a mount was slow to notice a change.
-    fn note_widths<'a>(&self, group: Option<&Group>, rows: impl Iterator<Item = &'a ExtentRow>) {
-        let Some(width) = group.map(|group| group.slots.len()) else { return };
-        for volume in rows.map(|row| row.id.volume).collect::<BTreeSet<_>>() {
-            if self.driver.copies_of(volume).is_some_and(|copies| usize::from(copies) != width) {
-                self.driver.hints().wrong_width.insert(volume);
+    /// Reports volumes that ask for another redundancy: a mount was slow to notice a change, or found no whole group of a code.
+    fn note_redundancy<'a>(&self, group: Option<&Group>, rows: impl Iterator<Item = &'a ExtentRow>) {
+        let Some(has) = group.map(Group::redundancy) else { return };
+        for row in rows {
+            if self.driver.scheme_for(row).is_some_and(|wanted| wanted != has) {
+                self.driver.hints().wrong_redundancy.insert(row.id.volume);
             }
+        }
+    }
+
+    /// Makes a fragment from `stray`, and from its siblings on any disk if it is a shard.
+    async fn recover(
+        &self,
+        to: Arc<dyn FragmentStore>,
+        recode: Recode,
+        stray: Source,
+    ) -> Result<(), FetchError> {
+        let (Recode { id, epoch, stored_len, content_crc, replaces }, (store, from)) = (recode, stray);
+        if from.kind == FragmentKind::Data {
+            return match id.kind {
+                FragmentKind::Data => {
+                    to.fetch(Fetch { id, epoch, from, stored_len, content_crc, replaces }, store).await
+                }
+                FragmentKind::Shard(_) => to.recode(recode, vec![(store, from)]).await,
+            };
+        }
+        match Arc::clone(&to).recode(recode, copies::anywhere(self.driver, from).await).await {
+            // Its siblings may turn up later.
+            Err(FetchError::Read(_)) if id == from => {
+                let stored_len = id.kind.len_for(stored_len);
+                to.fetch(Fetch { id, epoch, from, stored_len, content_crc: None, replaces }, store).await
+            }
+            recoded => recoded,
         }
     }
 
@@ -259,6 +286,16 @@ impl Cleanup<'_> {
     ) -> Result<bool, SweepError> {
         let Some(home) = self.driver.group(row.group) else { return Ok(false) };
         let (is_whole, gathers) = (home.held() == home.slots.len(), self.gathers(home.id));
+        // The old shard of a moved slot is of no use beside its copy, even if the extent is lost.
+        if is_whole && home.redundancy().is_coded() && copies::is_at(fragment, row) && !gathers {
+            let slot = home.slots.get(usize::from(fragment.index)).filter(|slot| slot.disk != self.disk);
+            if let Some(new) = slot.and_then(|slot| slot.store.as_ref())
+                && let (Ok(new), Ok(old)) = (new.check(fragment).await, store.check(fragment).await)
+                && new == old
+            {
+                return Ok(true);
+            }
+        }
         let wanted = home.present().filter(|(_, slot)| slot.state == SlotState::In || gathers);
         let mut wanted: Vec<(usize, DiskId)> = wanted.map(|(index, slot)| (index, slot.disk)).collect();
         wanted.extend(self.successor(home.id).filter(|_| gathers));
@@ -272,7 +309,7 @@ impl Cleanup<'_> {
             let id = home.fragment(row.id, row.layout, index);
             // Nothing is deleted unless the group is whole, so only then is it worth reading the copies.
             let is_there = match is_whole {
-                true => to.check(id).await.is_ok_and(|copy| copies::is_of(&copy, row)),
+                true => to.check(id).await.is_ok_and(|copy| copies::is_of(&copy, &home, row)),
                 false => to.have(vec![id]).await.ok().is_none_or(|there| there == [true]),
             };
             if is_there
@@ -282,9 +319,8 @@ impl Cleanup<'_> {
                 continue;
             }
             let (stored_len, content_crc) = (row.stored_len, Some(row.content_crc));
-            let fetch =
-                Fetch { id, epoch: home.epoch, from: fragment, stored_len, content_crc, replaces: true };
-            match to.fetch(fetch, Arc::clone(store)).await {
+            let recode = Recode { id, epoch: home.epoch, stored_len, content_crc, replaces: true };
+            match self.recover(to, recode, (Arc::clone(store), fragment)).await {
                 Ok(()) => {
                     tracing::debug!(extent = %row.id, %disk, from = %self.disk, "restored a missing copy from a stray");
                     add(&self.figures.recovered_bytes, u64::from(stored_len));
@@ -302,7 +338,8 @@ impl Cleanup<'_> {
                     return Err(SweepError::Read(self.disk));
                 }
                 Err(FetchError::Read(ReadError::Damaged { .. }) | FetchError::OtherContent(_)) => {
-                    is_damaged = true
+                    // Of shards, it may be a sibling that is damaged.
+                    is_damaged = fragment.kind == FragmentKind::Data
                 }
                 Err(_) => {}
             }

@@ -1,19 +1,61 @@
-//! Stored copies: comparing one with the row of its extent, and finding them on any disk.
+//! Stored copies and shards: comparing one with the row of its extent, and finding them on any disk.
 
 use std::sync::Arc;
 
-use extents::Group;
+use checksum::{block_crcs, content_crc};
+use extents::{Group, Slot};
 use futures_util::future::join_all;
 use meta_client::MetaService;
-use namespace::{Answer, ExtentRow, Query};
-use store::{Checked, FragmentStore};
-use types::{ExtentId, FragmentId, LayoutId};
+use namespace::{Answer, ExtentRow, Query, SlotState};
+use store::{Checked, FetchError, Source};
+use types::{ExtentId, FragmentId, FragmentKind, LayoutId, Redundancy, SHARDS_MAX};
 
 use crate::driver::{Driver, DriverError};
 
-/// Whether length and checksum of a copy are those of its extent's row.
-pub(crate) fn is_of(copy: &Checked, row: &ExtentRow) -> bool {
-    (copy.stored_len, copy.content_crc) == (row.stored_len, row.content_crc)
+/// Whether a fragment of `group` fits its extent's row. A copy has the row's length and checksum. Of a shard only the length is known,
+/// and [`wrong_shards`] checks its content.
+pub(crate) fn is_of(fragment: &Checked, group: &Group, row: &ExtentRow) -> bool {
+    let redundancy = group.redundancy();
+    fragment.stored_len == redundancy.fragment_len(row.stored_len)
+        && (redundancy.is_coded() || fragment.content_crc == row.content_crc)
+}
+
+/// The fragments of a redundancy in words, such as `3 copies`.
+pub(crate) fn fragments(redundancy: Redundancy) -> String {
+    format!("{} {}", redundancy.width(), if redundancy.is_coded() { "shards" } else { "copies" })
+}
+
+/// The fragments of an extent in the present slots of a group that can be reached: complete slots first, and data before parity.
+pub(crate) fn sources_in(group: &Group, extent: ExtentId, layout: LayoutId) -> Vec<Source> {
+    let mut slots: Vec<_> = group.present().collect();
+    slots.sort_by_key(|(_, slot)| {
+        (slot.store.as_ref().is_none_or(|store| store.has_failed()), slot.state != SlotState::In)
+    });
+    let source =
+        |(index, slot): (usize, &Slot)| Some((slot.store.clone()?, group.fragment(extent, layout, index)));
+    slots.into_iter().filter_map(source).collect()
+}
+
+/// The slots whose shard of an extent can be read, but is not what the row's checksum and the other shards say. All of them if no
+/// shards give that checksum, and none if the group holds whole copies.
+pub(crate) async fn wrong_shards(group: &Group, row: &ExtentRow) -> Vec<usize> {
+    let sources = if group.redundancy().is_coded() {
+        sources_in(group, row.id, row.layout)
+    } else {
+        return Vec::new();
+    };
+    let stored = match store::assemble(&sources, row.stored_len, Some(row.content_crc)).await {
+        Ok(stored) => stored,
+        Err(FetchError::OtherContent(_)) => return sources.iter().map(|(_, id)| id.index.into()).collect(),
+        Err(_) => return Vec::new(),
+    };
+    let indexes: Vec<usize> = sources.iter().map(|(_, id)| id.index.into()).collect();
+    let shards = store::fragments_of(&stored, FragmentKind::needing(group.needed), &indexes);
+    let found = join_all(sources.iter().map(|(store, id)| store.check(*id))).await;
+    let is_wrong = |at: &usize| {
+        found[*at].as_ref().is_ok_and(|found| found.content_crc != content_crc(&block_crcs(&shards[*at])))
+    };
+    (0..indexes.len()).filter(is_wrong).map(|at| indexes[at]).collect()
 }
 
 /// Whether a fragment is of the location that a row names.
@@ -32,15 +74,10 @@ pub(crate) async fn live_rows(
     }
 }
 
-/// All copies of an extent on disks that can be reached, of whatever slot, and whether or not the disk still has one.
-pub(crate) async fn copies_anywhere(
-    driver: &Driver,
-    group: &Group,
-    extent: ExtentId,
-    layout: LayoutId,
-) -> Vec<(Arc<dyn FragmentStore>, FragmentId)> {
-    let names: Vec<FragmentId> =
-        (0..group.slots.len()).map(|index| group.fragment(extent, layout, index)).collect();
+/// All fragments of one location of an extent on disks that can be reached, of whatever slot, and whether or not the disk still has
+/// one. `like` is any of them; its group need not exist any more.
+pub(crate) async fn anywhere(driver: &Driver, like: FragmentId) -> Vec<Source> {
+    let names: Vec<FragmentId> = (0..SHARDS_MAX).map(|index| FragmentId { index, ..like }).collect();
     let asked = driver.stores().into_values().map(|store| {
         let names = names.clone();
         async move {

@@ -23,7 +23,7 @@ use meta_client::MetaService;
 use namespace::{PlacementState, SlotState};
 use store::{DiskId, FragmentStore};
 use tokio::sync::{Mutex, mpsc, watch};
-use types::VolumeId;
+use types::{Redundancy, VolumeId};
 
 pub use error::DriverError;
 use hints::Hints;
@@ -51,7 +51,7 @@ pub struct Driver {
     /// Where several are needed, `records` is locked before `presence`.
     records: Lock<Records>,
     presence: Lock<Presence>,
-    redundancy: Lock<Redundancy>,
+    redundancy: Lock<Schemes>,
     hints: Lock<Hints>,
     /// The groups with their true epochs.
     groups: Lock<Arc<Vec<Group>>>,
@@ -66,13 +66,13 @@ pub struct Driver {
     served_elsewhere: AtomicU64,
 }
 
-/// The numbers of copies that are in use.
+/// The redundancies that are in use.
 #[derive(Default)]
-struct Redundancy {
-    /// There are open groups of each of these widths.
-    widths: BTreeSet<usize>,
-    /// The volumes that set their own number.
-    volumes: BTreeMap<VolumeId, u8>,
+struct Schemes {
+    /// There are open groups of each of these.
+    wanted: BTreeSet<Redundancy>,
+    /// The options of all volumes.
+    volumes: BTreeMap<VolumeId, types::VolumeOptions>,
 }
 
 fn locked<T>(lock: &Lock<T>) -> MutexGuard<'_, T> {
@@ -159,19 +159,19 @@ impl Driver {
         });
         driver.load_records().await?;
         driver.refresh().await?;
-        driver.learn_widths().await?;
+        driver.learn_schemes().await?;
         Ok((driver, heard))
     }
 
-    /// Checks that no disk is retired, and that each group has a complete slot on one of the disks.
+    /// Checks that no disk is retired, and that each group has enough complete slots on the disks.
     fn check_reach(&self, needs_all_data: bool) -> Result<(), DriverError> {
         let (state, stores) = (self.state(), self.stores());
         let mut missing = BTreeSet::new();
         for group in &state.groups {
             let held = || group.slots.iter().filter(|slot| slot.state == SlotState::In);
-            if !held().any(|slot| stores.contains_key(&DiskId(slot.disk))) {
-                missing.extend(held().map(|slot| DiskId(slot.disk)).take(1));
-            }
+            let (here, away): (Vec<_>, Vec<_>) =
+                held().map(|slot| DiskId(slot.disk)).partition(|disk| stores.contains_key(disk));
+            missing.extend(away.into_iter().take(usize::from(group.needed).saturating_sub(here.len())));
         }
         if needs_all_data && !missing.is_empty() {
             return Err(DriverError::Away(missing.into_iter().collect()));
@@ -205,6 +205,9 @@ impl Driver {
         }
         self.publish();
         self.audit_groups_of(&disks);
+        if self.presence().has_waited(self.elapsed()) {
+            self.encode_after(|group| group.slots.iter().any(|slot| disks.contains(&slot.disk)));
+        }
         if self.can_defer_plan(&disks) { Ok(()) } else { self.apply_steps(plan::ALL).await }
     }
 
@@ -224,6 +227,7 @@ impl Driver {
     pub fn restarted(&self, disk: DiskId) {
         self.presence().set_unclean(disk);
         self.audit_groups_of(&[disk]);
+        self.encode_after(|group| group.slots.iter().any(|slot| slot.disk == disk));
     }
 
     /// A disk cannot be reached any more. What follows depends on how long, see [`AbsenceTimeouts`].
@@ -259,11 +263,11 @@ impl Driver {
         self.patience.map_or(0, |_| plan::stuck_slots(&self.view()))
     }
 
-    /// Creates groups of this many slots, now and whenever disks arrive, as far as there are nodes for them. To be called
-    /// when a volume with so many copies is created.
-    pub async fn provide(&self, copies: usize) -> Result<(), DriverError> {
+    /// Creates groups of this redundancy, now and whenever disks arrive, as far as there are nodes for them. To be called
+    /// when a volume with it is created.
+    pub async fn provide(&self, redundancy: Redundancy) -> Result<(), DriverError> {
         let _changing = self.changing.lock().await;
-        locked(&self.redundancy).widths.insert(copies);
+        locked(&self.redundancy).wanted.extend([redundancy, redundancy.as_copies()]);
         self.take(&[Step::Draw]).await
     }
 
@@ -283,7 +287,7 @@ impl Driver {
         let _changing = self.changing.lock().await;
         if self.level() > 0 {
             self.reload_records().await?;
-            self.learn_widths().await?;
+            self.learn_schemes().await?;
         }
         let planned = self.take(plan::ALL).await;
         planned.and(self.keep_books().await)
@@ -342,11 +346,11 @@ impl Driver {
 
     /// The cluster as it is known now. Reads no rows.
     pub(crate) fn view(&self) -> View {
-        let (state, widths) = (self.state(), locked(&self.redundancy).widths.clone());
+        let (state, schemes) = (self.state(), locked(&self.redundancy).wanted.clone());
         let (now, wall) = (self.elapsed(), self.wall());
         let (records, mut presence) = (self.records(), self.presence());
         presence.note(now);
-        View::new(Sources { state: &state, records: &records, presence: &presence, widths, now, wall })
+        View::new(Sources { state: &state, records: &records, presence: &presence, schemes, now, wall })
     }
 
     /// The disks that can be reached, those without a slot among them.
@@ -363,7 +367,8 @@ impl Driver {
             let space = disk.store.as_ref().map_or(disk.space, |store| store.grown_space());
             (*total, *free) = (*total + space.total, *free + space.free);
         }
-        let copies = view.widths.last().map_or(1, |widest| nodes.len().min(*widest));
+        let widest = view.schemes.iter().rfind(|scheme| !scheme.is_coded());
+        let copies = widest.map_or(1, |widest| nodes.len().min(widest.width()));
         let (totals, free) = nodes.into_values().unzip();
         store::Space { total: extents::capacity(totals, copies), free: extents::capacity(free, copies) }
     }
@@ -371,14 +376,26 @@ impl Driver {
     /// The number of copies of volumes that set none. In a cluster their mounts write to the widest groups, and the
     /// setting of the directory in which they were created is unknown to other replicas.
     pub fn default_copies(&self) -> u8 {
-        let widest =
-            self.patience.and_then(|_| self.state().groups.iter().map(|group| group.slots.len()).max());
+        let widest = self.patience.and_then(|_| {
+            self.state().groups.iter().filter(|group| group.needed == 1).map(|group| group.slots.len()).max()
+        });
         u8::try_from(self.copies.max(widest.unwrap_or(0))).unwrap_or(u8::MAX)
     }
 
-    /// The number of copies that a volume sets.
-    pub(crate) fn copies_of(&self, volume: VolumeId) -> Option<u8> {
-        locked(&self.redundancy).volumes.get(&volume).copied()
+    /// The redundancy that a volume sets.
+    pub(crate) fn redundancy_of(&self, volume: VolumeId) -> Option<Redundancy> {
+        locked(&self.redundancy).volumes.get(&volume)?.redundancy
+    }
+
+    /// What a volume's options say about its path policies.
+    pub(crate) fn paths_of(&self, volume: VolumeId) -> types::PathSummary {
+        locked(&self.redundancy).volumes.get(&volume).map(|options| options.paths.clone()).unwrap_or_default()
+    }
+
+    /// How an extent should be stored, if its volume or its path says so.
+    pub(crate) fn scheme_for(&self, row: &namespace::ExtentRow) -> Option<Redundancy> {
+        let wanted = locked(&self.redundancy).volumes.get(&row.id.volume)?.redundancy_for(row.codec.label());
+        Some(wanted?.for_extent(row.stored_len))
     }
 
     pub(crate) fn timeouts(&self) -> AbsenceTimeouts {
@@ -388,6 +405,10 @@ impl Driver {
     /// The time on the driver's monotonic clock.
     pub(crate) fn elapsed(&self) -> Duration {
         self.clock.elapsed()
+    }
+
+    pub(crate) async fn sleep(&self, time: Duration) {
+        self.clock.sleep(time).await;
     }
 
     /// Seconds since 1970.

@@ -151,7 +151,7 @@ impl Fill {
             !is_held_back && can_run && !view.is_stranded(task.group)
         });
         tasks.sort_by_cached_key(|task| {
-            let urgency = (task.moves.map(|reason| reason as u8), view.sources(task.group).count());
+            let urgency = (task.moves.map(|reason| reason as u8), view.copies_held(task.group));
             (self.failed.get(&task.key).copied(), urgency, !self.cursors.contains_key(&task.key))
         });
         // A slot that keeps failing would slow down every step.

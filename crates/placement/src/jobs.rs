@@ -4,6 +4,7 @@
 
 mod drain;
 mod emptying;
+mod labels;
 mod rebalance;
 mod redundancy;
 
@@ -79,6 +80,10 @@ impl Jobs {
                 Goal::Redundancy { volume, to, .. } => {
                     self.redundancy(&view, job, types::VolumeId(volume), to).await
                 }
+                Goal::Reduction { .. } => {
+                    self.driver.end_job(job.id(), status::admin::JobState::Done, None).await?;
+                    continue;
+                }
                 Goal::Fail { .. } | Goal::Restore => continue,
             });
         }
@@ -100,8 +105,8 @@ impl Jobs {
             moves::needs_emptying(view, &targets, group) && !(is_throttled && is_drain(group))
         });
         let mut stuck: Vec<_> =
-            stuck.filter_map(|from| Some((from, best_group(view, from.slots.len())?))).collect();
-        stuck.sort_by_key(|(from, _)| view.sources(from).count());
+            stuck.filter_map(|from| Some((from, best_group(view, from.redundancy())?))).collect();
+        stuck.sort_by_key(|(from, _)| view.copies_held(from));
         stuck.truncate(EMPTIED_MAX);
         let share = stuck.len() as u64;
         let steps = stuck.iter().map(|(from, (to, room))| {

@@ -10,6 +10,7 @@
 //! | `driver`, `records` | the placement driver; what it stores about disks, nodes and jobs |
 //! | `presence`, `view` | failure detection; a snapshot of the cluster for decisions |
 //! | `plan` | the decisions: groups, rebuilds, moves, node drains and balance |
+//! | `paths` | the policies of directories and files |
 //! | `providing` | groups for the redundancy of new volumes |
 //! | `fill`, `audit` | rebuilds and slot moves; the comparison of complete slots after a restart |
 //! | `admin`, `jobs`, `relocate` | administrative requests; the jobs that move data; moving extents between groups |
@@ -29,6 +30,7 @@ mod driver;
 mod figures;
 mod fill;
 mod jobs;
+mod paths;
 mod plan;
 mod presence;
 mod providing;

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::{Answer, Command, Envelope, Query, Reply, SnapshotChange, VolumeInfo};
-use types::Errno;
+use types::{Errno, Redundancy};
 
 use crate::Driver;
 
-/// A metadata service at which a new volume has groups with its number of slots, so that it can be written at once.
+/// A metadata service at which a new volume has groups of its redundancy, so that it can be written at once.
 pub struct Providing {
     service: Arc<dyn MetaService>,
     driver: Arc<Driver>,
@@ -24,9 +24,10 @@ impl Providing {
         driver: Arc<Driver>,
         volumes: &[VolumeInfo],
     ) -> Arc<Providing> {
-        let widths: BTreeSet<u8> = volumes.iter().filter_map(|volume| volume.options.copies).collect();
-        for copies in widths {
-            provide(&driver, usize::from(copies)).await;
+        let schemes: BTreeSet<Redundancy> =
+            volumes.iter().flat_map(|volume| volume.options.redundancies().flatten()).collect();
+        for redundancy in schemes {
+            provide(&driver, redundancy).await;
         }
         Arc::new(Providing { service, driver })
     }
@@ -53,23 +54,27 @@ impl Providing {
     }
 }
 
-async fn provide(driver: &Driver, copies: usize) {
-    if let Err(error) = driver.provide(copies).await {
-        tracing::warn!(copies, %error, "cannot create placement groups for this number of copies yet");
+async fn provide(driver: &Driver, redundancy: Redundancy) {
+    if let Err(error) = driver.provide(redundancy).await {
+        tracing::warn!(%redundancy, %error, "cannot create placement groups for this redundancy yet");
     }
 }
 
-async fn make(service: MetaFuture<Reply>, driver: Arc<Driver>, copies: usize) -> Result<Reply, CallError> {
+async fn make(
+    service: MetaFuture<Reply>,
+    driver: Arc<Driver>,
+    redundancy: Redundancy,
+) -> Result<Reply, CallError> {
     let reply = service.await?;
     if matches!(reply, Reply::Volume(_)) {
-        provide(&driver, copies).await;
+        provide(&driver, redundancy).await;
     }
     Ok(reply)
 }
 
 /// Why a volume cannot have options other than `redundancy` yet. An old replica could not decode the log entry, and an old
 /// client could not mount the volume. On one machine, this raises the feature level.
-async fn options_blocker(driver: &Driver) -> Option<String> {
+pub(crate) async fn options_blocker(driver: &Driver) -> Option<String> {
     if let Err(error) = driver.require_level().await {
         return Some(error.to_string());
     }
@@ -79,23 +84,25 @@ async fn options_blocker(driver: &Driver) -> Option<String> {
 
 impl MetaService for Providing {
     fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
-        let (copies, has_extensions) = match &envelope.command {
-            Command::CreateWithOptions { options, .. } => (options.copies, !options.extensions().is_empty()),
+        let (redundancy, has_extensions) = match &envelope.command {
+            Command::CreateWithOptions { options, .. } => {
+                (options.redundancy, !options.extensions().is_empty())
+            }
             Command::CreateVolume { .. } => (None, false),
             Command::Snapshot(change) => return self.snapshot(change.clone(), false),
             _ => return self.service.call(envelope),
         };
         let (service, driver) = (Arc::clone(&self.service), Arc::clone(&self.driver));
-        let copies = usize::from(copies.unwrap_or_else(|| driver.default_copies()));
+        let redundancy = redundancy.unwrap_or_else(|| Redundancy::copies(driver.default_copies()));
         if !has_extensions {
-            return Box::pin(make(service.call(envelope), driver, copies));
+            return Box::pin(make(service.call(envelope), driver, redundancy));
         }
         Box::pin(async move {
             if let Some(why) = options_blocker(&driver).await {
                 tracing::warn!(why, "cannot create a volume with new options yet");
                 return Ok(Reply::Failed(Errno::EOPNOTSUPP));
             }
-            make(service.call(envelope), driver, copies).await
+            make(service.call(envelope), driver, redundancy).await
         })
     }
 

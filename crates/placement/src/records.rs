@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use status::admin::{JobReport, JobState, NodeState};
 use store::DiskId;
+use types::Redundancy;
 use types::{ExtentId, VolumeId};
 use uuid::Uuid;
 
@@ -57,14 +58,61 @@ impl Default for NodeRecord {
     }
 }
 
+/// A number of copies, or the text of an erasure code.
+mod stored_redundancy {
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+    use types::Redundancy;
+
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Stored {
+        Copies(u8),
+        Code(String),
+    }
+
+    pub(super) fn serialize<S: Serializer>(
+        redundancy: &Redundancy,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        match redundancy.is_coded() {
+            true => serializer.collect_str(redundancy),
+            false => serializer.serialize_u64(redundancy.width() as u64),
+        }
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Redundancy, D::Error> {
+        match Stored::deserialize(deserializer)? {
+            Stored::Copies(copies) => Ok(Redundancy::copies(copies)),
+            Stored::Code(text) => text.parse().map_err(D::Error::custom),
+        }
+    }
+}
+
 /// What a job is to achieve.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "kebab-case")]
 pub(crate) enum Goal {
-    Drain { disk: Uuid, retire: bool },
-    Fail { disk: Uuid, accept_data_loss: bool },
+    Drain {
+        disk: Uuid,
+        retire: bool,
+    },
+    Fail {
+        disk: Uuid,
+        accept_data_loss: bool,
+    },
     Rebalance,
-    Redundancy { volume: u32, from: u8, to: u8 },
+    Redundancy {
+        volume: u32,
+        #[serde(with = "stored_redundancy")]
+        from: Redundancy,
+        #[serde(with = "stored_redundancy")]
+        to: Redundancy,
+    },
+    /// A change of compression or deduplication. It moves nothing, and is a job only for the audit trail.
+    Reduction {
+        volume: u32,
+    },
     Restore,
 }
 

@@ -112,7 +112,15 @@ impl Recovery {
         self.driver
             .note_progress(job.id(), Progress { done, remaining: 0, cursor: None, waits_for: None })
             .await?;
-        let is_incomplete = missing > 0 || without_target > 0;
+        let (now, is_incomplete) = (self.driver.view(), missing > 0 || without_target > 0);
+        // An erasure code gets one slot back in each round, and is readable only with enough of them.
+        let is_regaining = |group: &GroupView| {
+            let before = view.find_group(group.id).map(|before| view.sources(before).count());
+            now.is_stranded(group) && before.is_some_and(|before| before < now.sources(group).count())
+        };
+        if now.groups.iter().any(is_regaining) {
+            return Ok(());
+        }
         if !is_incomplete {
             self.driver.put_record(RESTORE_COMPLETE, &self.driver.state().restored).await?;
         }
@@ -129,8 +137,7 @@ impl Recovery {
     async fn fail(&self, job: &Job, disk: DiskId, accept_data_loss: bool) -> Result<(), SweepError> {
         let view = self.driver.view();
         let is_last = |group: &&GroupView| {
-            let mut complete = group.slots.iter().filter(|slot| slot.state == SlotState::In);
-            complete.all(|slot| view.disks[slot.disk].id == disk)
+            view.find_disk(disk).is_some_and(|disk| group.complete_besides(disk) < group.needed.into())
         };
         let groups: BTreeSet<GroupId> = view.groups.iter().filter(is_last).map(|group| group.id).collect();
         let accepts = || accept_data_loss && self.driver.running_job(job.id()).is_some();
@@ -160,6 +167,9 @@ impl Recovery {
             retired => retired?,
         }
         let result = match missing {
+            0 if groups.iter().any(|id| self.driver.group(*id).is_some_and(|group| group.copies_held() == 0)) => {
+                "the disk is retired, but some files still lack shards on other unavailable disks; `holdfast fsck` lists them".to_owned()
+            }
             0 => "the disk is retired".to_owned(),
             _ => format!("the disk is retired, and {loss} are lost; `holdfast fsck` lists the files"),
         };
@@ -193,13 +203,14 @@ fn is_due(view: &View, group: &GroupView) -> bool {
     if !view.is_stranded(group) {
         return false;
     }
-    let is_held_elsewhere =
-        view.disks.iter().any(|disk| disk.works && disk.bytes_of(group.id).is_some_and(|bytes| bytes > 0));
+    let holds = |disk: &&DiskView| disk.works && disk.bytes_of(group.id).is_some_and(|bytes| bytes > 0);
+    let is_held_elsewhere = view.disks.iter().filter(holds).count() >= group.needed.into();
     let is_lost = |disk: &DiskView| {
         !disk.is_failing()
             && (disk.successors == Successors::Any || (is_held_elsewhere && disk.absent_for >= SALVAGE_AFTER))
     };
-    group.slots.iter().filter(|slot| slot.state == SlotState::In).all(|slot| is_lost(&view.disks[slot.disk]))
+    let complete = group.slots.iter().filter(|slot| slot.state == SlotState::In);
+    complete.filter(|slot| !is_lost(&view.disks[slot.disk])).count() < group.needed.into()
 }
 
 /// Visits the live extents of all volumes that lie in one of `groups`, a page at a time.

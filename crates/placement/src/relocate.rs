@@ -13,9 +13,9 @@ use device::IoError;
 use extents::Group;
 use futures_util::future::join_all;
 use namespace::{ExtentRow, PlacementChange, SlotState};
-use store::{Fetch, FetchError, PutError, ReadError};
+use store::{DiskId, Fetch, FetchError, FragmentStore, PutError, ReadError, Recode};
 use tokio::sync::Mutex;
-use types::{BLOCK, Errno, GroupId, LayoutId};
+use types::{BLOCK, Errno, FragmentId, FragmentKind, GroupId, LayoutId};
 
 use crate::copies;
 use crate::driver::{Driver, DriverError};
@@ -140,20 +140,23 @@ impl Relocator {
             }
         }
         relocated.bytes = moved.values().flatten().map(|row| u64::from(row.stored_len)).sum();
-        add(&self.figures.moved_bytes, relocated.bytes * to.slots.len() as u64);
+        add(&self.figures.moved_bytes, to.redundancy().raw_bytes(relocated.bytes));
         let deleted = join_all(moved.iter().map(|(group, rows)| self.delete_old(*group, rows))).await;
         let is_clean = deleted.into_iter().all(|is_done| is_done)
             && moved.values().map(Vec::len).sum::<usize>() == rows.len();
         Ok((relocated, is_clean))
     }
 
-    /// Puts a copy on every slot of the target.
+    /// Puts a fragment on every slot of the target.
     async fn copy(&self, row: &ExtentRow, to: &Group, layout: LayoutId) -> Copied {
         let Some(from) = self.driver.group(row.group) else { return Copied::Lost };
         let copies = to.slots.iter().enumerate().map(|(index, slot)| {
             let from = &from;
             async move {
                 let Some(store) = &slot.store else { return Copied::Deferred };
+                if from.redundancy().is_coded() || to.redundancy().is_coded() {
+                    return self.recode(row, from, to, to.fragment(row.id, layout, index), store).await;
+                }
                 let mut sources: Vec<_> = from.present().collect();
                 let first = (row.id.counter as usize + index) % sources.len().max(1);
                 sources.rotate_left(first);
@@ -174,19 +177,12 @@ impl Relocator {
                     };
                     match fetched {
                         Ok(()) => return Copied::Done,
-                        Err(FetchError::Put(error)) => {
-                            if matches!(error, PutError::NoSpace(_)) {
-                                self.driver.presence().set_full(slot.disk, self.driver.elapsed());
-                            }
-                            return Copied::Deferred;
-                        }
+                        Err(FetchError::Put(error)) => return self.refused(slot.disk, &error),
                         Err(FetchError::Read(ReadError::Io(IoError::Gone))) => outcome = Copied::Deferred,
                         Err(_) => {}
                     }
                 }
-                // The slot may have moved to another disk meanwhile.
-                let is_same = self.driver.group(from.id).is_some_and(|now| now.epoch == from.epoch);
-                if is_same { outcome } else { Copied::Deferred }
+                self.unless_changed(from, outcome)
             }
         });
         let copies = join_all(copies).await;
@@ -194,6 +190,43 @@ impl Relocator {
             .into_iter()
             .find(|outcome| copies.contains(outcome))
             .unwrap_or(Copied::Done)
+    }
+
+    /// Has the disk of one slot of the target compute its fragment.
+    async fn recode(
+        &self,
+        row: &ExtentRow,
+        from: &Group,
+        to: &Group,
+        id: FragmentId,
+        store: &Arc<dyn FragmentStore>,
+    ) -> Copied {
+        let (stored_len, content_crc) = (row.stored_len, Some(row.content_crc));
+        let recode = Recode { id, epoch: to.epoch, stored_len, content_crc, replaces: false };
+        let mut sources = copies::sources_in(from, row.id, row.layout);
+        // A whole copy on the same disk need not cross the network.
+        sources
+            .sort_by_key(|(other, source)| source.kind != FragmentKind::Data || !Arc::ptr_eq(other, store));
+        match Arc::clone(store).recode(recode, sources).await {
+            Ok(()) => Copied::Done,
+            Err(FetchError::Put(error)) => self.refused(to.slots[usize::from(id.index)].disk, &error),
+            Err(FetchError::Read(ReadError::Io(IoError::Gone))) => Copied::Deferred,
+            Err(_) if !from.is_reachable() => Copied::Deferred,
+            Err(_) => self.unless_changed(from, Copied::Lost),
+        }
+    }
+
+    fn refused(&self, disk: DiskId, error: &PutError) -> Copied {
+        if matches!(error, PutError::NoSpace(_)) {
+            self.driver.presence().set_full(disk, self.driver.elapsed());
+        }
+        Copied::Deferred
+    }
+
+    /// A slot of the source may have moved to another disk meanwhile.
+    fn unless_changed(&self, from: &Group, outcome: Copied) -> Copied {
+        let is_same = self.driver.group(from.id).is_some_and(|now| now.epoch == from.epoch);
+        if is_same { outcome } else { Copied::Deferred }
     }
 
     /// Deletes the fragments at the old location. `false` if some may be left.

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use extents::BadCopy;
 use meta_client::{CallError, MetaService};
 use namespace::{Answer, ExtentRow, Query};
-use store::{Fetch, FetchError, FragmentStore, PutError};
-use types::{Epoch, FragmentId};
+use store::{Fetch, FetchError, FragmentStore, PutError, Recode};
+use types::{Epoch, FragmentId, FragmentKind};
 
-use crate::copies::{self, copies_anywhere};
+use crate::copies;
 use crate::driver::Driver;
 use crate::figures::{Figures, add};
 
@@ -54,6 +54,8 @@ impl Repair {
     /// return; until then the old one stays.
     pub async fn mend(&self, bad: BadCopy) -> Result<Repaired, RepairError> {
         let BadCopy { row, index, disk } = bad;
+        // A new copy of a dead extent would be garbage. Reports do not carry the whole row.
+        let Some(row) = self.current(&row).await? else { return Ok(Repaired::NotNeeded) };
         let groups = self.driver.snapshot();
         let group = groups.iter().find(|group| group.id == row.group);
         let slot = group.and_then(|group| group.slots.get(index));
@@ -64,18 +66,18 @@ impl Repair {
         let Some(store) = &slot.store else { return Ok(Repaired::NotNeeded) };
         // Reads the disk, not the cache: a header may be bad on the disk and good in memory.
         let there = store.check(group.fragment(row.id, row.layout, index)).await;
-        if there.is_ok_and(|copy| copies::is_of(&copy, &row)) || !self.is_alive(&row).await? {
+        let is_good = there.is_ok_and(|copy| copies::is_of(&copy, group, &row))
+            && !copies::wrong_shards(group, &row).await.contains(&index);
+        if is_good || self.current(&row).await?.is_none() {
             return Ok(Repaired::NotNeeded);
         }
         let id = group.fragment(row.id, row.layout, index);
-        let others = group.present().filter(|(other, _)| *other != index);
-        let named = others.filter_map(|(other, source)| {
-            Some((Arc::clone(source.store.as_ref()?), group.fragment(row.id, row.layout, other)))
-        });
-        let is_written = self.write_from(named.collect(), store, id, group.epoch, &row).await? || {
-            let others = copies_anywhere(&self.driver, group, row.id, row.layout).await;
-            self.write_from(others, store, id, group.epoch, &row).await?
-        };
+        let mut others = copies::sources_in(group, row.id, row.layout);
+        others.retain(|(_, other)| *other != id);
+        let is_written = self.write_from(others, store, id, group.epoch, &row).await?
+            || self
+                .write_from(copies::anywhere(&self.driver, id).await, store, id, group.epoch, &row)
+                .await?;
         if !is_written {
             return Ok(Repaired::NoSource);
         }
@@ -84,7 +86,7 @@ impl Repair {
         Ok(Repaired::Written)
     }
 
-    /// Writes a new copy from the first good one; `false` if there is none.
+    /// Writes a new copy from the first good one, or a shard from its siblings; `false` if there is none.
     async fn write_from(
         &self,
         sources: Vec<(Arc<dyn FragmentStore>, FragmentId)>,
@@ -94,6 +96,15 @@ impl Repair {
         row: &ExtentRow,
     ) -> Result<bool, RepairError> {
         let (stored_len, content_crc) = (row.stored_len, Some(row.content_crc));
+        if id.kind != FragmentKind::Data {
+            return match Arc::clone(to)
+                .recode(Recode { id, epoch, stored_len, content_crc, replaces: true }, sources)
+                .await
+            {
+                Err(FetchError::Put(error)) => Err(error.into()),
+                recoded => Ok(recoded.is_ok()),
+            };
+        }
         for (store, from) in sources {
             let fetch = Fetch { id, epoch, from, stored_len, content_crc, replaces: true };
             match Arc::clone(to).fetch(fetch, store).await {
@@ -106,10 +117,11 @@ impl Repair {
         Ok(false)
     }
 
-    /// Whether the extent still has its row: a new copy of a dead one would be garbage.
-    async fn is_alive(&self, row: &ExtentRow) -> Result<bool, RepairError> {
+    /// The extent's row, if it is alive and still at this location.
+    async fn current(&self, row: &ExtentRow) -> Result<Option<ExtentRow>, RepairError> {
+        let is_same = |now: &ExtentRow| ExtentRow { codec: row.codec, ..*now } == *row;
         match self.service.read(Query::ExtentRows { ids: vec![row.id] }).await? {
-            Answer::Extents(rows) => Ok(rows.contains(row)),
+            Answer::Extents(rows) => Ok(rows.into_iter().find(is_same)),
             _ => Err(RepairError::Protocol),
         }
     }

@@ -28,6 +28,9 @@ const BATCH: usize = 64;
 /// Bytes that one step reads; the last fragment may exceed it.
 const STEP_BYTES: u64 = 1 << 20;
 
+/// The parity of each erasure-coded extent is recomputed once in so many passes. That reads its shards over the network.
+const PARITY_PASSES: u64 = 16;
+
 /// For this many seconds after an error, a disk is not asked whether it has the copies found on other disks.
 const AVOID_SECONDS: u64 = 300;
 
@@ -260,7 +263,9 @@ impl Scrub {
             self.asking = None;
             let copy = BadCopy { row, index, disk };
             match checked {
-                Ok(whole) if copies::is_of(&whole, &row) => {}
+                Ok(whole) if copies::is_of(&whole, group, &row) => {
+                    self.check_parity(group, index, row).await?
+                }
                 Ok(_) => self.report(copy, "the content does not match the extent's metadata").await?,
                 Err(error @ ReadError::Io(IoError::Gone)) => {
                     self.failed(disk, now, &error);
@@ -271,9 +276,25 @@ impl Scrub {
             }
             self.state.after = Some(text_of_fragment(id));
             self.state.fragments += 1;
-            self.state.bytes += u64::from(row.stored_len);
+            self.state.bytes += u64::from(id.kind.len_for(row.stored_len));
         }
         Ok(Some(batch))
+    }
+
+    /// Compares the shards of some extents with each other and with their row. Each pass takes other extents.
+    async fn check_parity(&mut self, group: &Group, index: usize, row: ExtentRow) -> Result<(), ScrubError> {
+        let is_first = group
+            .present()
+            .find(|(_, slot)| readable(slot).is_some())
+            .is_some_and(|(first, _)| first == index);
+        if !is_first || !row.id.counter.wrapping_add(self.state.passes).is_multiple_of(PARITY_PASSES) {
+            return Ok(());
+        }
+        for index in copies::wrong_shards(group, &row).await {
+            let copy = BadCopy { row, index, disk: group.slots[index].disk };
+            self.report(copy, "the shard does not match the others and the extent's metadata").await?;
+        }
+        Ok(())
     }
 
     /// Reports a bad copy, unless its extent was deleted or relocated, or its slot has changed hands, since the listing.
@@ -289,7 +310,7 @@ impl Scrub {
         }
         self.state.bad_in_pass += 1;
         tracing::error!(extent = %row.id, group = %row.group, %disk, %why, "a stored copy is bad");
-        if group.present().count() > 1 {
+        if group.present().count() > group.needed.into() {
             self.placement.bad_copy(copy);
         }
         Ok(())

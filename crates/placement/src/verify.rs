@@ -10,6 +10,8 @@ use namespace::{ExtentRow, SlotState};
 use store::{DiskId, FragmentInfo, ListError, ReadError};
 use types::{ExtentId, FragmentId, GroupId};
 
+use crate::copies;
+
 /// Fragments that are listed at once.
 const BATCH: usize = 4096;
 
@@ -65,7 +67,7 @@ pub struct Garbage {
     pub bytes: u64,
 }
 
-/// Reads every copy of a live extent and compares it with the extent's row.
+/// Reads every copy or shard of a live extent and compares it with the extent's row.
 pub async fn extent(groups: &[Group], row: &ExtentRow) -> Vec<Problem> {
     let Some(group) = groups.iter().find(|group| group.id == row.group) else {
         return vec![Problem::NoGroup { extent: row.id, group: row.group }];
@@ -82,20 +84,23 @@ pub async fn extent(groups: &[Group], row: &ExtentRow) -> Vec<Problem> {
             });
             continue;
         };
-        match store.read(fragment, 0..row.stored_len).await {
+        match store.read(fragment, 0..fragment.kind.len_for(row.stored_len)).await {
             Err(ReadError::NotFound(_)) if slot.state == SlotState::Filling => {
                 problems.push(Problem::Lacks { extent, disk });
             }
             Err(source) => problems.push(Problem::Unreadable { fragment, source }),
+            Ok(_) if group.redundancy().is_coded() => {}
             Ok(verified) => {
-                let bytes: Vec<u8> = verified.blocks.iter().flat_map(|buf| buf.iter().copied()).collect();
-                let stored = bytes.get(verified.range).unwrap_or_default();
-                if content_crc(&block_crcs(stored)) != row.content_crc {
+                if content_crc(&block_crcs(&verified.to_vec().unwrap_or_default())) != row.content_crc {
                     problems.push(Problem::OtherContent { fragment });
                 }
             }
         }
     }
+    let wrong = copies::wrong_shards(group, row).await.into_iter();
+    problems.extend(
+        wrong.map(|index| Problem::OtherContent { fragment: group.fragment(row.id, row.layout, index) }),
+    );
     problems
 }
 

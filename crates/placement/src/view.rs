@@ -8,7 +8,7 @@ use extents::{Group, Slot};
 use namespace::{PlacementState, SlotState};
 use status::admin::{JobState, NodeState};
 use store::{DiskId, FragmentStore, Space};
-use types::{Epoch, GroupId};
+use types::{Epoch, GroupId, Redundancy};
 
 use crate::presence::{Presence, Successors, Usage};
 use crate::records::{Goal, NodeRecord, Records};
@@ -26,8 +26,8 @@ pub(crate) struct View {
     pub(crate) is_settled: bool,
     /// The state of the rebalance job, unless there is none.
     pub(crate) rebalance: Option<JobState>,
-    /// The numbers of copies that volumes have.
-    pub(crate) widths: BTreeSet<usize>,
+    /// The redundancies that volumes write with.
+    pub(crate) schemes: BTreeSet<Redundancy>,
     /// Sorted by ID.
     pub(crate) disks: Vec<DiskView>,
     /// Sorted by name.
@@ -78,9 +78,11 @@ pub(crate) struct GroupView {
     pub(crate) id: GroupId,
     pub(crate) epoch: Epoch,
     pub(crate) slots: Vec<SlotView>,
+    /// How many slots give the data.
+    pub(crate) needed: u8,
     pub(crate) is_closed: bool,
     pub(crate) successor: Option<SuccessorView>,
-    /// The space that one copy takes: as last reported, or estimated.
+    /// The space that one slot takes: as last reported, or estimated.
     pub(crate) bytes: u64,
     /// Whether `bytes` was reported by a disk.
     pub(crate) is_measured: bool,
@@ -103,7 +105,7 @@ pub(crate) struct Sources<'a> {
     pub(crate) state: &'a PlacementState,
     pub(crate) records: &'a Records,
     pub(crate) presence: &'a Presence,
-    pub(crate) widths: BTreeSet<usize>,
+    pub(crate) schemes: BTreeSet<Redundancy>,
     /// The driver's monotonic time.
     pub(crate) now: Duration,
     /// Seconds since 1970.
@@ -139,7 +141,7 @@ impl View {
             is_cluster: presence.is_cluster(),
             is_settled: false,
             rebalance,
-            widths: sources.widths,
+            schemes: sources.schemes,
             disks,
             nodes,
             groups: Vec::new(),
@@ -175,6 +177,7 @@ impl View {
                 id: row.id,
                 epoch: row.epoch,
                 slots: slots.collect(),
+                needed: row.needed,
                 is_closed: closed.is_some(),
                 successor,
                 bytes: 0,
@@ -212,7 +215,7 @@ impl View {
         self.groups.binary_search_by_key(&id, |group| group.id).ok().map(|at| &self.groups[at])
     }
 
-    /// The working disks that have all data of a group.
+    /// The working disks whose slots of a group are complete.
     pub(crate) fn sources<'a>(&'a self, group: &'a GroupView) -> impl Iterator<Item = &'a DiskView> {
         let complete = group.slots.iter().filter(|slot| slot.state == SlotState::In);
         complete.map(|slot| &self.disks[slot.disk]).filter(|disk| disk.works)
@@ -223,9 +226,14 @@ impl View {
         self.sources(group).count() == group.slots.len()
     }
 
-    /// Whether no working disk has all data of a group.
+    /// The number of whole copies that would survive as many further losses as a group does.
+    pub(crate) fn copies_held(&self, group: &GroupView) -> usize {
+        (self.sources(group).count() + 1).saturating_sub(group.needed.into())
+    }
+
+    /// Whether too few complete slots of a group are on working disks to read it.
     pub(crate) fn is_stranded(&self, group: &GroupView) -> bool {
-        self.sources(group).next().is_none()
+        self.copies_held(group) == 0
     }
 
     pub(crate) fn node_state(&self, disk: &DiskView) -> NodeState {
@@ -289,7 +297,12 @@ impl View {
             let disk = &self.disks[slot.disk];
             Slot { disk: disk.id, state: slot.state, store: disk.store.clone() }
         };
-        Group { id: group.id, epoch: group.epoch, slots: group.slots.iter().map(slot).collect() }
+        Group {
+            id: group.id,
+            epoch: group.epoch,
+            slots: group.slots.iter().map(slot).collect(),
+            needed: group.needed,
+        }
     }
 }
 
@@ -384,6 +397,15 @@ impl DiskView {
 }
 
 impl GroupView {
+    pub(crate) fn redundancy(&self) -> Redundancy {
+        Redundancy::of_group(self.slots.len(), self.needed)
+    }
+
+    /// The number of its complete slots on other disks than this one.
+    pub(crate) fn complete_besides(&self, disk: usize) -> usize {
+        self.slots.iter().filter(|slot| slot.disk != disk && slot.state == SlotState::In).count()
+    }
+
     pub(crate) fn disks(&self) -> impl Iterator<Item = usize> + Clone {
         self.slots.iter().map(|slot| slot.disk)
     }

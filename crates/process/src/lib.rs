@@ -1,13 +1,15 @@
-//! Process settings that neither std nor rustix provides: signals, exec, scheduling, dirty-page throttling.
+//! Process settings that neither std nor rustix provides: signals, exec, scheduling, write throttling, core dumps.
 //!
 //! A process that serves a mount needs these. It must not block on itself, wait for a CPU, or keep a file on its own
 //! mount open.
 
+mod core_dumps;
 mod dirty_throttling;
 mod exec;
 mod signals;
 mod time_slice;
 
+pub use core_dumps::forbid_core_dumps;
 pub use dirty_throttling::exempt_from_dirty_throttling;
 pub use exec::{close_files_on_exec, exec};
 pub use signals::{block_signals, unblock_signals};

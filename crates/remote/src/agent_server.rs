@@ -23,6 +23,7 @@ use crate::messages::{
     fragment_id, fragment_ids,
 };
 use crate::others::PeerAgents;
+use crate::recode::RecodeCall;
 
 /// The most fragments that one answer lists.
 const LIST_MAX: u32 = 16_384;
@@ -150,17 +151,13 @@ impl AgentServer {
                 let head: FetchCall = decode(&head)?;
                 let (fetch, from) = head.read()?;
                 let fetching = Arc::clone(self.disk(&head.disk)?).fetch(fetch, self.others.store(from));
-                Box::pin(async move {
-                    let done = match fetching.await {
-                        Ok(()) => FetchDone::default(),
-                        Err(FetchError::Read(error)) => {
-                            FetchDone { unread: Some(error.into()), is_other: false }
-                        }
-                        Err(FetchError::OtherContent(_)) => FetchDone { unread: None, is_other: true },
-                        Err(FetchError::Put(error)) => return Err(error.into()),
-                    };
-                    Ok((done.encode_to_vec(), IoVec::new()))
-                })
+                Box::pin(fetched(fetching))
+            }
+            kind::RECODE => {
+                let head: RecodeCall = decode(&head)?;
+                let (recode, from) = head.read()?;
+                let from = from.into_iter().map(|(place, id)| (self.others.store(place), id)).collect();
+                Box::pin(fetched(Arc::clone(self.disk(&head.disk)?).recode(recode, from)))
             }
             kind::FENCE => {
                 let head: FenceCall = decode(&head)?;
@@ -249,6 +246,17 @@ impl From<Malformed> for Refused {
     fn from(error: Malformed) -> Refused {
         Refused { code: RefusedCode::Malformed, why: error.to_string() }
     }
+}
+
+/// The answer to FETCH or RECODE.
+async fn fetched(fetching: store::StoreFuture<Result<(), FetchError>>) -> Result<(Vec<u8>, IoVec), Failure> {
+    let done = match fetching.await {
+        Ok(()) => FetchDone::default(),
+        Err(FetchError::Read(error)) => FetchDone { unread: Some(error.into()), is_other: false },
+        Err(FetchError::OtherContent(_)) => FetchDone { unread: None, is_other: true },
+        Err(FetchError::Put(error)) => return Err(error.into()),
+    };
+    Ok((done.encode_to_vec(), IoVec::new()))
 }
 
 /// Which calls a role may make: clients may put and read; only the placement driver, in the process of the metadata service, may

@@ -18,7 +18,7 @@
 //! | `replicas` | the transport of Raft messages |
 //! | `wire` | a mount's client for the metadata service |
 //! | `places` | DNS resolution |
-//! | `messages` | the protobuf fields of RPC messages; their numbers are in the crate `message-kinds` |
+//! | `messages`, `recode` | the protobuf fields of RPC messages; their numbers are in the crate `message-kinds` |
 
 mod access;
 mod agent_server;
@@ -33,6 +33,7 @@ mod metadata_server;
 mod nodes;
 mod others;
 mod places;
+mod recode;
 mod redirect;
 mod remote_store;
 mod replicas;

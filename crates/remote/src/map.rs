@@ -156,7 +156,8 @@ impl Map {
         }
     }
 
-    fn apply(&self, map: MapDone) -> Result<(), Malformed> {
+    fn apply(&self, mut map: MapDone) -> Result<(), Malformed> {
+        map.groups.append(&mut map.coded_groups);
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         // A late answer has an older map.
         if map.life == known.life && map.number <= known.number {
@@ -229,7 +230,12 @@ fn group(head: &GroupHead, stores: &BTreeMap<DiskId, Arc<RemoteStore>>) -> Resul
         let store = stores.get(&disk).map(|store| Arc::clone(store) as Arc<dyn FragmentStore>);
         slots.push(Slot { disk, state, store });
     }
-    Ok(Group { id: GroupId(head.id), epoch: Epoch(head.epoch), slots })
+    let is_code = |needed: &u8| {
+        *needed == 1 || (usize::from(*needed) < slots.len() && slots.len() <= types::SHARDS_MAX.into())
+    };
+    let needed = u8::try_from(head.data_shards.max(1)).ok().filter(is_code);
+    let needed = needed.ok_or_else(|| Malformed(format!("group {} has an invalid erasure code", head.id)))?;
+    Ok(Group { id: GroupId(head.id), epoch: Epoch(head.epoch), slots, needed })
 }
 
 fn are_same(one: &[Group], other: &[Group]) -> bool {
@@ -255,7 +261,7 @@ fn bad_copy(copy: BadCopy) -> BadCopyCall {
         extent: copy.row.id.to_bytes().to_vec(),
         group: copy.row.group.0,
         layout: copy.row.layout.0,
-        codec: copy.row.codec,
+        codec: copy.row.codec.id,
         plain_len: copy.row.plain_len,
         stored_len: copy.row.stored_len,
         content_crc: copy.row.content_crc,

@@ -426,6 +426,9 @@ pub(crate) struct GroupHead {
     pub epoch: u32,
     #[prost(message, repeated, tag = "3")]
     pub slots: Vec<SlotHead>,
+    /// The number of data shards, or 0 for whole copies.
+    #[prost(uint32, tag = "4")]
+    pub data_shards: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -462,6 +465,9 @@ pub(crate) struct MapDone {
     /// Whether mounts should use the intent log.
     #[prost(bool, tag = "9")]
     pub intents: bool,
+    /// The groups with an erasure code. They are apart because release 0.1 would write whole copies to them.
+    #[prost(message, repeated, tag = "10")]
+    pub coded_groups: Vec<GroupHead>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -166,7 +166,7 @@ fn bad_copy(call: BadCopyCall) -> Result<BadCopy, Malformed> {
         id: ExtentId::from_bytes(extent),
         group: GroupId(call.group),
         layout: LayoutId(call.layout),
-        codec: call.codec,
+        codec: types::Codec::numbered(call.codec),
         plain_len: call.plain_len,
         stored_len: call.stored_len,
         content_crc: call.content_crc,

@@ -462,11 +462,12 @@ impl Nodes {
         }
         let extents::MetadataFeatures { level, intents } = self.driver.metadata_features();
         self.map.send_if_modified(|now| {
-            let groups = groups.iter().map(group).collect();
+            let (groups, coded_groups) = groups.iter().map(group).partition(|head| head.data_shards == 0);
             let new = MapDone {
                 life: now.life,
                 number: now.number,
                 groups,
+                coded_groups,
                 nodes,
                 disks,
                 clients,
@@ -520,7 +521,13 @@ fn old_clients(clients: &BTreeMap<u64, Client>) -> Vec<String> {
 
 fn group(group: &Group) -> GroupHead {
     let slot = |slot: &extents::Slot| SlotHead { disk: slot.disk.0.to_vec(), state: slot.state as u32 };
-    GroupHead { id: group.id.0, epoch: group.epoch.0, slots: group.slots.iter().map(slot).collect() }
+    let data_shards = if group.needed > 1 { group.needed.into() } else { 0 };
+    GroupHead {
+        id: group.id.0,
+        epoch: group.epoch.0,
+        slots: group.slots.iter().map(slot).collect(),
+        data_shards,
+    }
 }
 
 async fn watch_over(nodes: Weak<Nodes>) {

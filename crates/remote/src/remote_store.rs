@@ -10,7 +10,8 @@ use request_id::{RequestId, warn_limited};
 use rpc::{CallError, Link, Message, Repeat};
 use store::{
     Checked, DeleteError, DiskId, Fetch, FetchError, FragmentInfo, FragmentStore, GroupUsage, ListError, Put,
-    PutAck, PutError, ReadError, Space, StoreAddress, StoreFuture, Verified, through,
+    PutAck, PutError, ReadError, Recode, Source, Space, StoreAddress, StoreFuture, Verified, recode_through,
+    through,
 };
 use types::{Epoch, FragmentId, GroupId};
 
@@ -21,6 +22,7 @@ use crate::messages::{
     CheckDone, FenceCall, FetchCall, FetchDone, GrowCall, GrowDone, HaveDone, IdsCall, KnownGroup, ListCall,
     ListDone, PutCall, PutDone, ReadCall, ReadDone, UsageCall, UsageDone, decode, fragment_id,
 };
+use crate::recode::RecodeCall;
 
 /// The heartbeat timeout of a node during a call; heartbeats come each second. After it the caller fails over to another copy or
 /// group. A disk that is only slow does not time out.
@@ -201,6 +203,27 @@ fn ids_call(disk: DiskId, ids: &[FragmentId]) -> IdsCall {
     IdsCall { disk: disk.0.to_vec(), ids, strays_of: None }
 }
 
+impl RemoteStore {
+    /// Has the agent make the fragment `id`. Errors of its sources name `from`.
+    fn ask_to_fetch(
+        &self,
+        kind: u16,
+        call: Vec<u8>,
+        id: FragmentId,
+        from: FragmentId,
+    ) -> StoreFuture<Result<(), FetchError>> {
+        let asked = self.ask::<FetchDone>(kind, call, IoVec::new());
+        Box::pin(async move {
+            let (done, _) = asked.await.map_err(|wrong| FetchError::Put(wrong.put(id)))?;
+            match done {
+                FetchDone { unread: Some(failure), .. } => Err(FetchError::Read(failure.read(from))),
+                FetchDone { is_other: true, .. } => Err(FetchError::OtherContent(from)),
+                FetchDone { .. } => Ok(()),
+            }
+        })
+    }
+}
+
 impl FragmentStore for RemoteStore {
     fn put(&self, put: Put, data: IoVec) -> StoreFuture<Result<PutAck, PutError>> {
         let id = put.id;
@@ -226,15 +249,16 @@ impl FragmentStore for RemoteStore {
     ) -> StoreFuture<Result<(), FetchError>> {
         let Some(place) = from.place() else { return Box::pin(through(self, fetch, from)) };
         let call = FetchCall::new(self.disk, fetch, place).encode_to_vec();
-        let asked = self.ask::<FetchDone>(kind::FETCH, call, IoVec::new());
-        Box::pin(async move {
-            let (done, _) = asked.await.map_err(|wrong| FetchError::Put(wrong.put(fetch.id)))?;
-            match done {
-                FetchDone { unread: Some(failure), .. } => Err(FetchError::Read(failure.read(fetch.from))),
-                FetchDone { is_other: true, .. } => Err(FetchError::OtherContent(fetch.from)),
-                FetchDone { .. } => Ok(()),
+        self.ask_to_fetch(kind::FETCH, call, fetch.id, fetch.from)
+    }
+
+    fn recode(self: Arc<Self>, recode: Recode, from: Vec<Source>) -> StoreFuture<Result<(), FetchError>> {
+        match RecodeCall::new(self.disk, recode, &from).zip(from.first()) {
+            Some((call, (_, first))) => {
+                self.ask_to_fetch(kind::RECODE, call.encode_to_vec(), recode.id, *first)
             }
-        })
+            None => Box::pin(recode_through(self, recode, from)),
+        }
     }
 
     fn place(&self) -> Option<StoreAddress> {

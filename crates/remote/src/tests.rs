@@ -162,7 +162,7 @@ async fn leader(
 ) -> (Arc<Nodes>, SocketAddr) {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let (driver, _bad) = Driver::without_disks(service, clock, patience, 2).await.expect("a driver");
-    driver.provide(2).await.expect("no disk is there yet");
+    driver.provide(types::Redundancy::copies(2)).await.expect("no disk is there yet");
     let who = cluster.credentials(Role::Metadata, "m");
     let nodes = Nodes::start(driver, Arc::clone(&who), Limits::default()).expect("nodes");
     let (listener, metadata) = listener().await;

@@ -115,9 +115,12 @@ pub struct Outcome {
     pub violation: Option<String>,
 }
 
-/// Runs a cluster of 3 to 12 nodes through two to four overlapping events.
+/// Runs a cluster of 3 to 12 nodes through two to four overlapping events. With every fourth seed it has `ec:2+1` and `ec:4+2`.
 pub fn faults(seed: u64) -> Outcome {
-    simulate(seed, |world| scenario::run(world, None, RECOVERY))
+    simulate(seed, |world| {
+        world.state().has_codes = seed.is_multiple_of(4);
+        scenario::run(world, None, RECOVERY)
+    })
 }
 
 /// Runs the events that reach the code in which `bug` can be planted, with the checks of [`faults`]. Returns the violation

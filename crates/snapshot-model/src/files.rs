@@ -218,7 +218,7 @@ impl Mount {
                 id,
                 group: GroupId(1),
                 layout: LayoutId(0),
-                codec: 0,
+                codec: types::Codec::PLAIN,
                 plain_len,
                 stored_len,
                 content_crc: 0,

@@ -71,12 +71,34 @@ pub enum AdminRequest {
     },
     /// Evens out the usage of the disks: [`AdminAnswer::Job`].
     Rebalance,
-    /// Changes the number of copies of a volume: [`AdminAnswer::Job`], or [`AdminAnswer::Done`] if it has that many.
+    /// Changes the redundancy of a volume: [`AdminAnswer::Job`], or [`AdminAnswer::Done`] if it has it.
     SetRedundancy {
         /// The volume's name.
         volume: String,
-        /// The new number of copies.
-        copies: u8,
+        /// `replica:N` or `ec:K+M`.
+        redundancy: String,
+    },
+    /// Changes how a volume's new data is reduced: [`AdminAnswer::Done`]. What is `None` stays.
+    SetReduction {
+        /// The volume's name.
+        volume: String,
+        /// `none`, `lz4` or `zstd`.
+        compression: Option<String>,
+        /// Whether it is deduplicated.
+        dedupe: Option<bool>,
+    },
+    /// Lists the directories and files with a policy of their own: [`AdminAnswer::PathPolicies`].
+    PathPolicies {
+        /// The volume's name.
+        volume: String,
+    },
+    /// Sets the options that the rule names, or removes the path's policy if it names none: [`AdminAnswer::Job`] if data may
+    /// have to move, or else [`AdminAnswer::Done`].
+    SetPathPolicy {
+        /// The volume's name.
+        volume: String,
+        /// The path and the options.
+        rule: PathRule,
     },
     /// Updates storage nodes and lists all of them: [`AdminAnswer::Nodes`]. Names without a disk are ignored.
     UpdateNodes {
@@ -132,9 +154,11 @@ pub enum AdminAnswer {
     /// A page of a check.
     Checked(CheckPage),
     /// The storage policy of a volume.
-    Policy {
-        /// The number of copies that new data gets.
-        copies: u8,
+    Policy(Policy),
+    /// The policies of directories and files.
+    PathPolicies {
+        /// Sorted by path.
+        rules: Vec<PathRule>,
     },
     /// The scrub, after the request has taken effect.
     Scrub(ScrubStatus),
@@ -189,8 +213,10 @@ states! {
         Fail = "fail",
         /// Evens out disk usage, restores the spread over nodes and zones, and merges surplus groups.
         Rebalance = "rebalance",
-        /// Changes the number of copies of a volume.
+        /// Changes the redundancy of a volume.
         Redundancy = "redundancy",
+        /// Changes the compression or the deduplication of a volume's new data.
+        Reduction = "reduction",
         /// Finds data that has moved since the restored backup was taken.
         Restore = "restore",
     }
@@ -355,4 +381,34 @@ pub struct PlacementReport {
     pub groups_colocated: u64,
     /// Whether every group keeps a copy if any one zone is lost; `None` with fewer than two zones.
     pub survives_zone_loss: Option<bool>,
+}
+
+/// The storage policy of a volume, in the text forms of its options.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Policy {
+    /// The redundancy that new data gets.
+    pub redundancy: String,
+    /// The compression that new data gets.
+    pub compression: String,
+    /// The encryption of all data.
+    pub encryption: String,
+    /// Whether new data is deduplicated.
+    pub dedupe: bool,
+    /// The version of the master key that protects the volume, once it was mounted.
+    pub key_version: Option<u32>,
+    /// The volume's data, once it was measured.
+    pub data_size: Option<crate::volume::DataSize>,
+}
+
+/// The policy of a directory or a file, in the text forms of its options. What is `None` is inherited.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct PathRule {
+    /// From the volume's root.
+    pub path: String,
+    /// The redundancy of the data.
+    pub redundancy: Option<String>,
+    /// The compression that new data gets.
+    pub compression: Option<String>,
+    /// Whether new data is deduplicated.
+    pub dedupe: Option<bool>,
 }

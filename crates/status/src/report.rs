@@ -352,6 +352,9 @@ pub struct MetadataReport {
     /// Snapshots, clones and the trash; only the leader knows them.
     #[serde(default)]
     pub snapshots: crate::snapshot::SnapshotSummary,
+    /// The data of all volumes; only the leader measures it.
+    #[serde(default)]
+    pub data_size: Option<crate::volume::DataSize>,
     /// The committed feature level.
     #[serde(default)]
     pub feature_level: u32,

@@ -33,6 +33,9 @@ pub enum VolumeChange {
         copies: Option<u8>,
         /// The consistency mode of its shared mounts, or `None` for the default.
         consistency: Option<String>,
+        /// Its other options, by name. An erasure code is among them.
+        #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+        options: std::collections::BTreeMap<String, String>,
     },
     /// Sets its size.
     Resize {
@@ -121,4 +124,13 @@ pub struct VolumeReport {
     pub deleted_at: Option<u64>,
     /// If it is in the trash: about how long it still stays there.
     pub trash_seconds_left: Option<u64>,
+}
+
+/// The data of a volume, or of all volumes, at the leader's last measurement.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DataSize {
+    /// The file data as applications see it.
+    pub logical_bytes: u64,
+    /// The disk space of all copies and shards, including those that only snapshots hold.
+    pub stored_bytes: u64,
 }

@@ -58,8 +58,7 @@ pub async fn through<S: FragmentStore + ?Sized>(
 ) -> Result<(), FetchError> {
     let Fetch { id, epoch, stored_len, .. } = fetch;
     let read = from.read(fetch.from, 0..stored_len).await.map_err(FetchError::Read)?;
-    let bytes = read.blocks.iter().map(|block| &block[..]).collect::<Vec<_>>().concat();
-    let bytes = bytes.get(read.range).unwrap_or_default();
+    let bytes = &read.to_vec().unwrap_or_default();
     let block_crcs = block_crcs(bytes);
     let content_crc = content_crc(&block_crcs);
     if bytes.len() != stored_len as usize || fetch.content_crc.is_some_and(|wanted| wanted != content_crc) {

@@ -9,6 +9,8 @@ use device::{IoError, IoVec};
 use types::{Epoch, FragmentId, GroupId};
 
 use crate::fetch::{Fetch, FetchError, StoreAddress, through};
+use crate::header::STORED_MAX;
+use crate::recode::{Recode, Source, recode_through};
 
 /// What a store answers later. Dropping it does not undo the operation: it may still take effect.
 pub type StoreFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -72,6 +74,19 @@ pub struct Verified {
     pub blocks: IoVec,
     /// Where in them, taken as one run, the range lies.
     pub range: Range<usize>,
+}
+
+impl Verified {
+    /// The bytes of the range, unless the blocks end before it does.
+    pub fn to_vec(&self) -> Option<Vec<u8>> {
+        let (mut bytes, mut at) = (Vec::with_capacity(self.range.len().min(STORED_MAX as usize)), 0);
+        for block in &self.blocks {
+            let within = |offset: usize| offset.clamp(at, at + block.len()) - at;
+            bytes.extend_from_slice(block.get(within(self.range.start)..within(self.range.end))?);
+            at += block.len();
+        }
+        (self.range.end <= at).then_some(bytes)
+    }
 }
 
 /// What a fragment holds, read from its disk.
@@ -185,6 +200,11 @@ pub trait FragmentStore: Send + Sync + 'static {
         from: Arc<dyn FragmentStore>,
     ) -> StoreFuture<Result<(), FetchError>> {
         Box::pin(through(self, fetch, from))
+    }
+
+    /// Computes a fragment from those of other stores, which are tried in their order. Otherwise as [`FragmentStore::fetch`].
+    fn recode(self: Arc<Self>, recode: Recode, from: Vec<Source>) -> StoreFuture<Result<(), FetchError>> {
+        Box::pin(recode_through(self, recode, from))
     }
 
     /// Where other nodes find the store; `None` if it is only known to this process.

@@ -18,7 +18,7 @@
 //! | `index`, `checkpoint`, `checkpointer` | the fragment index; its on-disk checkpoint; checkpoint scheduling |
 //! | `alloc`, `room`, `freshener`, `bad` | block allocation; preallocation for a growing file; pre-written blocks; bad blocks |
 //! | `superblock`, `roots`, `layout`, `bytes` | the root of a disk, its four copies, the regions |
-//! | `fetch`, `survey`, `describe` | copying from another store; the IDs that a restore must skip; `dump` |
+//! | `fetch`, `recode`, `survey`, `describe` | copying from another store; computing a fragment from those of others; the IDs that a restore must skip; `dump` |
 
 mod alloc;
 mod bad;
@@ -37,6 +37,7 @@ mod headers;
 mod index;
 mod layout;
 mod read;
+mod recode;
 mod record;
 mod recovery;
 mod room;
@@ -59,6 +60,7 @@ pub use fragments::{
 pub use header::{Header, HeaderError, INLINE_MAX, STORED_MAX};
 pub use index::{Entry, Run};
 pub use layout::{ClusterId, DiskId, FormatOptions, Layout, Region, TooSmall};
+pub use recode::{Recode, Source, assemble, fragments_of, recode_through};
 pub use record::{Record, RecordError};
 pub use roots::{Copy, CopyError};
 pub use store::Store;

@@ -65,7 +65,12 @@ const PROGRAMS: &[(&str, &str, &str)] = &[
     ("fsx", "0.3.0", "nodes"),
     ("fsx", "0.3.0", "cluster"),
     ("fsx", "0.3.0", "shared"),
+    ("fsx", "0.3.0", "policies"),
+    ("fsx", "0.3.0", "strict"),
+    ("fsx", "0.3.0", "cached"),
     ("pjdfstest", "0.2.2", "shared"),
+    ("pjdfstest", "0.2.2", "strict"),
+    ("pjdfstest", "0.2.2", "cached"),
 ];
 
 /// Where the test programs are kept between runs.

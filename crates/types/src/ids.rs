@@ -85,10 +85,31 @@ impl fmt::Display for ExtentId {
 
 /// What a fragment holds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[repr(u8)]
 pub enum FragmentKind {
-    /// Stored bytes of an extent: a whole copy, or one shard.
-    Data = 0,
+    /// All stored bytes of an extent.
+    Data,
+    /// One shard of an erasure code with so many data shards, at least 2.
+    Shard(u8),
+}
+
+impl FragmentKind {
+    /// The kind of the fragments of a placement group, of which `needed` give the data.
+    pub fn needing(needed: u8) -> FragmentKind {
+        if needed > 1 { FragmentKind::Shard(needed) } else { FragmentKind::Data }
+    }
+
+    /// How many fragments of this kind are needed to read an extent.
+    pub fn needed(self) -> u8 {
+        match self {
+            FragmentKind::Data => 1,
+            FragmentKind::Shard(data) => data,
+        }
+    }
+
+    /// The bytes of such a fragment of an extent.
+    pub fn len_for(self, stored_len: u32) -> u32 {
+        crate::redundancy::fragment_len(self.needed(), stored_len)
+    }
 }
 
 /// Names one stored piece of an extent. It says neither node nor disk nor offset, so moving a fragment renames nothing.
@@ -116,7 +137,7 @@ impl FragmentId {
         bytes[4..20].copy_from_slice(&self.extent.to_bytes());
         bytes[20..24].copy_from_slice(&self.layout.0.to_be_bytes());
         bytes[24] = self.index;
-        bytes[25] = self.kind as u8;
+        bytes[25] = if self.kind == FragmentKind::Data { 0 } else { self.kind.needed() };
         bytes
     }
 
@@ -124,6 +145,7 @@ impl FragmentId {
     pub fn from_bytes(bytes: &[u8; 32]) -> Option<FragmentId> {
         let kind = match bytes[25] {
             0 => FragmentKind::Data,
+            data @ 2..crate::SHARDS_MAX => FragmentKind::Shard(data),
             _ => return None,
         };
         if bytes[26..] != [0; 6] {
@@ -184,7 +206,7 @@ mod tests {
         let good = fragment(1, 2 << 16, 3 << 16, 0, 0).to_bytes();
         for at in 25..32 {
             let mut bad = good;
-            bad[at] = 9;
+            bad[at] = 99;
             assert_eq!(FragmentId::from_bytes(&bad), None, "byte {at}");
         }
     }

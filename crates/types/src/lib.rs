@@ -7,16 +7,21 @@
 //! | `ids` | the types of identifiers |
 //! | `errno` | the errors of system calls |
 //! | `size`, `time` | byte counts and timestamps |
-//! | `volume_options`, `redundancy`, `consistency` | the options of a volume, and their text forms |
+//! | `volume_options`, `redundancy`, `reduction`, `consistency` | the options of a volume, and their text forms |
+//! | `path_policy` | the options that a directory or a file can override |
+//! | `codec` | how an extent's stored bytes relate to its plaintext |
 //! | `retention` | snapshot schedules and limits, and the time in the trash |
 //! | `spelling` | parsers for keywords, booleans and durations |
 
 #![no_std]
 extern crate alloc;
 
+mod codec;
 mod consistency;
 mod errno;
 mod ids;
+mod path_policy;
+mod reduction;
 mod redundancy;
 mod retention;
 mod size;
@@ -24,12 +29,15 @@ pub mod spelling;
 mod time;
 mod volume_options;
 
+pub use codec::{Codec, FRAMES_MAX};
 pub use consistency::{Consistency, ConsistencyError};
 pub use errno::Errno;
 pub use ids::{
     Dseq, Epoch, ExtentId, FragmentId, FragmentKind, Grant, GroupId, Ino, LayoutId, SessionId, VolumeId,
 };
-pub use redundancy::{COPIES_MAX, copies};
+pub use path_policy::{PathPolicy, PathSummary};
+pub use reduction::{Compression, Encryption};
+pub use redundancy::{COPIES_MAX, Redundancy, RedundancyError, SHARDS_MAX, copies};
 pub use retention::{Period, RetentionError, Schedule, SnapshotLimit};
 pub use size::{ByteOffset, ByteSize, SizeError};
 pub use time::{Nanos, calendar};

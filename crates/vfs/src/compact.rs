@@ -207,23 +207,28 @@ impl Compaction {
     /// for what was found to be reclaimed.
     pub(crate) async fn seal_when_there_is_room(
         &self,
+        policy: types::PathPolicy,
         buffer: &IoBuf,
         len: usize,
     ) -> Result<Vec<ExtentRow>, SealError> {
         let (mut hurry, mut has_refreshed) = (None, false);
         let (walks, mut last_tries) = (self.walks(), RECLAIM_TRIES);
         loop {
-            let error =
-                match self.volume.extents.seal_buffer_in_pieces(buffer, len, types::BLOCK as usize).await {
-                    // The volume's number of copies may have changed a moment ago.
-                    Err(SealError::NoGroup) if !has_refreshed => {
-                        has_refreshed = true;
-                        self.space.refresh(&self.volume).await.map_err(|_| SealError::NoGroup)?;
-                        continue;
-                    }
-                    Err(error) if errno::of_seal(&error) == Errno::ENOSPC => error,
-                    sealed => return sealed,
-                };
+            let error = match self
+                .volume
+                .extents
+                .seal_buffer_in_pieces(policy, buffer, len, types::BLOCK as usize)
+                .await
+            {
+                // The volume's number of copies may have changed a moment ago.
+                Err(SealError::NoGroup) if !has_refreshed => {
+                    has_refreshed = true;
+                    self.space.refresh(&self.volume).await.map_err(|_| SealError::NoGroup)?;
+                    continue;
+                }
+                Err(error) if errno::of_seal(&error) == Errno::ENOSPC => error,
+                sealed => return sealed,
+            };
             match self.may_find_room() {
                 true if self.walks() > walks + WALKS_MAX => return Err(error),
                 true => last_tries = RECLAIM_TRIES,

@@ -84,6 +84,9 @@ impl Vfs {
         if len < SHARE_MIN || (len <= BYTES_MAX && self.arena.covers(source.ino, from.offset, len)) {
             return Ok(0);
         }
+        if !self.volume.has_same_redundancy(source.ino, target.ino).await? {
+            return Ok(0);
+        }
         // Everything that was accepted for the source before this call is to be in the copy.
         self.flush_node(source).await?;
         let range = to.offset..to.offset + len;

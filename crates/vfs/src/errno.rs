@@ -31,7 +31,11 @@ pub fn session_goes_on(error: &SessionError) -> bool {
 pub fn of_seal(error: &SealError) -> Errno {
     match error {
         SealError::NoSpace(_) | SealError::Put { source: PutError::NoSpace(_), .. } => Errno::ENOSPC,
-        SealError::Length(_) | SealError::NoGroup | SealError::NoIds | SealError::Put { .. } => Errno::EIO,
+        SealError::Length(_)
+        | SealError::NoGroup
+        | SealError::NoIds
+        | SealError::NoKey
+        | SealError::Put { .. } => Errno::EIO,
     }
 }
 
@@ -41,6 +45,7 @@ pub fn of_read(error: &ReadExtentError) -> Errno {
         ReadExtentError::OutOfRange { .. }
         | ReadExtentError::UnknownGroup { .. }
         | ReadExtentError::UnknownCodec { .. }
+        | ReadExtentError::NoKey { .. }
         | ReadExtentError::Damaged { .. }
         | ReadExtentError::Freed { .. }
         | ReadExtentError::Io { .. } => Errno::EIO,

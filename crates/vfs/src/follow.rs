@@ -19,7 +19,7 @@ pub(crate) async fn read_extent(
     extents.read_following(row, range, || Box::pin(current_row(session, row.id))).await
 }
 
-async fn current_row(session: &Session, id: ExtentId) -> CurrentRow {
+pub(crate) async fn current_row(session: &Session, id: ExtentId) -> CurrentRow {
     let Ok(Answer::Rows(rows)) = session.read(row_of_extent(id)).await else { return CurrentRow::Unknown };
     match live_extent(id, &rows) {
         Ok(Some(row)) => CurrentRow::Live(row),

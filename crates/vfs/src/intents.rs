@@ -202,7 +202,11 @@ impl Vfs {
             // The commit of such a small file carries its bytes anyway.
             let is_inline = state.attr().is_some_and(|attr| attr.size.max(dirty.end) <= INLINE_MAX);
             // An intent cannot say that the mtime was set after a write. And a sync reports disks that are failing.
-            is_inline || state.has_times_set_after(dirty.first) || state.failing.is_some()
+            // Nor is an intent encrypted.
+            is_inline
+                || state.has_times_set_after(dirty.first)
+                || state.failing.is_some()
+                || self.volume.extents.is_encrypted()
         };
         let after = self.intents.logged_through(node.ino).filter(|_| !needs_flush)?;
         let most = (INTENT_MAX / LOGGED_WRITE_OVERHEAD) as usize;

@@ -11,11 +11,12 @@
 //! | `names`, `name_locks`, `dir`, `open`, `attr`, `xattr`, `caller` | names and attributes; permission checks that the kernel does not make |
 //! | `write`, `flusher`, `flush`, `pending_commits` | buffered writes; flush scheduling; flushing; commits that are not durable yet |
 //! | `seal`, `layout`, `pack` | how dirty ranges become extents |
+//! | `path_policy` | the storage policy of a file, and renames between policies |
 //! | `intents`, `replay` | the intent log: small syncs; their recovery by the next mount |
 //! | `read`, `read_ahead`, `follow`, `seek`, `copy` | reads and read-ahead, extents that have moved, holes, copy_file_range(2) |
 //! | `space`, `charge`, `quota`, `room`, `statfs` | space reservation: `ENOSPC` and `EDQUOT`; free space |
 //! | `memory` | the memory budget of all mounts |
-//! | `compact` | compaction |
+//! | `compact`, `dedupe` | compaction; deduplication |
 //! | `shared` | what differs on a shared mount: buffering under leases, write-through, compaction beside other writers |
 //! | `notice` | what a filesystem tells the kernel without being asked |
 //! | `table`, `node`, `handle`, `orphans` | the inode cache, an inode, open files, removed inodes |
@@ -28,6 +29,7 @@ mod caller;
 mod charge;
 mod compact;
 mod copy;
+mod dedupe;
 mod dir;
 pub mod errno;
 mod filesystem;
@@ -47,6 +49,7 @@ mod op;
 mod open;
 mod orphans;
 mod pack;
+mod path_policy;
 mod pending_commits;
 mod quota;
 mod read;

@@ -148,6 +148,7 @@ impl Vfs {
                 if !self.is_shared() {
                     node.state().set_nameless();
                 }
+                Box::pin(self.volume.adopt_policy(attr.ino, parent)).await;
                 self.take_initial_grant(&node);
                 Ok(self.made(asked, attr, Some(open)).await)
             }
@@ -174,6 +175,9 @@ impl Vfs {
     ) -> Result<Outcome, Errno> {
         self.volume.check_not_broken()?;
         check_name(&name)?;
+        if !self.volume.has_same_redundancy(ino, parent).await? {
+            return Err(Errno::EXDEV);
+        }
         let (node, directory) = (self.node(ino), self.node(parent));
         let _name = self.lock_name(parent, &name).await;
         let changing = directory.change();
@@ -195,7 +199,7 @@ impl Vfs {
     }
 
     /// What a name stands for now.
-    async fn named(&self, parent: Ino, name: &[u8]) -> Result<Option<Ino>, Errno> {
+    pub(crate) async fn named(&self, parent: Ino, name: &[u8]) -> Result<Option<Ino>, Errno> {
         let query = Query::Lookup { volume: self.volume.id(), parent, name: name.to_vec() };
         match self.volume.ask(query).await {
             Ok(Answer::Attr(attr)) => Ok(Some(attr.ino)),
@@ -279,6 +283,28 @@ impl Vfs {
                 _ => check_name(name)?,
             }
         }
+        let mut changes_policy = false;
+        if parent != new_parent && self.volume.extents.paths().generation > 0 {
+            changes_policy = Box::pin(self.check_move((parent, &name), new_parent)).await?;
+            if mode == RenameMode::Exchange {
+                Box::pin(self.check_move((new_parent, &new_name), parent)).await?;
+            }
+        }
+        let renamed = self.rename_checked(ctx, (parent, name), (new_parent, new_name), flags).await;
+        if changes_policy {
+            self.forget_policies();
+        }
+        renamed
+    }
+
+    async fn rename_checked(
+        &self,
+        ctx: Ctx,
+        (parent, name): (Ino, Vec<u8>),
+        (new_parent, new_name): (Ino, Vec<u8>),
+        flags: RenameFlags,
+    ) -> Result<Outcome, Errno> {
+        let mode = rename_mode(flags)?;
         self.release_full_batch().await;
         let (from, to) = (self.node(parent), self.node(new_parent));
         let _names = match self.is_shared() {

@@ -65,7 +65,7 @@ mod tests {
             id: ExtentId { volume: VolumeId(1), session: SessionId(1), counter },
             group: GroupId(1),
             layout: LayoutId(0),
-            codec: 0,
+            codec: types::Codec::PLAIN,
             plain_len: len,
             stored_len: len,
             content_crc: 0,

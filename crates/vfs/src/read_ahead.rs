@@ -219,7 +219,7 @@ mod tests {
             id: ExtentId { volume: VolumeId(1), session: SessionId(1), counter },
             group: GroupId(1),
             layout: LayoutId(0),
-            codec: 0,
+            codec: types::Codec::PLAIN,
             plain_len: EXTENT_MAX as u32,
             stored_len: EXTENT_MAX as u32,
             content_crc: 0,

@@ -107,7 +107,7 @@ impl Vfs {
             let range = record.range();
             let (run, growth) =
                 extend_run(state.charged_run, (range.start / BLOCK, range.end.div_ceil(BLOCK)));
-            let charge = Charge::of(&range, growth, label);
+            let charge = Charge::of(&range, growth, label).with_tags(self.is_encrypted());
             // There was room for it when it was accepted, and nothing of that was given to others.
             match self.charge_new(charge, 0) {
                 true => self.add_charge(&mut state.charge, charge),

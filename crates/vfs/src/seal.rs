@@ -57,7 +57,7 @@ impl Vfs {
                     None => self.rows_before(node).await,
                 }
             };
-            let (before, content) = if size <= INLINE_MAX {
+            let (before, content) = if size <= self.inline_max() {
                 let before = asks.await;
                 match self.small_content(node, through, size).await {
                     // The old bytes are in an extent that is lost, so they cannot move into the row.
@@ -84,6 +84,16 @@ impl Vfs {
                 }
             }
         }
+    }
+
+    /// Whether the volume's file data is encrypted.
+    pub fn is_encrypted(&self) -> bool {
+        self.volume.extents.is_encrypted()
+    }
+
+    /// The largest file that is kept in a row. Rows are not encrypted.
+    pub(crate) fn inline_max(&self) -> u64 {
+        if self.is_encrypted() { 0 } else { INLINE_MAX }
     }
 
     /// All of a file that is kept in a row.
@@ -166,6 +176,7 @@ impl Vfs {
         pack: &[Range<u64>],
     ) -> Result<(Vec<ExtentRow>, Vec<Segment>), Errno> {
         let len: u64 = pack.iter().map(|range| range.end - range.start).sum();
+        let policy = self.volume.policy_for_write(node.ino).await;
         let _memory = self.seals.begin(len).await;
         let (mut buffer, mut ranges) = (IoBuf::zeroed(len as usize), Vec::with_capacity(pack.len()));
         let (bytes, mut filled) = (&mut *buffer, 0);
@@ -200,11 +211,21 @@ impl Vfs {
         if filled < len as usize {
             buffer = IoBuf::from_bytes(&buffer[..filled]);
         }
-        let extents = self.compaction.seal_when_there_is_room(&buffer, filled).await.map_err(|error| {
-            tracing::warn!(ino = node.ino.0, %error, "cannot store an extent");
-            errno::of_seal(&error)
-        })?;
+        let extents =
+            self.compaction.seal_when_there_is_room(policy, &buffer, filled).await.map_err(|error| {
+                tracing::warn!(ino = node.ino.0, %error, "cannot store an extent");
+                errno::of_seal(&error)
+            })?;
         let segments = pack::segments(&ranges, &extents);
+        if let ([extent], [segment]) = (&extents[..], &segments[..]) {
+            self.volume.duplicates.note(
+                &self.volume.extents,
+                (node.ino, policy),
+                segment.start,
+                extent,
+                &buffer[..filled],
+            );
+        }
         Ok((extents, segments))
     }
 

@@ -78,7 +78,7 @@ impl Vfs {
     pub async fn volume_info(&self) -> Result<VolumeInfo, Errno> {
         match self.ask(Query::Volume { volume: self.volume.id() }).await? {
             Answer::Volume(volume) => {
-                self.volume.extents.set_copies(volume.options.copies);
+                self.volume.extents.follow(&volume.options);
                 Ok(volume)
             }
             other => Err(errno::of_wrong_answer(&other)),

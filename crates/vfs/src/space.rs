@@ -117,6 +117,11 @@ impl Charge {
         Charge { growth, disk: block_bytes(range) * PHYSICAL, label }
     }
 
+    /// The same on a volume that may be encrypted, where the tags of whole blocks take one more.
+    pub(crate) fn with_tags(self, is_encrypted: bool) -> Charge {
+        Charge { disk: self.disk + u64::from(is_encrypted) * BLOCK, ..self }
+    }
+
     /// For setting a range aside. Nothing is written: what it takes of the disks later has headers of whole extents.
     pub(crate) fn of_reserve(range: &Range<u64>, label: Ino) -> Charge {
         let bytes = block_bytes(range);
@@ -240,7 +245,7 @@ impl Space {
                 Answer::Volume(info) => info,
                 other => return Err(errno::of_wrong_answer(&other)),
             };
-            volume.extents.set_copies(info.options.copies);
+            volume.extents.follow(&info.options);
             let mut known = self.known();
             looks += 1;
             if known.moves != moves && looks < LOOKS {

@@ -18,6 +18,8 @@ pub(crate) struct Volume {
     pub(crate) session: Arc<WriteBackClient>,
     pub(crate) extents: Arc<Extents>,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) duplicates: crate::dedupe::Duplicates,
+    pub(crate) policies: crate::path_policy::PolicyCache,
     /// Why nothing can be changed any more, once that is so.
     broken: OnceLock<Errno>,
     /// The flusher has something to do.
@@ -29,7 +31,16 @@ pub(crate) struct Volume {
 impl Volume {
     pub(crate) fn new(session: Arc<WriteBackClient>, extents: Arc<Extents>, clock: Arc<dyn Clock>) -> Volume {
         let (broken, work, freed) = (OnceLock::new(), Notify::new(), Arc::new(Notify::new()));
-        Volume { session, extents, clock, broken, work, freed }
+        Volume {
+            session,
+            extents,
+            clock,
+            duplicates: Default::default(),
+            policies: Default::default(),
+            broken,
+            work,
+            freed,
+        }
     }
 
     pub(crate) fn id(&self) -> VolumeId {

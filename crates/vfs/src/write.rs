@@ -161,7 +161,8 @@ impl Vfs {
                 Refused::Failed(errno) => return Err(errno),
                 Refused::Space => {
                     let range = piece.range();
-                    let whole = Charge::of(&range, block_bytes(&range), piece.label);
+                    let whole =
+                        Charge::of(&range, block_bytes(&range), piece.label).with_tags(self.is_encrypted());
                     *charged = Some(match self.is_shared() {
                         true => self.renew_credit(whole).await?,
                         false => self.wait_for_space(node.ino, &range, whole).await?,
@@ -208,7 +209,7 @@ impl Vfs {
         let blocks = (range.start / BLOCK, range.end.div_ceil(BLOCK));
         let (run, growth) = extend_run(state.charged_run, blocks);
         if charged.is_none() {
-            let charge = Charge::of(&range, growth, piece.label);
+            let charge = Charge::of(&range, growth, piece.label).with_tags(self.is_encrypted());
             if !self.charge(charge) {
                 return Err(Refused::Space);
             }

@@ -16,7 +16,7 @@ struct Fields {
 
 pub(crate) fn serialize<S: Serializer>(options: &VolumeOptions, serializer: S) -> Result<S::Ok, S::Error> {
     let others = options.extensions().into_iter().map(|(name, value)| (name.to_owned(), value));
-    Fields { copies: options.copies, options: others.collect() }.serialize(serializer)
+    Fields { copies: options.copies(), options: others.collect() }.serialize(serializer)
 }
 
 /// Rejects an unknown option, because the volume would otherwise be created without it.

@@ -76,6 +76,13 @@ pub enum Request {
         /// The settings.
         settings: Settings,
     },
+    /// Changes those parts of a volume's storage policy that are given: [`Answer::Done`] once the change is accepted.
+    SetPolicy {
+        /// Its id.
+        volume: u32,
+        /// The new values, by the names of [`types::VolumeOptions::MUTABLE`].
+        options: std::collections::BTreeMap<String, String>,
+    },
     /// Takes a snapshot of each volume at the same instant: [`Answer::Snapshots`]. [`Kind::Exists`] if snapshots of other volumes
     /// have this name, and [`Kind::Full`] if a volume has reached a limit of its snapshots.
     TakeSnapshot {
@@ -155,6 +162,13 @@ pub enum Request {
         /// As in `Attach`.
         mount: u64,
     },
+    /// Gives the engine the master keys of an encrypted volume, for its next attach or for a rotation: [`Answer::Done`].
+    Keys {
+        /// Its id.
+        volume: u32,
+        /// The keys by version.
+        keys: Secret,
+    },
     /// Flushes the writes that this node has buffered for a volume. Done means that they are durable, or that the node was fenced
     /// and can never store them. [`Kind::Later`] if they cannot be stored now. Release 0.1 refuses it with [`Kind::Invalid`].
     Flush {
@@ -219,6 +233,16 @@ pub struct Snapshot {
     pub bytes: u64,
     /// Whether all mounts had flushed. If not, it has what they had synced.
     pub is_flushed: bool,
+}
+
+/// The data of a Kubernetes Secret, which no log may show.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Secret(pub std::collections::BTreeMap<String, String>);
+
+impl std::fmt::Debug for Secret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Secret(..)")
+    }
 }
 
 /// The settings of a volume that can be changed at any time, in their text form.

@@ -7,7 +7,7 @@ use meta_client::{CallError, MetaService};
 use namespace::{VOLUME_NAME_MAX, VolumeInfo, is_volume_name};
 use status::admin::AdminAnswer;
 use status::volume::{VolumeChange, VolumeReport, VolumeRequest};
-use types::{ByteSize, COPIES_MAX, Consistency, VolumeId, VolumeOptions};
+use types::{ByteSize, COPIES_MAX, Redundancy, VolumeId, VolumeOptions};
 use volume_api::{Kind, Refusal, Settings};
 
 use crate::create::{UpgradePending, make_volume, volume_named};
@@ -90,9 +90,13 @@ impl VolumeAdmin<'_> {
             "invalid volume name {name:?}; use 1 to {VOLUME_NAME_MAX} lowercase letters, digits and hyphens"
         );
         match change {
-            VolumeChange::Create { bytes, copies, consistency } => {
+            VolumeChange::Create { bytes, copies, consistency, options } => {
                 let consistency = consistency.map(|mode| mode.parse()).transpose()?;
-                self.create(name, bytes, copies, consistency).await?;
+                let mut wanted = VolumeOptions { consistency, ..VolumeOptions::with_copies(copies) };
+                options.iter().try_for_each(|(name, value)| wanted.set(name, value))?;
+                ensure!(!wanted.is_read_only, "only a clone can be read-only");
+                ensure!(wanted.paths.generation == 0, "a new volume has no path policies");
+                self.create(name, bytes, wanted).await?;
             }
             VolumeChange::Resize { bytes } => self.resize(name, bytes).await?,
             VolumeChange::Delete { .. } => unreachable!("it was handled above"),
@@ -112,7 +116,12 @@ impl VolumeAdmin<'_> {
                     .transpose()?;
                 let consistency =
                     consistency.map(|mode| mode.parse()).transpose()?.or(source.volume.options.consistency);
-                let options = VolumeOptions { copies: None, consistency, is_read_only: read_only };
+                let options = VolumeOptions {
+                    redundancy: None,
+                    consistency,
+                    is_read_only: read_only,
+                    ..source.volume.options.clone()
+                };
                 let new = NewClone { name, snapshot, bytes: bytes.map(in_blocks).transpose()?, options };
                 let id = clones::create(self.service, &source, new).await?;
                 self.fix_size(
@@ -132,17 +141,11 @@ impl VolumeAdmin<'_> {
         Ok(AdminAnswer::Volume(self.report(&self.find(name).await?).await?))
     }
 
-    async fn create(
-        &self,
-        name: &str,
-        bytes: Option<u64>,
-        copies: Option<u8>,
-        consistency: Option<Consistency>,
-    ) -> anyhow::Result<()> {
+    async fn create(&self, name: &str, bytes: Option<u64>, wanted: VolumeOptions) -> anyhow::Result<()> {
         let bytes = bytes.map(in_blocks).transpose()?;
         if volume_named(self.service, name).await?.is_none() {
-            let options = VolumeOptions { consistency, ..self.options(copies)? };
-            let size = self.size(bytes, options.copies).await?;
+            let options = VolumeOptions { redundancy: self.redundancy(wanted.redundancy)?, ..wanted.clone() };
+            let size = self.size(bytes, options.redundancy).await?;
             make_volume(self.service, name, size, options).await?;
         }
         // This also catches a volume that another caller has created in the meantime.
@@ -154,53 +157,61 @@ impl VolumeAdmin<'_> {
             ByteSize(size_bytes)
         );
         ensure!(
-            copies.is_none_or(|copies| Some(copies) == types::copies(&redundancy)),
+            wanted.redundancy.is_none_or(|wanted| wanted.to_string() == redundancy),
             "volume {name} already exists with {redundancy}; change it with `holdfast policy set`"
         );
+        for option in [VolumeOptions::ENCRYPTION, VolumeOptions::COMPRESSION, VolumeOptions::DEDUPE] {
+            let is_same = wanted.get(option).is_none_or(|value| Some(value) == volume.options.get(option));
+            ensure!(
+                is_same,
+                "volume {name} already exists with another {option}; `holdfast policy get` shows it"
+            );
+        }
         let mode = volume.options.consistency.unwrap_or_default();
         ensure!(
-            consistency.is_none_or(|wanted| wanted == mode),
+            wanted.consistency.is_none_or(|wanted| wanted == mode),
             "volume {name} already exists with consistency {mode}, which cannot be changed; override it with \
              `holdfast up --consistency`"
         );
         if bytes.is_some() { self.fix_size(volume.id, true) } else { Ok(()) }
     }
 
-    /// The options of a new volume.
-    fn options(&self, copies: Option<u8>) -> anyhow::Result<VolumeOptions> {
+    /// The redundancy of a new volume; `None` if it is that of the data directory.
+    fn redundancy(&self, wanted: Option<Redundancy>) -> anyhow::Result<Option<Redundancy>> {
         let (domains, is_alone) = (self.failure_domains, self.site.fixed_sizes.is_some());
-        let copies = copies.unwrap_or(match is_alone {
-            true => self.default_copies,
-            false => domains.clamp(1, COPIES_DEFAULT_MAX.into()) as u8,
+        let default = Redundancy::copies(if is_alone {
+            self.default_copies
+        } else {
+            domains.clamp(1, COPIES_DEFAULT_MAX.into()) as u8
         });
+        let (redundancy, width) = (wanted.unwrap_or(default), wanted.unwrap_or(default).width());
         ensure!(
-            (1..=COPIES_MAX).contains(&copies),
+            redundancy.is_coded() || (1..=COPIES_MAX.into()).contains(&width),
             "invalid redundancy; use replica:1 to replica:{COPIES_MAX}"
         );
         let what = if is_alone { "disks" } else { "storage nodes" };
         ensure!(domains > 0, "there are no {what} yet; start the agents first");
         ensure!(
-            usize::from(copies) <= domains,
-            "replica:{copies} needs {copies} {what}, but has {domains}; add {what} or choose a lower --redundancy"
+            width <= domains,
+            "{redundancy} needs {width} {what}, but the cluster has {domains}; add {what} or choose a lower --redundancy"
         );
-        let is_inherited = is_alone && copies == self.default_copies;
-        Ok(VolumeOptions::with_copies((!is_inherited).then_some(copies)))
+        Ok((!is_alone || redundancy != default).then_some(redundancy))
     }
 
     /// The requested size, or else the capacity of the disks.
-    async fn size(&self, bytes: Option<u64>, copies: Option<u8>) -> anyhow::Result<u64> {
+    async fn size(&self, bytes: Option<u64>, redundancy: Option<Redundancy>) -> anyhow::Result<u64> {
         if let Some(bytes) = bytes {
             return in_blocks(bytes);
         }
-        let copies = copies.unwrap_or(self.default_copies);
-        let capacity = capacity_for(self.service, copies).await?;
-        ensure!(capacity > 0, "there are too few disks for replica:{copies}; add disks, or give a size");
+        let redundancy = redundancy.unwrap_or(Redundancy::copies(self.default_copies));
+        let capacity = capacity_for(self.service, redundancy).await?;
+        ensure!(capacity > 0, "there are too few disks for {redundancy}; add disks, or give a size");
         Ok(capacity)
     }
 
     async fn resize(&self, name: &str, bytes: Option<u64>) -> anyhow::Result<()> {
         let volume = self.find(name).await?;
-        let size = self.size(bytes, volume.options.copies).await?;
+        let size = self.size(bytes, volume.options.redundancy).await?;
         let VolumeReport { size_bytes, used_bytes, mounted_on, .. } = self.report(&volume).await?;
         if size < size_bytes {
             let what =
@@ -293,7 +304,11 @@ impl VolumeAdmin<'_> {
             limit_bytes: volume.limit,
             used_bytes: volume.used,
             inodes: volume.inodes,
-            redundancy: format!("replica:{}", volume.options.copies.unwrap_or(self.default_copies)),
+            redundancy: volume
+                .options
+                .redundancy
+                .unwrap_or(Redundancy::copies(self.default_copies))
+                .to_string(),
             consistency: volume.options.consistency.unwrap_or_default().to_string(),
             mounted_on: self.mounted_on(volume.id).await?,
         })

@@ -20,7 +20,7 @@ pub(crate) struct UpgradePending;
 impl fmt::Display for UpgradePending {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(
-            "cannot create a volume with a consistency other than strict yet: release 0.1 cannot read it; upgrade all \
+            "cannot create a volume with these options yet: release 0.1 cannot read them; upgrade all \
              metadata replicas, agents and clients first (the metadata leader's log says what is missing)",
         )
     }
@@ -58,12 +58,13 @@ pub async fn open_volume(
     if let Some(volume) = volume_named(service, name).await? {
         return Ok(volume.id);
     }
-    let (mut options, copies) = (options.clone(), options.copies.unwrap_or(0));
+    let (mut options, copies) = (options.clone(), options.copies().unwrap_or(0));
+    let redundancy = types::Redundancy::copies(copies);
     if is_alone {
         // On one machine the data directory sets the number of copies for all volumes.
-        options.copies = None;
+        options.redundancy = None;
     }
-    let mut limit = capacity_for(service, copies).await?;
+    let mut limit = capacity_for(service, redundancy).await?;
     // The agents of a new cluster may come later than its clients, and a volume keeps the size that it is made with.
     if limit == 0 && !is_alone {
         tracing::warn!(
@@ -74,7 +75,7 @@ pub async fn open_volume(
     }
     while limit == 0 && !is_alone {
         tokio::time::sleep(LOOK).await;
-        limit = capacity_for(service, copies).await?;
+        limit = capacity_for(service, redundancy).await?;
     }
     make_volume(service, name, limit, options).await
 }

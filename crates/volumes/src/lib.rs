@@ -9,6 +9,7 @@
 //! | `snapshots` | snapshots, clones and the trash |
 //! | `create` | lookup by name, and creation |
 //! | `size` | the size of a volume, and the capacity of the disks |
+//! | `meter` | the disk space that each volume takes |
 //! | `busy` | one attach, detach or delete of a volume at a time |
 //! | `sessions`, `locks` | listing and eviction of sessions; listing of file locks |
 //! | `calls` | checked calls to the metadata service |
@@ -19,6 +20,7 @@ mod calls;
 mod create;
 mod lifecycle;
 pub mod locks;
+mod meter;
 pub mod sessions;
 mod size;
 mod snapshots;
@@ -28,6 +30,7 @@ pub use busy::{Busy, Turn};
 pub use calls::disk_rows;
 pub use create::{find_volume, make_volume, open_volume, volume_named};
 pub use lifecycle::{Volumes, failed};
+pub use meter::Meter;
 pub use size::{FixedSizes, capacity_for, set_size, size_of};
 pub use snapshots::admin::SnapshotAdmin;
 pub use snapshots::keeper::{DiskSpace, Keeper};

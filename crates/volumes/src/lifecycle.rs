@@ -79,6 +79,12 @@ impl Volumes<'_> {
                 trash::modify(service, &Entry::by_id(service, VolumeId(*volume)).await?, settings).await?;
                 self.describe(VolumeId(*volume)).await?
             }
+            Request::SetPolicy { .. } => {
+                return Err(Refusal::new(
+                    Kind::Invalid,
+                    "without the operator, change a policy with `holdfast policy set`",
+                ));
+            }
             Request::TakeSnapshot { name, volumes } => requests::take(service, name, volumes).await?,
             Request::DeleteSnapshot { volume, number } => {
                 taking::delete(service, SnapshotId { volume: VolumeId(*volume), number: *number }).await?;
@@ -105,10 +111,10 @@ impl Volumes<'_> {
             return Err(Refusal::new(Kind::Invalid, format!("{name:?} is not a valid volume name")));
         }
         let room = self.room_for_copies().await.map_err(failed)?;
-        if let Some(copies) = options.copies.filter(|copies| usize::from(*copies) > room) {
+        if let Some(redundancy) = options.redundancy.filter(|redundancy| redundancy.width() > room) {
+            let (width, what) = (redundancy.width(), if redundancy.is_coded() { "shards" } else { "copies" });
             let why = format!(
-                "{copies} copies need {copies} nodes with disks, but the cluster has {room}; add nodes or \
-                 request fewer copies"
+                "{width} {what} need {width} nodes with disks, but the cluster has {room}; add nodes or request fewer {what}"
             );
             return Err(Refusal::new(Kind::Full, why));
         }
@@ -129,6 +135,12 @@ impl Volumes<'_> {
             let why =
                 format!("volume {name} already exists with consistency {has}, not the requested {wanted}");
             return Err(Refusal::new(Kind::Exists, why));
+        }
+        if options.is_encrypted() && !there.options.is_encrypted() {
+            return Err(Refusal::new(
+                Kind::Invalid,
+                format!("volume {name} already exists, and is not encrypted; choose another name"),
+            ));
         }
         Ok(Answer::Volume(self.tell(&there)))
     }

@@ -15,10 +15,11 @@ use crate::create::volume_named;
 /// The share of the disks' bytes that is left for content when each full extent has its header block.
 const CONTENT: (u64, u64) = (256, 257);
 
-/// The usable capacity with `copies` copies. Unavailable disks count, so that a disk failure does not shrink a volume.
-pub async fn capacity_for(service: &dyn MetaService, copies: u8) -> anyhow::Result<u64> {
+/// The usable capacity with a redundancy. Unavailable disks count, so that a disk failure does not shrink a volume.
+pub async fn capacity_for(service: &dyn MetaService, redundancy: types::Redundancy) -> anyhow::Result<u64> {
     let disks = disk_rows(service).await?.into_iter().filter(|row| !row.retired);
-    let bytes = extents::capacity(disks.map(|row| row.bytes).collect(), usize::from(copies.max(1)));
+    let bytes = extents::capacity(disks.map(|row| row.bytes).collect(), redundancy.width().max(1));
+    let bytes = bytes.saturating_mul(redundancy.needed() as u64);
     Ok(bytes / CONTENT.1 * CONTENT.0 / types::BLOCK * types::BLOCK)
 }
 
@@ -87,7 +88,9 @@ impl FixedSizes {
         if self.has(volume.id) || service.read_only().is_some() {
             return Ok(());
         }
-        match capacity_for(service, volume.options.copies.unwrap_or(copies)).await? {
+        match capacity_for(service, volume.options.redundancy.unwrap_or(types::Redundancy::copies(copies)))
+            .await?
+        {
             0 => Ok(()),
             bytes => set_size(service, volume.id, bytes).await,
         }

@@ -19,6 +19,7 @@ pub struct Admin {
     /// The service as mounts use it, once they are served.
     pub(super) leases: Option<Arc<LeaseServer>>,
     pub(super) scrub: ScrubControl,
+    pub(super) meter: Arc<volumes::Meter>,
     pub(super) site: Site,
 }
 
@@ -73,7 +74,18 @@ impl Admin {
         };
         match volumes.iter().find(|volume| volume.holds_data() && volume.name == name.as_bytes()) {
             Some(volume) => {
-                AdminAnswer::Policy { copies: volume.options.copies.unwrap_or(self.driver.default_copies()) }
+                let options = &volume.options;
+                let redundancy =
+                    options.redundancy.unwrap_or(types::Redundancy::copies(self.driver.default_copies()));
+                let wrapped = self.service.wrapped_key(volume.id).unwrap_or_default();
+                AdminAnswer::Policy(status::admin::Policy {
+                    redundancy: redundancy.to_string(),
+                    compression: options.compression.to_string(),
+                    encryption: options.encryption.to_string(),
+                    dedupe: options.dedupe,
+                    key_version: codec::version_of(&wrapped),
+                    data_size: self.meter.of(volume.id),
+                })
             }
             None => AdminAnswer::refused(format!("volume {name} does not exist")),
         }

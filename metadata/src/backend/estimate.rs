@@ -5,23 +5,34 @@ use std::collections::BTreeSet;
 use extents::Group;
 use namespace::{Answer, GroupRow, Query, SlotState};
 use status::DataReport;
+use types::Redundancy;
 
+use super::safety::share;
 use crate::Replica;
 
 /// What the estimate needs to know about a group.
 struct Slots {
     states: Vec<SlotState>,
-    /// The slots with a complete copy.
+    /// The complete slots.
     held: usize,
+    redundancy: Redundancy,
+}
+
+impl Slots {
+    /// As [`Group::copies_held`].
+    fn copies_held(&self) -> usize {
+        (self.held + 1).saturating_sub(self.redundancy.needed())
+    }
 }
 
 /// The report of a client, with a warning if data is at risk. `volumes` has the setting of each mounted volume.
-pub fn seen_by_client(groups: &[Group], volumes: &[Option<u8>]) -> (DataReport, Option<String>) {
+pub fn seen_by_client(groups: &[Group], volumes: &[Option<Redundancy>]) -> (DataReport, Option<String>) {
     // A closed group without any copy is usually empty and only awaits its removal.
-    let in_use = groups.iter().filter(|group| !group.is_closed() || group.held() > 0);
+    let in_use = groups.iter().filter(|group| !group.is_closed() || group.copies_held() > 0);
     let slots = |group: &Group| Slots {
         states: group.slots.iter().map(|slot| slot.state).collect(),
         held: group.held(),
+        redundancy: group.redundancy(),
     };
     estimate(&in_use.map(slots).collect::<Vec<_>>(), volumes)
 }
@@ -35,39 +46,44 @@ pub fn seen_by_follower(replica: &Replica) -> (DataReport, Option<String>) {
     };
     let slots = |group: &GroupRow| {
         let states: Vec<SlotState> = group.slots.iter().map(|slot| slot.state).collect();
-        Slots { held: states.iter().filter(|state| **state == SlotState::In).count(), states }
+        Slots {
+            held: states.iter().filter(|state| **state == SlotState::In).count(),
+            states,
+            redundancy: group.redundancy(),
+        }
     };
-    let volumes = volumes.iter().filter(|volume| volume.holds_data()).map(|volume| volume.options.copies);
+    let volumes =
+        volumes.iter().filter(|volume| volume.holds_data()).flat_map(|volume| volume.options.redundancies());
     estimate(&groups.iter().map(slots).collect::<Vec<_>>(), &volumes.collect::<Vec<_>>())
 }
 
 /// Considers the groups that these volumes write to, or all groups if there are no volumes.
-fn estimate(all: &[Slots], volumes: &[Option<u8>]) -> (DataReport, Option<String>) {
+fn estimate(all: &[Slots], volumes: &[Option<Redundancy>]) -> (DataReport, Option<String>) {
     // A volume that sets no redundancy uses the widest groups.
-    let widest = all.iter().map(|group| group.states.len()).max();
-    let widths: BTreeSet<usize> =
-        volumes.iter().filter_map(|copies| copies.map(usize::from).or(widest)).collect();
-    let groups = || all.iter().filter(|group| widths.is_empty() || widths.contains(&group.states.len()));
+    let widest = all.iter().map(|group| group.redundancy).filter(|redundancy| !redundancy.is_coded()).max();
+    let schemes = volumes.iter().filter_map(|redundancy| redundancy.or(widest));
+    let schemes: BTreeSet<Redundancy> =
+        schemes.flat_map(|redundancy| [redundancy, redundancy.as_copies()]).collect();
+    let groups = || all.iter().filter(|group| schemes.is_empty() || schemes.contains(&group.redundancy));
     let count =
         |state| groups().flat_map(|group| &group.states).filter(|slot| **slot == state).count() as u64;
-    let worst =
-        groups().map(|group| (group.held, group.states.len())).filter(|(held, width)| held < width).min();
+    let lacking = groups().filter(|group| group.held < group.states.len());
+    let worst = lacking.map(|group| (group.copies_held(), group.redundancy, group.held)).min();
+    let lowest =
+        schemes.first().copied().or_else(|| groups().map(|group| group.redundancy.as_copies()).min());
     let data = DataReport {
-        copies: widths
-            .first()
-            .copied()
-            .or_else(|| groups().map(|group| group.states.len()).min())
-            .unwrap_or(0) as u64,
-        copies_now: groups().map(|group| group.held).min().unwrap_or(0) as u64,
+        copies: lowest.map_or(0, Redundancy::width) as u64,
+        copies_now: groups().map(Slots::copies_held).min().unwrap_or(0) as u64,
         at_risk: worst.is_some(),
         groups: all.len() as u64,
         slots_absent: count(SlotState::Absent),
         slots_filling: count(SlotState::Filling),
         ..DataReport::default()
     };
-    let warning = |(held, copies)| {
+    let warning = |(_, redundancy, held)| {
         format!(
-            "data is at risk: some files have {held} of {copies} copies; see the status of the metadata leader"
+            "data is at risk: some files have {}; see the status of the metadata leader",
+            share(held, redundancy)
         )
     };
     (data, worst.map(warning))
@@ -75,14 +91,19 @@ fn estimate(all: &[Slots], volumes: &[Option<u8>]) -> (DataReport, Option<String
 
 #[cfg(test)]
 mod tests {
-    use super::{SlotState, Slots, estimate};
+    use super::{Redundancy, SlotState, Slots, estimate};
 
     #[test]
     fn only_the_groups_of_the_given_volumes_count() {
-        let group = |width, held| Slots { states: vec![SlotState::In; width], held };
+        let group = |width, held| Slots {
+            states: vec![SlotState::In; width],
+            held,
+            redundancy: Redundancy::of_group(width, 1),
+        };
         let groups = [group(1, 1), group(2, 2), group(3, 2)];
-        let seen = |volumes: &[Option<u8>]| {
-            let (data, warning) = estimate(&groups, volumes);
+        let seen = |copies: &[Option<u8>]| {
+            let volumes: Vec<_> = copies.iter().map(|copies| copies.map(Redundancy::copies)).collect();
+            let (data, warning) = estimate(&groups, &volumes);
             assert_eq!(warning.is_some_and(|why| why.contains("2 of 3 copies")), data.at_risk);
             (data.copies, data.copies_now, data.at_risk)
         };

@@ -17,6 +17,7 @@ impl Backend {
     /// Puts the lease server in front of `service`. All mounts must use the result. Scheduled snapshots begin, since they need it too.
     pub fn lease_to_mounts(&self, service: Arc<dyn MetaService>) -> Arc<dyn MetaService> {
         let start = || {
+            self.meter.start(Arc::clone(&service));
             let (server, driver) = (LeaseServer::start(service), Arc::clone(&self.driver));
             self.snapshots.start(server.clone(), Box::new(move || driver.usable_space()));
             server

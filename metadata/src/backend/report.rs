@@ -37,7 +37,10 @@ pub async fn placed(
             placement.nodes.iter().find(|node| node.disks.contains(&disk.uuid)).map(|node| node.name.clone());
     }
     let groups = demand.relevant(&all, &disks);
-    let copies = demand.copies().or_else(|| groups.iter().map(|group| group.slots.len()).min()).unwrap_or(0);
+    let copies = demand
+        .copies()
+        .or_else(|| groups.iter().map(|group| group.redundancy().as_copies().width()).min())
+        .unwrap_or(0);
     let mut data = data(&groups, copies as u64, &backend.background.figures().counts());
     (data.groups, data.slots_stuck) =
         (all.len() as u64, (backend.driver.stuck_slots() as u64).min(data.slots_absent));
@@ -145,13 +148,14 @@ fn disk(groups: &[Group], row: &DiskRow, open: Option<&DiskReport>) -> DiskRepor
 fn data(groups: &[Group], copies: u64, counts: &Counts) -> DataReport {
     let slots = |state: SlotState| groups.iter().flat_map(|g| &g.slots).filter(|s| s.state == state).count();
     let lacking = |group: &&Group| group.held() < group.slots.len();
-    let copies_now = groups.iter().map(Group::held).min().unwrap_or(0) as u64;
+    let copies_now = groups.iter().map(Group::copies_held).min().unwrap_or(0) as u64;
     DataReport {
         copies,
         copies_now,
         at_risk: copies_now < copies || groups.iter().any(|group| lacking(&group)),
         groups: groups.len() as u64,
-        groups_on_last_copy: groups.iter().filter(lacking).filter(|group| group.held() == 1).count() as u64,
+        groups_on_last_copy: groups.iter().filter(lacking).filter(|group| group.copies_held() == 1).count()
+            as u64,
         slots_absent: slots(SlotState::Absent) as u64,
         slots_stuck: 0,
         slots_filling: slots(SlotState::Filling) as u64,
@@ -188,6 +192,7 @@ pub fn metadata(dir: &DataDir, figures: &Figures, replica: Option<&Replica>) -> 
         fenced_sessions: 0,
         leases: status::LeaseReport::default(),
         snapshots: status::snapshot::SnapshotSummary::default(),
+        data_size: None,
         feature_level: figures.feature_level,
         supported_level: namespace::FEATURE_LEVEL,
         level_blockers: Vec::new(),
@@ -205,6 +210,7 @@ pub fn with_volumes(report: MetadataReport, backend: &Backend) -> MetadataReport
         volumes_deleted,
         leases,
         snapshots: backend.snapshots.summary(),
+        data_size: backend.meter.total(),
         fenced_sessions: report.fenced_sessions + fenced,
         ..report
     }

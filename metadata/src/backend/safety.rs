@@ -5,53 +5,56 @@ use std::collections::{BTreeMap, BTreeSet};
 use extents::Group;
 use status::admin::{JobKind, JobReport};
 use status::{DataReport, DiskReport, DiskState};
-use types::ByteSize;
+use types::{ByteSize, Redundancy};
 
 use crate::backend::Backend;
 
-/// The numbers of copies that volumes need.
+/// The redundancies that volumes need.
 pub(super) struct Demand {
-    /// For each number of copies, whether any volume with that many has data.
-    widths: BTreeMap<usize, bool>,
-    /// Whether a change of redundancy is unfinished, so that groups of any width may hold data.
+    /// For each redundancy, whether any volume that writes with it has data.
+    schemes: BTreeMap<Redundancy, bool>,
+    /// Whether a change of redundancy is unfinished, so that any group may hold data.
     converting: bool,
 }
 
 impl Demand {
     /// `jobs` are the active jobs.
     pub fn of(backend: &Backend, jobs: &[JobReport]) -> Demand {
-        let mut widths = BTreeMap::new();
-        let Ok(volumes) = backend.service.volumes() else { return Demand { widths, converting: true } };
+        let mut schemes = BTreeMap::new();
+        let Ok(volumes) = backend.service.volumes() else { return Demand { schemes, converting: true } };
         for volume in volumes.iter().filter(|volume| volume.holds_data()) {
-            let copies = volume.options.copies.unwrap_or(backend.driver.default_copies());
-            *widths.entry(usize::from(copies)).or_default() |=
-                volume.used > 0 || backend.snapshots.has_any(volume.id) || volume.is_deleted();
+            let default = Redundancy::copies(backend.driver.default_copies());
+            let all = volume.options.redundancies().map(|redundancy| redundancy.unwrap_or(default));
+            let has_data = volume.used > 0 || backend.snapshots.has_any(volume.id) || volume.is_deleted();
+            for scheme in all.flat_map(|redundancy| [redundancy, redundancy.as_copies()]) {
+                *schemes.entry(scheme).or_default() |= has_data;
+            }
         }
-        Demand { widths, converting: jobs.iter().any(|job| job.kind == JobKind::Redundancy) }
+        Demand { schemes, converting: jobs.iter().any(|job| job.kind == JobKind::Redundancy) }
     }
 
     /// The lowest redundancy of any volume; `None` without volumes.
     pub fn copies(&self) -> Option<usize> {
-        self.widths.keys().next().copied()
+        self.schemes.keys().next().map(|scheme| scheme.as_copies().width())
     }
 
     /// The groups whose state matters to files. `disks` are the disks that are not retired.
     pub fn relevant(&self, groups: &[Group], disks: &[DiskReport]) -> Vec<Group> {
         let disks: BTreeSet<&[u8; 16]> = disks.iter().map(|disk| disk.uuid.as_bytes()).collect();
-        let open = groups.iter().filter(|group| !group.is_closed() && group.held() > 0);
-        let working: BTreeSet<usize> = open.map(|group| group.slots.len()).collect();
+        let open = groups.iter().filter(|group| !group.is_closed() && group.copies_held() > 0);
+        let working: BTreeSet<Redundancy> = open.map(Group::redundancy).collect();
         let matters = |group: &&Group| {
-            let width = group.slots.len();
+            let scheme = group.redundancy();
             if group.is_closed() && !group.slots.iter().any(|slot| disks.contains(&slot.disk.0)) {
                 // All its disks were retired, so it only awaits removal.
                 return false;
             }
-            match self.widths.get(&width) {
+            match self.schemes.get(&scheme) {
                 _ if self.converting => true,
                 Some(true) => true,
                 // The group is empty. Its loss matters only if new files have nowhere else to go.
-                Some(false) => !group.is_closed() && (group.held() > 0 || !working.contains(&width)),
-                None => !group.is_closed() && self.widths.is_empty(),
+                Some(false) => !group.is_closed() && (group.copies_held() > 0 || !working.contains(&scheme)),
+                None => !group.is_closed() && self.schemes.is_empty(),
             }
         };
         groups.iter().filter(matters).cloned().collect()
@@ -75,9 +78,10 @@ pub(super) fn no_copy(disks: &[DiskReport]) -> String {
 /// The warning about missing copies, or about the `colocated` groups that have two copies on one node.
 pub(super) fn at_risk(data: &DataReport, groups: &[Group], colocated: u64) -> Option<String> {
     let lacking = groups.iter().filter(|group| group.held() < group.slots.len());
-    let worst = lacking.map(|group| (group.held() as u64, group.slots.len() as u64)).min();
-    let Some((held, copies)) =
-        worst.or(groups.is_empty().then_some((0, data.copies))).filter(|(_, all)| *all > 0)
+    let worst = lacking.map(|group| (group.copies_held(), group.redundancy(), group.held())).min();
+    let none = (0, Redundancy::of_group(data.copies as usize, 1), 0);
+    let Some((_, redundancy, held)) =
+        worst.or(groups.is_empty().then_some(none)).filter(|(_, all, _)| all.width() > 0)
     else {
         return (colocated > 0).then(|| {
             "data is at risk: some files have two copies on one node; they are moved apart when another node has room, \
@@ -95,7 +99,16 @@ pub(super) fn at_risk(data: &DataReport, groups: &[Group], colocated: u64) -> Op
             format!("rebuilding {slots} slots, {done} of {total} copied")
         }
     };
-    Some(format!("data is at risk: some files have {held} of {copies} copies; {advice}"))
+    Some(format!("data is at risk: some files have {}; {advice}", share(held, redundancy)))
+}
+
+/// How much of their redundancy some files have.
+pub(super) fn share(held: usize, redundancy: Redundancy) -> String {
+    let (width, needed) = (redundancy.width(), redundancy.needed());
+    match redundancy.is_coded() {
+        true => format!("{held} of {width} shards, of which {needed} are needed"),
+        false => format!("{held} of {width} copies"),
+    }
 }
 
 #[cfg(test)]
@@ -134,8 +147,10 @@ mod tests {
         let closed = |group| Group { epoch: Epoch(0), ..group };
         let groups =
             [group(1, 1, 0), group(2, 1, 1), closed(group(3, 2, 2)), group(4, 3, 3), closed(group(5, 3, 0))];
-        let ids = |widths: &[(usize, bool)], converting, groups: &[Group], disks: &[DiskReport]| {
-            let demand = Demand { widths: widths.iter().copied().collect(), converting };
+        let ids = |schemes: &[(usize, bool)], converting, groups: &[Group], disks: &[DiskReport]| {
+            let schemes =
+                schemes.iter().map(|(copies, has_data)| (types::Redundancy::of_group(*copies, 1), *has_data));
+            let demand = Demand { schemes: schemes.collect(), converting };
             demand.relevant(groups, disks).iter().map(|group| group.id.0).collect::<Vec<_>>()
         };
         let disks = [disk];

@@ -65,6 +65,7 @@ fn owner_of(command: &Command) -> Owner {
         | Command::OpenShared { node, .. } => Owner::Node(*node),
         Command::CloseSession { volume, session }
         | Command::Settle { volume, session, .. }
+        | Command::Policy(volume, session, _)
         | Command::Reopen { volume, session, .. } => Owner::Session(*volume, *session),
         Command::DropExtents { .. } => Owner::Agent,
         Command::AddDisk { .. }

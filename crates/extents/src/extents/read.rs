@@ -1,4 +1,4 @@
-//! Reads an extent from the first slot that has a good copy, and follows it if it has moved.
+//! Reads an extent from the first slot that has a good copy, or from its shards, and follows it if it has moved.
 //!
 //! A reader's row is stale once the extent is relocated, and its groups are stale once a slot moves to another disk. In both
 //! cases the old copies are deleted, so a missing copy proves nothing until the row and the groups are known to be current.
@@ -6,12 +6,14 @@
 use std::ops::Range;
 
 use checksum::{block_crcs, content_crc};
+use codec::{DecodeError, Frames};
 use device::IoError;
 use namespace::{ExtentRow, SlotState};
-use store::{DiskId, ReadError, Verified};
+use store::{DiskId, ReadError};
 use types::ExtentId;
 
-use super::{CODEC_PLAIN, Extents, ReadExtentError};
+use super::shards::read_shards;
+use super::{Extents, ReadExtentError};
 use crate::placement::{BadCopy, Group, Slot, find_group};
 
 /// What the metadata service says about an extent now.
@@ -24,6 +26,9 @@ pub enum CurrentRow {
     /// The service cannot be asked any more.
     Unknown,
 }
+
+/// The slots that have failed a read, each with its index.
+pub(super) type Failed<'a> = Vec<(usize, &'a Slot, ReadExtentError)>;
 
 /// Why no slot served a read.
 struct Unread {
@@ -105,31 +110,33 @@ impl Extents {
         range: &Range<u32>,
     ) -> Result<Vec<u8>, Unread> {
         let extent = row.id;
-        check_row(row, range).map_err(|error| Unread { error, passes: false })?;
+        let frames = frames_of(row, range).map_err(|error| Unread { error, passes: false })?;
         let Some(group) = find_group(groups, row.group) else {
             return Err(Unread {
                 error: ReadExtentError::UnknownGroup { extent, group: row.group },
                 passes: true,
             });
         };
-        let mut failed = Vec::new();
-        for (index, slot) in in_order(group, extent) {
-            match read_copy(group, index, slot, row, range.clone()).await {
-                Ok(bytes) => {
-                    for (index, slot, error) in failed {
-                        self.passed_over(row, index, slot, &error);
-                    }
-                    return Ok(bytes);
-                }
-                Err(error) => failed.push((index, slot, error)),
+        let (stored, mut failed) = (frames.stored(range), Failed::new());
+        let found = match group.redundancy().is_coded() {
+            true => Box::pin(read_shards(group, row, &stored, &mut failed)).await,
+            false => read_copies(group, row, &stored, &mut failed).await,
+        };
+        if let Some(bytes) = found {
+            for (index, slot, error) in failed {
+                self.passed_over(row, index, slot, &error);
             }
+            let plain = codec::decode(&frames, self.key.get(), range, bytes);
+            return plain
+                .map_err(|error| Unread { error: decode_error(row, stored.start, error), passes: false });
         }
         // A disk that cannot be reached may come back, and have a good copy; blocks that it cannot read will not.
         let is_away = group.slots.iter().any(|slot| !slot.is_present());
         let may_return = failed.iter().any(|(_, _, error)| {
             matches!(error, ReadExtentError::Io { source, .. } if is_away || *source == IoError::Gone)
         });
-        let passes = may_return || group.slots.iter().all(|slot| slot.state != SlotState::In);
+        let passes = may_return
+            || group.slots.iter().filter(|slot| slot.state == SlotState::In).count() < group.needed.into();
         // That it is not there says least: the others may have had it.
         failed.sort_by_key(|(_, _, error)| is_missing(error));
         let error = failed.into_iter().next().map(|(_, _, error)| error);
@@ -138,7 +145,8 @@ impl Extents {
 
     /// Reports a copy that failed although another one served. A disk that is gone as a whole is not reported copy by copy.
     fn passed_over(&self, row: &ExtentRow, index: usize, slot: &Slot, error: &ReadExtentError) {
-        if slot.store.as_ref().is_none_or(|store| store.has_failed()) {
+        let is_being_filled = is_missing(error) && slot.state != SlotState::In;
+        if is_being_filled || slot.store.as_ref().is_none_or(|store| store.has_failed()) {
             return;
         }
         if is_missing(error) {
@@ -152,18 +160,21 @@ impl Extents {
 }
 
 /// Checks that the range is within the extent, and that this release can decode it.
-fn check_row(row: &ExtentRow, range: &Range<u32>) -> Result<(), ReadExtentError> {
-    let extent = row.id;
+fn frames_of<'a>(row: &'a ExtentRow, range: &Range<u32>) -> Result<Frames<'a>, ReadExtentError> {
     if range.start > range.end || range.end > row.plain_len {
-        return Err(ReadExtentError::OutOfRange { extent, from: range.start, to: range.end });
+        return Err(ReadExtentError::OutOfRange { extent: row.id, from: range.start, to: range.end });
     }
-    if row.codec != CODEC_PLAIN {
-        return Err(ReadExtentError::UnknownCodec { extent, codec: row.codec });
+    let frames = Frames::of(&row.codec, row.plain_len, row.stored_len);
+    frames.map_err(|error| decode_error(row, row.stored_len.min(row.plain_len), error))
+}
+
+fn decode_error(row: &ExtentRow, at: u32, error: DecodeError) -> ReadExtentError {
+    let extent = row.id;
+    match error {
+        DecodeError::UnknownCodec => ReadExtentError::UnknownCodec { extent, codec: row.codec.id },
+        DecodeError::NoKey => ReadExtentError::NoKey { extent },
+        DecodeError::Damaged => ReadExtentError::Damaged { extent, at, source: None },
     }
-    if row.stored_len != row.plain_len {
-        return Err(ReadExtentError::Damaged { extent, at: row.stored_len.min(row.plain_len), source: None });
-    }
-    Ok(())
 }
 
 /// The disks and states of the slots of an extent's group; `None` if the group is unknown.
@@ -188,43 +199,50 @@ fn in_order(group: &Group, extent: ExtentId) -> Vec<(usize, &Slot)> {
     held
 }
 
-/// Reads a range of the copy in one slot.
-async fn read_copy(
+/// A range of the stored bytes, from the first copy that has them.
+async fn read_copies<'a>(
+    group: &'a Group,
+    row: &ExtentRow,
+    range: &Range<u32>,
+    failed: &mut Failed<'a>,
+) -> Option<Vec<u8>> {
+    for (index, slot) in in_order(group, row.id) {
+        match read_fragment(group, index, row, range.clone())
+            .await
+            .and_then(|bytes| verified(row, range, bytes))
+        {
+            Ok(bytes) => return Some(bytes),
+            Err(error) => failed.push((index, slot, error)),
+        }
+    }
+    None
+}
+
+/// Reads a range of the fragment in one slot.
+pub(super) async fn read_fragment(
     group: &Group,
     index: usize,
-    slot: &Slot,
     row: &ExtentRow,
     range: Range<u32>,
 ) -> Result<Vec<u8>, ReadExtentError> {
-    let store = slot.store.as_ref();
+    let store = group.slots[index].store.as_ref();
     let store = store.ok_or(ReadExtentError::Io { extent: row.id, source: IoError::Gone })?;
-    match store.read(group.fragment(row.id, row.layout, index), range.clone()).await {
-        Ok(verified) => join(row, &range, &verified),
-        Err(error) => Err(read_error(row.id, range.start, error)),
-    }
+    let read = store.read(group.fragment(row.id, row.layout, index), range.clone()).await;
+    let bytes = read.map_err(|error| read_error(row.id, range.start, error))?.to_vec();
+    let damaged = ReadExtentError::Damaged { extent: row.id, at: range.start, source: None };
+    bytes.filter(|bytes| bytes.len() == range.len()).ok_or(damaged)
 }
 
-/// The bytes of `range` out of the blocks that hold it, compared with the row as far as they tell.
-fn join(row: &ExtentRow, range: &Range<u32>, verified: &Verified) -> Result<Vec<u8>, ReadExtentError> {
-    let damaged = ReadExtentError::Damaged { extent: row.id, at: range.start, source: None };
-    let wanted = (range.end - range.start) as usize;
-    let blocks = verified.blocks.iter().map(|buf| buf.len()).sum::<usize>();
-    if verified.range.len() != wanted || verified.range.end > blocks {
-        return Err(damaged);
+/// Compares a range of the stored bytes with the row, if it is all of them.
+pub(super) fn verified(
+    row: &ExtentRow,
+    range: &Range<u32>,
+    bytes: Vec<u8>,
+) -> Result<Vec<u8>, ReadExtentError> {
+    match *range == (0..row.stored_len) && content_crc(&block_crcs(&bytes)) != row.content_crc {
+        true => Err(ReadExtentError::Damaged { extent: row.id, at: 0, source: None }),
+        false => Ok(bytes),
     }
-    let mut bytes = Vec::with_capacity(wanted);
-    let mut at = 0;
-    for block in &verified.blocks {
-        let from = verified.range.start.clamp(at, at + block.len());
-        let to = verified.range.end.clamp(at, at + block.len());
-        bytes.extend_from_slice(&block[from - at..to - at]);
-        at += block.len();
-    }
-    let whole = range.start == 0 && range.end == row.stored_len;
-    if whole && content_crc(&block_crcs(&bytes)) != row.content_crc {
-        return Err(damaged);
-    }
-    Ok(bytes)
 }
 
 fn read_error(extent: ExtentId, from: u32, error: ReadError) -> ReadExtentError {

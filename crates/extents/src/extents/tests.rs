@@ -17,6 +17,7 @@ use super::{Extents, Group, ReadExtentError, SealError};
 use crate::memory::{MemoryPlacement, MemoryStore};
 use crate::placement::{FixedPlacement, Slot};
 
+mod coded;
 mod moved;
 mod spread;
 
@@ -197,7 +198,10 @@ async fn a_row_that_does_not_fit_is_told() {
             ReadExtentError::Damaged { extent, at: 0, source: None },
         ),
         (ExtentRow { stored_len: 8999, ..good }, ReadExtentError::Damaged { extent, at: 8999, source: None }),
-        (ExtentRow { codec: 3, ..good }, ReadExtentError::UnknownCodec { extent, codec: 3 }),
+        (
+            ExtentRow { codec: types::Codec::numbered(3), ..good },
+            ReadExtentError::UnknownCodec { extent, codec: 3 },
+        ),
         (
             ExtentRow { group: GroupId(4), ..good },
             ReadExtentError::UnknownGroup { extent, group: GroupId(4) },
@@ -385,9 +389,12 @@ async fn full_disks_are_an_error_unless_others_are_away() {
     let store = away.slots[0].store.take();
     let (extents, placement) = moving(vec![group(1, &[&full])]);
     extents.seal(&[1; 4096]).await.expect("sealed");
-    assert_eq!(extents.seal_in_pieces(&[1; 4096], 4096).await, Err(SealError::NoSpace(4096)));
+    assert_eq!(
+        extents.seal_in_pieces(types::PathPolicy::INHERIT, &[1; 4096], 4096).await,
+        Err(SealError::NoSpace(4096))
+    );
     placement.set(vec![group(1, &[&full]), away.clone()]);
-    let mut seal = Box::pin(extents.seal_in_pieces(&[1; 4096], 4096));
+    let mut seal = Box::pin(extents.seal_in_pieces(types::PathPolicy::INHERIT, &[1; 4096], 4096));
     waits!(seal);
     away.slots[0].store = store;
     placement.set(vec![group(1, &[&full]), away]);

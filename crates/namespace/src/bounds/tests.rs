@@ -41,7 +41,7 @@ fn the_largest_answer_to_whatever_can_be_asked_fits_a_message() {
         id: ids(1)[0],
         group: GroupId(1),
         layout: LayoutId(0),
-        codec: 0,
+        codec: types::Codec::numbered(types::Codec::FRAMED | types::Codec::SALTED),
         plain_len: 1,
         stored_len: 1,
         content_crc: 0,
@@ -113,7 +113,7 @@ fn the_largest_answer_to_whatever_can_be_asked_fits_a_message() {
         assert!(asked.max(answered) < MESSAGE_MAX, "{most} take {asked} and {answered} bytes");
     }
     let slots = vec![GroupSlot { disk: [1; 16], state: SlotState::In }; SLOTS_MAX];
-    let group = GroupRow { id: GroupId(1), epoch: Epoch(1), slots };
+    let group = GroupRow { id: GroupId(1), epoch: Epoch(1), slots, needed: 1 };
     let disk = DiskRow { disk: [1; 16], bytes: 1, retired: false };
     for bounded in [
         Answer::Groups(vec![group; GROUPS_MAX]),

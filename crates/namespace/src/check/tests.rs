@@ -54,7 +54,7 @@ fn rows_that_cannot_be_read_are_named() {
         assert!(problems(&torn).iter().any(unreadable), "{whole}");
     }
     let mut rows = rows;
-    rows.0.insert(vec![1, 0, 0, 0, 1, b'Q', 0], vec![]);
+    rows.0.insert(vec![1, 0, 0, 0, 1, b'?', 0], vec![]);
     assert_eq!(problems(&rows)[0].fault, Fault::UnknownKind);
 }
 

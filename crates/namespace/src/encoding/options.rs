@@ -14,7 +14,7 @@ const EXTENDED: [u8; 5] = [0xff; 5];
 
 /// The one byte of the short form, if the options have one.
 pub(super) fn short_form(options: &VolumeOptions) -> Option<u8> {
-    options.copies.filter(|_| options.extensions().is_empty())
+    options.copies().filter(|_| options.extensions().is_empty())
 }
 
 fn extensions(options: &VolumeOptions) -> Vec<(Vec<u8>, Vec<u8>)> {
@@ -27,7 +27,7 @@ impl Wire for VolumeOptions {
             return copies.write(out);
         }
         EXTENDED.write(out);
-        self.copies.write(out);
+        self.copies().write(out);
         extensions(self).write(out);
     }
 
@@ -36,14 +36,16 @@ impl Wire for VolumeOptions {
         if !from.skip(&EXTENDED) {
             return Ok(VolumeOptions::with_copies(Some(u8::read(from)?)));
         }
-        let mut options = VolumeOptions::with_copies(Wire::read(from)?);
+        let copies = Wire::read(from)?;
+        let mut options = VolumeOptions::with_copies(copies);
         let listed: Vec<(Vec<u8>, Vec<u8>)> = Wire::read(from)?;
         for (name, value) in &listed {
             let text = |bytes| core::str::from_utf8(bytes).map_err(|_| DecodeError::VolumeOptions);
             options.set(text(name)?, text(value)?).map_err(|_| DecodeError::VolumeOptions)?;
         }
         // Each value has exactly one encoding, because digests of commands are compared.
-        let is_canonical = short_form(&options).is_none() && extensions(&options) == listed;
+        let is_canonical =
+            short_form(&options).is_none() && options.copies() == copies && extensions(&options) == listed;
         if is_canonical { Ok(options) } else { Err(DecodeError::VolumeOptions) }
     }
 }
@@ -113,7 +115,7 @@ mod tests {
     #[test]
     fn a_consistency_is_stored_by_name_unless_it_is_strict() {
         let with =
-            |mode| create(VolumeOptions { copies: Some(3), consistency: Some(mode), is_read_only: false });
+            |mode| create(VolumeOptions { consistency: Some(mode), ..VolumeOptions::with_copies(Some(3)) });
         let bytes =
             command(6, b"\xff\xff\xff\xff\xff\x01\x03\x01\0\0\0\x0b\0\0\0consistency\x06\0\0\0cached");
         assert_eq!(encode_envelope(&with(Consistency::Cached)), bytes);

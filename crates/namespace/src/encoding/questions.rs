@@ -6,9 +6,7 @@ use types::VolumeOptions;
 
 use super::{VERSION, first_version, versioned_bytes};
 use crate::lease::{LeaseRequest, LeaseResponse};
-use crate::query::{
-    Answer, DirEntry, DiskRow, GroupRow, MapSegment, Query, QuotaInfo, Scattered, VolumeInfo,
-};
+use crate::query::{Answer, DirEntry, DiskRow, MapSegment, Query, QuotaInfo, Scattered, VolumeInfo};
 use crate::wire::{DecodeError, Reader, Wire, wire_enum, wire_struct};
 
 /// The bytes of a query.
@@ -65,7 +63,7 @@ pub fn decode_lease_response(bytes: &[u8]) -> Result<LeaseResponse, DecodeError>
 
 wire_struct!(DirEntry { cookie, ino, kind, name, attr });
 wire_struct!(MapSegment { start, len, data });
-wire_struct!(GroupRow { id, epoch, slots });
+
 wire_struct!(DiskRow { disk, bytes, retired });
 wire_struct!(QuotaInfo { dir, outer, limit_bytes, limit_inodes, used_bytes, inodes, state });
 wire_struct!(Scattered { ino, start, end, bytes, needless_rows, waste, frees });

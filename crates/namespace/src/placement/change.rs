@@ -1,6 +1,6 @@
 //! Applies a [`PlacementChange`].
 
-use types::{Epoch, Errno, GroupId, LayoutId, VolumeId};
+use types::{Epoch, Errno, GroupId, LayoutId, Redundancy, VolumeId, VolumeOptions};
 
 use super::answer::open_layout;
 use super::{PlacementChange, RECORD_KEY_MAX, RECORD_VALUE_MAX, Successor};
@@ -15,7 +15,7 @@ use crate::row::placement::{Closed, OpenLayout, Record};
 use crate::row::volume::Volume;
 use crate::tx::Outcome;
 use crate::wire::Last;
-use crate::{level, row};
+use crate::{level, path_policies, row};
 
 pub(crate) fn apply(over: &mut Overlay<'_>, change: &PlacementChange) -> Outcome<Reply> {
     match change {
@@ -45,7 +45,23 @@ pub(crate) fn apply(over: &mut Overlay<'_>, change: &PlacementChange) -> Outcome
         PlacementChange::Relocate { layout, group, epoch, extents } => {
             relocate(over, *layout, *group, *epoch, extents)?;
         }
-        PlacementChange::SetCopies { volume, copies } => set_copies(over, *volume, *copies)?,
+        PlacementChange::SetCopies { copies, .. } if !(1..=SLOTS_MAX).contains(&usize::from(*copies)) => {
+            return Err(Errno::EINVAL.into());
+        }
+        PlacementChange::SetCopies { volume, copies } => {
+            set_options(over, *volume, |options| options.redundancy = Some(Redundancy::copies(*copies)))?;
+        }
+        PlacementChange::SetCode { volume, code } => {
+            set_options(over, *volume, |options| options.redundancy = Some(*code))?
+        }
+        PlacementChange::SetReduction { volume, compression, dedupe } => {
+            set_options(over, *volume, |options| {
+                (options.compression, options.dedupe) = (*compression, *dedupe)
+            })?;
+        }
+        PlacementChange::SetPathPolicies { volume, policies } => path_policies::set(over, *volume, policies)?,
+        PlacementChange::Relabel { extents } => path_policies::relabel(over, extents)?,
+        PlacementChange::AddCodedGroup { disks, needed } => return groups::add_group(over, disks, *needed),
     }
     Ok(Reply::Done)
 }
@@ -118,7 +134,9 @@ fn salvage(over: &mut Overlay<'_>, id: GroupId, epoch: Epoch, disk: &[u8; 16]) -
     }
     let at =
         group.place_of(disk).filter(|at| group.slots[*at].state != SlotState::Absent).ok_or(Errno::EINVAL)?;
-    for slot in group.slots.iter_mut().filter(|slot| slot.state == SlotState::In) {
+    // One slot of an erasure code does not replace the others.
+    let replaces = group.needed() == 1;
+    for slot in group.slots.iter_mut().filter(|slot| replaces && slot.state == SlotState::In) {
         slot.state = SlotState::Absent;
     }
     group.slots[at].state = SlotState::In;
@@ -164,16 +182,17 @@ fn relocate(
     Ok(())
 }
 
-fn set_copies(over: &mut Overlay<'_>, id: VolumeId, copies: u8) -> Outcome<()> {
-    if !(1..=SLOTS_MAX).contains(&usize::from(copies)) {
-        return Err(Errno::EINVAL.into());
-    }
+pub(crate) fn set_options(
+    over: &mut Overlay<'_>,
+    id: VolumeId,
+    set: impl FnOnce(&mut VolumeOptions),
+) -> Outcome<()> {
     let volume = row::get::<Volume>(over, &keys::volume(id))?;
     let mut volume =
         volume.filter(|volume| crate::deletion::holds_data(&volume.name)).ok_or(Errno::ENOENT)?;
     let mut options = volume.options.0.unwrap_or_default();
-    options.copies = Some(copies);
-    volume.options = Last(Some(options));
+    set(&mut options);
+    volume.options = Last(Some(options).filter(|options| !options.is_default()));
     over.put(keys::volume(id), row::value(&volume));
     Ok(())
 }

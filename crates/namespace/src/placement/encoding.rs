@@ -1,9 +1,11 @@
 //! The placement driver's commands and queries as bytes; specified in docs/FORMATS/rows.md.
 
 use super::{FilePart, PlacementAnswer, PlacementChange, PlacementQuery, PlacementState, Successor};
+use crate::Relabel;
 use crate::wire::{wire_enum, wire_struct};
 
 wire_struct!(Successor { index, disk });
+wire_struct!(Relabel { extent, label, references });
 wire_struct!(FilePart { ino, len, extent });
 wire_struct!(PlacementState { level, restored, groups, closed, disks });
 
@@ -19,6 +21,11 @@ wire_enum!(PlacementChange {
     9 => OpenLayout { layout },
     10 => Relocate { layout, group, epoch, extents },
     11 => SetCopies { volume, copies },
+    12 => AddCodedGroup { disks, needed },
+    13 => SetCode { volume, code },
+    14 => SetReduction { volume, compression, dedupe },
+    15 => SetPathPolicies { volume, policies },
+    16 => Relabel { extents },
 });
 
 wire_enum!(PlacementQuery {

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use types::{Epoch, GroupId, Nanos, SessionId, VolumeId};
 
 use crate::query::{GroupSlot, SlotState};
-use crate::wire::{wire_enum, wire_struct};
+use crate::wire::{Last, wire_enum, wire_struct};
 
 /// `t`: the time of the last entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,10 +45,12 @@ wire_struct!(Node { incarnation });
 pub(crate) struct Group {
     /// Raised whenever the set of slots that must be written changes.
     pub(crate) epoch: Epoch,
-    /// A slot's place is the index in the names of its fragments. 1 to 16, of distinct disks; at least one is In.
+    /// A slot's place is the index in the names of its fragments. 1 to 16, of distinct disks; as many are In as are needed.
     pub(crate) slots: Vec<GroupSlot>,
+    /// The number of data shards, if the slots hold an erasure code.
+    pub(crate) data_shards: Last<u8>,
 }
-wire_struct!(Group { epoch, slots });
+wire_struct!(Group { epoch, slots, data_shards });
 wire_struct!(GroupSlot { disk, state });
 wire_enum!(SlotState {
     1 => In,

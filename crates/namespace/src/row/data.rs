@@ -1,7 +1,7 @@
 //! `N`, `M`, `E`: what a file's bytes are.
 
 use alloc::vec::Vec;
-use types::{ExtentId, GroupId, LayoutId};
+use types::{Codec, ExtentId, GroupId, LayoutId};
 
 use crate::query::ExtentRow;
 use crate::wire::{wire_enum, wire_struct};
@@ -54,7 +54,7 @@ impl Map {
 pub(crate) struct Extent {
     pub(crate) group: GroupId,
     pub(crate) layout: LayoutId,
-    pub(crate) codec: u32,
+    pub(crate) codec: Codec,
     pub(crate) plain_len: u32,
     pub(crate) stored_len: u32,
     pub(crate) content_crc: u32,

@@ -117,7 +117,7 @@ fn version_1_as_it_was_written() {
     let row = Extent {
         group: GroupId(1),
         layout: LayoutId(2),
-        codec: 3,
+        codec: types::Codec::numbered(3),
         plain_len: 4,
         stored_len: 5,
         content_crc: 6,

@@ -150,7 +150,11 @@ fn clone(
         // A volume stays until its last extent has gone.
         ancestors.extend(over.get(&crate::keys::volume(ancestor))?.map(|_| ancestor));
     }
-    let options = Last((!options.is_default()).then(|| options.clone()));
+    let encryption = snapshot.volume.options.0.as_ref().map(|options| options.encryption).unwrap_or_default();
+    let options = Last(
+        Some(VolumeOptions { encryption, paths: Default::default(), ..options.clone() })
+            .filter(|options| !options.is_default()),
+    );
     let id = cluster::add_volume(
         over,
         &Volume { name: name.to_vec(), limit, options, ..snapshot.volume.clone() },
@@ -161,6 +165,8 @@ fn clone(
         &Lineage { source: Some(source), inheritance, ancestors, ..Lineage::new() },
     );
     start_from(over, id, &snapshot);
+    crate::volume_key::inherit(over, source.volume, id)?;
+    crate::path_policies::inherit(over, source.volume, id)?;
     snapshot.clones = snapshot.clones.checked_add(1).ok_or(Errno::ENOSPC)?;
     catalog::store(over, source, &snapshot)?;
     Ok(id)

@@ -45,7 +45,7 @@ fn groups_are_of_distinct_known_disks_and_made_once() {
     assert_eq!(disks[1], DiskRow { disk: A, bytes: 10, retired: false });
     let Answer::Groups(groups) = world.ask(Query::Groups) else { panic!("no groups") };
     let slots = vec![GroupSlot { disk: A, state: In }, GroupSlot { disk: B, state: In }];
-    assert_eq!(groups[1], GroupRow { id: GroupId(2), epoch: Epoch(1), slots });
+    assert_eq!(groups[1], GroupRow { id: GroupId(2), epoch: Epoch(1), slots, needed: 1 });
     world.assert_sound();
 }
 

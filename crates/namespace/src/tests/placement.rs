@@ -78,7 +78,7 @@ fn nothing_new_is_applied_below_its_level_and_an_unknown_level_stops_the_replica
 
 #[test]
 fn a_consistency_needs_level_1_and_survives_a_change_of_redundancy() {
-    let options = VolumeOptions { copies: None, consistency: Some(Consistency::Cached), is_read_only: false };
+    let options = VolumeOptions { consistency: Some(Consistency::Cached), ..VolumeOptions::default() };
     let (name, hash_key) = (b"shared".to_vec(), [1; 16]);
     let create = Command::CreateWithOptions { options, name, limit: 5, hash_key, mode: 0o700, cred: ROOT };
     assert_eq!(World::new().service(create.clone()), Reply::Failed(Errno::EOPNOTSUPP));
@@ -88,7 +88,7 @@ fn a_consistency_needs_level_1_and_survives_a_change_of_redundancy() {
     let Answer::Volume(stored) = world.ask(Query::Volume { volume }) else { panic!("no volume") };
     assert_eq!(
         stored.options,
-        VolumeOptions { copies: Some(2), consistency: Some(Consistency::Cached), is_read_only: false }
+        VolumeOptions { consistency: Some(Consistency::Cached), ..VolumeOptions::with_copies(Some(2)) }
     );
     world.assert_sound();
 }

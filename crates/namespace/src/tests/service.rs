@@ -265,7 +265,7 @@ fn a_volume_may_have_copies_of_its_own() {
     }
     assert_eq!(world.service(create(b"home", 3)), Reply::Volume(VolumeId(1)), "it is there");
     let Answer::Volumes(volumes) = world.ask(Query::Volumes) else { panic!() };
-    let copies: Vec<Option<u8>> = volumes.iter().map(|volume| volume.options.copies).collect();
+    let copies: Vec<Option<u8>> = volumes.iter().map(|volume| volume.options.copies()).collect();
     assert_eq!(copies, [None, Some(3)]);
     world.assert_sound();
 }

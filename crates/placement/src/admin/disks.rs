@@ -13,15 +13,19 @@ fn find(view: &View, disk: DiskId) -> Result<&DiskView, DriverError> {
     view.find_disk(disk).map(|at| &view.disks[at]).ok_or(DriverError::NoDisk(disk))
 }
 
-/// A disk with a complete slot of a group that would have none on a working disk without `id`. The rows would let `id` be
+/// A disk with a complete slot of a group that could not be read from working disks without `id`. The rows would let `id` be
 /// retired, although that disk may never return.
 fn unavailable_partner(view: &View, id: DiskId) -> Option<DiskId> {
     view.groups.iter().find_map(|group| {
         let complete = group.slots.iter().filter(|slot| slot.state == SlotState::In);
         let (own, others): (Vec<_>, Vec<_>) =
             complete.map(|slot| &view.disks[slot.disk]).partition(|disk| disk.id == id);
-        let is_exposed = !own.is_empty() && others.iter().all(|disk| !disk.works);
-        others.first().filter(|_| is_exposed).map(|disk| disk.id)
+        let is_exposed =
+            !own.is_empty() && others.iter().filter(|disk| disk.works).count() < group.needed.into();
+        others
+            .iter()
+            .find(|disk| is_exposed && !disk.works && others.len() >= group.needed.into())
+            .map(|disk| disk.id)
     })
 }
 
@@ -105,11 +109,7 @@ impl Driver {
         self.measure_disk(id).await;
         let view = self.view();
         let is_last = |group: &&GroupView| {
-            group
-                .slots
-                .iter()
-                .filter(|slot| slot.state == SlotState::In)
-                .all(|slot| view.disks[slot.disk].id == id)
+            view.find_disk(id).is_some_and(|disk| group.complete_besides(disk) < group.needed.into())
         };
         let has_data = view.groups.iter().filter(is_last).any(|group| group.bytes > 0);
         // A disk that works is better drained, and one that is alone has nobody to hand over to.

@@ -1,81 +1,97 @@
-//! The request to change the number of copies of a volume.
+//! The request to change the redundancy of a volume.
 
 use std::collections::BTreeMap;
 
 use namespace::{PlacementChange, VolumeInfo};
 use status::admin::{AdminAnswer, JobState};
-use types::{ByteSize, COPIES_MAX};
+use types::{ByteSize, Redundancy};
 
 use super::{Answered, Refusal};
+use crate::copies::fragments;
 use crate::driver::Driver;
 use crate::records::Goal;
 
 impl Driver {
-    pub(super) async fn set_redundancy(&self, name: &str, copies: u8, by: &str) -> Answered {
-        if !(1..=COPIES_MAX).contains(&copies) {
-            return Err(Refusal::Invalid(format!(
-                "invalid redundancy; use replica:1 to replica:{COPIES_MAX}"
-            )));
-        }
+    pub(super) async fn volume_named(&self, name: &str) -> Result<VolumeInfo, Refusal> {
         let volume = self.volumes().await?.into_iter().find(|volume| volume.name == name.as_bytes());
-        let volume = volume.ok_or_else(|| Refusal::Invalid(format!("volume {name:?} does not exist")))?;
+        volume.ok_or_else(|| Refusal::Invalid(format!("volume {name:?} does not exist")))
+    }
+
+    pub(super) fn redundancy_or_default(&self, volume: &VolumeInfo) -> Redundancy {
+        volume.options.redundancy.unwrap_or_else(|| Redundancy::copies(self.default_copies()))
+    }
+
+    pub(super) async fn set_redundancy(&self, name: &str, text: &str, by: &str) -> Answered {
+        let wanted: Redundancy =
+            text.parse().map_err(|error| Refusal::Invalid(format!("invalid redundancy; {error}")))?;
+        let volume = self.volume_named(name).await?;
         let active =
             || self.records().active_jobs().find(|job| job.goal.volume() == Some(volume.id)).cloned();
         match active() {
-            Some(job) if matches!(job.goal, Goal::Redundancy { to, .. } if to == copies) => {
+            Some(job) if matches!(job.goal, Goal::Redundancy { to, .. } if to == wanted) => {
                 return Ok(AdminAnswer::Job(job.report));
             }
-            None if volume.options.copies == Some(copies) => return Ok(AdminAnswer::Done),
+            None if volume.options.redundancy == Some(wanted) => return Ok(AdminAnswer::Done),
             _ => {}
         }
-        let from = volume.options.copies.unwrap_or_else(|| self.default_copies());
-        self.check_relatives(&volume, from, copies).await?;
-        self.check_redundancy(&volume, from, copies).await?;
+        let from = self.redundancy_or_default(&volume);
+        self.check_relatives(&volume, from, wanted).await?;
+        self.check_redundancy(volume.used, from, wanted).await?;
         self.require_level().await?;
         let changing = self.lock_changes().await;
-        self.learn_widths().await?;
+        self.learn_schemes().await?;
         if let Some(job) = active() {
             self.set_job_state(job, JobState::Canceled, by, Some("replaced by another job".into())).await?;
         }
-        let goal = Goal::Redundancy { volume: volume.id.0, from, to: copies };
-        let started = (by, format!("started: replica:{from} to replica:{copies}"));
+        let goal = Goal::Redundancy { volume: volume.id.0, from, to: wanted };
+        let started = (by, format!("started: {from} to {wanted}"));
         let job = self.start_job(goal, name.to_owned(), volume.used, started).await?;
         drop(changing);
-        // Mounts need groups of the new width as soon as they see the change.
-        self.provide(usize::from(copies)).await?;
+        // Mounts need groups of the new redundancy as soon as they see the change.
+        self.provide(wanted).await?;
         let _changing = self.lock_changes().await;
         if self.records().active_jobs().any(|active| active.id() == job.id) {
-            self.change(PlacementChange::SetCopies { volume: volume.id, copies }).await?;
+            self.change(PlacementChange::set_redundancy(volume.id, wanted)).await?;
         }
         Ok(AdminAnswer::Job(job))
     }
 
-    /// Shared data has the copies of the volume that wrote it, so no clone may ask for more than those.
-    async fn check_relatives(&self, volume: &VolumeInfo, from: u8, to: u8) -> Result<(), Refusal> {
+    /// Shared data has the redundancy of the volume that wrote it, so no clone may ask to survive more losses than that.
+    pub(super) async fn check_relatives(
+        &self,
+        volume: &VolumeInfo,
+        from: Redundancy,
+        to: Redundancy,
+    ) -> Result<(), Refusal> {
         let name = |volume: &VolumeInfo| String::from_utf8_lossy(&volume.name).into_owned();
-        let ancestors = self.ancestors(volume.id).await?;
+        let (ancestors, from, to) = (self.ancestors(volume.id).await?, from.tolerated(), to.tolerated());
         for other in self.volumes().await? {
-            let (copies, ours, theirs) =
-                (other.options.copies.unwrap_or_else(|| self.default_copies()), name(volume), name(&other));
-            if to > from && to > copies && ancestors.contains(&other.id) {
+            let (has, ours, theirs) = (self.redundancy_or_default(&other), name(volume), name(&other));
+            if to > from && to > has.tolerated() && ancestors.contains(&other.id) {
                 return Err(Refusal::Invalid(format!(
-                    "volume {ours} shares data with {theirs}, which has replica:{copies}; raise the redundancy of {theirs} first"
+                    "volume {ours} shares data with {theirs}, which has {has}; raise the redundancy of {theirs} first"
                 )));
             }
             if to < from
-                && to < copies
+                && to < has.tolerated()
                 && other.holds_data()
                 && self.ancestors(other.id).await?.contains(&volume.id)
             {
                 return Err(Refusal::Invalid(format!(
-                    "the clone {theirs} shares data with {ours} and has replica:{copies}; lower the redundancy of {theirs} first"
+                    "the clone {theirs} shares data with {ours} and has {has}; lower the redundancy of {theirs} first"
                 )));
             }
         }
         Ok(())
     }
 
-    async fn check_redundancy(&self, volume: &VolumeInfo, from: u8, to: u8) -> Result<(), Refusal> {
+    /// Whether the cluster can convert so many bytes.
+    pub(super) async fn check_redundancy(
+        &self,
+        bytes: u64,
+        from: Redundancy,
+        to: Redundancy,
+    ) -> Result<(), Refusal> {
         let old_clients = self.old_clients().await.join(", ");
         if !old_clients.is_empty() {
             return Err(Refusal::Later(format!(
@@ -87,14 +103,17 @@ impl Driver {
         for disk in view.disks.iter().filter(|disk| disk.works && view.is_in_use(disk)) {
             *free.entry(disk.node).or_default() += disk.room();
         }
-        // Until there are groups of the new width, the volume could not be written.
-        if free.len() < usize::from(to) {
+        // Until there are groups of the new redundancy, the volume could not be written.
+        if free.len() < to.width() {
             let (count, unit) = (free.len(), if view.is_cluster { "nodes with disks" } else { "disks" });
             return Err(Refusal::Later(format!(
-                "{to} copies need {to} {unit}, but {count} are available; add some or request fewer copies"
+                "{} need {} {unit}, but {count} are available; add some or request a lower redundancy",
+                fragments(to),
+                to.width()
             )));
         }
-        let (needed, free) = (volume.used * u64::from(to.saturating_sub(from)), free.values().sum::<u64>());
+        let (needed, free) =
+            (to.raw_bytes(bytes).saturating_sub(from.raw_bytes(bytes)), free.values().sum::<u64>());
         if needed > free {
             let (needed, free) = (ByteSize(needed), ByteSize(free));
             return Err(Refusal::Later(format!(

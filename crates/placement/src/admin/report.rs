@@ -1,7 +1,5 @@
 //! The placement section of the status document.
 
-use std::collections::BTreeSet;
-
 use namespace::SlotState;
 use status::admin::{NodeReport, NodeState, PlacementReport};
 
@@ -16,7 +14,8 @@ impl Driver {
         let leaving = || view.disks.iter().filter(|disk| disk.is_draining && !disk.is_retired);
         let survives = |group: &GroupView| {
             let complete = group.slots.iter().filter(|slot| slot.state == SlotState::In);
-            complete.map(|slot| view.zone(slot.disk)).collect::<BTreeSet<_>>().len() > 1
+            let zones: Vec<Option<usize>> = complete.map(|slot| view.zone(slot.disk)).collect();
+            zones.iter().all(|lost| zones.iter().filter(|zone| *zone != lost).count() >= group.needed.into())
         };
         // A closed, empty group never gets data.
         let with_data =

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::MutexGuard;
 use std::time::Duration;
 
+use extents::Group;
 use store::DiskId;
 use types::{GroupId, LayoutId, VolumeId};
 
@@ -29,8 +30,8 @@ pub(crate) struct Hints {
     audit_requests: u64,
     /// The highest layout that is to be closed, because it may have fragments that no row will name.
     pub(crate) unsettled_layout: Option<LayoutId>,
-    /// Volumes with extents in groups of another width than they ask for.
-    pub(crate) wrong_width: BTreeSet<VolumeId>,
+    /// Volumes with extents in groups of another redundancy than they ask for.
+    pub(crate) wrong_redundancy: BTreeSet<VolumeId>,
     /// Live clients below feature level 1.
     old_clients: Vec<String>,
     /// The metadata service has room for intents.
@@ -107,6 +108,22 @@ impl Driver {
                 hints.request_audit(group.id);
             }
         }
+    }
+
+    /// Some groups were unavailable until now. Where a code has no other whole group, writers have stored copies instead,
+    /// so its volumes are checked for those.
+    pub(crate) fn encode_after(&self, was_away: impl Fn(&Group) -> bool) {
+        let groups = self.for_writers();
+        let open = || groups.iter().filter(|group| !group.is_closed());
+        let mut codes: BTreeSet<_> = open().filter(|group| was_away(group)).map(Group::redundancy).collect();
+        for group in open().filter(|group| !was_away(group) && group.held() == group.redundancy().width()) {
+            codes.remove(&group.redundancy());
+        }
+        let volumes = locked(&self.redundancy).volumes.clone().into_iter();
+        let suspects = volumes.filter(|(_, options)| {
+            options.redundancies().flatten().any(|wanted| wanted.is_coded() && codes.contains(&wanted))
+        });
+        self.hints().wrong_redundancy.extend(suspects.map(|(volume, _)| volume));
     }
 
     /// Charges bytes that a job has moved against the rate limit.

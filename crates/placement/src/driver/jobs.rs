@@ -50,6 +50,7 @@ impl Driver {
             Goal::Fail { .. } => JobKind::Fail,
             Goal::Rebalance => JobKind::Rebalance,
             Goal::Redundancy { .. } => JobKind::Redundancy,
+            Goal::Reduction { .. } => JobKind::Reduction,
             Goal::Restore => JobKind::Restore,
         };
         let (id, expired) = {

@@ -88,7 +88,7 @@ impl Placement for Driver {
         let is_moving = || {
             let state = self.state();
             let mut moving = state.closed.iter().filter(|(_, successor)| successor.is_some());
-            moving.any(|(id, _)| self.group(*id).is_some_and(|group| group.held() > 0))
+            moving.any(|(id, _)| self.group(*id).is_some_and(|group| group.copies_held() > 0))
         };
         if self.patience.is_none() && !stores.any(|store| store.may_recover()) && !is_moving() {
             let is_other = !Arc::ptr_eq(&now.borrow(), &seen);

@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use status::admin::NodeState;
 use store::DiskId;
-use types::{Errno, LayoutId};
+use types::{Errno, LayoutId, Redundancy};
 
 use super::{Driver, DriverError, locked};
 use crate::records::{Goal, Records};
@@ -124,33 +124,36 @@ impl Driver {
         Ok(())
     }
 
-    /// Reads the numbers of copies of the volumes, for which there have to be groups. The caller holds `changing`.
-    pub(crate) async fn learn_widths(&self) -> Result<(), DriverError> {
-        let (mut volumes, copies) = (self.volumes().await?, self.default_copies());
+    /// Reads the redundancies of the volumes, for which there have to be groups. The caller holds `changing`.
+    pub(crate) async fn learn_schemes(&self) -> Result<(), DriverError> {
+        let (mut volumes, default) = (self.volumes().await?, Redundancy::copies(self.default_copies()));
         if self.patience.is_none() && self.level() > 0 {
             // Without a number of its own, a volume would write to the groups of any volume with more copies.
-            for volume in volumes.iter_mut().filter(|volume| volume.options.copies.is_none()) {
-                match self.change(PlacementChange::SetCopies { volume: volume.id, copies }).await {
+            for volume in volumes.iter_mut().filter(|volume| volume.options.redundancy.is_none()) {
+                match self.change(PlacementChange::set_redundancy(volume.id, default)).await {
                     Err(DriverError::Refused(Errno::ENOENT)) => {}
-                    done => done.map(|()| volume.options.copies = Some(copies))?,
+                    done => done.map(|()| volume.options.redundancy = Some(default))?,
                 }
             }
         }
-        let mut widths: BTreeSet<usize> =
-            volumes.iter().map(|volume| usize::from(volume.options.copies.unwrap_or(copies))).collect();
-        if self.patience.is_none() && (self.level() == 0 || widths.is_empty()) {
-            widths.insert(self.copies);
+        let mut wanted: BTreeSet<Redundancy> = volumes
+            .iter()
+            .flat_map(|volume| volume.options.redundancies())
+            .map(|one| one.unwrap_or(default))
+            .collect();
+        if self.patience.is_none() && (self.level() == 0 || wanted.is_empty()) {
+            wanted.insert(Redundancy::of_group(self.copies, 1));
         }
-        // Mounts write with the old width until they notice a change.
+        // Mounts write with the old redundancy until they notice a change.
         for job in self.records().active_jobs() {
             if let Goal::Redundancy { from, to, .. } = job.goal {
-                widths.extend([from, to].map(usize::from));
+                wanted.extend([from, to]);
             }
         }
-        let mut redundancy = locked(&self.redundancy);
-        redundancy.widths = widths;
-        redundancy.volumes =
-            volumes.iter().filter_map(|volume| Some((volume.id, volume.options.copies?))).collect();
+        let mut schemes = locked(&self.redundancy);
+        schemes.wanted =
+            wanted.into_iter().flat_map(|redundancy| [redundancy, redundancy.as_copies()]).collect();
+        schemes.volumes = volumes.into_iter().map(|volume| (volume.id, volume.options)).collect();
         Ok(())
     }
 

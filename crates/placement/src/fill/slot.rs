@@ -5,19 +5,20 @@
 //! compared from the beginning whenever the epoch changes, and after a restart: that takes no I/O, so no cursor is stored that
 //! could be wrong.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use device::IoError;
 use extents::{Group, Slot};
 use futures_util::future::join_all;
 use meta_client::MetaService;
-use namespace::{Command, PlacementChange, SlotState};
-use store::{Fetch, FetchError, FragmentInfo, FragmentStore, ListError, ReadError};
-use types::{Epoch, FragmentId};
+use namespace::{Command, ExtentRow, PlacementChange, SlotState};
+use store::{Fetch, FetchError, FragmentInfo, FragmentStore, ListError, ReadError, Recode};
+use types::{Epoch, ExtentId, FragmentId};
 
 use super::FillError;
 use crate::cleanup::{self, SweepError};
-use crate::copies::copies_anywhere;
+use crate::copies;
 use crate::driver::Driver;
 use crate::figures::{Figures, add};
 use crate::plan::moves::Reason;
@@ -124,6 +125,7 @@ impl SlotFill<'_> {
         self.driver.hints().request_audit(group);
         if is_done {
             tracing::info!(%group, %disk, "re-replication of a slot is complete");
+            self.driver.encode_after(|other| other.id == group);
         }
         Ok(is_done)
     }
@@ -133,11 +135,22 @@ impl SlotFill<'_> {
         to: &Arc<dyn FragmentStore>,
         fragments: &[FragmentInfo],
     ) -> Result<(), FillError> {
-        for some in fragments.chunks(AT_ONCE) {
-            join_all(some.iter().map(|fragment| self.copy(to, fragment)))
+        let rows = match self.group.redundancy().is_coded() && !fragments.is_empty() {
+            true => copies::live_rows(self.service, fragments.iter().map(|fragment| fragment.id.extent))
                 .await
-                .into_iter()
-                .collect::<Result<(), _>>()?;
+                .map_err(SweepError::from)?,
+            false => BTreeMap::new(),
+        };
+        for some in fragments.chunks(AT_ONCE) {
+            join_all(some.iter().map(|fragment| async {
+                match self.group.redundancy().is_coded() {
+                    true => self.rebuild(to, fragment, &rows).await,
+                    false => self.copy(to, fragment).await,
+                }
+            }))
+            .await
+            .into_iter()
+            .collect::<Result<(), _>>()?;
         }
         if fragments.is_empty() {
             return Ok(());
@@ -158,7 +171,7 @@ impl SlotFill<'_> {
     /// Copies a fragment from the first complete slot that can be read. If there is none, a disk that does not count for the
     /// group may still have a good copy.
     async fn copy(&self, to: &Arc<dyn FragmentStore>, fragment: &FragmentInfo) -> Result<(), FillError> {
-        let FragmentId { extent, layout, .. } = fragment.id;
+        let extent = fragment.id.extent;
         let mut sources: Vec<(usize, &Slot)> = self.sources().collect();
         let first = extent.counter % sources.len().max(1) as u64;
         sources.rotate_left(first as usize);
@@ -182,7 +195,7 @@ impl SlotFill<'_> {
         if is_deleted {
             return Ok(());
         }
-        for (store, from) in copies_anywhere(self.driver, &self.group, extent, layout).await {
+        for (store, from) in copies::anywhere(self.driver, fragment.id).await {
             if self.copy_from(to, fragment, &store, from).await?.is_ok() {
                 return Ok(());
             }
@@ -192,6 +205,56 @@ impl SlotFill<'_> {
         }
         add(&self.figures.unfillable, 1);
         tracing::error!(%extent, "cannot re-replicate the extent: no copy is readable");
+        Ok(())
+    }
+
+    /// Computes the slot's shard of the extent of `sibling`, unless the slot is moving and still has it. Without a row, the extent may
+    /// yet be committed, so its shard is made too.
+    async fn rebuild(
+        &self,
+        to: &Arc<dyn FragmentStore>,
+        sibling: &FragmentInfo,
+        rows: &BTreeMap<ExtentId, ExtentRow>,
+    ) -> Result<(), FillError> {
+        let (group, id) = (&self.group, self.name(sibling, self.index));
+        let old =
+            self.sources().find(|(index, _)| *index == self.index).and_then(|(_, slot)| slot.store.as_ref());
+        if let Some(old) = old
+            && self.copy_from(to, sibling, old, id).await?.is_ok()
+        {
+            return Ok(());
+        }
+        let row = rows.get(&id.extent).filter(|row| copies::is_at(id, row));
+        let stored_len = row.map_or(sibling.stored_len * u32::from(group.needed), |row| row.stored_len);
+        let recode = Recode {
+            id,
+            epoch: group.epoch,
+            stored_len,
+            content_crc: row.map(|row| row.content_crc),
+            replaces: false,
+        };
+        let mut siblings = copies::sources_in(group, id.extent, id.layout);
+        siblings.retain(|(_, other)| *other != id);
+        let Err(error) = self.count(sibling, Arc::clone(to).recode(recode, siblings).await)? else {
+            return Ok(());
+        };
+        let strays = copies::anywhere(self.driver, id).await;
+        if self.count(sibling, Arc::clone(to).recode(recode, strays).await)?.is_ok() {
+            return Ok(());
+        }
+        let away =
+            self.sources().find(|(_, slot)| slot.store.as_ref().is_none_or(|store| store.has_failed()));
+        match (away, error) {
+            (Some((_, slot)), _) => return Err(FillError::Away(slot.disk)),
+            (None, FetchError::Read(ReadError::Io(error @ IoError::Gone))) => return Err(error.into()),
+            (None, _) => {}
+        }
+        // Otherwise its write was never acknowledged, or it was reclaimed or relocated since it was listed.
+        let now = copies::live_rows(self.service, [id.extent].into_iter()).await.map_err(SweepError::from)?;
+        if now.values().any(|row| copies::is_at(id, row)) {
+            add(&self.figures.unfillable, 1);
+            tracing::error!(extent = %id.extent, "cannot rebuild a shard of the extent: too few others are readable");
+        }
         Ok(())
     }
 
@@ -206,8 +269,16 @@ impl SlotFill<'_> {
         let (id, stored_len) = (self.name(fragment, self.index), fragment.stored_len);
         let fetch =
             Fetch { id, epoch: self.group.epoch, from, stored_len, content_crc: None, replaces: false };
-        let fetched = Arc::clone(to).fetch(fetch, Arc::clone(store)).await;
-        let bytes = u64::from(stored_len);
+        self.count(fragment, Arc::clone(to).fetch(fetch, Arc::clone(store)).await)
+    }
+
+    /// Counts a fragment if it was made. Only an error of the slot's own disk is returned as the outer one.
+    fn count(
+        &self,
+        fragment: &FragmentInfo,
+        fetched: Result<(), FetchError>,
+    ) -> Result<Result<(), FetchError>, FillError> {
+        let bytes = u64::from(fragment.stored_len);
         match fetched {
             Ok(()) if self.moves.is_some() => add(&self.figures.moved_bytes, bytes),
             Ok(()) => {

@@ -5,7 +5,7 @@ use store::DiskId;
 
 use super::{Jobs, JobsStep};
 use crate::cleanup::SweepError;
-use crate::copies;
+use crate::copies::{self, fragments};
 use crate::driver::Progress;
 use crate::plan::targets::{Purpose, Targets, best_group};
 use crate::records::Job;
@@ -120,13 +120,15 @@ fn obstacle(view: &View, at: usize, groups: &[&GroupView]) -> Option<String> {
         let is_going = group.successor.is_some() || (group.is_closed && group.bytes == 0);
         !is_going
             && targets.find(group, index, Purpose::Move).is_none()
-            && best_group(view, group.slots.len()).is_none()
+            && best_group(view, group.redundancy()).is_none()
     };
-    groups.iter().find(is_stuck).map(|group| match (view.is_cluster, group.slots.len()) {
-        (_, 1) => "no other disk has space for its data; add a disk".to_owned(),
-        (true, copies) => {
-            format!("{copies} copies need {copies} nodes with space on other disks; add a disk or a node")
+    groups.iter().find(is_stuck).map(|group| {
+        match (view.is_cluster, group.slots.len(), fragments(group.redundancy())) {
+            (_, 1, _) => "no other disk has space for its data; add a disk".to_owned(),
+            (true, width, what) => {
+                format!("{what} need {width} nodes with space on other disks; add a disk or a node")
+            }
+            (false, width, what) => format!("{what} need {width} other disks with space; add a disk"),
         }
-        (false, copies) => format!("{copies} copies need {copies} other disks with space; add a disk"),
     })
 }

@@ -1,4 +1,4 @@
-//! The job that gives all extents of a volume the number of copies that the volume asks for.
+//! The job that gives all extents of a volume the redundancy that the volume asks for.
 //!
 //! It ends with a pass over the volume's extents that finds nothing to move, begun after the mounts have had time to notice
 //! the change. Extents of a mount that was even slower are found by the sweep, which starts another job.
@@ -8,10 +8,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use namespace::{ExtentRow, PlacementAnswer, PlacementChange, PlacementQuery};
 use status::admin::JobState;
-use types::{Errno, VolumeId};
+use types::{Errno, Ino, Redundancy, VolumeId};
 
-use super::{Jobs, JobsStep, STEP_BYTES};
+use super::{Jobs, JobsStep, STEP_BYTES, labels};
 use crate::cleanup::SweepError;
+use crate::copies::fragments;
 use crate::driver::{BY_CLUSTER, DriverError, Progress};
 use crate::plan::targets::best_groups;
 use crate::records::{Goal, Job, RATE_LIMIT};
@@ -38,12 +39,20 @@ pub(super) struct Pass {
     is_final: bool,
     lost: usize,
     deferred: usize,
+    /// The generation of the volume's path policies, and the next map row to label for it.
+    labels: (u32, Option<(Ino, u64)>),
+}
+
+impl Pass {
+    fn new(first_step: Duration) -> Pass {
+        Pass { first_step, is_final: false, lost: 0, deferred: 0, labels: (0, None) }
+    }
 }
 
 impl Jobs {
-    /// Starts a job for each volume in which the sweep has found extents of another width.
+    /// Starts a job for each volume in which the sweep has found extents of another redundancy.
     pub(super) async fn start_redundancy(&self) -> Result<(), DriverError> {
-        let suspects = std::mem::take(&mut self.driver.hints().wrong_width);
+        let suspects = std::mem::take(&mut self.driver.hints().wrong_redundancy);
         if suspects.is_empty() {
             return Ok(());
         }
@@ -64,9 +73,12 @@ impl Jobs {
                 let ago = self.driver.wall().abs_diff(report.history.last().map_or(0, |event| event.at));
                 !report.state.is_active() && (!was_in_vain || ago >= AFTER_LOSS)
             });
-            if let Some(copies) = volume.options.copies.filter(|_| is_needed) {
-                let goal = Goal::Redundancy { volume: volume.id.0, from: copies, to: copies };
-                let started = (BY_CLUSTER, format!("started: some extents do not have replica:{copies}"));
+            if let Some(wanted) = volume.options.redundancy.filter(|_| is_needed) {
+                let goal = Goal::Redundancy { volume: volume.id.0, from: wanted, to: wanted };
+                let started = (
+                    BY_CLUSTER,
+                    "started: some extents do not have the redundancy of their policy".to_owned(),
+                );
                 self.driver.start_job(goal, String::from_utf8_lossy(&volume.name).into(), 0, started).await?;
             }
         }
@@ -78,30 +90,51 @@ impl Jobs {
         view: &View,
         job: &Job,
         volume: VolumeId,
-        copies: u8,
+        wanted: Redundancy,
     ) -> Result<JobsStep, SweepError> {
-        if self.driver.is_throttled() || !self.apply_policy(job, volume, copies).await? {
+        if self.driver.is_throttled() || !self.apply_policy(job, volume, wanted).await? {
             return Ok(JobsStep::Idle);
+        }
+        let (paths, now) = (self.driver.paths_of(volume), self.driver.elapsed());
+        let pass = self.passes.entry(job.id()).or_insert(Pass::new(now));
+        if pass.labels.0 != paths.generation {
+            *pass = Pass { labels: (paths.generation, Some((Ino(0), 0))), ..Pass::new(now) };
+        }
+        if let Some(from) = pass.labels.1 {
+            if now.saturating_sub(pass.first_step) < MOUNTS_FOLLOW {
+                return Ok(JobsStep::Idle);
+            }
+            pass.labels.1 = labels::step(&self.driver, (volume, wanted), from).await?;
+            return Ok(JobsStep::More);
         }
         let query = PlacementQuery::Extents { volume, after: job.cursor(), look: LOOK };
         let PlacementAnswer::Extents { mut rows, mut next } = self.driver.ask(query).await? else {
             return Err(DriverError::Protocol.into());
         };
-        let width = usize::from(copies);
-        rows.retain(|row| self.driver.group(row.group).is_none_or(|group| group.slots.len() != width));
+        let scheme_of =
+            |row: &ExtentRow| paths.current(row.codec.label()).unwrap_or(wanted).for_extent(row.stored_len);
+        rows.retain(|row| {
+            self.driver.group(row.group).is_none_or(|group| group.redundancy() != scheme_of(row))
+        });
+        // A page may have small extents, which become copies, and large ones. Each step moves only those that are like its first.
+        let scheme = rows.first().map_or(wanted, scheme_of);
+        let other = rows.iter().position(|row| scheme_of(row) != scheme).map(|at| rows[at - 1].id);
+        rows.retain(|row| scheme_of(row) == scheme);
         let most = if self.driver.record::<u64>(RATE_LIMIT).is_some() { 1 } else { TARGETS_MAX };
         let (mut batches, mut rest) = (Vec::new(), rows.as_slice());
-        for (to, room) in if rest.is_empty() { Vec::new() } else { best_groups(view, width, most) } {
+        for (to, room) in if rest.is_empty() { Vec::new() } else { best_groups(view, scheme, most) } {
             let batch;
             (batch, rest) = rest.split_at(count_within(rest, room.min(STEP_BYTES)));
             batches.extend((!batch.is_empty()).then(|| (batch, view.joined(to))));
         }
         let unit = if view.is_cluster { "nodes" } else { "disks" };
-        let mut waits_for = (batches.is_empty() && !rest.is_empty())
-            .then(|| format!("{copies} copies need {copies} available {unit} with free space"));
+        let mut waits_for = (batches.is_empty() && !rest.is_empty()).then(|| {
+            format!("{} need {} available {unit} with free space", fragments(scheme), scheme.width())
+        });
         if let Some((batch, _)) = batches.last().filter(|_| !rest.is_empty()) {
             next = batch.last().map(|row| row.id);
         }
+        next = [next, other].into_iter().flatten().min();
         let mut relocated = Relocated::default();
         for batch in join_all(batches.iter().map(|(batch, to)| self.relocator.relocate(batch, to))).await {
             let Relocated { bytes, lost, deferred } = batch?;
@@ -113,12 +146,7 @@ impl Jobs {
         }
         self.driver.charge(relocated.bytes);
         let now = self.driver.elapsed();
-        let pass = self.passes.entry(job.id()).or_insert(Pass {
-            first_step: now,
-            is_final: false,
-            lost: 0,
-            deferred: 0,
-        });
+        let pass = self.passes.entry(job.id()).or_insert(Pass::new(now));
         pass.is_final &= relocated.bytes == 0 && relocated.deferred == 0 && waits_for.is_none();
         (pass.lost, pass.deferred) = (pass.lost + relocated.lost, pass.deferred + relocated.deferred);
         let is_blocked = waits_for.is_some();
@@ -141,16 +169,21 @@ impl Jobs {
         Ok(if is_end || is_blocked { JobsStep::Idle } else { JobsStep::More })
     }
 
-    /// Makes the volume ask for `copies`, which the leader that started the job may not have done. `false` if the job is over.
-    async fn apply_policy(&self, job: &Job, volume: VolumeId, copies: u8) -> Result<bool, DriverError> {
-        if self.driver.copies_of(volume) == Some(copies) {
+    /// Makes the volume ask for `wanted`, which the leader that started the job may not have done. `false` if the job is over.
+    async fn apply_policy(
+        &self,
+        job: &Job,
+        volume: VolumeId,
+        wanted: Redundancy,
+    ) -> Result<bool, DriverError> {
+        if self.driver.redundancy_of(volume) == Some(wanted) {
             return Ok(true);
         }
         let changing = self.driver.lock_changes().await;
         if self.driver.running_job(job.id()).is_none() {
             return Ok(false);
         }
-        match self.driver.change(PlacementChange::SetCopies { volume, copies }).await {
+        match self.driver.change(PlacementChange::set_redundancy(volume, wanted)).await {
             Err(DriverError::Refused(Errno::ENOENT)) => {
                 drop(changing);
                 self.driver

@@ -68,16 +68,16 @@ fn transfers_above<'a>(
     let is_steady =
         |group: &&'a GroupView| view.is_whole(group) && disks(group).all(|disk| view.is_in_use(disk));
     let (mut transfers, mut busy) = (Vec::new(), BTreeSet::new());
-    for width in &view.widths {
+    for scheme in &view.schemes {
         let gives = |group: &&GroupView| {
-            group.slots.len() == *width
+            group.redundancy() == *scheme
                 && group.bytes > 0
                 && group.successor.is_none()
                 && !exhausted.contains(&group.id)
         };
         let mut givers: Vec<(f64, &GroupView)> =
             view.groups.iter().filter(gives).filter(is_steady).map(|group| (load(group), group)).collect();
-        let takers = receiving_groups(view, *width)
+        let takers = receiving_groups(view, *scheme)
             .filter(|(group, _)| is_steady(group) && view.misplaced_slot(group).is_none());
         let mut takers: Vec<(f64, &GroupView, u64)> =
             takers.map(|(group, room)| (load(group), group, room)).collect();
@@ -105,7 +105,7 @@ fn transfers_above<'a>(
 
 fn closed_with_data(view: &View) -> impl Iterator<Item = &GroupView> {
     let is_idle = |group: &&GroupView| group.is_closed && group.successor.is_none() && group.bytes > 0;
-    view.groups.iter().filter(is_idle).filter(|group| view.widths.contains(&group.slots.len()))
+    view.groups.iter().filter(is_idle).filter(|group| view.schemes.contains(&group.redundancy()))
 }
 
 /// How many closed groups with data are acceptable.
@@ -127,5 +127,5 @@ pub(crate) fn merge<'a>(view: &'a View, exhausted: &BTreeSet<types::GroupId>) ->
     let movable =
         closed_with_data(view).filter(|group| view.is_whole(group) && !exhausted.contains(&group.id));
     let from = movable.min_by_key(|group| group.bytes)?;
-    best_group(view, from.slots.len()).map(|(to, bytes)| Transfer { from, to, bytes })
+    best_group(view, from.redundancy()).map(|(to, bytes)| Transfer { from, to, bytes })
 }

@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 
 use namespace::{GROUPS_MAX, GROUPS_MAX_AT_LEVEL_0};
 
+use types::Redundancy;
+
 use crate::view::{GroupView, View};
 
 /// Up to this many groups, every combination of disks gets one.
@@ -18,7 +20,7 @@ const SLOTS_PER_DISK: usize = 12;
 /// How often partners are drawn for a disk before it counts as having all combinations that there are.
 const ATTEMPTS: u64 = 8;
 
-/// Draws the groups of one width. Disks are indexes of the view.
+/// Draws the groups of one redundancy. Disks are indexes of the view.
 pub(super) struct Draw<'a> {
     view: &'a View,
     width: usize,
@@ -32,7 +34,8 @@ pub(super) struct Draw<'a> {
 }
 
 impl<'a> Draw<'a> {
-    pub(super) fn new(view: &'a View, width: usize) -> Draw<'a> {
+    pub(super) fn new(view: &'a View, scheme: Redundancy) -> Draw<'a> {
+        let width = scheme.width();
         // Absent disks count, or the answer would depend on who has reported to a new leader.
         let members = view.disks.iter().filter(|disk| view.is_in_use(disk) && (disk.works || disk.slots > 0));
         let (mut per_node, mut size, mut count) = (vec![0; view.nodes.len()], 0, 0);
@@ -44,13 +47,13 @@ impl<'a> Draw<'a> {
             (size, count) = (size + disk.size, count + 1);
         }
         let most = if view.level > 0 { GROUPS_MAX } else { GROUPS_MAX_AT_LEVEL_0 };
-        let average = (most / 2 / view.widths.len().max(1) / count.max(1)).clamp(2, SLOTS_PER_DISK);
+        let average = (most / 2 / view.schemes.len().max(1) / count.max(1)).clamp(2, SLOTS_PER_DISK);
         let quota = |disk_size: u64| {
             let share = disk_size as f64 * count as f64 / size.max(1) as f64;
             ((average as f64 * share).round() as usize).clamp(average.div_ceil(3), average * 4)
         };
         let mut load = vec![0; view.disks.len()];
-        for group in view.groups.iter().filter(|group| group.slots.len() == width) {
+        for group in view.groups.iter().filter(|group| group.redundancy() == scheme) {
             open_set(group).into_iter().flatten().for_each(|disk| load[disk] += 1);
         }
         let is_usable = |disk: &usize| view.disks[*disk].works && view.is_in_use(&view.disks[*disk]);

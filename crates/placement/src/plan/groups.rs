@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use namespace::{Command, GROUPS_MAX, GROUPS_MAX_AT_LEVEL_0, PlacementChange, SlotState};
 use status::admin::NodeState;
+use types::Redundancy;
 
 use super::draw::{Draw, open_set, sorted};
 use super::moves::needs_emptying;
@@ -18,26 +19,25 @@ const ROOMY_DIVISOR: u64 = 32;
 pub(super) fn is_writable(view: &View, group: &GroupView) -> bool {
     let present =
         group.slots.iter().filter(|slot| slot.state != SlotState::Absent && view.disks[slot.disk].works);
-    let needed = if group.slots.len() <= 2 { 1 } else { group.slots.len() / 2 + 1 };
-    present.count() >= needed && !view.is_stranded(group)
+    present.count() >= extents::min_present(group.redundancy()) && !view.is_stranded(group)
 }
 
-fn of_width(view: &View, width: usize) -> impl Iterator<Item = &GroupView> {
-    view.groups.iter().filter(move |group| group.slots.len() == width)
+fn of_scheme(view: &View, scheme: Redundancy) -> impl Iterator<Item = &GroupView> {
+    view.groups.iter().filter(move |group| group.redundancy() == scheme)
 }
 
 fn least_free(view: &View, disks: impl Iterator<Item = usize>) -> u64 {
     disks.map(|disk| view.disks[disk].space.free).min().unwrap_or(0)
 }
 
-/// Adds or reopens the groups that are missing, for each number of copies.
+/// Adds or reopens the groups that are missing, for each redundancy.
 pub(super) fn add(view: &View) -> Vec<Command> {
     let most = if view.level > 0 { GROUPS_MAX } else { GROUPS_MAX_AT_LEVEL_0 };
     let (mut commands, mut count) = (Vec::new(), view.groups.len());
-    for width in view.widths.iter().copied().filter(|width| *width > 0) {
-        let closed = of_width(view, width).filter(|group| group.is_closed);
+    for scheme in view.schemes.iter().copied().filter(|scheme| scheme.width() > 0) {
+        let closed = of_scheme(view, scheme).filter(|group| group.is_closed);
         let closed: BTreeMap<Vec<usize>, &GroupView> = closed.map(|group| (group.set(), group)).collect();
-        for disks in missing(view, width, &closed) {
+        for disks in missing(view, scheme, &closed) {
             match closed.get(&sorted(&disks)) {
                 Some(group) if group.successor.is_some() => {}
                 Some(group) => {
@@ -46,9 +46,8 @@ pub(super) fn add(view: &View) -> Vec<Command> {
                 None if count >= most => {}
                 None => {
                     count += 1;
-                    commands.push(Command::AddGroup {
-                        disks: disks.iter().map(|disk| view.disks[*disk].id.0).collect(),
-                    });
+                    commands
+                        .push(add_group(scheme, disks.iter().map(|disk| view.disks[*disk].id.0).collect()));
                 }
             }
         }
@@ -56,12 +55,22 @@ pub(super) fn add(view: &View) -> Vec<Command> {
     commands
 }
 
+pub(super) fn add_group(scheme: Redundancy, mut disks: Vec<[u8; 16]>) -> Command {
+    if !scheme.is_coded() {
+        return Command::AddGroup { disks };
+    }
+    // Parity is rarely read, so each group has it on other disks.
+    let first = disks.iter().map(|disk| usize::from(disk[0])).sum::<usize>() % disks.len();
+    disks.rotate_left(first);
+    Command::Placement(PlacementChange::AddCodedGroup { disks, needed: scheme.needed() as u8 })
+}
+
 /// The sets of disks that should have an open group, but have none.
-fn missing(view: &View, width: usize, closed: &BTreeMap<Vec<usize>, &GroupView>) -> Vec<Vec<usize>> {
-    let mut draw = Draw::new(view, width);
-    let open = || of_width(view, width).filter(|group| !group.is_closed);
-    let mut known: BTreeSet<Vec<usize>> = of_width(view, width).filter_map(open_set).collect();
-    let may_decide = view.is_settled || of_width(view, width).next().is_none();
+fn missing(view: &View, scheme: Redundancy, closed: &BTreeMap<Vec<usize>, &GroupView>) -> Vec<Vec<usize>> {
+    let mut draw = Draw::new(view, scheme);
+    let open = || of_scheme(view, scheme).filter(|group| !group.is_closed);
+    let mut known: BTreeSet<Vec<usize>> = of_scheme(view, scheme).filter_map(open_set).collect();
+    let may_decide = view.is_settled || of_scheme(view, scheme).next().is_none();
     // A group that is not whole may have been closed to be emptied.
     let may_open = |disks: &[usize]| closed.get(&sorted(disks)).is_none_or(|group| view.is_whole(group));
     let mut missing = Vec::new();
@@ -107,7 +116,7 @@ fn missing(view: &View, width: usize, closed: &BTreeMap<Vec<usize>, &GroupView>)
         };
         let reopened = closed.values().find(|group| can_reopen(group)).map(|group| group.set());
         missing
-            .extend(reopened.or_else(|| last_resort(view, width).filter(|disks| !is_open(&sorted(disks)))));
+            .extend(reopened.or_else(|| last_resort(view, scheme).filter(|disks| !is_open(&sorted(disks)))));
     }
     missing
 }
@@ -120,7 +129,7 @@ fn is_safe(view: &View, disks: &[usize]) -> bool {
 }
 
 /// A group for writers that have none: on distinct nodes, but regardless of zones and of nodes that are about to leave.
-fn last_resort(view: &View, width: usize) -> Option<Vec<usize>> {
+fn last_resort(view: &View, scheme: Redundancy) -> Option<Vec<usize>> {
     let is_usable = |disk: &DiskView| disk.works && !disk.is_leaving();
     let mut disks: Vec<usize> = (0..view.disks.len()).filter(|disk| is_usable(&view.disks[*disk])).collect();
     disks.sort_by_key(|disk| {
@@ -129,20 +138,20 @@ fn last_resort(view: &View, width: usize) -> Option<Vec<usize>> {
     });
     let mut members: Vec<usize> = Vec::new();
     for disk in disks {
-        if members.len() < width && members.iter().all(|member| view.are_apart(disk, *member)) {
+        if members.len() < scheme.width() && members.iter().all(|member| view.are_apart(disk, *member)) {
             members.push(disk);
         }
     }
-    (members.len() == width && is_safe(view, &members)).then_some(members)
+    (members.len() == scheme.width() && is_safe(view, &members)).then_some(members)
 }
 
-/// Closes groups that are unused, duplicates, surplus or badly placed. The last good group of a width stays open.
+/// Closes groups that are unused, duplicates, surplus or badly placed. The last good group of a redundancy stays open.
 pub(super) fn close(view: &View) -> Vec<Command> {
-    let widths: BTreeSet<usize> = view.groups.iter().map(|group| group.slots.len()).collect();
+    let schemes: BTreeSet<Redundancy> = view.groups.iter().map(GroupView::redundancy).collect();
     let (targets, mut closing) = (Targets::new(view), Vec::new());
-    for width in widths {
-        let mut open: Vec<&GroupView> = of_width(view, width).filter(|group| !group.is_closed).collect();
-        if !view.widths.contains(&width) {
+    for scheme in schemes {
+        let mut open: Vec<&GroupView> = of_scheme(view, scheme).filter(|group| !group.is_closed).collect();
+        if !view.schemes.contains(&scheme) {
             closing.append(&mut open);
             continue;
         }
@@ -151,7 +160,8 @@ pub(super) fn close(view: &View) -> Vec<Command> {
         let mut sets = BTreeSet::new();
         closing.extend(open.extract_if(.., |group| !sets.insert(group.set())));
         let is_bad = |group: &GroupView| {
-            let must_leave = |disk: &DiskView| disk.is_draining || (width == 1 && !view.is_in_use(disk));
+            let must_leave =
+                |disk: &DiskView| disk.is_draining || (scheme.width() == 1 && !view.is_in_use(disk));
             group.disks().any(|disk| must_leave(&view.disks[disk]))
                 || view.misplaced_slot(group).is_some()
                 || needs_emptying(view, &targets, group)
@@ -161,7 +171,7 @@ pub(super) fn close(view: &View) -> Vec<Command> {
         if good.iter().any(|group| view.is_whole(group)) {
             closing.extend(bad);
         }
-        closing.extend(surplus(view, width, good));
+        closing.extend(surplus(view, scheme, good));
     }
     let close = |group: &GroupView| {
         Command::Placement(PlacementChange::CloseGroup { group: group.id, successor: None })
@@ -170,8 +180,8 @@ pub(super) fn close(view: &View) -> Vec<Command> {
 }
 
 /// Open groups whose disks are all well above their quota, the emptiest first.
-fn surplus<'a>(view: &'a View, width: usize, mut open: Vec<&'a GroupView>) -> Vec<&'a GroupView> {
-    let mut draw = Draw::new(view, width);
+fn surplus<'a>(view: &'a View, scheme: Redundancy, mut open: Vec<&'a GroupView>) -> Vec<&'a GroupView> {
+    let mut draw = Draw::new(view, scheme);
     if draw.is_small {
         return Vec::new();
     }

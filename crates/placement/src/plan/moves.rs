@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 
 use namespace::{Command, PlacementChange, SlotState, Successor};
 use status::admin::{JobState, NodeState};
+use types::Redundancy;
 
-use super::groups::is_writable;
+use super::groups::{add_group, is_writable};
 use super::slots::cramped_slot;
 use super::targets::{Purpose, Targets};
 use crate::presence::Successors;
@@ -68,8 +69,8 @@ fn wanted(view: &View, group: &GroupView) -> Option<(usize, Reason)> {
 pub(super) fn commands(view: &View) -> Vec<Command> {
     let stays_open =
         |group: &&GroupView| !group.is_closed && is_writable(view, group) && wanted(view, group).is_none();
-    let mut writable: BTreeSet<usize> =
-        view.groups.iter().filter(stays_open).map(|group| group.slots.len()).collect();
+    let mut writable: BTreeSet<Redundancy> =
+        view.groups.iter().filter(stays_open).map(GroupView::redundancy).collect();
     let mut spreading = view.groups.iter().filter(|group| group.successor.is_some()).count();
     let (mut targets, mut commands) = (Targets::new(view), Vec::new());
     let close = |group: &GroupView, successor| {
@@ -88,13 +89,13 @@ pub(super) fn commands(view: &View) -> Vec<Command> {
         };
         let Some(target) = targets.assign(group, index, purpose) else { continue };
         spreading += 1;
-        let (width, disk) = (group.slots.len(), view.disks[target].id.0);
+        let (scheme, disk) = (group.redundancy(), view.disks[target].id.0);
         // Writers need an open group during the move.
-        if view.widths.contains(&width) && writable.insert(width) {
+        if view.schemes.contains(&scheme) && writable.insert(scheme) {
             let mut disks: Vec<[u8; 16]> = group.disks().map(|disk| view.disks[disk].id.0).collect();
             disks[index] = disk;
             commands.extend(
-                group.disks().all(|disk| !view.disks[disk].is_retired).then_some(Command::AddGroup { disks }),
+                group.disks().all(|disk| !view.disks[disk].is_retired).then(|| add_group(scheme, disks)),
             );
         }
         commands.push(close(group, Some(Successor { index: index as u8, disk })));

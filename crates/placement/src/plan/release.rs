@@ -96,7 +96,7 @@ fn survives(view: &View, group: &GroupView, node: usize) -> bool {
     };
     // A slot that is not complete protects nothing, so its loss needs only one other copy.
     let needed = if group.slots.iter().any(has_copy) { group.slots.len() - 1 } else { 1 };
-    others.len() >= needed.max(1)
+    others.len() >= needed.max(group.needed.into())
 }
 
 /// Describes the most serious obstacle among the groups that would not survive.
@@ -118,7 +118,7 @@ fn waits_for(view: &View, node: usize, exposed: &[&GroupView]) -> Option<String>
         let can_move = |index| targets.find(group, index, Purpose::Move).is_some();
         group.successor.is_none()
             && !group.disks().position(is_here).is_some_and(can_move)
-            && receiving_groups(view, group.slots.len()).all(|(other, _)| other.disks().any(is_here))
+            && receiving_groups(view, group.redundancy()).all(|(other, _)| other.disks().any(is_here))
     };
     if moving.iter().any(is_blocked) {
         return Some(match disks().find(|(_, disk)| view.node_state(disk) == NodeState::Drained) {

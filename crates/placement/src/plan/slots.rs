@@ -8,7 +8,7 @@ use super::targets::{Purpose, Targets};
 use crate::presence::Successors;
 use crate::view::{GroupView, View};
 
-/// Turns the slots of absent and failed disks Absent, each only if another disk that works is complete: else the group could
+/// Turns the slots of absent and failed disks Absent, each only if enough disks that work are complete: else the group could
 /// not be written all the same, and the disk that returns first would not count as complete.
 pub(super) fn give_up(view: &View) -> Vec<Command> {
     // For each disk, the groups that go on without it, and whether others have to wait.
@@ -21,8 +21,7 @@ pub(super) fn give_up(view: &View) -> Vec<Command> {
             let (without, waits) = disks.entry(slot.disk).or_default();
             if !view.is_stranded(group) {
                 without.push(group);
-            } else if group.slots.iter().any(|other| other.disk != slot.disk && other.state == SlotState::In)
-            {
+            } else if group.complete_besides(slot.disk) >= group.needed.into() {
                 *waits = true;
             }
         }
@@ -52,7 +51,7 @@ pub(super) fn take_back(view: &View) -> Vec<Command> {
 pub(super) fn take_over(view: &View) -> Vec<Command> {
     let mut groups: Vec<&GroupView> = view.groups.iter().filter(|group| !view.is_stranded(group)).collect();
     // The most endangered groups get the space first.
-    groups.sort_by_cached_key(|group| view.sources(group).count());
+    groups.sort_by_cached_key(|group| view.copies_held(group));
     let (mut targets, mut commands) = (Targets::for_rebuild(view), Vec::new());
     for group in groups {
         for (index, slot) in

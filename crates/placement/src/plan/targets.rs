@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use status::admin::NodeState;
 use store::DiskId;
+use types::Redundancy;
 
 use crate::presence::Successors;
 use crate::view::{DiskView, GroupView, View};
@@ -105,12 +106,12 @@ impl<'a> Targets<'a> {
     }
 }
 
-/// The open groups of a width to which extents may be relocated, each with the bytes that it can take.
-pub(crate) fn receiving_groups(view: &View, width: usize) -> impl Iterator<Item = (&GroupView, u64)> {
+/// The open groups of a redundancy to which extents may be relocated, each with the bytes that it can take.
+pub(crate) fn receiving_groups(view: &View, scheme: Redundancy) -> impl Iterator<Item = (&GroupView, u64)> {
     // With several copies, an open group has at most one on a drained node.
-    let may_hold = move |disk: &DiskView| !disk.is_leaving() && (width > 1 || view.is_in_use(disk));
+    let may_hold = move |disk: &DiskView| !disk.is_leaving() && (scheme.width() > 1 || view.is_in_use(disk));
     let receives = move |group: &&GroupView| {
-        group.slots.len() == width
+        group.redundancy() == scheme
             && !group.is_closed
             && view.is_whole(group)
             && group.disks().all(|disk| may_hold(&view.disks[disk]))
@@ -121,17 +122,17 @@ pub(crate) fn receiving_groups(view: &View, width: usize) -> impl Iterator<Item 
 }
 
 /// The best of the [`receiving_groups`]: on nodes that stay, and with the emptiest disks.
-pub(crate) fn best_group(view: &View, width: usize) -> Option<(&GroupView, u64)> {
-    receiving_groups(view, width).min_by_key(|(group, _)| rank(view, group))
+pub(crate) fn best_group(view: &View, scheme: Redundancy) -> Option<(&GroupView, u64)> {
+    receiving_groups(view, scheme).min_by_key(|(group, _)| rank(view, group))
 }
 
 /// The best receiving groups that share no disk, best first.
-pub(crate) fn best_groups(view: &View, width: usize, most: usize) -> Vec<(&GroupView, u64)> {
-    let mut groups: Vec<(&GroupView, u64)> = receiving_groups(view, width).collect();
+pub(crate) fn best_groups(view: &View, scheme: Redundancy, most: usize) -> Vec<(&GroupView, u64)> {
+    let mut groups: Vec<(&GroupView, u64)> = receiving_groups(view, scheme).collect();
     groups.sort_by_cached_key(|(group, _)| rank(view, group));
     let mut busy = BTreeSet::new();
     groups.retain(|(group, _)| {
-        let is_free = busy.len() < most * width && group.disks().all(|disk| !busy.contains(&disk));
+        let is_free = busy.len() < most * scheme.width() && group.disks().all(|disk| !busy.contains(&disk));
         busy.extend(group.disks().filter(|_| is_free));
         is_free
     });

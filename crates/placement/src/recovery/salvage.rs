@@ -2,6 +2,7 @@
 //!
 //! One working disk of each group, a Filling slot or a successor, receives every copy that can be found. Then the group's
 //! extent rows are compared with that disk. It becomes the only complete slot if nothing is missing, or the loss is accepted.
+//! With an erasure code it gets the shards of its slot, and becomes one more complete slot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -81,7 +82,9 @@ impl Salvage<'_> {
                 let is_failing = view.find_disk(slot.disk).is_some_and(|disk| view.disks[disk].is_failing());
                 slot.state == SlotState::In && works && !is_failing
             };
-            if (extents == 0 || accepts_loss()) && !group.slots.iter().any(stays) {
+            if (extents == 0 || accepts_loss())
+                && group.slots.iter().filter(|slot| stays(slot)).count() < group.needed.into()
+            {
                 let salvage = PlacementChange::Salvage { group: *id, epoch: group.epoch, disk: disk.0 };
                 self.driver.try_change(Command::Placement(salvage)).await?;
             }
@@ -96,8 +99,10 @@ impl Salvage<'_> {
         for group in
             groups.iter().filter(|id| target(&view, **id).is_none()).filter_map(|id| view.find_group(*id))
         {
-            let mut complete =
-                (0..group.slots.len()).filter(|index| group.slots[*index].state == SlotState::In);
+            let is_lost = |disk: usize| !view.disks[disk].works || view.disks[disk].is_failing();
+            let mut complete = (0..group.slots.len()).filter(|index| {
+                group.slots[*index].state == SlotState::In && is_lost(group.slots[*index].disk)
+            });
             let found = complete.find_map(|index| {
                 Some((index, targets.assign(group, index, Purpose::Rebuild(Successors::Any))?))
             });

@@ -431,7 +431,7 @@ async fn copies_lie_on_distinct_nodes_in_as_many_as_are_asked_for() {
     let mut drawn = nodes.groups();
     drawn.sort_unstable_by_key(|group| (group[0].0, group[1].0));
     assert_eq!(drawn, pairs);
-    nodes.driver.provide(3).await.expect("asked for");
+    nodes.driver.provide(types::Redundancy::copies(3)).await.expect("asked for");
     assert_eq!(nodes.groups().len(), 4, "there are two nodes");
     let store = Arc::new(MemoryStore::new(64 << 20));
     nodes.driver.arrived(id(30), "node3", store).await.expect("it is used");

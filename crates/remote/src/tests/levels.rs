@@ -83,7 +83,7 @@ async fn a_consistency_is_not_logged_below_level_1_or_while_an_old_client_is_ali
     let (driver, _bad) = driver.expect("a driver");
     let providing = Providing::start(service.clone(), Arc::clone(&driver), &[]).await;
     let create = async |name: &[u8], mode| {
-        let options = VolumeOptions { copies: Some(2), consistency: Some(mode), is_read_only: false };
+        let options = VolumeOptions { consistency: Some(mode), ..VolumeOptions::with_copies(Some(2)) };
         let (name, hash_key, cred) = (name.to_vec(), [1; 16], Cred { uid: 0, gid: 0 });
         let command = Command::CreateWithOptions { options, name, limit: 9, hash_key, mode: 0o755, cred };
         providing.call(Envelope { slot: None, command }).await.expect("a reply")

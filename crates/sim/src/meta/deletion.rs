@@ -59,7 +59,15 @@ async fn file(partition: &Partition<SimRows>, session: &SessionInfo, n: u64) -> 
     };
     let id = ExtentId { volume, session, counter: n };
     let (group, layout, len) = (GroupId(1), LayoutId(0), 8192);
-    let extent = ExtentRow { id, group, layout, codec: 0, plain_len: len, stored_len: len, content_crc: 0 };
+    let extent = ExtentRow {
+        id,
+        group,
+        layout,
+        codec: types::Codec::PLAIN,
+        plain_len: len,
+        stored_len: len,
+        content_crc: 0,
+    };
     let segment = Segment { start: 0, len, extent: id, offset: 0 };
     let content = Content::Segments { extents: vec![extent], segments: vec![segment] };
     let size = u64::from(len);

@@ -55,10 +55,10 @@ impl State {
         }
     }
 
-    /// The number of copies of a volume's new extents.
-    pub(super) fn copies(&self, volume: VolumeId) -> Option<u8> {
+    /// The options of a volume.
+    pub(super) fn options(&self, volume: VolumeId) -> types::VolumeOptions {
         match self.query(&Query::Volume { volume }) {
-            Answer::Volume(info) => info.options.copies,
+            Answer::Volume(info) => info.options,
             other => panic!("unexpected answer {other:?}"),
         }
     }

@@ -51,6 +51,16 @@ struct Copies {
     blame: Option<String>,
 }
 
+impl Copies {
+    /// Whether there is a whole copy, or enough different shards of one location.
+    fn suffice(&self) -> bool {
+        self.at.iter().any(|(_, one)| {
+            let siblings = self.at.iter().filter(|(_, id)| FragmentId { index: one.index, ..*id } == *one);
+            siblings.map(|(_, id)| id.index).collect::<BTreeSet<u8>>().len() >= one.kind.needed().into()
+        })
+    }
+}
+
 /// What must be readable.
 #[derive(Default)]
 pub(super) struct Model {
@@ -63,7 +73,9 @@ impl Model {
     pub(super) fn stored(&mut self, disk: usize, id: FragmentId) {
         let copies = self.copies.entry(id.extent).or_default();
         copies.at.insert((disk, id));
-        copies.blame = None;
+        if copies.suffice() {
+            copies.blame = None;
+        }
     }
 
     /// Returns to the files of a backup. Those that were deleted since come back with whatever is left of their data.
@@ -74,7 +86,7 @@ impl Model {
         self.files = files;
     }
 
-    /// Fails if that was the last copy of a file, and no fault explains it.
+    /// Fails if that was the last copy of a file or one shard too many, and no fault explains it.
     pub(super) fn removed(
         &mut self,
         disk: usize,
@@ -86,7 +98,8 @@ impl Model {
         if matches!(cause, Cause::Fault) {
             copies.harmed = Some(now);
         }
-        if !copies.at.remove(&(disk, id)) || !copies.at.is_empty() {
+        let did_suffice = copies.suffice();
+        if !copies.at.remove(&(disk, id)) || !did_suffice || copies.suffice() {
             return Ok(());
         }
         copies.blame = match cause {
@@ -112,7 +125,14 @@ impl Model {
         self.files.insert(file.row.id, file);
         match self.copies.get(&file.row.id).and_then(|copies| copies.blame.as_ref()) {
             Some(blame) => Err(format!("data lost before its commit: {blame}")),
-            None => Ok(()),
+            None if self
+                .copies
+                .get(&file.row.id)
+                .is_some_and(|copies| copies.harmed.is_some() || copies.suffice()) =>
+            {
+                Ok(())
+            }
+            None => Err(format!("data lost before its commit: extent {} was never whole", file.row.id)),
         }
     }
 
@@ -122,6 +142,6 @@ impl Model {
     }
 
     pub(super) fn survives(&self, extent: ExtentId) -> bool {
-        self.copies(extent).next().is_some()
+        self.copies.get(&extent).is_some_and(Copies::suffice)
     }
 }

@@ -113,12 +113,13 @@ impl Mount {
             world: Arc::clone(world),
             known: Mutex::default(),
         });
-        let (reply, copies, restores) = world.with(|state| {
+        let (reply, options, restores) = world.with(|state| {
             let reply = state.run(Command::OpenSession { volume, node: 1, incarnation: 1 });
-            (reply, state.copies(volume), state.restores)
+            (reply, state.options(volume), state.restores)
         });
         let Reply::Session(session) = reply else { panic!("cannot open a session: {reply:?}") };
-        let extents = Extents::new(volume, session.session, 1, map.clone(), copies);
+        let extents = Extents::new(volume, session.session, 1, map.clone(), None);
+        extents.follow(&options);
         let mount = Arc::new(Mount {
             world: Arc::clone(world),
             map,
@@ -135,13 +136,13 @@ impl Mount {
         self.world.state().restores != self.restores
     }
 
-    /// Follows the groups and the number of copies, and reports the settled mark.
+    /// Follows the groups and the redundancy, and reports the settled mark.
     async fn follow(self: Arc<Mount>) {
         let SessionInfo { volume, session, .. } = self.session;
         let mut reported = 0;
         while !self.is_over() {
             self.map.fetch().await;
-            self.extents.set_copies(self.world.with(|state| state.copies(volume)));
+            self.extents.follow(&self.world.with(|state| state.options(volume)));
             let settled = self.extents.settled();
             if std::mem::replace(&mut reported, settled) != settled {
                 self.world.state().run(Command::Settle { volume, session, settled });
@@ -185,7 +186,13 @@ impl Mount {
     pub(super) async fn write(&self, delays_commit: bool) -> Result<(), SealError> {
         let (number, len) = self.world.with(|state| {
             state.files_created += 1;
-            (state.files_created, 16 + state.random.below(200))
+            // The least sizes for two and for four data shards.
+            let (least, more) = if state.has_codes {
+                (state.random.pick(&[16, 32 << 10, 64 << 10]), 5_000)
+            } else {
+                (16, 200)
+            };
+            (state.files_created, least + state.random.below(more))
         });
         let row = self.extents.seal(&random::content(number, len as usize)).await?;
         self.world.pause(if delays_commit { 200..5_000 } else { 0..10 }).await;

@@ -144,13 +144,15 @@ pub(super) async fn give_up(world: Arc<World>, disk: usize) {
 }
 
 pub(super) async fn change_redundancy(world: Arc<World>) {
-    let (volume, copies) = world.with(|state| {
+    let (volume, redundancy) = world.with(|state| {
         let (id, name) = state.volumes[state.random.below(state.volumes.len() as u64) as usize].clone();
-        let copies = (state.copies(id).unwrap_or(3) + state.random.below(2) as u8) % 3 + 1;
-        state.event("redundancy changes", (id, copies));
-        (name, copies)
+        let (all, now) = (state.redundancies(), state.options(id).redundancy);
+        let at = all.iter().position(|one| Some(*one) == now).unwrap_or(2);
+        let other = all[(at + 1 + state.random.below(2) as usize) % 3].to_string();
+        state.event("redundancy changes", (id, &other));
+        (name, other)
     });
-    run_job(&world, AdminRequest::SetRedundancy { volume, copies }).await;
+    run_job(&world, AdminRequest::SetRedundancy { volume, redundancy }).await;
 }
 
 pub(super) async fn rebalance(world: Arc<World>) {

@@ -31,7 +31,7 @@ pub(super) async fn run(world: Arc<World>, nodes: u64, leader_changes: u64) -> R
     for node in 0..nodes {
         world.state().add_node(format!("zone-{}", node % 5), &DISKS);
     }
-    setup::start(&world, &[3]).await;
+    setup::start(&world, &[types::Redundancy::copies(3)]).await;
     settle(&world).await?;
     let mount = setup::mount_all(&world).remove(0);
     let files = nodes * DISKS.iter().sum::<u64>() * FILLED / 100 / 3;

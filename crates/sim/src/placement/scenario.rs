@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 use super::disk::Disk;
 use super::leader::{TIMEOUTS, admin};
-use super::world::{FRAGMENT, Noise, State, World};
+use super::world::{Noise, State, World};
 use super::{faults, operations, setup, verdict};
 
 type Event = fn(Arc<World>) -> BoxFuture<'static, ()>;
@@ -92,9 +92,11 @@ pub(super) async fn run(
     recovery: Duration,
 ) -> Result<(), String> {
     world.with(|state| {
-        state.zones = state.random.pick(&[0, 0, 2, 3]);
+        state.zones = state.random.pick(if state.has_codes { &[0] } else { &[0, 0, 2, 3] });
         let sizes: &[u64] = if provocation.is_some() {
             &[3, 4]
+        } else if state.has_codes {
+            &[6, 6, 7, 7, 8, 10]
         } else {
             &[3, 3, 3, 3, 4, 4, 4, 4, 5, 5, 5, 6, 6, 7, 8, 10, 12]
         };
@@ -103,7 +105,7 @@ pub(super) async fn run(
             tracing::info!(node, disks = ?state.nodes[node].disks, zone = state.nodes[node].zone, "a node");
         }
     });
-    setup::start(&world, &[1, 2, 3]).await;
+    setup::start(&world, &world.with(|state| state.redundancies())).await;
     if world.percent(30) {
         let bytes_per_second = Some(1 << 20);
         admin(&world, AdminRequest::SetRateLimit { bytes_per_second }).await;
@@ -210,7 +212,7 @@ async fn recover(world: &Arc<World>, events: &[JoinHandle<()>], limit: Duration)
 }
 
 impl State {
-    /// Whether the disks that stay cannot hold three copies of everything on distinct nodes and in all zones, with a
+    /// Whether the disks that stay cannot hold everything with the widest redundancy on distinct nodes and in all zones, with a
     /// third to spare.
     fn lacks_capacity(&self) -> bool {
         let bytes = |disk: &usize| match &self.disks[*disk] {
@@ -225,18 +227,22 @@ impl State {
         }
         let zones: Vec<u64> = zones.into_values().filter(|size| *size > 0).collect();
         let copies = zones.len().min(3);
-        let capacity = extents::capacity(nodes, 3).min(extents::capacity(zones, copies));
-        capacity < (self.model.files.len() as u64 + 8) * FRAGMENT * 3 / 2
+        let [.., widest] = self.redundancies();
+        let capacity = extents::capacity(nodes, widest.width()).min(extents::capacity(zones, copies));
+        capacity
+            < (self.model.files.len() as u64 + 8) * self.copy_bytes() * 3 / 2 / (widest.width() as u64 / 3)
     }
 
-    /// Destroyed disks with a complete slot in a group that has none on another disk.
+    /// Destroyed disks with a complete slot in a group that has too few on other disks.
     fn irreplaceable_disks(&self) -> Vec<usize> {
         let mut disks = Vec::new();
         for group in self.placement().groups {
             let complete = group.slots.iter().filter(|slot| slot.state == SlotState::In);
             let complete: Vec<usize> = complete.map(|slot| Disk::number(slot.disk)).collect();
-            if complete.iter().all(|disk| self.disks[*disk].is_destroyed) {
-                disks.extend(complete);
+            let (destroyed, left): (Vec<usize>, Vec<usize>) =
+                complete.iter().partition(|disk| self.disks[**disk].is_destroyed);
+            if left.len() < group.redundancy().needed() {
+                disks.extend(destroyed);
             }
         }
         disks

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use namespace::{Command, Reply};
 use status::admin::{AdminAnswer, AdminRequest, NodeUpdate};
-use types::VolumeOptions;
+use types::{Redundancy, VolumeOptions};
 
 use super::leader::{admin, elect};
 use super::mount::{Mount, ROOT};
@@ -14,6 +14,14 @@ use super::world::{State, World};
 pub(super) const FILES: usize = 20;
 
 impl State {
+    /// The redundancies that volumes have, with the widest one last.
+    pub(super) fn redundancies(&self) -> [Redundancy; 3] {
+        match self.has_codes {
+            true => [Redundancy::copies(2), Redundancy::of_group(3, 2), Redundancy::of_group(6, 4)],
+            false => [1, 2, 3].map(Redundancy::copies),
+        }
+    }
+
     /// Adds a node of a random size, in one of the zones if there are any.
     pub(super) fn add_random_node(&mut self) -> usize {
         let zone =
@@ -31,8 +39,8 @@ impl State {
     }
 }
 
-/// Starts a leader for the nodes that the world has, and creates a volume for each number of copies.
-pub(super) async fn start(world: &Arc<World>, volumes: &[u8]) {
+/// Starts a leader for the nodes that the world has, and creates a volume for each redundancy.
+pub(super) async fn start(world: &Arc<World>, volumes: &[Redundancy]) {
     world.state().run(Command::RegisterNode { node: 1, incarnation: 1 });
     elect(world);
     let driver = world.driver().await;
@@ -41,10 +49,10 @@ pub(super) async fn start(world: &Arc<World>, volumes: &[u8]) {
     for node in 0..nodes {
         announce(world, node).await;
     }
-    for copies in volumes {
-        let name = format!("volume-{copies}");
+    for redundancy in volumes {
+        let name = format!("volume-{}", redundancy.width());
         let create = Command::CreateWithOptions {
-            options: VolumeOptions::with_copies(Some(*copies)),
+            options: VolumeOptions { redundancy: Some(*redundancy), ..VolumeOptions::default() },
             name: name.clone().into_bytes(),
             limit: 1 << 40,
             hash_key: [1; 16],
@@ -53,7 +61,7 @@ pub(super) async fn start(world: &Arc<World>, volumes: &[u8]) {
         };
         let Reply::Volume(volume) = world.state().run(create) else { panic!("cannot create a volume") };
         world.state().volumes.push((volume, name));
-        driver.provide(usize::from(*copies)).await.expect("nothing fails yet");
+        driver.provide(*redundancy).await.expect("nothing fails yet");
     }
 }
 

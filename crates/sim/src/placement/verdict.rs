@@ -28,6 +28,8 @@ pub(super) fn check_cluster(state: &State, report: &PlacementReport) -> Result<(
     for row in live_rows(state)? {
         used.insert(row.group);
         if !state.model.survives(row.id) {
+            // What is left of its shards may stay.
+            expected.extend(state.model.copies(row.id));
             continue;
         }
         let Some(group) = groups.get(&row.group) else {
@@ -36,13 +38,9 @@ pub(super) fn check_cluster(state: &State, report: &PlacementReport) -> Result<(
                 row.id, row.group
             ));
         };
-        let copies = state.copies(row.id.volume).map(usize::from);
-        if copies != Some(group.slots.len()) {
-            return Err(format!(
-                "extent {} has {} copies, but its volume has {copies:?}",
-                row.id,
-                group.slots.len()
-            ));
+        let (has, wanted) = (group.redundancy(), state.options(row.id.volume).redundancy);
+        if wanted.map(|wanted| wanted.for_extent(row.stored_len)) != Some(has) {
+            return Err(format!("extent {} has {has}, but its volume has {wanted:?}", row.id));
         }
         for (slot, index) in group.slots.iter().zip(0..) {
             let id = FragmentId {
@@ -50,7 +48,7 @@ pub(super) fn check_cluster(state: &State, report: &PlacementReport) -> Result<(
                 extent: row.id,
                 layout: row.layout,
                 index,
-                kind: FragmentKind::Data,
+                kind: FragmentKind::needing(has.needed() as u8),
             };
             let disk = Disk::number(slot.disk);
             if !state.disks[disk].fragments.contains(&id) {

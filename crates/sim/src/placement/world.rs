@@ -63,6 +63,8 @@ pub(super) struct Noise {
 pub(super) struct State {
     pub(super) random: Random,
     pub(super) noise: Noise,
+    /// Volumes may be erasure-coded, and some files are large enough for that.
+    pub(super) has_codes: bool,
     /// The number of zones; 0 for none.
     pub(super) zones: u64,
     pub(super) nodes: Vec<Node>,
@@ -100,6 +102,7 @@ impl World {
         let state = State {
             random: Random::new(seed),
             noise: Noise::default(),
+            has_codes: false,
             zones: 0,
             nodes: Vec::new(),
             disks: Vec::new(),
@@ -265,8 +268,13 @@ impl State {
 
     pub(super) fn add_disk(&mut self, node: usize, fragments: u64) {
         let disk = self.disks.len();
-        self.disks.push(Disk::new(disk, self.random.draw(), node, fragments * FRAGMENT));
+        self.disks.push(Disk::new(disk, self.random.draw(), node, fragments * self.copy_bytes()));
         self.nodes[node].disks.push(disk);
+    }
+
+    /// About the space that a copy of a file takes.
+    pub(super) fn copy_bytes(&self) -> u64 {
+        if self.has_codes { 6 * FRAGMENT } else { FRAGMENT }
     }
 
     /// Removes a copy from the model.

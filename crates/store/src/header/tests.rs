@@ -68,7 +68,7 @@ fn what_a_right_checksum_hides_is_refused() {
     let cases: [(usize, &[u8], HeaderError); 8] = [
         (8, &[2], HeaderError::Newer(2)),
         (10, &[1], HeaderError::Malformed("version or flags")),
-        (41, &[7], HeaderError::Malformed("id")),
+        (41, &[99], HeaderError::Malformed("id")),
         (72, &[0, 0, 0, 0], HeaderError::Malformed("length")),
         (72, &[1, 0, 0x11, 0], HeaderError::Malformed("length")),
         (76, &[2], HeaderError::Malformed("checksum count")),

@@ -60,9 +60,9 @@ impl Compaction {
                 }
             }
         }
-        let mut extents = Vec::new();
+        let (mut extents, policy) = (Vec::new(), self.volume.policy_for_write(ino).await);
         for part in plain.chunks(types::EXTENT_MAX as usize) {
-            match self.volume.extents.seal_in_pieces(part, PIECE_MIN).await {
+            match self.volume.extents.seal_in_pieces(policy, part, PIECE_MIN).await {
                 Ok(sealed) => extents.extend(sealed),
                 Err(error) => {
                     tracing::debug!(ino = ino.0, %error, "cannot compact a window");
@@ -83,6 +83,9 @@ impl Compaction {
             .collect();
         let ranges: Vec<_> = from.iter().map(|row| row.start..row.start + u64::from(row.len)).collect();
         let to = pack::segments(&ranges, &extents);
+        if let ([extent], [segment]) = (&extents[..], &to[..]) {
+            self.volume.duplicates.note(&self.volume.extents, (ino, policy), segment.start, extent, &plain);
+        }
         let command = Command::Rewrite { ino, from, extents: extents.clone(), to };
         match self.volume.session.call(command).await {
             Ok(Reply::Attr(_)) => {

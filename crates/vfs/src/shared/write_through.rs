@@ -1,7 +1,7 @@
 //! Write-through: the data is stored, and the service then adds it to the file as that is by then.
 
 use extents::SealError;
-use namespace::limits::INLINE_MAX;
+
 use namespace::{Command, ExtentRow, Reply};
 use types::{BLOCK, EXTENT_MAX, Errno};
 
@@ -53,19 +53,21 @@ impl Vfs {
         };
         let kill_priv = self.kill_priv_flag(node.ino, mode, flags.kill_priv).await?;
 
+        let policy = self.volume.policy_for_write(node.ino).await;
         let (mut extent, mut len): (Option<ExtentRow>, _) = (None, data.len());
         // The first block may be inline, and its bytes are then part of the command. Only the service knows whether it is.
         let guess = at.unwrap_or_else(|| seen.map_or(0, |attr| attr.size));
-        let (mut is_inline, mut has_head) = (guess + len as u64 <= INLINE_MAX, guess < INLINE_MAX);
+        let inline_max = self.inline_max();
+        let (mut is_inline, mut has_head) = (guess + len as u64 <= inline_max, guess < inline_max);
         let (asked, mut tries) = (self.table.asked(), 0);
         let written = loop {
             if !is_inline && extent.is_none() {
-                let sealed = self.seal_what_fits(&data[..len]).await?;
+                let sealed = self.seal_what_fits(policy, &data[..len]).await?;
                 len = sealed.plain_len as usize;
                 extent = Some(sealed);
             }
             let head = if is_inline || has_head {
-                data[..len.min(INLINE_MAX as usize)].to_vec()
+                data[..len.min(inline_max as usize)].to_vec()
             } else {
                 Vec::new()
             };
@@ -82,7 +84,7 @@ impl Vfs {
                     tries += 1;
                     self.volume.session.answered(ctx.unique);
                     // With the head in the command, only one of the two ways can be refused twice unless the file changes in between.
-                    (is_inline, has_head) = (!is_inline && has_head && len as u64 <= INLINE_MAX, true);
+                    (is_inline, has_head) = (!is_inline && has_head && len as u64 <= inline_max, true);
                 }
                 written => break written,
             }
@@ -99,6 +101,15 @@ impl Vfs {
             Reply::Written { attr, bytes } => {
                 self.table.store_change(node, asked, attr);
                 let start = at.unwrap_or(attr.size.saturating_sub(bytes.into()));
+                if let Some(extent) = &extent {
+                    self.volume.duplicates.note(
+                        &self.volume.extents,
+                        (node.ino, policy),
+                        start,
+                        extent,
+                        &data[..len],
+                    );
+                }
                 self.pieces.note(
                     &attr,
                     if u64::from(bytes) < EXTENT_MAX / 2 { std::slice::from_ref(&start) } else { &[] },
@@ -110,11 +121,12 @@ impl Vfs {
     }
 
     /// Stores `data` as an extent, or only its first bytes if no placement group has room for all of it.
-    async fn seal_what_fits(&self, mut data: &[u8]) -> Result<ExtentRow, Errno> {
+    async fn seal_what_fits(&self, policy: types::PathPolicy, mut data: &[u8]) -> Result<ExtentRow, Errno> {
         let extents = &self.volume.extents;
         let (mut growths, mut has_refreshed) = (0, false);
         loop {
-            let len = data.len() as u64;
+            // The tags of an encrypted extent take up to a block.
+            let len = data.len() as u64 + u64::from(self.is_encrypted()) * BLOCK;
             let error = match self.room.take(len, || extents.space()) {
                 None if growths < GROWTHS_MAX
                     && extents.make_free(self.room.needs(len, extents.space().total)).await =>
@@ -123,7 +135,7 @@ impl Vfs {
                     continue;
                 }
                 None => SealError::NoSpace(len as u32),
-                Some(_taken) => match extents.seal(data).await {
+                Some(_taken) => match extents.seal_as(policy, data).await {
                     Ok(extent) => return Ok(extent),
                     Err(error) => error,
                 },

@@ -60,29 +60,28 @@ impl Bench {
     }
 }
 
+fn create(bytes: Option<u64>, copies: Option<u8>) -> VolumeChange {
+    Create { bytes, copies, consistency: None, options: [].into() }
+}
+
 #[tokio::test]
 async fn a_volume_is_created_once_and_other_settings_are_refused() {
     let bench = Bench::new(None);
-    let made = bench.volume("v", Create { bytes: None, copies: None, consistency: None }).await;
+    let made = bench.volume("v", create(None, None)).await;
     assert_eq!((made.size_bytes, made.redundancy.as_str()), (256 * MIB, "replica:2"));
-    assert_eq!(
-        bench.volume("v", Create { bytes: Some(256 * MIB), copies: Some(2), consistency: None }).await,
-        made
-    );
-    bench.refuses("v", Create { bytes: Some(MIB), copies: None, consistency: None }, "volume resize").await;
-    bench.refuses("v", Create { bytes: None, copies: Some(1), consistency: None }, "policy set").await;
-    bench
-        .refuses("w", Create { bytes: None, copies: Some(3), consistency: None }, "needs 3 storage nodes")
-        .await;
-    bench.refuses("w", Create { bytes: Some(0), copies: None, consistency: None }, "out of range").await;
-    bench.refuses("W", Create { bytes: None, copies: None, consistency: None }, "invalid volume name").await;
+    assert_eq!(bench.volume("v", create(Some(256 * MIB), Some(2))).await, made);
+    bench.refuses("v", create(Some(MIB), None), "volume resize").await;
+    bench.refuses("v", create(None, Some(1)), "policy set").await;
+    bench.refuses("w", create(None, Some(3)), "needs 3 storage nodes").await;
+    bench.refuses("w", create(Some(0), None), "out of range").await;
+    bench.refuses("W", create(None, None), "invalid volume name").await;
     bench.refuses("w", Resize { bytes: None }, "does not exist").await;
 }
 
 #[tokio::test]
 async fn a_mounted_volume_grows_but_is_neither_shrunk_nor_deleted() {
     let bench = Bench::new(None);
-    let id = bench.volume("v", Create { bytes: Some(9 * MIB), copies: None, consistency: None }).await.id;
+    let id = bench.volume("v", create(Some(9 * MIB), None)).await.id;
     assert_eq!(bench.volume("v", Resize { bytes: Some(MIB - 1) }).await.size_bytes, MIB);
     bench.service.run(Command::RegisterNode { node: 7, incarnation: 1 });
     bench.service.run(Command::OpenSession { volume: VolumeId(id), node: 7, incarnation: 1 });
@@ -92,20 +91,16 @@ async fn a_mounted_volume_grows_but_is_neither_shrunk_nor_deleted() {
     bench.service.run(Command::RegisterNode { node: 7, incarnation: 2 });
     assert_eq!(bench.change("v", Delete { id, purge: false }).await, AdminAnswer::Done);
     assert_eq!(bench.list().await, []);
-    bench.volume("v", Create { bytes: None, copies: None, consistency: None }).await;
+    bench.volume("v", create(None, None)).await;
     bench.refuses("v", Delete { id, purge: false }, "created again").await;
 }
 
 #[tokio::test]
 async fn volumes_of_kubernetes_are_changed_only_on_purpose() {
     let mut bench = Bench::new(None);
-    let id = bench.volume("v", Create { bytes: None, copies: None, consistency: None }).await.id;
+    let id = bench.volume("v", create(None, None)).await.id;
     bench.site.is_kubernetes = true;
-    for change in [
-        Create { bytes: None, copies: None, consistency: None },
-        Resize { bytes: Some(MIB) },
-        Delete { id, purge: false },
-    ] {
+    for change in [create(None, None), Resize { bytes: Some(MIB) }, Delete { id, purge: false }] {
         bench.refuses("v", change, "PersistentVolumeClaim").await;
     }
     let bypass = VolumeRequest::Change {
@@ -122,7 +117,7 @@ async fn on_one_machine_only_a_chosen_size_does_not_follow_the_disks() {
     let sizes = FixedSizes::of(tmp.path());
     let bench = Bench::new(Some(sizes.clone()));
     for (name, bytes) in [("a", None), ("b", Some(MIB)), ("c", None), ("d", Some(MIB))] {
-        bench.volume(name, Create { bytes, copies: None, consistency: None }).await;
+        bench.volume(name, create(bytes, None)).await;
     }
     bench.volume("c", Resize { bytes: Some(2 * MIB) }).await;
     bench.volume("d", Resize { bytes: None }).await;
@@ -137,7 +132,12 @@ async fn on_one_machine_only_a_chosen_size_does_not_follow_the_disks() {
 #[tokio::test]
 async fn a_consistency_waits_for_the_upgrade_and_cannot_be_changed() {
     let bench = Bench::new(None);
-    let create = |mode: &str| Create { bytes: None, copies: None, consistency: Some(mode.to_owned()) };
+    let create = |mode: &str| Create {
+        bytes: None,
+        copies: None,
+        consistency: Some(mode.to_owned()),
+        options: [].into(),
+    };
     assert_eq!(bench.volume("old", create("strict")).await.consistency, "strict");
     bench.refuses("v", create("cached"), "upgrade all").await;
     bench.service.run(Command::Placement(PlacementChange::RaiseLevel { level: 1 }));
@@ -154,8 +154,7 @@ async fn the_volume_api_waits_for_the_upgrade_and_compares_the_consistency() {
     let volumes =
         Volumes { service: &service, node: 1, cluster: String::new(), dir_of: &|_| None, driver: None };
     let create = async |consistency| {
-        let (name, options) =
-            ("v".to_owned(), VolumeOptions { copies: None, consistency, is_read_only: false });
+        let (name, options) = ("v".to_owned(), VolumeOptions { consistency, ..VolumeOptions::default() });
         let request = Request::Create { name, bytes: MIB, options, claim: None, access_modes: Vec::new() };
         match volumes.handle(&request).await.map_err(|refusal| refusal.kind)? {
             Some(Answer::Volume(volume)) => Ok(volume.consistency),

@@ -43,17 +43,27 @@ pub(crate) async fn create(service: &dyn MetaService, source: &Entry, new: NewCl
         Err(refusal) if refusal.kind == Kind::NotFound => {}
         Err(refusal) => return Err(refusal),
     }
-    if let Some((wanted, has)) =
-        new.options.copies.zip(source.volume.options.copies).filter(|(wanted, has)| wanted > has)
+    if let Some((wanted, has)) = new
+        .options
+        .redundancy
+        .zip(source.volume.options.redundancy)
+        .filter(|(wanted, has)| wanted.tolerated() > has.tolerated())
     {
         let why = format!(
-            "a clone shares the data of {of}, which has replica:{has}, so it cannot have replica:{wanted}; ask for at most \
-             replica:{has}, or raise the redundancy of {of} first"
+            "a clone shares the data of {of}, which has {has}, so it cannot have {wanted}; ask for at most \
+             {has}, or raise the redundancy of {of} first"
         );
         return Err(Refusal::new(Kind::Invalid, why));
     }
+    if new.options.is_encrypted() && !source.volume.options.is_encrypted() {
+        let why = format!(
+            "a clone shares the data of {of}, which is not encrypted; copy the files to a new volume instead"
+        );
+        return Err(Refusal::new(Kind::Invalid, why));
+    }
+    let VolumeOptions { redundancy, encryption, .. } = source.volume.options;
     let options =
-        VolumeOptions { copies: new.options.copies.or(source.volume.options.copies), ..new.options };
+        VolumeOptions { redundancy: new.options.redundancy.or(redundancy), encryption, ..new.options };
     if let Some(number) = new.snapshot {
         let limit = checked_size(source.snapshot_numbered(number)?.size, new.bytes)?;
         return from_snapshot(service, SnapshotId { volume: source.volume.id, number }, name, limit, options)

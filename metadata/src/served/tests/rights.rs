@@ -49,6 +49,10 @@ fn without_slot() -> Vec<(Command, Told)> {
         (Command::Restored { epoch: Epoch(1), sessions: vec![], keep_until: Nanos(0) }, NO_ROLE),
         (Command::CloseSession { volume, session }, [IF_ITS_SESSION, NONE, YES]),
         (Command::Settle { volume, session, settled: 1 }, [IF_ITS_SESSION, NONE, YES]),
+        (
+            Command::Policy(volume, session, namespace::PolicyChange::Index(vec![])),
+            [IF_ITS_SESSION, NONE, YES],
+        ),
         (Command::AddDisk { disk, bytes: 1 }, OPERATOR),
         (Command::AddGroup { disks: vec![disk] }, OPERATOR),
         (Command::DiskAbsent { disk }, OPERATOR),

@@ -23,6 +23,7 @@ fn disks(units: &[u64]) -> Vec<Arc<MemoryStore>> {
 fn groups(disks: &[Arc<MemoryStore>], members: impl IntoIterator<Item = Vec<usize>>) -> Vec<Group> {
     let slot = |at: usize| Slot::held(DiskId((at as u128).to_be_bytes()), disks[at].clone());
     let group = |(members, id): (Vec<usize>, u32)| Group {
+        needed: 1,
         id: GroupId(id),
         epoch: Epoch(1),
         slots: members.into_iter().map(slot).collect(),
@@ -59,7 +60,7 @@ async fn a_new_number_of_copies_applies_to_a_write_that_waits() {
     placement.set(groups);
     let mut seal = Box::pin(extents.seal(b"x"));
     assert!(poll_immediate(&mut seal).await.is_none());
-    extents.set_copies(Some(3));
+    extents.follow(&types::VolumeOptions::with_copies(Some(3)));
     assert_eq!(poll_immediate(seal).await.expect("it is woken").map(|row| row.group), Ok(GroupId(2)));
     assert_eq!(extents.space().free, 98 * UNIT);
 }

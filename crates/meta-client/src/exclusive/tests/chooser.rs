@@ -101,7 +101,15 @@ impl Chooser {
             let id = ExtentId { volume: VOLUME, session, counter: self.counter };
             let (plain_len, stored_len) = (size as u32, size as u32);
             let (layout, group) = (LayoutId(0), GroupId(1));
-            let extent = ExtentRow { id, group, layout, codec: 0, plain_len, stored_len, content_crc: 1 };
+            let extent = ExtentRow {
+                id,
+                group,
+                layout,
+                codec: types::Codec::PLAIN,
+                plain_len,
+                stored_len,
+                content_crc: 1,
+            };
             let segment = Segment { start: 0, len: size as u32, extent: id, offset: 0 };
             Content::Segments { extents: vec![extent], segments: vec![segment] }
         };

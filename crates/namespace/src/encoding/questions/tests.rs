@@ -84,7 +84,7 @@ impl Parts {
             id: self.extent(),
             group: GroupId(3),
             layout: LayoutId(4),
-            codec: 5,
+            codec: types::Codec::numbered(5),
             plain_len: 6,
             stored_len: 7,
             content_crc: self.n as u32,
@@ -195,7 +195,12 @@ impl Parts {
             Answer::NextSession(self.session()),
             Answer::Inodes(self.list(ino)),
             Answer::Locks(self.list(self.lock())),
-            Answer::Groups(self.list(GroupRow { id: GroupId(1), epoch: Epoch(2), slots: slots.to_vec() })),
+            Answer::Groups(self.list(GroupRow {
+                id: GroupId(1),
+                epoch: Epoch(2),
+                slots: slots.to_vec(),
+                needed: 1,
+            })),
             Answer::Disks(self.list(DiskRow {
                 disk: [3; 16],
                 bytes: self.n,

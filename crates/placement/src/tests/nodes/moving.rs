@@ -196,7 +196,10 @@ async fn all_nodes_can_be_drained_at_once_and_destroyed() {
 #[tokio::test]
 async fn the_number_of_copies_changes_and_unused_groups_go() {
     let (nodes, mount, rows) = Nodes::with_files(2, &[10, 20, 30], 20).await;
-    let set = |copies| AdminRequest::SetRedundancy { volume: "v".into(), copies };
+    let set = |copies: u8| AdminRequest::SetRedundancy {
+        volume: "v".into(),
+        redundancy: format!("replica:{copies}"),
+    };
     assert!(matches!(nodes.ask(set(4)).await, AdminAnswer::Refused { .. }));
     for (copies, groups) in [(3, 1), (2, 3)] {
         let job = nodes.job(set(copies), 16 * SECOND).await;

@@ -86,7 +86,17 @@ impl Vfs {
         let Some(_room) = self.room.take(plain.len() as u64, || self.volume.extents.space()) else {
             return Ok(());
         };
-        let Ok(extent) = self.volume.extents.seal(&plain).await else { return Ok(()) };
+        let policy = self.volume.policy_for_write(ino).await;
+        let Ok(extent) = self.volume.extents.seal_as(policy, &plain).await else { return Ok(()) };
+        if let Some(first) = pieces.first() {
+            self.volume.duplicates.note(
+                &self.volume.extents,
+                (ino, policy),
+                first.row.start,
+                &extent,
+                &plain,
+            );
+        }
         let committed = self.commit_unchanged(ino, pieces, extent).await;
         match committed {
             Ok(true) => self.volume.extents.committed(extent.id),

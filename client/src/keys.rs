@@ -1,0 +1,101 @@
+//! The key of an encrypted volume: creating it, unwrapping it, and wrapping it with a new master key.
+//!
+//! The holder keeps the unwrapped key in memory, so a failover needs no master key.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use codec::{KeyError, MasterKeys, VolumeKey};
+use meta_client::{Session, SessionError};
+use namespace::{Answer, PolicyChange, Reply};
+use types::Errno;
+
+/// How a mount of an encrypted volume gets its key.
+pub struct Keys {
+    /// The master keys. A failover needs none.
+    pub master: Option<MasterKeys>,
+    /// Memory that the holder keeps; empty until the volume is unlocked.
+    pub memory: File,
+}
+
+/// Why a volume's key is not available.
+#[derive(Debug, thiserror::Error)]
+pub enum UnlockError {
+    /// The user has given no master keys.
+    #[error("no key was given; name a Secret in the StorageClass, or pass --key-file to `holdfast up`")]
+    NoMasterKey,
+    /// They are not the right ones.
+    #[error("the Secret or key file does not fit: {0}")]
+    Master(#[from] KeyError),
+    /// The key file or the holder's memory cannot be used.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The session is over.
+    #[error(transparent)]
+    Session(#[from] SessionError),
+    /// The metadata service did not answer as it should.
+    #[error("the metadata service cannot read or store the volume's key")]
+    Service,
+}
+
+impl Keys {
+    /// Gets the volume's key, and keeps it for this engine and the next.
+    pub(crate) async fn unlock(&self, session: &Session) -> Result<(), UnlockError> {
+        let key = unwrap(session, self.master.as_ref().ok_or(UnlockError::NoMasterKey)?, None).await?;
+        Ok(self.memory.write_all_at(key.as_bytes(), 0)?)
+    }
+
+    /// The key that [`Keys::unlock`] has kept.
+    pub(crate) fn kept(&self) -> Option<VolumeKey> {
+        let mut bytes = [0; VolumeKey::LEN];
+        self.memory.read_exact_at(&mut bytes, 0).ok().and_then(|()| VolumeKey::from_bytes(&bytes))
+    }
+}
+
+/// The master keys of a key file.
+///
+/// # Errors
+/// It cannot be read, or is no key file.
+pub fn read_key_file(path: &Path) -> anyhow::Result<MasterKeys> {
+    use anyhow::Context;
+    let text = std::fs::read_to_string(path)
+        .with_context(|| format!("cannot read the key file {}", path.display()))?;
+    MasterKeys::parse(&text)
+        .with_context(|| format!("the key file {} needs lines of the form VERSION:KEY", path.display()))
+}
+
+/// Unwraps the volume's key, or creates it. Afterwards it is wrapped with the current master key.
+///
+/// `previous` are the master keys with which this mount has last done that. They count if they have an older version in common with
+/// `master`, so that a new key that was incomplete or mistyped can be corrected.
+pub(crate) async fn unwrap(
+    session: &Session,
+    master: &MasterKeys,
+    previous: Option<&MasterKeys>,
+) -> Result<VolumeKey, UnlockError> {
+    loop {
+        let Answer::Rows(rows) = session.read(namespace::row_of_key(session.info().volume)).await? else {
+            return Err(UnlockError::Service);
+        };
+        let old = namespace::wrapped_key(&rows).map_err(|_| UnlockError::Service)?;
+        let key = match master.unwrap(&old) {
+            _ if old.is_empty() => VolumeKey::generate(),
+            Ok(key) if codec::version_of(&old) == Some(master.current()) => return Ok(key),
+            Ok(key) => key,
+            Err(error) => previous
+                .filter(|previous| previous.overlaps(master))
+                .and_then(|previous| previous.unwrap(&old).ok())
+                .ok_or(error)?,
+        };
+        match session.change_policy(PolicyChange::SetKey { old, new: master.wrap(&key) }).await? {
+            Reply::Done => {
+                tracing::info!(volume = %session.info().volume, version = master.current(), "wrapped a volume's key with a master key");
+                return Ok(key);
+            }
+            Reply::Failed(Errno::EAGAIN) => {}
+            _ => return Err(UnlockError::Service),
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! Turns the plaintext of an extent into its stored bytes, and back; docs/FORMATS/extents.md has the format.
+//!
+//! An extent is cut into frames, which are compressed and encrypted one by one, so that a small read needs only its own frames.
+//! Checksums cover the stored bytes, so repairs and moves need neither this crate nor a key.
+//!
+//! | module | has |
+//! |---|---|
+//! | `frames` | where the frames of an extent lie |
+//! | `encode`, `decode` | the two directions |
+//! | `compress` | LZ4 and Zstandard for one frame |
+//! | `volume_key` | a volume's key, and what is derived from it |
+//! | `master_keys` | the user's keys, which protect those of volumes |
+
+mod compress;
+mod decode;
+mod encode;
+mod frames;
+mod master_keys;
+#[cfg(test)]
+mod tests;
+mod volume_key;
+
+pub use decode::{DecodeError, decode};
+pub use encode::{Encoded, encode};
+pub use frames::{FRAME, Frames};
+pub use master_keys::{KeyError, MasterKeys, version_of};
+pub use volume_key::{VolumeKey, fingerprint};

@@ -1,0 +1,121 @@
+//! The user's master keys, in numbered versions, and the volume keys that they wrap.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use aws_lc_rs::aead::Aad;
+use zeroize::Zeroizing;
+
+use crate::volume_key::{VolumeKey, derive, nonce, random};
+
+/// A master key is not stretched, so it must be too long to guess.
+const KEY_MIN: usize = 32;
+
+/// The first byte of a wrapped key. The master key's version, a salt, and the sealed volume key follow.
+const FORMAT: u8 = 1;
+const HEADER: usize = 1 + 4 + 16;
+
+const PURPOSE: &[u8] = b"holdfast volume key";
+
+/// Why there is no volume key. No message contains a key.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum KeyError {
+    /// There are no master keys at all.
+    #[error("it has no key")]
+    Empty,
+    /// A version is not a number, or is given twice.
+    #[error("each key needs a version number of its own, such as 1 or 2")]
+    Version,
+    /// A master key is too short.
+    #[error("key {0} has fewer than {KEY_MIN} characters; generate one with `openssl rand -base64 32`")]
+    Short(u32),
+    /// The version that has wrapped the volume's key is not among the master keys.
+    #[error("it lacks key {0}, which protects the volume")]
+    Missing(u32),
+    /// That version is another key than it was.
+    #[error("its key {0} is not the one that protects the volume")]
+    Wrong(u32),
+    /// The wrapped key has another format.
+    #[error("the volume's key was stored by a newer release")]
+    Format,
+}
+
+/// At least one master key. The highest version is the current one.
+#[derive(Clone, PartialEq, Eq)]
+pub struct MasterKeys(BTreeMap<u32, Zeroizing<String>>);
+
+impl fmt::Debug for MasterKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("MasterKeys").field(&self.0.keys()).finish()
+    }
+}
+
+/// The version of the master key that has wrapped a volume key.
+pub fn version_of(wrapped: &[u8]) -> Option<u32> {
+    wrapped.strip_prefix(&[FORMAT])?.first_chunk().map(|version| u32::from_le_bytes(*version))
+}
+
+impl MasterKeys {
+    /// From versions and keys as text, as in a Kubernetes Secret. Blanks around either are ignored.
+    ///
+    /// # Errors
+    /// There is no key, or one is invalid.
+    pub fn new<'a>(entries: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<MasterKeys, KeyError> {
+        let mut keys = BTreeMap::new();
+        for (version, key) in entries {
+            let version = version.trim().parse().map_err(|_| KeyError::Version)?;
+            if key.trim().len() < KEY_MIN {
+                return Err(KeyError::Short(version));
+            }
+            if keys.insert(version, Zeroizing::new(key.trim().to_owned())).is_some() {
+                return Err(KeyError::Version);
+            }
+        }
+        if keys.is_empty() { Err(KeyError::Empty) } else { Ok(MasterKeys(keys)) }
+    }
+
+    /// From a key file, whose lines are `VERSION:KEY`. Empty lines and those that start with `#` are ignored.
+    ///
+    /// # Errors
+    /// As [`MasterKeys::new`].
+    pub fn parse(text: &str) -> Result<MasterKeys, KeyError> {
+        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        MasterKeys::new(lines.map(|line| line.split_once(':').unwrap_or(("", line))))
+    }
+
+    /// The highest version.
+    pub fn current(&self) -> u32 {
+        self.0.last_key_value().map_or(0, |(version, _)| *version)
+    }
+
+    /// Whether the two have a key in common, under the same version.
+    pub fn overlaps(&self, other: &MasterKeys) -> bool {
+        self.0.iter().any(|(version, key)| other.0.get(version) == Some(key))
+    }
+
+    /// Wraps a volume key with the current master key.
+    pub fn wrap(&self, key: &VolumeKey) -> Vec<u8> {
+        let (version, salt) = (self.current(), random::<16>());
+        let (header, mut sealed) =
+            ([&[FORMAT][..], &version.to_le_bytes(), &salt].concat(), key.as_bytes().to_vec());
+        let cipher = derive(self.0[&version].as_bytes(), &salt, PURPOSE);
+        let tag = cipher.seal_in_place_separate_tag(nonce(0), Aad::from(&header), &mut sealed);
+        [&header, &sealed, tag.expect("a key is far below the limit of AES-GCM").as_ref()].concat()
+    }
+
+    /// The volume key that was wrapped.
+    ///
+    /// # Errors
+    /// The master key that has wrapped it is not among these.
+    pub fn unwrap(&self, wrapped: &[u8]) -> Result<VolumeKey, KeyError> {
+        let (version, (header, sealed)) =
+            version_of(wrapped).zip(wrapped.split_at_checked(HEADER)).ok_or(KeyError::Format)?;
+        let master = self.0.get(&version).ok_or(KeyError::Missing(version))?;
+        let mut sealed = Zeroizing::new(sealed.to_vec());
+        let cipher = derive(master.as_bytes(), &header[5..], PURPOSE);
+        let key = cipher
+            .open_in_place(nonce(0), Aad::from(header), &mut sealed)
+            .map_err(|_| KeyError::Wrong(version))?;
+        VolumeKey::from_bytes(key).ok_or(KeyError::Format)
+    }
+}

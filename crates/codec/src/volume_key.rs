@@ -1,0 +1,73 @@
+//! A volume's key, and what is derived from it.
+//!
+//! Each extent has a key of its own, derived from a random salt, and the nonce is the number of the frame. So no key and nonce
+//! encrypt two plaintexts, even if a restored backup repeats extent IDs.
+
+use std::fmt;
+
+use aws_lc_rs::aead::{AES_256_GCM, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
+use zeroize::Zeroizing;
+
+/// The random key of a volume and of its clones. It is stored only wrapped by a master key.
+#[derive(Clone, PartialEq, Eq)]
+pub struct VolumeKey(Zeroizing<[u8; VolumeKey::LEN]>);
+
+impl fmt::Debug for VolumeKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("VolumeKey(..)")
+    }
+}
+
+impl VolumeKey {
+    /// The number of its bytes.
+    pub const LEN: usize = 32;
+
+    /// A new key.
+    pub fn generate() -> VolumeKey {
+        VolumeKey(Zeroizing::new(random()))
+    }
+
+    /// The key with these bytes, if their number is right.
+    pub fn from_bytes(bytes: &[u8]) -> Option<VolumeKey> {
+        bytes.try_into().ok().map(|bytes| VolumeKey(Zeroizing::new(bytes)))
+    }
+
+    /// The secret itself, which must not reach a disk.
+    pub fn as_bytes(&self) -> &[u8] {
+        &*self.0
+    }
+
+    pub(crate) fn of_extent(&self, salt: &[u8]) -> LessSafeKey {
+        derive(self.as_bytes(), salt, b"holdfast extent")
+    }
+}
+
+/// The BLAKE3 hash of an extent's plaintext. With a key it reveals nothing to those who can guess the plaintext.
+pub fn fingerprint(key: Option<&VolumeKey>, plain: &[u8]) -> [u8; 32] {
+    match key {
+        Some(key) => blake3::keyed_hash(&blake3::derive_key("holdfast fingerprint", key.as_bytes()), plain),
+        None => blake3::hash(plain),
+    }
+    .into()
+}
+
+/// An AES-256-GCM key, by HKDF-SHA-256.
+pub(crate) fn derive(secret: &[u8], salt: &[u8], purpose: &[u8]) -> LessSafeKey {
+    let (extracted, info) = (Salt::new(HKDF_SHA256, salt).extract(secret), [purpose]);
+    LessSafeKey::new(UnboundKey::from(
+        extracted.expand(&info, &AES_256_GCM).expect("one key is within the limit of HKDF"),
+    ))
+}
+
+pub(crate) fn nonce(frame: u32) -> Nonce {
+    let mut bytes = [0; NONCE_LEN];
+    bytes[..4].copy_from_slice(&frame.to_le_bytes());
+    Nonce::assume_unique_for_key(bytes)
+}
+
+pub(crate) fn random<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    aws_lc_rs::rand::fill(&mut bytes).expect("the library aborts if it has no entropy");
+    bytes
+}

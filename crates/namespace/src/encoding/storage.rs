@@ -1,0 +1,80 @@
+//! Codecs, redundancies and groups as bytes; drawn in docs/FORMATS/rows.md. Plain extents and groups of whole copies have the bytes
+//! that release 0.1 reads.
+
+use alloc::vec::Vec;
+use types::{Codec, Compression, PathPolicy, Redundancy};
+
+use crate::query::{GroupRow, GroupSlot};
+use crate::wire::{DecodeError, Reader, Wire, wire_enum};
+
+wire_enum!(Compression {
+    0 => None,
+    1 => Lz4,
+    2 => Zstd,
+});
+
+impl Wire for Codec {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.id.write(out);
+        if self.is_compressed() {
+            self.frames.write(out);
+        }
+        if self.is_encrypted() {
+            self.salt.write(out);
+        }
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<Codec, DecodeError> {
+        let mut codec = Codec::numbered(Wire::read(from)?);
+        if codec.is_compressed() {
+            codec.frames = Wire::read(from)?;
+        }
+        if codec.is_encrypted() {
+            codec.salt = Wire::read(from)?;
+        }
+        Ok(codec)
+    }
+}
+
+/// Only erasure codes are written this way; copies are a number.
+impl Wire for Redundancy {
+    fn write(&self, out: &mut Vec<u8>) {
+        (self.needed() as u8, self.tolerated() as u8).write(out);
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<Redundancy, DecodeError> {
+        let (data, parity) = Wire::read(from)?;
+        Redundancy::coded(data, parity).ok_or(DecodeError::Bound("an erasure code"))
+    }
+}
+
+impl Wire for PathPolicy {
+    fn write(&self, out: &mut Vec<u8>) {
+        (Redundancy::to_bits(self.redundancy), (self.compression, self.dedupe)).write(out);
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<PathPolicy, DecodeError> {
+        let (bits, (compression, dedupe)) = Wire::read(from)?;
+        let redundancy = Redundancy::from_bits(bits);
+        let is_valid = Redundancy::to_bits(redundancy) == bits;
+        is_valid
+            .then_some(PathPolicy { redundancy, compression, dedupe })
+            .ok_or(DecodeError::Bound("a redundancy"))
+    }
+}
+
+/// The count of slots has 32 bits, of which the highest 8 are the number of data shards less one.
+impl Wire for GroupRow {
+    fn write(&self, out: &mut Vec<u8>) {
+        (self.id, self.epoch).write(out);
+        (self.slots.len() as u32 | u32::from(self.needed - 1) << 24).write(out);
+        GroupSlot::write_all(&self.slots, out);
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<GroupRow, DecodeError> {
+        let ((id, epoch), count): (_, u32) = Wire::read(from)?;
+        let needed =
+            ((count >> 24) as u8).checked_add(1).ok_or(DecodeError::Bound("the number of data shards"))?;
+        Ok(GroupRow { id, epoch, slots: GroupSlot::read_all(count as usize & 0xff_ffff, from)?, needed })
+    }
+}

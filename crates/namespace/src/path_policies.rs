@@ -1,0 +1,88 @@
+//! `Q`: the storage policies of a volume's directories and files, in one row without versions.
+//!
+//! A policy applies to everything below its inode, so no other inode changes when it is set. Extents carry the redundancy that
+//! their file asks for as a label, because they have no back-pointers.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec;
+use alloc::vec::Vec;
+use types::{Errno, ExtentId, Ino, PathPolicy, PathSummary, Redundancy, VolumeId};
+
+use crate::keys::{self, kind};
+use crate::overlay::Overlay;
+use crate::placement::change::set_options;
+use crate::query::Query;
+use crate::row::{self, data::Extent, volume::Volume};
+use crate::rows::RowsError;
+use crate::tx::Outcome;
+
+/// The most directories and files of a volume that have a policy of their own.
+pub const PATH_POLICIES_MAX: usize = 4_096;
+
+/// The policies of a volume's directories and files.
+pub type PathPolicies = BTreeMap<Ino, PathPolicy>;
+
+/// A new label for an extent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Relabel {
+    /// The extent.
+    pub extent: ExtentId,
+    /// Its label, as [`Redundancy::to_bits`] gives it.
+    pub label: u16,
+    /// If set, the label changes only if exactly so many map rows name the extent.
+    pub references: Option<u32>,
+}
+
+fn key(volume: VolumeId) -> Vec<u8> {
+    keys::prefix(volume, kind::PATH_POLICIES)
+}
+
+/// The query for a volume's path policies.
+pub fn row_of_path_policies(volume: VolumeId) -> Query {
+    Query::RowsAt { keys: vec![key(volume)] }
+}
+
+/// The policies in the answer to [`row_of_path_policies`].
+///
+/// # Errors
+/// The row is damaged.
+pub fn path_policies(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<PathPolicies, RowsError> {
+    let list: Option<Vec<(Ino, PathPolicy)>> =
+        rows.first().map(|(key, value)| row::parse(key, value)).transpose()?;
+    Ok(list.into_iter().flatten().collect())
+}
+
+/// Replaces all path policies of a volume, and their summary in its options.
+pub(crate) fn set(over: &mut Overlay<'_>, volume: VolumeId, policies: &[(Ino, PathPolicy)]) -> Outcome<()> {
+    if policies.len() > PATH_POLICIES_MAX {
+        return Err(Errno::ENOSPC.into());
+    }
+    let schemes: BTreeSet<Redundancy> = policies.iter().filter_map(|(_, policy)| policy.redundancy).collect();
+    set_options(over, volume, |options| {
+        let generation = options.paths.generation.checked_add(1).unwrap_or(1);
+        options.paths = PathSummary { generation, schemes: schemes.into_iter().collect() };
+    })?;
+    over.put(key(volume), row::value(&policies.to_vec()));
+    Ok(())
+}
+
+pub(crate) fn relabel(over: &mut Overlay<'_>, changes: &[Relabel]) -> Outcome<()> {
+    for change in changes {
+        let key = keys::extent(change.extent);
+        let Some(extent) = row::get::<Extent>(over, &key)? else { continue };
+        if extent.refs > 0 && change.references.is_none_or(|references| references == extent.refs) {
+            let codec = extent.codec.labeled(Redundancy::from_bits(change.label));
+            over.put(key, row::value(&Extent { codec, ..extent }));
+        }
+    }
+    Ok(())
+}
+
+/// Gives a clone the path policies that its source has now.
+pub(crate) fn inherit(over: &mut Overlay<'_>, source: VolumeId, clone: VolumeId) -> Outcome<()> {
+    let Some(policies) = row::get::<Vec<(Ino, PathPolicy)>>(over, &key(source))? else { return Ok(()) };
+    // The clone numbers its own new inodes from here on.
+    let next = row::get::<Volume>(over, &keys::volume(clone))?.ok_or(Errno::ENOENT)?.next_ino;
+    let policies: Vec<_> = policies.into_iter().filter(|(ino, _)| *ino < next).collect();
+    if policies.is_empty() { Ok(()) } else { set(over, clone, &policies) }
+}

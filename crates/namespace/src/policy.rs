@@ -1,0 +1,48 @@
+//! What mounts keep in the metadata for their volume's storage policy.
+
+use alloc::vec::Vec;
+use types::{ExtentId, SessionId, VolumeId};
+
+use crate::command::Reply;
+use crate::overlay::Overlay;
+use crate::row::session::Session;
+use crate::tx::Outcome;
+use crate::wire::wire_enum;
+use crate::{Fingerprint, fingerprints, keys, level, row, volume_key};
+
+/// A change by a mount: `Done`, or `Fenced` if its session is closed. From feature level 1 on.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PolicyChange {
+    /// Replaces the wrapped key of an encrypted volume. `EAGAIN` if another mount was first.
+    SetKey {
+        /// What it was; empty for the first key.
+        old: Vec<u8>,
+        /// What it is to be.
+        new: Vec<u8>,
+    },
+    /// Offers extents for deduplication, at most [`FINGERPRINTS_MAX`](crate::FINGERPRINTS_MAX).
+    Index(Vec<(Fingerprint, ExtentId)>),
+}
+
+wire_enum!(PolicyChange {
+    1 => SetKey { old, new },
+    2 => Index(extents),
+});
+
+pub(crate) fn apply(
+    over: &mut Overlay<'_>,
+    volume: VolumeId,
+    session: SessionId,
+    change: &PolicyChange,
+) -> Outcome<Reply> {
+    if level::feature_level(over)? < 1 {
+        return Err(types::Errno::EOPNOTSUPP.into());
+    }
+    if row::get::<Session>(over, &keys::session(volume, session))?.is_none() {
+        return Ok(Reply::Fenced);
+    }
+    match change {
+        PolicyChange::SetKey { old, new } => volume_key::set(over, volume, old, new),
+        PolicyChange::Index(extents) => fingerprints::index(over, volume, extents),
+    }
+}

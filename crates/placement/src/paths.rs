@@ -1,0 +1,76 @@
+//! The policies of a volume's directories and files, as the metadata has them now.
+
+use std::collections::BTreeMap;
+
+use namespace::{Answer, PathPolicies, Query};
+use types::{Ino, PathPolicy, VolumeId};
+
+use crate::driver::{Driver, DriverError};
+
+/// Deeper than any tree that is not being moved under the walk.
+const DEPTH_MAX: usize = 1 << 16;
+
+/// Looks up policies. It remembers the directories that it has seen, so it is for one request or one step of a job.
+pub(crate) struct Paths<'a> {
+    driver: &'a Driver,
+    volume: VolumeId,
+    /// The policies that are set.
+    pub(crate) own: PathPolicies,
+    resolved: BTreeMap<Ino, PathPolicy>,
+}
+
+impl<'a> Paths<'a> {
+    pub(crate) async fn of(driver: &'a Driver, volume: VolumeId) -> Result<Paths<'a>, DriverError> {
+        let Answer::Rows(rows) = driver.service().read(namespace::row_of_path_policies(volume)).await? else {
+            return Err(DriverError::Protocol);
+        };
+        let own = namespace::path_policies(&rows).map_err(|_| DriverError::Protocol)?;
+        Ok(Paths { driver, volume, own, resolved: BTreeMap::new() })
+    }
+
+    /// The directory of an inode's first name, or the root if it has none.
+    pub(crate) async fn parent(&self, ino: Ino) -> Result<Ino, DriverError> {
+        Ok(match self.driver.service().read(Query::Parent { volume: self.volume, ino }).await? {
+            Answer::Parent(parent) => parent,
+            _ => Ino::ROOT,
+        })
+    }
+
+    /// An inode's own policy, completed by those of the directories above it.
+    pub(crate) async fn policy(&mut self, ino: Ino) -> Result<PathPolicy, DriverError> {
+        let (mut chain, mut at) = (Vec::new(), ino);
+        while !self.own.is_empty()
+            && at != Ino::ROOT
+            && !self.resolved.contains_key(&at)
+            && chain.len() < DEPTH_MAX
+        {
+            chain.push(at);
+            at = self.parent(at).await?;
+        }
+        let mut policy = self.resolved.get(&at).copied().unwrap_or_default();
+        for ino in chain.into_iter().rev() {
+            policy = self.own.get(&ino).map_or(policy, |own| own.or(policy));
+            self.resolved.insert(ino, policy);
+        }
+        Ok(policy)
+    }
+
+    /// The inode at a path from the volume's root. Symbolic links are not followed.
+    pub(crate) async fn find(&self, path: &str) -> Result<Option<Ino>, DriverError> {
+        let mut at = Ino::ROOT;
+        for name in path.split('/').filter(|name| !["", "."].contains(name)) {
+            let lookup = Query::Lookup { volume: self.volume, parent: at, name: name.into() };
+            let Answer::Attr(attr) = self.driver.service().read(lookup).await? else { return Ok(None) };
+            at = attr.ino;
+        }
+        Ok(Some(at))
+    }
+
+    /// The path of an inode, unless it was removed.
+    pub(crate) async fn path(&self, ino: Ino) -> Result<Option<String>, DriverError> {
+        Ok(match self.driver.service().read(Query::Path { volume: self.volume, ino }).await? {
+            Answer::Bytes(path) => Some(String::from_utf8_lossy(&path).into_owned()),
+            _ => None,
+        })
+    }
+}

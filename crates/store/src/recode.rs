@@ -1,0 +1,171 @@
+//! Fragments that a store computes from those of other stores: a lost shard from its siblings, or a fragment of one redundancy from
+//! those of another. Both work on stored bytes, so they need no keys.
+
+use std::sync::Arc;
+
+use checksum::{block_crcs, content_crc};
+use device::{IoBuf, IoError};
+use erasure::{Matrix, SHARDS_MAX};
+use futures_util::future::join_all;
+use types::{Epoch, FragmentId, FragmentKind};
+
+use crate::fetch::FetchError;
+use crate::fragments::{FragmentStore, Put, ReadError};
+
+/// A fragment, and a store that may have it.
+pub type Source = (Arc<dyn FragmentStore>, FragmentId);
+
+/// A fragment that a store is to compute.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Recode {
+    /// Its name, which says what it is: a whole copy, or which shard of which code.
+    pub id: FragmentId,
+    /// The epoch of its group.
+    pub epoch: Epoch,
+    /// The stored bytes of the whole extent. Without a row, those of all data shards.
+    pub stored_len: u32,
+    /// The checksum of the extent's row; `None`: whatever the other stores have verified.
+    pub content_crc: Option<u32>,
+    /// Whether it replaces what is here, see [`FragmentStore::replace`].
+    pub replaces: bool,
+}
+
+/// The fragments of one kind with the numbers `indexes`, from the stored bytes of an extent.
+///
+/// # Panics
+/// If `stored` is empty, or the number of a shard is out of range.
+pub fn fragments_of(stored: &[u8], kind: FragmentKind, indexes: &[usize]) -> Vec<IoBuf> {
+    if kind == FragmentKind::Data {
+        return vec![IoBuf::from_bytes(stored); indexes.len()];
+    }
+    let (needed, len) = (usize::from(kind.needed()), kind.len_for(stored.len() as u32) as usize);
+    let padded = |index: usize| match stored.chunks(len).nth(index).unwrap_or_default() {
+        whole if whole.len() == len => IoBuf::from_bytes(whole),
+        part => {
+            let mut shard = IoBuf::zeroed(len);
+            shard[..part.len()].copy_from_slice(part);
+            shard
+        }
+    };
+    let data: Vec<IoBuf> = (0..needed).map(padded).collect();
+    let mut shards: Vec<IoBuf> =
+        indexes.iter().map(|index| data.get(*index).cloned().unwrap_or_else(|| IoBuf::zeroed(len))).collect();
+    let parity = indexes.iter().zip(&mut shards).filter(|(index, _)| **index >= needed);
+    let (wanted, mut outputs): (Vec<usize>, Vec<&mut [u8]>) =
+        parity.map(|(index, shard)| (*index, &mut shard[..])).unzip();
+    let inputs: Vec<&[u8]> = data.iter().map(|shard| &shard[..]).collect();
+    Matrix::new(&(0..needed).collect::<Vec<_>>(), &wanted).apply(&inputs, &mut outputs);
+    shards
+}
+
+/// The stored bytes of an extent, from the first `sources` that give the checksum. All must be of one kind, and there must be one.
+///
+/// # Errors
+/// Too few can be read. The error is `Gone` if a store that is away may have one more, and `NotFound` only if none had another error.
+pub async fn assemble(sources: &[Source], stored_len: u32, crc: Option<u32>) -> Result<Vec<u8>, FetchError> {
+    let Some((_, first)) = sources.first() else { return Err(FetchError::Read(IoError::Gone.into())) };
+    let (needed, len) = (usize::from(first.kind.needed()), first.kind.len_for(stored_len));
+    let number = |id: &FragmentId| if needed == 1 { 0 } else { usize::from(id.index) };
+    let mut left: Vec<&Source> =
+        sources.iter().filter(|(_, id)| id.kind == first.kind && number(id) < SHARDS_MAX).collect();
+    let (mut shards, mut error) =
+        (Vec::<(usize, Vec<u8>)>::new(), FetchError::Read(ReadError::NotFound(*first)));
+    let is_right = |stored: &Vec<u8>| crc.is_none_or(|crc| content_crc(&block_crcs(stored)) == crc);
+    while shards.len() < needed {
+        let mut taken: Vec<usize> = shards.iter().map(|(index, _)| *index).collect();
+        let is_wanted = |(_, id): &mut &Source| {
+            let is_wanted = taken.len() < needed && !taken.contains(&number(id));
+            taken.extend(is_wanted.then(|| number(id)));
+            is_wanted
+        };
+        let round: Vec<&Source> = left.extract_if(.., is_wanted).collect();
+        if round.is_empty() {
+            return Err(error);
+        }
+        for (read, (_, id)) in
+            join_all(round.iter().map(|source| read(source, len))).await.into_iter().zip(round)
+        {
+            match read {
+                Ok(bytes) => shards.push((number(id), bytes)),
+                Err(other) => error = worse(error, other),
+            }
+        }
+    }
+    if let Some(stored) = Some(decode(&shards, stored_len)).filter(is_right) {
+        return Ok(stored);
+    }
+    // A fragment is intact but wrong. Each spare one takes the place of each of them in turn.
+    error = worse(error, FetchError::OtherContent(*first));
+    for source in left {
+        let mut spare = match read(source, len).await {
+            Ok(bytes) => (number(&source.1), bytes),
+            Err(other) => {
+                error = worse(error, other);
+                continue;
+            }
+        };
+        let twin = shards.iter().position(|(index, _)| *index == spare.0);
+        for at in (0..needed).filter(|at| twin.is_none_or(|twin| twin == *at)) {
+            std::mem::swap(&mut shards[at], &mut spare);
+            if let Some(stored) = Some(decode(&shards, stored_len)).filter(is_right) {
+                return Ok(stored);
+            }
+            std::mem::swap(&mut shards[at], &mut spare);
+        }
+    }
+    Err(error)
+}
+
+fn worse(one: FetchError, other: FetchError) -> FetchError {
+    let rank = |error: &FetchError| match error {
+        FetchError::Read(ReadError::NotFound(_)) => 0,
+        FetchError::Read(ReadError::Io(IoError::Gone)) => 2,
+        _ => 1,
+    };
+    std::cmp::max_by_key(other, one, rank)
+}
+
+async fn read((store, id): &Source, len: u32) -> Result<Vec<u8>, FetchError> {
+    let verified = store.read(*id, 0..len).await.map_err(FetchError::Read)?;
+    verified.to_vec().filter(|bytes| bytes.len() == len as usize).ok_or(FetchError::OtherContent(*id))
+}
+
+/// The stored bytes from as many distinct shards as the code has data shards, or from one copy.
+fn decode(shards: &[(usize, Vec<u8>)], stored_len: u32) -> Vec<u8> {
+    let (have, inputs): (Vec<usize>, Vec<&[u8]>) =
+        shards.iter().map(|(index, bytes)| (*index, &bytes[..])).unzip();
+    let (mut stored, mut lost) = (vec![0; inputs.len() * inputs[0].len()], (Vec::new(), Vec::new()));
+    for (index, place) in stored.chunks_mut(inputs[0].len()).enumerate() {
+        match have.iter().position(|have| *have == index) {
+            Some(at) => place.copy_from_slice(inputs[at]),
+            None => lost.extend([(index, place)]),
+        }
+    }
+    Matrix::new(&have, &lost.0).apply(&inputs, &mut lost.1);
+    stored.truncate(stored_len as usize);
+    stored
+}
+
+/// Computes a fragment in this process, and puts it into a store.
+pub async fn recode_through<S: FragmentStore + ?Sized>(
+    to: Arc<S>,
+    recode: Recode,
+    from: Vec<Source>,
+) -> Result<(), FetchError> {
+    let Recode { id, epoch, stored_len, .. } = recode;
+    let stored = assemble(&from, stored_len, recode.content_crc).await?;
+    let data = fragments_of(&stored, id.kind, &[id.index.into()]);
+    let block_crcs = block_crcs(&data[0]);
+    let put = Put {
+        id,
+        epoch,
+        stored_len: id.kind.len_for(stored_len),
+        content_crc: content_crc(&block_crcs),
+        block_crcs,
+    };
+    let put = match recode.replaces {
+        true => to.replace(put, data).await,
+        false => to.put_checksummed(put, data).await.map(drop),
+    };
+    put.map_err(FetchError::Put)
+}

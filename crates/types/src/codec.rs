@@ -1,0 +1,62 @@
+//! How the stored bytes of an extent relate to its plaintext. The crate `codec` does the work, and docs/FORMATS/extents.md has the
+//! format.
+
+use crate::redundancy::Redundancy;
+
+/// The most compressed frames of an extent.
+pub const FRAMES_MAX: usize = 32;
+
+/// What an extent's row has to say for its stored bytes to be decoded.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Codec {
+    /// The number of the method, which also says which of the other fields it has. Those that it lacks are zeros.
+    pub id: u32,
+    /// With [`Codec::FRAMED`]: the stored size of each frame in units, or 0 if it is not compressed.
+    pub frames: [u8; FRAMES_MAX],
+    /// With [`Codec::SALTED`]: what the extent's key is derived from.
+    pub salt: [u8; 16],
+}
+
+impl Codec {
+    /// The stored bytes are the plaintext.
+    pub const PLAIN: Codec = Codec::numbered(0);
+
+    /// The bit of [`Codec::id`] for compression.
+    pub const FRAMED: u32 = 1 << 31;
+
+    /// The bit of [`Codec::id`] for encryption.
+    pub const SALTED: u32 = 1 << 30;
+
+    /// The bits of [`Codec::id`] for the redundancy that a path policy asks for.
+    const LABEL: u32 = 0xffff << 8;
+
+    /// A method with nothing but a number.
+    pub const fn numbered(id: u32) -> Codec {
+        Codec { id, frames: [0; FRAMES_MAX], salt: [0; 16] }
+    }
+
+    /// [`Codec::id`] without the label, which does not affect the stored bytes.
+    pub fn method(&self) -> u32 {
+        self.id & !Codec::LABEL
+    }
+
+    /// The redundancy that the extent's file asked for, if that was not the volume's.
+    pub fn label(&self) -> Option<Redundancy> {
+        Redundancy::from_bits((self.id >> 8) as u16)
+    }
+
+    /// The same codec with another [label](Codec::label).
+    pub fn labeled(self, label: Option<Redundancy>) -> Codec {
+        Codec { id: self.method() | u32::from(Redundancy::to_bits(label)) << 8, ..self }
+    }
+
+    /// Whether some frames are compressed.
+    pub fn is_compressed(&self) -> bool {
+        self.id & Codec::FRAMED != 0
+    }
+
+    /// Whether the frames are encrypted.
+    pub fn is_encrypted(&self) -> bool {
+        self.id & Codec::SALTED != 0
+    }
+}

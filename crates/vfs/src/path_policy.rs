@@ -1,0 +1,146 @@
+//! The storage policy of a file: its own and those of the directories above it, the nearest first.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use namespace::{Answer, PathPolicies, Query};
+use types::{Errno, Ino, PathPolicy};
+
+use crate::errno;
+use crate::vfs::Vfs;
+use crate::volume::Volume;
+
+/// The most inodes whose policy is remembered.
+const RESOLVED_MAX: usize = 16_384;
+
+/// Deeper than any tree that is not being moved under the walk.
+const DEPTH_MAX: usize = 1 << 16;
+
+/// On a shared mount a lookup may wait for another mount's lease, and that mount for this flush.
+const FLUSH_WAITS: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+struct Known {
+    generation: u32,
+    own: Arc<PathPolicies>,
+    resolved: HashMap<Ino, PathPolicy>,
+}
+
+/// What a mount knows of its volume's path policies.
+#[derive(Default)]
+pub(crate) struct PolicyCache(Mutex<Known>);
+
+impl PolicyCache {
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Volume {
+    /// The policies that are set, with their generation; `None` if there are none.
+    async fn path_policies(&self) -> Result<Option<(u32, Arc<PathPolicies>)>, Errno> {
+        let generation = self.extents.paths().generation;
+        if generation == 0 {
+            return Ok(None);
+        }
+        if self.policies.known().generation != generation {
+            // The mount's cached rows would never see a change.
+            let answer = self.session.session().read(namespace::row_of_path_policies(self.id())).await;
+            let own = match answer.map_err(|error| self.session_failed(&error))? {
+                Answer::Rows(rows) => namespace::path_policies(&rows).map_err(|_| Errno::EIO)?,
+                other => return Err(errno::of_wrong_answer(&other)),
+            };
+            *self.policies.known() = Known { generation, own: Arc::new(own), resolved: HashMap::new() };
+        }
+        let known = self.policies.known();
+        Ok((!known.own.is_empty()).then(|| (known.generation, Arc::clone(&known.own))))
+    }
+
+    /// The policy of an inode. One without a name has only its own.
+    pub(crate) async fn policy_of(&self, ino: Ino) -> Result<PathPolicy, Errno> {
+        let Some((generation, own)) = self.path_policies().await? else { return Ok(PathPolicy::INHERIT) };
+        let (mut chain, mut at) = (Vec::new(), ino);
+        let mut policy = loop {
+            let resolved = self.policies.known().resolved.get(&at).copied();
+            if resolved.is_some() || at == Ino::ROOT || chain.len() == DEPTH_MAX {
+                break resolved.unwrap_or_default();
+            }
+            chain.push(at);
+            at = match self.ask(Query::Parent { volume: self.id(), ino: at }).await {
+                Ok(Answer::Parent(parent)) => parent,
+                Ok(other) => return Err(errno::of_wrong_answer(&other)),
+                Err(Errno::ENOENT | Errno::ESTALE) => Ino::ROOT,
+                Err(errno) => return Err(errno),
+            };
+        };
+        let mut known = self.policies.known();
+        if known.resolved.len() >= RESOLVED_MAX {
+            known.resolved.clear();
+        }
+        for ino in chain.into_iter().rev() {
+            policy = own.get(&ino).map_or(policy, |own| own.or(policy));
+            if known.generation == generation {
+                known.resolved.insert(ino, policy);
+            }
+        }
+        Ok(policy)
+    }
+
+    /// Has a file without a name follow the policy of the directory in which it was created.
+    pub(crate) async fn adopt_policy(&self, ino: Ino, directory: Ino) {
+        if let Ok(policy) = self.policy_of(directory).await
+            && policy != PathPolicy::INHERIT
+        {
+            self.policies.known().resolved.insert(ino, policy);
+        }
+    }
+
+    /// The policy for data that has to be stored now. If it cannot be looked up, the data gets the highest redundancy of the volume.
+    pub(crate) async fn policy_for_write(&self, ino: Ino) -> PathPolicy {
+        let paths = self.extents.paths();
+        if paths.generation == 0 {
+            return PathPolicy::INHERIT;
+        }
+        tokio::select! {
+            biased;
+            Ok(policy) = Box::pin(self.policy_of(ino)) => policy,
+            () = async { self.clock.sleep(FLUSH_WAITS).await } => {
+                let own = self.extents.redundancy(None).map_or(0, |own| own.tolerated());
+                let higher = paths.schemes.into_iter().filter(|scheme| scheme.tolerated() > own);
+                PathPolicy { redundancy: higher.max_by_key(|scheme| scheme.tolerated()), ..PathPolicy::INHERIT }
+            }
+        }
+    }
+
+    /// Whether data can pass from one inode to the other without being stored again.
+    pub(crate) async fn has_same_redundancy(&self, one: Ino, other: Ino) -> Result<bool, Errno> {
+        if one == other || self.extents.paths().schemes.is_empty() {
+            return Ok(true);
+        }
+        let (one, other) = (Box::pin(self.policy_of(one)).await?, Box::pin(self.policy_of(other)).await?);
+        Ok(one.redundancy == other.redundancy)
+    }
+}
+
+impl Vfs {
+    /// `EXDEV` if a rename would give stored data another redundancy; mv(1) then copies it. Returns whether the two directories have
+    /// different policies.
+    pub(crate) async fn check_move(&self, (from, name): (Ino, &[u8]), to: Ino) -> Result<bool, Errno> {
+        let volume = &self.volume;
+        let Some((_, own)) = volume.path_policies().await?.filter(|_| from != to) else { return Ok(false) };
+        let (old, new) = (volume.policy_of(from).await?, volume.policy_of(to).await?);
+        if old.redundancy != new.redundancy
+            && let Some(moved) = self.named(from, name).await?
+            && own.get(&moved).is_none_or(|own| own.redundancy.is_none())
+        {
+            return Err(Errno::EXDEV);
+        }
+        Ok(old != new)
+    }
+
+    /// Some inode has moved to a directory with another policy.
+    pub(crate) fn forget_policies(&self) {
+        self.volume.policies.known().resolved.clear();
+    }
+}

@@ -1,0 +1,52 @@
+//! Applies `spec.compression` and `spec.dedupe` of a Volume, and shows them, the encryption and the stored bytes in its status.
+//!
+//! A field that is not set leaves the volume as it is.
+
+use k8s_api::{Volume, VolumeStatus};
+use status::admin::{AdminAnswer, AdminRequest, Policy};
+use types::Compression;
+
+use crate::metadata_client::{AdminError, MetadataClient};
+
+/// Changes the volume named `name` where it differs from its spec, and records the result. Returns whether to retry soon.
+pub async fn sync(volume: &Volume, name: &str, service: &MetadataClient, status: &mut VolumeStatus) -> bool {
+    // Without an answer, the status keeps what it had.
+    let Ok(AdminAnswer::Policy(mut policy)) =
+        service.admin(AdminRequest::Policy { volume: name.to_owned() }).await
+    else {
+        return false;
+    };
+    let wanted =
+        volume.spec.compression.as_deref().and_then(Compression::parse).map(|method| method.to_string());
+    let compression = wanted.filter(|wanted| *wanted != policy.compression);
+    let dedupe = volume.spec.dedupe.filter(|wanted| *wanted != policy.dedupe);
+    let mut is_pending = compression.is_some() || dedupe.is_some();
+    if is_pending {
+        let set =
+            AdminRequest::SetReduction { volume: name.to_owned(), compression: compression.clone(), dedupe };
+        match service.admin(set).await {
+            Ok(_) => {
+                policy.compression = compression.unwrap_or(policy.compression);
+                (policy.dedupe, is_pending) = (dedupe.unwrap_or(policy.dedupe), false);
+            }
+            Err(AdminError::Refused(why)) => (status.message, status.next_action) = (Some(why), None),
+            Err(AdminError::Unavailable(_)) => {}
+        }
+    }
+    let Policy { compression, encryption, dedupe, key_version, data_size, .. } = policy;
+    if let Some(size) = data_size {
+        status.stored = Some(types::ByteSize(size.stored_bytes).to_string());
+    }
+    if volume.spec.options().is_ok_and(|options| options.is_encrypted())
+        && encryption == types::Encryption::None.as_str()
+    {
+        let why = "the volume is not encrypted, although spec.encryption asks for it: it existed before this resource";
+        crate::api::set_ready(&mut status.conditions, false, "NotEncrypted".into(), why.into());
+        (status.phase, status.volume_handle, status.message) =
+            (k8s_api::VolumePhase::Pending, None, Some(why.into()));
+        status.next_action = Some("create a Volume with another name, and copy the files".into());
+    }
+    (status.compression, status.dedupe) = (Some(compression), Some(dedupe));
+    (status.encryption, status.key_version) = (Some(encryption), key_version.map(i64::from));
+    is_pending
+}
