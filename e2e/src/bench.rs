@@ -10,6 +10,7 @@ use tooling::tree;
 mod commits;
 mod default_shape;
 mod network;
+mod policies;
 mod shared;
 mod snapshots;
 
@@ -67,6 +68,10 @@ pub struct Args {
     #[arg(long, conflicts_with_all = ["commits", "network", "default_shape", "shared", "only"])]
     pub snapshots: bool,
 
+    /// Measure erasure coding, compression and encryption instead. Needs the package libisal2.
+    #[arg(long, conflicts_with_all = ["commits", "network", "default_shape", "shared", "snapshots", "only"])]
+    pub policies: bool,
+
     /// With --shared, measure only this table. May be repeated.
     #[arg(long, requires = "shared")]
     pub group: Vec<shared::Group>,
@@ -102,6 +107,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     }
     if args.shared {
         return shared::run(&dir, args);
+    }
+    if args.policies {
+        return tell(args, "policies", &policies::run(&dir, args.rounds.into())?);
     }
     if args.snapshots {
         return tell(args, "snapshots", &snapshots::run(&dir, args.rounds.into())?);

@@ -19,6 +19,7 @@ pub mod memory;
 pub mod nodes;
 pub mod pjdfstest;
 pub mod points;
+pub mod policies;
 pub mod postgres;
 pub mod quota;
 pub mod real_work;

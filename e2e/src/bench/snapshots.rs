@@ -128,13 +128,13 @@ fn change(mount: &Path, files: usize, offset: usize) -> anyhow::Result<()> {
         .try_for_each(|change| fs::write(path(mount, change * (files / CHANGES) + offset), "changed"))?)
 }
 
-fn milliseconds(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<f64> {
+pub(super) fn milliseconds(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<f64> {
     let began = Instant::now();
     work().map(|()| began.elapsed().as_secs_f64() * 1e3)
 }
 
 /// The medians of two subjects, each of which goes first in every other round.
-fn in_turns(
+pub(super) fn in_turns(
     rounds: usize,
     mut measure: impl FnMut(usize, usize) -> anyhow::Result<f64>,
 ) -> anyhow::Result<[f64; 2]> {

@@ -23,6 +23,7 @@ mod other_ways;
 mod ours;
 mod outages;
 mod platforms;
+mod policies;
 mod reinstall;
 mod restore;
 mod rights;
@@ -74,6 +75,7 @@ const LONG: &[(&str, Check)] = &[
     ("reinstall", reinstall::run),
     ("restore", restore::run),
     ("snapshots", snapshots::run),
+    ("policies", policies::run),
     ("kills", kills::run),
     ("leader", leader::run),
     ("ca-secret", ca_secret::run),

@@ -173,6 +173,12 @@ struct Bench {
     files: Files,
 }
 
+/// The file, offset and length of the data of each fragment in a stopped data directory.
+pub(super) fn fragments(up: &Up) -> anyhow::Result<Vec<(PathBuf, u64, u64)>> {
+    let data = map(up)?.into_iter().filter(|range| range.kind == "fragment data");
+    Ok(data.map(|range| (range.file, range.at, range.len)).collect())
+}
+
 fn map(up: &Up) -> anyhow::Result<Vec<Range>> {
     let mut dump = Command::new(tree::holdfast());
     dump.args(["dump", "--map", "--json", "--data"]).arg(&up.data);

@@ -1,6 +1,6 @@
 //! Snapshots, clones, rollback and the trash under real mounts, by the commands of the manual.
 
-mod cluster;
+pub(super) mod cluster;
 mod file_cache;
 
 use std::fs::{self, File};
@@ -43,7 +43,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn has(path: &Path, expected: &[u8]) -> anyhow::Result<()> {
+pub(super) fn has(path: &Path, expected: &[u8]) -> anyhow::Result<()> {
     let found = fs::read(path).with_context(|| format!("read {}", path.display()))?;
     ensure!(
         found == expected,

@@ -43,7 +43,12 @@ impl Facts {
             let field = optional_field_of(rule).map(|field| format!("{subject}.{field}"));
             subjects.contains(field.as_deref().unwrap_or(subject))
         };
-        let imposed = added.filter(|line| restricts(line) && is_about_old_subject(line));
+        let adds_alternatives = |line: &str| {
+            let mut patterns = self.0.iter().filter(|old| split(old).1.starts_with("requires pattern "));
+            patterns.any(|old| line.strip_prefix(old.as_str()).is_some_and(|more| more.starts_with('|')))
+        };
+        let imposed =
+            added.filter(|line| restricts(line) && is_about_old_subject(line) && !adds_alternatives(line));
 
         let lost = lost.map(|line| format!("missing or changed: {line}"));
         lost.chain(imposed.map(|line| format!("new restriction: {line}"))).collect()
@@ -93,5 +98,7 @@ mod tests {
             ("b: exists", "b: exists\nc: exists\nc: requires z", ""),
         ];
         check_edits(Facts::parse, "a: type string\nb: exists\nb: requires x\n", &cases);
+        let patterns = [("^x$", "^x$|^y$", ""), ("^x$", "^y$|^z$", "new restriction")];
+        check_edits(Facts::parse, "a: requires pattern ^x$\n", &patterns);
     }
 }

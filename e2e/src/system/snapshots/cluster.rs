@@ -40,7 +40,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 }
 
 /// Runs a command on the leader. It is repeated during an election, and until the cluster has reached its feature level.
-fn ask(lab: &Lab, line: &str) -> anyhow::Result<String> {
+pub fn ask(lab: &Lab, line: &str) -> anyhow::Result<String> {
     let mut last = lab.ask_leader(&line.split(' ').collect::<Vec<_>>());
     let waited = until(BACKGROUND_MAX, line, || {
         if last.is_err() {
@@ -51,7 +51,7 @@ fn ask(lab: &Lab, line: &str) -> anyhow::Result<String> {
     last.and_then(|printed| waited.map(|()| printed))
 }
 
-fn mount(lab: &mut Lab, client: u8, volume: &str, is_shared: bool) -> anyhow::Result<std::path::PathBuf> {
+pub fn mount(lab: &mut Lab, client: u8, volume: &str, is_shared: bool) -> anyhow::Result<std::path::PathBuf> {
     lab.set_shared(is_shared);
     lab.add_client_as("client", client, volume, "replica:2")
 }

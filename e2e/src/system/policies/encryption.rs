@@ -1,0 +1,94 @@
+//! Encryption on one machine.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::ensure;
+
+use super::{BACKGROUND_MAX, MIB, has, refused, with_volume, write_synced};
+use crate::harness::served::Up;
+use crate::harness::wait::until;
+
+const SECRET: &str = "known plaintext of an encrypted file";
+
+/// The same for a volume without encryption, which shows that the search works.
+const PUBLIC: &str = "known plaintext of a plain file";
+
+fn is_stored(dir: &Path, text: &str) -> anyhow::Result<bool> {
+    let search = ["--recursive", "--quiet", "--fixed-strings", "--devices=skip", text];
+    let found = Command::new("grep").args(search).arg(dir).env("LC_ALL", "C").status()?;
+    ensure!(matches!(found.code(), Some(0 | 1)), "grep failed: {found}");
+    Ok(found.success())
+}
+
+/// A file that would be inline, one of several extents, and a synced write that would be an intent.
+fn write_files(mount: &Path, prefix: &str, text: &str) -> anyhow::Result<Vec<u8>> {
+    let mut large = text.repeat(2 * MIB / text.len()).into_bytes();
+    write_synced(&mount.join(format!("{prefix}-small")), text.as_bytes())?;
+    write_synced(&mount.join(format!("{prefix}-large")), &large)?;
+    let file = File::options().write(true).open(mount.join(format!("{prefix}-large")))?;
+    for offset in [5, 9_000, 70_000] {
+        file.write_all_at(text.as_bytes(), offset as u64).and_then(|()| file.sync_all())?;
+        large[offset..][..text.len()].copy_from_slice(text.as_bytes());
+    }
+    Ok(large)
+}
+
+pub fn no_plaintext(dir: &Path) -> anyhow::Result<()> {
+    let (mut up, key_file) = (Up::in_folder(dir, "256MiB"), dir.join("keys"));
+    let [old, new, other] = ["a", "b", "c"].map(|letter| letter.repeat(32));
+    let mount = with_volume(&mut up, "secret", "--encryption aes-256-gcm")?;
+    refused(up.start().map(|_| String::new()), "no key was given")?;
+    fs::write(&key_file, format!("1:{old}\n"))?;
+    up.args.insert(0, format!("--key-file={}", key_file.display()));
+    let served = up.start()?;
+    write_files(&up.mount, "plain", PUBLIC)?;
+    let large = write_files(&mount, "exclusive", SECRET)?;
+    up.ask("snapshot create first secret")?;
+
+    // Neither a rotation nor a failover without the key file disturbs the mount.
+    fs::write(&key_file, format!("1:{old}\n2:{new}\n"))?;
+    until(BACKGROUND_MAX, "the key rotated", || {
+        Ok(up.ask("policy get secret")?.contains("aes-256-gcm, key 2"))
+    })?;
+    fs::remove_file(&key_file)?;
+    served.engine()?.kill(BACKGROUND_MAX)?;
+    write_files(&mount, "resumed", SECRET)?;
+    until(BACKGROUND_MAX, "the status served", || Ok(served.status().is_ok()))?;
+    up.ask("volume clone secret@first copy")?;
+    served.stop()?;
+
+    for (keys, error) in [(format!("1:{old}"), "lacks key 2"), (format!("2:{other}"), "key 2 is not the one")]
+    {
+        fs::write(&key_file, keys)?;
+        refused(up.start().map(|_| String::new()), error)?;
+    }
+    fs::write(&key_file, format!("2:{new}"))?;
+    let copy = up.also_mount("copy")?;
+    fs::create_dir(dir.join("second"))?;
+    up.args.push(format!("--mount=secret={}", dir.join("second").display()));
+    let served = up.start()?;
+    write_files(&mount, "shared", SECRET)?;
+    for (mount, prefix) in
+        [(&copy, "exclusive"), (&dir.join("second"), "resumed"), (&dir.join("second"), "shared")]
+    {
+        has(&mount.join(format!("{prefix}-large")), &large)?;
+        has(&mount.join(format!("{prefix}-small")), SECRET.as_bytes())?;
+    }
+    let backup = dir.join("backup");
+    up.ask(&format!("metadata backup {}", backup.display()))?;
+    served.stop()?;
+    up.fsck()?;
+    ensure!(
+        is_stored(&up.data, PUBLIC)? && is_stored(&backup, PUBLIC)?,
+        "the search does not find plaintext"
+    );
+    for text in [SECRET, &old, &new] {
+        for place in [&up.data, &up.log, &backup] {
+            ensure!(!is_stored(place, text)?, "{text:?} is in {}", place.display());
+        }
+    }
+    Ok(())
+}
