@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 5aa52bcd
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 7cd84029
 ---
 apiVersion: v1
 kind: Namespace
