@@ -187,6 +187,24 @@ cluster:
     intensity: ""
     # Set to true to pause the scrub, and to false to resume it.
     paused: ""
+  # The S3 bucket for cold data and recovery points. It is enabled by `bucket`.
+  objectStore:
+    # The bucket and a prefix that no other cluster uses, for example `s3://backups/holdfast`.
+    bucket: ""
+    # Secret in the release's namespace with the keys `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `recoveryKey`.
+    secretName: ""
+    # URL of the S3 server. If empty, AWS.
+    endpoint: ""
+    # Region of the bucket. If empty, `us-east-1`.
+    region: ""
+    # Put the bucket's name into the host name of `endpoint` instead of the path.
+    virtualHosted: false
+    # Trust the certificates in the Secret's key `ca.crt` instead of the public ones.
+    privateCA: false
+    # The most seconds of changes that a rebuild may lose, from 2 to 3600. If empty, 60.
+    rpoSeconds: ""
+    # Space on each storage node for data that was read from the bucket. If empty, 1Gi.
+    cacheSize: ""
   # The clients. One client serves all mounts on its node.
   client:
     # Space on each node for copies of the large files of read-only clones, for example 50Gi. If empty, nothing is copied.

@@ -7,6 +7,7 @@ use clap::{Parser, Subcommand};
 
 mod admin;
 mod bench;
+mod bucket;
 mod cert;
 mod cluster;
 mod csi;
@@ -27,6 +28,7 @@ mod volume;
 
 pub use admin::{ServerArg, StatusArgs, SyncArgs};
 pub use bench::{BenchArgs, BenchCommitsArgs, BenchFloorArgs};
+pub use bucket::{BucketArgs, BucketWhat, CacheArgs, HeatArgs, RebuildArgs, RecoveryArgs, StoreArgs};
 pub use cert::{CertArgs, CertWhat, RoleArg};
 pub use cluster::{AgentArgs, ClusterArgs, EnrollArgs};
 pub use csi::CsiDriverArgs;
@@ -91,8 +93,18 @@ pub enum Command {
     Node(NodeArgs),
     /// Follow and control the jobs that move data.
     Job(JobArgs),
-    /// Show or change the redundancy of a volume.
+    /// Show or change the storage policy of a volume.
     Policy(PolicyArgs),
+    /// Show how much data of each volume is hot, warm, cold or only in the bucket.
+    Heat(HeatArgs),
+    /// Check the settings of an S3 bucket.
+    Bucket(BucketArgs),
+    /// Rebuild a cluster that has lost all disks and metadata from its bucket.
+    ///
+    /// The command brings back the newest recovery point, with all volumes and snapshots, and takes the bucket over from the old
+    /// cluster. File data stays in the bucket and is read from there. The exit code is 1 if a volume with the tier mirror or s3-only
+    /// lacks data; the directory can be used even then.
+    Rebuild(RebuildArgs),
     /// Control the scrub, which periodically verifies all stored data.
     Scrub(ScrubArgs),
     /// List which nodes have mounted each volume, or evict a mount.

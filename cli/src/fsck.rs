@@ -47,6 +47,8 @@ pub struct Findings {
     pub garbage_fragments: u64,
     /// Their bytes.
     pub garbage_bytes: u64,
+    /// Extents that are only in the bucket, and were not read.
+    pub offloaded_extents: u64,
     /// In a cluster: what this check did not cover, and how to check it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub not_checked: Option<String>,
@@ -103,6 +105,12 @@ fn for_people(findings: &Findings) -> String {
             findings.garbage_fragments,
             ByteSize(findings.garbage_bytes)
         )),
+    }
+    if findings.offloaded_extents > 0 {
+        let extents = crate::text::count(findings.offloaded_extents, "extent");
+        text.push_str(&format!(
+            "not checked: {extents} that only the bucket has; `holdfast rebuild --rehearse` looks for them\n"
+        ));
     }
     text.push_str(&match findings.problems.len() {
         0 => "clean\n".to_string(),
@@ -242,8 +250,10 @@ async fn check_extents(rows: &dyn Rows, groups: &[Group], findings: &mut Finding
         let mut progress = Progress::new("extents");
         let mut live: Vec<ExtentRow> = Vec::new();
         namespace::extents(rows, volume, &mut |row, alive| {
-            if alive {
-                live.push(row);
+            match alive {
+                true if row.is_offloaded() => findings.offloaded_extents += 1,
+                true => live.push(row),
+                false => {}
             }
             true
         })
@@ -252,7 +262,8 @@ async fn check_extents(rows: &dyn Rows, groups: &[Group], findings: &mut Finding
             progress.at(done as u64, live.len() as u64);
             let problems = placement::verify::extent(groups, row).await;
             let group = groups.iter().find(|group| group.id == row.group);
-            if problems.len() > group.map_or(0, |group| group.redundancy().tolerated()) {
+            if row.blob.is_none() && problems.len() > group.map_or(0, |group| group.redundancy().tolerated())
+            {
                 lost.insert(row.id);
             }
             for problem in problems {

@@ -12,6 +12,7 @@
 //! | `disk`, `node`, `job`, `policy`, `scrub`, `server` | the commands that move and verify data; their requests to the server |
 //! | `commits`, `upgrade` | `holdfast bench-commits`; `holdfast client upgrade` |
 //! | `backup`, `restore`, `replicas` | `holdfast metadata`: backup, restore; listing, removal and recovery of replicas |
+//! | `bucket`, `heat`, `rebuild` | the commands of these names; the flags of a bucket as options |
 //! | `fsck`, `dump`, `damage` | offline checks, stored formats as text, lost files by name |
 //! | `check` | the online check for files that cannot be read |
 //! | `output`, `table`, `text`, `progress`, `logging` | standard output, tables, times and escaped names, progress bars, logs |
@@ -22,6 +23,7 @@
 pub mod args;
 pub mod backup;
 pub mod bench;
+pub mod bucket;
 pub mod cert;
 pub mod check;
 mod commits;
@@ -29,6 +31,7 @@ pub mod damage;
 pub mod disk;
 pub mod dump;
 pub mod fsck;
+pub mod heat;
 pub mod job;
 pub mod locks;
 pub mod logging;
@@ -38,6 +41,7 @@ pub mod output;
 pub mod policy;
 pub mod progress;
 pub mod quota;
+pub mod rebuild;
 pub mod replicas;
 pub mod restore;
 pub mod scrub;
@@ -83,6 +87,9 @@ pub fn run() -> ExitCode {
         Command::Node(args) => node::run(&args),
         Command::Job(args) => job::run(&args),
         Command::Policy(args) => policy::run(&args),
+        Command::Heat(args) => heat::run(&args),
+        Command::Bucket(args) => bucket::run(&args.what),
+        Command::Rebuild(args) => rebuild::run(&args),
         Command::Scrub(args) => scrub::run(&args),
         Command::Session(args) => session::run(&args.what),
         Command::Fsck(args) => fsck::run(&args),

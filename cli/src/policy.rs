@@ -44,7 +44,17 @@ pub fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
             PolicyWhat::Unset { volume, path, wait } => {
                 set_path(&server, volume, PathRule { path: path.clone(), ..PathRule::default() }, *wait).await
             }
-            PolicyWhat::Set { volume, path: None, redundancy, compression, dedupe, wait, encryption: _ } => {
+            PolicyWhat::Set {
+                volume,
+                path: None,
+                redundancy,
+                compression,
+                dedupe,
+                tier,
+                cold_redundancy,
+                wait,
+                encryption: _,
+            } => {
                 // The redundancy comes first, because it is the one that the cluster may refuse.
                 let job = match redundancy {
                     Some(redundancy) => {
@@ -71,6 +81,9 @@ pub fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
                         escaped(volume)
                     ))?;
                 }
+                if tier.is_some() || cold_redundancy.is_some() {
+                    set_tier(&server, volume, *tier, cold_redundancy.clone()).await?;
+                }
                 match job {
                     Some((_, Some(job))) => follow(&server, job, *wait).await,
                     Some((redundancy, None)) => {
@@ -92,7 +105,8 @@ pub fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn policy(server: &Server, volume: &str) -> anyhow::Result<Policy> {
+/// The storage policy of a volume.
+pub(crate) async fn policy(server: &Server, volume: &str) -> anyhow::Result<Policy> {
     match server.ask(AdminRequest::Policy { volume: volume.to_string() }).await? {
         AdminAnswer::Policy(policy) => Ok(policy),
         _ => bail!(UNEXPECTED),
@@ -104,6 +118,23 @@ async fn paths(server: &Server, volume: &str) -> anyhow::Result<Vec<PathRule>> {
         AdminAnswer::PathPolicies { rules } => Ok(rules),
         _ => bail!(UNEXPECTED),
     }
+}
+
+async fn set_tier(
+    server: &Server,
+    volume: &str,
+    tier: Option<types::Tier>,
+    cold_redundancy: Option<String>,
+) -> anyhow::Result<()> {
+    let tier = tier.map(|tier| tier.to_string());
+    server.ask(AdminRequest::SetTier { volume: volume.to_string(), tier, cold_redundancy }).await?;
+    let Policy { tier, cold_redundancy, .. } = policy(server, volume).await?;
+    let cold = cold_redundancy.map(|cold| format!(", cold redundancy {cold}")).unwrap_or_default();
+    print_line(format_args!(
+        "{}: tier {tier}{cold}; {} shows where its data is",
+        escaped(volume),
+        server.command("heat")
+    ))
 }
 
 async fn set_path(server: &Server, volume: &str, rule: PathRule, wait: bool) -> anyhow::Result<()> {
@@ -132,7 +163,9 @@ fn path_table(rules: Vec<PathRule>) -> Table {
 /// The jobs that changed the volume's policy, oldest first.
 async fn changes(server: &Server, volume: &str) -> anyhow::Result<Vec<JobReport>> {
     let (mut jobs, _) = server.jobs().await?;
-    jobs.retain(|job| matches!(job.kind, JobKind::Redundancy | JobKind::Reduction) && job.target == volume);
+    jobs.retain(|job| {
+        matches!(job.kind, JobKind::Redundancy | JobKind::Reduction | JobKind::Tier) && job.target == volume
+    });
     Ok(jobs)
 }
 
@@ -142,14 +175,33 @@ async fn get(server: &Server, volume: &str, json: bool) -> anyhow::Result<()> {
     if json {
         return print_json(&Shown { volume, policy, paths, job });
     }
-    let Policy { redundancy, compression, encryption, dedupe, key_version, data_size } = policy;
+    let Policy { redundancy, compression, encryption, dedupe, tier, cold_redundancy, key_version, data_size } =
+        policy;
+    let redundancy = cold_redundancy.map_or(redundancy.clone(), |cold| format!("{redundancy}, cold {cold}"));
     let encryption = key_version.map_or(encryption.clone(), |version| format!("{encryption}, key {version}"));
-    let mut table =
-        Table::new(&["VOLUME", "REDUNDANCY", "COMPRESSION", "DEDUPE", "ENCRYPTION", "DATA", "STORED"]);
+    let mut table = Table::new(&[
+        "VOLUME",
+        "REDUNDANCY",
+        "COMPRESSION",
+        "DEDUPE",
+        "ENCRYPTION",
+        "TIER",
+        "DATA",
+        "STORED",
+    ]);
     let sizes = data_size
         .map(|size| [size.logical_bytes, size.stored_bytes].map(|bytes| types::ByteSize(bytes).to_string()));
     let [data, stored] = sizes.unwrap_or_else(|| ["-".into(), "-".into()]);
-    table.row([volume.to_string(), redundancy, compression, dedupe.to_string(), encryption, data, stored]);
+    table.row([
+        volume.to_string(),
+        redundancy,
+        compression,
+        dedupe.to_string(),
+        encryption,
+        tier,
+        data,
+        stored,
+    ]);
     print(table)?;
     if !paths.is_empty() {
         print(format_args!("\n{}", path_table(paths)))?;

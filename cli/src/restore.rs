@@ -36,6 +36,9 @@ use crate::progress::Progress;
 /// How long data written since the backup stays on the disks: long enough to notice that the wrong backup was restored.
 const KEEP: Duration = Duration::from_secs(24 * 3600);
 
+/// The node of a new directory until `metadata serve` reads the real one from its certificate.
+pub(crate) const NO_NODE: u64 = 0;
+
 /// Restores a backup into a data directory that is not running.
 pub fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let tuning = Tuning::from_env()?;
@@ -144,11 +147,11 @@ async fn restore(dir: &DataDir, file: &Path, head: Head, tuning: &Tuning) -> any
 
 /// The highest session IDs and epoch found on the disks.
 #[derive(Default)]
-struct Seen {
+pub(crate) struct Seen {
     /// The newest session of each volume.
-    sessions: BTreeMap<VolumeId, SessionId>,
+    pub(crate) sessions: BTreeMap<VolumeId, SessionId>,
     /// The highest epoch of any group.
-    epoch: Epoch,
+    pub(crate) epoch: Epoch,
 }
 
 fn survey(agent: &NodeAgent) -> Seen {
@@ -165,7 +168,7 @@ fn survey(agent: &NodeAgent) -> Seen {
 }
 
 /// Advances the restored metadata past the IDs in `seen`, so that none is reused.
-async fn pass_over(service: &Service, seen: Seen, now: Nanos) -> anyhow::Result<()> {
+pub(crate) async fn pass_over(service: &Service, seen: Seen, now: Nanos) -> anyhow::Result<()> {
     let Seen { sessions, epoch } = seen;
     let cannot = "cannot read the time of the last change";
     // The grace period is measured in the metadata's time, which may be ahead of this machine's clock. An empty command
@@ -215,7 +218,7 @@ fn compare(rows: &dyn Rows, agent: &NodeAgent) -> anyhow::Result<Vec<Damaged>> {
     let mut done = 0;
     for volume in &volumes {
         namespace::extents(rows, volume.id, &mut |row, alive| {
-            if alive && is_lost(&row, &groups, agent) {
+            if alive && row.blob.is_none() && is_lost(&row, &groups, agent) {
                 lost.insert(row.id);
             }
             done += 1;

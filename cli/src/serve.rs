@@ -11,12 +11,13 @@ use crate::args::{AgentArgs, ClusterArgs, EnrollArgs, ServeMetadataArgs};
 
 /// Runs a metadata replica until SIGINT or SIGTERM.
 pub fn metadata(args: ServeMetadataArgs) -> anyhow::Result<ExitCode> {
-    metadata::server::run(&metadata_options(args)).map(|()| ExitCode::SUCCESS)
+    metadata::server::run(&metadata_options(args)?).map(|()| ExitCode::SUCCESS)
 }
 
 /// Runs a node agent until SIGINT or SIGTERM.
 pub fn agent(args: AgentArgs) -> anyhow::Result<ExitCode> {
-    let AgentArgs { data, disks, devices, capacity, cluster, listen, advertise, metrics } = args;
+    let AgentArgs { data, disks, devices, capacity, cluster, listen, advertise, metrics, store, cache } =
+        args;
     must_have_no_metadata(&data)?;
     let advertise = advertise.map(|advertised| advertised.address(listen)).transpose()?;
     let listen = cluster.enroll.listening_address(listen);
@@ -31,6 +32,7 @@ pub fn agent(args: AgentArgs) -> anyhow::Result<ExitCode> {
         listen,
         advertise,
         metrics,
+        bucket: crate::bucket::options(&store, None, Some(&cache))?,
     };
     node_agent::server::run(&options).map(|()| ExitCode::SUCCESS)
 }
@@ -44,7 +46,7 @@ pub fn cluster_options(args: &ClusterArgs) -> ClusterOptions {
     }
 }
 
-fn metadata_options(args: ServeMetadataArgs) -> metadata::server::ServerOptions {
+fn metadata_options(args: ServeMetadataArgs) -> anyhow::Result<metadata::server::ServerOptions> {
     let ServeMetadataArgs {
         data,
         listen,
@@ -59,6 +61,8 @@ fn metadata_options(args: ServeMetadataArgs) -> metadata::server::ServerOptions 
         backup_dir,
         backup_minutes,
         backup_keep,
+        store,
+        recovery,
     } = args;
     let listen = enroll.listening_address(listen);
     let metrics = metrics.map(|at| enroll.listening_address(at));
@@ -68,7 +72,7 @@ fn metadata_options(args: ServeMetadataArgs) -> metadata::server::ServerOptions 
         interval: Duration::from_secs(u64::from(backup_minutes) * 60),
         keep: backup_keep.into(),
     });
-    metadata::server::ServerOptions {
+    Ok(metadata::server::ServerOptions {
         data,
         listen,
         replicas,
@@ -80,7 +84,8 @@ fn metadata_options(args: ServeMetadataArgs) -> metadata::server::ServerOptions 
         scrub_days,
         metrics,
         backups,
-    }
+        bucket: crate::bucket::options(&store, Some(&recovery), None)?,
+    })
 }
 
 /// The parser accepts `--enroll` and `--proof` only together.
@@ -112,6 +117,7 @@ mod tests {
         let options = |more: [&str; 2]| {
             let words = ["serve", "--data=/d", "--listen=0.0.0.0:1", "--certs=/c"];
             metadata_options(ServeMetadataArgs::try_parse_from(words.iter().chain(&more)).expect("arguments"))
+                .expect("options")
         };
         let by_index = options(["--replicas=a:7,b:7,c:7", "--replica=1"]);
         assert_eq!(by_index.replicas, ["a:7", "b:7", "c:7"]);
@@ -125,7 +131,8 @@ mod tests {
         let bound = |flags: &str| {
             let words = format!("serve --data=/d --certs=/c --metrics=0.0.0.0:2 {flags}");
             let options =
-                metadata_options(ServeMetadataArgs::try_parse_from(words.split(' ')).expect("arguments"));
+                metadata_options(ServeMetadataArgs::try_parse_from(words.split(' ')).expect("arguments"))
+                    .expect("options");
             format!("{} {}", options.listen, options.metrics.expect("an address"))
         };
         assert_eq!(bound("--listen=0.0.0.0:1"), "0.0.0.0:1 0.0.0.0:2");

@@ -221,6 +221,7 @@ fn for_people(report: &Report) -> String {
         )
     }));
     text.extend(report.metadata.as_ref().map(|metadata| kept_text(&metadata.snapshots)));
+    text.extend(report.bucket.as_ref().map(crate::bucket::status_text));
     if let Some(certificate) = &report.certificate {
         // Warnings are part of `why`.
         if certificate.warnings.is_empty() {

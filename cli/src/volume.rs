@@ -30,6 +30,8 @@ pub fn run(args: &VolumeArgs) -> anyhow::Result<ExitCode> {
                 compression,
                 encryption,
                 dedupe,
+                tier,
+                cold_redundancy,
                 consistency,
                 json,
             } => {
@@ -40,6 +42,8 @@ pub fn run(args: &VolumeArgs) -> anyhow::Result<ExitCode> {
                     compression,
                     encryption,
                     dedupe,
+                    tier: *tier,
+                    cold_redundancy: *cold_redundancy,
                     ..Default::default()
                 };
                 let options =

@@ -7,6 +7,7 @@ use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 use tooling::tree;
 
+mod bucket;
 mod commits;
 mod default_shape;
 mod network;
@@ -72,6 +73,10 @@ pub struct Args {
     #[arg(long, conflicts_with_all = ["commits", "network", "default_shape", "shared", "snapshots", "only"])]
     pub policies: bool,
 
+    /// Measure uploads to and reads from an S3 server instead. Needs Go and curl.
+    #[arg(long, conflicts_with_all = ["commits", "network", "default_shape", "shared", "snapshots", "policies", "only"])]
+    pub bucket: bool,
+
     /// With --shared, measure only this table. May be repeated.
     #[arg(long, requires = "shared")]
     pub group: Vec<shared::Group>,
@@ -80,8 +85,8 @@ pub struct Args {
     #[arg(long, value_name = "FILE", requires = "shared")]
     pub old_binary: Option<PathBuf>,
 
-    /// With --shared, the `juicefs` binary to compare with. Needs redis-server.
-    #[arg(long, value_name = "FILE", requires = "shared")]
+    /// With --shared or --bucket, the `juicefs` binary to compare with. Needs redis-server.
+    #[arg(long, value_name = "FILE")]
     pub juicefs: Option<PathBuf>,
 }
 
@@ -107,6 +112,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     }
     if args.shared {
         return shared::run(&dir, args);
+    }
+    if args.bucket {
+        return tell(args, "bucket", &bucket::run(&dir, args.rounds.into(), args.juicefs.as_deref())?);
     }
     if args.policies {
         return tell(args, "policies", &policies::run(&dir, args.rounds.into())?);

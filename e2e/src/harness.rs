@@ -6,6 +6,7 @@
 //! | `cluster` | several nodes on this machine, with fault injection: kill, freeze, partition, power cut |
 //! | `machines`, `installation` | simulated machines with the paths and addresses of real ones; Holdfast installed on them |
 //! | `probe` | a child process that keeps files open and mapped, and makes system calls on request |
+//! | `s3` | an S3 endpoint with fault injection |
 //! | `scratch` | directories for the files of tests |
 //! | `wait`, `watchdog` | conditions with a deadline; the deadline of a whole suite |
 
@@ -13,6 +14,7 @@ pub mod cluster;
 pub mod installation;
 pub mod machines;
 pub mod probe;
+pub mod s3;
 pub mod scratch;
 pub mod served;
 pub mod wait;

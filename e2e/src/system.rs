@@ -3,6 +3,7 @@
 pub mod backup;
 pub mod bad_input;
 pub mod bench;
+pub mod bucket;
 pub mod coherence;
 pub mod crash;
 mod filesystem;

@@ -2,6 +2,7 @@
 
 mod admin;
 mod admission;
+mod bucket;
 mod estimate;
 mod leases;
 mod level;
@@ -43,6 +44,8 @@ pub struct Backend {
     /// Scheduled snapshots and the trash.
     snapshots: Keeper,
     meter: Arc<Meter>,
+    /// The keeper of the bucket, if there is one.
+    bucket: Option<::bucket::Keeper>,
     /// The leases of shared mounts, once mounts are served.
     leases: OnceLock<Arc<LeaseServer>>,
     /// One backup at a time: each keeps tables of its moment on the disk.
@@ -74,6 +77,7 @@ impl Backend {
             scrub,
             snapshots: Keeper::default(),
             meter: Arc::default(),
+            bucket: None,
             leases: OnceLock::new(),
             backups: Arc::new(Semaphore::new(1)),
         }
@@ -88,6 +92,7 @@ impl Backend {
 
     /// Stops everything in order. All that was accepted is stored before.
     pub async fn stop(self) -> anyhow::Result<()> {
+        drop(self.bucket);
         self.snapshots.stop();
         self.meter.stop();
         self.background.stop().await;

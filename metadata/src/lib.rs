@@ -8,7 +8,7 @@
 //! | module | has |
 //! |---|---|
 //! | `server` | the metadata process: startup, its RPC and HTTP handlers, and what runs only on the leader, such as raising the feature level |
-//! | `backend` | the service together with the placement driver, repair and scrub; their part of the status document |
+//! | `backend` | the service together with the placement driver, repair, scrub and the keeper of the bucket; their part of the status document |
 //! | `service`, `running` | commands, linearizable reads; the thread of the partition with its background tasks |
 //! | `replica` | one of several replicas: leadership and its transfer |
 //! | `served` | the server for other processes: authorization by role, deduplication of retried commands |
@@ -59,7 +59,7 @@ pub use meta_raft::{
 pub use offline::{LogRecord, LogReport, Offline, OfflineError};
 pub use recover::{RecoverError, recover};
 pub use replica::Replica;
-pub use restore::{RestoreError, Restored};
+pub use restore::{Amend, RestoreError, Restored};
 pub use scheduled::BackupSchedule;
 pub use served::{Caller, Role, Served};
 pub use service::Service;

@@ -13,6 +13,9 @@ use crate::Service;
 /// that was converted from one machine still lists its disks.
 const REPLICA: &str = "replica";
 
+/// Exists in a directory that `holdfast rebuild` has made.
+const REBUILT: &str = "rebuilt";
+
 /// Files that `holdfast up` leaves in its directory, and an agent does not.
 const TRACES_OF_UP: [&str; 2] = ["holder.sock.lock", "scrub.json"];
 
@@ -44,7 +47,21 @@ pub fn of(data: &Path, identity: &Identity) -> Owner {
 
 /// Durably records that the directory belongs to a replica.
 pub fn mark_replica(data: &Path) -> anyhow::Result<()> {
-    let path = data.join(REPLICA);
+    mark(data, REPLICA)
+}
+
+/// Durably records that the directory was rebuilt from a bucket.
+pub fn mark_rebuilt(data: &Path) -> anyhow::Result<()> {
+    mark(data, REBUILT)
+}
+
+/// Whether the directory was rebuilt from a bucket, and neither `up` nor `metadata serve` has used it yet.
+pub fn is_newly_rebuilt(data: &Path, identity: &Identity) -> bool {
+    identity.disks.is_empty() && data.join(REBUILT).exists() && !data.join(REPLICA).exists()
+}
+
+fn mark(data: &Path, name: &str) -> anyhow::Result<()> {
+    let path = data.join(name);
     if path.exists() {
         return Ok(());
     }

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use meta_raft::{Applied, Executor, JournalLog, LogError, LsmRows, RowStore, RowsOpenError, SyncError};
-use namespace::{Batch, NAMESPACE_TABLE, RowsError, Write};
+use namespace::{Batch, NAMESPACE_TABLE, Rows, RowsError, RowsMut, Write};
 use types::Nanos;
 
 use crate::backup::{ReadError, Reader};
@@ -80,6 +80,38 @@ pub struct Restored {
     path: PathBuf,
 }
 
+/// Changes the rows of a backup before they are used.
+pub type Amend<'a> = &'a mut dyn FnMut(&mut dyn RowsMut) -> Result<(), RowsError>;
+
+/// Rows that belong to no Raft group yet.
+struct NewRows(LsmRows);
+
+impl Rows for NewRows {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
+        self.0.view().get(key)
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        backward: bool,
+        each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), RowsError> {
+        self.0.view().scan(from, to, backward, each)
+    }
+}
+
+impl RowsMut for NewRows {
+    fn write(&mut self, batch: Batch) -> Result<(), RowsError> {
+        self.0.commit(batch, Applied::default())?;
+        if self.0.unsynced_bytes() >= UNSYNCED {
+            self.0.sync().map_err(|error| RowsError(error.to_string()))?;
+        }
+        Ok(())
+    }
+}
+
 fn failed(path: &Path) -> impl FnOnce(io::Error) -> RestoreError + use<> {
     let path = path.to_path_buf();
     |source| RestoreError::Io { path, source }
@@ -94,7 +126,7 @@ impl Restored {
         backup: Reader<R>,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Restored, RestoreError> {
-        Restored::build_at(data, options, backup, None, progress)
+        Restored::build_at(data, options, backup, None, &mut |_| Ok(()), progress)
     }
 
     /// Like [`Restored::build`], for a cluster, whose disks cannot tell which IDs are in use: see
@@ -105,7 +137,18 @@ impl Restored {
         backup: Reader<R>,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Restored, RestoreError> {
-        Restored::build_at(data, options, backup, Some(options.clock.now()), progress)
+        Restored::build_amended(data, options, backup, &mut |_| Ok(()), progress)
+    }
+
+    /// Like [`Restored::build_for_cluster`], and lets `amend` change the rows of the backup first.
+    pub fn build_amended<R: Read>(
+        data: &Path,
+        options: &Options,
+        backup: Reader<R>,
+        amend: Amend<'_>,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Restored, RestoreError> {
+        Restored::build_at(data, options, backup, Some(options.clock.now()), amend, progress)
     }
 
     fn build_at<R: Read>(
@@ -113,6 +156,7 @@ impl Restored {
         options: &Options,
         mut backup: Reader<R>,
         skip_to: Option<Nanos>,
+        amend: Amend<'_>,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Restored, RestoreError> {
         let path = data.join(UNFINISHED);
@@ -124,20 +168,19 @@ impl Restored {
         Folder::create(&path, options, true)?;
         let folder = Folder::of(&path);
         let (disk, shape, id) = folder.open_log(options.backend)?;
-        let rows = LsmRows::open(&folder.rows(), shape.uuid)?;
-        folder.guard_level(&disk, &rows)?;
+        let mut rows = NewRows(LsmRows::open(&folder.rows(), shape.uuid)?);
+        folder.guard_level(&disk, &rows.0)?;
         let position = backup.head().position;
         while let Some(chunk) = backup.chunk()? {
             if let Some((key, _)) = chunk.iter().find(|(key, _)| key.first() != Some(&NAMESPACE_TABLE)) {
                 return Err(RestoreError::Table { table: key.first().copied().unwrap_or(0) });
             }
             let batch: Batch = chunk.into_iter().map(|(key, value)| (key, Write::Put(value))).collect();
-            rows.commit(batch, Applied::default())?;
-            if rows.unsynced_bytes() >= UNSYNCED {
-                rows.sync()?;
-            }
+            rows.write(batch)?;
             progress(backup.totals().bytes);
         }
+        amend(&mut rows)?;
+        let NewRows(rows) = rows;
         let skipped = match skip_to {
             Some(now) => namespace::skip_used_numbers(&rows.view(), now)?.ok_or(RestoreError::Clock)?,
             None => Batch::new(),

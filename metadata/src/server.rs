@@ -71,6 +71,8 @@ pub struct ServerOptions {
     pub metrics: Option<SocketAddr>,
     /// Where and when to write backups.
     pub backups: Option<BackupSchedule>,
+    /// The bucket for file data and recovery points.
+    pub bucket: Option<bucket::Options>,
 }
 
 /// Serves until SIGINT or SIGTERM.
@@ -108,6 +110,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         clock,
         tuning,
         scrub_days: options.scrub_days,
+        bucket: options.bucket.clone(),
         since: began,
         refusals,
         volume_handler: Arc::clone(&volume_handler),

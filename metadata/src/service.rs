@@ -88,6 +88,11 @@ impl Service {
         }
     }
 
+    /// Shows `observer` each batch of rows from now on.
+    pub(crate) fn observe(&self, observer: meta_raft::Observer) {
+        self.running.rows.observe(observer);
+    }
+
     /// Whether it answers; it does from the moment it was opened until it stops.
     pub fn is_ready(&self) -> bool {
         !self.leading.is_over()

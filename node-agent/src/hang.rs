@@ -140,6 +140,14 @@ impl<S: FragmentStore> FragmentStore for Watched<S> {
         self.ask(|store| store.read(id, range))
     }
 
+    fn note_read(&self, id: FragmentId) {
+        self.store.note_read(id);
+    }
+
+    fn temperatures(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<heat::Temperature>, ListError>> {
+        self.ask(|store| store.temperatures(ids))
+    }
+
     fn check(&self, id: FragmentId) -> StoreFuture<Result<Checked, ReadError>> {
         self.ask(|store| store.check(id))
     }

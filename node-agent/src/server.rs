@@ -57,6 +57,8 @@ pub struct ServerOptions {
     pub advertise: Option<SocketAddr>,
     /// The address of `/metrics`, `/healthz` and `/readyz`.
     pub metrics: Option<SocketAddr>,
+    /// The bucket to which this agent is a gateway.
+    pub bucket: Option<bucket::Options>,
 }
 
 /// Serves until SIGINT or SIGTERM.
@@ -92,6 +94,9 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let who = Arc::clone(member.credentials());
     let stores =
         AgentServer::new(agent.stores(), Arc::clone(&who), Limits::default(), move |why| counted.count(why));
+    if let Some(bucket) = &options.bucket {
+        stores.set_gateway(bucket.gateway(dir.identity().cluster, dir.path(), Arc::clone(&clock)));
+    }
     let serving = tokio::spawn(rpc::serve(listener, who, Limits::default(), stores.clone()));
     let announcing = tokio::spawn(announce(
         Arc::clone(member.metadata()),

@@ -111,12 +111,16 @@ nodeSelector:
 {{- /* An empty list means no tolerations, while an omitted field selects the operator's default. */}}
 tolerations:
   {{- toYaml $value | nindent 2 }}
-{{- else if has $key (list "replicas" "intervalMinutes" "keep" "periodDays") }}
+{{- else if has $key (list "replicas" "intervalMinutes" "keep" "periodDays" "rpoSeconds") }}
 {{- with $value }}
 {{ $key }}: {{ int . }}
 {{- end }}
 {{- else if and (eq $key "paused") (kindIs "bool" $value) }}
 paused: {{ $value }}
+{{- else if has $key (list "virtualHosted" "privateCA") }}
+{{- if $value }}
+{{ $key }}: true
+{{- end }}
 {{- else if and (eq $key "priorityClassName") (kindIs "string" $value) }}
 priorityClassName: {{ $value | quote }}
 {{- else if kindIs "map" $value }}

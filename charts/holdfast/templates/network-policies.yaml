@@ -41,6 +41,10 @@ spec:
   egress:
     # Allow all egress, because no pod selector can match the API server.
     - {}
+  {{- else if and ($.Values.cluster.objectStore).bucket (has $part.component (list "metadata" "agent")) }}
+  egress:
+    # Allow all egress, because no pod selector can match the S3 server.
+    - {}
   {{- else if eq $part.component "csi" }}
   egress: []
   {{- else }}

@@ -103,4 +103,12 @@ pub struct AgentArgs {
     /// Serve /metrics, /healthz and /readyz on this address, for example 127.0.0.1:7490.
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub metrics: Option<SocketAddr>,
+
+    /// The bucket.
+    #[command(flatten)]
+    pub store: super::StoreArgs,
+
+    /// Its cache.
+    #[command(flatten)]
+    pub cache: super::CacheArgs,
 }

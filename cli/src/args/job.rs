@@ -5,7 +5,7 @@ use status::scrub::{ScrubIntensity, ScrubWindow};
 use types::{ByteSize, spelling};
 
 use super::ServerArg;
-use super::parse::{boolean, compression, days_up_to};
+use super::parse::{boolean, cold_redundancy, compression, days_up_to, tier};
 
 /// Arguments of `job`.
 #[derive(Parser, Debug)]
@@ -141,6 +141,16 @@ pub enum PolicyWhat {
         /// Whether new data is deduplicated: true or false.
         #[arg(long, value_name = "BOOL", value_parser = boolean, group = "policy")]
         dedupe: Option<bool>,
+
+        /// Which data goes to the bucket: local (none), tier (cold data), mirror (a copy of all) or s3-only (all).
+        ///
+        /// Existing data follows in the background, as `holdfast heat` shows.
+        #[arg(long, value_name = "TIER", value_parser = tier, group = "policy", conflicts_with = "path")]
+        tier: Option<types::Tier>,
+
+        /// Redundancy of cold data that stays on the disks, such as ec:4+2, or `none`.
+        #[arg(long, value_name = "SCHEME", value_parser = cold_redundancy, group = "policy", conflicts_with = "path")]
+        cold_redundancy: Option<String>,
 
         /// Always refused, with the reason.
         #[arg(long, hide = true, value_parser = |_: &str| Err::<String, _>(FIXED_ENCRYPTION), group = "policy")]

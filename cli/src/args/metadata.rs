@@ -82,6 +82,7 @@ pub enum MetadataWhat {
 
 /// Arguments of `metadata serve`.
 #[derive(Parser, Debug)]
+#[command(mut_arg("bucket", |arg| arg.requires("recovery_key")))]
 pub struct ServeMetadataArgs {
     /// Data directory of this replica; created if missing.
     ///
@@ -143,6 +144,14 @@ pub struct ServeMetadataArgs {
     /// Keep the newest N scheduled backups (1 to 1000).
     #[arg(long, value_name = "N", default_value_t = 24, requires = "backup_dir", value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub backup_keep: u16,
+
+    /// The bucket.
+    #[command(flatten)]
+    pub store: super::StoreArgs,
+
+    /// Its recovery points.
+    #[command(flatten)]
+    pub recovery: super::RecoveryArgs,
 }
 
 /// Arguments of `metadata backup`.

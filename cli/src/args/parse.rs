@@ -16,6 +16,16 @@ pub(super) fn encryption(text: &str) -> Result<types::Encryption, String> {
     types::Encryption::parse(text).ok_or_else(|| format!("expected {}", types::Encryption::CHOICES))
 }
 
+pub(super) fn tier(text: &str) -> Result<types::Tier, String> {
+    types::Tier::parse(text).ok_or_else(|| format!("expected {}", types::Tier::CHOICES))
+}
+
+/// A redundancy or `none`, as text.
+pub(super) fn cold_redundancy(text: &str) -> Result<String, String> {
+    let checked = types::VolumeOptions::default().set(types::VolumeOptions::COLD_REDUNDANCY, text);
+    checked.map(|()| text.to_owned()).map_err(|error| error.to_string())
+}
+
 pub(super) fn boolean(text: &str) -> Result<bool, String> {
     spelling::boolean(text).ok_or("expected true or false".to_string())
 }

@@ -19,6 +19,7 @@ use super::parse::{address, copies, days_up_to};
 // A standalone process needs neither flag; a cluster client needs both.
 #[command(mut_arg("metadata", |arg| arg.required(false).requires("certs")))]
 #[command(mut_arg("certs", |arg| arg.required(false).requires("metadata")))]
+#[command(mut_arg("bucket", |arg| arg.conflicts_with("metadata").requires("recovery_key")))]
 pub struct UpArgs {
     /// Data directory; created if missing, but its parent must exist.
     #[arg(long, value_name = "DIR")]
@@ -132,6 +133,18 @@ pub struct UpArgs {
     /// Serve /metrics, /healthz and /readyz on this address, for example 127.0.0.1:7490.
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub metrics: Option<SocketAddr>,
+
+    /// The bucket.
+    #[command(flatten)]
+    pub store: super::StoreArgs,
+
+    /// Its recovery points.
+    #[command(flatten)]
+    pub recovery: super::RecoveryArgs,
+
+    /// Its cache.
+    #[command(flatten)]
+    pub cache: super::CacheArgs,
 }
 
 impl UpArgs {

@@ -3,7 +3,7 @@
 use clap::{Parser, Subcommand};
 use types::{ByteSize, Consistency, spelling};
 
-use super::parse::{compression, encryption};
+use super::parse::{compression, encryption, tier};
 use super::{ServerArg, SnapshotName};
 
 /// Arguments of `volume`.
@@ -64,6 +64,16 @@ pub enum VolumeWhat {
         /// Store equal data only once.
         #[arg(long)]
         dedupe: bool,
+
+        /// Which data goes to the bucket: local (none), tier (cold data), mirror (a copy of all) or s3-only (all).
+        ///
+        /// With tier and s3-only, the size `max` is 1PiB.
+        #[arg(long, value_name = "TIER", value_parser = tier, default_value = "local")]
+        tier: types::Tier,
+
+        /// Redundancy of cold data that stays on the disks, such as ec:4+2 [default: that of all data].
+        #[arg(long, value_name = "SCHEME")]
+        cold_redundancy: Option<types::Redundancy>,
 
         /// Consistency mode of the volume's shared mounts: strict, cached, close-to-open or uncached.
         ///

@@ -16,14 +16,11 @@ use daemon::tuning::Tuning;
 use metadata::{Options, Reader, Restored, Service, owner};
 use uuid::Uuid;
 
-use super::{KEEP, Seen, must_be_of_cluster, pass_over};
+use super::{KEEP, NO_NODE, Seen, must_be_of_cluster, pass_over};
 use crate::args::RestoreArgs;
 use crate::backup::{STANDARD_STREAM, verify};
 use crate::output::{note, write};
 use crate::progress::Progress;
-
-/// The node of a new directory until `metadata serve` reads the real one from its certificate.
-const NO_NODE: u64 = 0;
 
 /// Restores into the directory of a stopped replica, or into a missing or empty one.
 pub(super) fn run(args: &RestoreArgs, tuning: &Tuning) -> anyhow::Result<ExitCode> {

@@ -142,6 +142,7 @@ impl Parts {
         }
         match self.backend {
             Some(backend) => {
+                backend.make_last_point().await;
                 let driver = Arc::clone(&backend.driver);
                 let stopped = backend.stop().await;
                 let closed = close_disks(&driver, self.agent).await;
@@ -158,6 +159,7 @@ impl Start<'_> {
         let Start { args, tuning, link, began, .. } = self;
         let (clock, dir) = (Arc::clone(&self.clock), &mut self.dir);
         let Disks { copies, plans, named } = validate::disks(args, Some(dir))?;
+        let bucket = crate::bucket::options(&args.store, Some(&args.recovery), Some(&args.cache))?;
         let is_new = dir.identity().state == SetupState::Creating;
         if is_new {
             dir.clear_unfinished()?;
@@ -208,7 +210,8 @@ impl Start<'_> {
             &clock,
             args.scrub_days.unwrap_or(SCRUB_DAYS),
             &tuning,
-        );
+        )
+        .with_bucket(bucket.as_ref(), true, dir, &clock, &tuning);
         let service = backend.lease_to_mounts(backend.service_for_mounts().await?);
         for mount in args.mounts.iter().filter(|_| !goes_on) {
             FixedSizes::of(dir.path()).follow_disks(service.as_ref(), &mount.volume, copies).await?;

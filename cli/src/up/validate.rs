@@ -91,7 +91,8 @@ pub fn disks(args: &UpArgs, dir: Option<&DataDir>) -> anyhow::Result<Disks> {
         redundancy: args.redundancy,
         allow_missing: args.allow_missing_disks,
     };
-    let whole = dir.filter(|dir| dir.identity().state == SetupState::Ready);
+    let is_rebuilt = |dir: &DataDir| metadata::owner::is_newly_rebuilt(dir.path(), dir.identity());
+    let whole = dir.filter(|dir| dir.identity().state == SetupState::Ready && !is_rebuilt(dir));
     let plans = match whole {
         Some(dir) => {
             if metadata::Service::was_cut_off(dir.path()) {

@@ -10,12 +10,14 @@
 //! | `compress` | LZ4 and Zstandard for one frame |
 //! | `volume_key` | a volume's key, and what is derived from it |
 //! | `master_keys` | the user's keys, which protect those of volumes |
+//! | `recovery_key` | the key of the metadata in the bucket |
 
 mod compress;
 mod decode;
 mod encode;
 mod frames;
 mod master_keys;
+mod recovery_key;
 #[cfg(test)]
 mod tests;
 mod volume_key;
@@ -24,4 +26,5 @@ pub use decode::{DecodeError, decode};
 pub use encode::{Encoded, encode};
 pub use frames::{FRAME, Frames};
 pub use master_keys::{KeyError, MasterKeys, version_of};
+pub use recovery_key::RecoveryKey;
 pub use volume_key::{VolumeKey, fingerprint};

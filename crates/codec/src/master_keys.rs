@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 use crate::volume_key::{VolumeKey, derive, nonce, random};
 
 /// A master key is not stretched, so it must be too long to guess.
-const KEY_MIN: usize = 32;
+pub(crate) const KEY_MIN: usize = 32;
 
 /// The first byte of a wrapped key. The master key's version, a salt, and the sealed volume key follow.
 const FORMAT: u8 = 1;

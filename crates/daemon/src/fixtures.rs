@@ -66,6 +66,7 @@ pub fn blank_report() -> Report {
         disks: Vec::new(),
         scrub: Some(ScrubReport::default()),
         placement: None,
+        bucket: None,
         metadata: Some(metadata),
         memory: None,
         certificate: Some(CertificateReport {

@@ -2,6 +2,7 @@
 //!
 //! Names are `holdfast_<part>_<what>_<unit>`; docs/reference/metrics.md lists them, and a test compares it with a scrape.
 
+mod bucket;
 mod data_size;
 mod leases;
 mod placement;
@@ -366,6 +367,7 @@ fn counters(registry: &mut Registry, report: &Report) {
     leases::register(registry, report);
     snapshots::register(registry, report);
     data_size::register(registry, report);
+    report.bucket.iter().for_each(|report| bucket::register(registry, report));
     let mut counter =
         |name: &str, help: &str, unit: Option<Unit>, label: &str, counts: Vec<(String, u64)>| {
             let family = Family::<Labels, Counter>::default();

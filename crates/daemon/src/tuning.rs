@@ -37,6 +37,8 @@ pub struct Tuning {
     pub intent_rate: Option<u64>,
     /// Milliseconds after which an upgraded machine raises its feature level.
     pub rollback_ms: Option<u64>,
+    /// Milliseconds for which a dead object stays in the bucket.
+    pub bucket_grace_ms: Option<u64>,
 }
 
 impl Tuning {
@@ -83,6 +85,7 @@ impl Tuning {
                 "away_ms" => &mut tuning.away_ms,
                 "intent_rate" => &mut tuning.intent_rate,
                 "rollback_ms" => &mut tuning.rollback_ms,
+                "bucket_grace_ms" => &mut tuning.bucket_grace_ms,
                 _ => bail!("unknown key {key}"),
             };
             *field = Some(value);

@@ -106,6 +106,14 @@ pub enum ReadExtentError {
         /// Which extent.
         extent: ExtentId,
     },
+    /// It is in the bucket, which does not serve it.
+    #[error("cannot read extent {extent} from the bucket: {why}")]
+    Bucket {
+        /// Which extent.
+        extent: ExtentId,
+        /// Why.
+        why: store::BucketError,
+    },
     /// No slot could be read because of its disk.
     #[error("cannot read extent {extent}")]
     Io {
@@ -207,6 +215,16 @@ impl Extents {
         self.options.borrow().is_encrypted()
     }
 
+    /// Whether the volume's data leaves the disks for the bucket.
+    pub fn offloads(&self) -> bool {
+        self.options.borrow().tier.offloads()
+    }
+
+    /// Whether uploads to the bucket will make room on the disks.
+    pub fn is_offloading(&self) -> bool {
+        self.placement.is_offloading()
+    }
+
     /// What the volume's options say about its path policies.
     pub fn paths(&self) -> PathSummary {
         self.options.borrow().paths.clone()
@@ -272,6 +290,7 @@ impl Extents {
             plain_len: len as u32,
             stored_len: stored_len as u32,
             content_crc,
+            blob: None,
         };
         let mut sealing = Sealing { row, copy: (stored, block_crcs), shards: None, in_flight };
         loop {

@@ -9,9 +9,11 @@
 //! | `extents`, `counters`, `pieces` | sealing, reading and discarding extents; their IDs; short extents for fragmented disks |
 //! | `placement` | placement groups, and the interface to the placement driver |
 //! | `targets`, `packing` | which groups take new extents; how to spread data over them, and how much fits |
+//! | `bucket` | reads of extents that are in the bucket |
 //! | `sharing` | how clients share the free space |
 //! | [`memory`] | a store and a placement for tests |
 
+mod bucket;
 mod counters;
 mod extents;
 pub mod memory;
@@ -21,6 +23,7 @@ mod placement;
 mod sharing;
 mod targets;
 
+pub use bucket::{checksummed, read_from_bucket};
 pub use codec::VolumeKey;
 pub use extents::{CurrentRow, Extents, ReadExtentError, SealError};
 pub use packing::capacity;

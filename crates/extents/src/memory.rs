@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use checksum::{block_crcs, content_crc};
 use device::{IoBuf, IoError, IoVec};
+use heat::Temperature;
 use store::{
     Checked, DeleteError, DiskId, FragmentInfo, FragmentStore, GroupUsage, ListError, Put, PutAck, PutError,
     ReadError, Space, StoreFuture, Verified,
@@ -43,6 +44,8 @@ struct State {
     measurements: usize,
     fragments: BTreeMap<FragmentId, Fragment>,
     epochs: BTreeMap<GroupId, Epoch>,
+    /// That of all fragments.
+    temperature: Temperature,
 }
 
 #[derive(Clone, Debug)]
@@ -65,6 +68,11 @@ impl MemoryStore {
         MemoryStore::growing(capacity, capacity)
     }
 
+    /// Gives all fragments this temperature.
+    pub fn set_temperature(&self, temperature: Temperature) {
+        self.state().temperature = temperature;
+    }
+
     /// The same, which grows by itself up to `total` bytes.
     pub fn growing(capacity: u64, total: u64) -> MemoryStore {
         let (fragments, epochs) = (BTreeMap::new(), BTreeMap::new());
@@ -73,6 +81,7 @@ impl MemoryStore {
                 capacity,
                 total,
                 left: total - capacity,
+                temperature: Temperature::Warm,
                 used: 0,
                 broken: false,
                 hung: false,
@@ -240,6 +249,10 @@ impl FragmentStore for MemoryStore {
             let (stored_len, content_crc) = (fragment.stored.len() as u32, fragment.content_crc);
             state.read(id, 0..stored_len).map(|_| Checked { stored_len, content_crc })
         })
+    }
+
+    fn temperatures(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<Temperature>, ListError>> {
+        Box::pin(std::future::ready(Ok(vec![self.state().temperature; ids.len()])))
     }
 
     fn have(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<bool>, ListError>> {

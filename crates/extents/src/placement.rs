@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use namespace::{ExtentRow, GroupRow, GroupSlot, SlotState};
-use store::{DiskId, FragmentStore, StoreFuture};
+use store::{DiskId, FragmentStore, Gateway, StoreFuture};
 use types::{Epoch, ExtentId, FragmentId, FragmentKind, GroupId, LayoutId, Redundancy};
 
 use crate::sharing::Sharing;
@@ -126,6 +126,16 @@ pub trait Placement: Send + Sync + 'static {
     /// What the metadata service supports at the moment.
     fn metadata_features(&self) -> MetadataFeatures {
         MetadataFeatures::default()
+    }
+
+    /// The ways to the bucket that work now, each under a disk of its node; `None` if there will be none.
+    fn gateways(&self) -> Option<Vec<(DiskId, Arc<dyn Gateway>)>> {
+        None
+    }
+
+    /// Whether uploads to the bucket will make room on the disks.
+    fn is_offloading(&self) -> bool {
+        false
     }
 
     /// The other clients of the disks.

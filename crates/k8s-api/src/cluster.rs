@@ -70,6 +70,10 @@ pub struct ClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scrub: Option<Scrub>,
 
+    /// The S3 bucket for cold data and recovery points. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub object_store: Option<crate::ObjectStore>,
+
     /// Settings of the clients. One client serves all mounts on its node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<Client>,

@@ -6,7 +6,7 @@
 //! | module | has |
 //! |---|---|
 //! | `cluster`, `volume`, `snapshot` | the resources |
-//! | `backup`, `maintenance` | parts of a `Cluster`: scheduled backups; drains, jobs and the scrub |
+//! | `backup`, `maintenance`, `object_store` | parts of a `Cluster`: scheduled backups; drains, jobs and the scrub; the bucket |
 //! | `condition`, `resources`, `toleration` | Kubernetes' own types: conditions, quantities and tolerations |
 //! | `spelling` | other spellings of redundancies and sizes |
 
@@ -14,6 +14,7 @@ mod backup;
 mod cluster;
 mod condition;
 mod maintenance;
+mod object_store;
 mod resources;
 mod snapshot;
 mod spelling;
@@ -26,6 +27,7 @@ pub use cluster::{
 };
 pub use condition::{Condition, set_condition};
 pub use maintenance::{DiskDrainStatus, DrainStatus, JobStatus, Scrub};
+pub use object_store::ObjectStore;
 pub use resources::{Quantity, Resources};
 pub use snapshot::{Snapshot, SnapshotMember, SnapshotPhase, SnapshotSpec, SnapshotStatus};
 pub use toleration::Toleration;

@@ -72,6 +72,20 @@ pub struct VolumeSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dedupe: Option<bool>,
 
+    /// Which data goes to the Cluster's bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all).
+    /// Default: `local`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32), regex(pattern = "(?i)^ *(local|tier|mirror|s3-only) *$"))]
+    pub tier: Option<String>,
+
+    /// Redundancy of cold data that stays on the disks, such as `ec:4+2`, or `none`. Default: that of all data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(
+        length(max = 32),
+        regex(pattern = "(?i)^ *(none|replicas? *[:=-]? *[1-8]|ec *[:=-]? *[0-9]{1,2} *[+] *[1-7]) *$")
+    )]
+    pub cold_redundancy: Option<String>,
+
     /// Encryption of file data: `none` or `aes-256-gcm`. The PersistentVolume must name a Secret with the key. Immutable.
     /// Default: `none`, or that of the source of a clone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -153,6 +167,8 @@ impl VolumeSpec {
             consistency: options.get(VolumeOptions::CONSISTENCY),
             compression: options.get(VolumeOptions::COMPRESSION),
             dedupe: options.dedupe.then_some(true),
+            tier: options.get(VolumeOptions::TIER),
+            cold_redundancy: options.get(VolumeOptions::COLD_REDUNDANCY),
             encryption: options.get(VolumeOptions::ENCRYPTION),
             read_only: options.is_read_only,
             ..VolumeSpec::default()
@@ -166,6 +182,8 @@ impl VolumeSpec {
             (VolumeOptions::CONSISTENCY, &self.consistency),
             (VolumeOptions::COMPRESSION, &self.compression),
             (VolumeOptions::ENCRYPTION, &self.encryption),
+            (VolumeOptions::TIER, &self.tier),
+            (VolumeOptions::COLD_REDUNDANCY, &self.cold_redundancy),
         ];
         let mut options = VolumeOptions {
             is_read_only: self.read_only,
@@ -254,6 +272,12 @@ pub struct VolumeStatus {
     /// Whether new data is deduplicated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dedupe: Option<bool>,
+    /// Which data goes to the bucket.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tier: Option<String>,
+    /// Redundancy of cold data on the disks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cold_redundancy: Option<String>,
     /// Encryption of file data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<String>,

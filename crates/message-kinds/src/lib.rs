@@ -52,6 +52,14 @@ pub const FETCH: u16 = 40;
 pub const USAGE: u16 = 41;
 /// See [`PUT`]. The agent computes the data from fragments of other agents.
 pub const RECODE: u16 = 42;
+/// See [`PUT`]. The temperatures of fragments.
+pub const HEAT: u16 = 43;
+/// To an agent: a read of an extent in the bucket.
+pub const BUCKET_READ: u16 = 44;
+/// The agent writes a blob to the bucket.
+pub const UPLOAD: u16 = 45;
+/// What the agent has seen of the bucket.
+pub const BUCKET_REPORT: u16 = 46;
 
 /// See [`PUT`].
 pub const GROW: u16 = 48;
@@ -86,6 +94,10 @@ pub fn name(kind: u16) -> &'static str {
         FETCH => "fetch",
         USAGE => "usage",
         RECODE => "recode",
+        HEAT => "heat",
+        BUCKET_READ => "bucket-read",
+        UPLOAD => "upload",
+        BUCKET_REPORT => "bucket-report",
         GROW => "grow",
         _ => "unknown",
     }

@@ -37,7 +37,8 @@ mod stop;
 
 pub use log::{JournalLog, LogBackend, LogError, MemoryLog, Recovered};
 pub use lsm_rows::{
-    FrozenRows, LevelGuard, LsmRows, LsmView, MakeRoom, Room, RowsOpenError, StagedRows, rows_folder,
+    FrozenRows, LevelGuard, LsmRows, LsmView, MakeRoom, Observer, Room, RowsOpenError, StagedRows,
+    rows_folder,
 };
 pub use machine::{Namespace, StateMachine};
 pub use members::Members;

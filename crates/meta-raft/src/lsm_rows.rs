@@ -48,7 +48,11 @@ pub struct LsmRows {
     log: [u8; 16],
     room: OnceLock<MakeRoom>,
     level_guard: OnceLock<LevelGuard>,
+    observer: RwLock<Option<Observer>>,
 }
+
+/// Sees each batch before it becomes visible, on the thread that applies it.
+pub type Observer = Box<dyn Fn(&Batch) + Send + Sync>;
 
 /// Makes room for a sync if there is little, and says how much there is.
 pub type MakeRoom = Box<dyn Fn() -> Room + Send + Sync>;
@@ -67,7 +71,20 @@ impl LsmRows {
         // Only now: what is opened counts.
         place.tidy(number).map_err(|source| RowsOpenError::Io { path: path.to_path_buf(), source })?;
         let (now, newest) = (RwLock::new(Arc::new(generation)), AtomicU64::new(number));
-        Ok(LsmRows { now, place, newest, log, room: OnceLock::new(), level_guard: OnceLock::new() })
+        Ok(LsmRows {
+            now,
+            place,
+            newest,
+            log,
+            room: OnceLock::new(),
+            level_guard: OnceLock::new(),
+            observer: RwLock::default(),
+        })
+    }
+
+    /// Shows `observer` all batches from now on, instead of an earlier one. It does not see a snapshot that is installed.
+    pub fn observe(&self, observer: Observer) {
+        *self.observer.write().unwrap_or_else(PoisonError::into_inner) = Some(observer);
     }
 
     /// Has `make_room` called at the start of each sync from now on. Only the first call counts.
@@ -123,6 +140,11 @@ impl RowStore for LsmRows {
 
     fn commit(&self, batch: Batch, applied: Applied) -> Result<(), RowsError> {
         self.check_level(&level::Written(&batch))?;
+        self.observer
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .iter()
+            .for_each(|observer| observer(&batch));
         self.now().commit(batch, applied)
     }
 

@@ -7,6 +7,7 @@ mod holds;
 mod intents;
 mod lineage;
 mod locks;
+mod objects;
 mod projects;
 mod tree;
 
@@ -257,6 +258,7 @@ impl Check<'_> {
         self.each(kind::RESTORED, |_, _, _: Restored| {})?;
         self.each(kind::LAYOUT, |_, _, _: OpenLayout| {})?;
         self.each(kind::RECORD, |_, _, _: Record| {})?;
+        self.objects()?;
         let level = self.one::<Level>(&keys::level())?.map_or(0, |row| row.level);
         let ahead = |volume: u32, group: u32| {
             counters.as_ref().is_none_or(|next| volume >= next.volume.0 || group >= next.group.0)

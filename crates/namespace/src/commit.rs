@@ -183,6 +183,7 @@ pub(crate) fn bring_in(
             content_crc: new.content_crc,
             refs: 0,
             live: 0,
+            blob: None,
         };
         tx.put(key, &row);
         known.insert(id, (new.plain_len, false));

@@ -12,7 +12,7 @@ use crate::command::{
 };
 use crate::journal::Journaled;
 use crate::lock::{Lock, LockInfo, LockKind, LockOwner, LockRange};
-use crate::query::{Attr, ExtentRow, FileKind, QuotaState, SessionInfo};
+use crate::query::{Attr, FileKind, QuotaState, SessionInfo};
 use crate::wire::{DecodeError, Reader, Wire, wire_enum, wire_struct};
 
 mod options;
@@ -204,7 +204,7 @@ wire_struct!(Envelope { slot, command });
 wire_struct!(SlotRef { volume, session, epoch, slot, seq });
 wire_struct!(Cred { uid, gid });
 wire_struct!(SetAttr { mode, uid, gid, size, atime, mtime });
-wire_struct!(ExtentRow { id, group, layout, codec, plain_len, stored_len, content_crc });
+
 wire_struct!(Segment { start, len, extent, offset });
 wire_struct!(Commit { ino, grant, applied, content, size, mtime, kill_priv });
 wire_struct!(SessionInfo { volume, session, epoch, node });

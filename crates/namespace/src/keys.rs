@@ -29,6 +29,9 @@ pub(crate) mod kind {
     pub(crate) const CLOSED: u8 = b'h';
     pub(crate) const RECORD: u8 = b'k';
     pub(crate) const RECLAIMABLE: u8 = b'b';
+    pub(crate) const BUCKET: u8 = b'u';
+    pub(crate) const OBJECT: u8 = b'o';
+    pub(crate) const COVERED: u8 = b'w';
 
     pub(crate) const VOLUME: u8 = b'V';
     pub(crate) const INODE: u8 = b'I';

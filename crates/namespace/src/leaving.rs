@@ -27,7 +27,9 @@ pub(crate) fn count(rows: &dyn Rows, volume: VolumeId, info: VolumeInfo) -> Resu
     let id = |key: &[u8]| key.last_chunk::<16>().map(ExtentId::from_bytes);
     for id in items(rows, volume, class::DEAD_EXTENT, id)? {
         let extent: Option<Extent> = row::get(rows, &keys::extent(id))?;
-        dead += extent.map_or(0, |extent| u64::from(extent.stored_len));
+        dead += extent
+            .filter(|extent| !extent.row(id).is_offloaded())
+            .map_or(0, |extent| u64::from(extent.stored_len));
     }
     Ok(VolumeInfo { leaving: leaving.min(info.used), dead, inodes, ..info })
 }

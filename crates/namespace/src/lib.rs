@@ -18,6 +18,7 @@
 //! | `rewrite`, `scattered` | compaction: committing it, and finding candidates |
 //! | `policy`, `fingerprints`, `volume_key` | what mounts keep for a storage policy: the index for deduplication; the wrapped key of an encrypted volume |
 //! | `path_policies` | the storage policies of directories and files |
+//! | `bucket` | the objects in the bucket, and the rows of a rebuilt cluster |
 //! | `projects`, `footprint` | quotas; the limits on a volume's inodes and attribute bytes |
 //! | `essential` | the commands that a service without free space still accepts |
 //! | `lock`, `locks` | advisory file locks: request and info types; owners and the wait queue |
@@ -38,6 +39,7 @@ mod answer;
 mod apply;
 mod attrs;
 mod bounds;
+mod bucket;
 mod check;
 mod cluster;
 mod cluster_rows;
@@ -104,6 +106,12 @@ pub use answer::{query, query_present};
 pub use apply::apply;
 pub use attrs::is_due_for_touch;
 pub use bounds::{MESSAGE_MAX, TooMany};
+pub use bucket::change::BucketChange;
+pub use bucket::rebuild::{RowsMut, leave_disks};
+pub use bucket::{
+    BucketCounters, Lookup, ObjectRow, ObjectState, RowChange, bucket_counters, covered_volumes,
+    objects_from, stored_extents,
+};
 pub use check::{Fault, PROBLEMS_MAX, Problem, check, extents};
 pub use cluster::{VOLUME_NAME_MAX, is_volume_name};
 pub use command::{

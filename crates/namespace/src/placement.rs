@@ -133,6 +133,8 @@ pub enum PlacementChange {
         /// The changes.
         extents: Vec<crate::Relabel>,
     },
+    /// Records what happens in the bucket.
+    Bucket(crate::BucketChange),
 }
 
 impl PlacementChange {

@@ -127,6 +127,18 @@ pub struct ExtentRow {
     pub stored_len: u32,
     /// CRC-32C over the stored bytes' block CRCs.
     pub content_crc: u32,
+    /// Its place in the bucket, if it was uploaded.
+    pub blob: Option<types::BlobRef>,
+}
+
+impl ExtentRow {
+    /// The group of an extent that is only in the bucket. No real group has this ID.
+    pub const NO_GROUP: GroupId = GroupId(0);
+
+    /// Whether it is only in the bucket.
+    pub fn is_offloaded(&self) -> bool {
+        self.group == ExtentRow::NO_GROUP
+    }
 }
 
 /// A range of a file, as its map has it. What no segment covers is a hole.

@@ -234,7 +234,8 @@ pub(crate) fn drop_extents(over: &mut Overlay<'_>, ids: &[ExtentId]) -> Outcome<
     let mut dropped = Vec::new();
     for id in ids {
         let key = keys::extent(*id);
-        if row::get::<Extent>(over, &key)?.is_some_and(|extent| extent.refs == 0) {
+        if let Some(extent) = row::get::<Extent>(over, &key)?.filter(|extent| extent.refs == 0) {
+            crate::bucket::change::release(over, &extent)?;
             over.delete(key);
             over.delete(keys::dead_extent(*id));
             crate::fingerprints::forget(over, *id)?;

@@ -101,7 +101,11 @@ fn weigh(
     for (id, (mine, is_shared)) in extents {
         let Some(extent) = row::get::<Extent>(rows, &keys::extent(id))? else { continue };
         // The rest of a row that was split is new, but its extent is counted in the old version too.
-        if is_shared || lineage.is_some() && extent.live > u64::from(extent.plain_len) {
+        // Rewriting data that is only in the bucket would bring it back to the disks.
+        if is_shared
+            || extent.row(id).is_offloaded()
+            || lineage.is_some() && extent.live > u64::from(extent.plain_len)
+        {
             duplicated += mine;
             continue;
         }

@@ -187,6 +187,7 @@ impl World {
             plain_len,
             stored_len: plain_len,
             content_crc: 0,
+            blob: None,
         }
     }
 

@@ -6,6 +6,7 @@ mod paths;
 mod reduction;
 mod redundancy;
 mod report;
+mod tier;
 
 use status::admin::{AdminAnswer, AdminCall, AdminRequest, JobState};
 use store::DiskId;
@@ -73,6 +74,14 @@ impl Driver {
             }
             AdminRequest::PathPolicies { volume } => self.path_policies(&volume).await,
             AdminRequest::SetPathPolicy { volume, rule } => self.set_path_policy(&volume, &rule, by).await,
+            AdminRequest::SetTier { volume, tier, cold_redundancy } => {
+                self.set_tier(&volume, tier.as_deref(), cold_redundancy.as_deref(), by).await
+            }
+            AdminRequest::Heat { volume, cursor } => {
+                let (volume, after) =
+                    (self.volume_named(&volume).await?.id, cursor.as_ref().map(types::ExtentId::from_bytes));
+                Ok(AdminAnswer::Heat(crate::temperature::page(self, volume, after).await?))
+            }
             AdminRequest::UpdateNodes { nodes } => self.update_nodes(&nodes).await,
             AdminRequest::Volume(_)
             | AdminRequest::Snapshot(_)

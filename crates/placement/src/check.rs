@@ -113,7 +113,27 @@ async fn of_extents(driver: &Driver, mut rows: Vec<ExtentRow>) -> BTreeMap<Exten
     rows.dedup();
     let groups: Vec<&[ExtentRow]> = rows.chunk_by(|a, b| a.group == b.group).collect();
     let checked = futures_util::future::join_all(groups.into_iter().map(|rows| of_group(driver, rows))).await;
-    checked.into_iter().flatten().collect()
+    let mut health: BTreeMap<ExtentId, Health> = checked.into_iter().flatten().collect();
+    for row in rows.iter().filter(|row| row.blob.is_some()) {
+        if let Some(health @ Health::Faulty(_)) = health.get_mut(&row.id) {
+            *health = in_bucket(driver, row).await;
+        }
+    }
+    health
+}
+
+/// The health of an extent that no disk can serve. The bucket is read only where it is known to have damage.
+async fn in_bucket(driver: &Driver, row: &ExtentRow) -> Health {
+    let is_suspect = {
+        let offload = driver.offload();
+        !offload.is_configured || row.blob.is_some_and(|blob| offload.damaged.contains(&blob.object))
+    };
+    match if is_suspect { driver.read_blob(row, 1).await.err() } else { None } {
+        None if row.is_offloaded() => Health::Whole,
+        None => Health::Degraded,
+        Some(store::BucketError::Lost(_)) => Health::Faulty(FileFault::Lost),
+        Some(store::BucketError::Unavailable(_)) => Health::Faulty(FileFault::Unavailable),
+    }
 }
 
 /// The health of extents of one group.

@@ -235,7 +235,9 @@ impl Cleanup<'_> {
     fn note_redundancy<'a>(&self, group: Option<&Group>, rows: impl Iterator<Item = &'a ExtentRow>) {
         let Some(has) = group.map(Group::redundancy) else { return };
         for row in rows {
-            if self.driver.scheme_for(row).is_some_and(|wanted| wanted != has) {
+            if self.driver.scheme_for(row).is_some_and(|wanted| wanted != has)
+                && !self.driver.is_cold_scheme(row, has)
+            {
                 self.driver.hints().wrong_redundancy.insert(row.id.volume);
             }
         }
@@ -284,7 +286,7 @@ impl Cleanup<'_> {
         fragment: FragmentId,
         row: &ExtentRow,
     ) -> Result<bool, SweepError> {
-        let Some(home) = self.driver.group(row.group) else { return Ok(false) };
+        let Some(home) = self.driver.group(row.group) else { return Ok(row.is_offloaded()) };
         let (is_whole, gathers) = (home.held() == home.slots.len(), self.gathers(home.id));
         // The old shard of a moved slot is of no use beside its copy, even if the extent is lost.
         if is_whole && home.redundancy().is_coded() && copies::is_at(fragment, row) && !gathers {

@@ -53,6 +53,7 @@ pub struct Driver {
     presence: Lock<Presence>,
     redundancy: Lock<Schemes>,
     hints: Lock<Hints>,
+    pub(crate) offload: Lock<crate::Offload>,
     /// The groups with their true epochs.
     groups: Lock<Arc<Vec<Group>>>,
     /// The groups as readers and writers see them.
@@ -68,14 +69,16 @@ pub struct Driver {
 
 /// The redundancies that are in use.
 #[derive(Default)]
-struct Schemes {
+pub(crate) struct Schemes {
     /// There are open groups of each of these.
     wanted: BTreeSet<Redundancy>,
     /// The options of all volumes.
-    volumes: BTreeMap<VolumeId, types::VolumeOptions>,
+    pub(crate) volumes: BTreeMap<VolumeId, types::VolumeOptions>,
+    /// See [`Driver::mirrored`].
+    pub(crate) mirrored: BTreeSet<VolumeId>,
 }
 
-fn locked<T>(lock: &Lock<T>) -> MutexGuard<'_, T> {
+pub(crate) fn locked<T>(lock: &Lock<T>) -> MutexGuard<'_, T> {
     lock.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -150,6 +153,7 @@ impl Driver {
             records: Lock::default(),
             redundancy: Lock::default(),
             hints: Lock::default(),
+            offload: Lock::default(),
             groups: Lock::default(),
             published: watch::Sender::default(),
             changing: Mutex::new(()),
@@ -390,6 +394,16 @@ impl Driver {
     /// What a volume's options say about its path policies.
     pub(crate) fn paths_of(&self, volume: VolumeId) -> types::PathSummary {
         locked(&self.redundancy).volumes.get(&volume).map(|options| options.paths.clone()).unwrap_or_default()
+    }
+
+    pub(crate) fn schemes(&self) -> MutexGuard<'_, Schemes> {
+        locked(&self.redundancy)
+    }
+
+    /// Whether an extent may stay in a group of this redundancy because it is, or was, cold.
+    pub(crate) fn is_cold_scheme(&self, row: &namespace::ExtentRow, scheme: Redundancy) -> bool {
+        let cold = self.schemes().volumes.get(&row.id.volume).and_then(|options| options.cold_redundancy);
+        row.codec.label().is_none() && cold.is_some_and(|cold| cold.for_extent(row.stored_len) == scheme)
     }
 
     /// How an extent should be stored, if its volume or its path says so.

@@ -7,6 +7,7 @@ mod emptying;
 mod labels;
 mod rebalance;
 mod redundancy;
+mod tiering;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,6 +44,7 @@ pub(crate) struct Jobs {
     emptying: Emptying,
     rebalance: rebalance::State,
     passes: BTreeMap<u64, redundancy::Pass>,
+    tiering: tiering::State,
 }
 
 impl Jobs {
@@ -52,6 +54,7 @@ impl Jobs {
             emptying: Emptying::default(),
             rebalance: rebalance::State::new(driver.elapsed()),
             passes: BTreeMap::new(),
+            tiering: tiering::State::default(),
             driver,
         }
     }
@@ -69,7 +72,8 @@ impl Jobs {
         self.emptying.expire(&view, self.driver.elapsed());
         self.start_rebalance(&view).await?;
         self.start_redundancy().await?;
-        let mut outcomes = vec![self.make_room(&view).await];
+        let mut outcomes =
+            vec![self.make_room(&view).await, self.tier(&view).await.map_err(SweepError::from)];
         let jobs = self.driver.active_jobs();
         self.passes.retain(|id, _| jobs.iter().any(|job| job.id() == *id));
         for job in jobs.iter().filter(|job| job.is_running()) {
@@ -80,7 +84,7 @@ impl Jobs {
                 Goal::Redundancy { volume, to, .. } => {
                     self.redundancy(&view, job, types::VolumeId(volume), to).await
                 }
-                Goal::Reduction { .. } => {
+                Goal::Reduction { .. } | Goal::Tier { .. } => {
                     self.driver.end_job(job.id(), status::admin::JobState::Done, None).await?;
                     continue;
                 }

@@ -9,8 +9,9 @@
 //! |---|---|
 //! | `driver`, `records` | the placement driver; what it stores about disks, nodes and jobs |
 //! | `presence`, `view` | failure detection; a snapshot of the cluster for decisions |
-//! | `plan` | the decisions: groups, rebuilds, moves, node drains and balance |
+//! | `plan` | the decisions: groups, rebuilds, moves, node drains, balance and tiers |
 //! | `paths` | the policies of directories and files |
+//! | `offload`, `temperature` | the border to the keeper of the bucket; the temperature of extents |
 //! | `providing` | groups for the redundancy of new volumes |
 //! | `fill`, `audit` | rebuilds and slot moves; the comparison of complete slots after a restart |
 //! | `admin`, `jobs`, `relocate` | administrative requests; the jobs that move data; moving extents between groups |
@@ -30,6 +31,7 @@ mod driver;
 mod figures;
 mod fill;
 mod jobs;
+mod offload;
 mod paths;
 mod plan;
 mod presence;
@@ -42,6 +44,7 @@ mod repair;
 mod scrub;
 mod strays;
 mod sweep;
+mod temperature;
 #[cfg(test)]
 mod tests;
 pub mod verify;
@@ -52,6 +55,7 @@ pub use cleanup::SweepError;
 pub use driver::{Driver, DriverError};
 pub use figures::{Counts, Figures};
 pub use fill::{Fill, FillError, FillStep};
+pub use offload::{IsNeeded, Offload, Readable};
 pub use presence::AbsenceTimeouts;
 pub use providing::Providing;
 pub use reclaim::{Reclaim, ReclaimError};

@@ -16,6 +16,7 @@ pub(crate) mod moves;
 pub(crate) mod release;
 mod slots;
 pub(crate) mod targets;
+pub(crate) mod tiers;
 
 use namespace::Command;
 

@@ -32,6 +32,17 @@ impl Providing {
         Arc::new(Providing { service, driver })
     }
 
+    /// Whether the command would create a volume with a tier, although there is no bucket.
+    fn lacks_bucket(&self, command: &Command) -> bool {
+        match command {
+            Command::CreateWithOptions { options, .. }
+            | Command::Snapshot(SnapshotChange::Clone { options, .. }) => {
+                options.tier != types::Tier::Local && !self.driver.offload().is_configured
+            }
+            _ => false,
+        }
+    }
+
     /// Replies `EOPNOTSUPP` while an old replica could not decode the command, or an old client could not mount the clone.
     fn snapshot(&self, change: SnapshotChange, is_promised: bool) -> MetaFuture<Reply> {
         let (service, driver) = (Arc::clone(&self.service), Arc::clone(&self.driver));
@@ -84,6 +95,9 @@ pub(crate) async fn options_blocker(driver: &Driver) -> Option<String> {
 
 impl MetaService for Providing {
     fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
+        if self.lacks_bucket(&envelope.command) {
+            return Box::pin(std::future::ready(Ok(Reply::Failed(Errno::ENODEV))));
+        }
         let (redundancy, has_extensions) = match &envelope.command {
             Command::CreateWithOptions { options, .. } => {
                 (options.redundancy, !options.extensions().is_empty())

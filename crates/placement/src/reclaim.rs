@@ -60,7 +60,10 @@ impl Reclaim {
         let (mut freed, mut out_of_reach, mut failure) = (0, 0, None);
         for volume in volumes {
             let mut groups: BTreeMap<GroupId, Vec<ExtentRow>> = BTreeMap::new();
-            let dead = self.dead(volume.id).await?;
+            let mut dead = self.dead(volume.id).await?;
+            // Only now: a recovery point that is begun later does not have these extents.
+            let is_needed = self.driver.offload().is_needed.clone();
+            dead.retain(|row| is_needed.as_ref().is_none_or(|is_needed| !is_needed(row.id)));
             // Extents on a disk that keeps failing would fill every batch. The sweep deletes their fragments later.
             let is_blocking = dead.len() == BATCH as usize;
             dead.into_iter().for_each(|row| groups.entry(row.group).or_default().push(row));

@@ -113,6 +113,10 @@ pub(crate) enum Goal {
     Reduction {
         volume: u32,
     },
+    /// A change of the tier or the cold redundancy, also only for the audit trail.
+    Tier {
+        volume: u32,
+    },
     Restore,
 }
 

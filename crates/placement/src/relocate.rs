@@ -12,14 +12,15 @@ use std::sync::Arc;
 use device::IoError;
 use extents::Group;
 use futures_util::future::join_all;
-use namespace::{ExtentRow, PlacementChange, SlotState};
-use store::{DiskId, Fetch, FetchError, FragmentStore, PutError, ReadError, Recode};
+use namespace::{BucketChange, ExtentRow, PlacementChange, SlotState};
+use store::{BucketError, DiskId, Fetch, FetchError, FragmentStore, PutError, ReadError, Recode};
 use tokio::sync::Mutex;
 use types::{BLOCK, Errno, FragmentId, FragmentKind, GroupId, LayoutId};
 
 use crate::copies;
 use crate::driver::{Driver, DriverError};
 use crate::figures::{Figures, add};
+use crate::offload::RecallError;
 
 /// Extents that are copied concurrently: group commit makes them durable with one flush.
 const AT_ONCE: usize = 8;
@@ -98,6 +99,20 @@ impl Relocator {
         relocated.map(|(relocated, _)| relocated)
     }
 
+    /// Deletes the fragments of extents that are in the bucket, after their rows have let go of them. `false` if some rows have changed.
+    /// The sweep deletes what this leaves behind.
+    pub(crate) async fn evict(&self, rows: &[ExtentRow]) -> Result<bool, DriverError> {
+        self.driver.change(PlacementChange::Bucket(BucketChange::Evict { extents: rows.to_vec() })).await?;
+        let now = copies::live_rows(self.driver.service(), rows.iter().map(|row| row.id)).await?;
+        let mut evicted = BTreeMap::<GroupId, Vec<ExtentRow>>::new();
+        // Reclaim cannot find the fragments of an evicted extent that has died since, and the sweep can.
+        for row in rows.iter().filter(|row| now.get(&row.id).is_some_and(ExtentRow::is_offloaded)) {
+            evicted.entry(row.group).or_default().push(*row);
+        }
+        join_all(evicted.iter().map(|(group, rows)| self.delete_old(*group, rows))).await;
+        Ok(now.values().all(ExtentRow::is_offloaded))
+    }
+
     /// Also returns whether no fragment was left behind.
     async fn move_under(
         &self,
@@ -149,7 +164,17 @@ impl Relocator {
 
     /// Puts a fragment on every slot of the target.
     async fn copy(&self, row: &ExtentRow, to: &Group, layout: LayoutId) -> Copied {
-        let Some(from) = self.driver.group(row.group) else { return Copied::Lost };
+        let from = self.driver.group(row.group);
+        if row.blob.is_some() && from.as_ref().is_none_or(|from| from.copies_held() == 0) {
+            let slots: Vec<usize> = (0..to.slots.len()).collect();
+            return match self.driver.recall(row, to, layout, &slots).await {
+                Ok(()) => Copied::Done,
+                Err(RecallError::Read(BucketError::Lost(_))) if from.is_none() => Copied::Lost,
+                Err(RecallError::Read(_)) => Copied::Deferred,
+                Err(RecallError::Put(disk, error)) => self.refused(disk, &error),
+            };
+        }
+        let Some(from) = from else { return Copied::Lost };
         let copies = to.slots.iter().enumerate().map(|(index, slot)| {
             let from = &from;
             async move {

@@ -77,7 +77,8 @@ impl Repair {
         let is_written = self.write_from(others, store, id, group.epoch, &row).await?
             || self
                 .write_from(copies::anywhere(&self.driver, id).await, store, id, group.epoch, &row)
-                .await?;
+                .await?
+            || row.blob.is_some() && self.driver.recall(&row, group, row.layout, &[index]).await.is_ok();
         if !is_written {
             return Ok(Repaired::NoSource);
         }
@@ -119,7 +120,7 @@ impl Repair {
 
     /// The extent's row, if it is alive and still at this location.
     async fn current(&self, row: &ExtentRow) -> Result<Option<ExtentRow>, RepairError> {
-        let is_same = |now: &ExtentRow| ExtentRow { codec: row.codec, ..*now } == *row;
+        let is_same = |now: &ExtentRow| ExtentRow { codec: row.codec, blob: row.blob, ..*now } == *row;
         match self.service.read(Query::ExtentRows { ids: vec![row.id] }).await? {
             Answer::Extents(rows) => Ok(rows.into_iter().find(is_same)),
             _ => Err(RepairError::Protocol),

@@ -69,6 +69,9 @@ pub struct Garbage {
 
 /// Reads every copy or shard of a live extent and compares it with the extent's row.
 pub async fn extent(groups: &[Group], row: &ExtentRow) -> Vec<Problem> {
+    if row.is_offloaded() {
+        return Vec::new();
+    }
     let Some(group) = groups.iter().find(|group| group.id == row.group) else {
         return vec![Problem::NoGroup { extent: row.id, group: row.group }];
     };

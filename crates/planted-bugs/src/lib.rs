@@ -74,11 +74,19 @@ pub enum Bug {
     InheritedVersionUncounted = 32,
     /// Deleting a snapshot drops versions that an older one sees too.
     PruneIgnoresOlderSnapshots = 33,
+    /// Reclaim frees an extent that a recovery point still has to upload.
+    CutSparesNothing = 34,
+    /// A dead object is deleted although an older root names it.
+    CollectIgnoresRoots = 35,
+    /// A root is written before the extents of its cut are uploaded.
+    RootBeforeUploads = 36,
+    /// A rebuilt cluster forgets the objects that were written after its recovery point.
+    RebuildLeaks = 37,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 33] = [
+    pub const ALL: [Bug; 37] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -112,6 +120,10 @@ impl Bug {
         Bug::CloneHoldsNothing,
         Bug::InheritedVersionUncounted,
         Bug::PruneIgnoresOlderSnapshots,
+        Bug::CutSparesNothing,
+        Bug::CollectIgnoresRoots,
+        Bug::RootBeforeUploads,
+        Bug::RebuildLeaks,
     ];
 
     /// Whether it takes several replicas of a Raft group to show.
@@ -136,7 +148,12 @@ impl Bug {
 
     /// Whether it is in snapshots or clones. The crate `snapshot-model` catches those.
     pub fn is_in_snapshots(self) -> bool {
-        self as u8 >= Bug::CloneHoldsNothing as u8
+        (Bug::CloneHoldsNothing as u8..=Bug::PruneIgnoresOlderSnapshots as u8).contains(&(self as u8))
+    }
+
+    /// Whether it is in the keeper of the bucket. The crate `bucket-model` catches those.
+    pub fn is_in_bucket(self) -> bool {
+        self as u8 >= Bug::CutSparesNothing as u8
     }
 }
 

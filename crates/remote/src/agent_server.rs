@@ -2,28 +2,28 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use device::{IoError, IoVec};
 use identity::{Credentials, Name, Role};
 use prost::Message as _;
 use request_id::{RequestId, warn_limited};
 use rpc::{Later, Limits, Message, Refused, RefusedCode, Rejection, Serve};
-use store::{DiskId, FetchError, FragmentInfo, FragmentStore, PutAck, PutError};
+use store::{DiskId, FetchError, FragmentInfo, FragmentStore, Gateway, PutAck, PutError};
 use types::{Epoch, Errno, GroupId};
 
 use crate::access::grants::Grants;
 use crate::access::{Claim, Verdict};
 use crate::agent_status::AgentStatus;
 use crate::failure::Failure;
-use crate::kind;
 use crate::messages::{
-    CheckDone, FenceCall, FetchCall, FetchDone, Fragment, GrowCall, GrowDone, HaveDone, IdsCall, ListCall,
-    ListDone, Malformed, PutCall, PutDone, ReadCall, ReadDone, UsageCall, UsageDone, decode, disk_id,
-    fragment_id, fragment_ids,
+    CheckDone, FenceCall, FetchCall, FetchDone, Fragment, GrowCall, GrowDone, HaveDone, HeatDone, IdsCall,
+    ListCall, ListDone, Malformed, PutCall, PutDone, ReadCall, ReadDone, UsageCall, UsageDone, decode,
+    disk_id, fragment_id, fragment_ids,
 };
 use crate::others::PeerAgents;
 use crate::recode::RecodeCall;
+use crate::{gateway, kind};
 
 /// The most fragments that one answer lists.
 const LIST_MAX: u32 = 16_384;
@@ -33,6 +33,7 @@ pub struct AgentServer {
     me: Weak<AgentServer>,
     disks: BTreeMap<DiskId, Arc<dyn FragmentStore>>,
     others: PeerAgents,
+    gateway: OnceLock<Arc<dyn Gateway>>,
     served: AtomicU64,
     status: AgentStatus,
     grants: Grants,
@@ -55,10 +56,16 @@ impl AgentServer {
             grants: Grants::default(),
             disks: disks.into_iter().collect(),
             others: PeerAgents::new(who, limits),
+            gateway: OnceLock::new(),
             served: AtomicU64::new(0),
             status: AgentStatus::default(),
             rejected: Box::new(rejected),
         })
+    }
+
+    /// Serves the bucket too. Only the first call counts.
+    pub fn set_gateway(&self, gateway: Arc<dyn Gateway>) {
+        self.gateway.get_or_init(|| gateway);
     }
 
     /// The disks.
@@ -84,20 +91,20 @@ impl AgentServer {
     fn begin_checked(&self, peer: &Arc<Name>, call: Message) -> Later<Result<Done, Refused>> {
         let begun = match claim_of(peer, &call) {
             Ok(Some(claim)) if !self.grants.allow(&claim) => return self.begin_after_verdict(claim, call),
-            Ok(_) => self.begin(call),
+            Ok(_) => self.begin(peer.role, call),
             Err(refused) => Err(refused),
         };
         Box::pin(async move { Ok(begun?.await) })
     }
 
     fn begin_after_verdict(&self, claim: Claim, call: Message) -> Later<Result<Done, Refused>> {
-        let me = self.me.upgrade();
+        let (me, role) = (self.me.upgrade(), claim.peer.role);
         Box::pin(async move {
             // Callers wait for a disk that is gone, or use another one.
             let away = || Ok(Err(IoError::Gone.into()));
             let Some(me) = me else { return away() };
             match me.grants.ask(claim).await {
-                Some(Verdict::Allowed) => Ok(me.begin(call)?.await),
+                Some(Verdict::Allowed) => Ok(me.begin(role, call)?.await),
                 Some(Verdict::NoSession) => {
                     (me.rejected)(Rejection::NoSession);
                     Ok(Err(match call.kind {
@@ -123,7 +130,7 @@ impl AgentServer {
     }
 
     /// Starts a call.
-    fn begin(&self, call: Message) -> Result<Later<Done>, Refused> {
+    fn begin(&self, role: Role, call: Message) -> Result<Later<Done>, Refused> {
         let Message { kind, head, bulk } = call;
         Ok(match kind {
             kind::PUT | kind::REPLACE => {
@@ -166,7 +173,11 @@ impl AgentServer {
             }
             kind::READ => {
                 let head: ReadCall = decode(&head)?;
-                let read = self.disk(&head.disk)?.read(fragment_id(&head.id)?, head.start..head.end);
+                let (disk, id) = (self.disk(&head.disk)?, fragment_id(&head.id)?);
+                if role == Role::Client {
+                    disk.note_read(id);
+                }
+                let read = disk.read(id, head.start..head.end);
                 Box::pin(async move {
                     let read = read.await?;
                     let done = ReadDone { start: read.range.start as u32, end: read.range.end as u32 };
@@ -186,6 +197,19 @@ impl AgentServer {
                 let head: IdsCall = decode(&head)?;
                 let have = self.disk(&head.disk)?.have(fragment_ids(&head.ids)?);
                 Box::pin(async move { Ok((HaveDone { have: have.await? }.encode_to_vec(), IoVec::new())) })
+            }
+            kind::HEAT => {
+                let head: IdsCall = decode(&head)?;
+                let asked = self.disk(&head.disk)?.temperatures(fragment_ids(&head.ids)?);
+                Box::pin(async move {
+                    let temperatures =
+                        asked.await?.into_iter().map(|temperature| temperature as u8).collect();
+                    Ok((HeatDone { temperatures }.encode_to_vec(), IoVec::new()))
+                })
+            }
+            kind::BUCKET_READ | kind::UPLOAD | kind::BUCKET_REPORT => {
+                let served = gateway::serve(self.gateway.get(), &self.others, kind, &head)?;
+                Box::pin(async move { Ok(served.await) })
             }
             kind::LIST => {
                 let head: ListCall = decode(&head)?;
@@ -264,7 +288,7 @@ async fn fetched(fetching: store::StoreFuture<Result<(), FetchError>>) -> Result
 fn may(role: Role, kind: u16) -> bool {
     match role {
         Role::Metadata | Role::Operator => true,
-        Role::Client => matches!(kind, kind::PUT | kind::READ | kind::GROW),
+        Role::Client => matches!(kind, kind::PUT | kind::READ | kind::GROW | kind::BUCKET_READ),
         // To fetch copies.
         Role::Agent => kind == kind::READ,
     }
@@ -277,16 +301,17 @@ fn claim_of(peer: &Arc<Name>, call: &Message) -> Result<Option<Claim>, Refused> 
         let why = format!("{peer} is not authorized to send request kind {kind} to an agent");
         return Err(Refused { code: RefusedCode::NotAllowed, why });
     }
-    let fragment = match (peer.role, kind) {
+    let extent = match (peer.role, kind) {
         (Role::Metadata, _) => return Ok(None),
-        (Role::Client, kind::PUT) => Some(decode::<PutCall>(&call.head)?.put()?.id),
-        (Role::Client, kind::READ) => Some(fragment_id(&decode::<ReadCall>(&call.head)?.id)?),
+        (Role::Client, kind::PUT) => Some(decode::<PutCall>(&call.head)?.put()?.id.extent),
+        (Role::Client, kind::READ) => Some(fragment_id(&decode::<ReadCall>(&call.head)?.id)?.extent),
+        (Role::Client, kind::BUCKET_READ) => Some(gateway::extent_of(&call.head)?),
         _ => None,
     };
     Ok(Some(Claim {
         peer: Arc::clone(peer),
-        volume: fragment.map(|id| id.extent.volume),
-        only_reads: kind == kind::READ,
+        volume: extent.map(|id| id.volume),
+        only_reads: matches!(kind, kind::READ | kind::BUCKET_READ),
     }))
 }
 

@@ -15,6 +15,7 @@
 //! | `discard` | the deletion of extents that clients have stored and will never commit |
 //! | `agent_server`, `others` | the RPC server of an agent's disks; its connections to other agents, for re-replication and repair |
 //! | `remote_store`, `failure` | a disk on another node, with its timeout; store errors on the wire |
+//! | `gateway` | an agent as a way to the bucket |
 //! | `replicas` | the transport of Raft messages |
 //! | `wire` | a mount's client for the metadata service |
 //! | `places` | DNS resolution |
@@ -27,6 +28,7 @@ mod announce;
 mod discard;
 mod failure;
 mod free_space;
+mod gateway;
 mod map;
 mod messages;
 mod metadata_server;

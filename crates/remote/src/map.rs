@@ -43,6 +43,7 @@ struct Known {
     /// Those of them that only the map of an earlier leader had.
     kept: BTreeSet<DiskId>,
     features: MetadataFeatures,
+    is_offloading: bool,
 }
 
 /// The cluster map, as the metadata service publishes it.
@@ -207,6 +208,7 @@ impl Map {
         nodes.retain(|name, node| map.nodes.iter().any(|node| node.name == *name) || is_used(node));
         (known.life, known.number, known.stores) = (map.life, map.number, here);
         known.features = MetadataFeatures { level: map.level, intents: map.intents };
+        known.is_offloading = map.is_offloading;
         self.activity().note_map(map.clients, map.idle_clients);
         // Waiters are notified of changed groups only, not of the free space of disks.
         self.groups.send_if_modified(|now| {
@@ -307,6 +309,16 @@ impl Placement for Map {
 
     fn metadata_features(&self) -> MetadataFeatures {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).features
+    }
+
+    fn gateways(&self) -> Option<Vec<(DiskId, Arc<dyn store::Gateway>)>> {
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let available = known.stores.iter().filter(|(_, store)| !store.has_failed());
+        Some(available.filter_map(|(disk, store)| Some((*disk, Arc::clone(store).gateway()?))).collect())
+    }
+
+    fn is_offloading(&self) -> bool {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner).is_offloading
     }
 
     fn sharing(&self) -> Sharing {

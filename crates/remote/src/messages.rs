@@ -468,6 +468,17 @@ pub(crate) struct MapDone {
     /// The groups with an erasure code. They are apart because release 0.1 would write whole copies to them.
     #[prost(message, repeated, tag = "10")]
     pub coded_groups: Vec<GroupHead>,
+    /// Whether uploads to the bucket will make room on the disks.
+    #[prost(bool, tag = "11")]
+    pub is_offloading: bool,
+}
+
+/// The answer to HEAT.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct HeatDone {
+    /// For each fragment: 0 cold, 1 warm, 2 hot.
+    #[prost(bytes = "vec", tag = "1")]
+    pub temperatures: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]

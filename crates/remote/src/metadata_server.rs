@@ -170,6 +170,7 @@ fn bad_copy(call: BadCopyCall) -> Result<BadCopy, Malformed> {
         plain_len: call.plain_len,
         stored_len: call.stored_len,
         content_crc: call.content_crc,
+        blob: None,
     };
     Ok(BadCopy { row, index: call.index as usize, disk: disk_id(&call.disk)? })
 }

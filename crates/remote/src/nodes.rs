@@ -461,6 +461,7 @@ impl Nodes {
             idle_clients += u32::from(client.is_idle);
         }
         let extents::MetadataFeatures { level, intents } = self.driver.metadata_features();
+        let is_offloading = self.driver.is_offloading();
         self.map.send_if_modified(|now| {
             let (groups, coded_groups) = groups.iter().map(group).partition(|head| head.data_shards == 0);
             let new = MapDone {
@@ -474,6 +475,7 @@ impl Nodes {
                 idle_clients,
                 level,
                 intents,
+                is_offloading,
             };
             if new == **now && now.number > 0 {
                 return false;

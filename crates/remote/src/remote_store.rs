@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use device::{IoError, IoVec};
+use heat::Temperature;
 use prost::Message as Head;
 use request_id::{RequestId, warn_limited};
 use rpc::{CallError, Link, Message, Repeat};
@@ -17,16 +18,17 @@ use types::{Epoch, FragmentId, GroupId};
 
 use crate::failure::Failure;
 use crate::free_space::Observed;
+use crate::gateway::RemoteGateway;
 use crate::kind;
 use crate::messages::{
-    CheckDone, FenceCall, FetchCall, FetchDone, GrowCall, GrowDone, HaveDone, IdsCall, KnownGroup, ListCall,
-    ListDone, PutCall, PutDone, ReadCall, ReadDone, UsageCall, UsageDone, decode, fragment_id,
+    CheckDone, FenceCall, FetchCall, FetchDone, GrowCall, GrowDone, HaveDone, HeatDone, IdsCall, KnownGroup,
+    ListCall, ListDone, PutCall, PutDone, ReadCall, ReadDone, UsageCall, UsageDone, decode, fragment_id,
 };
 use crate::recode::RecodeCall;
 
 /// The heartbeat timeout of a node during a call; heartbeats come each second. After it the caller fails over to another copy or
 /// group. A disk that is only slow does not time out.
-const SILENCE: Duration = Duration::from_millis(2500);
+pub(crate) const SILENCE: Duration = Duration::from_millis(2500);
 
 /// A read of more bytes than this is sent with the large calls, so that small ones do not wait for it.
 const SMALL: u32 = 64 << 10;
@@ -303,6 +305,19 @@ impl FragmentStore for RemoteStore {
             let (done, _) = asked.await.map_err(|wrong| wrong.read(id))?;
             Ok(Checked { stored_len: done.stored_len, content_crc: done.content_crc })
         })
+    }
+
+    fn temperatures(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<Temperature>, ListError>> {
+        let asked = self.ask::<HeatDone>(kind::HEAT, ids_call(self.disk, &ids).encode_to_vec(), IoVec::new());
+        Box::pin(async move {
+            let (done, _) = asked.await.map_err(|wrong| ListError::Io(wrong.io()))?;
+            let all = [Temperature::Cold, Temperature::Warm, Temperature::Hot];
+            Ok(done.temperatures.iter().map(|number| all[usize::from(*number).min(2)]).collect())
+        })
+    }
+
+    fn gateway(self: Arc<Self>) -> Option<Arc<dyn store::Gateway>> {
+        Some(Arc::new(RemoteGateway(Arc::clone(&self.link))))
     }
 
     fn have(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<bool>, ListError>> {

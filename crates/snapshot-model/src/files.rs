@@ -222,6 +222,7 @@ impl Mount {
                 plain_len,
                 stored_len,
                 content_crc: 0,
+                blob: None,
             }];
             let (content, size) = (Content::Segments { extents, segments }, file.len * BLOCK);
             service.fragments.insert(id);

@@ -87,6 +87,22 @@ pub enum AdminRequest {
         /// Whether it is deduplicated.
         dedupe: Option<bool>,
     },
+    /// Changes where a volume's data lives: [`AdminAnswer::Done`]. The data follows in the background. What is `None` stays.
+    SetTier {
+        /// The volume's name.
+        volume: String,
+        /// `local`, `tier`, `mirror` or `s3-only`.
+        tier: Option<String>,
+        /// The redundancy of cold data on the disks, or `none`.
+        cold_redundancy: Option<String>,
+    },
+    /// Sums up the next extents of a volume: [`AdminAnswer::Heat`].
+    Heat {
+        /// The volume's name.
+        volume: String,
+        /// `next` of the previous page, or `None` to start.
+        cursor: Option<[u8; 16]>,
+    },
     /// Lists the directories and files with a policy of their own: [`AdminAnswer::PathPolicies`].
     PathPolicies {
         /// The volume's name.
@@ -155,6 +171,8 @@ pub enum AdminAnswer {
     Checked(CheckPage),
     /// The storage policy of a volume.
     Policy(Policy),
+    /// The temperature of some extents.
+    Heat(crate::bucket::HeatPage),
     /// The policies of directories and files.
     PathPolicies {
         /// Sorted by path.
@@ -217,6 +235,8 @@ states! {
         Redundancy = "redundancy",
         /// Changes the compression or the deduplication of a volume's new data.
         Reduction = "reduction",
+        /// Changes where a volume's data lives. The data follows in the background.
+        Tier = "tier",
         /// Finds data that has moved since the restored backup was taken.
         Restore = "restore",
     }
@@ -394,6 +414,11 @@ pub struct Policy {
     pub encryption: String,
     /// Whether new data is deduplicated.
     pub dedupe: bool,
+    /// Which data goes to the bucket.
+    #[serde(default)]
+    pub tier: String,
+    /// The redundancy of cold data on the disks.
+    pub cold_redundancy: Option<String>,
     /// The version of the master key that protects the volume, once it was mounted.
     pub key_version: Option<u32>,
     /// The volume's data, once it was measured.

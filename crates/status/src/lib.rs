@@ -6,6 +6,7 @@
 //! | module | has |
 //! |---|---|
 //! | `report` | the status document, [`Report`] |
+//! | `bucket` | the state of the bucket, and the temperature of data |
 //! | `certificate` | the state of a process's certificate |
 //! | `sessions`, `locks` | entries of the session and lock listings |
 //! | `leases` | the leases of shared mounts, and the files that are contended |
@@ -22,6 +23,7 @@ mod states;
 
 pub mod access;
 pub mod admin;
+pub mod bucket;
 mod certificate;
 mod leases;
 mod locks;

@@ -89,6 +89,9 @@ pub struct Report {
     /// Jobs, nodes and drains; `None` unless this process places the data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placement: Option<PlacementReport>,
+    /// The bucket; `None` unless there is one and this process places the data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bucket: Option<crate::bucket::BucketReport>,
     /// Its metadata service, unless that is another process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<MetadataReport>,
@@ -400,6 +403,7 @@ impl Report {
             disks: Vec::new(),
             scrub: None,
             placement: None,
+            bucket: None,
             metadata: None,
             memory: None,
             certificate: None,

@@ -6,9 +6,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use device::{IoError, IoVec};
+use heat::Temperature;
 use types::{Epoch, FragmentId, GroupId};
 
 use crate::fetch::{Fetch, FetchError, StoreAddress, through};
+use crate::gateway::Gateway;
 use crate::header::STORED_MAX;
 use crate::recode::{Recode, Source, recode_through};
 
@@ -226,6 +228,19 @@ pub trait FragmentStore: Send + Sync + 'static {
 
     /// Reads `range` of a fragment's stored bytes, verified.
     fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>>;
+
+    /// Counts an application's read for the heat of a fragment. The agent of a remote disk does that itself.
+    fn note_read(&self, _id: FragmentId) {}
+
+    /// The temperature of each of these fragments. One that is not here is cold.
+    fn temperatures(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<Temperature>, ListError>> {
+        Box::pin(std::future::ready(Ok(vec![Temperature::Warm; ids.len()])))
+    }
+
+    /// The agent of a remote disk, as a way to the bucket.
+    fn gateway(self: Arc<Self>) -> Option<Arc<dyn Gateway>> {
+        None
+    }
 
     /// Reads all of a fragment, header and data, from the disk and not from what is remembered of it, and verifies it.
     /// Behind reads that callers wait for.

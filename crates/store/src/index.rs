@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use heat::Heat;
 use types::{BLOCK, Epoch, FragmentId, GroupId};
 
 use crate::bytes::{array_at, put, u32_at};
@@ -33,7 +34,7 @@ pub struct Entry {
     pub header_crc: u32,
     /// The group's epoch when it was written.
     pub epoch: Epoch,
-    /// Decayed count of reads; 0 as long as nothing is tiered.
+    /// Its [`Heat`]. It is only as durable as a checkpoint.
     pub heat: u32,
 }
 
@@ -170,6 +171,14 @@ impl Index {
 
     pub(crate) fn get(&self, id: &FragmentId) -> Option<Entry> {
         self.shard(shard_of(id)).tree.get(&key_of(id)).copied()
+    }
+
+    /// Changes the heat of a fragment, and returns the new one.
+    pub(crate) fn update_heat(&self, id: &FragmentId, update: impl FnOnce(Heat) -> Heat) -> Option<Heat> {
+        let mut shard = self.shard(shard_of(id));
+        let entry = shard.tree.get_mut(&key_of(id))?;
+        entry.heat = update(Heat(entry.heat)).0;
+        Some(Heat(entry.heat))
     }
 
     /// Finds a fragment and keeps its blocks from being handed out until [`Index::unpin`].

@@ -11,6 +11,7 @@
 //! | module | has |
 //! |---|---|
 //! | `fragments` | the interface of every fragment store |
+//! | `gateway` | the interface of a process that reads and writes the bucket |
 //! | `disk`, `recovery` | formatting, opening and growing a disk; replay after a crash |
 //! | `store`, `shared`, `error` | the API of an open disk; the state shared with the driver; errors |
 //! | `commit`, `record` | the driver: group commit of the journal, and its records |
@@ -32,6 +33,7 @@ mod error;
 mod fetch;
 mod fragments;
 mod freshener;
+mod gateway;
 mod header;
 mod headers;
 mod index;
@@ -57,6 +59,7 @@ pub use fragments::{
     Checked, DeleteError, FragmentInfo, FragmentStore, GroupUsage, ListError, Put, PutAck, PutError,
     ReadError, Space, StoreFuture, Verified,
 };
+pub use gateway::{BucketError, Checksummed, Gateway, GatewayReport, Origin, Reader};
 pub use header::{Header, HeaderError, INLINE_MAX, STORED_MAX};
 pub use index::{Entry, Run};
 pub use layout::{ClusterId, DiskId, FormatOptions, Layout, Region, TooSmall};

@@ -21,6 +21,10 @@ use crate::index::{Entry, Run};
 use crate::layout::{ClusterId, DiskId};
 use crate::shared::{InFlight, Op, Pinned, Shared};
 use crate::superblock::Superblock;
+use heat::Temperature;
+
+/// Reads since the last checkpoint are forgotten at a start, so nothing counts as cold for this long after it.
+const WARMING_UP: std::time::Duration = std::time::Duration::from_secs(24 * 3_600);
 
 /// The fragments of one open disk. Clones are the same store.
 ///
@@ -48,6 +52,10 @@ type Accept = fn(&Put, IoVec) -> Result<IoVec, PutError>;
 type Handed = (IoVec, OwnedSemaphorePermit);
 
 impl Store {
+    fn seconds(&self) -> u64 {
+        u64::try_from(self.shared.clock.now().0 / 1_000_000_000).unwrap_or(0)
+    }
+
     /// The cluster that the disk belongs to.
     pub fn cluster(&self) -> ClusterId {
         self.opened.cluster
@@ -418,6 +426,21 @@ impl FragmentStore for Store {
             let read = shared.verify_fragment(id, pinned.entry).await;
             shared.judged(&pinned.entry, read)
         })
+    }
+
+    fn note_read(&self, id: FragmentId) {
+        let now = self.seconds();
+        self.shared.index.update_heat(&id, |heat| heat.read(now));
+    }
+
+    fn temperatures(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<Temperature>, ListError>> {
+        let (now, shared) = (self.seconds(), &self.shared);
+        let least = if shared.clock.elapsed() < WARMING_UP { Temperature::Warm } else { Temperature::Cold };
+        // A fragment that was never read begins to cool when it is first asked for.
+        let heat = |id| shared.index.update_heat(id, |heat| heat.or_new(now));
+        let temperature = |id| heat(id).map_or(Temperature::Cold, |heat| heat.temperature(now).max(least));
+        let known = shared.check().map(|()| ids.iter().map(temperature).collect());
+        Box::pin(std::future::ready(known.map_err(ListError::from)))
     }
 
     fn have(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<bool>, ListError>> {

@@ -25,6 +25,8 @@ pub enum Module {
     EtcdPut,
     /// Kubernetes' own tests of storage drivers.
     ExternalStorage,
+    /// An S3 server.
+    Versitygw,
 }
 
 impl Module {
@@ -37,6 +39,7 @@ impl Module {
             Module::Helm => "helm",
             Module::EtcdPut => "etcd-put",
             Module::ExternalStorage => "external-storage",
+            Module::Versitygw => "versitygw",
         }
     }
 

@@ -7,6 +7,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
+use crate::bucket::Tier;
 use crate::consistency::Consistency;
 use crate::path_policy::PathSummary;
 use crate::reduction::{Compression, Encryption};
@@ -33,6 +34,10 @@ pub struct VolumeOptions {
     pub dedupe: bool,
     /// The policies of directories and files (option `pathPolicies`). Only the metadata service sets it.
     pub paths: PathSummary,
+    /// Which data goes to the bucket (option `tier`).
+    pub tier: Tier,
+    /// The redundancy of cold data that stays on the disks (option `coldRedundancy`).
+    pub cold_redundancy: Option<Redundancy>,
 }
 
 impl VolumeOptions {
@@ -57,6 +62,12 @@ impl VolumeOptions {
     /// The name of the option that sets [`VolumeOptions::paths`].
     pub const PATH_POLICIES: &str = "pathPolicies";
 
+    /// The name of the option that sets [`VolumeOptions::tier`].
+    pub const TIER: &str = "tier";
+
+    /// The name of the option that sets [`VolumeOptions::cold_redundancy`]. Its value `none` unsets it.
+    pub const COLD_REDUNDANCY: &str = "coldRedundancy";
+
     /// The names of all options. Append new names: stored lists of options have this order.
     pub const NAMES: &[&str] = &[
         Self::REDUNDANCY,
@@ -66,14 +77,24 @@ impl VolumeOptions {
         Self::ENCRYPTION,
         Self::DEDUPE,
         Self::PATH_POLICIES,
+        Self::TIER,
+        Self::COLD_REDUNDANCY,
     ];
 
     /// The options that a StorageClass can set.
-    pub const PARAMETERS: &[&str] =
-        &[Self::REDUNDANCY, Self::CONSISTENCY, Self::COMPRESSION, Self::ENCRYPTION, Self::DEDUPE];
+    pub const PARAMETERS: &[&str] = &[
+        Self::REDUNDANCY,
+        Self::CONSISTENCY,
+        Self::COMPRESSION,
+        Self::ENCRYPTION,
+        Self::DEDUPE,
+        Self::TIER,
+        Self::COLD_REDUNDANCY,
+    ];
 
     /// The options that can be changed while the volume is in use.
-    pub const MUTABLE: &[&str] = &[Self::REDUNDANCY, Self::COMPRESSION, Self::DEDUPE];
+    pub const MUTABLE: &[&str] =
+        &[Self::REDUNDANCY, Self::COMPRESSION, Self::DEDUPE, Self::TIER, Self::COLD_REDUNDANCY];
 
     /// Options that set at most the number of copies.
     pub fn with_copies(copies: Option<u8>) -> VolumeOptions {
@@ -90,9 +111,9 @@ impl VolumeOptions {
         self.paths.current(label).or(self.redundancy)
     }
 
-    /// The redundancy of the volume, and those of its paths.
+    /// The redundancy of the volume, and those of its paths and of its cold data.
     pub fn redundancies(&self) -> impl Iterator<Item = Option<Redundancy>> {
-        self.paths.schemes.iter().copied().map(Some).chain([self.redundancy])
+        self.paths.schemes.iter().copied().chain(self.cold_redundancy).map(Some).chain([self.redundancy])
     }
 
     /// Whether file data is encrypted.
@@ -137,6 +158,15 @@ impl VolumeOptions {
                 self.paths = PathSummary::parse(value)
                     .ok_or_else(|| invalid("`holdfast policy set --path`".to_string()))?;
             }
+            Self::TIER => self.tier = Tier::parse(value).ok_or_else(|| invalid(Tier::CHOICES.to_string()))?,
+            Self::COLD_REDUNDANCY if spelling::is_one_of(value, &["none"]) => self.cold_redundancy = None,
+            Self::COLD_REDUNDANCY => {
+                self.cold_redundancy = Some(
+                    value
+                        .parse()
+                        .map_err(|_| invalid(alloc::format!("none, {}", RedundancyError::CHOICES)))?,
+                );
+            }
             _ => return Err(OptionError::Unknown(name.to_string())),
         }
         Ok(())
@@ -154,6 +184,8 @@ impl VolumeOptions {
             Self::ENCRYPTION => self.is_encrypted().then(|| self.encryption.to_string()),
             Self::DEDUPE => self.dedupe.then(|| "true".to_string()),
             Self::PATH_POLICIES => (self.paths.generation > 0).then(|| self.paths.to_string()),
+            Self::TIER => (self.tier != Tier::Local).then(|| self.tier.to_string()),
+            Self::COLD_REDUNDANCY => self.cold_redundancy.map(|redundancy| redundancy.to_string()),
             _ => None,
         }
     }
@@ -225,6 +257,8 @@ mod tests {
         ("encryption", "aes-256-gcm"),
         ("dedupe", "true"),
         ("pathPolicies", "7 replica:1 ec:4+2"),
+        ("tier", "s3-only"),
+        ("coldRedundancy", "ec:8+3"),
     ];
 
     #[test]

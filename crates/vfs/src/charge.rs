@@ -11,11 +11,11 @@ use crate::node::Node;
 use crate::space::{Charge, RECLAIM_WAIT, RECLAIM_WAITS, WALKS_MAX};
 use crate::vfs::Vfs;
 
-/// However much others delete and compaction finds, a write waits no longer than a minute.
+/// However much others delete and compaction finds, a write waits no longer than a minute, unless uploads will make room.
 const WAITS_MAX: u32 = 600;
 
 /// How long a write waits for space that the service has announced, such as that of the trash.
-const ANNOUNCED_WAITS: u32 = 50;
+pub(crate) const ANNOUNCED_WAITS: u32 = 50;
 
 impl Vfs {
     /// Charges this, if it fits for sure although all of it may be new.
@@ -97,7 +97,8 @@ impl Vfs {
         }
         let mut hurry = None;
         let (walks, mut waits, mut has_waited) = (self.compaction.walks(), 0, false);
-        for round in 0..WAITS_MAX {
+        let mut round = 0;
+        while round < WAITS_MAX {
             let flushed = self.flush_everything().await;
             let shrank = self.space.take_shrank();
             self.look_for(ino, &mut charge).await?;
@@ -109,8 +110,15 @@ impl Vfs {
             // Other mounts give back room on the disks only: what they delete, and within a second or so what they were promised
             // and did not need. They may always write more, so that is waited for once.
             let only_disks_are_full = self.space.fits(growth) && self.quotas.has_room(charge.label, growth);
-            let is_announced =
-                round < ANNOUNCED_WAITS && self.space.last_known().is_some_and(|volume| volume.dead > 0);
+            if only_disks_are_full && flushed.is_ok() && self.volume.extents.is_offloading() {
+                // However long the bucket takes.
+                round = 0;
+                self.volume.clock.sleep(RECLAIM_WAIT).await;
+                continue;
+            }
+            let is_announced = round < ANNOUNCED_WAITS
+                && (self.volume.extents.offloads()
+                    || self.space.last_known().is_some_and(|volume| volume.dead > 0));
             let comes = self.space.others_shrank() || !has_waited && self.space.has_rivals() || is_announced;
             if shrank || only_disks_are_full && comes {
                 (waits, has_waited) = (RECLAIM_WAITS, true);
@@ -125,7 +133,7 @@ impl Vfs {
             if may_come {
                 hurry.get_or_insert_with(|| self.compaction.wait_for_room());
             }
-            waits = waits.saturating_sub(1);
+            (waits, round) = (waits.saturating_sub(1), round + 1);
             self.volume.clock.sleep(RECLAIM_WAIT).await;
         }
         Err(self.full(&charge, charge.growth))

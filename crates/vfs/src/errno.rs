@@ -48,6 +48,7 @@ pub fn of_read(error: &ReadExtentError) -> Errno {
         | ReadExtentError::NoKey { .. }
         | ReadExtentError::Damaged { .. }
         | ReadExtentError::Freed { .. }
+        | ReadExtentError::Bucket { .. }
         | ReadExtentError::Io { .. } => Errno::EIO,
     }
 }

@@ -69,6 +69,7 @@ mod tests {
             plain_len: len,
             stored_len: len,
             content_crc: 0,
+            blob: None,
         }
     }
 

@@ -223,6 +223,7 @@ mod tests {
             plain_len: EXTENT_MAX as u32,
             stored_len: EXTENT_MAX as u32,
             content_crc: 0,
+            blob: None,
         };
         for counter in 1..=100 {
             assert!(kept.keep(&row(counter)).1);

@@ -94,7 +94,10 @@ impl Vfs {
     /// What statfs(2) reports on a shared mount for an inode with these quotas, the innermost first.
     pub fn free_space(&self, volume: &VolumeInfo, quotas: &[QuotaInfo]) -> StatFs {
         self.complete_commits();
-        let room = self.room.left(self.volume.extents.grown_space(), volume.leaving + volume.dead);
+        let room = match volume.options.tier.offloads() {
+            true => u64::MAX,
+            false => self.room.left(self.volume.extents.grown_space(), volume.leaving + volume.dead),
+        };
         StatFs::of(volume, quotas, room, self.space.charged().growth, |_| 0)
     }
 

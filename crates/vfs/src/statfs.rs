@@ -83,7 +83,10 @@ impl Vfs {
     /// That these may take more of the disks for a while does not count: a write that needs the room flushes them. `coming`: bytes
     /// that will be given back.
     fn room_on_disks(&self, accepted: u64, coming: u64) -> u64 {
-        room_on(self.volume.extents.grown_space(), accepted, coming)
+        match self.volume.extents.offloads() {
+            true => u64::MAX,
+            false => room_on(self.volume.extents.grown_space(), accepted, coming),
+        }
     }
 }
 

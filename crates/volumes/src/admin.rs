@@ -144,8 +144,11 @@ impl VolumeAdmin<'_> {
     async fn create(&self, name: &str, bytes: Option<u64>, wanted: VolumeOptions) -> anyhow::Result<()> {
         let bytes = bytes.map(in_blocks).transpose()?;
         if volume_named(self.service, name).await?.is_none() {
+            if wanted.cold_redundancy.is_some() {
+                self.redundancy(wanted.cold_redundancy)?;
+            }
             let options = VolumeOptions { redundancy: self.redundancy(wanted.redundancy)?, ..wanted.clone() };
-            let size = self.size(bytes, options.redundancy).await?;
+            let size = self.size(bytes, &options).await?;
             make_volume(self.service, name, size, options).await?;
         }
         // This also catches a volume that another caller has created in the meantime.
@@ -160,7 +163,13 @@ impl VolumeAdmin<'_> {
             wanted.redundancy.is_none_or(|wanted| wanted.to_string() == redundancy),
             "volume {name} already exists with {redundancy}; change it with `holdfast policy set`"
         );
-        for option in [VolumeOptions::ENCRYPTION, VolumeOptions::COMPRESSION, VolumeOptions::DEDUPE] {
+        for option in [
+            VolumeOptions::ENCRYPTION,
+            VolumeOptions::COMPRESSION,
+            VolumeOptions::DEDUPE,
+            VolumeOptions::TIER,
+            VolumeOptions::COLD_REDUNDANCY,
+        ] {
             let is_same = wanted.get(option).is_none_or(|value| Some(value) == volume.options.get(option));
             ensure!(
                 is_same,
@@ -199,11 +208,14 @@ impl VolumeAdmin<'_> {
     }
 
     /// The requested size, or else the capacity of the disks.
-    async fn size(&self, bytes: Option<u64>, redundancy: Option<Redundancy>) -> anyhow::Result<u64> {
+    async fn size(&self, bytes: Option<u64>, options: &VolumeOptions) -> anyhow::Result<u64> {
         if let Some(bytes) = bytes {
             return in_blocks(bytes);
         }
-        let redundancy = redundancy.unwrap_or(Redundancy::copies(self.default_copies));
+        if options.tier.offloads() {
+            return Ok(crate::size::OFFLOADING_SIZE);
+        }
+        let redundancy = options.redundancy.unwrap_or(Redundancy::copies(self.default_copies));
         let capacity = capacity_for(self.service, redundancy).await?;
         ensure!(capacity > 0, "there are too few disks for {redundancy}; add disks, or give a size");
         Ok(capacity)
@@ -211,7 +223,7 @@ impl VolumeAdmin<'_> {
 
     async fn resize(&self, name: &str, bytes: Option<u64>) -> anyhow::Result<()> {
         let volume = self.find(name).await?;
-        let size = self.size(bytes, volume.options.redundancy).await?;
+        let size = self.size(bytes, &volume.options).await?;
         let VolumeReport { size_bytes, used_bytes, mounted_on, .. } = self.report(&volume).await?;
         if size < size_bytes {
             let what =

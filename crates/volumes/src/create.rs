@@ -99,6 +99,7 @@ pub async fn make_volume(
     match service.call(Envelope { slot: None, command }).await.context("cannot create the volume")? {
         Reply::Volume(volume) => Ok(volume),
         Reply::Failed(Errno::EOPNOTSUPP) => Err(UpgradePending.into()),
+        Reply::Failed(Errno::ENODEV) => bail!("cannot create the volume: {}", types::Tier::NO_BUCKET),
         Reply::Failed(errno) => bail!("cannot create the volume: {errno}"),
         other => bail!("cannot create the volume: unexpected response from the metadata service: {other:?}"),
     }

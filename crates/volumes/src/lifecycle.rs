@@ -111,7 +111,9 @@ impl Volumes<'_> {
             return Err(Refusal::new(Kind::Invalid, format!("{name:?} is not a valid volume name")));
         }
         let room = self.room_for_copies().await.map_err(failed)?;
-        if let Some(redundancy) = options.redundancy.filter(|redundancy| redundancy.width() > room) {
+        if let Some(redundancy) =
+            options.redundancies().flatten().find(|redundancy| redundancy.width() > room)
+        {
             let (width, what) = (redundancy.width(), if redundancy.is_coded() { "shards" } else { "copies" });
             let why = format!(
                 "{width} {what} need {width} nodes with disks, but the cluster has {room}; add nodes or request fewer {what}"

@@ -15,6 +15,9 @@ use crate::create::volume_named;
 /// The share of the disks' bytes that is left for content when each full extent has its header block.
 const CONTENT: (u64, u64) = (256, 257);
 
+/// The size `max` of a volume whose data leaves the disks.
+pub(crate) const OFFLOADING_SIZE: u64 = 1 << 50;
+
 /// The usable capacity with a redundancy. Unavailable disks count, so that a disk failure does not shrink a volume.
 pub async fn capacity_for(service: &dyn MetaService, redundancy: types::Redundancy) -> anyhow::Result<u64> {
     let disks = disk_rows(service).await?.into_iter().filter(|row| !row.retired);
@@ -59,7 +62,7 @@ impl FixedSizes {
     }
 
     /// Durably records whether a volume's size is fixed.
-    pub(crate) fn set(&self, volume: VolumeId, is_fixed: bool) -> anyhow::Result<()> {
+    pub fn set(&self, volume: VolumeId, is_fixed: bool) -> anyhow::Result<()> {
         let path = self.path(volume);
         let write = || -> io::Result<()> {
             if is_fixed {
@@ -87,6 +90,9 @@ impl FixedSizes {
         // A read-only service cannot resize the volume, but must let it be mounted so that files can be deleted.
         if self.has(volume.id) || service.read_only().is_some() {
             return Ok(());
+        }
+        if volume.options.tier.offloads() {
+            return set_size(service, volume.id, OFFLOADING_SIZE).await;
         }
         match capacity_for(service, volume.options.redundancy.unwrap_or(types::Redundancy::copies(copies)))
             .await?

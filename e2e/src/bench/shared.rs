@@ -6,7 +6,7 @@
 //! | `juicefs` | two JuiceFS mounts with their Redis |
 //! | `workload` | the work of each row |
 
-mod juicefs;
+pub(super) mod juicefs;
 mod subject;
 mod workload;
 

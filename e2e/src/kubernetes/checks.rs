@@ -24,6 +24,7 @@ mod ours;
 mod outages;
 mod platforms;
 mod policies;
+mod rebuild;
 mod reinstall;
 mod restore;
 mod rights;
@@ -76,6 +77,7 @@ const LONG: &[(&str, Check)] = &[
     ("restore", restore::run),
     ("snapshots", snapshots::run),
     ("policies", policies::run),
+    ("rebuild", rebuild::run),
     ("kills", kills::run),
     ("leader", leader::run),
     ("ca-secret", ca_secret::run),

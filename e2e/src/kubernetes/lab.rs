@@ -233,6 +233,12 @@ impl Lab {
         shell::read(enter.args(["--", "bash", "-euc", script]))
     }
 
+    /// The path of the network namespace in which the API server listens.
+    pub fn network_path(&self) -> anyhow::Result<PathBuf> {
+        let pid = self.process()?.with_context(|| format!("no lab runs in {}", self.dir.display()))?;
+        Ok(format!("/proc/{}/ns/net", pid.as_raw_nonzero()).into())
+    }
+
     /// Its folder, from the root.
     pub fn dir(&self) -> &Path {
         &self.dir

@@ -83,6 +83,8 @@ impl Admin {
                     compression: options.compression.to_string(),
                     encryption: options.encryption.to_string(),
                     dedupe: options.dedupe,
+                    tier: options.tier.to_string(),
+                    cold_redundancy: options.cold_redundancy.map(|redundancy| redundancy.to_string()),
                     key_version: codec::version_of(&wrapped),
                     data_size: self.meter.of(volume.id),
                 })

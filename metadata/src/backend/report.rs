@@ -51,9 +51,11 @@ pub async fn placed(
         Some(why) => (UpState::ReadOnly, Some(why)),
         None => (UpState::Ready, warning),
     };
+    let (bucket, warning) = backend.bucket_report();
     Report {
         state,
-        why,
+        why: why.into_iter().chain(warning).reduce(|all, one| format!("{all}; {one}")),
+        bucket,
         data,
         disks,
         scrub: Some(backend.scrub.report()),

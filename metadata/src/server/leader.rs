@@ -51,6 +51,8 @@ pub struct Common {
     pub tuning: Tuning,
     /// How long a pass of the scrub takes.
     pub scrub_days: u16,
+    /// The bucket, if there is one.
+    pub bucket: Option<bucket::Options>,
     /// When this process started.
     pub since: Instant,
     /// Counts the callers that are turned away.
@@ -70,7 +72,8 @@ impl Leading {
         service: Arc<Service>,
         is_failover: bool,
     ) -> anyhow::Result<Leading> {
-        let Common { who, clock, tuning, scrub_days, since, refusals, volume_handler, pages } = common;
+        let Common { who, clock, tuning, scrub_days, bucket, since, refusals, volume_handler, pages } =
+            common;
         end_one_machine(dir, service.as_ref(), who.name()).await?;
         let copies = usize::from(dir.identity().copies);
         let mut patience = tuning.patience();
@@ -84,7 +87,13 @@ impl Leading {
         let nodes = nodes.context("cannot generate a random number")?;
         let level = LevelRaiser::start(replica, Arc::clone(&nodes)).await;
         let store = Arc::clone(&service);
-        let backend = Backend::start(dir, service, driver, clock, *scrub_days, tuning);
+        let backend = Backend::start(dir, service, driver, clock, *scrub_days, tuning).with_bucket(
+            bucket.as_ref(),
+            false,
+            dir,
+            clock,
+            tuning,
+        );
         let (silent, asked) = (Arc::clone(&nodes), backend.service_for_mounts().await?);
         let changes = Arc::clone(nodes.access_changes());
         let asked = SessionEnds::new(asked, move |volume| changes.note(volume));

@@ -163,6 +163,7 @@ mod tests {
                 scrub_days: 7,
                 metrics: None,
                 backups: None,
+                bucket: None,
             };
             Places::new(&options, at.parse().expect("an address"))
                 .map(|places| (places.own, places.others.join(" ")))

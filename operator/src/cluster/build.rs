@@ -4,6 +4,7 @@
 
 mod backups;
 mod guards;
+mod object_store;
 mod pods;
 mod scheduling;
 mod workloads;

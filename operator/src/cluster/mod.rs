@@ -7,6 +7,7 @@ mod adopt;
 mod advice;
 pub mod authority;
 mod backup_claim;
+mod bucket;
 mod build;
 mod daemons;
 mod departure;
@@ -174,6 +175,9 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     let mut blocked = validate::selectors(cluster, &nodes, settings);
     if blocked.is_none() {
         blocked = backup_claim::check(cluster, pods.max(wanted), operator).await?;
+    }
+    if blocked.is_none() {
+        blocked = bucket::check(cluster, operator).await?;
     }
     let mut rollouts: Vec<Rollout> = found.iter().map(|(_, set)| set.clone()).collect();
     // An update depends on the state of the data. Missing workloads must not wait for the request to time out.

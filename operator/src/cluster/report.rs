@@ -31,6 +31,9 @@ pub struct Report {
     /// Jobs and drained disks.
     #[serde(default)]
     pub placement: Placement,
+    /// The bucket, if there is one.
+    #[serde(default)]
+    pub bucket: Option<super::bucket::Bucket>,
 }
 
 /// A subset of [`status::admin::PlacementReport`].

@@ -110,6 +110,9 @@ pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
         }
     }
     set_ready(&mut conditions, is_ready, assessment.reason, assessment.message.clone());
+    if let Some(report) = &observed.report {
+        super::bucket::set_conditions(&mut conditions, report.bucket.as_ref());
+    }
     if let Some((message, _)) = waiting {
         set(&mut conditions, DRAIN_WAITING, true, "NotSafeYet".to_owned(), message);
     } else if !drains.is_empty() || conditions.iter().any(|condition| condition.r#type == DRAIN_WAITING) {

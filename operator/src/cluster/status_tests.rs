@@ -66,6 +66,7 @@ fn serving() -> Observed {
         data: Data::default(),
         metadata: None,
         placement: Placement::default(),
+        bucket: None,
     };
     Observed {
         id: Some(Uuid::from_u128(7)),

@@ -46,6 +46,11 @@ impl Provisioner {
         let reduction = [
             (VolumeOptions::COMPRESSION, json!(wanted.compression.as_str())),
             (VolumeOptions::DEDUPE, json!(wanted.dedupe)),
+            (VolumeOptions::TIER, json!(wanted.tier.as_str())),
+            (
+                VolumeOptions::COLD_REDUNDANCY,
+                json!(wanted.get(VolumeOptions::COLD_REDUNDANCY).unwrap_or("none".into())),
+            ),
         ];
         let given = reduction.into_iter().filter(|(option, _)| changes.contains_key(*option));
         let spec: Map<String, Value> = given.map(|(option, value)| (option.to_owned(), value)).collect();

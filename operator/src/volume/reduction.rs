@@ -1,10 +1,10 @@
-//! Applies `spec.compression` and `spec.dedupe` of a Volume, and shows them, the encryption and the stored bytes in its status.
+//! Applies the compression, deduplication and tier of a Volume, and shows them, the encryption and the stored bytes in its status.
 //!
 //! A field that is not set leaves the volume as it is.
 
 use k8s_api::{Volume, VolumeStatus};
 use status::admin::{AdminAnswer, AdminRequest, Policy};
-use types::Compression;
+use types::{Compression, VolumeOptions};
 
 use crate::metadata_client::{AdminError, MetadataClient};
 
@@ -33,6 +33,7 @@ pub async fn sync(volume: &Volume, name: &str, service: &MetadataClient, status:
             Err(AdminError::Unavailable(_)) => {}
         }
     }
+    is_pending |= sync_tier(volume, name, service, &policy, status).await;
     let Policy { compression, encryption, dedupe, key_version, data_size, .. } = policy;
     if let Some(size) = data_size {
         status.stored = Some(types::ByteSize(size.stored_bytes).to_string());
@@ -49,4 +50,38 @@ pub async fn sync(volume: &Volume, name: &str, service: &MetadataClient, status:
     (status.compression, status.dedupe) = (Some(compression), Some(dedupe));
     (status.encryption, status.key_version) = (Some(encryption), key_version.map(i64::from));
     is_pending
+}
+
+/// The same for `spec.tier` and `spec.coldRedundancy`.
+async fn sync_tier(
+    volume: &Volume,
+    name: &str,
+    service: &MetadataClient,
+    policy: &Policy,
+    status: &mut VolumeStatus,
+) -> bool {
+    (status.tier, status.cold_redundancy) =
+        (Some(policy.tier.clone()).filter(|tier| !tier.is_empty()), policy.cold_redundancy.clone());
+    let Ok(wanted) = volume.spec.options() else { return false };
+    let tier = volume.spec.tier.as_ref().map_or(status.tier.clone(), |_| Some(wanted.tier.to_string()));
+    let cold = volume
+        .spec
+        .cold_redundancy
+        .as_ref()
+        .map_or(policy.cold_redundancy.clone(), |_| wanted.get(VolumeOptions::COLD_REDUNDANCY));
+    if (&tier, &cold) == (&status.tier, &status.cold_redundancy) {
+        return false;
+    }
+    let set = AdminRequest::SetTier {
+        volume: name.to_owned(),
+        tier: volume.spec.tier.clone(),
+        cold_redundancy: volume.spec.cold_redundancy.clone(),
+    };
+    let answer = service.admin(set).await;
+    match &answer {
+        Ok(_) => (status.tier, status.cold_redundancy) = (tier, cold),
+        Err(AdminError::Refused(why)) => (status.message, status.next_action) = (Some(why.clone()), None),
+        Err(AdminError::Unavailable(_)) => {}
+    }
+    answer.is_err()
 }

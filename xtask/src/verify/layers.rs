@@ -26,7 +26,10 @@ const NAMED_ONLY_BY: &[(&str, &[&str])] = &[
     ("lsm-tree", &["meta-raft"]),
     ("fuser", &["bench", "e2e"]),
     ("io-uring", &["device"]),
-    ("rustls", &["enroll", "identity", "rpc"]),
+    ("rustls", &["enroll", "identity", "object-s3", "rpc"]),
+    ("aws-sdk-s3", &["object-s3"]),
+    // It would ask instance metadata addresses for credentials.
+    ("aws-config", &[]),
     ("tokio-rustls", &["enroll", "identity", "rpc"]),
     ("kube", &["k8s-api", "operator"]),
     ("k8s-openapi", &["k8s-api", "operator"]),

@@ -76,7 +76,30 @@ fn full() -> Report {
         ..PlacementReport::default()
     };
     let scrub = Some(ScrubReport { last_pass: Some(9), ..ScrubReport::default() });
-    Report { mounts: vec![mount], disks: vec![disk], placement: Some(placement), scrub, ..blank_report() }
+    let bucket = Some(status::bucket::BucketReport {
+        location: "s3://b".into(),
+        state: status::bucket::BucketState::Current,
+        error: None,
+        rpo_seconds: 60,
+        recovery_point_age_seconds: Some(3),
+        backlog_bytes: 1,
+        syncing: Vec::new(),
+        blobs: 1,
+        blob_bytes: 1,
+        damaged_blobs: 0,
+        uploaded_bytes: 1,
+        fetched_reads: 1,
+        cached_reads: 1,
+        failures: 0,
+    });
+    Report {
+        bucket,
+        mounts: vec![mount],
+        disks: vec![disk],
+        placement: Some(placement),
+        scrub,
+        ..blank_report()
+    }
 }
 
 /// The row that the page has for a family, whose samples are among `lines`.

@@ -9,11 +9,12 @@ use checksum::{block_crcs, content_crc};
 use codec::{DecodeError, Frames};
 use device::IoError;
 use namespace::{ExtentRow, SlotState};
-use store::{DiskId, ReadError};
+use store::{BucketError, DiskId, ReadError, Reader};
 use types::ExtentId;
 
 use super::shards::read_shards;
 use super::{Extents, ReadExtentError};
+use crate::bucket::read_from_bucket;
 use crate::placement::{BadCopy, Group, Slot, find_group};
 
 /// What the metadata service says about an extent now.
@@ -83,6 +84,17 @@ impl Extents {
                 CurrentRow::Freed => return Err(ReadExtentError::Freed { extent: row.id }),
                 CurrentRow::Unknown => return Err(error),
             }
+            let mut awaits_bucket = row.is_offloaded() && passes;
+            if row.blob.is_some() && !row.is_offloaded() {
+                match Box::pin(self.read_instead_of_disks(&groups, &row, &range)).await {
+                    Ok(bytes) => return Ok(bytes),
+                    Err(unread) => awaits_bucket = unread.passes,
+                }
+            }
+            if awaits_bucket {
+                self.placement.changed(&groups).await;
+                continue;
+            }
             // Without any group, the placement has not started yet. Otherwise a refresh tells whether the group exists.
             let tried = slots_of(&groups, &row);
             if passes && (tried.is_some() || groups.is_empty()) {
@@ -109,6 +121,9 @@ impl Extents {
         row: &ExtentRow,
         range: &Range<u32>,
     ) -> Result<Vec<u8>, Unread> {
+        if row.is_offloaded() {
+            return Box::pin(self.read_blob(row, range)).await;
+        }
         let extent = row.id;
         let frames = frames_of(row, range).map_err(|error| Unread { error, passes: false })?;
         let Some(group) = find_group(groups, row.group) else {
@@ -141,6 +156,32 @@ impl Extents {
         failed.sort_by_key(|(_, _, error)| is_missing(error));
         let error = failed.into_iter().next().map(|(_, _, error)| error);
         Err(Unread { error: error.unwrap_or(ReadExtentError::Io { extent, source: IoError::Gone }), passes })
+    }
+
+    async fn read_blob(&self, row: &ExtentRow, range: &Range<u32>) -> Result<Vec<u8>, Unread> {
+        let frames = frames_of(row, range).map_err(|error| Unread { error, passes: false })?;
+        let stored = frames.stored(range);
+        let bytes = read_from_bucket(self.placement.as_ref(), row, stored.clone(), Reader::Application).await;
+        let bytes = bytes.map_err(|why| Unread {
+            passes: matches!(why, BucketError::Unavailable(_)),
+            error: ReadExtentError::Bucket { extent: row.id, why },
+        })?;
+        let plain = codec::decode(&frames, self.key.get(), range, bytes);
+        plain.map_err(|error| Unread { error: decode_error(row, stored.start, error), passes: false })
+    }
+
+    /// Reads an extent from the bucket after its disks have failed, and has their copies checked.
+    async fn read_instead_of_disks(
+        &self,
+        groups: &[Group],
+        row: &ExtentRow,
+        range: &Range<u32>,
+    ) -> Result<Vec<u8>, Unread> {
+        let bytes = self.read_blob(row, range).await?;
+        for (index, slot) in find_group(groups, row.group).into_iter().flat_map(Group::present) {
+            self.placement.bad_copy(BadCopy { row: *row, index, disk: slot.disk });
+        }
+        Ok(bytes)
     }
 
     /// Reports a copy that failed although another one served. A disk that is gone as a whole is not reported copy by copy.
@@ -227,7 +268,9 @@ pub(super) async fn read_fragment(
 ) -> Result<Vec<u8>, ReadExtentError> {
     let store = group.slots[index].store.as_ref();
     let store = store.ok_or(ReadExtentError::Io { extent: row.id, source: IoError::Gone })?;
-    let read = store.read(group.fragment(row.id, row.layout, index), range.clone()).await;
+    let id = group.fragment(row.id, row.layout, index);
+    store.note_read(id);
+    let read = store.read(id, range.clone()).await;
     let bytes = read.map_err(|error| read_error(row.id, range.start, error))?.to_vec();
     let damaged = ReadExtentError::Damaged { extent: row.id, at: range.start, source: None };
     bytes.filter(|bytes| bytes.len() == range.len()).ok_or(damaged)

@@ -45,6 +45,7 @@ fn the_largest_answer_to_whatever_can_be_asked_fits_a_message() {
         plain_len: 1,
         stored_len: 1,
         content_crc: 0,
+        blob: None,
     };
     let entry =
         DirEntry { cookie: 3, ino: INO, kind: FileKind::File, name: vec![b'n'; 255], attr: Some(attr) };

@@ -2,16 +2,80 @@
 //! that release 0.1 reads.
 
 use alloc::vec::Vec;
-use types::{Codec, Compression, PathPolicy, Redundancy};
+use types::{BlobRef, Codec, Compression, ObjectId, PathPolicy, Redundancy, Tier};
 
-use crate::query::{GroupRow, GroupSlot};
-use crate::wire::{DecodeError, Reader, Wire, wire_enum};
+use crate::query::{ExtentRow, GroupRow, GroupSlot};
+use crate::row::data::Extent;
+use crate::wire::{DecodeError, Reader, Wire, wire_enum, wire_struct};
 
 wire_enum!(Compression {
     0 => None,
     1 => Lz4,
     2 => Zstd,
 });
+
+wire_enum!(Tier {
+    0 => Local,
+    1 => Tier,
+    2 => Mirror,
+    3 => S3Only,
+});
+
+wire_struct!(BlobRef { object, offset });
+
+impl Wire for ObjectId {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.0.write(out);
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<ObjectId, DecodeError> {
+        Wire::read(from).map(ObjectId)
+    }
+}
+
+/// The bit of an extent's `plain_len` that announces a place in the bucket.
+const HAS_BLOB: u32 = 1 << 31;
+
+fn write_length(plain_len: u32, blob: Option<BlobRef>, out: &mut Vec<u8>) {
+    match blob {
+        Some(blob) => (plain_len | HAS_BLOB, blob).write(out),
+        None => plain_len.write(out),
+    }
+}
+
+fn read_length(from: &mut Reader<'_>) -> Result<(u32, Option<BlobRef>), DecodeError> {
+    let bits = u32::read(from)?;
+    Ok((bits & !HAS_BLOB, (bits & HAS_BLOB != 0).then(|| Wire::read(from)).transpose()?))
+}
+
+impl Wire for ExtentRow {
+    fn write(&self, out: &mut Vec<u8>) {
+        ((self.id, self.group), (self.layout, self.codec)).write(out);
+        write_length(self.plain_len, self.blob, out);
+        (self.stored_len, self.content_crc).write(out);
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<ExtentRow, DecodeError> {
+        let ((id, group), (layout, codec)) = Wire::read(from)?;
+        let ((plain_len, blob), (stored_len, content_crc)) = (read_length(from)?, Wire::read(from)?);
+        Ok(ExtentRow { id, group, layout, codec, plain_len, stored_len, content_crc, blob })
+    }
+}
+
+impl Wire for Extent {
+    fn write(&self, out: &mut Vec<u8>) {
+        (self.group, (self.layout, self.codec)).write(out);
+        write_length(self.plain_len, self.blob, out);
+        ((self.stored_len, self.content_crc), (self.refs, self.live)).write(out);
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<Extent, DecodeError> {
+        let (group, (layout, codec)) = Wire::read(from)?;
+        let ((plain_len, blob), ((stored_len, content_crc), (refs, live))) =
+            (read_length(from)?, Wire::read(from)?);
+        Ok(Extent { group, layout, codec, plain_len, stored_len, content_crc, refs, live, blob })
+    }
+}
 
 impl Wire for Codec {
     fn write(&self, out: &mut Vec<u8>) {

@@ -127,6 +127,7 @@ fn commands() -> Vec<Command> {
                 plain_len: 8192,
                 stored_len: 8192,
                 content_crc: 1,
+                blob: None,
             }],
             to: vec![Segment { start: 0, len: 8192, extent: extent(2), offset: 0 }],
         },
@@ -181,6 +182,7 @@ fn commands() -> Vec<Command> {
         plain_len: 8192,
         stored_len: 8192,
         content_crc: 0xdead_beef,
+        blob: None,
     };
     let segment = Segment { start: 4096, len: 8192, extent: extent(3), offset: 0 };
     for content in [
@@ -373,6 +375,7 @@ fn version_4_as_it_was_written() {
         plain_len: 5000,
         stored_len: 5000,
         content_crc: 7,
+        blob: None,
     };
     let written = [
         (

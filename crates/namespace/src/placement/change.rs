@@ -61,6 +61,7 @@ pub(crate) fn apply(over: &mut Overlay<'_>, change: &PlacementChange) -> Outcome
         }
         PlacementChange::SetPathPolicies { volume, policies } => path_policies::set(over, *volume, policies)?,
         PlacementChange::Relabel { extents } => path_policies::relabel(over, extents)?,
+        PlacementChange::Bucket(change) => crate::bucket::change::apply(over, change)?,
         PlacementChange::AddCodedGroup { disks, needed } => return groups::add_group(over, disks, *needed),
     }
     Ok(Reply::Done)

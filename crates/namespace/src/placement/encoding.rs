@@ -26,6 +26,7 @@ wire_enum!(PlacementChange {
     14 => SetReduction { volume, compression, dedupe },
     15 => SetPathPolicies { volume, policies },
     16 => Relabel { extents },
+    17 => Bucket(change),
 });
 
 wire_enum!(PlacementQuery {

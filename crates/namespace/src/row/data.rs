@@ -62,8 +62,8 @@ pub(crate) struct Extent {
     pub(crate) refs: u32,
     /// Bytes of those rows.
     pub(crate) live: u64,
+    pub(crate) blob: Option<types::BlobRef>,
 }
-wire_struct!(Extent { group, layout, codec, plain_len, stored_len, content_crc, refs, live });
 
 impl Extent {
     pub(crate) fn row(&self, id: ExtentId) -> ExtentRow {
@@ -75,6 +75,7 @@ impl Extent {
             plain_len: self.plain_len,
             stored_len: self.stored_len,
             content_crc: self.content_crc,
+            blob: self.blob,
         }
     }
 }

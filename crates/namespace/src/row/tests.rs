@@ -115,6 +115,7 @@ fn version_1_as_it_was_written() {
     let row = Map { len: 256, generation: 2, data: MapData::Extent { id, offset: 3 } };
     check((key, map_key), row, &format!("0001000000000000 02000000 01 {id_hex} 03000000"));
     let row = Extent {
+        blob: None,
         group: GroupId(1),
         layout: LayoutId(2),
         codec: types::Codec::numbered(3),

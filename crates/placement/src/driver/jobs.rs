@@ -51,6 +51,7 @@ impl Driver {
             Goal::Rebalance => JobKind::Rebalance,
             Goal::Redundancy { .. } => JobKind::Redundancy,
             Goal::Reduction { .. } => JobKind::Reduction,
+            Goal::Tier { .. } => JobKind::Tier,
             Goal::Restore => JobKind::Restore,
         };
         let (id, expired) = {

@@ -76,6 +76,14 @@ impl Placement for Driver {
         extents::MetadataFeatures { level: self.level(), intents: self.takes_intents() }
     }
 
+    fn gateways(&self) -> Option<Vec<(DiskId, Arc<dyn store::Gateway>)>> {
+        self.available_gateways()
+    }
+
+    fn is_offloading(&self) -> bool {
+        self.frees_space()
+    }
+
     fn groups(&self) -> Arc<Vec<Group>> {
         self.served.fetch_add(1, Ordering::Relaxed);
         self.for_writers()

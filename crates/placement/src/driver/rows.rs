@@ -150,7 +150,12 @@ impl Driver {
                 wanted.extend([from, to]);
             }
         }
+        let mut mirrored = BTreeSet::new();
+        for volume in volumes.iter().filter(|volume| volume.options.tier.uploads_all()) {
+            mirrored.extend(self.ancestors(volume.id).await?.into_iter().chain([volume.id]));
+        }
         let mut schemes = locked(&self.redundancy);
+        schemes.mirrored = mirrored;
         schemes.wanted =
             wanted.into_iter().flat_map(|redundancy| [redundancy, redundancy.as_copies()]).collect();
         schemes.volumes = volumes.into_iter().map(|volume| (volume.id, volume.options)).collect();

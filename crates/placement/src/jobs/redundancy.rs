@@ -114,7 +114,9 @@ impl Jobs {
         let scheme_of =
             |row: &ExtentRow| paths.current(row.codec.label()).unwrap_or(wanted).for_extent(row.stored_len);
         rows.retain(|row| {
-            self.driver.group(row.group).is_none_or(|group| group.redundancy() != scheme_of(row))
+            let has = self.driver.group(row.group).map(|group| group.redundancy());
+            !row.is_offloaded()
+                && has.is_none_or(|has| has != scheme_of(row) && !self.driver.is_cold_scheme(row, has))
         });
         // A page may have small extents, which become copies, and large ones. Each step moves only those that are like its first.
         let scheme = rows.first().map_or(wanted, scheme_of);

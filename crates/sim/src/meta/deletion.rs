@@ -67,6 +67,7 @@ async fn file(partition: &Partition<SimRows>, session: &SessionInfo, n: u64) -> 
         plain_len: len,
         stored_len: len,
         content_crc: 0,
+        blob: None,
     };
     let segment = Segment { start: 0, len, extent: id, offset: 0 };
     let content = Content::Segments { extents: vec![extent], segments: vec![segment] };

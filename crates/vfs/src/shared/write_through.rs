@@ -5,9 +5,11 @@ use extents::SealError;
 use namespace::{Command, ExtentRow, Reply};
 use types::{BLOCK, EXTENT_MAX, Errno};
 
+use crate::charge::ANNOUNCED_WAITS;
 use crate::errno;
 use crate::node::Node;
 use crate::op::{Ctx, WriteFlags};
+use crate::space::RECLAIM_WAIT;
 use crate::vfs::Vfs;
 
 /// The retries of a write because other mounts have changed the file from inline to extents, or back.
@@ -123,7 +125,7 @@ impl Vfs {
     /// Stores `data` as an extent, or only its first bytes if no placement group has room for all of it.
     async fn seal_what_fits(&self, policy: types::PathPolicy, mut data: &[u8]) -> Result<ExtentRow, Errno> {
         let extents = &self.volume.extents;
-        let (mut growths, mut has_refreshed) = (0, false);
+        let (mut growths, mut has_refreshed, mut waits) = (0, false, 0);
         loop {
             // The tags of an encrypted extent take up to a block.
             let len = data.len() as u64 + u64::from(self.is_encrypted()) * BLOCK;
@@ -147,6 +149,11 @@ impl Vfs {
                 continue;
             }
             match errno::of_seal(&error) {
+                Errno::ENOSPC if extents.is_offloading() || extents.offloads() && waits < ANNOUNCED_WAITS => {
+                    self.volume.check_not_broken()?;
+                    waits = if extents.is_offloading() { 0 } else { waits + 1 };
+                    self.volume.clock.sleep(RECLAIM_WAIT).await;
+                }
                 Errno::ENOSPC if data.len() >= 2 * PART_MIN => {
                     data = &data[..(data.len() / 2).next_multiple_of(BLOCK as usize)]
                 }

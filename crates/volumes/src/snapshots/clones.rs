@@ -110,6 +110,7 @@ async fn from_snapshot(
         Ok(Reply::Volume(id)) => Ok(id),
         Ok(other) => Err(unexpected(other)),
         Err(Errno::EEXIST) => Err(exists(name)),
+        Err(Errno::ENODEV) => Err(Refusal::new(Kind::Invalid, types::Tier::NO_BUCKET)),
         Err(Errno::EAGAIN) => Err(Refusal::new(
             Kind::Later,
             format!(

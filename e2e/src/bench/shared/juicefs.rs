@@ -12,6 +12,7 @@ use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tooling::shell;
 
+use crate::harness::s3::{ACCESS_KEY, SECRET_KEY};
 use crate::harness::served::{detach, is_mounted};
 use crate::harness::wait::until;
 
@@ -26,8 +27,8 @@ pub struct JuiceFs {
 }
 
 impl JuiceFs {
-    /// Starts everything in a new directory.
-    pub fn start(dir: &Path, program: &Path) -> anyhow::Result<JuiceFs> {
+    /// Starts everything in a new directory. `bucket` is the URL of an S3 bucket that has the data instead of local files.
+    pub fn start(dir: &Path, program: &Path, bucket: Option<&str>) -> anyhow::Result<JuiceFs> {
         fs::create_dir(dir).with_context(|| format!("create {}", dir.display()))?;
         let dir = &dir.canonicalize().context("find the directory")?;
         let mut juicefs = JuiceFs { dir: dir.clone(), processes: Vec::new() };
@@ -41,8 +42,21 @@ impl JuiceFs {
         let url = format!("redis://{address}/1");
         let mut format = Command::new(program);
         // With a trash, unlink(2) would only rename.
-        format.args(["--no-agent", "format", "--trash-days", "0", "--storage", "file", "--bucket"]);
-        shell::read(format.arg(dir.join("objects/")).args([&url, "volume"]))?;
+        format.args(["--no-agent", "format", "--trash-days", "0"]).env("AWS_EC2_METADATA_DISABLED", "true");
+        match bucket {
+            Some(url) => format.args([
+                "--storage",
+                "minio",
+                "--access-key",
+                ACCESS_KEY,
+                "--secret-key",
+                SECRET_KEY,
+                "--bucket",
+                url,
+            ]),
+            None => format.args(["--storage", "file", "--bucket"]).arg(dir.join("objects/")),
+        };
+        shell::read(format.args([&url, "volume"]))?;
         for (mount, number) in juicefs.mounts().iter().zip(1..) {
             fs::create_dir(mount).context("create a mount point")?;
             let mut command = Command::new(program);
@@ -68,7 +82,12 @@ impl JuiceFs {
     ) -> anyhow::Result<()> {
         let path = self.dir.join(format!("{name}.log"));
         let log = File::create(&path).context("create a log")?;
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
+        command
+            .env("AWS_EC2_METADATA_DISABLED", "true")
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .process_group(0);
         let mut child = command.spawn().with_context(|| format!("start `{}`", shell::shown(command)))?;
         let ready = until(WITHIN, &format!("{name} ready"), || {
             ensure!(child.try_wait()?.is_none(), "{name} ended");

@@ -40,7 +40,7 @@ impl Subject {
 
     /// Two mounts of a JuiceFS volume.
     pub fn juicefs(dir: &Path, program: &Path) -> anyhow::Result<Subject> {
-        let juicefs = JuiceFs::start(&dir.join("juicefs"), program)?;
+        let juicefs = JuiceFs::start(&dir.join("juicefs"), program, None)?;
         Ok(Subject { name: "JuiceFS", mounts: juicefs.mounts(), lab: None, _juicefs: Some(juicefs) })
     }
 

@@ -81,6 +81,10 @@ pub struct Shape {
     #[arg(long, default_value = "")]
     #[serde(default)]
     pub tuning: String,
+    /// Further flags of the metadata replicas, and of the agents.
+    #[arg(skip)]
+    #[serde(default)]
+    pub flags: [Vec<String>; 2],
 }
 
 fn odd(text: &str) -> Result<u8, String> {
@@ -111,9 +115,13 @@ impl Shape {
             plain_disks: false,
             places: 0,
             tuning: String::new(),
+            flags: Default::default(),
         }
     }
 }
+
+/// The network of [`Lab::add_outsider`].
+const OUTSIDER: &str = "outsider-1";
 
 /// The replica of the metadata that leads, whichever that is.
 const LEADER: &str = "leader";
@@ -554,7 +562,8 @@ impl Lab {
             served::detach(&self.home(&part.name).join("mnt"));
             disk::end(&self.home(&part.name));
         }
-        let names: Vec<String> = self.state.parts.iter().map(|part| part.name.clone()).collect();
+        let names: Vec<String> =
+            self.state.parts.iter().map(|part| part.name.clone()).chain([OUTSIDER.into()]).collect();
         self.net.remove(&names);
     }
 }

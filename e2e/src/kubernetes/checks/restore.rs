@@ -1,6 +1,7 @@
 //! Scheduled backups, and a restore by the commands of the manual, which removes all metadata replicas.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -46,36 +47,50 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     let dir = tree::scratch()?.join(format!("restore-{}", std::process::id()));
     fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
     let copy = "exec holdfast-metadata-0 -- sh -c 'cat /backups/replica-0/*.backup' > holdfast.meta";
-    let procedure = procedure()?.replace("node=NODE", &format!("node={}", replicas[0].node));
-    let script = format!("kubectl -n {NAMESPACE} {copy}\n{procedure}");
-    let programs = cluster.kubeconfig().with_file_name("bin");
-    let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
-    let mut bash = Command::new("timeout");
-    bash.args([&DEADLINE.as_secs().to_string(), "bash", "-ec", &script]).current_dir(&dir);
-    shell::read(bash.env("KUBECONFIG", cluster.kubeconfig()).env("PATH", path)).context(MANUAL)?;
+    let script = format!("kubectl -n {NAMESPACE} {copy}\n{}", procedure(&replicas[0].node)?);
+    follow(cluster, &dir, &script).context(MANUAL)?;
     fs::remove_dir_all(&dir).with_context(|| format!("remove {}", dir.display()))?;
 
     ours::wait_replicas(cluster, replicas.len())?;
     let pods = loads::make(cluster, "restore", image, &[("kept".to_owned(), "sleep 1d")])?;
     pods[0].ask("seq 100000 | cmp - /data/kept").context("read the file from before the backup")?;
     pods[0].ask("dd if=/data/kept of=/data/again conv=fsync").context("write after the restore")?;
+    wait_clean(cluster).map(|()| Outcome::Passed)
+}
+
+/// Runs commands of the manual in a directory.
+pub(super) fn follow(cluster: &Cluster, dir: &Path, script: &str) -> anyhow::Result<String> {
+    let programs = cluster.kubeconfig().with_file_name("bin");
+    let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
+    let mut bash = Command::new("timeout");
+    bash.args([&DEADLINE.as_secs().to_string(), "bash", "-ec", script]).current_dir(dir);
+    shell::read(bash.env("KUBECONFIG", cluster.kubeconfig()).env("PATH", path))
+}
+
+/// Waits until `fsck` on the leader finds nothing.
+pub(super) fn wait_clean(cluster: &Cluster) -> anyhow::Result<()> {
     wait::until(DEADLINE, "was fsck clean", || {
         let (leader, _) = ours::leader(cluster)?;
         let fsck = ["holdfast", "fsck", "--data=/var/lib/holdfast/metadata"];
         Ok(cluster
             .ask(&[&["exec", "--namespace", NAMESPACE, &leader.name, "--"], &fsck[..]].concat())
             .is_ok())
-    })?;
-    Ok(Outcome::Passed)
+    })
 }
 
-/// The commands in the numbered steps of the manual's section.
-fn procedure() -> anyhow::Result<String> {
-    let page = fs::read_to_string(tree::root().join(MANUAL)).with_context(|| format!("read {MANUAL}"))?;
-    let section = page.split("\n## ").find(|section| section.starts_with("Restore on Kubernetes"));
+/// The commands in the numbered steps of a section of the manual.
+pub(super) fn commands(page: &str, title: &str) -> anyhow::Result<String> {
+    let text = fs::read_to_string(tree::root().join(page)).with_context(|| format!("read {page}"))?;
+    let section = text.split("\n## ").find(|section| section.starts_with(title));
     let blocks = section.context("the manual has no such section")?.split("```").skip(1).step_by(2);
     let lines: Vec<&str> =
         blocks.flat_map(str::lines).map(|line| line.strip_prefix("   ").unwrap_or(line)).collect();
-    ensure!(lines.contains(&"node=NODE"), "the procedure in {MANUAL} does not choose a node");
     Ok(lines.join("\n"))
+}
+
+/// The commands of a restore on this node.
+pub(super) fn procedure(node: &str) -> anyhow::Result<String> {
+    let commands = commands(MANUAL, "Restore on Kubernetes")?;
+    ensure!(commands.contains("\nnode=NODE\n"), "the procedure in {MANUAL} does not choose a node");
+    Ok(commands.replace("node=NODE", &format!("node={node}")))
 }

@@ -82,6 +82,7 @@ pub fn pod(plan: &Plan<'_>, component: Component) -> PodSpec {
     if component == Component::Metadata {
         super::backups::add(&mut pod, cluster);
     }
+    super::object_store::add(&mut pod, cluster, component);
     pod
 }
 

@@ -109,6 +109,7 @@ impl Chooser {
                 plain_len,
                 stored_len,
                 content_crc: 1,
+                blob: None,
             };
             let segment = Segment { start: 0, len: size as u32, extent: id, offset: 0 };
             Content::Segments { extents: vec![extent], segments: vec![segment] }

@@ -88,6 +88,7 @@ impl Parts {
             plain_len: 6,
             stored_len: 7,
             content_crc: self.n as u32,
+            blob: None,
         }
     }
 

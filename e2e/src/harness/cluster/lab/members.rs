@@ -18,7 +18,7 @@ impl Lab {
         let args = ["metadata", "serve", "--data", &data, "--listen", &listen];
         let count = self.state.shape.metadata;
         let all = (count > 1).then(|| format!("--replicas={}", replicas(count)));
-        self.add(&name, &args, &all.into_iter().collect::<Vec<_>>())
+        self.add(&name, &args, &all.into_iter().chain(self.state.shape.flags[0].clone()).collect::<Vec<_>>())
     }
 
     /// Starts more replicas of the metadata, until there are so many. They are blank, and join those that there are.
@@ -123,7 +123,10 @@ impl Lab {
         let (service, size) = (self.service(), capacity.to_string());
         let args =
             ["agent", "--data", &data, "--listen", &listen, "--metadata", &service, "--capacity", &size];
-        let more: Vec<String> = (1..=disks).map(|disk| format!("--disk={data}-disk-{disk}")).collect();
+        let more: Vec<String> = (1..=disks)
+            .map(|disk| format!("--disk={data}-disk-{disk}"))
+            .chain(self.state.shape.flags[1].clone())
+            .collect();
         self.add(&name, &args, &more)
     }
 
@@ -131,6 +134,11 @@ impl Lab {
     pub fn set_program(&mut self, program: &Path) -> anyhow::Result<()> {
         self.state.program = program.to_path_buf();
         self.save()
+    }
+
+    /// Adds the network of a server that is no part of the cluster. Returns the path of its namespace.
+    pub fn add_outsider(&self, address: std::net::Ipv4Addr) -> anyhow::Result<PathBuf> {
+        self.net.add(super::OUTSIDER, address).map(|()| self.net.path(super::OUTSIDER))
     }
 
     /// SIGKILL, and no new start.

@@ -1,0 +1,124 @@
+//! Arguments of `bucket`, `rebuild` and `heat`, and the flags that give a process its bucket.
+
+use std::path::PathBuf;
+
+use clap::{Parser, Subcommand};
+use object_s3::Location;
+use types::ByteSize;
+
+use super::ServerArg;
+
+/// The flags that say where the bucket is.
+#[derive(clap::Args, Clone, Debug)]
+pub struct StoreArgs {
+    /// Keep cold data and recovery points under this prefix of an S3 bucket.
+    ///
+    /// Each cluster needs a prefix of its own. Give the same flags to all agents and metadata replicas.
+    #[arg(long, value_name = "s3://BUCKET/PREFIX", requires = "s3_credentials")]
+    pub bucket: Option<Location>,
+
+    /// File with AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=..., or a directory with files of these names.
+    ///
+    /// AWS_SESSION_TOKEN is optional. The values can be replaced at any time.
+    #[arg(long, value_name = "PATH", requires = "bucket")]
+    pub s3_credentials: Option<PathBuf>,
+
+    /// URL of the S3 server [default: AWS].
+    #[arg(long, value_name = "URL", requires = "bucket")]
+    pub s3_endpoint: Option<String>,
+
+    /// Region of the bucket.
+    #[arg(long, value_name = "REGION", default_value = "us-east-1", requires = "bucket")]
+    pub s3_region: String,
+
+    /// Trust the CA certificates in this PEM file instead of the public ones.
+    #[arg(long, value_name = "FILE", requires = "bucket")]
+    pub s3_ca: Option<PathBuf>,
+
+    /// Put the bucket's name into the host name of --s3-endpoint instead of the path.
+    #[arg(long, requires = "s3_endpoint")]
+    pub s3_virtual_hosted: bool,
+}
+
+/// The flags of a process that writes recovery points.
+#[derive(clap::Args, Clone, Debug)]
+pub struct RecoveryArgs {
+    /// File with at least 32 random characters that encrypt the metadata in the bucket; required with --bucket.
+    ///
+    /// Keep a copy elsewhere: `holdfast rebuild` needs it.
+    #[arg(long, value_name = "FILE", requires = "bucket")]
+    pub recovery_key: Option<PathBuf>,
+
+    /// Keep the recovery point in the bucket at most SECONDS old (2 to 3600).
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, requires = "bucket", value_parser = clap::value_parser!(u16).range(2..=3600))]
+    pub rpo_seconds: u16,
+}
+
+/// The flag of a process that reads from the bucket.
+#[derive(clap::Args, Clone, Debug)]
+pub struct CacheArgs {
+    /// Cache up to SIZE of the data that is read from the bucket in the data directory; 0 for no cache.
+    #[arg(long, value_name = "SIZE", default_value = "1GiB", requires = "bucket")]
+    pub bucket_cache: ByteSize,
+}
+
+/// Arguments of `bucket`.
+#[derive(Parser, Debug)]
+pub struct BucketArgs {
+    /// The subcommand.
+    #[command(subcommand)]
+    pub what: BucketWhat,
+}
+
+/// The subcommands of `bucket`.
+#[derive(Subcommand, Debug)]
+pub enum BucketWhat {
+    /// Try the settings of a bucket, and explain what is wrong with them.
+    ///
+    /// The command writes, reads and deletes one small object.
+    #[command(mut_arg("bucket", |arg| arg.required(true)))]
+    Check(StoreArgs),
+}
+
+/// Arguments of `rebuild`.
+#[derive(Parser, Debug)]
+#[command(mut_arg("bucket", |arg| arg.required(true)))]
+pub struct RebuildArgs {
+    /// New data directory, for `holdfast up` or `holdfast metadata serve`; it must be missing or empty.
+    #[arg(long, value_name = "DIR", required_unless_present = "rehearse")]
+    pub data: Option<PathBuf>,
+
+    /// Only show what a rebuild would bring back. Nothing is changed, so the cluster can keep running.
+    ///
+    /// The metadata is unpacked in a temporary directory under $TMPDIR.
+    #[arg(long, conflicts_with = "data")]
+    pub rehearse: bool,
+
+    /// The bucket.
+    #[command(flatten)]
+    pub store: StoreArgs,
+
+    /// File with the cluster's recovery key.
+    #[arg(long, value_name = "FILE")]
+    pub recovery_key: PathBuf,
+
+    /// Print JSON instead of text.
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// Arguments of `heat`.
+#[derive(Parser, Debug)]
+pub struct HeatArgs {
+    /// The server.
+    #[command(flatten)]
+    pub server: ServerArg,
+
+    /// Names of the volumes [default: all].
+    #[arg(value_name = "VOLUME")]
+    pub volumes: Vec<String>,
+
+    /// Print JSON instead of a table.
+    #[arg(long)]
+    pub json: bool,
+}

@@ -1,0 +1,94 @@
+//! `holdfast bucket check`, and the options of a process that has a bucket.
+
+use std::fs;
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use codec::RecoveryKey;
+use daemon::runtime::on_this_thread;
+use object::ObjectStore;
+use object_s3::{Config, S3Store};
+use status::bucket::BucketReport;
+use types::ByteSize;
+
+use crate::args::{BucketWhat, CacheArgs, RecoveryArgs, StoreArgs};
+use crate::output::print_line;
+use crate::text::{count, escaped, span};
+
+/// Runs a subcommand of `bucket`.
+pub fn run(BucketWhat::Check(args): &BucketWhat) -> anyhow::Result<ExitCode> {
+    let store = store(args)?.context("give --bucket")?;
+    let checked = on_this_thread()?.block_on(bucket::check(store.as_ref())).map_err(|why| anyhow!(why))?;
+    let owner = checked
+        .owner
+        .map_or("no cluster uses it yet".into(), |cluster| format!("it belongs to cluster {cluster}"));
+    print_line(format_args!("{} works; {owner}", store.location()))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The bucket that the flags name. It sends no request.
+pub fn store(args: &StoreArgs) -> anyhow::Result<Option<Arc<dyn ObjectStore>>> {
+    let StoreArgs { bucket, s3_credentials, s3_endpoint, s3_region, s3_ca, s3_virtual_hosted } = args.clone();
+    let Some((location, credentials)) = bucket.zip(s3_credentials) else { return Ok(None) };
+    let config = Config {
+        location,
+        endpoint: s3_endpoint,
+        region: s3_region,
+        is_virtual_hosted: s3_virtual_hosted,
+        credentials,
+        ca: s3_ca,
+    };
+    Ok(Some(Arc::new(S3Store::open(config)?)))
+}
+
+/// Reads a recovery key from its file.
+pub fn recovery_key(path: &Path) -> anyhow::Result<RecoveryKey> {
+    let text = fs::read_to_string(path)
+        .with_context(|| format!("cannot read the recovery key in {}", path.display()))?;
+    RecoveryKey::new(&text).with_context(|| {
+        format!(
+            "the recovery key in {} has fewer than 32 characters; create one with `openssl rand -hex 32`",
+            path.display()
+        )
+    })
+}
+
+/// The options of a process that has the metadata, or disks, or both.
+pub fn options(
+    args: &StoreArgs,
+    recovery: Option<&RecoveryArgs>,
+    cache: Option<&CacheArgs>,
+) -> anyhow::Result<Option<bucket::Options>> {
+    let Some(store) = store(args)? else { return Ok(None) };
+    let recovery = match recovery {
+        Some(RecoveryArgs { recovery_key: Some(path), rpo_seconds }) => {
+            Some((recovery_key(path)?, Duration::from_secs((*rpo_seconds).into())))
+        }
+        _ => None,
+    };
+    Ok(Some(bucket::Options { store, cache_bytes: cache.map_or(0, |cache| cache.bucket_cache.0), recovery }))
+}
+
+/// The lines of `holdfast status`. Problems are part of the report's `why`.
+pub fn status_text(report: &BucketReport) -> String {
+    let point = report
+        .recovery_point_age_seconds
+        .map_or("no recovery point yet".into(), |age| format!("recovery point {} old", span(age)));
+    let (stored, blobs, backlog) =
+        (ByteSize(report.blob_bytes), count(report.blobs, "blob"), ByteSize(report.backlog_bytes));
+    let mut text = format!(
+        "bucket {}: {}, {point}, {stored} in {blobs}, {backlog} to upload\n",
+        escaped(&report.location),
+        report.state
+    );
+    if !report.syncing.is_empty() {
+        text.push_str(&format!(
+            "recovery points still lack existing data of: {}\n",
+            escaped(&report.syncing.join(", "))
+        ));
+    }
+    text
+}

@@ -1,0 +1,33 @@
+//! Runs the real keeper, gateway, placement driver and state machine in simulated time, against an object store that loses and delays
+//! requests.
+//!
+//! Files are overwritten, tiers and leaders change, and now and then everything but the bucket is lost. Every root must rebuild a state
+//! that the files had at its time. In the end all data is deleted, and nothing may be left in the bucket.
+//!
+//! | module | has |
+//! |---|---|
+//! | `objects` | the object store and its faults |
+//! | `metadata` | the rows, their leaders, and the clock |
+//! | `cluster` | a leader with its disks, and the calls of mounts |
+//! | `history` | the random events of one seed |
+//! | `verdict` | the checks |
+
+mod cluster;
+mod history;
+mod metadata;
+mod objects;
+#[cfg(test)]
+mod tests;
+mod verdict;
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use history::run;
+
+/// How often each kind of event has happened.
+pub type Counts = BTreeMap<&'static str, u64>;
+
+fn locked<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
+    lock.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,142 @@
+//! The rows in memory, the service of one leader, and the simulated clock.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use bucket::{MetadataSource, Observer};
+use clock::Clock;
+use meta_client::{CallError, MetaFuture, MetaService};
+use namespace::{
+    Answer, BucketChange, Command, Entry, Envelope, MemoryRows, PlacementChange, Query, Reply, SlotRef, Write,
+};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use types::Nanos;
+
+use crate::locked;
+
+/// The time of day at which a history begins, in seconds since 1970.
+const BEGIN: Duration = Duration::from_secs(1_800_000_000);
+
+/// The time in which a command is committed.
+const COMMIT: Duration = Duration::from_millis(2);
+
+/// Follows the paused time of the runtime.
+#[derive(Clone, Copy)]
+pub(crate) struct PausedClock(pub(crate) Instant);
+
+impl Clock for PausedClock {
+    fn now(&self) -> Nanos {
+        Nanos((BEGIN + self.elapsed()).as_nanos() as i64)
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.0.elapsed()
+    }
+
+    fn sleep(&self, span: Duration) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(sleep(span))
+    }
+}
+
+pub(crate) struct State {
+    pub(crate) rows: MemoryRows,
+    observer: Option<Observer>,
+    term: u64,
+    /// Blobs that have taken extents over from other blobs.
+    pub(crate) compactions: u64,
+}
+
+/// The service as the leader of one term has it.
+#[derive(Clone)]
+pub(crate) struct Service {
+    pub(crate) state: Arc<Mutex<State>>,
+    term: u64,
+    pub(crate) clock: PausedClock,
+}
+
+impl Service {
+    pub(crate) fn new(rows: MemoryRows, clock: PausedClock) -> Service {
+        Service {
+            state: Arc::new(Mutex::new(State { rows, observer: None, term: 0, compactions: 0 })),
+            term: 0,
+            clock,
+        }
+    }
+
+    /// Deposes this leader, and returns the service of the next one.
+    pub(crate) fn elect(&self) -> Service {
+        let mut state = locked(&self.state);
+        (state.term, state.observer) = (state.term + 1, None);
+        Service { term: state.term, ..self.clone() }
+    }
+
+    fn apply(&self, envelope: Envelope) -> anyhow::Result<Reply> {
+        let state = &mut *locked(&self.state);
+        if let Command::Placement(PlacementChange::Bucket(BucketChange::Attach { extents, .. })) =
+            &envelope.command
+            && let Answer::Extents(rows) =
+                namespace::query(&state.rows, &Query::ExtentRows { ids: vec![extents[0].0] })?
+        {
+            state.compactions += u64::from(rows.iter().any(|row| row.blob.is_some()));
+        }
+        let entry = Entry { time: self.clock.now(), commands: vec![envelope] };
+        let (batch, mut replies) =
+            namespace::apply(&state.rows, &entry).with_context(|| format!("apply {entry:?}"))?;
+        state.observer.iter().for_each(|observer| observer(&batch));
+        state.rows.commit(&batch);
+        Ok(replies.remove(0))
+    }
+
+    /// Applies a command at once. It must succeed.
+    pub(crate) fn run(&self, slot: Option<SlotRef>, command: Command) -> anyhow::Result<Reply> {
+        match self.apply(Envelope { slot, command: command.clone() })? {
+            reply @ (Reply::Failed(_) | Reply::Fenced) => bail!("{command:?}: {reply:?}"),
+            reply => Ok(reply),
+        }
+    }
+
+    pub(crate) fn ask(&self, query: &Query) -> anyhow::Result<Answer> {
+        Ok(namespace::query(&locked(&self.state).rows, query)?)
+    }
+
+    fn check_term(&self) -> Result<(), CallError> {
+        if locked(&self.state).term == self.term { Ok(()) } else { Err(CallError::Stopped("deposed".into())) }
+    }
+}
+
+impl MetaService for Service {
+    fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
+        let service = self.clone();
+        Box::pin(async move {
+            sleep(COMMIT).await;
+            service.check_term()?;
+            let reply = service.apply(envelope).expect("the state machine accepts the command");
+            sleep(COMMIT).await;
+            service.check_term().map(|()| reply)
+        })
+    }
+
+    fn read(&self, query: Query) -> MetaFuture<Answer> {
+        Box::pin(std::future::ready(
+            self.check_term().map(|()| self.ask(&query).expect("the rows can be read")),
+        ))
+    }
+}
+
+impl MetadataSource for Service {
+    fn observe(&self, observer: Observer) {
+        locked(&self.state).observer = Some(observer);
+    }
+
+    fn backup(&self) -> mpsc::Receiver<Vec<u8>> {
+        let rows =
+            locked(&self.state).rows.0.clone().into_iter().map(|(key, value)| (key, Write::Put(value)));
+        let parts = bucket::encode_rows(rows);
+        let (sender, receiver) = mpsc::channel(parts.len() + 1);
+        parts.into_iter().chain([Vec::new()]).for_each(|part| sender.try_send(part).expect("there is room"));
+        receiver
+    }
+}

@@ -1,0 +1,58 @@
+//! A planted bug applies to the whole process, so these tests take turns.
+
+use std::ops::Range;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use planted_bugs::{Bug, plant};
+
+use crate::{Counts, run};
+
+/// What the histories must include between them.
+const EVENTS: [&str; 10] = [
+    "changes of the leader",
+    "changes of the tier",
+    "compactions",
+    "DELETEs",
+    "late requests",
+    "lost requests",
+    "outages",
+    "reads from the bucket",
+    "rebuilds",
+    "snapshots",
+];
+
+fn with_bug(bug: Option<Bug>) -> MutexGuard<'static, ()> {
+    static TURN: Mutex<()> = Mutex::new(());
+    let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    plant(bug);
+    turn
+}
+
+/// `HOLDFAST_SEEDS=FIRST..END` chooses others.
+fn seeds() -> Range<u64> {
+    let Ok(text) = std::env::var("HOLDFAST_SEEDS") else { return 0..20 };
+    let parsed = text.split_once("..").and_then(|(first, end)| Some(first.parse().ok()?..end.parse().ok()?));
+    parsed.expect("HOLDFAST_SEEDS is FIRST..END")
+}
+
+#[test]
+fn every_root_rebuilds_and_nothing_leaks() {
+    let (_turn, mut counts) = (with_bug(None), Counts::new());
+    let failures: Vec<String> =
+        seeds().filter_map(|seed| run(seed, &mut counts).err()).map(|error| format!("{error:#}")).collect();
+    println!("seeds {:?}: {counts:?}", seeds());
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert!(EVENTS.iter().all(|event| counts.get(event) > Some(&0)), "some event never happened");
+}
+
+#[test]
+fn each_planted_bug_is_caught() {
+    for bug in Bug::ALL.into_iter().filter(|bug| bug.is_in_bucket()) {
+        let _turn = with_bug(Some(bug));
+        let caught = (0..60).find_map(|seed| run(seed, &mut Counts::new()).err());
+        println!(
+            "{bug:?}: {:.300}",
+            format!("{:#}", caught.unwrap_or_else(|| panic!("{bug:?} was not caught")))
+        );
+    }
+}

@@ -1,0 +1,219 @@
+//! What has changed in the metadata since the last cut, and which extents wait for their upload.
+//!
+//! The feed sees every batch of rows before it becomes visible. A cut takes the changed rows and the waiting extents under one lock, so
+//! it has exactly the extents that its rows need.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use namespace::{Batch, ExtentRow, NAMESPACE_TABLE, RowChange, Write};
+use types::{ExtentId, SessionId, VolumeId};
+
+use crate::blob;
+use crate::changes::Located;
+
+/// Beyond so many bytes of changed rows, the next recovery point begins with a new backup.
+const CHANGES_MAX: usize = 64 << 20;
+
+/// What a changed row takes in memory beside its bytes.
+const ROW_OVERHEAD: usize = 96;
+
+/// Beyond so many waiting extents, their volumes are searched again later.
+const PENDING_MAX: usize = 1 << 20;
+
+/// A search pauses while so many extents wait.
+const SEARCH_PAUSES: usize = 1 << 14;
+
+pub(crate) type Rows = BTreeMap<Vec<u8>, Write>;
+
+/// Extents with their stored bytes.
+type Sizes = BTreeMap<ExtentId, u32>;
+
+/// A recovery point whose extents are being uploaded.
+#[derive(Default)]
+pub(crate) struct Cut {
+    waiting: Sizes,
+    /// Those that have died since. They go first, because they hold up reclaim.
+    dead: Sizes,
+    pub(crate) located: Located,
+    /// The rows of objects that have changed since.
+    pub(crate) objects: Rows,
+}
+
+impl Cut {
+    fn remove(&mut self, id: ExtentId) -> bool {
+        self.waiting.remove(&id).or(self.dead.remove(&id)).is_some()
+    }
+}
+
+/// How far the search for a mirrored volume's existing extents is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Search {
+    After(Option<ExtentId>),
+    Done,
+}
+
+#[derive(Default)]
+pub(crate) struct Feed {
+    /// `None` while no backup has been taken to which they would apply.
+    changes: Option<Rows>,
+    changed_bytes: usize,
+    /// Something that users would miss has changed since the last cut.
+    pub(crate) is_dirty: bool,
+    pub(crate) mirrored: BTreeMap<VolumeId, Search>,
+    /// Rises when a search has to begin again.
+    pub(crate) overflows: u64,
+    pending: Sizes,
+    pending_bytes: u64,
+    /// Extents that are being uploaded, or whose disks are away.
+    pub(crate) taken: BTreeSet<ExtentId>,
+    pub(crate) cut: Option<Cut>,
+}
+
+fn extents_of(volume: VolumeId) -> RangeInclusive<ExtentId> {
+    let id = |number| ExtentId { volume, session: SessionId(number), counter: number };
+    id(0)..=id(u64::MAX)
+}
+
+fn volumes_of(extents: &Sizes) -> impl Iterator<Item = VolumeId> {
+    let after =
+        |volume: &VolumeId| extents.range(*extents_of(*volume).end()..).next().map(|(id, _)| id.volume);
+    std::iter::successors(extents.keys().next().map(|id| id.volume), after)
+}
+
+impl Feed {
+    pub(crate) fn observe(&mut self, batch: &Batch) {
+        for (key, write) in batch.iter().filter(|(key, _)| key.first() == Some(&NAMESPACE_TABLE)) {
+            let change = RowChange::of(key, write);
+            match change {
+                RowChange::Extent(row, is_alive) => self.note(&row, is_alive),
+                RowChange::ExtentDropped(id) => self.give_up(id),
+                RowChange::Objects => {
+                    _ = self.cut.as_mut().map(|cut| cut.objects.insert(key.clone(), write.clone()))
+                }
+                RowChange::Content | RowChange::Transient => {}
+            }
+            self.is_dirty |= !matches!(change, RowChange::Objects | RowChange::Transient);
+            let size = |write: &Write| {
+                ROW_OVERHEAD + key.len() + if let Write::Put(value) = write { value.len() } else { 0 }
+            };
+            if let Some(changes) = &mut self.changes {
+                self.changed_bytes += size(write);
+                self.changed_bytes -= changes.insert(key.clone(), write.clone()).map_or(0, |old| size(&old));
+            }
+        }
+        self.changes.take_if(|_| self.changed_bytes > CHANGES_MAX);
+    }
+
+    /// Takes note of an extent's current row.
+    pub(crate) fn note(&mut self, row: &ExtentRow, is_alive: bool) {
+        let id = row.id;
+        if row.blob.is_some() || !is_alive {
+            self.unqueue(id);
+        } else if self.mirrored.contains_key(&id.volume) {
+            self.queue(id, row.stored_len);
+        }
+        let Some(cut) = &mut self.cut else { return };
+        match row.blob {
+            Some(blob) if cut.remove(id) => _ = cut.located.insert(id, blob),
+            None if !is_alive => cut.dead.extend(cut.waiting.remove_entry(&id)),
+            _ => {}
+        }
+    }
+
+    /// Has an extent uploaded. If too many wait already, all are dropped, and found again by a search.
+    pub(crate) fn queue(&mut self, id: ExtentId, stored_len: u32) {
+        if self.pending.len() >= PENDING_MAX {
+            (self.pending, self.pending_bytes, self.overflows) = (Sizes::new(), 0, self.overflows + 1);
+            self.mirrored.values_mut().for_each(|search| *search = Search::After(None));
+        }
+        self.pending_bytes += u64::from(stored_len);
+        self.pending_bytes -= self.pending.insert(id, stored_len).map_or(0, u64::from);
+    }
+
+    fn unqueue(&mut self, id: ExtentId) {
+        self.pending_bytes -= self.pending.remove(&id).map_or(0, u64::from);
+    }
+
+    /// Nothing waits for an extent any more.
+    pub(crate) fn give_up(&mut self, id: ExtentId) {
+        self.unqueue(id);
+        self.cut.as_mut().map(|cut| cut.remove(id));
+    }
+
+    /// Drops the waiting extents of a volume that is no longer mirrored.
+    pub(crate) fn forget(&mut self, volume: VolumeId) {
+        let ids: Vec<ExtentId> = self.pending.range(extents_of(volume)).map(|(id, _)| *id).collect();
+        ids.into_iter().for_each(|id| self.unqueue(id));
+        self.mirrored.remove(&volume);
+    }
+
+    pub(crate) fn backlog(&self) -> (u64, BTreeSet<VolumeId>) {
+        (self.pending_bytes, volumes_of(&self.pending).collect())
+    }
+
+    /// Whether a search may add extents of this volume.
+    pub(crate) fn has_room(&self, volume: VolumeId) -> bool {
+        self.pending.len() < PENDING_MAX / 2
+            && self.pending.range(extents_of(volume)).nth(SEARCH_PAUSES).is_none()
+    }
+
+    /// Takes the extents of the next blob of about `bytes`. Unless a cut waits for it or `is_urgent`, only a full one.
+    pub(crate) fn take(&mut self, bytes: u64, is_urgent: bool) -> Option<Vec<ExtentId>> {
+        let next = |extents: &Sizes, is_urgent: bool| {
+            volumes_of(extents).find_map(|volume| {
+                let (mut ids, mut size) = (Vec::new(), 0);
+                for (id, len) in extents.range(extents_of(volume)).filter(|(id, _)| !self.taken.contains(id))
+                {
+                    ids.push(*id);
+                    size += blob::cost(*len);
+                    if size >= bytes || ids.len() == blob::EXTENTS_MAX {
+                        return Some(ids);
+                    }
+                }
+                Some(ids).filter(|ids| is_urgent && !ids.is_empty())
+            })
+        };
+        let of_cut =
+            self.cut.as_ref().and_then(|cut| next(&cut.dead, true).or_else(|| next(&cut.waiting, true)));
+        let ids = of_cut.or_else(|| next(&self.pending, is_urgent))?;
+        self.taken.extend(&ids);
+        Some(ids)
+    }
+
+    /// Whether the changed rows apply to the last backup.
+    pub(crate) fn is_recording(&self) -> bool {
+        self.changes.is_some()
+    }
+
+    /// Records changed rows from now on, for a backup that is about to be taken.
+    pub(crate) fn record(&mut self) {
+        (self.changes, self.changed_bytes) = (Some(Rows::new()), 0);
+    }
+
+    /// Whether all extents of these volumes are known, as far as they are still mirrored.
+    pub(crate) fn has_searched(&self, volumes: &BTreeSet<VolumeId>) -> bool {
+        volumes.iter().all(|volume| self.mirrored.get(volume).is_none_or(|search| *search == Search::Done))
+    }
+
+    /// Begins a recovery point that waits for the extents of `covered`, and returns the rows that have changed since the last one. `None`
+    /// if the rows or the extents are not all known.
+    pub(crate) fn begin_cut(&mut self, covered: &BTreeSet<VolumeId>) -> Option<Rows> {
+        let has_searched = self.has_searched(covered);
+        let rows = std::mem::take(self.changes.as_mut().filter(|_| has_searched)?);
+        let waiting = covered.iter().flat_map(|volume| self.pending.range(extents_of(*volume)));
+        self.cut = Some(Cut { waiting: waiting.map(|(id, len)| (*id, *len)).collect(), ..Cut::default() });
+        (self.changed_bytes, self.is_dirty) = (0, false);
+        Some(rows)
+    }
+
+    /// Whether the cut waits for an extent.
+    pub(crate) fn needs(&self, id: ExtentId) -> bool {
+        self.cut.as_ref().is_some_and(|cut| cut.waiting.contains_key(&id) || cut.dead.contains_key(&id))
+    }
+
+    /// Whether the cut waits for any.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.cut.as_ref().is_some_and(|cut| !cut.waiting.is_empty() || !cut.dead.is_empty())
+    }
+}

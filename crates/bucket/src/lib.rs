@@ -1,0 +1,77 @@
+//! Keeps file data and metadata in an object store, and reads them back; docs/design/bucket.md has the reasons, and
+//! docs/FORMATS/bucket.md the formats.
+//!
+//! A [`LocalGateway`] moves extents between the disks and the bucket. The [`Keeper`] runs on the metadata leader: it has extents
+//! uploaded, makes recovery points and deletes garbage. A [`Recovery`] reads a recovery point for a rebuild.
+//!
+//! | module | has |
+//! |---|---|
+//! | `objects` | the names of objects; the owner and the roots |
+//! | `blob`, `changes` | the formats of file data and of changed rows |
+//! | `gateway`, `cache` | verified reads and uploads of extents; the cache on the node's disk |
+//! | `feed` | what has changed since the last recovery point, and which extents wait for their upload |
+//! | `keeper` | the leader's tasks: ownership, uploads, recovery points, garbage collection and compaction |
+//! | `recovery` | reading a recovery point |
+//! | `check` | `holdfast bucket check` |
+
+mod blob;
+mod cache;
+mod changes;
+mod check;
+mod feed;
+mod gateway;
+mod keeper;
+mod objects;
+mod recovery;
+
+use std::fmt;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use clock::Clock;
+use codec::RecoveryKey;
+use object::ObjectStore;
+use store::Gateway;
+use uuid::Uuid;
+
+pub use changes::{decode_rows, encode_rows};
+pub use check::{Checked, check};
+pub use gateway::LocalGateway;
+pub use keeper::{Keeper, MetadataSource, Observer, Parts, Settings};
+pub use objects::{Bucket, ROOTS, Root};
+pub use recovery::{Recovery, RecoveryError};
+
+/// The bucket of a process, as its flags give it.
+#[derive(Clone)]
+pub struct Options {
+    /// The objects.
+    pub store: Arc<dyn ObjectStore>,
+    /// The size of the cache of a process that has disks.
+    pub cache_bytes: u64,
+    /// The key and the recovery point objective of a process that has the metadata.
+    pub recovery: Option<(RecoveryKey, Duration)>,
+}
+
+impl fmt::Debug for Options {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.store.location())
+    }
+}
+
+impl Options {
+    /// The gateway of a process, with its cache in the data directory.
+    pub fn gateway(&self, cluster: Uuid, data: &Path, clock: Arc<dyn Clock>) -> Arc<dyn Gateway> {
+        let bucket = Bucket { store: Arc::clone(&self.store), cluster };
+        Arc::new(LocalGateway::new(bucket, Some((data, self.cache_bytes)), clock))
+    }
+}
+
+fn locked<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
+    lock.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Seconds since 1970.
+fn seconds(time: types::Nanos) -> u64 {
+    u64::try_from(time.0 / 1_000_000_000).unwrap_or(0)
+}

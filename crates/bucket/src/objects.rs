@@ -1,0 +1,114 @@
+//! The names of the objects under the prefix, and the two kinds that have fixed names: the owner and the roots.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use codec::RecoveryKey;
+use futures_util::future::try_join_all;
+use object::{ObjectError, ObjectStore};
+use serde::{Deserialize, Serialize};
+use types::ObjectId;
+use uuid::Uuid;
+
+/// The number of roots, which take turns.
+pub const ROOTS: usize = 4;
+
+const OWNER: &str = "owner";
+
+/// The version of the owner and of a root.
+pub(crate) const FORMAT: u32 = 1;
+
+/// Who may write under the prefix.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Owner {
+    pub(crate) format: u32,
+    pub(crate) cluster: Uuid,
+    /// The latest generations, each with the number below which it may have written objects. The highest one owns the prefix.
+    pub(crate) generations: BTreeMap<u32, u32>,
+}
+
+/// A recovery point.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Root {
+    /// The version of its format.
+    pub format: u32,
+    /// Whose it is.
+    pub cluster: Uuid,
+    /// Its number, which rises across generations.
+    pub cut: u64,
+    /// When its rows were taken, in seconds since 1970.
+    pub time: u64,
+    /// The objects that hold a metadata backup, in order.
+    pub base: Vec<u64>,
+    /// The objects that hold the rows that have changed since, in order.
+    pub changes: Vec<u64>,
+    /// The volumes all of whose data is in the bucket.
+    pub covered: Vec<u32>,
+}
+
+/// What is under the name of a root.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Slot {
+    Empty,
+    /// It is damaged, or has another key.
+    Unreadable,
+    Root(Root),
+}
+
+/// The objects of one cluster.
+#[derive(Clone)]
+pub struct Bucket {
+    /// All objects under the prefix.
+    pub store: Arc<dyn ObjectStore>,
+    /// The cluster. It is part of the names, so that two clusters that claim a prefix at once overwrite no data.
+    pub cluster: Uuid,
+}
+
+/// `None` for an object that does not exist.
+fn if_there<T>(found: Result<T, ObjectError>) -> Result<Option<T>, ObjectError> {
+    match found {
+        Err(ObjectError::NotFound) => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+fn root_name(slot: usize) -> String {
+    format!("root/{slot}")
+}
+
+/// `None` if there is none, or if it is damaged.
+pub(crate) async fn owner(store: &dyn ObjectStore) -> Result<Option<Owner>, ObjectError> {
+    Ok(if_there(store.get(OWNER, None).await)?.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
+}
+
+pub(crate) async fn roots(store: &dyn ObjectStore, key: &RecoveryKey) -> Result<Vec<Slot>, ObjectError> {
+    let slot = async |slot| {
+        let Some(stored) = if_there(store.get(&root_name(slot), None).await)? else { return Ok(Slot::Empty) };
+        let root = key.open("root", stored).and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        Ok(root.map_or(Slot::Unreadable, Slot::Root))
+    };
+    try_join_all((0..ROOTS).map(slot)).await
+}
+
+impl Bucket {
+    /// The name of a blob, or of an object with metadata.
+    pub fn name(&self, id: ObjectId) -> String {
+        format!("{}/{id}", self.cluster)
+    }
+
+    pub(crate) async fn put_owner(&self, generations: BTreeMap<u32, u32>) -> Result<(), ObjectError> {
+        let owner = Owner { format: FORMAT, cluster: self.cluster, generations };
+        self.store.put(OWNER, serde_json::to_vec(&owner).expect("numbers and text")).await
+    }
+
+    pub(crate) async fn put_root(
+        &self,
+        key: &RecoveryKey,
+        slot: usize,
+        root: &Root,
+    ) -> Result<(), ObjectError> {
+        self.store
+            .put(&root_name(slot), key.seal("root", &serde_json::to_vec(root).expect("numbers and text")))
+            .await
+    }
+}

@@ -1,0 +1,45 @@
+//! Metrics of the bucket.
+
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
+use status::bucket::{BucketReport, BucketState};
+
+/// A metric's name, its help text and its value.
+type Figure = (&'static str, &'static str, fn(&BucketReport) -> Option<u64>);
+
+const GAUGES: [Figure; 6] = [
+    ("bucket_current", "1 if the recovery point is within its objective", |bucket| {
+        Some(u64::from(bucket.state == BucketState::Current))
+    }),
+    (
+        "bucket_recovery_point_age_seconds",
+        "A rebuild would lose the changes of this time; absent before the leader's first recovery point",
+        |bucket| bucket.recovery_point_age_seconds,
+    ),
+    ("bucket_backlog_bytes", "File data that waits for its upload", |bucket| Some(bucket.backlog_bytes)),
+    ("bucket_blobs", "Blobs with file data", |bucket| Some(bucket.blobs)),
+    ("bucket_blob_bytes", "Size of the blobs with file data", |bucket| Some(bucket.blob_bytes)),
+    ("bucket_damaged_blobs", "Blobs that are missing or damaged", |bucket| Some(bucket.damaged_blobs)),
+];
+
+const COUNTERS: [Figure; 4] = [
+    ("bucket_uploaded_bytes", "File data that was uploaded", |bucket| Some(bucket.uploaded_bytes)),
+    ("bucket_fetched_reads", "Reads by applications that needed a GET", |bucket| Some(bucket.fetched_reads)),
+    ("bucket_cached_reads", "Reads by applications that the cache of the bucket served", |bucket| {
+        Some(bucket.cached_reads)
+    }),
+    ("bucket_failures", "Failed uploads, recovery points and garbage collections", |bucket| {
+        Some(bucket.failures)
+    }),
+];
+
+/// Registers those that have a value.
+pub(super) fn register(registry: &mut Registry, bucket: &BucketReport) {
+    for (name, help, value) in GAUGES {
+        value(bucket).inspect(|value| registry.register(name, help, ConstGauge::new(*value as i64)));
+    }
+    for (name, help, value) in COUNTERS {
+        value(bucket).inspect(|value| registry.register(name, help, ConstCounter::new(*value)));
+    }
+}

@@ -1,0 +1,42 @@
+//! Reads of extents that are in the bucket.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use namespace::ExtentRow;
+use random::Random;
+use store::{BucketError, Checksummed, DiskId, Gateway, Reader};
+
+use crate::placement::Placement;
+
+/// The gateways that one read tries.
+const TRIED: usize = 3;
+
+/// What is needed to verify an extent.
+pub fn checksummed(row: &ExtentRow) -> Checksummed {
+    Checksummed { id: row.id, stored_len: row.stored_len, content_crc: row.content_crc }
+}
+
+/// Reads a range of an extent's stored bytes from the bucket.
+///
+/// All clients ask the same gateway for one extent first (rendezvous hashing), so that it is cached once.
+pub async fn read_from_bucket(
+    placement: &dyn Placement,
+    row: &ExtentRow,
+    range: Range<u32>,
+    reader: Reader,
+) -> Result<Vec<u8>, BucketError> {
+    let at = row.blob.ok_or_else(|| BucketError::Lost("it was never uploaded".into()))?;
+    let no_bucket = || BucketError::Lost("no bucket is configured; start with --bucket".into());
+    let mut gateways: Vec<(DiskId, Arc<dyn Gateway>)> = placement.gateways().ok_or_else(no_bucket)?;
+    let extent = Random::new(row.id.counter ^ row.id.session.0.rotate_left(32)).draw();
+    gateways.sort_by_key(|(disk, _)| Random::new(u128::from_le_bytes(disk.0) as u64 ^ extent).draw());
+    let mut error = BucketError::Unavailable("no agent is available".into());
+    for (_, gateway) in gateways.iter().take(TRIED) {
+        match gateway.read(checksummed(row), at, range.clone(), reader).await {
+            Err(unavailable @ BucketError::Unavailable(_)) => error = unavailable,
+            done => return done,
+        }
+    }
+    Err(error)
+}

@@ -1,0 +1,157 @@
+//! What the metadata records about the bucket: its objects, and which extents they hold.
+//!
+//! An object has a row before its PUT is sent, and keeps it until its DELETE has succeeded, so the bucket is never listed.
+
+pub(crate) mod change;
+pub(crate) mod rebuild;
+
+use alloc::vec;
+use alloc::vec::Vec;
+use types::{ExtentId, Nanos, ObjectId, VolumeId};
+
+use crate::keys::{self, KeyReader, kind};
+use crate::query::{ExtentRow, Query};
+use crate::row::{self, data::Extent};
+use crate::rows::{RowsError, Write};
+use crate::wire::{wire_enum, wire_struct};
+
+/// `u`: the counters of the bucket.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct BucketCounters {
+    /// The generation in which they count.
+    pub generation: u32,
+    /// No object has this number or a higher one.
+    pub next: u32,
+    /// The recovery points that were begun.
+    pub cuts: u32,
+}
+wire_struct!(BucketCounters { generation, next, cuts });
+
+impl BucketCounters {
+    /// The number of the latest recovery point, which rises across generations.
+    pub fn cut(&self) -> u64 {
+        u64::from(self.generation) << 32 | u64::from(self.cuts)
+    }
+}
+
+/// The life of an object.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ObjectState {
+    /// No extent refers to it: it is being uploaded, or holds metadata. The leader knows whether it still needs it.
+    Open,
+    /// Extents refer to it.
+    Stored,
+    /// Nothing refers to it any more, except recovery points up to this one.
+    Dead(u64),
+}
+wire_enum!(ObjectState {
+    0 => Open,
+    1 => Stored,
+    2 => Dead(cut),
+});
+
+/// `o`: an object.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ObjectRow {
+    /// The volume whose extents it holds; 0 for metadata, or if that is unknown.
+    pub volume: VolumeId,
+    /// Its state.
+    pub state: ObjectState,
+    /// When it entered that state.
+    pub since: Nanos,
+    /// Its size, once it is stored.
+    pub bytes: u32,
+    /// The stored bytes of the extents that refer to it.
+    pub live: u32,
+}
+wire_struct!(ObjectRow { volume, state, since, bytes, live });
+
+pub(crate) fn counters_key() -> Vec<u8> {
+    keys::prefix(keys::CLUSTER, kind::BUCKET)
+}
+
+fn object_key(id: ObjectId) -> Vec<u8> {
+    keys::with(keys::CLUSTER, kind::OBJECT, &[&id.0.to_be_bytes()])
+}
+
+fn covered_key(volume: VolumeId) -> Vec<u8> {
+    keys::with(keys::CLUSTER, kind::COVERED, &[&volume.0.to_be_bytes()])
+}
+
+type Found = [(Vec<u8>, Vec<u8>)];
+
+/// A query, and the function that reads the rows of its answer.
+pub type Lookup<T> = (Query, fn(&Found) -> Result<T, RowsError>);
+
+/// Looks up the counters.
+pub fn bucket_counters() -> Lookup<BucketCounters> {
+    let parse = |rows: &Found| {
+        rows.first().map_or(Ok(BucketCounters::default()), |(key, value)| row::parse(key, value))
+    };
+    (Query::RowsAt { keys: vec![counters_key()] }, parse)
+}
+
+/// Looks up at most `max` objects from `first` on.
+pub fn objects_from(first: ObjectId, max: u32) -> Lookup<Vec<(ObjectId, ObjectRow)>> {
+    let to = keys::after(&keys::prefix(keys::CLUSTER, kind::OBJECT));
+    let parse = |rows: &Found| {
+        rows.iter().map(|(key, value)| Ok((ObjectId(keys::last_u64(key)), row::parse(key, value)?))).collect()
+    };
+    (Query::Rows { from: object_key(first), to, max }, parse)
+}
+
+/// Looks up the volumes for whose data recovery points wait.
+pub fn covered_volumes() -> Lookup<Vec<VolumeId>> {
+    let from = keys::prefix(keys::CLUSTER, kind::COVERED);
+    let parse = |rows: &Found| {
+        Ok(rows
+            .iter()
+            .filter_map(|(key, _)| Some(VolumeId(u32::from_be_bytes(*key.last_chunk()?))))
+            .collect())
+    };
+    (Query::Rows { to: keys::after(&from), from, max: u32::MAX }, parse)
+}
+
+/// Looks up those of these extents that have a row, each with whether it is alive.
+pub fn stored_extents(ids: impl Iterator<Item = ExtentId>) -> Lookup<Vec<(ExtentRow, bool)>> {
+    let parse = |rows: &Found| {
+        let extents = rows
+            .iter()
+            .filter_map(|(key, value)| Some((keys::extent_of(key)?, row::parse::<Extent>(key, value))));
+        extents.map(|(id, extent)| extent.map(|extent| (extent.row(id), extent.refs > 0))).collect()
+    };
+    (Query::RowsAt { keys: ids.map(keys::extent).collect() }, parse)
+}
+
+/// What a write to a row means for the copy in the bucket.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RowChange {
+    /// The row of an extent, and whether the extent is alive.
+    Extent(ExtentRow, bool),
+    /// An extent's row is gone.
+    ExtentDropped(ExtentId),
+    /// The bucket's own objects or counters.
+    Objects,
+    /// Something else that users would miss.
+    Content,
+    /// Something that a rebuild discards, such as a session.
+    Transient,
+}
+
+impl RowChange {
+    /// Of one write of a batch.
+    pub fn of(key: &[u8], write: &Write) -> RowChange {
+        match KeyReader::open(key).map(|(volume, kind, _)| (volume == keys::CLUSTER, kind)) {
+            Some((true, kind::OBJECT | kind::BUCKET)) => RowChange::Objects,
+            Some((true, kind::COVERED | kind::NAME)) => RowChange::Content,
+            None | Some((true, _) | (false, kind::SESSION | kind::SLOT | kind::LOCK)) => RowChange::Transient,
+            Some((false, kind::EXTENT)) => match (keys::extent_of(key), write) {
+                (Some(id), Write::Delete) => RowChange::ExtentDropped(id),
+                (Some(id), Write::Put(value)) => row::body::<Extent>(value)
+                    .map_or(RowChange::Content, |extent| RowChange::Extent(extent.row(id), extent.refs > 0)),
+                (None, _) => RowChange::Content,
+            },
+            Some((false, _)) => RowChange::Content,
+        }
+    }
+}

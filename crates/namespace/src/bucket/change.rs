@@ -1,0 +1,246 @@
+//! The commands that record what happens in the bucket.
+
+use alloc::format;
+use alloc::vec::Vec;
+use types::{BlobRef, Errno, ExtentId, Nanos, ObjectId, Redundancy, Tier, VolumeId};
+
+use super::{BucketCounters, ObjectRow, ObjectState, counters_key, covered_key, object_key};
+use crate::keys;
+use crate::overlay::Overlay;
+use crate::placement::change::set_options;
+use crate::query::ExtentRow;
+use crate::row::{self, Empty, cluster::Clock, data::Extent};
+use crate::rows::{Rows, RowsError};
+use crate::tx::Outcome;
+use crate::wire::wire_enum;
+
+/// A change by the leader.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum BucketChange {
+    /// Starts to count in a higher generation.
+    Adopt {
+        /// The generation; no effect unless it is higher.
+        generation: u32,
+    },
+    /// Records as dead those of these objects that have no row: an earlier generation may have written them.
+    Bury {
+        /// The generation that is about to be adopted.
+        generation: u32,
+        /// The objects.
+        objects: Vec<ObjectId>,
+    },
+    /// Records an object before its PUT. `EEXIST` if it has a row, and `ESTALE` if it is of another generation.
+    Begin {
+        /// The object.
+        object: ObjectId,
+        /// The volume whose extents it will hold; 0 for metadata.
+        volume: VolumeId,
+    },
+    /// A blob is in the bucket. Those of its extents that still have a row, dead ones too, refer to it from now on. `ESTALE` unless it
+    /// is open.
+    Attach {
+        /// The blob.
+        object: ObjectId,
+        /// Its size.
+        bytes: u32,
+        /// Its extents with their offsets.
+        extents: Vec<(ExtentId, u32)>,
+    },
+    /// Marks those of these objects dead that are open.
+    Abandon {
+        /// The objects.
+        objects: Vec<ObjectId>,
+    },
+    /// Deletes the rows of dead objects, which are gone from the bucket.
+    Forget {
+        /// The objects.
+        objects: Vec<ObjectId>,
+    },
+    /// Begins the next recovery point.
+    Cut,
+    /// Sets whether recovery points wait for a volume's data.
+    Cover {
+        /// The volume.
+        volume: VolumeId,
+        /// Whether they do.
+        is_covered: bool,
+    },
+    /// Drops the disk location of live extents that are in the bucket, if their rows are as they were read.
+    Evict {
+        /// The rows.
+        extents: Vec<ExtentRow>,
+    },
+    /// Drops the bucket location of live extents that are on the disks, if their rows are as they were read.
+    Detach {
+        /// The rows.
+        extents: Vec<ExtentRow>,
+    },
+    /// Sets where a volume's data lives.
+    SetTier {
+        /// The volume.
+        volume: VolumeId,
+        /// Its use of the bucket.
+        tier: Tier,
+        /// The redundancy of its cold data, as [`Redundancy::to_bits`] gives it.
+        cold_redundancy: u16,
+    },
+}
+
+wire_enum!(BucketChange {
+    1 => Adopt { generation },
+    2 => Bury { generation, objects },
+    3 => Begin { object, volume },
+    4 => Attach { object, bytes, extents },
+    5 => Abandon { objects },
+    6 => Forget { objects },
+    7 => Cut,
+    8 => Cover { volume, is_covered },
+    9 => Evict { extents },
+    10 => Detach { extents },
+    11 => SetTier { volume, tier, cold_redundancy },
+});
+
+pub(super) fn counters(rows: &dyn Rows) -> Result<BucketCounters, RowsError> {
+    Ok(row::get(rows, &counters_key())?.unwrap_or_default())
+}
+
+pub(super) fn now(rows: &dyn Rows) -> Result<Nanos, RowsError> {
+    Ok(row::get::<Clock>(rows, &keys::clock())?.map_or(Nanos(0), |clock| clock.last))
+}
+
+fn object(over: &Overlay<'_>, id: ObjectId) -> Result<Option<ObjectRow>, RowsError> {
+    row::get(over, &object_key(id))
+}
+
+fn enter(
+    over: &mut Overlay<'_>,
+    id: ObjectId,
+    object: ObjectRow,
+    state: ObjectState,
+) -> Result<(), RowsError> {
+    over.put(object_key(id), row::value(&ObjectRow { state, since: now(over)?, ..object }));
+    Ok(())
+}
+
+fn kill(over: &mut Overlay<'_>, id: ObjectId, object: ObjectRow) -> Result<(), RowsError> {
+    enter(over, id, object, ObjectState::Dead(counters(over)?.cut()))
+}
+
+fn blank(volume: VolumeId) -> ObjectRow {
+    ObjectRow { volume, state: ObjectState::Open, since: Nanos(0), bytes: 0, live: 0 }
+}
+
+pub(crate) fn apply(over: &mut Overlay<'_>, change: &BucketChange) -> Outcome<()> {
+    let known = counters(over)?;
+    match change {
+        BucketChange::Adopt { generation } if *generation > known.generation => {
+            over.put(
+                counters_key(),
+                row::value(&BucketCounters { generation: *generation, next: 0, cuts: 0 }),
+            );
+        }
+        BucketChange::Adopt { .. } => {}
+        BucketChange::Bury { generation, objects } => {
+            let state = ObjectState::Dead(BucketCounters { generation: *generation, next: 0, cuts: 0 }.cut());
+            for id in objects {
+                if object(over, *id)?.is_none() {
+                    enter(over, *id, blank(keys::CLUSTER), state)?;
+                }
+            }
+        }
+        BucketChange::Begin { object, .. } if object.generation() != known.generation => {
+            return Err(Errno::ESTALE.into());
+        }
+        BucketChange::Begin { object: id, .. } if object(over, *id)?.is_some() => {
+            return Err(Errno::EEXIST.into());
+        }
+        BucketChange::Begin { object: id, volume } => {
+            let next = known.next.max(id.number().checked_add(1).ok_or(Errno::ENOSPC)?);
+            over.put(counters_key(), row::value(&BucketCounters { next, ..known }));
+            enter(over, *id, blank(*volume), ObjectState::Open)?;
+        }
+        BucketChange::Attach { object, bytes, extents } => attach(over, *object, *bytes, extents)?,
+        BucketChange::Abandon { objects } => {
+            for id in objects {
+                if let Some(open) = object(over, *id)?.filter(|object| object.state == ObjectState::Open) {
+                    kill(over, *id, open)?;
+                }
+            }
+        }
+        BucketChange::Forget { objects } => {
+            for id in objects {
+                if let Some(ObjectRow { state: ObjectState::Dead(_), .. }) = object(over, *id)? {
+                    over.delete(object_key(*id));
+                }
+            }
+        }
+        BucketChange::Cut => {
+            let cuts = known.cuts.checked_add(1).ok_or(Errno::ENOSPC)?;
+            over.put(counters_key(), row::value(&BucketCounters { cuts, ..known }));
+        }
+        BucketChange::Cover { volume, is_covered: true } => {
+            over.put(covered_key(*volume), row::value(&Empty))
+        }
+        BucketChange::Cover { volume, is_covered: false } => over.delete(covered_key(*volume)),
+        BucketChange::Evict { extents } => {
+            for old in extents {
+                if let Some(extent) = in_both_places(over, old)? {
+                    over.put(
+                        keys::extent(old.id),
+                        row::value(&Extent { group: ExtentRow::NO_GROUP, ..extent }),
+                    );
+                }
+            }
+        }
+        BucketChange::Detach { extents } => {
+            for old in extents {
+                if let Some(extent) = in_both_places(over, old)? {
+                    release(over, &extent)?;
+                    over.put(keys::extent(old.id), row::value(&Extent { blob: None, ..extent }));
+                }
+            }
+        }
+        BucketChange::SetTier { volume, tier, cold_redundancy } => set_options(over, *volume, |options| {
+            (options.tier, options.cold_redundancy) = (*tier, Redundancy::from_bits(*cold_redundancy));
+        })?,
+    }
+    Ok(())
+}
+
+/// The extent, if it is alive, as it was read, and both on the disks and in the bucket.
+fn in_both_places(over: &Overlay<'_>, old: &ExtentRow) -> Result<Option<Extent>, RowsError> {
+    let extent = row::get::<Extent>(over, &keys::extent(old.id))?;
+    Ok(extent.filter(|extent| {
+        extent.refs > 0 && extent.row(old.id) == *old && old.blob.is_some() && !old.is_offloaded()
+    }))
+}
+
+fn attach(over: &mut Overlay<'_>, id: ObjectId, bytes: u32, extents: &[(ExtentId, u32)]) -> Outcome<()> {
+    let open = object(over, id)?.filter(|object| object.state == ObjectState::Open).ok_or(Errno::ESTALE)?;
+    let mut live = 0_u32;
+    for (extent_id, offset) in extents {
+        let key = keys::extent(*extent_id);
+        let Some(extent) = row::get::<Extent>(over, &key)? else { continue };
+        if extent_id.volume != open.volume || extent.blob.is_some_and(|blob| blob.object == id) {
+            return Err(Errno::EINVAL.into());
+        }
+        release(over, &extent)?;
+        live = live.checked_add(extent.stored_len).ok_or(Errno::EINVAL)?;
+        over.put(key, row::value(&Extent { blob: Some(BlobRef { object: id, offset: *offset }), ..extent }));
+    }
+    let stored = ObjectRow { bytes, live, ..open };
+    Ok(if live == 0 { kill(over, id, stored) } else { enter(over, id, stored, ObjectState::Stored) }?)
+}
+
+/// An extent stops referring to its blob, which dies with the last one.
+pub(crate) fn release(over: &mut Overlay<'_>, extent: &Extent) -> Result<(), RowsError> {
+    let Some(BlobRef { object: id, .. }) = extent.blob else { return Ok(()) };
+    let wrong = || RowsError(format!("wrong number of live bytes in object {id}"));
+    let mut blob = object(over, id)?.ok_or_else(wrong)?;
+    blob.live = blob.live.checked_sub(extent.stored_len).ok_or_else(wrong)?;
+    if blob.live == 0 {
+        return kill(over, id, blob);
+    }
+    over.put(object_key(id), row::value(&blob));
+    Ok(())
+}

@@ -1,0 +1,97 @@
+//! Turns the rows of a recovery point into those of a cluster without disks.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::vec::Vec;
+use types::{BlobRef, ExtentId, ObjectId};
+
+use super::change::{counters, now};
+use super::{ObjectRow, ObjectState};
+use crate::keys::{self, kind};
+use crate::query::ExtentRow;
+use crate::row::{self, data::Extent};
+use crate::rows::{Batch, Rows, RowsError, Write};
+use crate::{MemoryRows, cluster};
+
+/// Rows that are changed in one batch.
+const BATCH: usize = 4_096;
+
+/// The placement driver's records that are about the lost disks.
+const RECORDS_OF_DISKS: [&[u8]; 4] = [b"disk/", b"job/", b"node/", b"sweep"];
+
+/// Rows that are changed directly, because they belong to no Raft group yet.
+pub trait RowsMut: Rows {
+    /// Makes the changes of a batch.
+    fn write(&mut self, batch: Batch) -> Result<(), RowsError>;
+}
+
+impl RowsMut for MemoryRows {
+    fn write(&mut self, batch: Batch) -> Result<(), RowsError> {
+        self.commit(&batch);
+        Ok(())
+    }
+}
+
+/// Drops all disks and groups. `located` has the extents that were uploaded after the rows were taken.
+///
+/// An extent that is not in the bucket keeps the ID of its group, so it counts as lost.
+///
+/// # Errors
+/// The rows cannot be read or written, or an extent refers to an unknown object.
+pub fn leave_disks(rows: &mut dyn RowsMut, located: &BTreeMap<ExtentId, BlobRef>) -> Result<(), RowsError> {
+    let mut live = BTreeMap::<ObjectId, u32>::new();
+    for volume in cluster::volumes(rows)? {
+        rewrite(rows, &keys::prefix(volume, kind::EXTENT), |key, value| {
+            let extent: Extent = row::parse(key, value)?;
+            let blob = extent.blob.or_else(|| located.get(&keys::extent_of(key)?).copied());
+            Ok(blob.map(|blob| {
+                let bytes = live.entry(blob.object).or_default();
+                *bytes = bytes.saturating_add(extent.stored_len);
+                Write::Put(row::value(&Extent { group: ExtentRow::NO_GROUP, blob: Some(blob), ..extent }))
+            }))
+        })?;
+    }
+    let (dead, since) = (ObjectState::Dead(counters(rows)?.cut()), now(rows)?);
+    rewrite(rows, &keys::prefix(keys::CLUSTER, kind::OBJECT), |key, value| {
+        let object: ObjectRow = row::parse(key, value)?;
+        let object = match live.remove(&ObjectId(keys::last_u64(key))) {
+            Some(live) => ObjectRow { state: ObjectState::Stored, live, ..object },
+            None if object.state == ObjectState::Stored => {
+                ObjectRow { state: dead, since, live: 0, ..object }
+            }
+            None => return Ok(None),
+        };
+        Ok(Some(Write::Put(row::value(&object))))
+    })?;
+    if let Some(id) = live.keys().next() {
+        return Err(RowsError(format!("extents refer to object {id}, which has no row")));
+    }
+    let kinds = [kind::DISK, kind::GROUP, kind::CLOSED].map(|kind| keys::prefix(keys::CLUSTER, kind));
+    for prefix in kinds.into_iter().chain(RECORDS_OF_DISKS.map(keys::record)) {
+        rewrite(rows, &prefix, |_, _| Ok(Some(Write::Delete)))?;
+    }
+    Ok(())
+}
+
+/// Changes the rows under a prefix.
+fn rewrite(
+    rows: &mut dyn RowsMut,
+    prefix: &[u8],
+    mut change: impl FnMut(&[u8], &[u8]) -> Result<Option<Write>, RowsError>,
+) -> Result<(), RowsError> {
+    let mut from = prefix.to_vec();
+    loop {
+        let mut found = Vec::new();
+        rows.scan(&from, &keys::after(prefix), false, &mut |key, value| {
+            found.push((key.to_vec(), value.to_vec()));
+            found.len() < BATCH
+        })?;
+        let Some((last, _)) = found.last() else { return Ok(()) };
+        from = [last, &[0][..]].concat();
+        let mut batch = Batch::new();
+        for (key, value) in found {
+            batch.extend(change(&key, &value)?.map(|write| (key, write)));
+        }
+        rows.write(batch)?;
+    }
+}

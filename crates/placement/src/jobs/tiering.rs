@@ -1,0 +1,296 @@
+//! Moves extents between the disks, the bucket and the cold redundancy, as their volume's tier and their temperature ask.
+//!
+//! A pass reads the extent rows once an hour, and sooner when something has changed. Extents that were just uploaded, or have turned hot
+//! in the bucket, need not wait for it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use heat::Temperature;
+use namespace::{BucketChange, ExtentRow, PlacementAnswer, PlacementChange, PlacementQuery};
+use store::BucketError;
+use types::{ExtentId, ObjectId, Redundancy, Tier, VolumeId};
+
+use super::{Jobs, JobsStep, STEP_BYTES};
+use crate::driver::DriverError;
+use crate::plan::targets::best_group;
+use crate::plan::tiers::{Move, Place, decide};
+use crate::view::View;
+use crate::{copies, temperature};
+
+/// The time between two passes: usually, and if something is left to do.
+const PASS_EVERY: Duration = Duration::from_secs(3_600);
+const PASS_AGAIN: Duration = Duration::from_secs(20);
+const PASS_PRESSED: Duration = Duration::from_secs(1);
+
+/// Extent rows per step.
+const LOOK: usize = 2_048;
+
+/// Extents that one step reads from the bucket or the disks.
+const READS_MAX: usize = 32;
+
+/// The most extents that wait for the keeper to take them.
+const WANTED_MAX: usize = 1 << 16;
+
+/// Usage of the disks in percent: from which data leaves them early, down to which it does, and up to which data returns.
+const PRESSED: u64 = 80;
+const RELIEVED: u64 = 60;
+const FULL: u64 = 95;
+
+/// What a pass depends on. A change begins a new one.
+type Inputs = (BTreeMap<VolumeId, (Tier, Option<Redundancy>)>, BTreeSet<ObjectId>, bool);
+
+/// The state of the passes.
+#[derive(Default)]
+pub(super) struct State {
+    inputs: Inputs,
+    /// The next rows of the pass that is running.
+    cursor: Option<(VolumeId, Option<ExtentId>)>,
+    next_pass: Duration,
+    /// Something in this pass has to be tried again.
+    is_unfinished: bool,
+    /// While the disks are too full: the temperature up to which data leaves them.
+    pressure: Option<Temperature>,
+    /// The bytes that this pass may still send away early.
+    excess: u64,
+    is_full: bool,
+}
+
+/// Why some extents are looked at.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Occasion {
+    Pass,
+    Uploaded,
+    TurnedHot,
+}
+
+impl Jobs {
+    pub(super) async fn tier(&mut self, view: &View) -> Result<JobsStep, DriverError> {
+        let (is_configured, is_owned, damaged) = {
+            let offload = self.driver.offload();
+            (offload.is_configured, offload.is_owned, offload.damaged.clone())
+        };
+        // With a bucket, any volume may have data in it from an earlier tier.
+        let mut volumes = self.driver.tiers();
+        volumes.retain(|_, (_, cold)| is_configured || cold.is_some());
+        if volumes.is_empty() {
+            return Ok(JobsStep::Idle);
+        }
+        let (now, inputs) = (self.driver.elapsed(), (volumes, damaged, is_owned));
+        let excess = self.measure_pressure(inputs.0.values().any(|(tier, _)| *tier == Tier::Tier));
+        let has_urgent = self.settle_urgent(view).await?;
+        let state = &mut self.tiering;
+        if state.cursor.is_none() && (now >= state.next_pass || inputs != state.inputs) {
+            state.cursor = inputs.0.keys().next().map(|volume| (*volume, None));
+            (state.inputs, state.is_unfinished, state.excess) = (inputs, false, excess);
+        }
+        let Some((volume, after)) = state.cursor.filter(|_| !self.driver.is_throttled()) else {
+            return Ok(if has_urgent { JobsStep::More } else { JobsStep::Idle });
+        };
+        let query = PlacementQuery::Extents { volume, after, look: LOOK as u32 };
+        let PlacementAnswer::Extents { rows, next } = self.driver.ask(query).await? else {
+            return Err(DriverError::Protocol);
+        };
+        let next = self.settle(view, rows, Occasion::Pass).await?.or(next);
+
+        let state = &mut self.tiering;
+        let later = state.inputs.0.keys().find(|other| **other > volume);
+        state.cursor = next.map(|next| (volume, Some(next))).or(later.map(|volume| (*volume, None)));
+        if state.cursor.is_none() {
+            if state.excess > 0 {
+                state.pressure = state.pressure.map(|_| Temperature::Hot);
+            }
+            let pause = if state.is_unfinished { PASS_AGAIN } else { PASS_EVERY };
+            // A pass that finds nothing to send away must not take all of the leader's time.
+            let pressed = if state.excess > 0 && state.pressure == Some(Temperature::Hot) {
+                3 * PASS_PRESSED
+            } else {
+                PASS_PRESSED
+            };
+            state.next_pass = now + state.pressure.map_or(pause, |_| pressed);
+        }
+        Ok(JobsStep::More)
+    }
+
+    /// Returns the bytes that have to leave the disks.
+    fn measure_pressure(&mut self, has_tiered: bool) -> u64 {
+        let (space, state) = (self.driver.usable_space(), &mut self.tiering);
+        let above =
+            |percent: u64| space.total.saturating_sub(space.free).saturating_sub(space.total / 100 * percent);
+        state.is_full = above(FULL) > 0;
+        if !has_tiered || above(RELIEVED) == 0 {
+            state.pressure = None;
+        } else if state.pressure.is_none() && above(PRESSED) > 0 {
+            (state.pressure, state.next_pass) = (Some(Temperature::Warm), Duration::ZERO);
+        }
+        self.driver.offload().is_pressed = state.pressure.is_some() || above(PRESSED) > 0;
+        state.pressure.map_or(0, |_| above(RELIEVED))
+    }
+
+    /// Deals with extents that need no pass. Returns whether there were any.
+    async fn settle_urgent(&mut self, view: &View) -> Result<bool, DriverError> {
+        let (uploaded, hot): (Vec<_>, Vec<_>) = {
+            let mut offload = self.driver.offload();
+            let count = offload.uploaded.len().min(LOOK);
+            let most = if self.tiering.pressure.is_some() { 0 } else { READS_MAX };
+            (
+                offload.uploaded.drain(..count).collect(),
+                std::iter::from_fn(|| offload.hot.pop_first()).take(most).collect(),
+            )
+        };
+        let has_any = !uploaded.is_empty() || !hot.is_empty();
+        for (ids, occasion) in [(uploaded, Occasion::Uploaded), (hot, Occasion::TurnedHot)] {
+            if !ids.is_empty() {
+                let rows = copies::live_rows(self.driver.service(), ids.into_iter()).await;
+                let settled = match rows {
+                    Ok(rows) => self.settle(view, rows.into_values().collect(), occasion).await,
+                    Err(error) => Err(error),
+                };
+                // The next pass finds what is left.
+                if settled != Ok(None) {
+                    self.tiering.next_pass = Duration::ZERO;
+                }
+                settled?;
+            }
+        }
+        Ok(has_any)
+    }
+
+    /// Moves those of the extents that are not where they belong. If they are too many for one step, returns the last that was dealt with.
+    async fn settle(
+        &mut self,
+        view: &View,
+        rows: Vec<ExtentRow>,
+        occasion: Occasion,
+    ) -> Result<Option<ExtentId>, DriverError> {
+        let (tiers, mirrored) = (self.driver.tiers(), self.driver.mirrored());
+        let by_heat = |row: &ExtentRow| {
+            tiers.get(&row.id.volume).is_some_and(|(tier, cold)| *tier == Tier::Tier || cold.is_some())
+        };
+        let (asked, others): (Vec<_>, Vec<_>) =
+            rows.into_iter().partition(|row| by_heat(row) && !row.is_offloaded());
+        let usual = if occasion == Occasion::TurnedHot { Temperature::Hot } else { Temperature::Warm };
+        let mut rows = temperature::of(&self.driver, asked).await;
+        rows.extend(others.into_iter().map(|row| (row, usual)));
+        rows.sort_by_key(|(row, _)| row.id);
+
+        let (mut work, mut last) = (Work::default(), None);
+        for (row, temperature) in rows {
+            if work.reads() >= READS_MAX {
+                return self.carry_out(view, work).await.map(|()| last);
+            }
+            last = Some(row.id);
+            let Some((tier, cold)) = tiers.get(&row.id.volume).copied() else { continue };
+            let place = match row.blob {
+                None => Place::Disks,
+                Some(_) if row.is_offloaded() => Place::Bucket,
+                Some(_) => Place::Both,
+            };
+            let is_early = self.tiering.excess > 0 || occasion != Occasion::Pass;
+            let leaves_up_to = self.tiering.pressure.filter(|_| is_early).unwrap_or(Temperature::Cold);
+            let is_suspect = place == Place::Both
+                && row.blob.is_some_and(|blob| self.tiering.inputs.1.contains(&blob.object));
+            let wanted = decide(tier, place, temperature, leaves_up_to);
+            if tier == Tier::Tier
+                && occasion == Occasion::Pass
+                && matches!(wanted, Some(Move::Upload | Move::Evict))
+            {
+                self.tiering.excess = self.tiering.excess.saturating_sub(row.stored_len.into());
+            }
+            match wanted {
+                Some(Move::Detach) => work.detach.push(row),
+                Some(Move::Evict) if occasion == Occasion::Uploaded => work.evict.push(row),
+                Some(Move::Evict) => work.verify.push((row, true)),
+                _ if is_suspect => work.verify.push((row, false)),
+                Some(Move::Upload) if !mirrored.contains(&row.id.volume) => work.upload.push(row),
+                Some(Move::Recall) if self.tiering.is_full => self.tiering.is_unfinished = true,
+                Some(step @ (Move::Recall | Move::Cool | Move::Reheat)) => {
+                    work.relocate_to(row, self.scheme_after(step, &row, cold));
+                }
+                Some(Move::Upload) | None => {}
+            }
+        }
+        self.carry_out(view, work).await.map(|()| None)
+    }
+
+    /// The redundancy to which an extent is relocated, unless it has that already. A path's own policy goes before the cold redundancy.
+    fn scheme_after(&self, step: Move, row: &ExtentRow, cold: Option<Redundancy>) -> Option<Redundancy> {
+        let usual = self.driver.scheme_for(row).unwrap_or(Redundancy::copies(self.driver.default_copies()));
+        let cold = cold.filter(|_| row.codec.label().is_none()).map(|cold| cold.for_extent(row.stored_len));
+        let wanted = match step {
+            Move::Cool => cold?,
+            Move::Reheat => cold.map(|_| usual)?,
+            _ => return Some(usual),
+        };
+        Some(wanted)
+            .filter(|wanted| self.driver.group(row.group).is_some_and(|group| group.redundancy() != *wanted))
+    }
+
+    async fn carry_out(&mut self, view: &View, mut work: Work) -> Result<(), DriverError> {
+        let is_owned = {
+            let mut offload = self.driver.offload();
+            self.tiering.is_unfinished |= offload.wanted.len() >= WANTED_MAX || !work.upload.is_empty();
+            if offload.wanted.len() < WANTED_MAX {
+                offload.wanted.extend(work.upload.iter().map(|row| (row.id, row.stored_len)));
+            }
+            offload.is_owned
+        };
+        // The last copy on the disks goes only if the bucket is known to have the extent.
+        let verify = if is_owned { work.verify } else { Vec::new() };
+        for (read, (row, evicts)) in join_all(verify.iter().map(|(row, _)| self.driver.read_blob(row, 1)))
+            .await
+            .into_iter()
+            .zip(&verify)
+        {
+            match read {
+                Ok(_) => work.evict.extend(evicts.then_some(*row)),
+                Err(BucketError::Lost(_)) => work.detach.push(*row),
+                Err(BucketError::Unavailable(_)) => self.tiering.is_unfinished = true,
+            }
+        }
+        if !work.detach.is_empty() {
+            self.driver
+                .change(PlacementChange::Bucket(BucketChange::Detach { extents: work.detach }))
+                .await?;
+        }
+        if is_owned && !work.evict.is_empty() {
+            self.tiering.is_unfinished |= !self.relocator.evict(&work.evict).await?;
+        }
+        for (scheme, rows) in work.relocate {
+            for rows in rows.chunks((STEP_BYTES / types::EXTENT_MAX) as usize) {
+                let Some((to, _)) = best_group(view, scheme) else {
+                    self.tiering.is_unfinished = true;
+                    continue;
+                };
+                let relocated = self.relocator.relocate(rows, &view.joined(to)).await?;
+                self.driver.charge(relocated.bytes);
+                self.tiering.is_unfinished |= relocated.deferred > 0;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The moves of one step.
+#[derive(Default)]
+struct Work {
+    upload: Vec<ExtentRow>,
+    evict: Vec<ExtentRow>,
+    detach: Vec<ExtentRow>,
+    /// Extents that are read from the bucket, each with whether it is evicted then.
+    verify: Vec<(ExtentRow, bool)>,
+    relocate: BTreeMap<Redundancy, Vec<ExtentRow>>,
+}
+
+impl Work {
+    fn reads(&self) -> usize {
+        self.verify.len() + self.relocate.values().map(Vec::len).sum::<usize>()
+    }
+
+    fn relocate_to(&mut self, row: ExtentRow, scheme: Option<Redundancy>) {
+        if let Some(scheme) = scheme {
+            self.relocate.entry(scheme).or_default().push(row);
+        }
+    }
+}

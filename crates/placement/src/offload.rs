@@ -1,0 +1,155 @@
+//! What placement and the keeper of the bucket tell each other. It is in memory only: a new leader finds all of it again.
+//!
+//! The keeper uploads extents. Placement decides which of them stay on the disks, and brings them back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, MutexGuard};
+
+use extents::{Group, Placement, checksummed, read_from_bucket};
+use namespace::ExtentRow;
+use store::{BucketError, Checksummed, DiskId, Gateway, Origin, Put, PutError, Reader};
+use types::{ExtentId, FragmentKind, LayoutId, ObjectId, Redundancy, Tier, VolumeId};
+
+use crate::copies;
+use crate::driver::{Driver, locked};
+
+/// Says whether a dead extent is still needed for a recovery point.
+pub type IsNeeded = Arc<dyn Fn(ExtentId) -> bool + Send + Sync>;
+
+/// The state that both sides share.
+#[derive(Default)]
+pub struct Offload {
+    /// There is a bucket. Only then can volumes choose a tier.
+    pub is_configured: bool,
+    /// The bucket is this cluster's. Only then may data leave the disks.
+    pub is_owned: bool,
+    /// The way to the bucket on one machine. In a cluster, each agent is one.
+    pub gateway: Option<Arc<dyn Gateway>>,
+    /// Reclaim spares these extents.
+    pub is_needed: Option<IsNeeded>,
+    /// Extents that placement wants uploaded, with their stored bytes.
+    pub wanted: BTreeMap<ExtentId, u32>,
+    /// Extents that were uploaded a moment ago.
+    pub uploaded: Vec<ExtentId>,
+    /// Extents that have turned hot in the bucket.
+    pub hot: BTreeSet<ExtentId>,
+    /// Blobs that are missing or damaged.
+    pub damaged: BTreeSet<ObjectId>,
+    /// The volumes with extents that wait for their upload.
+    pub backlog: BTreeSet<VolumeId>,
+    /// The disks are so full that data leaves them whatever its temperature.
+    pub is_pressed: bool,
+}
+
+/// Where an extent can be read for its upload.
+pub enum Readable {
+    /// From here.
+    From(Checksummed, Origin),
+    /// Its disks are away.
+    Later,
+    /// It is lost.
+    Never,
+}
+
+/// Why an extent did not come back from the bucket.
+pub(crate) enum RecallError {
+    Read(BucketError),
+    Put(DiskId, PutError),
+}
+
+impl Driver {
+    /// The state that is shared with the keeper of the bucket. No other method may be called while it is held.
+    pub fn offload(&self) -> MutexGuard<'_, Offload> {
+        locked(&self.offload)
+    }
+
+    /// The volumes all of whose extents belong in the bucket: those that ask for it, and those whose data such clones share.
+    pub fn mirrored(&self) -> BTreeSet<VolumeId> {
+        self.schemes().mirrored.clone()
+    }
+
+    /// The tier and the cold redundancy of each volume, as they apply to the extents that it has written.
+    pub(crate) fn tiers(&self) -> BTreeMap<VolumeId, (Tier, Option<Redundancy>)> {
+        let schemes = self.schemes();
+        let tier = |volume, own| {
+            if own == Tier::Local && schemes.mirrored.contains(volume) { Tier::Mirror } else { own }
+        };
+        schemes
+            .volumes
+            .iter()
+            .map(|(volume, options)| (*volume, (tier(volume, options.tier), options.cold_redundancy)))
+            .collect()
+    }
+
+    /// Whether uploads will make room on the disks.
+    pub(crate) fn frees_space(&self) -> bool {
+        let volumes: BTreeSet<VolumeId> = {
+            let offload = self.offload();
+            let queued =
+                offload.wanted.keys().take(1).chain(offload.uploaded.last()).map(|extent| extent.volume);
+            offload.backlog.iter().copied().chain(queued).filter(|_| offload.is_owned).collect()
+        };
+        volumes
+            .iter()
+            .any(|volume| self.schemes().volumes.get(volume).is_some_and(|options| options.tier.offloads()))
+    }
+
+    /// One gateway for each agent that is available.
+    pub(crate) fn available_gateways(&self) -> Option<Vec<(DiskId, Arc<dyn Gateway>)>> {
+        let (is_configured, local) = {
+            let offload = self.offload();
+            (offload.is_configured, offload.gateway.clone())
+        };
+        let mut nodes = BTreeSet::new();
+        let stores = self
+            .stores()
+            .into_iter()
+            .filter(|(_, store)| store.place().is_some_and(|place| nodes.insert(place.at)));
+        let agents = stores.filter_map(|(disk, store)| Some((disk, store.gateway()?)));
+        is_configured.then(|| local.map(|local| (DiskId([0; 16]), local)).into_iter().chain(agents).collect())
+    }
+
+    /// Where an extent can be read for its upload.
+    pub fn readable(&self, row: &ExtentRow) -> Readable {
+        match (self.group(row.group), row.blob) {
+            (Some(group), _) if group.copies_held() > 0 => Readable::From(
+                checksummed(row),
+                Origin::Disks(copies::sources_in(&group, row.id, row.layout)),
+            ),
+            (_, Some(blob)) => Readable::From(checksummed(row), Origin::Bucket(blob)),
+            (Some(_), None) => Readable::Later,
+            (None, None) => Readable::Never,
+        }
+    }
+
+    /// Reads an extent from the bucket, past every cache.
+    pub(crate) async fn read_blob(&self, row: &ExtentRow, len: u32) -> Result<Vec<u8>, BucketError> {
+        read_from_bucket(self as &dyn Placement, row, 0..len, Reader::Cluster).await
+    }
+
+    /// Writes the fragments of some slots of a group from the bucket, in place of any that are there.
+    pub(crate) async fn recall(
+        &self,
+        row: &ExtentRow,
+        to: &Group,
+        layout: LayoutId,
+        slots: &[usize],
+    ) -> Result<(), RecallError> {
+        let stored = self.read_blob(row, row.stored_len).await.map_err(RecallError::Read)?;
+        let fragments = store::fragments_of(&stored, FragmentKind::needing(to.needed), slots);
+        let puts = slots.iter().zip(fragments).map(|(index, bytes)| async move {
+            let (slot, block_crcs) = (&to.slots[*index], checksum::block_crcs(&bytes));
+            let put = Put {
+                id: to.fragment(row.id, layout, *index),
+                epoch: to.epoch,
+                stored_len: to.redundancy().fragment_len(row.stored_len),
+                content_crc: checksum::content_crc(&block_crcs),
+                block_crcs,
+            };
+            let put =
+                async { slot.store.as_ref().ok_or(device::IoError::Gone)?.replace(put, vec![bytes]).await };
+            put.await.map_err(|error| RecallError::Put(slot.disk, error))
+        });
+        futures_util::future::join_all(puts).await.into_iter().collect()
+    }
+}

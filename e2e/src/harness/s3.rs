@@ -1,0 +1,199 @@
+//! An S3 endpoint for tests, which counts requests and injects faults.
+//!
+//! It answers from files itself, or passes requests on to versitygw, which also checks their signatures and checksums. Either way, an
+//! object is the file of its name, so tests can damage it.
+
+mod http;
+mod versitygw;
+
+use std::fs::{self, File};
+use std::io::{BufReader, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+
+use self::http::{Request, error};
+pub use self::versitygw::Versitygw;
+
+/// The name of the bucket, and the access key.
+pub const BUCKET: &str = "tests";
+pub const ACCESS_KEY: &str = "tester";
+pub const SECRET_KEY: &str = "only-for-tests";
+pub const RECOVERY_KEY: &str = "a recovery key that is only for tests";
+
+/// What happens to every request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Fault {
+    /// It is refused with this status and code.
+    Refused(u16, &'static str),
+    /// It gets no answer while the fault lasts.
+    Hang,
+    /// It takes effect, but its answer is cut off.
+    Truncate,
+    /// Its connection is closed.
+    Outage,
+}
+
+#[derive(Default)]
+struct Shared {
+    objects: PathBuf,
+    upstream: Option<SocketAddr>,
+    fault: Mutex<Option<Fault>>,
+
+    gets: AtomicU64,
+    faulted: AtomicU64,
+    has_ended: AtomicBool,
+}
+
+/// A running endpoint.
+pub struct S3 {
+    dir: PathBuf,
+    address: SocketAddr,
+    shared: Arc<Shared>,
+    /// The server behind it, if there is one.
+    pub versitygw: Option<Versitygw>,
+}
+
+/// Writes the key files to `dir`. Returns the flags of an agent, and the further flag of a process with metadata.
+pub fn flags(dir: &Path, address: SocketAddr) -> anyhow::Result<(Vec<String>, String)> {
+    let (credentials, key) = (dir.join("credentials"), dir.join("recovery.key"));
+    fs::create_dir_all(dir)?;
+    if !key.exists() {
+        fs::write(
+            &credentials,
+            format!("AWS_ACCESS_KEY_ID={ACCESS_KEY}\nAWS_SECRET_ACCESS_KEY={SECRET_KEY}\n"),
+        )?;
+        fs::write(&key, RECOVERY_KEY)?;
+    }
+    let store = [
+        format!("--bucket=s3://{BUCKET}/prefix"),
+        format!("--s3-endpoint=http://{address}"),
+        format!("--s3-credentials={}", credentials.display()),
+    ];
+    Ok((store.into(), format!("--recovery-key={}", key.display())))
+}
+
+impl S3 {
+    /// Starts one on loopback, with its files in `dir`. `is_real`: in front of versitygw.
+    pub fn start(dir: &Path, is_real: bool) -> anyhow::Result<S3> {
+        S3::serve(dir, TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, is_real)
+    }
+
+    /// The same at an address in the network namespace that `network` names.
+    pub fn start_in(dir: &Path, network: &Path, address: SocketAddr, is_real: bool) -> anyhow::Result<S3> {
+        let network = File::open(network).context("open a network")?;
+        let bind = thread::spawn(move || {
+            rustix::thread::move_into_link_name_space(
+                network.as_fd(),
+                Some(rustix::thread::LinkNameSpaceType::Network),
+            )?;
+            TcpListener::bind(address)
+        });
+        S3::serve(
+            dir,
+            bind.join().map_err(|_| anyhow!("it panicked"))?.context("listen for S3 requests")?,
+            is_real,
+        )
+    }
+
+    fn serve(dir: &Path, listener: TcpListener, is_real: bool) -> anyhow::Result<S3> {
+        let objects = dir.join("objects");
+        fs::create_dir_all(objects.join(BUCKET))?;
+        let versitygw = is_real.then(|| Versitygw::start(&objects)).transpose()?;
+        let shared = Arc::new(Shared {
+            objects,
+            upstream: versitygw.as_ref().map(|server| server.address),
+            ..Shared::default()
+        });
+        let (address, serving) = (listener.local_addr()?, Arc::clone(&shared));
+        listener.set_nonblocking(true)?;
+        thread::spawn(move || {
+            while !serving.has_ended.load(Relaxed) {
+                match (listener.accept(), Arc::clone(&serving)) {
+                    (Ok((client, _)), shared) => _ = thread::spawn(move || shared.talk(client)),
+                    (Err(_), _) => thread::sleep(Duration::from_millis(2)),
+                }
+            }
+        });
+        Ok(S3 { dir: dir.to_owned(), address, shared, versitygw })
+    }
+
+    /// See [`flags`].
+    pub fn flags(&self) -> anyhow::Result<(Vec<String>, String)> {
+        flags(&self.dir, self.address)
+    }
+
+    /// Begins a fault, or ends it.
+    pub fn set_fault(&self, fault: Option<Fault>) {
+        *self.shared.fault.lock().unwrap_or_else(PoisonError::into_inner) = fault;
+    }
+
+    /// The number of GETs.
+    pub fn gets(&self) -> u64 {
+        self.shared.gets.load(Relaxed)
+    }
+
+    /// The number of requests that have met a fault.
+    pub fn faulted(&self) -> u64 {
+        self.shared.faulted.load(Relaxed)
+    }
+
+    /// The files of all blobs with file data.
+    pub fn blobs(&self) -> anyhow::Result<Vec<PathBuf>> {
+        let (mut blobs, mut pending) = (Vec::new(), vec![self.shared.objects.join(BUCKET).join("prefix")]);
+        while let Some(path) = pending.pop() {
+            if path.is_dir() {
+                pending.extend(fs::read_dir(&path).into_iter().flatten().flatten().map(|entry| entry.path()));
+            } else if fs::read(&path).is_ok_and(|bytes| bytes.ends_with(b"HFBLOB01")) {
+                blobs.push(path);
+            }
+        }
+        Ok(blobs)
+    }
+}
+
+impl Drop for S3 {
+    fn drop(&mut self) {
+        self.shared.has_ended.store(true, Relaxed);
+    }
+}
+
+impl Shared {
+    fn fault(&self) -> Option<Fault> {
+        *self.fault.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Serves one connection.
+    fn talk(&self, mut client: TcpStream) -> std::io::Result<()> {
+        client.set_nodelay(true)?;
+        let mut reader = BufReader::new(client.try_clone()?);
+        while let Some(request) =
+            Request::read(&mut reader, &mut client)?.filter(|_| !self.has_ended.load(Relaxed))
+        {
+            let fault = self.fault();
+
+            self.gets.fetch_add((request.method == "GET").into(), Relaxed);
+            self.faulted.fetch_add(fault.is_some().into(), Relaxed);
+            while fault == Some(Fault::Hang) && self.fault() == fault && !self.has_ended.load(Relaxed) {
+                thread::sleep(Duration::from_millis(20));
+            }
+            let answer = match (fault, self.upstream) {
+                (Some(Fault::Outage | Fault::Hang), _) => break,
+                (Some(Fault::Refused(status, code)), _) => error(status, code),
+                (_, Some(upstream)) => request.forward(upstream)?,
+                (_, None) => request.answer_from(&self.objects)?,
+            };
+            if fault == Some(Fault::Truncate) {
+                return client.write_all(&answer[..answer.len() - 3]);
+            }
+            client.write_all(&answer)?;
+        }
+        Ok(())
+    }
+}

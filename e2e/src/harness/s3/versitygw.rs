@@ -1,0 +1,67 @@
+//! versitygw, an S3 server that keeps objects as files.
+
+use std::fs::File;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use tooling::go_tools::Module;
+
+use super::{ACCESS_KEY, SECRET_KEY};
+use crate::harness::wait::until;
+
+/// A running server on loopback. It is killed when this is dropped.
+pub struct Versitygw {
+    /// Where it listens.
+    pub address: SocketAddr,
+    /// A line for each request.
+    requests: PathBuf,
+    child: Child,
+}
+
+impl Versitygw {
+    /// Builds it if necessary, and serves each directory in `objects` as a bucket.
+    pub(super) fn start(objects: &Path) -> anyhow::Result<Versitygw> {
+        let mut command = Command::new(Module::Versitygw.build()?.join("versitygw"));
+        let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+        let log = File::create(objects.with_file_name("versitygw.log"))?;
+        command.args([
+            "--quiet",
+            "--keep-alive",
+            "--access",
+            ACCESS_KEY,
+            "--secret",
+            SECRET_KEY,
+            "--port",
+            &address.to_string(),
+        ]);
+        let requests = objects.with_file_name("requests.log");
+        command.arg("--access-log").arg(&requests).arg("posix").arg(objects);
+        let child = command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()
+            .context("start versitygw")?;
+        let mut server = Versitygw { address, requests, child };
+        until(Duration::from_secs(30), "versitygw ready", || {
+            ensure!(server.child.try_wait()?.is_none(), "versitygw ended");
+            Ok(TcpStream::connect(address).is_ok())
+        })?;
+        Ok(server)
+    }
+
+    /// The number of requests so far.
+    pub fn requests(&self) -> anyhow::Result<usize> {
+        Ok(std::fs::read_to_string(&self.requests)?.lines().count())
+    }
+}
+
+impl Drop for Versitygw {
+    fn drop(&mut self) {
+        // It may have ended already.
+        let _ = self.child.kill().and_then(|()| self.child.wait());
+    }
+}
