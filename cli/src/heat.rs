@@ -28,7 +28,14 @@ pub fn run(args: &HeatArgs) -> anyhow::Result<ExitCode> {
     let server = Server::of(&args.server)?;
     let volumes = on_this_thread()?.block_on(async {
         let names = if args.volumes.is_empty() {
-            crate::volume::list(&server, false).await?.into_iter().map(|volume| volume.name).collect()
+            // Deleted volumes hold data for the trash, and for their clones and snapshots.
+            let (live, deleted) =
+                (crate::volume::list(&server, false).await?, crate::volume::list(&server, true).await?);
+            live.into_iter()
+                .chain(deleted)
+                .map(|volume| volume.name)
+                .filter(|name| namespace::holds_data(name.as_bytes()))
+                .collect()
         } else {
             args.volumes.clone()
         };

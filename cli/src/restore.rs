@@ -72,6 +72,12 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
         for file in &damaged {
             writeln!(out, "damaged: {file}")?;
         }
+        if !damaged.is_empty() {
+            writeln!(
+                out,
+                "with a bucket, the next start finds data that has moved there; run `holdfast fsck` after it before you delete a file"
+            )?;
+        }
         Ok(writeln!(out, "{}", summary(damaged.len()))?)
     })?;
     Ok(ExitCode::SUCCESS)

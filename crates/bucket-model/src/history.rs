@@ -1,5 +1,8 @@
 //! The random events of one seed.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,19 +118,12 @@ impl World {
     async fn step(&mut self) -> anyhow::Result<()> {
         let (volume, ino) = (self.random.below(VOLUMES.len() as u64) as usize, self.random.pick(&self.files));
         let event = match self.random.below(200) {
-            0..=159 => {
-                let row = self.mounts[volume].seal(&self.leader, EXTENT).await?;
-                self.mounts[volume].commit(&self.service, ino, row).map(|()| "overwrites")?
-            }
+            0..=159 => self.overwrite(volume, ino).await.map(|()| "overwrites")?,
             160..=174 => self.mounts[volume].truncate(&self.service, ino).map(|()| "truncates")?,
             175..=180 => self.take_snapshot(volume).map(|()| "snapshots")?,
             181..=186 => {
-                let tier = Some(self.random.pick(&["local", "tier", "mirror", "s3-only"]).to_owned());
-                let request =
-                    AdminRequest::SetTier { volume: self.name_of(volume)?, tier, cold_redundancy: None };
-                let answer = self.leader.driver.admin(AdminCall { by: "model".into(), request }).await;
-                ensure!(answer == AdminAnswer::Done, "a change of the tier gives {answer:?}");
-                "changes of the tier"
+                let tier = self.random.pick(&["local", "tier", "mirror", "s3-only"]);
+                self.set_tier(volume, tier, None).await.map(|()| "changes of the tier")?
             }
             187..=192 => {
                 self.disk.1.set_temperature(self.random.pick(&[
@@ -137,12 +133,7 @@ impl World {
                 ]));
                 "changes of the temperature"
             }
-            193..=196 => {
-                self.service = self.service.elect();
-                let leader = Leader::start(&self.service, &self.disk, &self.objects).await?;
-                self.deposed = Some(std::mem::replace(&mut self.leader, leader));
-                "changes of the leader"
-            }
+            193..=196 => self.change_leader().await.map(|()| "changes of the leader")?,
             197 | 198 => {
                 locked(&self.objects.0).away_until =
                     Instant::now() + Duration::from_secs(self.random.pick(&[3, 10, 45]));
@@ -153,6 +144,26 @@ impl World {
         *self.counts.entry(event).or_default() += 1;
         self.note_state()?;
         self.pass(Duration::from_millis(self.random.clone().below(1_000))).await
+    }
+
+    async fn overwrite(&mut self, volume: usize, ino: Ino) -> anyhow::Result<()> {
+        let row = self.mounts[volume].seal(&self.leader, EXTENT).await?;
+        self.mounts[volume].commit(&self.service, ino, row)
+    }
+
+    async fn set_tier(&self, volume: usize, tier: &str, cold: Option<&str>) -> anyhow::Result<()> {
+        let (tier, cold_redundancy) = (Some(tier.to_owned()), cold.map(str::to_owned));
+        let request = AdminRequest::SetTier { volume: self.name_of(volume)?, tier, cold_redundancy };
+        let answer = self.leader.driver.admin(AdminCall { by: "model".into(), request }).await;
+        ensure!(answer == AdminAnswer::Done, "a change of the tier gives {answer:?}");
+        Ok(())
+    }
+
+    async fn change_leader(&mut self) -> anyhow::Result<()> {
+        self.service = self.service.elect();
+        let leader = Leader::start(&self.service, &self.disk, &self.objects).await?;
+        self.deposed = Some(std::mem::replace(&mut self.leader, leader));
+        Ok(())
     }
 
     fn name_of(&self, volume: usize) -> anyhow::Result<String> {

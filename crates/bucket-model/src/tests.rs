@@ -21,7 +21,7 @@ const EVENTS: [&str; 10] = [
     "snapshots",
 ];
 
-fn with_bug(bug: Option<Bug>) -> MutexGuard<'static, ()> {
+pub(crate) fn with_bug(bug: Option<Bug>) -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
     let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     plant(bug);

@@ -1,6 +1,7 @@
-//! A blob: the stored bytes of extents of one volume, each behind its ID; then the list of the IDs, and a footer.
+//! A blob: a header; the stored bytes of extents of one volume, each behind its ID; the list of the extents; and a footer.
 //!
-//! The ID before an extent lets a gateway refuse a client that names another volume's blob.
+//! The ID before an extent lets a gateway refuse a client that names another volume's blob. The header and the list
+//! describe a blob to restored metadata that has no row for it.
 
 use std::ops::Range;
 
@@ -15,24 +16,30 @@ pub(crate) const BYTES_MAX: u64 = 64 << 20;
 const ID: usize = 16;
 const MAGIC: &[u8; 8] = b"HFBLOB01";
 
+/// The magic, and the size of the blob.
+pub(crate) const HEADER: Range<u64> = 0..12;
+
+/// An extent in the list: its ID, stored length and checksum.
+const LISTED: usize = ID + 8;
+
 /// The count of extents, the checksum of the list, the checksum of all before the footer, and the magic.
 pub(crate) const FOOTER: usize = 20;
 
 /// The bytes that an extent adds to a blob.
 pub(crate) fn cost(stored_len: u32) -> u64 {
-    u64::from(stored_len) + 2 * ID as u64
+    u64::from(stored_len) + (ID + LISTED) as u64
 }
 
 /// The offsets of these extents in a blob, and its size.
 pub(crate) fn layout(extents: &[Checksummed]) -> (Vec<(ExtentId, u32)>, u64) {
-    let mut end = 0;
+    let mut end = HEADER.end;
     let place = |extent: &Checksummed| {
         let offset = end as u32;
         end += ID as u64 + u64::from(extent.stored_len);
         (extent.id, offset)
     };
     let places = extents.iter().map(place).collect();
-    (places, end + (extents.len() * ID + FOOTER) as u64)
+    (places, end + (extents.len() * LISTED + FOOTER) as u64)
 }
 
 /// The bytes of an extent's entry.
@@ -54,27 +61,41 @@ pub(crate) struct Builder {
 }
 
 impl Builder {
-    pub(crate) fn with_size(bytes: u64) -> Builder {
-        Builder { bytes: Vec::with_capacity(bytes as usize), list: Vec::new() }
+    /// Begins a blob of these extents, which must be added in this order.
+    pub(crate) fn new(extents: &[Checksummed]) -> Builder {
+        let (_, size) = layout(extents);
+        let (mut bytes, mut list) = (Vec::with_capacity(size as usize), Vec::new());
+        bytes.extend(MAGIC);
+        bytes.extend((size as u32).to_le_bytes());
+        for extent in extents {
+            list.extend(extent.id.to_bytes());
+            list.extend(extent.stored_len.to_le_bytes());
+            list.extend(extent.content_crc.to_le_bytes());
+        }
+        Builder { bytes, list }
     }
 
     pub(crate) fn add(&mut self, id: ExtentId, stored: &[u8]) {
-        self.list.extend(id.to_bytes());
         self.bytes.extend(id.to_bytes());
         self.bytes.extend_from_slice(stored);
     }
 
     pub(crate) fn finish(mut self) -> Vec<u8> {
         self.bytes.extend_from_slice(&self.list);
-        let numbers = [(self.list.len() / ID) as u32, crc32c(&self.list), crc32c(&self.bytes)];
+        let numbers = [(self.list.len() / LISTED) as u32, crc32c(&self.list), crc32c(&self.bytes)];
         self.bytes.extend(numbers.iter().flat_map(|number| number.to_le_bytes()).chain(*MAGIC));
         self.bytes
     }
 }
 
+/// The size of the blob with this [`HEADER`]; `None` if the object is no blob.
+pub(crate) fn size(header: &[u8]) -> Option<u32> {
+    Some(u32::from_le_bytes(header.strip_prefix(MAGIC)?.try_into().ok()?)).filter(|size| *size > 0)
+}
+
 /// The end of a blob of this size, in which its list lies.
 pub(crate) fn tail(size: u32) -> Range<u64> {
-    u64::from(size).saturating_sub((EXTENTS_MAX * ID + FOOTER) as u64)..size.into()
+    u64::from(size).saturating_sub((EXTENTS_MAX * LISTED + FOOTER) as u64)..size.into()
 }
 
 /// What precedes the footer, and the footer's three numbers.
@@ -84,10 +105,16 @@ fn split(tail: &[u8]) -> Option<(&[u8], [u32; 3])> {
 }
 
 /// The extents in a blob with this [`tail`]; `None` if that is damaged.
-pub(crate) fn listed(tail: &[u8]) -> Option<Vec<ExtentId>> {
+pub(crate) fn listed(tail: &[u8]) -> Option<Vec<Checksummed>> {
     let (rest, [count, crc, _]) = split(tail)?;
-    let list = &rest[rest.len().checked_sub(count as usize * ID)?..];
-    (crc32c(list) == crc).then(|| list.as_chunks().0.iter().map(ExtentId::from_bytes).collect())
+    let list = &rest[rest.len().checked_sub(count as usize * LISTED)?..];
+    let extent = |listed: &[u8]| {
+        let (id, numbers) = listed.split_first_chunk()?;
+        let [stored_len, content_crc] =
+            [numbers.first_chunk()?, numbers.last_chunk()?].map(|bytes| u32::from_le_bytes(*bytes));
+        Some(Checksummed { id: ExtentId::from_bytes(id), stored_len, content_crc })
+    };
+    if crc32c(list) == crc { list.chunks(LISTED).map(extent).collect() } else { None }
 }
 
 /// Whether these are all bytes of a blob, as they were written.
@@ -105,17 +132,18 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_and_every_cut_is_noticed() {
-        let (contents, mut builder) =
-            ([random::content(1, 5_000), random::content(2, 1)], Builder::with_size(0));
+        let contents = [random::content(1, 5_000), random::content(2, 1)];
         let extent = |(counter, bytes): (u64, &Vec<u8>)| {
             let id = ExtentId { volume: VolumeId(1), session: SessionId(2), counter };
-            builder.add(id, bytes);
             Checksummed { id, stored_len: bytes.len() as u32, content_crc: content_crc(&block_crcs(bytes)) }
         };
         let extents: Vec<_> = (1..).zip(&contents).map(extent).collect();
+        let mut builder = Builder::new(&extents);
+        extents.iter().zip(&contents).for_each(|(extent, bytes)| builder.add(extent.id, bytes));
         let (blob, (places, size)) = (builder.finish(), layout(&extents));
         assert_eq!((blob.len() as u64, is_intact(&blob)), (size, true));
-        assert_eq!(listed(&blob[4_000..]), Some(vec![extents[0].id, extents[1].id]));
+        assert_eq!(listed(&blob[4_000..]), Some(extents.clone()));
+        assert_eq!(super::size(&blob[..super::HEADER.end as usize]), Some(size as u32));
         let read = |blob: &[u8], which: usize| {
             let range = entry(&extents[which], places[which].1);
             verified(&extents[which], &blob[range.start as usize..range.end as usize]).map(<[u8]>::to_vec)

@@ -235,12 +235,13 @@ impl Inner {
         object: ObjectId,
         extents: Vec<(Checksummed, Origin)>,
     ) -> Result<Vec<(ExtentId, bool)>, BucketError> {
-        let (_, size) = blob::layout(&extents.iter().map(|(extent, _)| *extent).collect::<Vec<_>>());
+        let listed: Vec<_> = extents.iter().map(|(extent, _)| *extent).collect();
+        let (_, size) = blob::layout(&listed);
         if size > blob::BYTES_MAX || extents.len() > blob::EXTENTS_MAX {
             return Err(BucketError::Lost("the blob would be too large".into()));
         }
         let _turn = self.uploads.acquire().await;
-        let (mut builder, mut unread) = (blob::Builder::with_size(size), Vec::new());
+        let (mut builder, mut unread) = (blob::Builder::new(&listed), Vec::new());
         let of_one_blob = |a: &(_, Origin), b: &(_, Origin)| matches!((&a.1, &b.1), (Origin::Bucket(a), Origin::Bucket(b)) if a.object == b.object);
         let reads: Vec<_> =
             extents.chunk_by(of_one_blob).map(|extents| self.gather(extents.to_vec())).collect();

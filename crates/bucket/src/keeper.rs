@@ -3,6 +3,7 @@
 //! | module | has |
 //! |---|---|
 //! | `ownership` | claiming the prefix, and the numbers of new objects |
+//! | `inherit` | the objects that a restored backup does not know |
 //! | `mirrors` | which volumes are mirrored, and the search for their existing extents |
 //! | `uploads` | blobs of waiting extents |
 //! | `points` | recovery points |
@@ -10,6 +11,7 @@
 //! | `report` | what gateways have seen, and the status |
 
 mod collect;
+mod inherit;
 mod mirrors;
 mod ownership;
 mod points;
@@ -26,7 +28,7 @@ use codec::RecoveryKey;
 use meta_client::{CallError, MetaService};
 use namespace::{Answer, Batch, BucketChange, Command, Envelope, Lookup, PlacementChange, Reply};
 use object::ObjectError;
-use placement::Driver;
+use placement::{Driver, Ownership};
 use status::bucket::BucketReport;
 use store::Gateway;
 use tokio::sync::mpsc;
@@ -222,7 +224,7 @@ impl Shared {
             let claimed = self.claim().await;
             let refusal = match self.judge(Task::Claim, claimed) {
                 Ok(Some(())) => {
-                    self.parts.driver.offload().is_owned = true;
+                    self.parts.driver.offload().ownership = Ownership::Owned;
                     tokio::select! {
                         biased;
                         Err(why) = self.follow_mirrors() => Some(why),
@@ -235,7 +237,7 @@ impl Shared {
                 Err(why) => Some(why),
             };
             if let Some(why) = refusal {
-                self.parts.driver.offload().is_owned = false;
+                self.parts.driver.offload().ownership = Ownership::Refused;
                 (*self.feed(), *locked(&self.covered)) = (Feed::default(), None);
                 if self.figures().refusal.replace(why.clone()).as_ref() != Some(&why) {
                     tracing::error!(why, "the bucket is not used");

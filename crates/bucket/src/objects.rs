@@ -1,14 +1,18 @@
 //! The names of the objects under the prefix, and the two kinds that have fixed names: the owner and the roots.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use codec::RecoveryKey;
 use futures_util::future::try_join_all;
 use object::{ObjectError, ObjectStore};
 use serde::{Deserialize, Serialize};
+use store::Checksummed;
 use types::ObjectId;
 use uuid::Uuid;
+
+use crate::blob;
 
 /// The number of roots, which take turns.
 pub const ROOTS: usize = 4;
@@ -94,6 +98,28 @@ impl Bucket {
     /// The name of a blob, or of an object with metadata.
     pub fn name(&self, id: ObjectId) -> String {
         format!("{}/{id}", self.cluster)
+    }
+
+    /// The size that a blob's header gives; `None` if the object is missing, damaged or no blob.
+    pub(crate) async fn blob_size(&self, id: ObjectId) -> Result<Option<u32>, ObjectError> {
+        Ok(self.read_part(id, blob::HEADER).await?.and_then(|header| blob::size(&header)))
+    }
+
+    /// The extents that were written to a blob of this size; `None` if it is missing or its list is damaged.
+    pub(crate) async fn blob_list(
+        &self,
+        id: ObjectId,
+        size: u32,
+    ) -> Result<Option<Vec<Checksummed>>, ObjectError> {
+        Ok(self.read_part(id, blob::tail(size)).await?.and_then(|tail| blob::listed(&tail)))
+    }
+
+    /// Fails only if a retry may succeed.
+    async fn read_part(&self, id: ObjectId, range: Range<u64>) -> Result<Option<Vec<u8>>, ObjectError> {
+        match self.store.get(&self.name(id), Some(range)).await {
+            Err(error @ ObjectError::Unavailable(_)) => Err(error),
+            read => Ok(read.ok()),
+        }
     }
 
     pub(crate) async fn put_owner(&self, generations: BTreeMap<u32, u32>) -> Result<(), ObjectError> {

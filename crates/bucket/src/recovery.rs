@@ -7,7 +7,6 @@ use namespace::{RowsError, RowsMut};
 use object::{ObjectError, ObjectStore};
 use types::ObjectId;
 
-use crate::blob;
 use crate::changes::{self, Located};
 use crate::objects::{self, Bucket, FORMAT, Root, Slot};
 
@@ -104,10 +103,7 @@ impl Recovery {
 
     /// Whether a blob of this size is there, judged by its end.
     pub async fn has_blob(&self, id: ObjectId, size: u32) -> Result<bool, RecoveryError> {
-        match self.bucket.store.get(&self.bucket.name(id), Some(blob::tail(size))).await {
-            Err(ObjectError::Unavailable(why)) => Err(RecoveryError::Unavailable(why)),
-            tail => Ok(tail.is_ok_and(|tail| blob::listed(&tail).is_some())),
-        }
+        Ok(self.bucket.blob_list(id, size).await?.is_some())
     }
 
     /// The highest generation that has owned the prefix.

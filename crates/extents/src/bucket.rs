@@ -31,12 +31,14 @@ pub async fn read_from_bucket(
     let mut gateways: Vec<(DiskId, Arc<dyn Gateway>)> = placement.gateways().ok_or_else(no_bucket)?;
     let extent = Random::new(row.id.counter ^ row.id.session.0.rotate_left(32)).draw();
     gateways.sort_by_key(|(disk, _)| Random::new(u128::from_le_bytes(disk.0) as u64 ^ extent).draw());
-    let mut error = BucketError::Unavailable("no agent is available".into());
+    let mut error = None;
     for (_, gateway) in gateways.iter().take(TRIED) {
         match gateway.read(checksummed(row), at, range.clone(), reader).await {
-            Err(unavailable @ BucketError::Unavailable(_)) => error = unavailable,
-            done => return done,
+            Ok(bytes) => return Ok(bytes),
+            Err(unavailable @ BucketError::Unavailable(_)) => error = Some(unavailable),
+            // This agent may have the wrong prefix.
+            Err(lost) => error = error.or(Some(lost)),
         }
     }
-    Err(error)
+    Err(error.unwrap_or_else(|| BucketError::Unavailable("no agent is available".into())))
 }

@@ -40,7 +40,7 @@ const DISCARDED: u8 = b'#';
 pub(crate) const KEPT: u8 = b'~';
 
 /// Whether the data of a volume with this name may still be read.
-pub(crate) fn holds_data(name: &[u8]) -> bool {
+pub fn holds_data(name: &[u8]) -> bool {
     !name.contains(&DISCARDED)
 }
 

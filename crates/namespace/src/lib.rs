@@ -118,6 +118,7 @@ pub use command::{
     Command, Commit, Content, Cred, Entry, Envelope, FallocateMode, NewKind, Plain, RenameMode, Reply,
     Segment, SetAttr, SetTime, SlotRef, XattrMode,
 };
+pub use deletion::holds_data;
 pub use describe::describe;
 pub use encoding::{
     ENTRY_COMMANDS_MAX, decode_answer, decode_entry, decode_envelope, decode_journaled, decode_lease_request,

@@ -286,7 +286,11 @@ impl Cleanup<'_> {
         fragment: FragmentId,
         row: &ExtentRow,
     ) -> Result<bool, SweepError> {
-        let Some(home) = self.driver.group(row.group) else { return Ok(row.is_offloaded()) };
+        let Some(home) = self.driver.group(row.group) else {
+            // After a restore, the row may name a blob that was deleted once the extent had returned to the disks.
+            let is_older = fragment.layout <= row.layout;
+            return Ok(row.is_offloaded() && (is_older || self.driver.read_blob(row, 1).await.is_ok()));
+        };
         let (is_whole, gathers) = (home.held() == home.slots.len(), self.gathers(home.id));
         // The old shard of a moved slot is of no use beside its copy, even if the extent is lost.
         if is_whole && home.redundancy().is_coded() && copies::is_at(fragment, row) && !gathers {

@@ -1,5 +1,6 @@
 //! Stored copies and shards: comparing one with the row of its extent, and finding them on any disk.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use checksum::{block_crcs, content_crc};
@@ -7,7 +8,7 @@ use extents::{Group, Slot};
 use futures_util::future::join_all;
 use meta_client::MetaService;
 use namespace::{Answer, ExtentRow, Query, SlotState};
-use store::{Checked, FetchError, Source};
+use store::{Checked, FetchError, ReadError, Source};
 use types::{ExtentId, FragmentId, FragmentKind, LayoutId, Redundancy, SHARDS_MAX};
 
 use crate::driver::{Driver, DriverError};
@@ -56,6 +57,42 @@ pub(crate) async fn wrong_shards(group: &Group, row: &ExtentRow) -> Vec<usize> {
         found[*at].as_ref().is_ok_and(|found| found.content_crc != content_crc(&block_crcs(&shards[*at])))
     };
     (0..indexes.len()).filter(is_wrong).map(|at| indexes[at]).collect()
+}
+
+/// Whether every slot of an extent's group has its fragment intact. `None` while the group is incomplete, or a disk cannot tell.
+pub(crate) async fn is_intact(driver: &Driver, row: &ExtentRow) -> Option<bool> {
+    let group = driver.group(row.group).filter(|group| group.held() == group.slots.len())?;
+    let mut is_intact = true;
+    for (store, id) in sources_in(&group, row.id, row.layout) {
+        is_intact &= match store.check(id).await {
+            Err(ReadError::Io(_)) => return None,
+            checked => checked.is_ok_and(|fragment| is_of(&fragment, &group, row)),
+        };
+    }
+    Some(is_intact)
+}
+
+/// The extents that cannot be read from their group, even if all of its silent disks have their fragments.
+pub(crate) async fn missing(driver: &Driver, mut rows: Vec<ExtentRow>) -> BTreeSet<ExtentId> {
+    rows.sort_by_key(|row| row.group);
+    let groups: Vec<&[ExtentRow]> = rows.chunk_by(|a, b| a.group == b.group).collect();
+    let mut missing = BTreeSet::new();
+    for rows in groups {
+        let Some(group) = driver.group(rows[0].group) else {
+            missing.extend(rows.iter().map(|row| row.id));
+            continue;
+        };
+        let mut fragments = vec![group.slots.len(); rows.len()];
+        for (index, slot) in group.slots.iter().enumerate() {
+            let Some(store) = &slot.store else { continue };
+            let ids = rows.iter().map(|row| group.fragment(row.id, row.layout, index)).collect();
+            let there = store.have(ids).await.unwrap_or_default();
+            fragments.iter_mut().zip(there).for_each(|(count, is_there)| *count -= usize::from(!is_there));
+        }
+        let unreadable = rows.iter().zip(fragments).filter(|(_, count)| *count < usize::from(group.needed));
+        missing.extend(unreadable.map(|(row, _)| row.id));
+    }
+    missing
 }
 
 /// Whether a fragment is of the location that a row names.

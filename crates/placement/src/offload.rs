@@ -6,23 +6,41 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard};
 
 use extents::{Group, Placement, checksummed, read_from_bucket};
-use namespace::ExtentRow;
+use futures_util::future::join_all;
+use namespace::{BucketChange, ExtentRow, PlacementChange};
 use store::{BucketError, Checksummed, DiskId, Gateway, Origin, Put, PutError, Reader};
 use types::{ExtentId, FragmentKind, LayoutId, ObjectId, Redundancy, Tier, VolumeId};
 
 use crate::copies;
-use crate::driver::{Driver, locked};
+use crate::driver::{Driver, DriverError, locked};
+
+/// Extents that are verified in the bucket at a time.
+const VERIFIED_AT_ONCE: usize = 32;
 
 /// Says whether a dead extent is still needed for a recovery point.
 pub type IsNeeded = Arc<dyn Fn(ExtentId) -> bool + Send + Sync>;
+
+/// Whether the prefix in the bucket is this cluster's.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Ownership {
+    /// This leader has not reached the bucket yet.
+    #[default]
+    Unknown,
+    /// It is. Only then may data leave the disks.
+    Owned,
+    /// It belongs to another cluster, or to a rebuild of this one.
+    Refused,
+}
 
 /// The state that both sides share.
 #[derive(Default)]
 pub struct Offload {
     /// There is a bucket. Only then can volumes choose a tier.
     pub is_configured: bool,
-    /// The bucket is this cluster's. Only then may data leave the disks.
-    pub is_owned: bool,
+    /// Whose the bucket is.
+    pub ownership: Ownership,
+    /// Extents have lost their disks, and should be brought back before the next regular pass.
+    pub is_pass_wanted: bool,
     /// The way to the bucket on one machine. In a cluster, each agent is one.
     pub gateway: Option<Arc<dyn Gateway>>,
     /// Reclaim spares these extents.
@@ -83,15 +101,24 @@ impl Driver {
 
     /// Whether uploads will make room on the disks.
     pub(crate) fn frees_space(&self) -> bool {
-        let volumes: BTreeSet<VolumeId> = {
+        let (ownership, volumes): (_, BTreeSet<VolumeId>) = {
             let offload = self.offload();
             let queued =
                 offload.wanted.keys().take(1).chain(offload.uploaded.last()).map(|extent| extent.volume);
-            offload.backlog.iter().copied().chain(queued).filter(|_| offload.is_owned).collect()
+            (
+                offload.is_configured.then_some(offload.ownership),
+                offload.backlog.iter().copied().chain(queued).collect(),
+            )
         };
-        volumes
-            .iter()
-            .any(|volume| self.schemes().volumes.get(volume).is_some_and(|options| options.tier.offloads()))
+        let all = &self.schemes().volumes;
+        match ownership {
+            Some(Ownership::Owned) => {
+                volumes.iter().filter_map(|volume| all.get(volume)).any(|options| options.tier.offloads())
+            }
+            // A leader that starts during an outage does not know the backlog.
+            Some(Ownership::Unknown) => all.values().any(|options| options.tier.offloads()),
+            Some(Ownership::Refused) | None => false,
+        }
     }
 
     /// One gateway for each agent that is available.
@@ -127,6 +154,27 @@ impl Driver {
         read_from_bucket(self as &dyn Placement, row, 0..len, Reader::Cluster).await
     }
 
+    /// Drops the disk location of extents that the disks have lost, as far as the bucket has them intact. Returns whether a retry
+    /// may find more.
+    pub(crate) async fn fall_back_to_bucket(&self, rows: &[ExtentRow]) -> Result<bool, DriverError> {
+        if self.offload().ownership != Ownership::Owned {
+            return Ok(false);
+        }
+        for rows in rows.chunks(VERIFIED_AT_ONCE) {
+            let reads = join_all(rows.iter().map(|row| self.read_blob(row, 1))).await;
+            let extents: Vec<_> =
+                rows.iter().zip(&reads).filter(|(_, read)| read.is_ok()).map(|(row, _)| *row).collect();
+            if !extents.is_empty() {
+                self.change(PlacementChange::Bucket(BucketChange::Evict { extents })).await?;
+                self.offload().is_pass_wanted = true;
+            }
+            if reads.iter().any(|read| matches!(read, Err(BucketError::Unavailable(_)))) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Writes the fragments of some slots of a group from the bucket, in place of any that are there.
     pub(crate) async fn recall(
         &self,
@@ -150,6 +198,6 @@ impl Driver {
                 async { slot.store.as_ref().ok_or(device::IoError::Gone)?.replace(put, vec![bytes]).await };
             put.await.map_err(|error| RecallError::Put(slot.disk, error))
         });
-        futures_util::future::join_all(puts).await.into_iter().collect()
+        join_all(puts).await.into_iter().collect()
     }
 }

@@ -11,8 +11,8 @@ use crate::node::Node;
 use crate::space::{Charge, RECLAIM_WAIT, RECLAIM_WAITS, WALKS_MAX};
 use crate::vfs::Vfs;
 
-/// However much others delete and compaction finds, a write waits no longer than a minute, unless uploads will make room.
-const WAITS_MAX: u32 = 600;
+/// However much others delete and compaction finds, a write waits no longer than a minute, unless its volume lives in the bucket.
+pub(crate) const WAITS_MAX: u32 = 600;
 
 /// How long a write waits for space that the service has announced, such as that of the trash.
 pub(crate) const ANNOUNCED_WAITS: u32 = 50;
@@ -111,8 +111,8 @@ impl Vfs {
             // and did not need. They may always write more, so that is waited for once.
             let only_disks_are_full = self.space.fits(growth) && self.quotas.has_room(charge.label, growth);
             if only_disks_are_full && flushed.is_ok() && self.volume.extents.is_offloading() {
-                // However long the bucket takes.
-                round = 0;
+                // An outage of the bucket must not hold up the volumes that stay on the disks.
+                round = if self.volume.extents.offloads() { 0 } else { round + 1 };
                 self.volume.clock.sleep(RECLAIM_WAIT).await;
                 continue;
             }

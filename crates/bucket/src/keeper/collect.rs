@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use namespace::{BucketChange, ObjectRow, ObjectState};
-use object::ObjectError;
 use types::{ExtentId, ObjectId, VolumeId};
 
 use super::ownership::PAGE;
@@ -150,16 +149,15 @@ impl Shared {
 
     /// The extents that were written to a blob. If its list cannot be read, there are none, and the blob counts as damaged.
     async fn list(&self, id: ObjectId, object: &ObjectRow) -> Result<Vec<ExtentId>, Trouble> {
-        let name = self.parts.bucket.name(id);
-        let listed = match self.parts.bucket.store.get(&name, Some(blob::tail(object.bytes))).await {
-            Err(error @ ObjectError::Unavailable(_)) => return Err(error.into()),
-            tail => tail.ok().and_then(|tail| blob::listed(&tail)),
-        };
+        let listed = self.parts.bucket.blob_list(id, object.bytes).await?;
         if listed.is_none() {
-            tracing::error!(object = name, "a blob in the bucket is missing or damaged");
+            tracing::error!(
+                object = self.parts.bucket.name(id),
+                "a blob in the bucket is missing or damaged"
+            );
             self.parts.driver.offload().damaged.insert(id);
         }
-        Ok(listed.unwrap_or_default())
+        Ok(listed.into_iter().flatten().map(|extent| extent.id).collect())
     }
 
     /// Forgets the damage of blobs that are no longer in use, or have been put back.

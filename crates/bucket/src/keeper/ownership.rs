@@ -67,17 +67,8 @@ impl Shared {
             let why = "it has recovery points that are newer than this cluster's metadata; rebuild from it, or choose another prefix";
             return Err(Trouble::Refused(why.into()));
         }
-        for (old, reserved) in
-            generations.iter().filter(|(old, _)| (known.generation..generation).contains(old))
-        {
-            let unknown = if *old == known.generation { known.next } else { 0 }..*reserved;
-            for first in
-                unknown.step_by(PAGE as usize).filter(|_| !planted_bugs::is(planted_bugs::Bug::RebuildLeaks))
-            {
-                let numbers = (first..*reserved).take(PAGE as usize);
-                let objects = numbers.map(|number| ObjectId::new(*old, number)).collect();
-                self.change(BucketChange::Bury { generation, objects }).await?;
-            }
+        if generation > known.generation {
+            self.inherit(&known, &generations, generation).await?;
         }
         self.change(BucketChange::Adopt { generation }).await?;
         let next = self.look_up(namespace::bucket_counters()).await?.next;

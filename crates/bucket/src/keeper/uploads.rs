@@ -112,6 +112,11 @@ impl Shared {
         let left_out =
             gateway.upload(held.id, extents).await.map_err(|error| Trouble::Passing(error.to_string()))?;
         if left_out.is_empty() {
+            // The gateway has verified the blob only against its own settings.
+            if self.parts.bucket.blob_size(held.id).await? != Some(bytes as u32) {
+                let why = "an agent uploads to another bucket or prefix; give all agents the settings of the metadata replicas";
+                return Err(Trouble::Passing(why.into()));
+            }
             let uploaded: Vec<ExtentId> = places.iter().map(|(id, _)| *id).collect();
             self.change(BucketChange::Attach { object: held.id, bytes: bytes as u32, extents: places })
                 .await?;

@@ -84,6 +84,17 @@ pub enum BucketChange {
         /// The redundancy of its cold data, as [`Redundancy::to_bits`] gives it.
         cold_redundancy: u16,
     },
+    /// Attaches a blob that an earlier generation uploaded after these rows were backed up. No effect if it is stored or dead.
+    Reattach {
+        /// The generation that is about to be adopted.
+        generation: u32,
+        /// The blob.
+        object: ObjectId,
+        /// Its size.
+        bytes: u32,
+        /// Its extents with their offsets; at least one.
+        extents: Vec<(ExtentId, u32)>,
+    },
 }
 
 wire_enum!(BucketChange {
@@ -98,6 +109,7 @@ wire_enum!(BucketChange {
     9 => Evict { extents },
     10 => Detach { extents },
     11 => SetTier { volume, tier, cold_redundancy },
+    12 => Reattach { generation, object, bytes, extents },
 });
 
 pub(super) fn counters(rows: &dyn Rows) -> Result<BucketCounters, RowsError> {
@@ -122,8 +134,9 @@ fn enter(
     Ok(())
 }
 
-fn kill(over: &mut Overlay<'_>, id: ObjectId, object: ObjectRow) -> Result<(), RowsError> {
-    enter(over, id, object, ObjectState::Dead(counters(over)?.cut()))
+/// The state of a dead object that any recovery point before this generation may name.
+fn dead_before(generation: u32) -> ObjectState {
+    ObjectState::Dead(BucketCounters { generation, next: 0, cuts: 0 }.cut())
 }
 
 fn blank(volume: VolumeId) -> ObjectRow {
@@ -132,6 +145,7 @@ fn blank(volume: VolumeId) -> ObjectRow {
 
 pub(crate) fn apply(over: &mut Overlay<'_>, change: &BucketChange) -> Outcome<()> {
     let known = counters(over)?;
+    let dead = ObjectState::Dead(known.cut());
     match change {
         BucketChange::Adopt { generation } if *generation > known.generation => {
             over.put(
@@ -141,10 +155,9 @@ pub(crate) fn apply(over: &mut Overlay<'_>, change: &BucketChange) -> Outcome<()
         }
         BucketChange::Adopt { .. } => {}
         BucketChange::Bury { generation, objects } => {
-            let state = ObjectState::Dead(BucketCounters { generation: *generation, next: 0, cuts: 0 }.cut());
             for id in objects {
                 if object(over, *id)?.is_none() {
-                    enter(over, *id, blank(keys::CLUSTER), state)?;
+                    enter(over, *id, blank(keys::CLUSTER), dead_before(*generation))?;
                 }
             }
         }
@@ -159,11 +172,21 @@ pub(crate) fn apply(over: &mut Overlay<'_>, change: &BucketChange) -> Outcome<()
             over.put(counters_key(), row::value(&BucketCounters { next, ..known }));
             enter(over, *id, blank(*volume), ObjectState::Open)?;
         }
-        BucketChange::Attach { object, bytes, extents } => attach(over, *object, *bytes, extents)?,
+        BucketChange::Attach { object: id, bytes, extents } => {
+            let open = object(over, *id)?.filter(|object| object.state == ObjectState::Open);
+            attach(over, *id, ObjectRow { bytes: *bytes, ..open.ok_or(Errno::ESTALE)? }, extents, dead)?;
+        }
+        BucketChange::Reattach { generation, object: id, bytes, extents } => {
+            let (first, _) = extents.first().ok_or(Errno::EINVAL)?;
+            let blob = object(over, *id)?.unwrap_or(blank(first.volume));
+            if blob.state == ObjectState::Open {
+                attach(over, *id, ObjectRow { bytes: *bytes, ..blob }, extents, dead_before(*generation))?;
+            }
+        }
         BucketChange::Abandon { objects } => {
             for id in objects {
                 if let Some(open) = object(over, *id)?.filter(|object| object.state == ObjectState::Open) {
-                    kill(over, *id, open)?;
+                    enter(over, *id, open, dead)?;
                 }
             }
         }
@@ -215,8 +238,14 @@ fn in_both_places(over: &Overlay<'_>, old: &ExtentRow) -> Result<Option<Extent>,
     }))
 }
 
-fn attach(over: &mut Overlay<'_>, id: ObjectId, bytes: u32, extents: &[(ExtentId, u32)]) -> Outcome<()> {
-    let open = object(over, id)?.filter(|object| object.state == ObjectState::Open).ok_or(Errno::ESTALE)?;
+/// Points extents at an open blob. Blobs that are left without extents enter the state `dead`.
+fn attach(
+    over: &mut Overlay<'_>,
+    id: ObjectId,
+    open: ObjectRow,
+    extents: &[(ExtentId, u32)],
+    dead: ObjectState,
+) -> Outcome<()> {
     let mut live = 0_u32;
     for (extent_id, offset) in extents {
         let key = keys::extent(*extent_id);
@@ -224,22 +253,28 @@ fn attach(over: &mut Overlay<'_>, id: ObjectId, bytes: u32, extents: &[(ExtentId
         if extent_id.volume != open.volume || extent.blob.is_some_and(|blob| blob.object == id) {
             return Err(Errno::EINVAL.into());
         }
-        release(over, &extent)?;
+        release_as(over, &extent, dead)?;
         live = live.checked_add(extent.stored_len).ok_or(Errno::EINVAL)?;
         over.put(key, row::value(&Extent { blob: Some(BlobRef { object: id, offset: *offset }), ..extent }));
     }
-    let stored = ObjectRow { bytes, live, ..open };
-    Ok(if live == 0 { kill(over, id, stored) } else { enter(over, id, stored, ObjectState::Stored) }?)
+    Ok(enter(over, id, ObjectRow { live, ..open }, if live == 0 { dead } else { ObjectState::Stored })?)
 }
 
 /// An extent stops referring to its blob, which dies with the last one.
 pub(crate) fn release(over: &mut Overlay<'_>, extent: &Extent) -> Result<(), RowsError> {
+    match extent.blob {
+        Some(_) => release_as(over, extent, ObjectState::Dead(counters(over)?.cut())),
+        None => Ok(()),
+    }
+}
+
+fn release_as(over: &mut Overlay<'_>, extent: &Extent, dead: ObjectState) -> Result<(), RowsError> {
     let Some(BlobRef { object: id, .. }) = extent.blob else { return Ok(()) };
     let wrong = || RowsError(format!("wrong number of live bytes in object {id}"));
     let mut blob = object(over, id)?.ok_or_else(wrong)?;
     blob.live = blob.live.checked_sub(extent.stored_len).ok_or_else(wrong)?;
     if blob.live == 0 {
-        return kill(over, id, blob);
+        return enter(over, id, blob, dead);
     }
     over.put(object_key(id), row::value(&blob));
     Ok(())

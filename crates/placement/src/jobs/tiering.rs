@@ -14,6 +14,7 @@ use types::{ExtentId, ObjectId, Redundancy, Tier, VolumeId};
 
 use super::{Jobs, JobsStep, STEP_BYTES};
 use crate::driver::DriverError;
+use crate::offload::Ownership;
 use crate::plan::targets::best_group;
 use crate::plan::tiers::{Move, Place, decide};
 use crate::view::View;
@@ -33,8 +34,9 @@ const READS_MAX: usize = 32;
 /// The most extents that wait for the keeper to take them.
 const WANTED_MAX: usize = 1 << 16;
 
-/// Usage of the disks in percent: from which data leaves them early, down to which it does, and up to which data returns.
-const PRESSED: u64 = 80;
+/// Usage of the disks in percent: from which data leaves them early, down to which it does, and up to which data returns. The first
+/// lies below the usage at which the trash is purged.
+const PRESSED: u64 = 70;
 const RELIEVED: u64 = 60;
 const FULL: u64 = 95;
 
@@ -68,8 +70,11 @@ enum Occasion {
 impl Jobs {
     pub(super) async fn tier(&mut self, view: &View) -> Result<JobsStep, DriverError> {
         let (is_configured, is_owned, damaged) = {
-            let offload = self.driver.offload();
-            (offload.is_configured, offload.is_owned, offload.damaged.clone())
+            let mut offload = self.driver.offload();
+            if self.tiering.cursor.is_none() && std::mem::take(&mut offload.is_pass_wanted) {
+                self.tiering.next_pass = Duration::ZERO;
+            }
+            (offload.is_configured, offload.ownership == Ownership::Owned, offload.damaged.clone())
         };
         // With a bucket, any volume may have data in it from an earlier tier.
         let mut volumes = self.driver.tiers();
@@ -165,6 +170,10 @@ impl Jobs {
         occasion: Occasion,
     ) -> Result<Option<ExtentId>, DriverError> {
         let (tiers, mirrored) = (self.driver.tiers(), self.driver.mirrored());
+        let in_both =
+            |row: &&ExtentRow| occasion == Occasion::Pass && row.blob.is_some() && !row.is_offloaded();
+        let in_both = rows.iter().filter(in_both).copied().collect();
+        let missing = copies::missing(&self.driver, in_both).await;
         let by_heat = |row: &ExtentRow| {
             tiers.get(&row.id.volume).is_some_and(|(tier, cold)| *tier == Tier::Tier || cold.is_some())
         };
@@ -199,6 +208,8 @@ impl Jobs {
                 self.tiering.excess = self.tiering.excess.saturating_sub(row.stored_len.into());
             }
             match wanted {
+                // Only the bucket has it. Once its row says so, the next pass brings it back if its tier asks for that.
+                _ if missing.contains(&row.id) => work.lost.push(row),
                 Some(Move::Detach) => work.detach.push(row),
                 Some(Move::Evict) if occasion == Occasion::Uploaded => work.evict.push(row),
                 Some(Move::Evict) => work.verify.push((row, true)),
@@ -234,8 +245,18 @@ impl Jobs {
             if offload.wanted.len() < WANTED_MAX {
                 offload.wanted.extend(work.upload.iter().map(|row| (row.id, row.stored_len)));
             }
-            offload.is_owned
+            offload.ownership == Ownership::Owned
         };
+        // The copy in the bucket goes only if the disks are known to have the extent.
+        for row in std::mem::take(&mut work.detach) {
+            self.driver.charge(row.stored_len.into());
+            match copies::is_intact(&self.driver, &row).await {
+                Some(true) => work.detach.push(row),
+                Some(false) => work.lost.push(row),
+                None => self.tiering.is_unfinished = true,
+            }
+        }
+        self.tiering.is_unfinished |= self.driver.fall_back_to_bucket(&work.lost).await?;
         // The last copy on the disks goes only if the bucket is known to have the extent.
         let verify = if is_owned { work.verify } else { Vec::new() };
         for (read, (row, evicts)) in join_all(verify.iter().map(|(row, _)| self.driver.read_blob(row, 1)))
@@ -265,7 +286,13 @@ impl Jobs {
                 };
                 let relocated = self.relocator.relocate(rows, &view.joined(to)).await?;
                 self.driver.charge(relocated.bytes);
-                self.tiering.is_unfinished |= relocated.deferred > 0;
+                // Extents of a local volume that have returned from the bucket are detached by the next pass.
+                let is_local = |row: &ExtentRow| {
+                    matches!(self.tiering.inputs.0.get(&row.id.volume), Some((Tier::Local, _)))
+                };
+                let detaches =
+                    relocated.bytes > 0 && rows.iter().any(|row| row.is_offloaded() && is_local(row));
+                self.tiering.is_unfinished |= relocated.deferred > 0 || detaches;
             }
         }
         Ok(())
@@ -278,6 +305,8 @@ struct Work {
     upload: Vec<ExtentRow>,
     evict: Vec<ExtentRow>,
     detach: Vec<ExtentRow>,
+    /// Extents in the bucket whose fragments are missing or damaged.
+    lost: Vec<ExtentRow>,
     /// Extents that are read from the bucket, each with whether it is evicted then.
     verify: Vec<(ExtentRow, bool)>,
     relocate: BTreeMap<Redundancy, Vec<ExtentRow>>,
@@ -285,7 +314,10 @@ struct Work {
 
 impl Work {
     fn reads(&self) -> usize {
-        self.verify.len() + self.relocate.values().map(Vec::len).sum::<usize>()
+        self.verify.len()
+            + self.detach.len()
+            + self.lost.len()
+            + self.relocate.values().map(Vec::len).sum::<usize>()
     }
 
     fn relocate_to(&mut self, row: ExtentRow, scheme: Option<Redundancy>) {

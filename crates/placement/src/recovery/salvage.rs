@@ -165,7 +165,7 @@ impl Salvage<'_> {
         Ok(())
     }
 
-    /// For each group, the live extents that its target lacks, and their bytes.
+    /// For each group, the live extents that its target and the bucket lack, and their bytes.
     async fn count_missing(
         &self,
         targets: &BTreeMap<GroupId, Target>,
@@ -192,8 +192,10 @@ impl Salvage<'_> {
                 .have(rows.iter().map(|row| group.fragment(row.id, row.layout, *index)).collect())
                 .await?;
             let lacking: Vec<_> =
-                rows.iter().zip(there).filter(|(_, there)| !there).map(|(row, _)| row.id).collect();
-            let still_alive = copies::live_rows(self.driver.service(), lacking.into_iter()).await?;
+                rows.iter().zip(there).filter(|(_, there)| !there).map(|(row, _)| *row).collect();
+            self.driver.fall_back_to_bucket(&lacking).await?;
+            let still_alive =
+                copies::live_rows(self.driver.service(), lacking.into_iter().map(|row| row.id)).await?;
             let mut missing = missing.lock().unwrap_or_else(PoisonError::into_inner);
             for row in still_alive.values().filter(|row| row.group == group.id) {
                 let (extents, bytes) = missing.entry(group.id).or_default();

@@ -5,7 +5,7 @@ use extents::SealError;
 use namespace::{Command, ExtentRow, Reply};
 use types::{BLOCK, EXTENT_MAX, Errno};
 
-use crate::charge::ANNOUNCED_WAITS;
+use crate::charge::{ANNOUNCED_WAITS, WAITS_MAX};
 use crate::errno;
 use crate::node::Node;
 use crate::op::{Ctx, WriteFlags};
@@ -149,9 +149,12 @@ impl Vfs {
                 continue;
             }
             match errno::of_seal(&error) {
-                Errno::ENOSPC if extents.is_offloading() || extents.offloads() && waits < ANNOUNCED_WAITS => {
+                Errno::ENOSPC
+                    if extents.is_offloading() && waits < WAITS_MAX
+                        || extents.offloads() && waits < ANNOUNCED_WAITS =>
+                {
                     self.volume.check_not_broken()?;
-                    waits = if extents.is_offloading() { 0 } else { waits + 1 };
+                    waits = if extents.is_offloading() && extents.offloads() { 0 } else { waits + 1 };
                     self.volume.clock.sleep(RECLAIM_WAIT).await;
                 }
                 Errno::ENOSPC if data.len() >= 2 * PART_MIN => {

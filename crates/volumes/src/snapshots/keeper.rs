@@ -13,7 +13,7 @@ use status::snapshot::SnapshotSummary;
 use store::Space;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
-use types::VolumeId;
+use types::{Tier, VolumeId};
 
 use super::catalog::{self, Entry};
 use super::clones::{self, TEMPORARY, TEMPORARY_MAX};
@@ -284,7 +284,8 @@ async fn make_room(service: &dyn MetaService, figures: &Figures, space: DiskSpac
 async fn oldest_in_trash(service: &dyn MetaService) -> Done<Option<Entry>> {
     let mut trashed = Vec::new();
     for volume in catalog::volumes(service).await? {
-        if volume.is_deleted() && volume.used > 0 {
+        // The data of an s3-only volume leaves the disks anyway.
+        if volume.is_deleted() && volume.used > 0 && volume.options.tier != Tier::S3Only {
             trashed.extend(Entry::of(service, volume).await?.filter(|entry| entry.catalog.trashed.is_some()));
         }
     }

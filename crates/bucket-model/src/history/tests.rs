@@ -1,0 +1,185 @@
+//! Sequences of faults that the random histories do not include.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use bucket::LocalGateway;
+use extents::Placement;
+use extents::memory::MemoryStore;
+use heat::Temperature;
+use namespace::{Command, ExtentRow};
+use status::admin::{AdminAnswer, AdminCall, AdminRequest};
+use store::FragmentStore;
+use tokio::time::Instant;
+use types::{Epoch, Nanos};
+use uuid::Uuid;
+
+use super::{World, new_disk};
+use crate::cluster::{SETTINGS, VOLUMES, bucket, content};
+use crate::objects::Objects;
+use crate::{locked, verdict};
+
+/// Indexes of [`VOLUMES`].
+const MIRROR: usize = 0;
+const S3_ONLY: usize = 1;
+
+/// Runs a test on a bucket without random faults.
+fn with_world(test: impl AsyncFnOnce(&mut World) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let _turn = crate::tests::with_bug(None);
+    tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?.block_on(async {
+        let mut world = World::new(1).await?;
+        locked(&world.objects.0).fault_percent = Some(0);
+        world.settle().await?;
+        test(&mut world).await
+    })
+}
+
+impl World {
+    /// Waits long enough for garbage to be deleted.
+    async fn settle(&self) -> anyhow::Result<()> {
+        self.pass(4 * SETTINGS.grace).await
+    }
+
+    async fn fill(&mut self, volume: usize) -> anyhow::Result<()> {
+        for ino in self.files.clone() {
+            self.overwrite(volume, ino).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that all extents of a volume are in the expected place, and can be read.
+    async fn expect(
+        &self,
+        volume: usize,
+        place: &str,
+        is_there: impl Fn(&ExtentRow) -> bool,
+    ) -> anyhow::Result<()> {
+        let mut rows = verdict::live_extents(&self.rows())?;
+        rows.retain(|row| row.id.volume == VOLUMES[volume]);
+        ensure!(!rows.is_empty() && rows.iter().all(is_there), "not {place}: {rows:?}");
+        for row in rows {
+            let read = self.mounts[volume].extents(&self.leader).read(&row, 0..row.plain_len).await?;
+            ensure!(read == content(row.id, row.plain_len), "extent {} differs", row.id);
+        }
+        Ok(())
+    }
+
+    async fn add_disk(&self, number: u64) -> anyhow::Result<Arc<MemoryStore>> {
+        let (disk, store) = new_disk(number);
+        self.leader.driver.arrived(disk, &format!("node-{number}"), store.clone()).await?;
+        Ok(store)
+    }
+}
+
+#[test]
+fn a_restore_finds_data_that_has_left_the_disks_since_the_backup() -> anyhow::Result<()> {
+    with_world(async |world| {
+        world.set_tier(S3_ONLY, "local", None).await?;
+        world.settle().await?;
+        world.fill(S3_ONLY).await?;
+        let backup = world.rows();
+        world.set_tier(S3_ONLY, "s3-only", None).await?;
+        world.settle().await?;
+        ensure!(world.disk.1.fragments() == 0, "the data has not left the disk");
+
+        locked(&world.service.state).rows = backup;
+        let restored = Command::Restored { epoch: Epoch(100), sessions: Vec::new(), keep_until: Nanos(0) };
+        world.service.run(None, restored)?;
+        world.change_leader().await?;
+        world.settle().await?;
+        world.expect(S3_ONLY, "back on the disk", |row| !row.is_offloaded()).await
+    })
+}
+
+#[test]
+fn a_volume_leaves_the_bucket_only_with_intact_copies_on_the_disks() -> anyhow::Result<()> {
+    with_world(async |world| {
+        world.fill(MIRROR).await?;
+        world.settle().await?;
+        world.expect(MIRROR, "uploaded", |row| row.blob.is_some()).await?;
+        let (rows, groups) = (verdict::live_extents(&world.rows())?, world.leader.driver.groups());
+        let fragment = |row: &ExtentRow| {
+            let group = groups.iter().find(|group| group.id == row.group).context("no group");
+            group.map(|group| group.fragment(row.id, row.layout, 0))
+        };
+        world.disk.1.delete(vec![fragment(&rows[0])?]).await?;
+        world.disk.1.rot(fragment(&rows[1])?, 100);
+        world.set_tier(MIRROR, "local", None).await?;
+        world.settle().await?;
+        world.expect(MIRROR, "only on the disk", |row| row.blob.is_none()).await
+    })
+}
+
+#[test]
+fn mirrored_data_returns_after_the_loss_of_its_only_disk() -> anyhow::Result<()> {
+    with_world(async |world| {
+        world.fill(MIRROR).await?;
+        world.settle().await?;
+        let spare = world.add_disk(2).await?;
+        world.disk.1.set_broken(true);
+        let request =
+            AdminRequest::FailDisk { disk: Uuid::from_bytes(world.disk.0.0), accept_data_loss: false };
+        let answer = world.leader.driver.admin(AdminCall { by: "model".into(), request }).await;
+        ensure!(matches!(answer, AdminAnswer::Job(_)), "failing the disk gives {answer:?}");
+        world.settle().await?;
+        ensure!(spare.fragments() == world.files.len(), "{} extents have returned", spare.fragments());
+        world.expect(MIRROR, "on the new disk", |row| !row.is_offloaded()).await
+    })
+}
+
+#[test]
+fn an_upload_to_the_wrong_prefix_leaves_the_data_on_the_disks() -> anyhow::Result<()> {
+    with_world(async |world| {
+        let elsewhere = Objects::new(0, None);
+        let wrong = Arc::new(LocalGateway::new(bucket(&elsewhere), None, Arc::new(world.service.clock)));
+        let right = world.leader.driver.offload().gateway.replace(wrong);
+        world.fill(S3_ONLY).await?;
+        world.settle().await?;
+        ensure!(!locked(&elsewhere.0).objects.is_empty(), "nothing was uploaded");
+        world.expect(S3_ONLY, "only on the disk", |row| row.blob.is_none()).await?;
+        world.leader.driver.offload().gateway = right;
+        world.settle().await?;
+        world.expect(S3_ONLY, "only in the bucket", ExtentRow::is_offloaded).await
+    })
+}
+
+#[test]
+fn a_leader_that_starts_during_an_outage_lets_writers_wait() -> anyhow::Result<()> {
+    with_world(async |world| {
+        ensure!(!world.leader.driver.is_offloading(), "nothing waits for its upload");
+        locked(&world.objects.0).away_until = Instant::now() + Duration::from_secs(3_600);
+        world.fill(S3_ONLY).await?;
+        world.change_leader().await?;
+        world.settle().await?;
+        ensure!(world.leader.driver.is_offloading(), "writers would get ENOSPC");
+        Ok(())
+    })
+}
+
+#[test]
+fn cold_data_gets_its_erasure_code_and_hot_data_loses_it() -> anyhow::Result<()> {
+    with_world(async |world| {
+        let disks = [world.disk.1.clone(), world.add_disk(2).await?, world.add_disk(3).await?];
+        world.settle().await?;
+        let row = world.mounts[MIRROR].seal(&world.leader, 1 << 20).await?;
+        world.mounts[MIRROR].commit(&world.service, world.files[0], row)?;
+        world.set_tier(MIRROR, "local", Some("ec:2+1")).await?;
+        for (temperature, is_coded) in [
+            (Temperature::Warm, false),
+            (Temperature::Cold, true),
+            (Temperature::Warm, true),
+            (Temperature::Hot, false),
+        ] {
+            disks.iter().for_each(|disk| disk.set_temperature(temperature));
+            world.leader.driver.offload().is_pass_wanted = true;
+            world.settle().await?;
+            let groups = world.leader.driver.groups();
+            let fits = |row: &ExtentRow| {
+                groups.iter().any(|group| group.id == row.group && group.redundancy().is_coded() == is_coded)
+            };
+            world.expect(MIRROR, &format!("where {temperature:?} data belongs"), fits).await?;
+        }
+        Ok(())
+    })
+}

@@ -1,0 +1,90 @@
+//! Takes over the objects that earlier generations wrote after the restored rows were backed up.
+//!
+//! Data may have left the disks for such a blob, or have been compacted into it, so the blob is attached to the extents that it holds.
+//! All other objects become garbage. Each object gets its row in turn, so an interrupted search continues where it stopped.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use namespace::{BucketChange, BucketCounters, ObjectState};
+use types::{ObjectId, VolumeId};
+
+use super::ownership::PAGE;
+use super::{Shared, Trouble};
+use crate::blob;
+
+/// Objects that are examined at a time.
+const AT_ONCE: u32 = 16;
+
+impl Shared {
+    /// `reserved` has the number below which each generation may have written objects.
+    pub(super) async fn inherit(
+        &self,
+        known: &BucketCounters,
+        reserved: &BTreeMap<u32, u32>,
+        generation: u32,
+    ) -> Result<(), Trouble> {
+        self.examine(self.open_blobs().await?, generation).await?;
+        if planted_bugs::is(planted_bugs::Bug::RebuildLeaks) {
+            return Ok(());
+        }
+        for (old, end) in reserved.range(known.generation..generation) {
+            let start = if *old == known.generation { known.next } else { 0 };
+            for first in (start..*end).step_by(AT_ONCE as usize) {
+                let rows = self.look_up(namespace::objects_from(ObjectId::new(*old, first), AT_ONCE)).await?;
+                let ids = (first..*end).take(AT_ONCE as usize).map(|number| ObjectId::new(*old, number));
+                let unknown = ids.filter(|id| rows.iter().all(|(known, _)| known != id)).collect();
+                self.examine(unknown, generation).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The blobs that were being uploaded at the time of the backup.
+    async fn open_blobs(&self) -> Result<Vec<ObjectId>, Trouble> {
+        let (mut open, mut first) = (Vec::new(), ObjectId(0));
+        loop {
+            let page = self.look_up(namespace::objects_from(first, PAGE)).await?;
+            let Some((last, _)) = page.last() else { return Ok(open) };
+            first = ObjectId(last.0 + 1);
+            let blobs = page
+                .iter()
+                .filter(|(_, object)| object.state == ObjectState::Open && object.volume != VolumeId(0));
+            open.extend(blobs.map(|(id, _)| *id));
+        }
+    }
+
+    /// Records the objects in order, so that the newest blob of an extent wins.
+    async fn examine(&self, objects: Vec<ObjectId>, generation: u32) -> Result<(), Trouble> {
+        for objects in objects.chunks(AT_ONCE as usize) {
+            for change in join_all(objects.iter().map(|id| self.change_for(*id, generation))).await {
+                self.change(change?).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn change_for(&self, object: ObjectId, generation: u32) -> Result<BucketChange, Trouble> {
+        let bury = BucketChange::Bury { generation, objects: vec![object] };
+        let Some(bytes) = self.parts.bucket.blob_size(object).await? else { return Ok(bury) };
+        let Some(listed) = self.parts.bucket.blob_list(object, bytes).await? else { return Ok(bury) };
+        let rows = self.look_up(namespace::stored_extents(listed.iter().map(|extent| extent.id))).await?;
+        // A restored machine may have given the ID of a forgotten extent to other data.
+        let live: BTreeSet<_> = rows
+            .iter()
+            .filter(|(_, is_alive)| *is_alive)
+            .map(|(row, _)| (row.id, row.stored_len, row.content_crc))
+            .collect();
+        let (places, _) = blob::layout(&listed);
+        let needed = listed
+            .iter()
+            .zip(places)
+            .filter(|(extent, _)| live.contains(&(extent.id, extent.stored_len, extent.content_crc)));
+        let extents: Vec<_> = needed.map(|(_, place)| place).collect();
+        Ok(if extents.is_empty() {
+            bury
+        } else {
+            BucketChange::Reattach { generation, object, bytes, extents }
+        })
+    }
+}
