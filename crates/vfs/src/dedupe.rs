@@ -25,7 +25,7 @@ const WAITING_MAX: usize = 1 << 16;
 const BATCH: usize = 8;
 
 /// An older extent whose disks are away is not waited for.
-const READ_WITHIN: std::time::Duration = std::time::Duration::from_secs(1);
+const READ_WITHIN: std::time::Duration = std::time::Duration::from_secs(4);
 
 /// The map rows of a file that may name one extent.
 const ROWS: u32 = 256;

@@ -148,7 +148,7 @@ impl Vfs {
                 if !self.is_shared() {
                     node.state().set_nameless();
                 }
-                Box::pin(self.volume.adopt_policy(attr.ino, parent)).await;
+                self.volume.adopt_policy(attr.ino, parent);
                 self.take_initial_grant(&node);
                 Ok(self.made(asked, attr, Some(open)).await)
             }

@@ -1,6 +1,6 @@
 //! The storage policy of a file: its own and those of the directories above it, the nearest first.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -25,6 +25,8 @@ struct Known {
     generation: u32,
     own: Arc<PathPolicies>,
     resolved: HashMap<Ino, PathPolicy>,
+    /// The newest files that were created without a name, each with its directory.
+    unnamed: BTreeMap<Ino, Ino>,
 }
 
 /// What a mount knows of its volume's path policies.
@@ -51,13 +53,14 @@ impl Volume {
                 Answer::Rows(rows) => namespace::path_policies(&rows).map_err(|_| Errno::EIO)?,
                 other => return Err(errno::of_wrong_answer(&other)),
             };
-            *self.policies.known() = Known { generation, own: Arc::new(own), resolved: HashMap::new() };
+            let known = &mut *self.policies.known();
+            (known.generation, known.own, known.resolved) = (generation, Arc::new(own), HashMap::new());
         }
         let known = self.policies.known();
         Ok((!known.own.is_empty()).then(|| (known.generation, Arc::clone(&known.own))))
     }
 
-    /// The policy of an inode. One without a name has only its own.
+    /// The policy of an inode. One that has lost its name has only its own.
     pub(crate) async fn policy_of(&self, ino: Ino) -> Result<PathPolicy, Errno> {
         let Some((generation, own)) = self.path_policies().await? else { return Ok(PathPolicy::INHERIT) };
         let (mut chain, mut at) = (Vec::new(), ino);
@@ -70,7 +73,9 @@ impl Volume {
             at = match self.ask(Query::Parent { volume: self.id(), ino: at }).await {
                 Ok(Answer::Parent(parent)) => parent,
                 Ok(other) => return Err(errno::of_wrong_answer(&other)),
-                Err(Errno::ENOENT | Errno::ESTALE) => Ino::ROOT,
+                Err(Errno::ENOENT | Errno::ESTALE) => {
+                    self.policies.known().unnamed.get(&at).copied().unwrap_or(Ino::ROOT)
+                }
                 Err(errno) => return Err(errno),
             };
         };
@@ -88,11 +93,11 @@ impl Volume {
     }
 
     /// Has a file without a name follow the policy of the directory in which it was created.
-    pub(crate) async fn adopt_policy(&self, ino: Ino, directory: Ino) {
-        if let Ok(policy) = self.policy_of(directory).await
-            && policy != PathPolicy::INHERIT
-        {
-            self.policies.known().resolved.insert(ino, policy);
+    pub(crate) fn adopt_policy(&self, ino: Ino, directory: Ino) {
+        let unnamed = &mut self.policies.known().unnamed;
+        unnamed.insert(ino, directory);
+        if unnamed.len() > RESOLVED_MAX {
+            unnamed.pop_first();
         }
     }
 

@@ -72,6 +72,8 @@ impl Driver {
                     "volume {ours} shares data with {theirs}, which has {has}; raise the redundancy of {theirs} first"
                 )));
             }
+            let of_paths = other.options.paths.schemes.iter().copied();
+            let has = of_paths.chain([has]).max_by_key(|scheme| scheme.tolerated()).unwrap_or(has);
             if to < from
                 && to < has.tolerated()
                 && other.holds_data()

@@ -154,6 +154,20 @@ impl Driver {
         for volume in volumes.iter().filter(|volume| volume.options.tier.uploads_all()) {
             mirrored.extend(self.ancestors(volume.id).await?.into_iter().chain([volume.id]));
         }
+        // Shared extents keep their label for as long as a path of a clone asks for it.
+        for at in 0..volumes.len() {
+            let asked = volumes[at].options.paths.schemes.clone();
+            if asked.is_empty() {
+                continue;
+            }
+            let ancestors = self.ancestors(volumes[at].id).await?;
+            for ancestor in volumes.iter_mut().filter(|volume| ancestors.contains(&volume.id)) {
+                let schemes = &mut ancestor.options.paths.schemes;
+                schemes.extend(&asked);
+                schemes.sort();
+                schemes.dedup();
+            }
+        }
         let mut schemes = locked(&self.redundancy);
         schemes.mirrored = mirrored;
         schemes.wanted =

@@ -217,6 +217,10 @@ impl SlotFill<'_> {
         rows: &BTreeMap<ExtentId, ExtentRow>,
     ) -> Result<(), FillError> {
         let (group, id) = (&self.group, self.name(sibling, self.index));
+        // After a restore, a disk may still hold fragments of a forgotten group that had this ID.
+        if sibling.id.kind != types::FragmentKind::needing(group.needed) {
+            return Ok(());
+        }
         let old =
             self.sources().find(|(index, _)| *index == self.index).and_then(|(_, slot)| slot.store.as_ref());
         if let Some(old) = old

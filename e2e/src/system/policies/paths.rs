@@ -2,10 +2,12 @@
 
 use std::fs;
 use std::io::ErrorKind;
+use std::os::fd::AsRawFd;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
 use random::content;
+use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 
 use super::{
     BACKGROUND_MAX, MIB, grows_by, has, log, on_three_disks, refused, used, with_volume, write_synced,
@@ -51,7 +53,14 @@ pub(super) fn override_the_volume(dir: &Path) -> anyhow::Result<()> {
     {
         ensure!(moved.as_ref().is_err_and(|error| error.kind() == ErrorKind::CrossesDevices), "{moved:?}");
     }
+    // The rename clears the mount's cache of policies.
+    let unnamed =
+        rustix::fs::open(file("safe"), OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR)?;
     fs::rename(file("safe/coded"), file("coded"))?;
+    let path = format!("/proc/self/fd/{}", unnamed.as_raw_fd());
+    rustix::fs::linkat(CWD, path, CWD, file("safe/named"), AtFlags::SYMLINK_FOLLOW)
+        .context("link an O_TMPFILE file")?;
+    drop(unnamed);
     fs::rename(file("plain"), file("logs/plain"))?;
     let stored = grows_by(&served, || write_synced(&file("logs/text"), &log(SIZE)))?;
     ensure!(stored < SIZE / 4, "4 MiB of text take {stored} bytes");
@@ -67,6 +76,8 @@ pub(super) fn override_the_volume(dir: &Path) -> anyhow::Result<()> {
     for (seed, name) in [(1, "logs/plain"), (1, "safe/new"), (2, "safe/old"), (3, "coded/old")] {
         has(&file(name), &content(seed, SIZE))?;
     }
+    up.ask("volume clone mixed twin")?;
+    refused(up.ask("policy unset mixed --path /coded"), "lower the redundancy of twin first")?;
     served.stop()?;
     up.fsck()
 }
