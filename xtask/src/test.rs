@@ -154,7 +154,8 @@ fn prepare<'a>(args: &'a Args, selected: &[Selected<'_>], timings: &mut Timings)
     let system: Vec<_> =
         selected.iter().filter(|one| one.entry.kind == Kind::System).map(|one| &one.entry.suite).collect();
     if !system.is_empty() {
-        let stages: Vec<&str> = system.iter().map(|suite| suite.stage()).collect();
+        let mut stages: Vec<&str> = system.iter().map(|suite| suite.stage()).collect();
+        stages.extend(system.iter().any(|suite| suite.name.ends_with("::postgres")).then_some("postgres"));
         timings.step("setup", || setup::run(&stages))?;
     }
     let is_given = std::env::var_os(tree::BINARY_VARIABLE).is_some();

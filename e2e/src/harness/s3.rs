@@ -134,7 +134,7 @@ impl S3 {
         *self.shared.fault.lock().unwrap_or_else(PoisonError::into_inner) = fault;
     }
 
-    /// The number of GETs.
+    /// The number of GETs with a range, which read blobs.
     pub fn gets(&self) -> u64 {
         self.shared.gets.load(Relaxed)
     }
@@ -178,7 +178,7 @@ impl Shared {
         {
             let fault = self.fault();
 
-            self.gets.fetch_add((request.method == "GET").into(), Relaxed);
+            self.gets.fetch_add(request.header("range").is_some().into(), Relaxed);
             self.faulted.fetch_add(fault.is_some().into(), Relaxed);
             while fault == Some(Fault::Hang) && self.fault() == fault && !self.has_ended.load(Relaxed) {
                 thread::sleep(Duration::from_millis(20));

@@ -75,7 +75,7 @@ pub(super) fn under_load(dir: &Path, s3: &S3) -> anyhow::Result<()> {
     up.ask("snapshot create first data")?;
     fs::remove_file(mount.join("old"))?;
     let writer = Writer::start(&mount.join("load"))?;
-    thread::sleep(Duration::from_secs(1));
+    until(BACKGROUND_MAX, "some files written", || Ok(mount.join("load/5").exists()))?;
     let (mut flags, key) = s3.flags()?;
     flags.push(key);
     let covered = await_point(|| served.status())?;

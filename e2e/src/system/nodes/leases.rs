@@ -271,7 +271,7 @@ fn leader_change(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     const FILES: u64 = 20;
     let (read_on, written_on) = (directory(lab, "leader-reads")?, directory(lab, "leader-writes")?);
     let (mut writer, mut other) = (Probe::start()?, Probe::start()?);
-    let old = lab.leader()?;
+    let old = until_some(WAIT_MAX, "a leader", || Ok(lab.leader().ok()))?;
     let mut readers = [Readers::warm(read_on(STRICT))?, Readers::warm(read_on(CACHED))?];
     let mut files = Vec::new();
     for number in 0..FILES {

@@ -12,6 +12,7 @@ use super::replicas::{REPLACED_WITHIN, is_whole};
 use super::{Run, Tally, goes_on, target};
 use crate::harness::cluster::{Lab, Shape};
 use crate::harness::wait::{until, until_some};
+use crate::system::coherence;
 use crate::system::crash::{Load, Running};
 use crate::system::released::released_program;
 
@@ -24,7 +25,7 @@ const RELEASE: &str = "9b5ba43";
 /// The leader tries to raise the level every second, so it has tried several times within this.
 const STAYS_FOR: Duration = Duration::from_secs(4);
 
-/// The case, on a cluster of its own.
+/// Runs each test on a cluster of its own.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let old = match std::env::var_os(OLD_BINARY) {
         Some(path) => std::fs::canonicalize(path).with_context(|| format!("find {OLD_BINARY}"))?,
@@ -37,10 +38,18 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
             return Ok(());
         }
     };
+    let start = |dir: &Path, clients: u8| {
+        let shape = Shape { metadata: 3, clients, shared: clients > 1, ..Shape::for_tests() };
+        let lab = Lab::start(&dir.join("lab"), &old, &shape)?;
+        anyhow::Ok(Upgrade { lab, old: old.clone(), new: tree::holdfast() })
+    };
+    tally.test("nodes", "live shared mounts of release 0.1 are upgraded and stay coherent", || {
+        let mut upgrade = start(&run.scratch("upgrade-shared")?, 2)?;
+        upgrade.shared_mounts(run)?;
+        upgrade.lab.down()
+    });
     let dir = run.scratch("upgrade")?;
-    let shape = Shape { metadata: 3, clients: 1, ..Shape::for_tests() };
-    let lab = Lab::start(&dir.join("lab"), &old, &shape)?;
-    let mut upgrade = Upgrade { lab, old, new: tree::holdfast() };
+    let mut upgrade = start(&dir, 1)?;
     let right =
         tally.test("nodes", "a rolling upgrade from release 0.1 raises the feature level last", || {
             upgrade
@@ -69,6 +78,29 @@ impl Upgrade {
         })?;
         ensure!(syncs > 100, "only {syncs} syncs: the writers did not write");
         load.check().map(drop)
+    }
+
+    /// Upgrades the servers and one client under load. The mounts must be coherent while their releases differ, and afterwards.
+    fn shared_mounts(&mut self, run: &Run) -> anyhow::Result<()> {
+        let (mounts, new) = (vec![self.lab.mount(1), self.lab.mount(2)], self.new.clone());
+        let mut load = Load::new(&mounts[0], run.seed)?;
+        load.run(&mounts[0], |running| {
+            for name in replicas().chain((1..=3).map(|number| format!("agent-{number}"))) {
+                self.restart(&name, &new, running)?;
+            }
+            until(REPLACED_WITHIN, "the new level", || {
+                Ok(self.status()["metadata"]["feature_level"].as_u64() > Some(0))
+            })?;
+            self.lab.command("client-1", &["client", "upgrade"])?;
+            goes_on(running)?;
+            running.begin();
+            Ok(())
+        })?;
+        load.check()?;
+        let calls = coherence::Args::new(mounts, 1_000, run.seed).only(&["calls"]);
+        coherence::run(&calls).context("with one old client")?;
+        self.lab.command("client-2", &["client", "upgrade"])?;
+        coherence::run(&calls)
     }
 
     fn roll(&mut self, running: &Running<'_>) -> anyhow::Result<()> {

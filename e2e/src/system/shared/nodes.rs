@@ -116,7 +116,7 @@ fn without_faults(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
 
 fn engines_killed(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     let args = coherence::Args { patient: true, ..timed(run, lab, 4) };
-    let kills = under_faults(lab, &[args], run.size(1_000, 3_000, 3_000), |lab, number| {
+    let kills = under_faults(lab, &[args], 2, run.size(1_000, 3_000, 3_000), |lab, number| {
         kill_engine(lab, number)?;
         write_on_all(lab, number)
     })?;
@@ -131,23 +131,29 @@ fn killed(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     // What applications do together takes minutes, since much of the time something is away.
     runs.extend(run.long.then(|| calls(20_000)));
     // Without a rest only about ten calls get through between two faults.
-    let faults = under_faults(lab, &runs, run.count(0, 4_000), fault)?;
+    let faults = under_faults(lab, &runs, 5, run.count(0, 4_000), fault)?;
     println!("shared: {faults} processes were killed meanwhile");
     ensure!(faults > 4, "void: {faults} processes were killed");
     Ok(())
 }
 
-/// Injects numbered faults, with a rest after each, until the runs have ended. Returns the number of faults.
+/// Injects numbered faults, with a rest after each, until the runs have ended. The runs are repeated until they have met `faults_min`.
+/// Returns the number of faults.
 fn under_faults(
     lab: &mut Lab,
     runs: &[coherence::Args],
+    faults_min: u32,
     rest_ms: u64,
     fault: fn(&mut Lab, u32) -> anyhow::Result<()>,
 ) -> anyhow::Result<u32> {
     let (rest, ended) = (Duration::from_millis(rest_ms), AtomicBool::new(false));
+    let is_enough = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let working = scope.spawn(|| {
-            let done = runs.iter().try_for_each(coherence::run);
+            let mut done = runs.iter().try_for_each(coherence::run);
+            while done.is_ok() && !is_enough.load(Ordering::Acquire) {
+                done = runs.iter().try_for_each(coherence::run);
+            }
             ended.store(true, Ordering::Release);
             done
         });
@@ -156,6 +162,7 @@ fn under_faults(
         while !ended.load(Ordering::Acquire) && done.is_ok() {
             done = fault(lab, faults);
             faults += 1;
+            is_enough.store(faults >= faults_min || done.is_err(), Ordering::Release);
             std::thread::sleep(rest);
         }
         match working.join() {

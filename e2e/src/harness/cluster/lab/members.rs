@@ -3,11 +3,16 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use tooling::shell;
 
 use super::{BESIDE, LEADER, Lab, PORT, Part, Shape, Target, address, disk, replicas};
+use crate::harness::wait::until_some;
+
+/// On a busy machine, an election can happen without a fault.
+const ELECTION_MAX: Duration = Duration::from_secs(30);
 
 impl Lab {
     /// Starts one more replica of the metadata, on a node of its own.
@@ -109,7 +114,7 @@ impl Lab {
     /// The same by its own name, if it is the leader that is meant: that one changes.
     pub fn name(&self, target: &Target) -> anyhow::Result<Target> {
         match target.0 == LEADER {
-            true => self.leader().map(Target),
+            true => until_some(ELECTION_MAX, "a leader", || Ok(self.leader().ok())).map(Target),
             false => Ok(target.clone()),
         }
     }
