@@ -8,7 +8,7 @@ use clock::Clock;
 use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::{
     Answer, Command, Envelope, LeaseRequest, LeaseResponse, LockInfo, OpenSession, Query, Reply, SessionInfo,
-    open_sessions, sessions_of,
+    SnapshotChange, SnapshotId, open_sessions, sessions_of,
 };
 use types::{Errno, Ino, SessionId, VolumeId};
 
@@ -133,13 +133,18 @@ impl Inner {
         }
     }
 
-    /// Deletes a volume, which silent nodes do not keep.
-    async fn delete(&self, volume: VolumeId, envelope: Envelope) -> Result<Reply, CallError> {
-        let reply = self.service.call_promised(envelope.clone()).await?;
+    /// Runs a command that needs an unmounted volume, after closing the sessions of silent nodes if they are in the way.
+    async fn when_idle(
+        &self,
+        volume: VolumeId,
+        envelope: Envelope,
+        send: SendBy,
+    ) -> Result<Reply, CallError> {
+        let reply = send(self.service.as_ref(), envelope.clone()).await?;
         if reply != Reply::Failed(Errno::EBUSY) || self.end_silent(volume, SILENT, false).await? == 0 {
             return Ok(reply);
         }
-        self.service.call_promised(envelope).await
+        send(self.service.as_ref(), envelope).await
     }
 
     /// Closes the sessions of nodes that were silent for at least so long: all, or only those that keep removed files. Returns how many.
@@ -210,7 +215,14 @@ impl Fencing {
                 return Box::pin(async move { inner.open(envelope).await });
             }
             Command::DeleteVolume { volume } => {
-                return Box::pin(async move { inner.delete(volume, envelope).await });
+                let send: SendBy = |service, envelope| service.call_promised(envelope);
+                return Box::pin(async move { inner.when_idle(volume, envelope, send).await });
+            }
+            Command::Snapshot(
+                SnapshotChange::Trash { volume, .. }
+                | SnapshotChange::Rollback { to: SnapshotId { volume, .. }, .. },
+            ) => {
+                return Box::pin(async move { inner.when_idle(volume, envelope, send).await });
             }
             _ => envelope.slot.map(|slot| slot.volume),
         };

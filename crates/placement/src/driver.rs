@@ -377,6 +377,12 @@ impl Driver {
         store::Space { total: extents::capacity(totals, copies), free: extents::capacity(free, copies) }
     }
 
+    /// Whether [`Driver::usable_space`] counts every disk that holds data.
+    pub fn has_all_disks(&self) -> bool {
+        let view = self.view();
+        view.disks.iter().all(|disk| disk.in_slots == 0 || disk.works && view.is_in_use(disk))
+    }
+
     /// The number of copies of volumes that set none. In a cluster their mounts write to the widest groups, and the
     /// setting of the directory in which they were created is unknown to other replicas.
     pub fn default_copies(&self) -> u8 {

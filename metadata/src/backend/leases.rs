@@ -19,7 +19,8 @@ impl Backend {
         let start = || {
             self.meter.start(Arc::clone(&service));
             let (server, driver) = (LeaseServer::start(service), Arc::clone(&self.driver));
-            self.snapshots.start(server.clone(), Box::new(move || driver.usable_space()));
+            self.snapshots
+                .start(server.clone(), Box::new(move || (driver.usable_space(), driver.has_all_disks())));
             server
         };
         self.leases.get_or_init(start).clone()

@@ -138,3 +138,16 @@ async fn a_lock_of_a_silent_node_is_free_when_another_one_asks_for_it() {
     assert_eq!((first.session().settle(2).await, fencing.fenced()), (Err(SessionError::Fenced), 1));
     assert_eq!(test().await, Ok(Answer::Locks(vec![])), "its own lock is not in the way");
 }
+
+#[tokio::test]
+async fn a_silent_node_does_not_keep_a_volume_out_of_the_trash() {
+    let (fencing, silence) = fencing(1 << 30).await;
+    let raise = Command::Placement(namespace::PlacementChange::RaiseLevel { level: 1 });
+    assert_eq!(call(&*fencing, raise).await, Reply::Done);
+    let _gone = SharedSession::open(fencing.clone(), VolumeId(1), 1, 1).await.expect("a session");
+    let trash = Command::Snapshot(namespace::SnapshotChange::Trash { volume: VolumeId(1), seconds: 60 });
+    assert_eq!(call(&*fencing, trash.clone()).await, Reply::Failed(Errno::EBUSY));
+    silence[1].store(SILENT.as_secs(), Ordering::Relaxed);
+    assert_eq!(call(&*fencing, trash).await, Reply::Done);
+    assert_eq!(fencing.fenced(), 1);
+}

@@ -78,6 +78,11 @@ async fn request(
             .and_then(|(_, number)| number),
         false => service.snapshot_named(id, to).await?.map(|snapshot| snapshot.number),
     };
+    // The target may have expired since the rollback ran. The service recognizes a repeated request by `saved_as` alone.
+    let number = match number {
+        None => service.snapshot_named(id, &rollback.saved_as).await?.map(|snapshot| snapshot.number),
+        found => found,
+    };
     let missing =
         || Refusal::new(Kind::NotFound, format!("cannot roll back: {to} is not a snapshot of this volume"));
     let (number, saved_as) = (number.ok_or_else(missing)?, rollback.saved_as.clone());

@@ -43,8 +43,8 @@ const FLATTEN_AFTER: Duration = Duration::from_secs(3_600);
 /// Volumes whose schedules run at once. One with an unresponsive mount takes seconds.
 const SCHEDULES_MAX: usize = 64;
 
-/// Reports the space of the disks.
-pub type DiskSpace = Box<dyn Fn() -> Space + Send + Sync>;
+/// Reports the space of the available disks, and whether those are all.
+pub type DiskSpace = Box<dyn Fn() -> (Space, bool) + Send + Sync>;
 
 /// See the module.
 #[derive(Default)]
@@ -261,8 +261,9 @@ async fn make_room(service: &dyn MetaService, figures: &Figures, space: DiskSpac
         }
 
         purged.retain(|(at, _)| at.elapsed() < FREEING);
-        let Space { total, free } = space();
-        let wanted = (total / 5).max(RESERVE.min(total / 2));
+        let (Space { total, free }, has_all_disks) = space();
+        // A node that reboots takes its free space along, which must not cost the trash.
+        let wanted = RESERVE.min(total / 2).max(if has_all_disks { total / 5 } else { 0 });
         let patience = if free < wanted / 2 { FREEING_WHEN_URGENT } else { FREEING };
         let coming: u64 =
             purged.iter().filter(|(at, _)| at.elapsed() < patience).map(|(_, bytes)| bytes).sum();

@@ -120,7 +120,7 @@ impl World {
         let (keeper, free) = (Keeper::default(), Arc::clone(free));
         keeper.start(
             Arc::clone(&self.service),
-            Box::new(move || Space { total: 100 << 30, free: free.load(Ordering::Relaxed) }),
+            Box::new(move || (Space { total: 100 << 30, free: free.load(Ordering::Relaxed) }, true)),
         );
         keeper
     }
@@ -295,6 +295,18 @@ async fn the_oldest_volume_in_the_trash_gives_way_when_space_is_short() {
     free.store(9 << 30, Ordering::Relaxed);
     sleep(Duration::from_secs(2)).await;
     assert!(!world.is_trashed(newer).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn while_a_disk_is_away_the_trash_gives_way_only_when_the_others_are_full() {
+    for (free, is_kept) in [(3 << 30, true), (1 << 30, false)] {
+        let (world, keeper) = (World::new(), Keeper::default());
+        let volume = world.used_volume("a").await;
+        assert_eq!(world.ask(Request::Delete { volume }).await, Ok(Answer::Done));
+        keeper.start(Arc::clone(&world.service), Box::new(move || (Space { total: 100 << 30, free }, false)));
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(world.is_trashed(volume).await, is_kept, "with {free} bytes free");
+    }
 }
 
 #[tokio::test(start_paused = true)]
