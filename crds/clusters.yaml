@@ -224,6 +224,56 @@ spec:
                     nullable: true
                     type: array
                 type: object
+              objectStore:
+                description: 'The S3 bucket for cold data and recovery points. Default: none.'
+                nullable: true
+                properties:
+                  bucket:
+                    description: The bucket and a prefix that no other cluster uses, for example `s3://backups/holdfast`.
+                    maxLength: 512
+                    pattern: ^s3://[A-Za-z0-9_-][A-Za-z0-9._-]*(/[A-Za-z0-9_-][A-Za-z0-9._-]*)*/?$
+                    type: string
+                  cacheSize:
+                    description: 'Space on each storage node for data that was read from the bucket. Default: 1Gi.'
+                    maxLength: 64
+                    nullable: true
+                    x-kubernetes-int-or-string: true
+                  endpoint:
+                    description: 'URL of the S3 server. Default: AWS.'
+                    maxLength: 512
+                    nullable: true
+                    pattern: ^https?://[A-Za-z0-9._:\[\]-]+/?$
+                    type: string
+                  privateCA:
+                    description: 'Trust the certificates in the Secret''s key `ca.crt` instead of the public ones. Default: false.'
+                    nullable: true
+                    type: boolean
+                  region:
+                    description: 'Region of the bucket. Default: `us-east-1`.'
+                    maxLength: 64
+                    nullable: true
+                    pattern: ^[A-Za-z0-9_-]+$
+                    type: string
+                  rpoSeconds:
+                    description: 'The most seconds of changes that a rebuild may lose, from 2 to 3600. Default: 60.'
+                    format: int64
+                    maximum: 3600.0
+                    minimum: 2.0
+                    nullable: true
+                    type: integer
+                  secretName:
+                    description: 'Secret in the Cluster''s namespace with the keys `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `recoveryKey`, and optionally `AWS_SESSION_TOKEN` and `ca.crt`. Keep a copy of `recoveryKey` outside the cluster: a rebuild needs it.'
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                  virtualHosted:
+                    description: 'Put the bucket''s name into the host name of `endpoint` instead of the path. Default: false.'
+                    nullable: true
+                    type: boolean
+                required:
+                - bucket
+                - secretName
+                type: object
               redundancy:
                 description: 'Number of data copies, each on a different node, for volumes that set none: `replica:1` to `replica:8`. Default: one copy per storage node, up to 3, fixed when the first volume is created.'
                 nullable: true

@@ -225,6 +225,56 @@ spec:
                     nullable: true
                     type: array
                 type: object
+              objectStore:
+                description: 'The S3 bucket for cold data and recovery points. Default: none.'
+                nullable: true
+                properties:
+                  bucket:
+                    description: The bucket and a prefix that no other cluster uses, for example `s3://backups/holdfast`.
+                    maxLength: 512
+                    pattern: ^s3://[A-Za-z0-9_-][A-Za-z0-9._-]*(/[A-Za-z0-9_-][A-Za-z0-9._-]*)*/?$
+                    type: string
+                  cacheSize:
+                    description: 'Space on each storage node for data that was read from the bucket. Default: 1Gi.'
+                    maxLength: 64
+                    nullable: true
+                    x-kubernetes-int-or-string: true
+                  endpoint:
+                    description: 'URL of the S3 server. Default: AWS.'
+                    maxLength: 512
+                    nullable: true
+                    pattern: ^https?://[A-Za-z0-9._:\[\]-]+/?$
+                    type: string
+                  privateCA:
+                    description: 'Trust the certificates in the Secret''s key `ca.crt` instead of the public ones. Default: false.'
+                    nullable: true
+                    type: boolean
+                  region:
+                    description: 'Region of the bucket. Default: `us-east-1`.'
+                    maxLength: 64
+                    nullable: true
+                    pattern: ^[A-Za-z0-9_-]+$
+                    type: string
+                  rpoSeconds:
+                    description: 'The most seconds of changes that a rebuild may lose, from 2 to 3600. Default: 60.'
+                    format: int64
+                    maximum: 3600.0
+                    minimum: 2.0
+                    nullable: true
+                    type: integer
+                  secretName:
+                    description: 'Secret in the Cluster''s namespace with the keys `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `recoveryKey`, and optionally `AWS_SESSION_TOKEN` and `ca.crt`. Keep a copy of `recoveryKey` outside the cluster: a rebuild needs it.'
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                  virtualHosted:
+                    description: 'Put the bucket''s name into the host name of `endpoint` instead of the path. Default: false.'
+                    nullable: true
+                    type: boolean
+                required:
+                - bucket
+                - secretName
+                type: object
               redundancy:
                 description: 'Number of data copies, each on a different node, for volumes that set none: `replica:1` to `replica:8`. Default: one copy per storage node, up to 3, fixed when the first volume is created.'
                 nullable: true
@@ -806,6 +856,12 @@ spec:
                 description: The PersistentVolumeClaim for which the volume was provisioned, as `namespace/name`.
                 nullable: true
                 type: string
+              coldRedundancy:
+                description: 'Redundancy of cold data that stays on the disks, such as `ec:4+2`, or `none`. Default: that of all data.'
+                maxLength: 32
+                nullable: true
+                pattern: (?i)^ *(none|replicas? *[:=-]? *[1-8]|ec *[:=-]? *[0-9]{1,2} *[+] *[1-7]) *$
+                type: string
               compression:
                 description: 'Compression of new data: `none`, `lz4` or `zstd`. Default: `none`.'
                 maxLength: 32
@@ -861,6 +917,12 @@ spec:
                 nullable: true
                 pattern: ^(v1[.][-0-9a-f]{36}|s1[.][-0-9a-f]{36}[.][0-9]+)[.][0-9]+$
                 type: string
+              tier:
+                description: 'Which data goes to the Cluster''s bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all). Default: `local`.'
+                maxLength: 32
+                nullable: true
+                pattern: (?i)^ *(local|tier|mirror|s3-only) *$
+                type: string
               trashRetention:
                 description: 'How long the volume stays in the trash after its deletion, for example `7d`. `"0"` deletes it at once. Default: `24h`.'
                 maxLength: 256
@@ -904,6 +966,10 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              coldRedundancy:
+                description: Redundancy of cold data on the disks.
+                nullable: true
+                type: string
               compression:
                 description: Compression of new data.
                 nullable: true
@@ -1037,6 +1103,10 @@ spec:
                 type: string
               targetRedundancy:
                 description: Redundancy to which the volume is being converted. Absent if no change is pending.
+                nullable: true
+                type: string
+              tier:
+                description: Which data goes to the bucket.
                 nullable: true
                 type: string
               trashRetention:

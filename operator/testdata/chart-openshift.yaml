@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 7cd84029
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum bca81e13
 ---
 apiVersion: v1
 kind: Namespace

@@ -66,6 +66,12 @@ spec:
                 description: The PersistentVolumeClaim for which the volume was provisioned, as `namespace/name`.
                 nullable: true
                 type: string
+              coldRedundancy:
+                description: 'Redundancy of cold data that stays on the disks, such as `ec:4+2`, or `none`. Default: that of all data.'
+                maxLength: 32
+                nullable: true
+                pattern: (?i)^ *(none|replicas? *[:=-]? *[1-8]|ec *[:=-]? *[0-9]{1,2} *[+] *[1-7]) *$
+                type: string
               compression:
                 description: 'Compression of new data: `none`, `lz4` or `zstd`. Default: `none`.'
                 maxLength: 32
@@ -121,6 +127,12 @@ spec:
                 nullable: true
                 pattern: ^(v1[.][-0-9a-f]{36}|s1[.][-0-9a-f]{36}[.][0-9]+)[.][0-9]+$
                 type: string
+              tier:
+                description: 'Which data goes to the Cluster''s bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all). Default: `local`.'
+                maxLength: 32
+                nullable: true
+                pattern: (?i)^ *(local|tier|mirror|s3-only) *$
+                type: string
               trashRetention:
                 description: 'How long the volume stays in the trash after its deletion, for example `7d`. `"0"` deletes it at once. Default: `24h`.'
                 maxLength: 256
@@ -164,6 +176,10 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              coldRedundancy:
+                description: Redundancy of cold data on the disks.
+                nullable: true
+                type: string
               compression:
                 description: Compression of new data.
                 nullable: true
@@ -297,6 +313,10 @@ spec:
                 type: string
               targetRedundancy:
                 description: Redundancy to which the volume is being converted. Absent if no change is pending.
+                nullable: true
+                type: string
+              tier:
+                description: Which data goes to the bucket.
                 nullable: true
                 type: string
               trashRetention:

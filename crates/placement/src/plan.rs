@@ -8,6 +8,7 @@
 //! | `targets` | which disk gets a slot, and which group gets extents |
 //! | `release` | whether the data survives the loss of a node |
 //! | `balance` | which extents move to even out the usage of disks |
+//! | `tiers` | whether an extent belongs on the disks, in the bucket, or in both |
 
 pub(crate) mod balance;
 mod draw;

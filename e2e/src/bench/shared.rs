@@ -6,7 +6,7 @@
 //! | `juicefs` | two JuiceFS mounts with their Redis |
 //! | `workload` | the work of each row |
 
-pub(super) mod juicefs;
+pub(crate) mod juicefs;
 mod subject;
 mod workload;
 
