@@ -59,6 +59,8 @@ pub fn run(run: &Run, tally: &mut Tally, is_real: bool) -> anyhow::Result<()> {
 /// An `up` with the bucket and the smallest disk.
 fn with_bucket(dir: &Path, s3: &S3) -> anyhow::Result<Up> {
     let (mut up, (store, key)) = (Up::in_folder(dir, "256MiB"), s3.flags()?);
+    // The volume `data` is mounted at the usual path of the data directory.
+    up.data = dir.join("state");
     up.args.extend(store.into_iter().chain([key, RPO.into()]));
     Ok(up)
 }
