@@ -44,8 +44,8 @@ use anyhow::{Context, bail, ensure};
 use self::call::{Aspect, Call, On};
 use self::client::Client;
 use self::draw::Draw;
-pub use self::longest::CALL_MAX;
 use self::longest::Longest;
+pub use self::longest::{CALL_MAX, call_max};
 use self::outcome::difference;
 use self::tree::Tree;
 
@@ -93,6 +93,10 @@ pub struct Args {
     #[arg(long, value_name = "N|new", default_value = "1", value_parser = tooling::seed::parse)]
     pub seed: u64,
 
+    /// The longest that a call may take without a fault.
+    #[arg(skip = CALL_MAX)]
+    pub call_max: Duration,
+
     /// The longest call of the tests that have ended.
     #[arg(skip)]
     pub longest: Arc<Longest>,
@@ -100,9 +104,19 @@ pub struct Args {
 
 impl Args {
     /// One pass of all tests on these directories, without faults.
-    pub fn new(dirs: Vec<PathBuf>, calls: u64, seed: u64) -> Args {
+    pub fn new(dirs: Vec<PathBuf>, calls: u64, run: &super::Run) -> Args {
         let (only, longest) = (Vec::new(), Arc::default());
-        Args { dirs, only, calls, threads: 2, seconds: 0, patient: false, seed, longest }
+        Args {
+            dirs,
+            only,
+            calls,
+            threads: 2,
+            seconds: 0,
+            patient: false,
+            seed: run.seed,
+            call_max: call_max(run),
+            longest,
+        }
     }
 
     /// The same with only these tests.

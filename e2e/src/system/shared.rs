@@ -87,8 +87,7 @@ fn pattern(len: usize, salt: usize) -> Vec<u8> {
 }
 
 fn shows(place: &Place<'_>) -> anyhow::Result<()> {
-    let args =
-        coherence::Args::new(place.mounts.to_vec(), place.run.size(2_000, 10_000, 200_000), place.run.seed);
+    let args = coherence::Args::new(place.mounts.to_vec(), place.run.size(2_000, 10_000, 200_000), place.run);
     coherence::run(&args.only(&["calls"]))
 }
 

@@ -6,9 +6,16 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 
 use super::Args;
+use crate::system::Run;
 
 /// Without a fault, no call takes longer.
 pub const CALL_MAX: Duration = Duration::from_secs(2);
+
+/// The limit of a run. The gate's unoptimized binary shares two cores with other tests, so there it only has to catch a lease that
+/// expires, which takes 10 s.
+pub fn call_max(run: &Run) -> Duration {
+    if run.full { CALL_MAX } else { Duration::from_secs(6) }
+}
 
 /// The longest of all timed calls, in milliseconds.
 #[derive(Default, Debug)]
@@ -37,7 +44,11 @@ impl Longest {
     pub fn check(&self, args: &Args) -> anyhow::Result<u64> {
         let took = Duration::from_millis(self.millis());
         args.longest.note(took);
-        ensure!(args.patient || took < CALL_MAX, "a call took {took:?}; the limit is {CALL_MAX:?}");
+        ensure!(
+            args.patient || took < args.call_max,
+            "a call took {took:?}; the limit is {:?}",
+            args.call_max
+        );
         Ok(self.millis())
     }
 }

@@ -14,7 +14,7 @@ use super::{Case, Run, Tally, target};
 use crate::harness::cluster::{Lab, SHARED_VOLUME, Shape};
 use crate::harness::probe::{Access, Call, Handle, Probe, TO_THE_END, difference, encoded};
 use crate::harness::wait::until_some;
-use crate::system::coherence::CALL_MAX;
+use crate::system::coherence::{CALL_MAX, call_max};
 
 const STRICT: u8 = 1;
 const CACHED: u8 = 2;
@@ -301,13 +301,13 @@ fn leader_change(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
 }
 
 /// An open shows what was closed elsewhere, although the reader takes no leases and therefore delays no writer.
-fn close_to_open(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
+fn close_to_open(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     let on = directory(lab, "close-to-open")?;
     let mut writer = Probe::start()?;
     let mut readers = Readers::warm(on(CLOSE_TO_OPEN))?;
     while_frozen(lab, CLOSE_TO_OPEN, || change(&mut writer, &on(STRICT)))?;
     let waited = writer.longest();
-    ensure!(waited < CALL_MAX, "a frozen reader delayed a writer by {waited:.1?}");
+    ensure!(waited < call_max(run), "a frozen reader delayed a writer by {waited:.1?}");
     let (_, reader, _) = &mut readers.probes[0];
     expect(reader, "an open after the thaw", Call::Cat(&on(CLOSE_TO_OPEN).join("file")), &version(2))?;
     // The sizes repeat, grow and shrink. Each step takes less than the second for which the mount trusts its caches.

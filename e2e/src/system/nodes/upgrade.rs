@@ -97,7 +97,7 @@ impl Upgrade {
             Ok(())
         })?;
         load.check()?;
-        let calls = coherence::Args::new(mounts, 1_000, run.seed).only(&["calls"]);
+        let calls = coherence::Args::new(mounts, 1_000, run).only(&["calls"]);
         coherence::run(&calls).context("with one old client")?;
         self.lab.command("client-2", &["client", "upgrade"])?;
         coherence::run(&calls)

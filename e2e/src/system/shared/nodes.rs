@@ -81,7 +81,7 @@ pub fn target(name: &str) -> anyhow::Result<Target> {
 
 /// All tests of `coherence` on these mounts.
 pub fn args(run: &Run, dirs: Vec<PathBuf>, calls: u64) -> coherence::Args {
-    coherence::Args { threads: run.count(2, 8), ..coherence::Args::new(dirs, calls, run.seed) }
+    coherence::Args { threads: run.count(2, 8), ..coherence::Args::new(dirs, calls, run) }
 }
 
 /// The mounts of all clients.
