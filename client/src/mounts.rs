@@ -389,6 +389,11 @@ impl Mounts {
         self.common.service.as_ref()
     }
 
+    /// Whether the metadata service runs in another process.
+    pub(crate) fn is_in_cluster(&self) -> bool {
+        self.common.metadata.is_some()
+    }
+
     /// Calls `action` with the volumes as this engine sees them.
     pub(crate) async fn with_volumes<T>(&self, action: impl AsyncFnOnce(Volumes<'_>) -> T) -> T {
         let dir_of = |volume| self.of(volume).map(|one| one.mount.dir().to_path_buf());

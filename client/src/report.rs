@@ -14,7 +14,8 @@ pub async fn mount_report(mounts: &Mounts, one: &Mounted, volume: Option<&Volume
         Some(_) => (
             one.attribute_bytes(mounts.service()).await.unwrap_or(0),
             quotas::of_directories(mounts, one.volume).await.unwrap_or_default(),
-            one.dead_bytes(mounts.service()).await.unwrap_or(0),
+            // A cluster refuses this query from a client, and logs each refusal.
+            if mounts.is_in_cluster() { 0 } else { one.dead_bytes(mounts.service()).await.unwrap_or(0) },
         ),
         None => Default::default(),
     };

@@ -287,9 +287,14 @@ fn status(
             status.volume_handle = cluster.map(|cluster| handle::format(&cluster.cluster, actual.id, None));
             status.capacity_bytes = i64::try_from(actual.bytes).ok();
             status.used = Some(ByteSize(actual.used).to_string());
+            let offloads = volume.spec.options().is_ok_and(|options| options.tier.offloads());
             let warning = cluster
+                .filter(|_| !offloads)
                 .and_then(|cluster| capacity_warning(actual, status.redundancy.as_deref(), cluster.free));
             let (reason, text) = match &warning {
+                None if offloads => {
+                    ("Room", "data that does not fit on the disks moves to the bucket".to_owned())
+                }
                 None => ("Room", "the disks have room for the volume's full capacity".to_owned()),
                 Some(why) => ("LargerThanDisks", why.clone()),
             };
@@ -409,6 +414,10 @@ mod tests {
         };
         assert_eq!(states(&warning.conditions), ["CapacityOK False", "Ready True"]);
         assert_eq!(states(&fits.conditions), ["CapacityOK True", "Ready True"]);
+
+        let mut tiered = Volume::default();
+        tiered.spec.tier = Some("s3-only".into());
+        assert_eq!(status(&tiered, &Ok(actual()), redundancy, Some(&cluster(6 << 30))).message, None);
     }
 
     #[tokio::test]
