@@ -43,7 +43,9 @@ pub(crate) fn explain<E: ProvideErrorMetadata + Error + 'static>(
             );
         }
         ("NoSuchBucket", _) => format!("bucket {bucket} does not exist; create it, or check its name"),
-        ("InvalidAccessKeyId", _) => "the access key ID is unknown; check the credentials".into(),
+        ("InvalidAccessKeyId" | "XAdminUserNotFound", _) => {
+            "the access key ID is unknown; check the credentials".into()
+        }
         ("SignatureDoesNotMatch", _) => "the secret access key is wrong; check the credentials".into(),
         ("ExpiredToken" | "InvalidToken" | "TokenRefreshRequired", _) => {
             "the credentials have expired; replace them".into()
