@@ -50,7 +50,7 @@ pub(crate) fn content(id: ExtentId, len: u32) -> Vec<u8> {
 pub(crate) struct Leader {
     pub(crate) driver: Arc<Driver>,
     _background: Background,
-    _keeper: Keeper,
+    pub(crate) keeper: Keeper,
 }
 
 impl Leader {
@@ -76,7 +76,7 @@ impl Leader {
             clock,
             settings: SETTINGS,
         });
-        Ok(Leader { driver, _background: background, _keeper: keeper })
+        Ok(Leader { driver, _background: background, keeper })
     }
 }
 

@@ -26,7 +26,7 @@ use std::time::Duration;
 use clock::Clock;
 use codec::RecoveryKey;
 use meta_client::{CallError, MetaService};
-use namespace::{Answer, Batch, BucketChange, Command, Envelope, Lookup, PlacementChange, Reply};
+use namespace::{Answer, Batch, BucketChange, Command, Envelope, Lookup, ObjectRow, PlacementChange, Reply};
 use object::ObjectError;
 use placement::{Driver, Ownership};
 use status::bucket::BucketReport;
@@ -293,6 +293,17 @@ impl Shared {
     /// On return, every batch that the feed has seen, or has missed, is visible.
     async fn barrier(&self) -> Result<(), Trouble> {
         self.change(BucketChange::Abandon { objects: Vec::new() }).await
+    }
+
+    /// The next page of objects from `first` on, which is moved past them; `None` at the end.
+    async fn next_objects(
+        &self,
+        first: &mut ObjectId,
+    ) -> Result<Option<Vec<(ObjectId, ObjectRow)>>, Trouble> {
+        let page = self.look_up(namespace::objects_from(*first, ownership::PAGE)).await?;
+        let Some((last, _)) = page.last() else { return Ok(None) };
+        *first = ObjectId(last.0 + 1);
+        Ok(Some(page))
     }
 
     async fn look_up<T>(&self, (query, parse): Lookup<T>) -> Result<T, Trouble> {

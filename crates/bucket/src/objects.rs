@@ -114,6 +114,26 @@ impl Bucket {
         Ok(self.read_part(id, blob::tail(size)).await?.and_then(|tail| blob::listed(&tail)))
     }
 
+    /// The size and the extents of an object that has no row; `None` if it is missing or holds metadata. It is
+    /// [`ObjectError::Unreadable`] if it may be a blob, but is archived or damaged.
+    pub(crate) async fn identify(
+        &self,
+        id: ObjectId,
+    ) -> Result<Option<(u32, Vec<Checksummed>)>, ObjectError> {
+        let name = self.name(id);
+        let header = if_there(self.store.get(&name, Some(blob::HEADER)).await)?;
+        let Some(header) = header.filter(|header| !RecoveryKey::is_sealed(header)) else { return Ok(None) };
+        if let Some(size) = blob::size(&header)
+            && let Some(listed) = self.blob_list(id, size).await?
+        {
+            return Ok(Some((size, listed)));
+        }
+        // If only the header is damaged, the list is still at the end.
+        let Some(whole) = if_there(self.store.get(&name, None).await)? else { return Ok(None) };
+        let listed = blob::listed(&whole).ok_or(ObjectError::Unreadable("it is damaged".into()))?;
+        Ok(Some((whole.len() as u32, listed)))
+    }
+
     /// Fails only if a retry may succeed.
     async fn read_part(&self, id: ObjectId, range: Range<u64>) -> Result<Option<Vec<u8>>, ObjectError> {
         match self.store.get(&self.name(id), Some(range)).await {

@@ -43,6 +43,11 @@ impl RecoveryKey {
         [MAGIC, &salt[..], &body].concat()
     }
 
+    /// Whether an object that begins with these bytes was sealed, with whatever key.
+    pub fn is_sealed(start: &[u8]) -> bool {
+        start.starts_with(MAGIC)
+    }
+
     /// The content of an object; `None` if it is damaged, or has another key or name.
     pub fn open(&self, name: &str, mut stored: Vec<u8>) -> Option<Vec<u8>> {
         let (head, body) = stored.split_at_mut_checked(MAGIC.len() + SALT)?;

@@ -72,21 +72,51 @@ impl World {
     }
 }
 
+/// Restores a backup of data that has left the disks since. `meanwhile` changes the bytes of each blob.
+async fn restore_after_offload(world: &mut World, meanwhile: fn(&mut [u8])) -> anyhow::Result<()> {
+    world.set_tier(S3_ONLY, "local", None).await?;
+    world.settle().await?;
+    world.fill(S3_ONLY).await?;
+    let backup = world.rows();
+    world.set_tier(S3_ONLY, "s3-only", None).await?;
+    world.settle().await?;
+    ensure!(world.disk.1.fragments() == 0, "the data has not left the disk");
+    change_blobs(world, meanwhile)?;
+
+    locked(&world.service.state).rows = backup;
+    let restored = Command::Restored { epoch: Epoch(100), sessions: Vec::new(), keep_until: Nanos(0) };
+    world.service.run(None, restored)?;
+    world.change_leader().await?;
+    world.settle().await
+}
+
+fn change_blobs(world: &World, change: fn(&mut [u8])) -> anyhow::Result<()> {
+    let objects = &mut locked(&world.objects.0).objects;
+    let blobs: Vec<_> = objects.values_mut().filter(|bytes| bytes.starts_with(b"HFBLOB")).collect();
+    ensure!(!blobs.is_empty(), "the bucket has no blob");
+    blobs.into_iter().for_each(|bytes| change(Arc::make_mut(bytes).as_mut_slice()));
+    Ok(())
+}
+
 #[test]
 fn a_restore_finds_data_that_has_left_the_disks_since_the_backup() -> anyhow::Result<()> {
-    with_world(async |world| {
-        world.set_tier(S3_ONLY, "local", None).await?;
-        world.settle().await?;
-        world.fill(S3_ONLY).await?;
-        let backup = world.rows();
-        world.set_tier(S3_ONLY, "s3-only", None).await?;
-        world.settle().await?;
-        ensure!(world.disk.1.fragments() == 0, "the data has not left the disk");
+    let headers: [fn(&mut [u8]); 3] = [|_| (), |blob| blob[0] ^= 1, |blob| blob[9] ^= 1];
+    headers.into_iter().try_for_each(|damage| {
+        with_world(async |world| {
+            restore_after_offload(world, damage).await?;
+            world.expect(S3_ONLY, "back on the disk", |row| !row.is_offloaded()).await
+        })
+    })
+}
 
-        locked(&world.service.state).rows = backup;
-        let restored = Command::Restored { epoch: Epoch(100), sessions: Vec::new(), keep_until: Nanos(0) };
-        world.service.run(None, restored)?;
-        world.change_leader().await?;
+#[test]
+fn a_restore_keeps_a_blob_that_it_cannot_read() -> anyhow::Result<()> {
+    with_world(async |world| {
+        let flip_footer = |blob: &mut [u8]| blob[blob.len() - 1] ^= 1;
+        restore_after_offload(world, flip_footer).await?;
+        let error = world.leader.keeper.report().error.unwrap_or_default();
+        ensure!(error.contains("may hold restored data"), "the status says {error:?}");
+        change_blobs(world, flip_footer)?;
         world.settle().await?;
         world.expect(S3_ONLY, "back on the disk", |row| !row.is_offloaded()).await
     })

@@ -8,7 +8,6 @@ use futures_util::future::try_join_all;
 use namespace::{BucketChange, ObjectRow, ObjectState};
 use types::{ExtentId, ObjectId, VolumeId};
 
-use super::ownership::PAGE;
 use super::{RETRY, Shared, Task, Trouble};
 use crate::objects::{self, ROOTS, Slot};
 use crate::{blob, locked, seconds};
@@ -59,10 +58,7 @@ impl Shared {
         let (mut found, mut first, mut oldest_root) = (Found::default(), ObjectId(0), None);
         let rounds = (SCRUB_PERIOD.as_millis() / settings.collect_every.as_millis().max(1)).max(1) as u64;
         let turn = now / settings.collect_every.as_secs().max(1) % rounds;
-        loop {
-            let page = self.look_up(namespace::objects_from(first, PAGE)).await?;
-            let Some((last, _)) = page.last() else { break };
-            first = ObjectId(last.0 + 1);
+        while let Some(page) = self.next_objects(&mut first).await? {
             let (mut open, mut dead) = (Vec::new(), Vec::new());
             for (id, object) in page {
                 let is_old = seconds(object.since) + settings.grace.as_secs() < now;

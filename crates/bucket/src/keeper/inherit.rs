@@ -2,14 +2,15 @@
 //!
 //! Data may have left the disks for such a blob, or have been compacted into it, so the blob is attached to the extents that it holds.
 //! All other objects become garbage. Each object gets its row in turn, so an interrupted search continues where it stopped.
+//! An object that cannot be read stops the search until an administrator repairs or deletes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use namespace::{BucketChange, BucketCounters, ObjectState};
+use object::ObjectError;
 use types::{ObjectId, VolumeId};
 
-use super::ownership::PAGE;
 use super::{Shared, Trouble};
 use crate::blob;
 
@@ -43,15 +44,13 @@ impl Shared {
     /// The blobs that were being uploaded at the time of the backup.
     async fn open_blobs(&self) -> Result<Vec<ObjectId>, Trouble> {
         let (mut open, mut first) = (Vec::new(), ObjectId(0));
-        loop {
-            let page = self.look_up(namespace::objects_from(first, PAGE)).await?;
-            let Some((last, _)) = page.last() else { return Ok(open) };
-            first = ObjectId(last.0 + 1);
+        while let Some(page) = self.next_objects(&mut first).await? {
             let blobs = page
                 .iter()
                 .filter(|(_, object)| object.state == ObjectState::Open && object.volume != VolumeId(0));
             open.extend(blobs.map(|(id, _)| *id));
         }
+        Ok(open)
     }
 
     /// Records the objects in order, so that the newest blob of an extent wins.
@@ -66,8 +65,17 @@ impl Shared {
 
     async fn change_for(&self, object: ObjectId, generation: u32) -> Result<BucketChange, Trouble> {
         let bury = BucketChange::Bury { generation, objects: vec![object] };
-        let Some(bytes) = self.parts.bucket.blob_size(object).await? else { return Ok(bury) };
-        let Some(listed) = self.parts.bucket.blob_list(object, bytes).await? else { return Ok(bury) };
+        let (bytes, listed) = match self.parts.bucket.identify(object).await {
+            Ok(Some(blob)) => blob,
+            Ok(None) => return Ok(bury),
+            Err(ObjectError::Unreadable(why)) => {
+                return Err(Trouble::Passing(format!(
+                    "cannot read object {}, which may hold restored data: {why}; put it back, or delete it to give that data up",
+                    self.parts.bucket.name(object)
+                )));
+            }
+            Err(error) => return Err(error.into()),
+        };
         let rows = self.look_up(namespace::stored_extents(listed.iter().map(|extent| extent.id))).await?;
         // A restored machine may have given the ID of a forgotten extent to other data.
         let live: BTreeSet<_> = rows

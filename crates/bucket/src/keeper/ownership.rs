@@ -118,10 +118,9 @@ impl Shared {
     /// A prefix without an owner is the wrong one if it lacks the cluster's blobs.
     async fn check_data_is_here(&self) -> Result<(), Trouble> {
         let (bucket, mut first, mut missing) = (&self.parts.bucket, ObjectId(0), 0);
-        while missing < 3 {
-            let page = self.look_up(namespace::objects_from(first, PAGE)).await?;
-            let Some((last, _)) = page.last() else { break };
-            first = ObjectId(last.0 + 1);
+        while missing < 3
+            && let Some(page) = self.next_objects(&mut first).await?
+        {
             for (id, _) in page.iter().filter(|(_, object)| object.state == ObjectState::Stored).take(3) {
                 match bucket.store.get(&bucket.name(*id), Some(0..1)).await {
                     Err(ObjectError::NotFound) => missing += 1,
