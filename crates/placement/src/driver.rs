@@ -362,8 +362,9 @@ impl Driver {
         self.presence().stores()
     }
 
-    /// The space of the working disks, as the volumes with the most copies can use it.
-    pub fn usable_space(&self) -> store::Space {
+    /// The space of the working disks, as the volumes with the most copies can use it, and whether those are all
+    /// disks that hold data.
+    pub fn usable_space(&self) -> (store::Space, bool) {
         let (view, mut nodes) = (self.view(), BTreeMap::<_, (u64, u64)>::new());
         for disk in view.disks.iter().filter(|disk| disk.works && view.is_in_use(disk)) {
             let (total, free) = nodes.entry(disk.node).or_default();
@@ -374,13 +375,9 @@ impl Driver {
         let widest = view.schemes.iter().rfind(|scheme| !scheme.is_coded());
         let copies = widest.map_or(1, |widest| nodes.len().min(widest.width()));
         let (totals, free) = nodes.into_values().unzip();
-        store::Space { total: extents::capacity(totals, copies), free: extents::capacity(free, copies) }
-    }
-
-    /// Whether [`Driver::usable_space`] counts every disk that holds data.
-    pub fn has_all_disks(&self) -> bool {
-        let view = self.view();
-        view.disks.iter().all(|disk| disk.in_slots == 0 || disk.works && view.is_in_use(disk))
+        let space =
+            store::Space { total: extents::capacity(totals, copies), free: extents::capacity(free, copies) };
+        (space, view.disks.iter().all(|disk| disk.in_slots == 0 || disk.works && view.is_in_use(disk)))
     }
 
     /// The number of copies of volumes that set none. In a cluster their mounts write to the widest groups, and the

@@ -19,8 +19,11 @@ impl Backend {
         let start = || {
             self.meter.start(Arc::clone(&service));
             let (server, driver) = (LeaseServer::start(service), Arc::clone(&self.driver));
-            self.snapshots
-                .start(server.clone(), Box::new(move || (driver.usable_space(), driver.has_all_disks())));
+            let space = move || {
+                let (available, has_all_disks) = driver.usable_space();
+                volumes::DiskSpace { available, has_all_disks, stalled: driver.stalled_volumes() }
+            };
+            self.snapshots.start(server.clone(), space);
             server
         };
         self.leases.get_or_init(start).clone()

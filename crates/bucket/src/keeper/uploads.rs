@@ -29,11 +29,11 @@ impl Shared {
         let (mut running, mut failed_reads) = (FuturesUnordered::new(), BTreeMap::<ExtentId, u32>::new());
         let (mut paused_until, mut flushed, mut resting) = (self.elapsed(), self.elapsed(), Vec::new());
         loop {
-            let (now, is_pressed) = (self.elapsed(), self.exchange_backlog());
+            let is_failing = self.figures().errors.contains_key(&Task::Upload);
+            let (now, is_pressed) = (self.elapsed(), self.exchange_backlog(is_failing));
             for (id, _) in resting.extract_if(.., |(_, until): &mut (ExtentId, _)| *until <= now) {
                 self.feed().taken.remove(&id);
             }
-            let is_failing = self.figures().errors.contains_key(&Task::Upload);
             let gateways = self.parts.driver.gateways().map_or(0, |gateways| gateways.len());
             let most = if is_failing { 1 } else { (gateways * UPLOADS_MAX).clamp(1, AT_ONCE_MAX) };
             let is_urgent = is_pressed || now >= flushed + self.parts.settings.rpo;
@@ -74,13 +74,13 @@ impl Shared {
     }
 
     /// Takes the extents that placement wants uploaded, and tells it whose are waiting. Returns whether the disks need room.
-    fn exchange_backlog(&self) -> bool {
+    fn exchange_backlog(&self, is_failing: bool) -> bool {
         let mut offload = self.parts.driver.offload();
         let mut feed = self.feed();
         std::mem::take(&mut offload.wanted)
             .into_iter()
             .for_each(|(id, stored_len)| feed.queue(id, stored_len));
-        offload.backlog = feed.backlog().1;
+        (offload.backlog, offload.is_failing) = (feed.backlog().1, is_failing);
         offload.is_pressed
     }
 

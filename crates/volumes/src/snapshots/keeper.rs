@@ -1,6 +1,6 @@
 //! What the leader does by itself: it takes scheduled snapshots, empties the trash, flattens clones, and measures what snapshots hold.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -43,8 +43,15 @@ const FLATTEN_AFTER: Duration = Duration::from_secs(3_600);
 /// Volumes whose schedules run at once. One with an unresponsive mount takes seconds.
 const SCHEDULES_MAX: usize = 64;
 
-/// Reports the space of the available disks, and whether those are all.
-pub type DiskSpace = Box<dyn Fn() -> (Space, bool) + Send + Sync>;
+/// The state of the disks, which decides when the trash gives way.
+pub struct DiskSpace {
+    /// The space of the available disks.
+    pub available: Space,
+    /// Whether those are all disks that hold data.
+    pub has_all_disks: bool,
+    /// The volumes with data that stays on the disks because uploads to the bucket fail.
+    pub stalled: BTreeSet<VolumeId>,
+}
 
 /// See the module.
 #[derive(Default)]
@@ -72,7 +79,7 @@ impl Figures {
 
 impl Keeper {
     /// Starts the work, once. `service` must be able to flush mounts.
-    pub fn start(&self, service: Arc<dyn MetaService>, space: DiskSpace) {
+    pub fn start(&self, service: Arc<dyn MetaService>, space: impl Fn() -> DiskSpace + Send + 'static) {
         let figures = Arc::clone(&self.figures);
         self.task.get_or_init(|| {
             tokio::spawn(async move {
@@ -251,7 +258,7 @@ async fn measure(service: &dyn MetaService, figures: &Figures) {
 }
 
 /// Purges the oldest volumes in the trash while space is short, so that no write fails for their sake.
-async fn make_room(service: &dyn MetaService, figures: &Figures, space: DiskSpace) {
+async fn make_room(service: &dyn MetaService, figures: &Figures, space: impl Fn() -> DiskSpace) {
     let (mut checks, mut purged) = (interval(SPACE_CHECK), Vec::<(Instant, u64)>::new());
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -261,14 +268,14 @@ async fn make_room(service: &dyn MetaService, figures: &Figures, space: DiskSpac
         }
 
         purged.retain(|(at, _)| at.elapsed() < FREEING);
-        let (Space { total, free }, has_all_disks) = space();
+        let DiskSpace { available: Space { total, free }, has_all_disks, stalled } = space();
         // A node that reboots takes its free space along, which must not cost the trash.
         let wanted = RESERVE.min(total / 2).max(if has_all_disks { total / 5 } else { 0 });
         let patience = if free < wanted / 2 { FREEING_WHEN_URGENT } else { FREEING };
         let coming: u64 =
             purged.iter().filter(|(at, _)| at.elapsed() < patience).map(|(_, bytes)| bytes).sum();
         if free + coming < wanted
-            && let Ok(Some(oldest)) = oldest_in_trash(service).await
+            && let Ok(Some(oldest)) = oldest_in_trash(service, &stalled).await
             && let Ok(Ok(_)) = run(service, SnapshotChange::Purge(oldest.volume.id)).await
         {
             tracing::warn!(
@@ -282,11 +289,11 @@ async fn make_room(service: &dyn MetaService, figures: &Figures, space: DiskSpac
     }
 }
 
-async fn oldest_in_trash(service: &dyn MetaService) -> Done<Option<Entry>> {
+async fn oldest_in_trash(service: &dyn MetaService, stalled: &BTreeSet<VolumeId>) -> Done<Option<Entry>> {
     let mut trashed = Vec::new();
     for volume in catalog::volumes(service).await? {
-        // The data of an s3-only volume leaves the disks anyway.
-        if volume.is_deleted() && volume.used > 0 && volume.options.tier != Tier::S3Only {
+        let takes_space = volume.options.tier != Tier::S3Only || stalled.contains(&volume.id);
+        if volume.is_deleted() && volume.used > 0 && takes_space {
             trashed.extend(Entry::of(service, volume).await?.filter(|entry| entry.catalog.trashed.is_some()));
         }
     }

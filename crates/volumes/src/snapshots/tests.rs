@@ -118,12 +118,13 @@ impl World {
     /// Starts a keeper, on disks of 100 GiB of which `free` is free.
     fn keeper(&self, free: &Arc<AtomicU64>) -> Keeper {
         let (keeper, free) = (Keeper::default(), Arc::clone(free));
-        keeper.start(
-            Arc::clone(&self.service),
-            Box::new(move || (Space { total: 100 << 30, free: free.load(Ordering::Relaxed) }, true)),
-        );
+        keeper.start(Arc::clone(&self.service), move || disks(free.load(Ordering::Relaxed), true));
         keeper
     }
+}
+
+fn disks(free: u64, has_all_disks: bool) -> crate::DiskSpace {
+    crate::DiskSpace { available: Space { total: 100 << 30, free }, has_all_disks, stalled: [].into() }
 }
 
 fn clone(source: u32, snapshot: Option<u64>, name: &str, bytes: u64) -> Request {
@@ -303,7 +304,7 @@ async fn while_a_disk_is_away_the_trash_gives_way_only_when_the_others_are_full(
         let (world, keeper) = (World::new(), Keeper::default());
         let volume = world.used_volume("a").await;
         assert_eq!(world.ask(Request::Delete { volume }).await, Ok(Answer::Done));
-        keeper.start(Arc::clone(&world.service), Box::new(move || (Space { total: 100 << 30, free }, false)));
+        keeper.start(Arc::clone(&world.service), move || disks(free, false));
         sleep(Duration::from_secs(60)).await;
         assert_eq!(world.is_trashed(volume).await, is_kept, "with {free} bytes free");
     }
