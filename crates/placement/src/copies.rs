@@ -59,17 +59,17 @@ pub(crate) async fn wrong_shards(group: &Group, row: &ExtentRow) -> Vec<usize> {
     (0..indexes.len()).filter(is_wrong).map(|at| indexes[at]).collect()
 }
 
-/// Whether every slot of an extent's group has its fragment intact. `None` while the group is incomplete, or a disk cannot tell.
+/// Whether every slot of an extent's group has its fragment intact. `None` while the group is incomplete, or a disk does not answer.
 pub(crate) async fn is_intact(driver: &Driver, row: &ExtentRow) -> Option<bool> {
     let group = driver.group(row.group).filter(|group| group.held() == group.slots.len())?;
     let mut is_intact = true;
     for (store, id) in sources_in(&group, row.id, row.layout) {
         is_intact &= match store.check(id).await {
-            Err(ReadError::Io(_)) => return None,
+            Err(ReadError::Io(device::IoError::Gone)) => return None,
             checked => checked.is_ok_and(|fragment| is_of(&fragment, &group, row)),
         };
     }
-    Some(is_intact)
+    Some(is_intact && wrong_shards(&group, row).await.is_empty())
 }
 
 /// The extents that cannot be read from their group, even if all of its silent disks have their fragments.
