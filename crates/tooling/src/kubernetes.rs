@@ -19,10 +19,11 @@ pub fn binaries(from_source: bool) -> anyhow::Result<PathBuf> {
     if from_source {
         return Module::Cluster.build();
     }
+    let version = std::env::var("HOLDFAST_KUBERNETES").unwrap_or_else(|_| KUBERNETES.to_owned());
     let mut packages =
-        ["server", "node", "client"].map(|part| format!("kubernetes-{part}={KUBERNETES}")).to_vec();
+        ["server", "node", "client"].map(|part| format!("kubernetes-{part}={version}")).to_vec();
     packages.push(format!("etcd={ETCD}"));
-    let Some(binaries) = prebuilt(&format!("kubernetes-{KUBERNETES}-{ETCD}"), &packages)? else {
+    let Some(binaries) = prebuilt(&format!("kubernetes-{version}-{ETCD}"), &packages)? else {
         return Module::Cluster.build();
     };
     // No package has the sidecars.
