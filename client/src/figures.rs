@@ -1,6 +1,8 @@
 //! The counters and gauges of a mount.
 
-use fuse::OpFigures;
+use std::time::Duration;
+
+use fuse::{OpFigures, OpKind};
 
 /// Figures of one mount, for status and metrics.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -9,6 +11,8 @@ pub struct Figures {
     pub operations: Vec<OpFigures>,
     /// FUSE operations in flight.
     pub running: u64,
+    /// How long the oldest of them has been waiting. Waits for file locks are not counted.
+    pub oldest_request: Duration,
     /// Nodes, open handles, dirty bytes, flushes.
     pub files: vfs::Figures,
     /// Write-back: commands that were answered, and that the metadata service does not have yet.
@@ -23,4 +27,25 @@ pub struct Figures {
     pub arena_used: u64,
     /// The capacity of the arena.
     pub arena_capacity: u64,
+}
+
+impl Figures {
+    /// The bytes that reads have returned.
+    pub fn read_bytes(&self) -> u64 {
+        self.bytes(OpKind::Read)
+    }
+
+    /// The bytes that writes have accepted.
+    pub fn written_bytes(&self) -> u64 {
+        self.bytes(OpKind::Write)
+    }
+
+    /// The operations that have ended, including failed ones.
+    pub fn answered(&self) -> u64 {
+        self.operations.iter().flat_map(|figures| figures.latency).sum()
+    }
+
+    fn bytes(&self, kind: OpKind) -> u64 {
+        self.operations.iter().find(|figures| figures.kind == kind).map_or(0, |figures| figures.bytes)
+    }
 }

@@ -2,18 +2,19 @@
 
 use namespace::VolumeInfo;
 use status::MountReport;
+use volumes::quotas;
 
 use crate::mounted::Mounted;
 use crate::mounts::Mounts;
-use crate::quotas;
 
 /// Describes one mount. `volume` is `None` if the metadata service did not answer; it is not asked again then.
 pub async fn mount_report(mounts: &Mounts, one: &Mounted, volume: Option<&VolumeInfo>) -> MountReport {
     let figures = one.mount.figures();
-    let (attribute_bytes, quotas, to_reclaim_bytes) = match volume {
-        Some(_) => (
+    let (attribute_bytes, quotas, owner_quotas, to_reclaim_bytes) = match volume {
+        Some(volume) => (
             one.attribute_bytes(mounts.service()).await.unwrap_or(0),
-            quotas::of_directories(mounts, one.volume).await.unwrap_or_default(),
+            quotas::of_directories(mounts.service(), one.volume).await.unwrap_or_default(),
+            quotas::of_owners(mounts.service(), volume).await.unwrap_or_default(),
             // A cluster refuses this query from a client, and logs each refusal.
             if mounts.is_in_cluster() { 0 } else { one.dead_bytes(mounts.service()).await.unwrap_or(0) },
         ),
@@ -29,6 +30,7 @@ pub async fn mount_report(mounts: &Mounts, one: &Mounted, volume: Option<&Volume
         attribute_bytes,
         limit_attribute_bytes: volume.map_or(0, VolumeInfo::attribute_limit),
         quotas,
+        owner_quotas,
         dirty_bytes: figures.files.dirty_bytes,
         intents: figures.files.intents,
         intent_bytes: figures.files.intent_bytes,
@@ -47,5 +49,10 @@ pub async fn mount_report(mounts: &Mounts, one: &Mounted, volume: Option<&Volume
         compaction_lost: figures.files.compaction.lost,
         compaction_failed: figures.files.compaction.failed,
         to_reclaim_bytes,
+        read_bytes: figures.read_bytes(),
+        written_bytes: figures.written_bytes(),
+        operations: figures.answered(),
+        oldest_request_seconds: figures.oldest_request.as_secs(),
+        session_lost: one.mount.is_over(),
     }
 }

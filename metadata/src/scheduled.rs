@@ -5,6 +5,7 @@
 //! affect it either.
 
 mod directory;
+mod download;
 #[cfg(test)]
 mod tests;
 
@@ -45,7 +46,11 @@ struct Failures {
 
 /// The state of the scheduled backups of this process.
 #[derive(Clone, Default)]
-pub(crate) struct ScheduledBackups(Arc<Mutex<Failures>>);
+pub(crate) struct ScheduledBackups {
+    interval: Option<Duration>,
+    directory: Option<Arc<Directory>>,
+    failures: Arc<Mutex<Failures>>,
+}
 
 impl ScheduledBackups {
     /// Starts the schedule, if there is one. It runs in the current tokio runtime until the replica is dropped.
@@ -54,7 +59,8 @@ impl ScheduledBackups {
         dir: &DataDir,
         replica: &Arc<Replica>,
     ) -> ScheduledBackups {
-        let backups = ScheduledBackups::default();
+        let interval = schedule.as_ref().map(|schedule| schedule.interval);
+        let mut backups = ScheduledBackups { interval, directory: None, failures: Arc::default() };
         if let Some(schedule) = schedule {
             let directory = Directory {
                 schedule,
@@ -62,15 +68,17 @@ impl ScheduledBackups {
                 data: dir.path().to_path_buf(),
                 free: Arc::new(Filesystem),
             };
-            tokio::spawn(backups.clone().run(Arc::new(directory), Arc::downgrade(replica)));
+            let directory = Arc::clone(backups.directory.insert(Arc::new(directory)));
+            tokio::spawn(backups.clone().run(directory, Arc::downgrade(replica)));
         }
         backups
     }
 
-    /// Adds the failures to the status of the metadata.
+    /// Adds the interval and the failures to the status of the metadata.
     pub(crate) fn report(&self, report: MetadataReport) -> MetadataReport {
         let Failures { count, last } = self.failures();
-        MetadataReport { backup_failures: count, backup_error: last, ..report }
+        let backup_interval_seconds = self.interval.map(|interval| interval.as_secs());
+        MetadataReport { backup_interval_seconds, backup_failures: count, backup_error: last, ..report }
     }
 
     /// The warning in the status, if the last attempt failed.
@@ -79,7 +87,7 @@ impl ScheduledBackups {
     }
 
     fn failures(&self) -> Failures {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     async fn run(self, directory: Arc<Directory>, replica: Weak<Replica>) {
@@ -101,7 +109,7 @@ impl ScheduledBackups {
         if let Some(error) = &error {
             tracing::warn!(error, "a scheduled metadata backup failed; will retry");
         }
-        let mut failures = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         failures.count += u64::from(error.is_some());
         failures.last = error;
     }

@@ -13,16 +13,19 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 
 use crate::Operator;
+use crate::volume_info::VolumeInfo;
 
 /// The port of these endpoints, the same for every component.
 const PORT: u16 = 7490;
 
-/// The counters behind /metrics.
+/// The state behind /metrics.
 #[derive(Default)]
 pub struct Metrics {
     reconciled: AtomicU64,
     failed: AtomicU64,
     failovers: AtomicU64,
+    /// The claims of the volumes.
+    pub volume_info: VolumeInfo,
 }
 
 impl Metrics {
@@ -87,7 +90,7 @@ fn page(operator: &Operator, request: &Request<Incoming>) -> Response<Full<Bytes
         "/metrics" => (
             StatusCode::OK,
             "application/openmetrics-text; version=1.0.0; charset=utf-8",
-            operator.issuer.metrics() + &operator.metrics.text(),
+            operator.issuer.metrics() + &operator.metrics.volume_info.text() + &operator.metrics.text(),
         ),
         "/healthz" | "/readyz" => (StatusCode::OK, "text/plain; charset=utf-8", "ok\n".to_owned()),
         _ => (

@@ -25,6 +25,7 @@ pub fn blank_report() -> Report {
         copies: 1,
         backup_age_seconds: Some(90),
         backup_entry: Some(4),
+        backup_interval_seconds: Some(3600),
         backup_failures: 0,
         backup_error: None,
         applied: 7,
@@ -70,6 +71,8 @@ pub fn blank_report() -> Report {
         metadata: Some(metadata),
         memory: None,
         certificate: Some(CertificateReport {
+            signed_by: None,
+            trusted: Vec::new(),
             expires: 8,
             ca_expires: Some(9),
             ..CertificateReport::default()

@@ -4,9 +4,12 @@
 
 mod bucket;
 mod data_size;
+mod health;
 mod leases;
+mod owner_quotas;
 mod placement;
 mod snapshots;
+mod volumes;
 
 use std::collections::BTreeMap;
 
@@ -20,6 +23,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 use status::{DiskState, MetadataReport, MountReport, QuotaReport, Report, UpState};
+
+pub use self::volumes::VolumeUsage;
 
 type Labels = Vec<(String, String)>;
 
@@ -103,9 +108,11 @@ impl Gauges<'_> {
     }
 }
 
-/// The OpenMetrics text of a scrape: the status document, and what each volume's mount counted.
-pub fn text(report: &Report, operations: Vec<(String, Vec<OpFigures>)>) -> String {
+/// The OpenMetrics text of a scrape: the status document, what each volume's mount counted, and on the leader the usage
+/// of all volumes.
+pub fn text(report: &Report, operations: Vec<(String, Vec<OpFigures>)>, usage: &[VolumeUsage]) -> String {
     let mut registry = registry(report);
+    volumes::register_usage(&mut Gauges { registry: &mut registry }, usage);
     registry.register_collector(Box::new(Operations(operations)));
     let mut text = String::new();
     match encode(&mut text, &registry) {
@@ -210,6 +217,7 @@ fn registry(report: &Report) -> Registry {
     quota("quota_inodes", "Inodes used under a directory with a quota", None, |q| Some(q.inodes));
     quota("quota_limit", "Byte limit of the quota", bytes(), |q| q.limit_bytes);
     quota("quota_inodes_limit", "Inode limit of the quota", None, |q| q.limit_inodes);
+    owner_quotas::register(&mut gauges, mounts);
     gauges.each(
         "compaction",
         "Same as holdfast_client_compacted_bytes_total",
@@ -329,6 +337,8 @@ fn registry(report: &Report) -> Registry {
     gauges
         .each("supported_feature_level", help, None, "partition", &raft, |m| voter(m.supported_level.into()));
     placement::register(&mut gauges, report);
+    health::register(&mut gauges, report);
+    volumes::register_mounts(&mut gauges, mounts);
     let ages: Vec<u64> = raft.iter().filter_map(|m| m.backup_age_seconds).collect();
     let help = "Age of the last metadata backup of this process; absent before the first";
     gauges.each("metadata_backup_age", help, Some(Unit::Seconds), "partition", &ages, |age| voter(*age));
@@ -385,6 +395,22 @@ fn counters(registry: &mut Registry, report: &Report) {
     let mounts = |count: fn(&MountReport) -> u64| {
         report.mounts.iter().map(|mount| (mount.volume.clone(), count(mount))).collect()
     };
+    let help = "Bytes read from the mounts, without those that the kernel had cached";
+    counter("volume_read", help, Some(Unit::Bytes), "volume", mounts(|m| m.read_bytes));
+    counter(
+        "volume_written",
+        "Bytes written to the mounts",
+        Some(Unit::Bytes),
+        "volume",
+        mounts(|m| m.written_bytes),
+    );
+    counter(
+        "volume_operations",
+        "Requests that the mounts have answered",
+        None,
+        "volume",
+        mounts(|m| m.operations),
+    );
     counter("client_failed_flushes", "Failed flushes", None, "volume", mounts(|m| m.flush_failures));
     counter("client_intents", "Syncs served by the intent log", None, "volume", mounts(|m| m.intents));
     let help = "Opens served by the node's file cache";

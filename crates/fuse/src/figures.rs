@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use types::Errno;
 use vfs::Op;
@@ -109,15 +110,21 @@ impl Counters {
     }
 }
 
-/// The figures of one mount. Counting takes no lock.
+/// The figures of one mount. Only operations that have to wait take a lock.
 pub struct Figures {
     by_kind: Vec<Counters>,
     running: AtomicU64,
+    /// The number of waiting operations, by their time of arrival.
+    waiting: Mutex<BTreeMap<Instant, u32>>,
 }
 
 impl Figures {
     pub(crate) fn new() -> Figures {
-        Figures { by_kind: OpKind::ALL.iter().map(|_| Counters::new()).collect(), running: AtomicU64::new(0) }
+        Figures {
+            by_kind: OpKind::ALL.iter().map(|_| Counters::new()).collect(),
+            running: AtomicU64::new(0),
+            waiting: Mutex::default(),
+        }
     }
 
     pub(crate) fn begin(&self) {
@@ -142,6 +149,28 @@ impl Figures {
         counters.latency[bucket].fetch_add(1, Ordering::Relaxed);
         counters.total_us.fetch_add(us, Ordering::Relaxed);
         self.running.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    fn waiting(&self) -> MutexGuard<'_, BTreeMap<Instant, u32>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes that the operation that arrived at `start` has to wait.
+    pub(crate) fn begin_wait(&self, start: Instant) {
+        *self.waiting().entry(start).or_default() += 1;
+    }
+
+    /// Undoes [`Figures::begin_wait`].
+    pub(crate) fn end_wait(&self, start: Instant) {
+        let mut waiting = self.waiting();
+        if let Some(count @ 2..) = waiting.remove(&start) {
+            waiting.insert(start, count - 1);
+        }
+    }
+
+    /// When the oldest waiting operation arrived. Waits for file locks are not counted.
+    pub fn waiting_since(&self) -> Option<Instant> {
+        self.waiting().keys().next().copied()
     }
 
     /// Operations that are being run.
@@ -174,8 +203,19 @@ impl Figures {
 #[cfg(test)]
 mod tests {
     use super::{BUCKETS, Figures, OpKind};
-    use std::time::Duration;
+    use std::time::{Duration, Instant};
     use types::Errno;
+
+    #[test]
+    fn the_oldest_wait_lasts_until_all_operations_of_that_instant_have_ended() {
+        let (figures, first) = (Figures::new(), Instant::now());
+        let second = first + Duration::from_secs(1);
+        [second, first, first].into_iter().for_each(|start| figures.begin_wait(start));
+        for (ended, oldest) in [(first, Some(first)), (first, Some(second)), (second, None)] {
+            figures.end_wait(ended);
+            assert_eq!(figures.waiting_since(), oldest);
+        }
+    }
 
     #[test]
     fn an_operation_counts_in_its_kind_its_result_and_its_bucket() {

@@ -51,6 +51,8 @@ struct Running {
     start: Instant,
     ctx: Ctx,
     is_non_idempotent: bool,
+    /// Whether the figures count it as waiting.
+    is_waiting: bool,
 }
 
 impl Server {
@@ -77,12 +79,13 @@ impl Server {
     pub(crate) fn run(&self, ctx: Ctx, op: Op, mut answer: impl Answer) {
         let shared = &self.shared;
         let request_id = RequestId::generate();
-        let running = Running {
+        let mut running = Running {
             request_id,
             kind: OpKind::from(&op),
             start: Instant::now(),
             ctx,
             is_non_idempotent: ctx.unique != 0 && op.is_non_idempotent(),
+            is_waiting: false,
         };
         shared.figures.begin();
         shared.resent_requests.begin(shared.filesystem.as_ref(), &op, &ctx);
@@ -97,6 +100,7 @@ impl Server {
         // Ends after the reply: what it wakes then has time.
         let scope = place.as_ref().map(|_| {
             answer.waits();
+            running.note_wait(&shared.figures);
             Scope::enter()
         });
         let mut polled = poll();
@@ -110,6 +114,7 @@ impl Server {
             Poll::Ready(result) => shared.finish(&running, result, answer),
             Poll::Pending => {
                 answer.waits();
+                running.note_wait(&shared.figures);
                 let shared = Arc::clone(shared);
                 self.runtime.spawn(async move {
                     let result = request_id.scope(future).await;
@@ -172,11 +177,22 @@ impl Shared {
         self.resent_requests.answered(&running.ctx);
         let took = running.start.elapsed();
         running.log(told.as_ref().err().copied(), took);
+        if running.is_waiting {
+            self.figures.end_wait(running.start);
+        }
         self.figures.end(running.kind, told, took);
     }
 }
 
 impl Running {
+    /// Counts the operation as waiting, unless it waits for a file lock, which may rightly take hours.
+    fn note_wait(&mut self, figures: &Figures) {
+        if !self.is_waiting && self.kind != OpKind::SetLock {
+            self.is_waiting = true;
+            figures.begin_wait(self.start);
+        }
+    }
+
     /// Warns of an I/O error or a slow operation. Other errors, and waits for a lock, are normal results.
     fn log(&self, error: Option<Errno>, took: Duration) {
         let (request_id, op, pid) = (self.request_id, self.kind.name(), self.ctx.pid);

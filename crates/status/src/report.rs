@@ -164,6 +164,9 @@ pub struct MountReport {
     pub limit_attribute_bytes: u64,
     /// The quotas of its directories, at most 10,000.
     pub quotas: Vec<QuotaReport>,
+    /// The quotas of its users and groups, at most 8,192.
+    #[serde(default)]
+    pub owner_quotas: Vec<crate::quota::OwnerReport>,
     /// Bytes accepted by write(2) and not yet on disk.
     pub dirty_bytes: u64,
     /// Syncs since the mount that were served by the intent log.
@@ -207,6 +210,21 @@ pub struct MountReport {
     pub compaction_failed: u64,
     /// Stored bytes that nothing names any more and that are not freed yet, of the first 10,000 extents.
     pub to_reclaim_bytes: u64,
+    /// Bytes read since the engine started. Reads that the kernel serves from a cache are not counted.
+    #[serde(default)]
+    pub read_bytes: u64,
+    /// Bytes written since the engine started.
+    #[serde(default)]
+    pub written_bytes: u64,
+    /// Requests answered since the engine started.
+    #[serde(default)]
+    pub operations: u64,
+    /// How long the oldest open request has been waiting. Waits for file locks are not counted.
+    #[serde(default)]
+    pub oldest_request_seconds: u64,
+    /// The mount has lost its session and returns errors.
+    #[serde(default)]
+    pub session_lost: bool,
 }
 
 /// The scrub: every stored byte is read again in a period.
@@ -228,6 +246,9 @@ pub struct ScrubReport {
     /// Whether it was paused.
     #[serde(default)]
     pub paused: bool,
+    /// The intended time between the ends of two passes; 0 if unknown.
+    #[serde(default)]
+    pub period_seconds: u64,
 }
 
 /// A quota of a directory, or the volume's own limits.
@@ -284,8 +305,24 @@ pub struct DataReport {
     pub bad_copies: u64,
     /// Of these, those that were replaced by a good one.
     pub repaired: u64,
+    /// The latest of the bad copies, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recent_bad_copies: Vec<BadCopyReport>,
     /// Extents that nothing names any more and whose bytes were freed since the start.
     pub reclaimed: u64,
+}
+
+/// A copy that a read or the scrub has found bad.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BadCopyReport {
+    /// When, in seconds since 1970.
+    pub at: u64,
+    /// The ID of the volume that wrote the data.
+    pub volume: u32,
+    /// The disk.
+    pub disk: Uuid,
+    /// Whether it was replaced by a good copy.
+    pub repaired: bool,
 }
 
 /// A disk.
@@ -321,6 +358,9 @@ pub struct MetadataReport {
     pub backup_age_seconds: Option<u64>,
     /// Log index of the last entry in that backup.
     pub backup_entry: Option<u64>,
+    /// The time between two scheduled backups; `None` without a schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_interval_seconds: Option<u64>,
     /// Scheduled backups that have failed since this process started.
     #[serde(default)]
     pub backup_failures: u64,

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use clock::{Clock, SystemClock};
 use daemon::data_dir::DataDir;
+use daemon::metrics::VolumeUsage;
 use extents::{Group, Slot};
 use meta_client::MetaService;
 use namespace::{Answer, DiskRow, Query, SlotState};
-use placement::Counts;
 use remote::DiskCounters;
 use status::{DataReport, DiskReport, DiskState, MetadataReport, ReplicaState, Report, UpState};
 use store::DiskId;
@@ -41,7 +41,7 @@ pub async fn placed(
         .copies()
         .or_else(|| groups.iter().map(|group| group.redundancy().as_copies().width()).min())
         .unwrap_or(0);
-    let mut data = data(&groups, copies as u64, &backend.background.figures().counts());
+    let mut data = data(&groups, copies as u64, backend.background.figures());
     (data.groups, data.slots_stuck) =
         (all.len() as u64, (backend.driver.stuck_slots() as u64).min(data.slots_absent));
     let warning = safety::at_risk(&data, &groups, placement.groups_colocated);
@@ -147,7 +147,8 @@ fn disk(groups: &[Group], row: &DiskRow, open: Option<&DiskReport>) -> DiskRepor
 }
 
 /// How safe the files' data is, as the groups tell. `copies`: how many there should be. Only a placement driver knows which slots are stuck.
-fn data(groups: &[Group], copies: u64, counts: &Counts) -> DataReport {
+fn data(groups: &[Group], copies: u64, figures: &placement::Figures) -> DataReport {
+    let counts = figures.counts();
     let slots = |state: SlotState| groups.iter().flat_map(|g| &g.slots).filter(|s| s.state == state).count();
     let lacking = |group: &&Group| group.held() < group.slots.len();
     let copies_now = groups.iter().map(Group::copies_held).min().unwrap_or(0) as u64;
@@ -167,8 +168,16 @@ fn data(groups: &[Group], copies: u64, counts: &Counts) -> DataReport {
         unfillable: counts.unfillable,
         bad_copies: counts.bad_copies,
         repaired: counts.repaired,
+        recent_bad_copies: figures.recent_bad_copies(),
         reclaimed: counts.dead_extents,
     }
+}
+
+/// The usage of the volumes that are not deleted, for metrics.
+pub fn usage(backend: &Backend) -> Vec<VolumeUsage> {
+    let volumes = backend.service.volumes().unwrap_or_default();
+    let stored = |id| backend.meter.of(id).map(|size| size.stored_bytes);
+    volumes.iter().filter(|one| !one.is_deleted()).map(|one| VolumeUsage::new(one, stored(one.id))).collect()
 }
 
 /// The status of the metadata service, with its replicas if it is replicated.
@@ -181,6 +190,7 @@ pub fn metadata(dir: &DataDir, figures: &Figures, replica: Option<&Replica>) -> 
         copies: replicas.iter().filter(|one| one.state != ReplicaState::Learns).count().max(1) as u64,
         backup_age_seconds: last.as_ref().map(|note| last_backup::age(note, now)),
         backup_entry: last.map(|note| note.entry),
+        backup_interval_seconds: None,
         backup_failures: 0,
         backup_error: None,
         applied: figures.applied.map_or(0, |position| position.index),

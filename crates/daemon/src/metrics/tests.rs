@@ -2,10 +2,11 @@ use std::collections::BTreeSet;
 
 use fuse::{BUCKETS, OpKind};
 use status::admin::{JobState, PlacementReport};
+use status::quota::{Owner, OwnerKind, OwnerReport, OwnerState, UsageReport};
 use status::{DiskReport, DiskState, MountReport, QuotaReport, QuotaState, Report, ScrubReport};
 use uuid::Uuid;
 
-use super::{OpFigures, text};
+use super::{OpFigures, VolumeUsage, text};
 use crate::fixtures::{blank_report, job};
 
 /// Its tables have a row for each metric: `| name | type | labels | help |`.
@@ -29,6 +30,7 @@ fn full() -> Report {
         inodes: 1,
         state: QuotaState::Set,
     };
+    let usage = UsageReport { used: 2, soft_limit: Some(1), limit: Some(3), grace_ends: Some(1) };
     let mount = MountReport {
         volume: "default".into(),
         dir: "/mnt".into(),
@@ -39,6 +41,14 @@ fn full() -> Report {
         attribute_bytes: 1,
         limit_attribute_bytes: 1,
         quotas: vec![quota],
+        owner_quotas: vec![OwnerReport {
+            owner: Owner { kind: OwnerKind::User, id: 1000 },
+            has_quota: true,
+            grace_seconds: 1,
+            bytes: usage,
+            inodes: usage,
+            state: OwnerState::Expired,
+        }],
         dirty_bytes: 1,
         intents: 1,
         intent_bytes: 1,
@@ -57,6 +67,11 @@ fn full() -> Report {
         compaction_lost: 1,
         compaction_failed: 1,
         to_reclaim_bytes: 1,
+        read_bytes: 10,
+        written_bytes: 20,
+        operations: 30,
+        oldest_request_seconds: 40,
+        session_lost: true,
     };
     let disk = DiskReport {
         uuid: Uuid::nil(),
@@ -92,7 +107,17 @@ fn full() -> Report {
         cached_reads: 1,
         failures: 0,
     });
+    let replica = status::ReplicaReport {
+        id: "7".into(),
+        address: "b:1".into(),
+        state: status::ReplicaState::Away,
+        behind: Some(12),
+        short_of_space: false,
+    };
     Report {
+        metadata: blank_report()
+            .metadata
+            .map(|rest| status::MetadataReport { replicas: vec![replica], ..rest }),
         bucket,
         mounts: vec![mount],
         disks: vec![disk],
@@ -118,12 +143,14 @@ fn row(family: &str, kind: &str, lines: &[&str]) -> String {
 
 #[test]
 fn the_page_about_metrics_has_what_a_scrape_has() {
-    let text = text(&full(), vec![("default".into(), vec![reads()])]);
+    let text = text(&full(), vec![("default".into(), vec![reads()])], &[VolumeUsage::example()]);
     let lines: Vec<&str> = text.lines().collect();
     let families = lines.iter().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     let scraped: BTreeSet<String> = families.map(|(family, kind)| row(family, kind, &lines)).collect();
-    let of_operator = |line: &&str| line.starts_with("| `holdfast_operator_");
-    let rows = PAGE.lines().filter(|line| line.starts_with("| `holdfast_") && !of_operator(line));
+    let rows = PAGE
+        .lines()
+        .take_while(|line| *line != "## Operator")
+        .filter(|line| line.starts_with("| `holdfast_"));
     let told: BTreeSet<String> = rows.map(str::to_owned).collect();
     let missing: Vec<_> = scraped.difference(&told).collect();
     let outdated: Vec<_> = told.difference(&scraped).collect();
@@ -134,9 +161,46 @@ fn the_page_about_metrics_has_what_a_scrape_has() {
 }
 
 #[test]
+fn two_mounts_of_a_volume_export_their_total_traffic_and_their_worst_state() {
+    let mut report = full();
+    report.mounts.push(MountReport {
+        oldest_request_seconds: 1,
+        session_lost: false,
+        ..report.mounts[0].clone()
+    });
+    let text = text(&report, Vec::new(), &[]);
+    for (name, value) in [
+        ("volume_read_bytes_total", 20),
+        ("volume_written_bytes_total", 40),
+        ("client_oldest_request_seconds", 40),
+        ("client_session_lost", 1),
+    ] {
+        assert!(
+            text.contains(&format!("holdfast_{name}{{volume=\"default\"}} {value}\n")),
+            "{name} in\n{text}"
+        );
+    }
+}
+
+#[test]
+fn only_the_leader_exports_the_state_of_replicas_and_disks() {
+    let [leader, follower] =
+        [full(), Report { placement: None, ..full() }].map(|report| text(&report, Vec::new(), &[]));
+    for line in [
+        "holdfast_raft_leader{partition=\"0\"} 1",
+        "holdfast_raft_replica_up{address=\"b:1\",id=\"7\"} 0",
+        "holdfast_raft_replica_lag_entries{address=\"b:1\",id=\"7\"} 12",
+        "state=\"ok\"} 1",
+        "state=\"away\"} 0",
+    ] {
+        assert!(leader.contains(line) && !follower.contains(line), "{line} in\n{leader}\n{follower}");
+    }
+}
+
+#[test]
 fn a_scrape_has_figures_and_histograms() {
     let report = full();
-    let text = text(&report, vec![("default".into(), vec![reads()]), ("other".into(), vec![reads()])]);
+    let text = text(&report, vec![("default".into(), vec![reads()]), ("other".into(), vec![reads()])], &[]);
     assert_eq!(text.matches("# TYPE holdfast_fuse_op_duration_seconds ").count(), 1, "{text}");
     for line in [
         "holdfast_raft_applied{partition=\"0\"} 7",

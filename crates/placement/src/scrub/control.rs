@@ -8,7 +8,7 @@ use status::admin::{AdminAnswer, JobEvent};
 use status::scrub::{ScrubPhase, ScrubRequest, ScrubStatus};
 use tokio::sync::{Mutex, Notify, watch};
 
-use super::schedule::{Schedule, Settings, Turn};
+use super::schedule::{DAY_SECONDS, Schedule, Settings, Turn};
 use super::{ScrubState, stored};
 use crate::Driver;
 
@@ -57,10 +57,20 @@ impl Shared {
     }
 
     pub fn report(&self) -> ScrubReport {
-        let paused = self.settings().paused;
+        let Settings { paused, period_days, .. } = self.settings();
+        let period_seconds = u64::from(period_days.unwrap_or(self.default_days)) * DAY_SECONDS;
         let ScrubState { passes, last_pass, bad_in_pass, skipped_disks, fragments, bytes, .. } =
             self.shown.borrow().0;
-        ScrubReport { passes, last_pass, bad: bad_in_pass, fragments, bytes, skipped_disks, paused }
+        ScrubReport {
+            passes,
+            last_pass,
+            bad: bad_in_pass,
+            fragments,
+            bytes,
+            skipped_disks,
+            paused,
+            period_seconds,
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use super::ScrubState;
 /// The minimum rate in bytes per second, so that a nearly empty disk is done in minutes.
 const RATE_MIN: u64 = 1 << 20;
 
-const DAY_SECONDS: u64 = 86_400;
+pub(super) const DAY_SECONDS: u64 = 86_400;
 
 /// What administrators have set.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -1,0 +1,71 @@
+//! Metrics that the alerts read: leadership, replicas, the states of disks, and the intervals of backups and scrubs.
+
+use prometheus_client::registry::Unit;
+use status::{DiskState, ReplicaReport, ReplicaState, Report};
+
+use super::Gauges;
+
+const DISK_STATES: [DiskState; 4] = [DiskState::Ok, DiskState::Filling, DiskState::Away, DiskState::Failed];
+
+/// Registers the gauges. A process without metadata has none of them.
+pub(super) fn register(gauges: &mut Gauges<'_>, report: &Report) {
+    let Some(metadata) = &report.metadata else { return };
+    let is_leader = report.placement.is_some();
+    let mut single = |name: &str, help: &str, unit: Option<Unit>, label: &str, value: Option<u64>| {
+        gauges.each(name, help, unit, label, value.as_slice(), |value| ("0".to_string(), *value));
+    };
+    single(
+        "raft_leader",
+        "1 if this process is the metadata leader",
+        None,
+        "partition",
+        Some(is_leader.into()),
+    );
+    let help = "Time between scheduled metadata backups; absent without a schedule";
+    single(
+        "metadata_backup_interval",
+        help,
+        Some(Unit::Seconds),
+        "partition",
+        metadata.backup_interval_seconds,
+    );
+    let period = report.scrub.as_ref().map(|scrub| scrub.period_seconds);
+    single("scrub_period", "Intended time between two scrub passes", Some(Unit::Seconds), "node", period);
+    if is_leader {
+        replicas(gauges, &metadata.replicas);
+        disks(gauges, report);
+    }
+}
+
+fn replicas(gauges: &mut Gauges<'_>, replicas: &[ReplicaReport]) {
+    let mut gauge = |name: &str, help: &str, value: fn(&ReplicaReport) -> Option<u64>| {
+        // While a replica is replaced, two IDs have the same address.
+        let labels = |one: &ReplicaReport| {
+            vec![("address".to_string(), one.address.clone()), ("id".to_string(), one.id.clone())]
+        };
+        let samples: Vec<_> = replicas.iter().filter_map(|one| Some((labels(one), value(one)?))).collect();
+        gauges.each_labelled(name, help, None, &samples, Clone::clone);
+    };
+    gauge("raft_replica_up", "1 if the replica responds to the leader", |one| {
+        Some((one.state != ReplicaState::Away).into())
+    });
+    gauge("raft_replica_lag_entries", "Log entries that the replica lacks", |one| one.behind);
+    gauge("raft_replica_short_of_space", "1 if the filesystem of the replica is nearly full", |one| {
+        Some(one.short_of_space.into())
+    });
+}
+
+fn disks(gauges: &mut Gauges<'_>, report: &Report) {
+    let samples: Vec<_> =
+        report.disks.iter().flat_map(|disk| DISK_STATES.map(|state| (disk, state))).collect();
+    let help = "1 for the state in which the leader sees the disk: ok, filling, away or failed";
+    gauges.each_labelled("disk_state", help, None, &samples, |(disk, state)| {
+        let labels = vec![
+            ("device".to_string(), disk.uuid.to_string()),
+            // Not `node`, which many scrape configurations set to the node of the scraped pod.
+            ("disk_node".to_string(), disk.node.clone().unwrap_or_default()),
+            ("state".to_string(), state.to_string()),
+        ];
+        (labels, u64::from(disk.state == *state))
+    });
+}
