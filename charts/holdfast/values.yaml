@@ -252,5 +252,32 @@ serviceMonitor:
   namespace: ""
   # Labels by which Prometheus selects the ServiceMonitor, for example `{release: kube-prometheus-stack}`.
   labels: {}
-  # Scrape interval.
+  # Scrape interval. The alerts assume at most 1m.
   interval: 30s
+
+# The PrometheusRule with Holdfast's alerts.
+prometheusRule:
+  # Create the PrometheusRule. With `auto`, it is created with the ServiceMonitor, if the Kubernetes cluster has its CRD.
+  create: auto
+  # Namespace of the PrometheusRule. If empty, that of the ServiceMonitor is used.
+  namespace: ""
+  # Labels by which Prometheus selects the PrometheusRule. If empty, `serviceMonitor.labels` is used.
+  labels: {}
+  # Labels to add to every alert, for example `{team: storage}`.
+  alertLabels: {}
+  # URL of your copy of docs/operate/runbooks.md. If empty, alerts refer to that page by its path.
+  runbookUrl: ""
+  # Changes to single alerts, with the keys `enabled`, `for`, `severity` and `expr`. For example:
+  # `{HoldfastDeviceFailed: {for: 10m}, HoldfastClaimNearFull: {enabled: false}}`.
+  overrides: {}
+
+# The ConfigMap with the Grafana dashboard.
+dashboard:
+  # Create the ConfigMap. With `auto`, it is created with the ServiceMonitor.
+  create: auto
+  # Namespace of the ConfigMap. If empty, the release namespace is used.
+  namespace: ""
+  # Labels by which Grafana's sidecar finds the ConfigMap. If empty, `{grafana_dashboard: "1"}` is used.
+  labels: {}
+  # Annotations of the ConfigMap, for example `{grafana_folder: Storage}`.
+  annotations: {}

@@ -203,3 +203,12 @@ securityContext:
   capabilities: {drop: [ALL]}
   readOnlyRootFilesystem: true
 {{- end }}
+
+{{/* Not empty if the chart creates the ServiceMonitor. */}}
+{{- define "holdfast.isMonitored" -}}
+{{- $wanted := .Values.serviceMonitor.create }}
+{{- if eq (toString $wanted) "auto" }}
+{{- $wanted = .Capabilities.APIVersions.Has "monitoring.coreos.com/v1/ServiceMonitor" }}
+{{- end }}
+{{- if $wanted }}true{{ end }}
+{{- end }}

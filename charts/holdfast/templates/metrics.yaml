@@ -13,11 +13,7 @@ spec:
   selector: {app.kubernetes.io/name: holdfast}
   ports:
     - {name: metrics, port: 7490, targetPort: metrics}
-{{- $wanted := .Values.serviceMonitor.create }}
-{{- if eq (toString $wanted) "auto" }}
-{{- $wanted = .Capabilities.APIVersions.Has "monitoring.coreos.com/v1/ServiceMonitor" }}
-{{- end }}
-{{- if $wanted }}
+{{- if include "holdfast.isMonitored" . }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
@@ -39,4 +35,7 @@ spec:
   endpoints:
     - port: metrics
       interval: {{ .Values.serviceMonitor.interval }}
+      relabelings:
+        # Not `node`, which the scrub's metrics already have.
+        - {action: replace, sourceLabels: [__meta_kubernetes_pod_node_name], targetLabel: pod_node}
 {{- end }}
