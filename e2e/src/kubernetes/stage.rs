@@ -2,7 +2,7 @@
 
 use anyhow::bail;
 use tooling::tally::Tally;
-use tooling::tree;
+use tooling::{setup, tree};
 
 use super::checks::{self, Outcome};
 use super::cluster::Cluster;
@@ -25,6 +25,12 @@ pub fn full(tally: &mut Tally, nodes: u8, checks: &[&str]) -> anyhow::Result<()>
 /// Runs the check `platforms`, which installs Holdfast itself, on an IPv6 lab.
 pub fn platforms(tally: &mut Tally) -> anyhow::Result<()> {
     run(tally, &Up { ipv6: true, empty: true, ..lab(3) }, &["platforms"])
+}
+
+/// Installs Prometheus, which no other check needs, and runs the check `monitoring`.
+pub fn monitoring(tally: &mut Tally) -> anyhow::Result<()> {
+    setup::packages(setup::PROMETHEUS)?;
+    full(tally, 3, &["monitoring"])
 }
 
 fn lab(nodes: u8) -> Up {

@@ -48,6 +48,11 @@ const REFUSED: &[(&str, &[&str])] = &[
     ("operator: {nodeSelector: {storage: true}}", &["/operator/nodeSelector/storage", "want string"]),
     ("operator: {resources: {request: {cpu: 1}}}", &["/operator/resources", "'request'"]),
     ("operator: {resources: {requests: {memory: 64MB}}}", &["/operator/resources/requests/memory", "64MB"]),
+    (
+        "prometheusRule: {create: true, overrides: {NearFull: {for: 1h}}}",
+        &["no alert NearFull", "HoldfastNearFull"],
+    ),
+    ("prometheusRule: {overrides: {HoldfastNearFull: {for: soon}}}", &["/prometheusRule/overrides", "soon"]),
     ("serviceMonitor: {interval: 30}", &["/serviceMonitor/interval", "want string"]),
 ];
 
@@ -57,6 +62,10 @@ const SAME: &[(&str, &str)] = &[
     ("", "cluster: {}"),
     // As after `helm upgrade --reuse-values` from release 0.1.
     ("", "sharedStorageClass: null"),
+    (
+        "serviceMonitor: {create: true}",
+        "{serviceMonitor: {create: true}, prometheusRule: null, dashboard: null}",
+    ),
     ("", "operator: {nodeSelector: null}"),
     ("", "cluster: {redundancy: \"\", storage: {nodeSelector: {}, devices: [], directory: {size: null}}}"),
     ("kubeletDir: /x/kubelet", "kubeletDir: \"/x/kubelet/\""),
