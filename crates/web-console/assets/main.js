@@ -1,0 +1,90 @@
+// The entry point: chooses the page from the URL's fragment, draws it, and keeps it current.
+//
+// A page is a function that returns elements (dom.js) for the answers that it watches (store.js).
+
+import { closeDialog } from "./actions.js";
+import { refusal, signInWithCode } from "./api.js";
+import { redraw, render } from "./dom.js";
+import { capital } from "./format.js";
+import { claimPage } from "./pages/claim.js";
+import { claimsPage } from "./pages/claims.js";
+import { jobsPage } from "./pages/jobs.js";
+import { nodesPage } from "./pages/nodes.js";
+import { overviewPage } from "./pages/overview.js";
+import { sessionsPage } from "./pages/sessions.js";
+import { signInPage } from "./pages/sign-in.js";
+import { snapshotsPage } from "./pages/snapshots.js";
+import { focusContent, shell } from "./shell.js";
+import { claimNoun, refresh, track, watch } from "./store.js";
+import { heading, pending } from "./widgets.js";
+
+const REFRESH_MS = 5000;
+
+/** `id` is both the path and the icon. `detail` draws the page when the URL has `?name=`. */
+const pages = () => [
+  { id: "overview", title: "Overview", view: overviewPage },
+  { id: "claims", title: `${capital(claimNoun())}s`, view: claimsPage, detail: claimPage },
+  { id: "nodes", title: "Nodes", view: nodesPage },
+  { id: "jobs", title: "Jobs", view: jobsPage },
+  { id: "snapshots", title: "Snapshots", view: snapshotsPage },
+  { id: "sessions", title: "Sessions", view: sessionsPage },
+];
+
+function view() {
+  if (refusal) {
+    closeDialog();
+    document.title = "Sign in · Holdfast";
+    return signInPage(refusal);
+  }
+  const [path, query] = location.hash.split("?");
+  const all = pages();
+  const page = all.find(({ id }) => path === `#/${id}`) ?? all[0];
+  const name = page.detail && new URLSearchParams(query).get("name");
+  document.title = `${name || page.title} · Holdfast`;
+  const overview = watch("overview");
+  if (!overview || !watch("whoami")) return shell(all, page, [heading(page.title), pending()]);
+  return shell(all, page, name ? page.detail(name) : page.view(overview));
+}
+
+/** Signs in if the URL has a code, and removes the code from the browser's history. */
+async function redeemCode() {
+  const code = location.hash.match(/^#code=(\w+)/)?.[1];
+  if (!code) return;
+  history.replaceState(null, "", "#/overview");
+  await signInWithCode(code);
+}
+
+let isDrawQueued = false;
+
+// Queued, because drawing can itself cause an event, such as `blur`, that asks for another draw.
+addEventListener("redraw", () => {
+  if (isDrawQueued) return;
+  isDrawQueued = true;
+  queueMicrotask(() => {
+    isDrawQueued = false;
+    track(() => render(document.getElementById("app"), view()));
+  });
+});
+
+addEventListener("hashchange", async () => {
+  await redeemCode();
+  closeDialog();
+  redraw();
+  focusContent();
+  scrollTo(0, 0);
+});
+
+addEventListener("keydown", (event) => {
+  const search = document.querySelector("input[type=search]");
+  if (event.key !== "/" || !search || event.target instanceof HTMLInputElement) return;
+  event.preventDefault();
+  search.focus();
+  search.select();
+});
+
+const refreshIfVisible = () => document.hidden || refresh();
+document.addEventListener("visibilitychange", refreshIfVisible);
+setInterval(refreshIfVisible, REFRESH_MS);
+
+await redeemCode();
+redraw();

@@ -1,0 +1,185 @@
+// Nodes with their processes, whether each can be turned off, and all disks.
+
+import { action } from "../actions.js";
+import { h } from "../dom.js";
+import { bytes, duration, plural, quote, share, sum } from "../format.js";
+import { icon } from "../icons.js";
+import { isKubernetes, isStale } from "../store.js";
+import { table } from "../table.js";
+import { badge, card, empty, heading, prose, usage } from "../widgets.js";
+
+const REPLICA_ROLES = { leads: "leader", follows: "follower", learns: "learner" };
+
+const taken = (disk) => disk.data_bytes - disk.free_bytes;
+
+/** The start of a disk's ID, which is enough for people. */
+export const shortId = (uuid) => uuid.slice(0, 8);
+
+export function nodesPage({ nodes, report, totals, errors }) {
+  const disks = nodes.flatMap((node) =>
+    node.disks.map((disk) => ({ disk, node, drain: drainOf(disk, report?.placement) })),
+  );
+  const noDisks = errors.length
+    ? empty("plain", "The disks are not known")
+    : empty("nodes", "No disks yet", h("p", "A disk appears here when the agent of its node has started."));
+  return [
+    heading(
+      "Nodes and disks",
+      disks.length > 0 &&
+        `${plural(nodes.length, "node")}, ${plural(disks.length, "disk")}, ${bytes(totals.free_bytes)} free`,
+    ),
+    h(".card", nodeTable(nodes)),
+    card("Disks", disks.length > 1 && rebalance(), diskTable(disks, noDisks)),
+  ];
+}
+
+const nodeTable = (nodes) =>
+  table({
+    name: "nodes",
+    rows: nodes,
+    key: (node) => node.name,
+    columns: [
+      {
+        title: "Node",
+        cell: (node) => [h("span.name", node.name), h("small", nodeNote(node))],
+        sort: (node) => node.name,
+      },
+      { title: "Health", cell: nodeHealth, sort: (node) => node.health, kind: "text" },
+      {
+        title: "Processes",
+        cell: (node) =>
+          h(
+            ".tags",
+            node.members.map((member) => process(member, node)),
+          ),
+        kind: "text",
+      },
+      { title: "Can be turned off now", cell: turnOff, kind: "text" },
+      { title: "Actions", kind: "buttons", cell: (node) => [node.storage && nodeAction(node)] },
+    ],
+    search: (node) => [node.name, node.health, node.storage?.zone],
+    blank: empty("nodes", "No node has reported"),
+  });
+
+function nodeNote({ storage, disks }) {
+  const size = disks.length ? bytes(sum(disks, (disk) => disk.data_bytes)) : "no disks";
+  return storage?.zone ? `${storage.zone} · ${size}` : size;
+}
+
+function nodeHealth({ health, why, storage }) {
+  const notes = [why, storage?.message].filter(Boolean);
+  return [
+    h(".tags", badge(health), storage && storage.state !== "active" && badge(storage.state)),
+    notes.map((note) => h("small", prose(note))),
+  ];
+}
+
+function process({ role, silent, age_seconds, figures }, { replica }) {
+  const part = role === "metadata" && REPLICA_ROLES[replica?.state];
+  const title = figures && `Holdfast ${figures.version}, Linux ${figures.kernel}`;
+  return h(
+    "span.tag",
+    { class: silent ? "warn" : "plain", title },
+    role,
+    silent ? `: silent for ${duration(age_seconds)}` : part && ` ${part}`,
+  );
+}
+
+function turnOff(node) {
+  if (isStale()) return "Unknown";
+  const [tone, answer] = node.can_turn_off ? ["good", "Yes"] : ["warn", "No"];
+  return [
+    h("span.answer", { class: tone }, icon("power"), answer),
+    node.turn_off_note && h("small", prose(node.turn_off_note)),
+  ];
+}
+
+function nodeAction({ name, storage }) {
+  if (storage.state === "removed") return null;
+  const drains = storage.state === "active";
+  const spec = {
+    label: drains ? "Drain" : "Undrain",
+    subject: `node ${name}`,
+    about: drains
+      ? "Prepares the node for a shutdown. Only data that would not survive its loss is copied."
+      : "Returns the node to normal use.",
+  };
+  if (isKubernetes()) {
+    // The operator follows the Node, and would undo a request to the API.
+    const line = drains
+      ? `kubectl drain ${quote(name)} --ignore-daemonsets --delete-emptydir-data`
+      : `kubectl uncordon ${quote(name)}`;
+    return action({ ...spec, about: `${spec.about} Kubernetes controls this, so run the command yourself.`, line });
+  }
+  const request = { type: "update-nodes", nodes: [{ name, intent: drains ? "drain" : "stay" }] };
+  return action({ ...spec, words: ["node", spec.label.toLowerCase(), name], request });
+}
+
+function drainOf({ uuid }, placement) {
+  if (placement?.drained_disks.includes(uuid)) return "drained";
+  return placement?.draining_disks.includes(uuid) && "draining";
+}
+
+const diskTable = (rows, blank) =>
+  table({
+    name: "disks",
+    rows,
+    key: ({ disk }) => disk.uuid,
+    columns: [
+      {
+        title: "Disk",
+        cell: ({ disk }) => [h("span.name", { title: disk.uuid }, shortId(disk.uuid)), h("small", disk.path)],
+      },
+      { title: "Node", cell: ({ node }) => node.name, sort: ({ node }) => node.name },
+      {
+        title: "State",
+        cell: ({ disk, drain }) => h(".tags", badge(disk.state), drain && badge(drain)),
+        sort: ({ disk }) => disk.state,
+      },
+      {
+        title: "Used",
+        kind: "text",
+        cell: ({ disk }) => (disk.data_bytes ? usage(taken(disk), disk.data_bytes) : null),
+        sort: ({ disk }) => share(taken(disk), disk.data_bytes),
+      },
+      { title: "Actions", kind: "buttons", cell: diskActions },
+    ],
+    blank,
+  });
+
+function diskActions({ disk: { uuid }, node, drain }) {
+  const button = (label, about, confirm, options) =>
+    action({
+      label,
+      subject: `disk ${shortId(uuid)} of ${node.name}`,
+      about,
+      confirm,
+      words: ["disk", label.toLowerCase(), uuid],
+      request: { type: `${label.toLowerCase()}-disk`, disk: uuid, ...options },
+    });
+  return [
+    drain
+      ? button("Undrain", "Lets the disk store data again.")
+      : button("Drain", "Moves all data off the disk and keeps it empty. The data keeps all its copies."),
+    button(
+      "Remove",
+      "Moves all data off the disk, then retires it. It must be erased before it is used again.",
+      shortId(uuid),
+    ),
+    button(
+      "Fail",
+      "Retires a broken disk at once and rebuilds its data from other copies. This cannot be undone.",
+      shortId(uuid),
+      { accept_data_loss: false },
+    ),
+  ];
+}
+
+const rebalance = () =>
+  action({
+    label: "Rebalance",
+    subject: "the disks",
+    about: "Starts a job that moves data from fuller disks to emptier ones.",
+    words: ["disk", "rebalance"],
+    request: { type: "rebalance" },
+  });

@@ -1,0 +1,148 @@
+// The first page: whether the data is safe, what to do if not, and the last hour.
+
+import { LATENCY, OPERATIONS, SPACE, THROUGHPUT, chart } from "../chart.js";
+import { h } from "../dom.js";
+import { bytes, capital, count, duration, percent, plural, rate, share } from "../format.js";
+import { icon } from "../icons.js";
+import { claimNoun, errors, isStale, watch } from "../store.js";
+import { card, claimLink, facts, finding, meter, moment, prose, tile, toneOf } from "../widgets.js";
+import { throughput } from "./claims.js";
+
+const FINDINGS_SHOWN = 4;
+const RANKED = 5;
+
+export function overviewPage(overview) {
+  const [findings, history] = [watch("findings"), watch("history")];
+  // Only the leader reports the placement, and knows the totals.
+  const hasLeader = Boolean(overview.report?.placement);
+  return [
+    verdict(overview, findings),
+    findings?.length > 0 && findingList(findings),
+    hasLeader && tiles(overview),
+    h(
+      ".grid.halves",
+      { key: "graphs" },
+      [THROUGHPUT, OPERATIONS, LATENCY, SPACE].map((kind) => chart(kind, history)),
+    ),
+    hasLeader && h(".grid.thirds", busiest(overview.claims), fullest(overview.claims), protection(overview.report)),
+  ];
+}
+
+/** The tone and the headline. Only a current answer may say that the data is safe. */
+function judge({ health, report, totals }, findings) {
+  if (isStale() || toneOf(health) === "plain") return ["plain", "The state of your data is unknown"];
+  if (!totals.claims && !totals.capacity_bytes) return ["plain", "Waiting for the first disk"];
+  if (health === "failed" || findings?.[0]?.severity === "failure") return ["bad", "Action is needed now"];
+  if (health === "degraded") return ["warn", "Working, but needs attention"];
+  if (!totals.claims) return ["good", `Ready for the first ${claimNoun()}`];
+  // A single copy of data or metadata works, but does not survive the loss of its disk.
+  return [
+    "good",
+    report.data.copies_now > 1 && report.metadata.copies > 1 ? "Your data is safe" : "Everything is working",
+  ];
+}
+
+function verdict(overview, findings) {
+  const [tone, headline] = judge(overview, findings);
+  const why = !isStale() && overview.report?.why;
+  const place = { standalone: "One machine", kubernetes: `Kubernetes · ${overview.namespace}` }[overview.platform];
+  return h(
+    "header.verdict",
+    { class: tone },
+    icon(tone),
+    h("div", h("h1", headline), h("p", why ? prose(why) : checks(findings))),
+    h("small", place ?? "Cluster"),
+  );
+}
+
+function checks(findings) {
+  if (isStale() || errors("findings").length) return "The checks cannot run.";
+  if (!findings) return "Running the checks…";
+  return findings.length ? `The checks found ${plural(findings.length, "problem")}.` : "All checks pass.";
+}
+
+function findingList(findings) {
+  const rest = findings.slice(FINDINGS_SHOWN);
+  return card(
+    "Findings",
+    null,
+    findings.slice(0, FINDINGS_SHOWN).map(finding),
+    rest.length > 0 && h("details", h("summary", plural(rest.length, "more finding")), rest.map(finding)),
+  );
+}
+
+function tiles({ totals, claims, nodes }) {
+  const taken = totals.capacity_bytes - totals.free_bytes;
+  return h(
+    ".grid.tiles",
+    { key: "tiles" },
+    tile(
+      "Free space",
+      bytes(totals.free_bytes),
+      `${percent(taken, totals.capacity_bytes)} of ${bytes(totals.capacity_bytes)} in use`,
+      meter(taken, totals.capacity_bytes),
+    ),
+    census(
+      `${capital(claimNoun())}s`,
+      "#/claims",
+      claims.map((claim) => claim.health),
+    ),
+    census(
+      "Nodes",
+      "#/nodes",
+      nodes.map((node) => node.health),
+    ),
+    census(
+      "Disks",
+      "#/nodes",
+      nodes.flatMap((node) => node.disks.map((disk) => disk.state)),
+    ),
+  );
+}
+
+/** A tile that counts things by their state. */
+function census(label, href, states) {
+  const groups = [...Map.groupBy(states, (state) => state)].sort((a, b) => b[1].length - a[1].length);
+  const note = groups.map(([state, all]) => `${groups.length > 1 ? count(all.length) : "All"} ${state}`);
+  const parts = groups.map(([state, all]) => h("div", { class: toneOf(state), style: { flexGrow: all.length } }));
+  return tile(h("a", { href }, label), count(states.length), note.join(", ") || "None yet", h(".meter", parts));
+}
+
+const leaders = (claims, value) =>
+  claims
+    .filter(value)
+    .sort((a, b) => value(b) - value(a))
+    .slice(0, RANKED);
+const ranked = (claim, text, bar) =>
+  h("li", { key: claim.volume }, claimLink(claim.volume), h("span.nowrap", text), bar);
+const ranking = (title, rows, blank) =>
+  card(`${title} ${claimNoun()}s`, null, rows.length ? h("ol.ranking", rows) : h("p.empty", blank));
+
+function busiest(claims) {
+  const row = (claim, _, [first]) =>
+    ranked(claim, rate(throughput(claim)), meter(throughput(claim), throughput(first), "busy"));
+  return ranking("Busiest", leaders(claims, throughput).map(row), "No reads or writes right now");
+}
+
+function fullest(claims) {
+  const sizes = (claim) => [claim.used_bytes, claim.requested_bytes];
+  const row = (claim) => ranked(claim, percent(...sizes(claim)), meter(...sizes(claim)));
+  return ranking("Fullest", leaders(claims, (claim) => share(...sizes(claim))).map(row), "No data yet");
+}
+
+function protection({ data, metadata, scrub, bucket, placement }) {
+  const age = (seconds) => (seconds === null ? "none" : `${duration(seconds)} ago`);
+  return card(
+    "Protection",
+    null,
+    facts({
+      "Fewest copies of any file": data.groups > 0 && `${data.copies_now} of ${data.copies}`,
+      "Survives the loss of a zone": { true: "yes", false: "no" }[placement?.survives_zone_loss],
+      "Metadata replicas": metadata && count(metadata.copies),
+      "Last metadata backup": metadata && age(metadata.backup_age_seconds),
+      "Recovery point in the bucket": bucket && age(bucket.recovery_point_age_seconds),
+      "Last scrub": scrub && (scrub.last_pass ? moment(scrub.last_pass) : "none"),
+      Snapshots: metadata && count(metadata.snapshots.snapshots),
+    }),
+  );
+}

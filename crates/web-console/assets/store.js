@@ -1,0 +1,73 @@
+// The answers that the current page shows. A page calls `watch` while it is drawn, and is drawn again when an answer
+// arrives. Each route loads by itself, so a slow or failing one does not hold up the others.
+
+import { read } from "./api.js";
+import { redraw } from "./dom.js";
+
+let watched = new Map();
+let previous = new Map();
+
+/** Runs `draw`, and forgets the routes that it no longer watches. */
+export function track(draw) {
+  [previous, watched] = [watched, new Map()];
+  draw();
+}
+
+/** The latest answer of a route, or `undefined` before the first. `body` is for reads that are a POST. */
+export function watch(route, body) {
+  const key = JSON.stringify([route, body]);
+  let source = watched.get(key) ?? previous.get(key);
+  if (!source) load((source = { route, body }));
+  watched.set(key, source);
+  return source.value;
+}
+
+async function load(source) {
+  if (source.isLoading) return;
+  source.isLoading = true;
+  try {
+    source.value = await read(source.route, source.body);
+    source.error = null;
+  } catch (error) {
+    source.error = error.message;
+  }
+  source.isLoading = false;
+  redraw();
+}
+
+export const refresh = () => watched.forEach(load);
+
+/** Why the latest calls failed: those of one route, or of all. */
+export function errors(route) {
+  const failed = [...watched.values()].filter((one) => one.error && (!route || one.route === route));
+  return failed.map((one) => one.error);
+}
+
+/** Whether the overview on the screen is out of date. */
+export const isStale = () => errors("overview").length > 0;
+
+export const isKubernetes = () => watch("whoami")?.platform === "kubernetes";
+
+/** What users call a volume here. */
+export const claimNoun = () => (isKubernetes() ? "claim" : "volume");
+
+/** `namespace/claim`, or the name of a volume without a claim. */
+export const titleOf = (claim) => (claim.claim ? `${claim.namespace}/${claim.claim}` : claim.volume);
+
+let index = {};
+
+/** Finds a claim by its title or by the name of its volume. */
+export function findClaim(name) {
+  const { claims } = watch("overview");
+  if (index.claims !== claims) {
+    index = { claims, byName: new Map() };
+    for (const claim of claims) index.byName.set(claim.volume, claim).set(titleOf(claim), claim);
+  }
+  return index.byName.get(name);
+}
+
+/** The title of a volume, which may have been deleted. */
+export function volumeTitle(volume) {
+  const claim = findClaim(volume);
+  return claim ? titleOf(claim) : volume;
+}

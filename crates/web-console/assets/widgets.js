@@ -1,0 +1,136 @@
+// The small parts that pages are made of.
+
+import { h } from "./dom.js";
+import { bytes, capital, count, dateTime, duration, quote, sentence, share } from "./format.js";
+import { icon } from "./icons.js";
+import { errors, findClaim, titleOf, watch } from "./store.js";
+
+const TONES = {
+  good: ["healthy", "ok", "done", "connected", "held"],
+  warn: ["degraded", "warning", "away", "paused", "waiting", "silent"],
+  bad: ["failed", "failure"],
+  busy: ["running", "filling", "draining"],
+};
+
+/** The color class of a state. States that this release does not know are gray. */
+export const toneOf = (state) => Object.keys(TONES).find((tone) => TONES[tone].includes(state)) ?? "plain";
+
+export const badge = (state) => h("span.badge", { class: toneOf(state) }, state === "ok" ? "OK" : capital(state));
+
+/** A message of the server, in which backticks enclose commands. */
+export const prose = (text) =>
+  sentence(text)
+    .split("`")
+    .map((part, index) => (index % 2 ? h("code", part) : part));
+
+export const notice = (tone, ...content) =>
+  h("aside.notice", { class: tone, role: "note" }, icon(tone), h("div", content));
+
+export const heading = (title, about, ...actions) =>
+  h("header.heading", h("div", h("h1", title), h("p.muted", about)), h(".actions", actions));
+
+/** A titled box. `extra` stands at the right of the title. */
+export const card = (title, extra, ...content) =>
+  h("section.card", { key: title }, h("header", h("h2", title), h(".actions", extra)), content);
+
+export const tile = (label, value, note, extra) =>
+  h(".card.tile", h("h2", label), h("p.figure", value), extra, h("small", note));
+
+/** Labels with values. Empty values are left out. */
+export function facts(values) {
+  const present = Object.entries(values).filter(([, value]) => value);
+  return h(
+    "dl.facts",
+    present.map(([label, value]) => h("div", h("dt", label), h("dd", value))),
+  );
+}
+
+export const empty = (symbol, title, ...content) => h(".empty", icon(symbol), h("strong", title), content);
+
+/** Stands in for an answer that has not arrived. */
+export const pending = () =>
+  errors().length ? h("p.empty", "Not available") : h("p.empty", { "aria-busy": true }, "Loading…");
+
+/** A decorative bar. Without a `tone` it shows space, and changes color when that runs out. */
+export function meter(part, whole, tone) {
+  const filled = share(part, whole);
+  tone ??= filled >= 0.95 ? "bad" : filled >= 0.85 ? "warn" : null;
+  return h(".meter", { class: tone }, filled > 0 && h("div", { style: { width: `${100 * filled}%` } }));
+}
+
+export const usage = (part, whole, tone) =>
+  h(".usage", bytes(part), h("span.muted", ` of ${bytes(whole)}`), meter(part, whole, tone));
+
+/** A time relative to the server's clock. */
+export function moment(at) {
+  const age = watch("overview").at - at;
+  const text = Math.abs(age) < 10 ? "just now" : age > 0 ? `${duration(age)} ago` : `in ${duration(-age)}`;
+  return h("span.nowrap", { title: dateTime(at) }, text);
+}
+
+export function claimLink(name) {
+  const claim = findClaim(name);
+  if (!claim) return name;
+  const href = `#/claims?${new URLSearchParams({ name: titleOf(claim) })}`;
+  return h("a.name", { href }, claim.claim ? [h("span.muted", `${claim.namespace}/`), claim.claim] : name);
+}
+
+/** The first items of a list, and the number of the others. */
+export function some(items, limit, show = (item) => item) {
+  const first = items.slice(0, limit).map((item, index) => [index > 0 && ", ", show(item)]);
+  return [first, items.length > limit && ` and ${count(items.length - limit)} more`];
+}
+
+/** The command line for this installation. */
+export function commandLine(...words) {
+  const { command, flags } = watch("whoami");
+  return [command, ...words.map(quote), flags].join(" ").trim();
+}
+
+export const command = (line) =>
+  h(
+    ".command",
+    h("code", line),
+    h("button.quiet", { type: "button", title: "Copy the command", onclick: copy }, icon("copy")),
+  );
+
+async function copy({ currentTarget }) {
+  const code = currentTarget.previousSibling;
+  getSelection().selectAllChildren(code);
+  try {
+    await navigator.clipboard.writeText(code.textContent);
+    toast("Copied");
+  } catch {
+    toast("Press Ctrl+C to copy the command");
+  }
+}
+
+let toastTimer;
+
+export function toast(text) {
+  const element = document.getElementById("toast");
+  element.textContent = text;
+  clearTimeout(toastTimer);
+  toastTimer = setTimeout(() => element.replaceChildren(), 4000);
+}
+
+/** A finding of `holdfast doctor`. */
+export function finding(found) {
+  const tone = toneOf(found.severity);
+  return h(
+    "article.finding",
+    { class: tone },
+    icon(tone),
+    h(
+      "div",
+      h("h3", prose(found.summary)),
+      h(
+        "small",
+        `${capital(found.severity)} · ${found.check}`,
+        found.claims.length > 0 && [" · affects ", some(found.claims, 5, claimLink)],
+      ),
+      found.cause && h("p", prose(found.cause)),
+    ),
+    h(".remedy", h("p", prose(found.advice)), found.command && command(found.command)),
+  );
+}
