@@ -32,8 +32,13 @@ pub fn read(data: &Path) -> Option<Note> {
 pub fn write(data: &Path, head: &Head, file: &Path) -> anyhow::Result<()> {
     let note =
         Note { made: head.made.0 / 1_000_000_000, entry: head.position.index, file: file.to_path_buf() };
+    store(data, &note)
+}
+
+/// As [`write`], with a finished note.
+pub fn store(data: &Path, note: &Note) -> anyhow::Result<()> {
     let (path, new) = (data.join(NOTE), data.join(format!("{NOTE}.new")));
-    let text = serde_json::to_vec(&note).context("cannot encode the backup record")?;
+    let text = serde_json::to_vec(note).context("cannot encode the backup record")?;
     let noted = fs::write(&new, text).and_then(|()| fs::rename(&new, &path));
     noted.with_context(|| format!("cannot record the backup in {}", path.display()))
 }

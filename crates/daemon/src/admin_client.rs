@@ -4,15 +4,15 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use http_body_util::{BodyExt, Full};
-use hyper::body::Bytes;
-use hyper::{Method, Request, StatusCode};
+use hyper::body::{Bytes, Incoming};
+use hyper::header::CONTENT_TYPE;
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use status::Report;
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use tokio::net::UnixStream;
-use uuid::Uuid;
 
-use crate::routes::{ADMIN, FAIL_DISK, LEAVE, STATUS};
+use crate::routes::{ADMIN, STATUS};
 
 /// The error of a request that the server's release does not have.
 #[derive(Debug)]
@@ -65,19 +65,10 @@ pub async fn post(path: &Path, page: &str, body: String) -> anyhow::Result<Strin
     send(path, request(Method::POST, page, body)?).await
 }
 
-/// Asks the server behind the admin socket at `path` to retire a disk, by the route of release 0.1.
-pub async fn fail_disk(path: &Path, disk: Uuid) -> anyhow::Result<()> {
-    post(path, &format!("{FAIL_DISK}{disk}"), String::new()).await.map(drop)
-}
-
-/// Asks the replica behind the admin socket at `path` to remove `replicas` from the Raft group.
-pub async fn leave(path: &Path, replicas: &[String]) -> anyhow::Result<()> {
-    post(path, &format!("{LEAVE}{}", replicas.join(",")), String::new()).await.map(drop)
-}
-
-fn request(method: Method, page: &str, body: String) -> anyhow::Result<Request<Full<Bytes>>> {
+/// Builds a request.
+pub fn request(method: Method, page: &str, body: impl Into<Bytes>) -> anyhow::Result<Request<Full<Bytes>>> {
     let request = Request::builder().method(method).uri(page).header("host", "holdfast");
-    Ok(request.body(Full::new(Bytes::from(body)))?)
+    Ok(request.body(Full::new(body.into()))?)
 }
 
 /// Whether an `up` listens on the admin socket at `path`; the socket of one that was killed stays behind.
@@ -86,8 +77,13 @@ pub async fn is_served(path: &Path) -> bool {
 }
 
 async fn send(path: &Path, request: Request<Full<Bytes>>) -> anyhow::Result<String> {
+    text_of(exchange(path, request).await?).await
+}
+
+/// The body of a successful response.
+pub async fn text_of(response: Response<Incoming>) -> anyhow::Result<String> {
     let mut body = Vec::new();
-    receive(path, request, &mut |part| {
+    read_response(response, |part| {
         body.extend_from_slice(part);
         Ok(())
     })
@@ -95,44 +91,37 @@ async fn send(path: &Path, request: Request<Full<Bytes>>) -> anyhow::Result<Stri
     String::from_utf8(body).context("the response is not valid UTF-8")
 }
 
-/// Streams a large response from the admin socket at `path`, passing each chunk to `take`.
-pub async fn read(
-    path: &Path,
-    page: &str,
-    take: &mut dyn FnMut(&[u8]) -> std::io::Result<()>,
-) -> anyhow::Result<()> {
-    receive(path, request(Method::GET, page, String::new())?, take).await
-}
-
-async fn receive(
-    path: &Path,
-    request: Request<Full<Bytes>>,
-    take: &mut dyn FnMut(&[u8]) -> std::io::Result<()>,
-) -> anyhow::Result<()> {
+/// Sends a request to the admin socket at `path`, and returns the response whatever its status.
+pub async fn exchange(path: &Path, request: Request<Full<Bytes>>) -> anyhow::Result<Response<Incoming>> {
     let stream =
         UnixStream::connect(path).await.with_context(|| format!("cannot connect to {}", path.display()))?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let driver = tokio::spawn(connection);
-    let response = sender.send_request(request).await.context("cannot send the request to the server")?;
+    tokio::spawn(connection);
+    sender.send_request(request).await.context("cannot send the request to the server")
+}
+
+/// Passes each chunk of a successful response to `take`. Any other response is an error.
+pub async fn read_response(
+    response: Response<Incoming>,
+    mut take: impl FnMut(&[u8]) -> std::io::Result<()>,
+) -> anyhow::Result<()> {
     let status = response.status();
+    let is_json = response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == "application/json");
     let mut body = response.into_body();
     if status != StatusCode::OK {
-        let why = body.collect().await.context("cannot read the response")?.to_bytes();
-        let why = String::from_utf8_lossy(&why);
-        if matches!(status, StatusCode::CONFLICT | StatusCode::INTERNAL_SERVER_ERROR) {
-            bail!("{}", why.trim());
+        let why =
+            admin_api::explanation(&body.collect().await.context("cannot read the response")?.to_bytes());
+        match status {
+            StatusCode::CONFLICT | StatusCode::INTERNAL_SERVER_ERROR => bail!(why),
+            _ if is_json => bail!(why),
+            StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_FOUND => bail!(OldServer),
+            _ => bail!("the server returned {status}: {why}"),
         }
-        if status == StatusCode::METHOD_NOT_ALLOWED {
-            bail!(OldServer);
-        }
-        bail!("the server returned {status}: {}", why.trim());
     }
     while let Some(frame) = body.frame().await {
         if let Ok(part) = frame.context("the server's response was interrupted")?.into_data() {
             take(&part).context("cannot write the response")?;
         }
     }
-    drop(sender);
-    let _ = driver.await;
     Ok(())
 }

@@ -7,10 +7,11 @@ use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use admin_api::{Api, Call, Failure, Reply};
 use anyhow::Context;
 use fuse::OpFigures;
-use http_body_util::{BodyExt, Either, Full};
-use hyper::body::{Bytes, Incoming};
+use http_body_util::Either;
+use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use status::admin::{AdminAnswer, AdminCall};
@@ -21,21 +22,19 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
+use crate::api::{Local, Manager, manage};
 use crate::metrics;
 use crate::routes::{
     ADMIN, BACKUP, CHECKPOINT, EVICT, FAIL_DISK, HEALTHZ, LEAVE, LOCKS, METRICS, QUOTA, READYZ, SESSIONS,
-    STATUS,
+    STATUS, V1,
 };
 use crate::stream::Streamed;
 
 /// The most connections that are served at a time; further ones wait to be accepted.
 const CONNECTIONS_MAX: usize = 64;
 
-/// The largest administrative request, in bytes.
-const ADMIN_BODY_MAX: usize = 1 << 20;
-
 /// The error for requests that need the metadata service.
-const NO_METADATA: &str = "this process does not store metadata; use the --data directory of the cluster's `holdfast metadata serve`";
+pub(crate) const NO_METADATA: &str = "this process does not store metadata; use the --data directory of the cluster's `holdfast metadata serve`";
 
 /// What the pages show at one moment.
 pub struct Live {
@@ -49,6 +48,16 @@ pub struct Live {
 pub trait Pages: Send + Sync + 'static {
     /// What they show now; `None` while everything stops.
     fn gather(&self) -> Pin<Box<dyn Future<Output = Option<Live>> + Send + '_>>;
+
+    /// The further routes of a process that manages volumes.
+    fn manager(&self) -> Option<&dyn Manager> {
+        None
+    }
+
+    /// The usage of all volumes for `/metrics`; empty unless this process is the metadata leader.
+    fn usage(&self) -> Pin<Box<dyn Future<Output = Vec<metrics::VolumeUsage>> + Send + '_>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
 
     /// Handles a quota request; `None` while everything stops.
     fn handle_quota(
@@ -111,7 +120,7 @@ pub async fn serve_tcp(listener: TcpListener, pages: Arc<dyn Pages>) {
     let seats = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => serve(stream, pages.clone(), false, seats.clone()).await,
+            Ok((stream, _)) => serve(stream, pages.clone(), None, seats.clone()).await,
             Err(error) => refused(&error).await,
         }
     }
@@ -135,13 +144,17 @@ pub fn bind_admin(path: &Path) -> anyhow::Result<UnixListener> {
 
 /// Serves all pages on the admin socket until dropped.
 pub async fn serve_admin(listener: UnixListener, pages: Arc<dyn Pages>) {
-    let seats = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    loop {
-        match listener.accept().await {
-            Ok((stream, _)) => serve(stream, pages.clone(), true, seats.clone()).await,
-            Err(error) => refused(&error).await,
+    let (seats, address) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), listener.local_addr().ok());
+    let api = Api::new(Local::new(pages.clone(), address.as_ref().and_then(|address| address.as_pathname())));
+    let accepting = async {
+        loop {
+            match listener.accept().await {
+                Ok((stream, _)) => serve(stream, pages.clone(), Some(api.clone()), seats.clone()).await,
+                Err(error) => refused(&error).await,
+            }
         }
-    }
+    };
+    tokio::join!(accepting, api.keep_history());
 }
 
 /// Backs off after a failed accept, which usually means that file descriptors have run out.
@@ -150,7 +163,7 @@ async fn refused(error: &std::io::Error) {
     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
 }
 
-async fn serve<S>(stream: S, pages: Arc<dyn Pages>, admin: bool, seats: Arc<Semaphore>)
+async fn serve<S>(stream: S, pages: Arc<dyn Pages>, api: Option<Arc<Api<Local>>>, seats: Arc<Semaphore>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -158,8 +171,8 @@ where
     tokio::spawn(async move {
         let _seat = seat;
         let service = hyper::service::service_fn(move |request| {
-            let pages = pages.clone();
-            async move { Ok::<_, Infallible>(answer(request, pages.as_ref(), admin).await) }
+            let (pages, api) = (pages.clone(), api.clone());
+            async move { Ok::<_, Infallible>(respond(request, pages.as_ref(), api).await) }
         });
         let mut http = hyper::server::conn::http1::Builder::new();
         http.timer(hyper_util::rt::TokioTimer::new()).header_read_timeout(std::time::Duration::from_secs(10));
@@ -168,12 +181,23 @@ where
     });
 }
 
-type Answer = Response<Either<Full<Bytes>, Streamed>>;
+/// Answers a request from a connection. Only the admin socket has an `api`.
+async fn respond(request: Request<Incoming>, pages: &dyn Pages, api: Option<Arc<Api<Local>>>) -> Reply {
+    match (Call::read(request).await, api) {
+        (Ok(call), Some(api)) if call.path.starts_with(V1) => api.answer(Local::caller(), call).await,
+        (Ok(call), api) => answer(call, pages, api.is_some()).await,
+        (Err(failure), _) => failure.into_reply(),
+    }
+}
 
-async fn answer(request: Request<Incoming>, pages: &dyn Pages, admin: bool) -> Answer {
+/// Answers a call of a plain route. Without `admin`, only the public ones exist.
+pub async fn answer(call: Call, pages: &dyn Pages, admin: bool) -> Reply {
+    if admin && let Some(reply) = manage(pages, &call).await.transpose() {
+        return reply.unwrap_or_else(Failure::into_reply);
+    }
     let text = "text/plain; charset=utf-8";
     let stopping = (StatusCode::SERVICE_UNAVAILABLE, text, "stopping\n".to_string());
-    let (status, kind, body) = match (request.method(), request.uri().path()) {
+    let (status, kind, body) = match (&call.method, call.path.as_str()) {
         (&Method::GET, HEALTHZ) => (StatusCode::OK, text, "ok\n".to_string()),
         (&Method::GET, READYZ) => match pages.gather().await.map(|live| live.report) {
             None => stopping,
@@ -187,7 +211,7 @@ async fn answer(request: Request<Incoming>, pages: &dyn Pages, admin: bool) -> A
             None => stopping,
             Some(live) => {
                 let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-                (StatusCode::OK, kind, metrics::text(&live.report, live.operations))
+                (StatusCode::OK, kind, metrics::text(&live.report, live.operations, &pages.usage().await))
             }
         },
         (&Method::GET, STATUS) if admin => match pages.gather().await {
@@ -197,7 +221,7 @@ async fn answer(request: Request<Incoming>, pages: &dyn Pages, admin: bool) -> A
                 Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, text, format!("{error}\n")),
             },
         },
-        (&Method::POST, QUOTA) if admin => match read_quota_request(request.into_body()).await {
+        (&Method::POST, QUOTA) if admin => match call.document() {
             Err(error) => (StatusCode::BAD_REQUEST, text, format!("{error:#}\n")),
             Ok(request) => match pages.handle_quota(request).await {
                 None => stopping,
@@ -207,10 +231,9 @@ async fn answer(request: Request<Incoming>, pages: &dyn Pages, admin: bool) -> A
                 },
             },
         },
-        (&Method::POST, ADMIN) if admin => match read_body(request.into_body(), ADMIN_BODY_MAX).await {
-            Ok(call) => (StatusCode::OK, "application/json", crate::admin::answer(Some(pages), &call).await),
-            Err(error) => (StatusCode::BAD_REQUEST, text, format!("{error:#}\n")),
-        },
+        (&Method::POST, ADMIN) if admin => {
+            (StatusCode::OK, "application/json", crate::admin::answer(Some(pages), &call.body).await)
+        }
         (&Method::GET, LOCKS) if admin => match pages.locks().await {
             Ok(locks) => match serde_json::to_string(&locks) {
                 Ok(body) => (StatusCode::OK, "application/json", body),
@@ -263,30 +286,16 @@ async fn answer(request: Request<Incoming>, pages: &dyn Pages, admin: bool) -> A
         ),
         _ => (StatusCode::METHOD_NOT_ALLOWED, text, "method not allowed; use GET\n".to_string()),
     };
-    let mut response = Response::new(Either::Left(Full::new(Bytes::from(body))));
-    *response.status_mut() = status;
-    response.headers_mut().insert(hyper::header::CONTENT_TYPE, hyper::header::HeaderValue::from_static(kind));
-    response
-}
-
-async fn read_body(body: Incoming, limit: usize) -> anyhow::Result<Bytes> {
-    let body = http_body_util::Limited::new(body, limit).collect().await;
-    Ok(body.map_err(|error| anyhow::anyhow!("cannot read the request: {error}"))?.to_bytes())
-}
-
-/// A request of at most 4 KiB.
-async fn read_quota_request(body: Incoming) -> anyhow::Result<QuotaRequest> {
-    serde_json::from_slice(&read_body(body, 4096).await?).context("cannot parse the request")
+    admin_api::reply(status, kind, body)
 }
 
 /// Why a process without mounts sets no quota.
-pub const QUOTAS_ELSEWHERE: &str =
-    "quotas are managed where the volume is mounted; use the --data directory of that `holdfast up`";
+pub const QUOTAS_ELSEWHERE: &str = "this process does not manage quotas; use the --data directory of `holdfast up` or of the metadata leader";
 
 #[cfg(test)]
 mod tests {
     use super::{Live, Page, Pages, QuotaRequest, Report, Streamed, UpState, bind_admin, serve_admin};
-    use crate::admin_client::{self, fail_disk, is_served};
+    use crate::admin_client::{self, is_served};
     use crate::fixtures::{blank_report, job};
     use crate::stream::streamed;
     use status::admin::{AdminAnswer, AdminCall, AdminRequest, JobReport, JobState};
@@ -297,6 +306,18 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
     use uuid::Uuid;
+
+    async fn fail_disk(socket: &std::path::Path, disk: Uuid) -> anyhow::Result<String> {
+        admin_client::post(socket, &format!("{}{disk}", super::FAIL_DISK), String::new()).await
+    }
+
+    async fn read_backup(
+        socket: &std::path::Path,
+        take: impl FnMut(&[u8]) -> std::io::Result<()>,
+    ) -> anyhow::Result<()> {
+        let request = admin_client::request(hyper::Method::GET, super::BACKUP, "")?;
+        admin_client::read_response(admin_client::exchange(socket, request).await?, take).await
+    }
 
     /// Counts the backups.
     struct Fixed(AtomicU64);
@@ -313,7 +334,14 @@ mod tests {
             request: QuotaRequest,
         ) -> Pin<Box<dyn Future<Output = Option<anyhow::Result<Page>>> + Send + '_>> {
             assert_eq!(request.what, What::List);
-            let page = Page { refused: None, counting: false, inodes: 3, quotas: Vec::new() };
+            let page = Page {
+                refused: None,
+                counting: false,
+                inodes: 3,
+                counted: 0,
+                quotas: Vec::new(),
+                owners: Vec::new(),
+            };
             Box::pin(std::future::ready(Some(Ok(page))))
         }
 
@@ -407,10 +435,10 @@ mod tests {
             got.extend_from_slice(part);
             Ok(())
         };
-        admin_client::read(&path, "/backup", &mut take).await.expect("whole");
-        let why = admin_client::read(&path, "/backup", &mut take).await.expect_err("broken off");
+        read_backup(&path, &mut take).await.expect("whole");
+        let why = read_backup(&path, &mut take).await.expect_err("broken off");
         assert!(format!("{why:#}").contains("response was interrupted"), "{why:#}");
-        let why = admin_client::read(&path, "/backup", &mut take).await.expect_err("refused");
+        let why = read_backup(&path, &mut take).await.expect_err("refused");
         assert_eq!(format!("{why:#}"), "another one");
         let whole: Vec<u8> = (0..50u8).flat_map(|n| vec![n; 100_000]).collect();
         assert!(got.starts_with(&whole));

@@ -30,6 +30,10 @@ pub const DISCARD: u16 = 12;
 /// An agent asks whether its callers are members and have sessions.
 pub const ACCESS: u16 = 13;
 
+/// An operator forwards a call of the JSON API, or fetches the next part of its reply.
+pub const FORWARD: u16 = 20;
+/// A metadata replica reports its figures to the leader.
+pub const MEMBER: u16 = 21;
 /// To an agent: the calls of a fragment store.
 pub const PUT: u16 = 32;
 /// See [`PUT`].
@@ -83,6 +87,8 @@ pub fn name(kind: u16) -> &'static str {
         ADMIN => "admin",
         DISCARD => "discard",
         ACCESS => "access",
+        FORWARD => "forward",
+        MEMBER => "member",
         PUT => "put",
         REPLACE => "replace",
         FENCE => "fence",

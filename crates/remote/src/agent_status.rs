@@ -24,6 +24,8 @@ pub struct DiskCounters {
 /// The agent's side of the exchange.
 #[derive(Default)]
 pub struct AgentStatus {
+    /// The figures for the next heartbeat.
+    pub uplink: crate::Uplink,
     counters: OnceLock<Box<dyn Fn() -> Vec<DiskCounters> + Send + Sync>>,
     unused: Mutex<Option<Vec<String>>>,
 }

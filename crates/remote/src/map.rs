@@ -20,7 +20,7 @@ use crate::messages::{
     BadCopyCall, GroupHead, LostCall, Malformed, MapCall, MapDone, address, decode, disk_id,
 };
 use crate::remote_store::{RemoteStore, Said};
-use crate::{discard, kind};
+use crate::{Uplink, discard, kind};
 
 /// The queue of bad copies to report. One that does not fit is found again by the next read.
 const BAD_COPIES: usize = 256;
@@ -54,6 +54,7 @@ pub struct Map {
     limits: Limits,
     known: Mutex<Known>,
     activity: Mutex<Activity>,
+    uplink: Arc<Uplink>,
     groups: watch::Sender<Arc<Vec<Group>>>,
     bad_copies: mpsc::Sender<BadCopy>,
     /// Notified at each answer of the metadata service, at least once a second.
@@ -77,6 +78,7 @@ impl Map {
             limits,
             known: Mutex::default(),
             activity: Mutex::default(),
+            uplink: Arc::default(),
             groups: watch::Sender::new(Arc::default()),
             bad_copies,
             beats: watch::Sender::new(()),
@@ -107,13 +109,24 @@ impl Map {
         Ok(map)
     }
 
+    /// The figures and requests that travel with the long poll.
+    pub fn uplink(&self) -> Arc<Uplink> {
+        Arc::clone(&self.uplink)
+    }
+
     fn activity(&self) -> MutexGuard<'_, Activity> {
         self.activity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The request for a map other than this one.
     fn call(&self, life: u64, number: u64) -> MapCall {
-        MapCall { life, number, level: FEATURE_LEVEL, is_idle: self.activity().report_idle(Instant::now()) }
+        MapCall {
+            life,
+            number,
+            level: FEATURE_LEVEL,
+            is_idle: self.activity().report_idle(Instant::now()),
+            uplink: None,
+        }
     }
 
     /// Long poll for a newer map; returns after about a second if there is none.
@@ -122,9 +135,11 @@ impl Map {
             let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
             self.call(known.life, known.number)
         };
+        let call = MapCall { uplink: Some(self.uplink.take_call()), ..call };
         let call = Message { kind: kind::MAP, head: call.encode_to_vec(), bulk: IoVec::new() };
         let answer = self.metadata.call(call, Repeat::UntilAnswered).await?;
         self.take(&answer.head);
+        self.uplink.note(&answer.head);
         self.beats.send_replace(());
         Ok(())
     }

@@ -352,6 +352,9 @@ pub(crate) struct GrowDone {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct HereCall {
+    /// The agent's `MemberFigures` as JSON, or nothing.
+    #[prost(bytes = "vec", tag = "20")]
+    pub figures: Vec<u8>,
     /// The address of the agent.
     #[prost(string, tag = "1")]
     pub at: String,
@@ -407,6 +410,9 @@ pub(crate) struct MapCall {
     /// The client has not written recently.
     #[prost(bool, tag = "4")]
     pub is_idle: bool,
+    /// Its figures, and its part of the leader's requests. Only the long poll has them.
+    #[prost(message, optional, tag = "20")]
+    pub uplink: Option<crate::uplink::UplinkCall>,
 }
 
 #[derive(Clone, PartialEq, Message)]

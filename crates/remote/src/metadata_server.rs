@@ -17,6 +17,7 @@ use crate::messages::{
     disk_id,
 };
 use crate::nodes::Nodes;
+use crate::uplink::UplinkDone;
 use crate::{access, discard, kind};
 
 /// The long-poll timeout of a request for the next map. Each request counts as a heartbeat of its client.
@@ -35,6 +36,9 @@ pub trait Metadata: Send + Sync + 'static {
 
     /// Carries out an operator's `AdminCall` and returns the `AdminAnswer`, both JSON documents of the crate `status`.
     fn admin(&self, document: Vec<u8>) -> Later<Vec<u8>>;
+
+    /// Answers a message of `admin_api::forward`.
+    fn forward(&self, message: Vec<u8>) -> Later<Vec<u8>>;
 
     /// The status report: the document of `holdfast status --json`.
     fn report(&self) -> Later<Vec<u8>>;
@@ -65,6 +69,11 @@ impl MetadataServer {
         Arc::new(MetadataServer { metadata, nodes })
     }
 
+    /// Notes the figures of another replica.
+    pub(crate) fn note_replica(&self, peer: &Name, figures: &[u8]) {
+        self.nodes.members().note(peer, namespace::FEATURE_LEVEL, figures);
+    }
+
     fn begin(
         &self,
         peer: &Arc<Name>,
@@ -80,6 +89,7 @@ impl MetadataServer {
             kind::HERE => {
                 let (call, peer): (HereCall, _) = (decode(&head)?, Arc::clone(peer));
                 Box::pin(async move {
+                    nodes.members().note(&peer, call.level, &call.figures);
                     let known = call.position;
                     let unused = nodes.heartbeat(&peer, call).await?;
                     Ok(HereDone { unused, ..nodes.access_changes().since(known) }.encode_to_vec())
@@ -97,17 +107,28 @@ impl MetadataServer {
                 let call: MapCall = decode(&head)?;
                 nodes.note_level(peer, call.level);
                 nodes.note_idle(peer, call.is_idle);
-                let mut maps = nodes.maps();
+                nodes.members().note(
+                    peer,
+                    call.level,
+                    call.uplink.as_ref().map_or(&[], |uplink| &uplink.figures),
+                );
+                call.uplink.iter().for_each(|uplink| nodes.members().relay().note(&peer.node, uplink));
+                let (mut maps, peer) = (nodes.maps(), Arc::clone(peer));
                 Box::pin(async move {
                     let is_new = |map: &Arc<crate::messages::MapDone>| {
                         map.number > 0 && (map.life, map.number) != (call.life, call.number)
                     };
-                    let _ = tokio::time::timeout(POLL, maps.wait_for(is_new)).await; // after it, the same map is sent
+                    // Both waits are cancel safe. Without a new map, the same one is sent.
+                    let request = tokio::select! {
+                        biased;
+                        request = nodes.members().relay().next(&peer.node, call.uplink.as_ref()) => Some(request),
+                        _ = tokio::time::timeout(POLL, maps.wait_for(is_new)) => None,
+                    };
                     // After a start there is no map yet.
                     let map = maps.wait_for(|map| map.number > 0).await.map(|map| Arc::clone(&map));
                     let ends =
                         |_| Refused { code: RefusedCode::Busy, why: "the service is shutting down".into() };
-                    Ok(map.map_err(ends)?.encode_to_vec())
+                    Ok([map.map_err(ends)?.encode_to_vec(), UplinkDone { request }.encode_to_vec()].concat())
                 })
             }
             kind::LOST => {
@@ -135,6 +156,10 @@ impl MetadataServer {
             }
             kind::ADMIN => {
                 let answer = self.metadata.admin(head);
+                Box::pin(async move { Ok(answer.await) })
+            }
+            kind::FORWARD => {
+                let answer = self.metadata.forward(head);
                 Box::pin(async move { Ok(answer.await) })
             }
             kind::REPORT => {
@@ -186,7 +211,7 @@ fn may(role: Role, kind: u16) -> bool {
             )
         }
         Role::Agent => matches!(kind, kind::HERE | kind::ACCESS),
-        Role::Metadata => false,
+        Role::Metadata => kind == kind::ADMIN,
     }
 }
 

@@ -91,6 +91,14 @@ impl Serve for Connection {
         if peer.role == Role::Metadata {
             return match call.kind {
                 kind::REPLICA => self.redirect.replica(call),
+                kind::ADMIN => match self.redirect.server() {
+                    Some(server) => server.call(peer, call),
+                    None => self.redirect.call(peer, call),
+                },
+                kind::MEMBER => {
+                    self.redirect.server().iter().for_each(|server| server.note_replica(peer, &call.head));
+                    Box::pin(std::future::ready(Ok(Message { kind: kind::MEMBER, ..Message::default() })))
+                }
                 other => Box::pin(std::future::ready(Err(unknown(other)))),
             };
         }

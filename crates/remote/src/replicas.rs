@@ -2,16 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use device::IoVec;
 use identity::{Credentials, Role};
 use meta_raft::{PeerFuture, Peers, Unreachable};
 use rpc::{Limits, Link, Message, Repeat};
+use status::members::MemberFigures;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::kind;
 use crate::places::places;
+use crate::uplink::stamped;
 
 /// Connections to other replicas, made on first use.
 pub struct Replicas {
@@ -25,6 +28,19 @@ impl Replicas {
     /// With the certificate of this process. In a tokio runtime, which runs the calls.
     pub fn new(who: Arc<Credentials>, limits: Limits) -> Replicas {
         Replicas { who, limits, runtime: Handle::current(), links: Mutex::default() }
+    }
+
+    /// Sends this replica's figures to the leader at `address`, which must support feature level 1.
+    pub async fn report(&self, address: &str, figures: MemberFigures) {
+        let call = Message { kind: kind::MEMBER, head: stamped(figures), bulk: IoVec::new() };
+        // The next report replaces one that is lost.
+        let _ = self.link(address).call(call, Repeat::Within(Duration::from_secs(1))).await;
+    }
+
+    /// Passes an encoded `AdminCall` to the leader at `address`, once, and returns its encoded answer.
+    pub async fn admin(&self, address: &str, document: Vec<u8>) -> Result<Vec<u8>, rpc::CallError> {
+        let call = Message { kind: kind::ADMIN, head: document, bulk: IoVec::new() };
+        Ok(self.link(address).call(call, Repeat::Once).await?.head)
     }
 
     fn link(&self, address: &str) -> Arc<Link> {

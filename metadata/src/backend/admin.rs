@@ -55,7 +55,7 @@ impl Admin {
         }
     }
 
-    async fn volume(&self, by: &str, request: VolumeRequest) -> AdminAnswer {
+    pub(super) async fn volume(&self, by: &str, request: VolumeRequest) -> AdminAnswer {
         let failure_domains = match self.driver.nodes().await {
             Ok(count) => count,
             Err(error) => return AdminAnswer::later(format!("cannot list the disks: {error}")),
@@ -67,28 +67,30 @@ impl Admin {
             .await
     }
 
+    pub(super) fn policy_of(&self, volume: &namespace::VolumeInfo) -> status::admin::Policy {
+        let options = &volume.options;
+        let redundancy =
+            options.redundancy.unwrap_or(types::Redundancy::copies(self.driver.default_copies()));
+        let wrapped = self.service.wrapped_key(volume.id).unwrap_or_default();
+        status::admin::Policy {
+            redundancy: redundancy.to_string(),
+            compression: options.compression.to_string(),
+            encryption: options.encryption.to_string(),
+            dedupe: options.dedupe,
+            tier: options.tier.to_string(),
+            cold_redundancy: options.cold_redundancy.map(|redundancy| redundancy.to_string()),
+            key_version: codec::version_of(&wrapped),
+            data_size: self.meter.of(volume.id),
+        }
+    }
+
     fn policy(&self, name: &str) -> AdminAnswer {
         let volumes = match self.service.volumes() {
             Ok(volumes) => volumes,
             Err(error) => return AdminAnswer::later(format!("cannot list the volumes: {error}")),
         };
         match volumes.iter().find(|volume| volume.holds_data() && volume.name == name.as_bytes()) {
-            Some(volume) => {
-                let options = &volume.options;
-                let redundancy =
-                    options.redundancy.unwrap_or(types::Redundancy::copies(self.driver.default_copies()));
-                let wrapped = self.service.wrapped_key(volume.id).unwrap_or_default();
-                AdminAnswer::Policy(status::admin::Policy {
-                    redundancy: redundancy.to_string(),
-                    compression: options.compression.to_string(),
-                    encryption: options.encryption.to_string(),
-                    dedupe: options.dedupe,
-                    tier: options.tier.to_string(),
-                    cold_redundancy: options.cold_redundancy.map(|redundancy| redundancy.to_string()),
-                    key_version: codec::version_of(&wrapped),
-                    data_size: self.meter.of(volume.id),
-                })
-            }
+            Some(volume) => AdminAnswer::Policy(self.policy_of(volume)),
             None => AdminAnswer::refused(format!("volume {name} does not exist")),
         }
     }

@@ -106,7 +106,7 @@ impl Directory {
 
     /// The scheduled backups of this cluster, newest first. Those from after `now` are left out, so that a clock that was
     /// ahead does not suspend the schedule.
-    fn backups(&self, now: Nanos) -> anyhow::Result<Vec<(Head, PathBuf)>> {
+    pub(super) fn backups(&self, now: Nanos) -> anyhow::Result<Vec<(Head, PathBuf)>> {
         let with_head = |path: PathBuf| Some((*Reader::open(File::open(&path).ok()?).ok()?.head(), path));
         let mut all: Vec<_> = self.files(PREFIX, SUFFIX)?.into_iter().filter_map(with_head).collect();
         all.retain(|(head, _)| head.cluster == self.cluster && head.made <= now);

@@ -5,6 +5,8 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
+use admin_api::Failure;
+use admin_api::forward::Forwarded;
 use anyhow::Context;
 use daemon::data_dir::reachable;
 use daemon::http::Pages;
@@ -99,6 +101,8 @@ impl Handler for VolumeHandler {
 pub struct Asked {
     /// Answers clients.
     pub served: Served,
+    /// The replies to operators' calls that are still being fetched.
+    pub forwarded: Arc<Forwarded>,
     /// Answers operators.
     pub volume_handler: Arc<VolumeHandler>,
     /// Tells operators how the cluster does, once it is there.
@@ -140,6 +144,18 @@ impl Metadata for Asked {
     fn admin(&self, document: Vec<u8>) -> Later<Vec<u8>> {
         let pages = self.pages.get().and_then(Weak::upgrade);
         Box::pin(async move { daemon::admin::answer(pages.as_deref(), &document).await.into_bytes() })
+    }
+
+    fn forward(&self, message: Vec<u8>) -> Later<Vec<u8>> {
+        let (pages, forwarded) = (self.pages.get().and_then(Weak::upgrade), Arc::clone(&self.forwarded));
+        let serve = |call| async move {
+            match pages {
+                Some(pages) => daemon::http::answer(call, pages.as_ref(), true).await,
+                None => Failure::unavailable("the metadata leader is starting or stopping; try again")
+                    .into_reply(),
+            }
+        };
+        Box::pin(async move { forwarded.answer(&message, serve).await })
     }
 
     fn report(&self) -> Later<Vec<u8>> {

@@ -39,3 +39,21 @@ pub const EVICT: &str = "/sessions/evict/";
 
 /// Takes replicas out of the metadata's group; their numbers or addresses follow, with commas between.
 pub const LEAVE: &str = "/metadata/leave/";
+
+/// The overview, as the metadata leader or a standalone `holdfast up` knows it.
+pub const OVERVIEW: &str = "/overview";
+
+/// The overview without claims, which is cheap enough to sample.
+pub const SUMMARY: &str = "/summary";
+
+/// Takes a `Lookup` and returns an inode number.
+pub const LOOKUP: &str = "/lookup";
+
+/// Lists the scheduled backups. A POST of a `BackupFile` records a backup that the caller has stored.
+pub const BACKUPS: &str = "/backups";
+
+/// A scheduled backup; its name follows.
+pub const BACKUP_FILE: &str = "/backups/";
+
+/// The prefix of the versioned API.
+pub const V1: &str = "/api/v1/";

@@ -1,0 +1,118 @@
+//! What `up` does for administrators: the figures of its mounts, the overview of one machine, and the leader's requests.
+
+use std::sync::Arc;
+
+use anyhow::Context;
+use client::{TrafficMeter, quotas};
+use daemon::api::{Managed, Manager};
+use daemon::figures;
+use daemon::http::Pages;
+use metadata::backend::{Survey, report as about};
+use status::Report;
+use status::api::Lookup;
+use status::members::{Member, MemberFigures, MemberRole};
+use status::overview::{Overview, Platform};
+use status::quota::{Page, QuotaRequest};
+use volumes::unmounted;
+
+use crate::up::pages::{ELSEWHERE, LivePages};
+use crate::up::parts::Parts;
+
+const STOPPING: &str = "the server is stopping";
+
+/// Handles a quota request. On one machine, the volume need not be mounted.
+pub async fn quota(parts: &Parts, request: &QuotaRequest) -> anyhow::Result<Page> {
+    if parts.backend.is_none() || parts.mounts.all().iter().any(|one| one.name == request.volume) {
+        return quotas::handle(&parts.mounts, request).await;
+    }
+    let (volume, identity) =
+        (unmounted::id_of(parts.service.as_ref(), &request.volume).await?, parts.dir.identity());
+    unmounted::quota(Arc::clone(&parts.service), volume, &request.what, (identity.node, identity.starts))
+        .await
+}
+
+impl LivePages {
+    /// Measures the mounts. In a cluster, also reports them to the leader and handles its requests. Runs until it is aborted.
+    pub async fn keep_reporting(self: Arc<Self>) {
+        let uplink = self.parts().await.and_then(|parts| parts.uplink.clone());
+        let measuring = async {
+            let mut meter = TrafficMeter::default();
+            while let Some(parts) = self.parts().await {
+                let own = MemberFigures {
+                    mounts: meter.measure(&parts.mounts),
+                    ..figures::of_process(parts.credentials.as_deref())
+                };
+                drop(parts);
+                match &uplink {
+                    Some(uplink) => uplink.report(own),
+                    None => drop(self.figures.send_replace(own)),
+                }
+                tokio::time::sleep(figures::INTERVAL).await;
+            }
+        };
+        match &uplink {
+            Some(uplink) => _ = tokio::join!(measuring, uplink.serve(|request| self.relayed(request))),
+            None => measuring.await,
+        }
+    }
+
+    /// Changes a quota for the leader. The reply is the errno of a refusal, or an error.
+    async fn relayed(&self, request: Vec<u8>) -> Vec<u8> {
+        let changing = async {
+            let request: QuotaRequest =
+                serde_json::from_slice(&request).context("this release does not know the request")?;
+            tracing::info!(?request, "changing a quota for the metadata leader");
+            anyhow::Ok(self.handle_quota(request).await.context(STOPPING)??.refused)
+        };
+        serde_json::to_vec(&changing.await.map_err(|error| format!("{error:#}")))
+            .expect("a reply serializes to JSON")
+    }
+
+    async fn survey(&self, with_mounts: bool) -> anyhow::Result<Survey> {
+        let whole = if with_mounts && self.is_standalone { self.gather().await } else { None };
+        let parts = self.parts().await.context(STOPPING)?;
+        let (backend, admin) = parts.backend.as_ref().zip(parts.admin()).context(ELSEWHERE)?;
+        let report = match whole {
+            Some(live) => live.report,
+            None => {
+                let process =
+                    Report::of_process(parts.dir.identity().cluster, parts.dir.identity().starts, self.since);
+                about::placed(
+                    &parts.dir,
+                    backend,
+                    &parts.agent.disk_reports(),
+                    |_| about::Elsewhere::default(),
+                    process,
+                )
+                .await
+            }
+        };
+        let own = Member {
+            node: Survey::THIS_MACHINE.to_owned(),
+            role: MemberRole::Standalone,
+            age_seconds: 0,
+            silent: false,
+            clock_offset_ms: Some(0),
+            level: namespace::FEATURE_LEVEL,
+            figures: Some(self.figures.borrow().clone()),
+        };
+        Ok(Survey::new(backend, admin, report, vec![own]))
+    }
+}
+
+impl Manager for LivePages {
+    fn platform(&self) -> Platform {
+        if self.is_standalone { Platform::Standalone } else { Platform::Cluster }
+    }
+
+    fn overview(&self, with_claims: bool) -> Managed<'_, Overview> {
+        Box::pin(async move { self.survey(with_claims).await?.overview(self.platform(), with_claims).await })
+    }
+
+    fn lookup(&self, lookup: Lookup) -> Managed<'_, u64> {
+        Box::pin(async move {
+            let service = Arc::clone(&self.parts().await.context(STOPPING)?.service);
+            unmounted::lookup(service.as_ref(), &lookup).await
+        })
+    }
+}

@@ -1,0 +1,29 @@
+//! The JSON API for administrators. docs/reference/api.md describes its routes.
+//!
+//! [`Api`] builds every answer from the plain [`routes`] of one server. Its [`Backend`] reaches that server: in the same
+//! process behind an admin socket, or from the operator by [`forward`]ing each call to the metadata leader.
+//!
+//! | module | has |
+//! |---|---|
+//! | `api` | authorization, the audit trail, and the server's plain routes |
+//! | `v1`, `paging` | the routes under `/api/v1`; their parameters and pages |
+//! | `rights` | what each request needs, and what a viewer does not see |
+//! | `history` | the last hour, for graphs |
+//! | `routes`, `message`, `stream` | URL paths; calls, replies and failures; streamed bodies |
+//! | `forward` | calls and replies of any size as RPC messages |
+
+mod api;
+pub mod forward;
+mod history;
+mod message;
+mod paging;
+mod rights;
+pub mod routes;
+pub mod stream;
+#[cfg(test)]
+mod tests;
+mod v1;
+
+pub use api::{Api, Backend, Caller, Installation};
+pub use message::{Call, Failure, Reply, explanation, json, now, parse, read_body, reply, url_part};
+pub use status::text::shell_word;

@@ -1,0 +1,170 @@
+//! Calls, replies and failures, and the quoting of names in them.
+
+use std::time::{Duration, SystemTime};
+
+use http_body_util::{BodyExt, Either, Full};
+use hyper::body::{Bytes, Incoming};
+use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS};
+use hyper::{Method, Request, Response, StatusCode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use status::api::Problem;
+
+use crate::stream::Streamed;
+
+/// The largest body of a request, in bytes, and how long it may take to arrive.
+const BODY_MAX: usize = 1 << 20;
+const BODY_WITHIN: Duration = Duration::from_secs(30);
+
+/// A response.
+pub type Reply = Response<Either<Full<Bytes>, Streamed>>;
+
+/// A request whose body has been read.
+#[derive(Clone, Debug)]
+pub struct Call {
+    /// Its method.
+    pub method: Method,
+    /// Its path.
+    pub path: String,
+    /// Its query string; may be empty.
+    pub query: String,
+    /// Its body.
+    pub body: Bytes,
+}
+
+impl Call {
+    /// A GET request.
+    pub fn get(path: &str) -> Call {
+        Call { method: Method::GET, path: path.to_owned(), query: String::new(), body: Bytes::new() }
+    }
+
+    /// A POST request with a JSON body.
+    pub fn post(path: &str, body: &impl Serialize) -> Call {
+        let body = serde_json::to_vec(body).expect("a request serializes to JSON").into();
+        Call { method: Method::POST, body, ..Call::get(path) }
+    }
+
+    /// Reads a request from a connection.
+    pub async fn read(request: Request<Incoming>) -> Result<Call, Failure> {
+        let (head, mut incoming) = request.into_parts();
+        let reading = async {
+            let mut body = Vec::new();
+            while let Some(frame) = incoming.frame().await {
+                let frame =
+                    frame.map_err(|error| Failure::malformed(format!("cannot read the request: {error}")))?;
+                body.extend_from_slice(&frame.into_data().unwrap_or_default());
+                if body.len() > BODY_MAX {
+                    return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, "the request exceeds 1 MiB"));
+                }
+            }
+            Ok(body)
+        };
+        let body = tokio::time::timeout(BODY_WITHIN, reading).await;
+        let body = body.map_err(|_| Failure::malformed("timed out reading the request"))??.into();
+        let (path, query) = (head.uri.path().to_owned(), head.uri.query().unwrap_or_default().to_owned());
+        Ok(Call { method: head.method, path, query, body })
+    }
+
+    /// Parses the body.
+    pub fn document<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+        serde_json::from_slice(&self.body).map_err(|error| {
+            Failure::malformed(format!(
+                "cannot parse the request: {error}; check that the server runs the same release"
+            ))
+        })
+    }
+}
+
+/// Why a request has no answer.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{why}")]
+pub struct Failure {
+    /// The status of the response.
+    pub status: StatusCode,
+    /// What failed, why, and what to do.
+    pub why: String,
+}
+
+impl Failure {
+    /// A failure with any status.
+    pub fn new(status: StatusCode, why: impl ToString) -> Failure {
+        Failure { status, why: why.to_string() }
+    }
+
+    /// The request cannot be understood.
+    pub fn malformed(why: impl ToString) -> Failure {
+        Failure::new(StatusCode::BAD_REQUEST, why)
+    }
+
+    /// The request has changed nothing, and repeating it does not help.
+    pub fn refused(why: impl ToString) -> Failure {
+        Failure::new(StatusCode::CONFLICT, why)
+    }
+
+    /// The request may succeed later, and may have taken effect.
+    pub fn unavailable(why: impl ToString) -> Failure {
+        Failure::new(StatusCode::SERVICE_UNAVAILABLE, why)
+    }
+
+    /// The response that reports it.
+    pub fn into_reply(self) -> Reply {
+        let mut reply = json(&Problem { error: self.why });
+        *reply.status_mut() = self.status;
+        if self.status == StatusCode::UNAUTHORIZED {
+            reply.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        reply
+    }
+}
+
+/// A response with this content type.
+pub fn reply(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Reply {
+    let mut reply = Response::new(Either::Left(Full::new(body.into())));
+    *reply.status_mut() = status;
+    for (name, value) in
+        [(CONTENT_TYPE, kind), (CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")]
+    {
+        reply.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    reply
+}
+
+/// A successful response with a JSON document.
+pub fn json(document: &impl Serialize) -> Reply {
+    match serde_json::to_vec(document) {
+        Ok(body) => reply(StatusCode::OK, "application/json", body),
+        // A path that is not UTF-8 causes this.
+        Err(error) => Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error).into_reply(),
+    }
+}
+
+/// The sentence in the body of an error, which is a [`Problem`] or plain text.
+pub fn explanation(body: &[u8]) -> String {
+    match serde_json::from_slice(body) {
+        Ok(Problem { error }) => error,
+        Err(_) => String::from_utf8_lossy(body).trim().to_owned(),
+    }
+}
+
+/// The body of a successful response.
+pub async fn read_body(reply: Reply) -> Result<Bytes, Failure> {
+    let status = reply.status();
+    let body = reply.into_body().collect().await.map_err(Failure::unavailable)?.to_bytes();
+    if status.is_success() { Ok(body) } else { Err(Failure::new(status, explanation(&body))) }
+}
+
+/// The document in a successful response.
+pub async fn parse<T: DeserializeOwned>(reply: Reply) -> Result<T, Failure> {
+    serde_json::from_slice(&read_body(reply).await?)
+        .map_err(|error| Failure::unavailable(format!("cannot parse the server's answer: {error}")))
+}
+
+/// Seconds since 1970.
+pub fn now() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+/// Encodes text for the path or the query of a versioned route.
+pub fn url_part(text: &str) -> String {
+    percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
+}

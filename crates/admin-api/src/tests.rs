@@ -1,0 +1,189 @@
+//! The API over a server that answers from a table.
+
+use std::sync::{Arc, Mutex};
+
+use hyper::StatusCode;
+use serde_json::{Value, json};
+use status::api::Access;
+use status::finding::Finding;
+use status::overview::{Claim, Overview, Platform};
+
+use crate::forward::{self, Forwarded};
+use crate::history::History;
+use crate::{Api, Backend, Call, Caller, Failure, Installation, Reply, parse, read_body, reply, routes};
+
+#[derive(Default)]
+struct Table {
+    /// Without volumes, the server cannot be reached.
+    volumes: Mutex<Vec<&'static str>>,
+    calls: Mutex<Vec<Call>>,
+    announced: Mutex<Vec<String>>,
+}
+
+impl Backend for Table {
+    fn installation(&self) -> Installation {
+        Installation { platform: Platform::Cluster, command: "holdfast".into(), flags: String::new() }
+    }
+
+    async fn send(&self, call: Call) -> Result<Reply, Failure> {
+        self.calls.lock().unwrap().push(call.clone());
+        let claims: Vec<Claim> =
+            self.volumes.lock().unwrap().iter().map(|name| Claim::unknown(name.to_string())).collect();
+        Ok(crate::json(&match call.path.as_str() {
+            routes::OVERVIEW if claims.is_empty() => return Err(Failure::unavailable("no leader")),
+            routes::OVERVIEW => json!(Overview { claims, ..Overview::empty(0, Platform::Cluster) }),
+            routes::SESSIONS => json!([{"id": "a/1", "volume": "a", "node": "n", "shared": true,
+                "contended": [{"ino": 2, "path": "/secret", "recalls": 3}]}]),
+            routes::LOCKS => {
+                json!([{"volume": "a", "file": "/secret", "ino": 2, "kind": "flock", "exclusive": true,
+                "waits": false, "start": 0, "node": "1", "pid": 1}])
+            }
+            _ => {
+                json!({"type": "jobs", "jobs": [{"id": 1, "kind": "redundancy", "target": "a", "state": "done",
+                "done_bytes": 0, "total_bytes": 0, "history": [{"at": 0, "by": "b", "action": "started: /a secret"}]}]})
+            }
+        }))
+    }
+
+    async fn findings(&self, _: &Overview) -> Vec<Finding> {
+        Vec::new()
+    }
+
+    async fn volume_of(&self, _: &str, claim: &str) -> Result<String, Failure> {
+        Ok(format!("pvc-{claim}"))
+    }
+
+    async fn announce(&self, _: &Caller, what: &str, _: bool) {
+        self.announced.lock().unwrap().push(what.to_owned());
+    }
+}
+
+async fn ask(api: &Arc<Api<Table>>, access: Access, call: Call) -> Result<Value, Failure> {
+    let caller = Caller { name: "account".into(), user: Some("ada".into()), credential: None, access };
+    parse(Arc::clone(api).answer(caller, call).await).await
+}
+
+fn get(route: &str, query: &str) -> Call {
+    Call { query: query.to_owned(), ..Call::get(&format!("{}{route}", routes::V1)) }
+}
+
+#[tokio::test]
+async fn a_viewer_reaches_the_server_with_no_change_and_no_question_about_files() {
+    let api = Api::new(Table::default());
+    let requests = [
+        json!({"type": "rebalance"}),
+        json!({"type": "check"}),
+        json!({"type": "scrub", "action": "pause"}),
+        json!({"type": "update-nodes", "nodes": [{"name": "a", "intent": "remove"}]}),
+        json!({"type": "snapshot", "action": "diff", "volume": "a", "from": "b", "cursor": []}),
+    ];
+    let mut calls = vec![
+        Call::get("/backup"),
+        Call::get("/backups/name"),
+        Call::post("/backups", &()),
+        Call::post("/lookup", &()),
+        Call::post("/quota", &json!({"volume": "a", "order": "list"})),
+        Call::post("/quota", &json!({"volume": "a", "order": "remove", "dir": 1})),
+        Call::post("/sessions/evict/a/1", &()),
+        Call::post("/metadata/leave/1", &()),
+        Call::post("/api/v1/sessions/evict", &json!({"id": "a/1"})),
+    ];
+    for request in requests {
+        calls.extend([
+            Call::post("/api/v1/admin", &request),
+            Call::post("/admin", &json!({"by": "", "request": request})),
+        ]);
+    }
+    for call in calls {
+        let refusal = ask(&api, Access::Viewer, call.clone()).await.unwrap_err();
+        assert_eq!(refusal.status, StatusCode::FORBIDDEN, "{call:?}");
+        assert!(api.backend().calls.lock().unwrap().is_empty(), "{call:?}");
+        ask(&api, Access::Admin, call).await.unwrap();
+        api.backend().calls.lock().unwrap().pop().unwrap();
+    }
+    let unlisted = ask(&api, Access::Admin, Call::post("/disks/fail/1", &())).await;
+    assert_eq!(unlisted.unwrap_err().status, StatusCode::NOT_FOUND);
+}
+
+#[tokio::test]
+async fn only_an_admin_sees_file_names() {
+    let api = Api::new(Table::default());
+    for call in
+        [Call::get("/locks"), Call::get("/sessions"), get("locks", ""), get("sessions", ""), get("jobs", "")]
+    {
+        for access in [Access::Viewer, Access::Admin] {
+            let text = ask(&api, access, call.clone()).await.unwrap().to_string();
+            assert_eq!(text.contains("secret"), access == Access::Admin, "{text}");
+        }
+    }
+    assert!(api.backend().announced.lock().unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn a_change_names_a_claim_and_is_recorded_under_the_authenticated_name() {
+    let api = Api::new(Table::default());
+    let request = json!({"type": "set-path-policy", "volume": "shop/db", "rule": {"path": "/secret"}});
+    ask(&api, Access::Admin, Call::post("/admin", &json!({"by": "other", "request": request})))
+        .await
+        .unwrap();
+    let sent: Value = api.backend().calls.lock().unwrap()[0].document().unwrap();
+    assert_eq!((&sent["by"], &sent["request"]["volume"]), (&json!("account (ada)"), &json!("pvc-db")));
+    let announced = api.backend().announced.lock().unwrap().concat();
+    assert!(announced.contains("shop/db") && !announced.contains("secret"), "{announced}");
+}
+
+#[tokio::test]
+async fn pages_miss_nothing_when_entries_go() {
+    let api = Api::new(Table { volumes: Mutex::new(vec!["c", "a", "b", "a-1"]), ..Table::default() });
+    let first = ask(&api, Access::Viewer, get("claims", "limit=2")).await.unwrap();
+    assert_eq!((&first["items"][1]["volume"], &first["total"]), (&json!("a-1"), &json!(4)));
+    *api.backend().volumes.lock().unwrap() = vec!["b", "c"];
+    let query = format!("limit=2&fresh=true&after={}", first["next"].as_str().unwrap());
+    let second = ask(&api, Access::Viewer, get("claims", &query)).await.unwrap();
+    assert_eq!((&second["items"][0]["volume"], &second["next"]), (&json!("b"), &Value::Null));
+    for query in ["limit=0", "limit=5001", "after=x", "limt=1"] {
+        assert_eq!(
+            ask(&api, Access::Viewer, get("claims", query)).await.unwrap_err().status,
+            StatusCode::BAD_REQUEST
+        );
+    }
+}
+
+#[tokio::test]
+async fn without_a_leader_nothing_looks_healthy_or_empty() {
+    let api = Api::new(Table::default());
+    let overview = ask(&api, Access::Viewer, get("overview", "")).await.unwrap();
+    assert_eq!((&overview["health"], &overview["errors"]), (&json!("unknown"), &json!(["no leader"])));
+    for route in ["claims", "claims/a", "nodes"] {
+        assert_eq!(ask(&api, Access::Viewer, get(route, "")).await, Err(Failure::unavailable("no leader")));
+    }
+}
+
+#[test]
+fn the_history_keeps_an_hour_in_order() {
+    let mut history = History::default();
+    (0..500).for_each(|step| history.add(&Overview::empty(step * 10, Platform::Cluster)));
+    assert_eq!(history.samples(None).len(), 360);
+    history.add(&Overview::empty(2_000, Platform::Cluster));
+    assert!(history.samples(Some("a")).is_sorted_by_key(|sample| sample.at));
+}
+
+#[tokio::test]
+async fn a_forwarded_reply_arrives_whole_or_breaks_off() {
+    let body: Vec<u8> = (0..3_000_000u32).map(|at| (at % 251) as u8).collect();
+    for is_repeated in [false, true] {
+        let (leader, sent) = (Arc::new(Forwarded::default()), body.clone());
+        let exchange = move |message: Vec<u8>| {
+            let (leader, sent) = (Arc::clone(&leader), sent.clone());
+            async move {
+                let serve = |_| std::future::ready(reply(StatusCode::OK, "text/plain", sent.clone()));
+                if is_repeated {
+                    leader.answer(&message, serve).await;
+                }
+                Ok(leader.answer(&message, serve).await)
+            }
+        };
+        let got = read_body(forward::send(Call::get("/backup"), exchange).await.unwrap()).await;
+        assert_eq!(got.ok().map(|got| got == body), (!is_repeated).then_some(true));
+    }
+}

@@ -1,0 +1,120 @@
+//! The routes under `/api/v1`.
+
+use hyper::{Method, StatusCode};
+use status::admin::{AdminAnswer, AdminRequest};
+use status::api::{Eviction, WhoAmI};
+use status::finding::Severity;
+use status::overview::Overview;
+use status::snapshot::SnapshotRequest;
+use status::{LockReport, SessionReport};
+
+use crate::api::{Api, Backend, Caller, Installation, no_route};
+use crate::message::{Call, Failure, Reply, json};
+use crate::paging::{Parameters, decoded};
+use crate::routes::{EVICT, LOCKS, SESSIONS};
+
+impl<B: Backend> Api<B> {
+    pub(crate) async fn v1(&self, caller: &Caller, route: &str, call: &Call) -> Result<Reply, Failure> {
+        match (&call.method, route) {
+            (&Method::POST, "admin") => Ok(json(&self.admin(caller, call.document()?).await?)),
+            (&Method::POST, "sessions/evict") => {
+                let Eviction { id } = call.document()?;
+                self.plain(caller, Call::post(&format!("{EVICT}{id}"), &())).await?;
+                Ok(json(&AdminAnswer::Done))
+            }
+            (&Method::GET, _) => match route.strip_prefix("claims/") {
+                Some(name) => self.claim(&decoded(name)).await,
+                None => self.read(caller, route, call).await,
+            },
+            _ => Err(no_route(call)),
+        }
+    }
+
+    async fn claim(&self, name: &str) -> Result<Reply, Failure> {
+        let volume = self.volume(name).await?;
+        let overview = self.overview(true).await;
+        overview.claim(&volume).map(json).ok_or_else(|| match overview.errors.first() {
+            Some(why) => Failure::unavailable(why),
+            None => Failure::new(
+                StatusCode::NOT_FOUND,
+                format!("volume {name} does not exist; `holdfast volume list` shows the volumes"),
+            ),
+        })
+    }
+
+    async fn read(&self, caller: &Caller, route: &str, call: &Call) -> Result<Reply, Failure> {
+        let asked = Parameters::parse(&call.query)?;
+        let volume = match &asked.volume {
+            Some(name) => Some(self.volume(name).await?),
+            None => None,
+        };
+        let is_asked = |name: &String| volume.as_ref().is_none_or(|volume| volume == name);
+        let unexpected = || Failure::unavailable("unexpected answer from the metadata leader");
+        Ok(match route {
+            "whoami" => {
+                let Installation { platform, command, flags } = self.backend().installation();
+                let version = env!("CARGO_PKG_VERSION").to_owned();
+                json(&WhoAmI {
+                    name: caller.name.clone(),
+                    access: caller.access,
+                    platform,
+                    version,
+                    command,
+                    flags,
+                })
+            }
+            "overview" if asked.claims => json(&*self.overview(asked.fresh).await),
+            "overview" => {
+                json(&Overview { claims: Vec::new(), ..Overview::clone(&*self.overview(asked.fresh).await) })
+            }
+            "findings" => {
+                let overview = self.overview(asked.fresh).await;
+                let findings = self.backend().findings(&overview).await;
+                // Equal keys keep the order of the checks, in which causes come before their effects.
+                asked.page(&findings, |one| u8::from(one.severity != Severity::Failure).to_string())
+            }
+            "claims" => {
+                let overview = self.overview(asked.fresh).await;
+                asked.page(known(&overview, &overview.claims)?, |claim| claim.title())
+            }
+            "nodes" => {
+                let overview = self.overview(asked.fresh).await;
+                asked.page(known(&overview, &overview.nodes)?, |node| node.name.clone())
+            }
+            "jobs" => {
+                let AdminAnswer::Jobs { mut jobs, .. } = self.admin(caller, AdminRequest::Jobs).await? else {
+                    return Err(unexpected());
+                };
+                jobs.retain(|job| is_asked(&job.target));
+                asked.page(&jobs, |job| format!("{:020}", u64::MAX - job.id))
+            }
+            "snapshots" => {
+                let request = AdminRequest::Snapshot(SnapshotRequest::List { volume: volume.clone() });
+                let AdminAnswer::Snapshots { snapshots } = self.admin(caller, request).await? else {
+                    return Err(unexpected());
+                };
+                asked.page(&snapshots, |one| format!("{} {:020}", one.volume, one.number))
+            }
+            "sessions" => {
+                let mut sessions: Vec<SessionReport> = self.fetch(SESSIONS).await?;
+                sessions.retain(|session| is_asked(&session.volume));
+                asked.page(&sessions, |session| session.id.clone())
+            }
+            "locks" => {
+                let mut locks: Vec<LockReport> = self.fetch(LOCKS).await?;
+                locks.retain(|lock| is_asked(&lock.volume));
+                asked.page(&locks, |lock| format!("{} {:020}", lock.volume, lock.ino))
+            }
+            "history" => asked.page(&self.samples(volume.as_deref()), |sample| format!("{:020}", sample.at)),
+            _ => return Err(no_route(call)),
+        })
+    }
+}
+
+/// Refuses to pass off a list that could not be gathered as an empty one.
+fn known<'a, T>(overview: &Overview, list: &'a [T]) -> Result<&'a [T], Failure> {
+    match overview.errors.first() {
+        Some(why) if list.is_empty() => Err(Failure::unavailable(why)),
+        _ => Ok(list),
+    }
+}

@@ -1,0 +1,105 @@
+//! The JSON API on the admin socket, and the plain routes of a process that manages volumes.
+
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::sync::Arc;
+
+use admin_api::{Backend, Call, Caller, Failure, Installation, Reply, json, shell_word};
+use anyhow::bail;
+use http_body_util::Either;
+use hyper::{Method, Response};
+use status::api::{Access, BackupFile, Lookup};
+use status::finding::Finding;
+use status::overview::{Overview, Platform};
+
+use crate::http::{self, NO_METADATA, Pages};
+use crate::routes::{BACKUP_FILE, BACKUPS, LOOKUP, OVERVIEW, SUMMARY};
+use crate::stream::Streamed;
+
+/// The result of a [`Manager`]'s method.
+pub type Managed<'a, T> = Pin<Box<dyn Future<Output = anyhow::Result<T>> + Send + 'a>>;
+
+const NO_SCHEDULE: &str = "only the metadata replicas of a cluster write scheduled backups";
+
+/// A metadata replica or a `holdfast up`.
+pub trait Manager: Send + Sync {
+    /// The kind of installation.
+    fn platform(&self) -> Platform;
+
+    /// The overview. Without claims, it reads no rows of volumes.
+    fn overview(&self, with_claims: bool) -> Managed<'_, Overview>;
+
+    /// The inode number of a directory.
+    fn lookup(&self, lookup: Lookup) -> Managed<'_, u64>;
+
+    /// The scheduled backups of this process, newest first.
+    fn backups(&self) -> Managed<'_, Vec<BackupFile>> {
+        Box::pin(async { bail!(NO_SCHEDULE) })
+    }
+
+    /// The content of one of them.
+    fn open_backup(&self, _name: String) -> Managed<'_, Streamed> {
+        Box::pin(async { bail!(NO_SCHEDULE) })
+    }
+
+    /// Records a backup that a caller on another machine has stored.
+    fn note_backup(&self, _backup: BackupFile) -> Managed<'_, ()> {
+        Box::pin(async { bail!(NO_SCHEDULE) })
+    }
+}
+
+/// Answers a call if its route is one of a [`Manager`].
+pub(crate) async fn manage(pages: &dyn Pages, call: &Call) -> Result<Option<Reply>, Failure> {
+    let manager = || pages.manager().ok_or_else(|| Failure::refused(NO_METADATA));
+    let reply = match (&call.method, call.path.as_str()) {
+        (&Method::GET, OVERVIEW | SUMMARY) => {
+            manager()?.overview(call.path == OVERVIEW).await.map(|overview| json(&overview))
+        }
+        (&Method::POST, LOOKUP) => manager()?.lookup(call.document()?).await.map(|ino| json(&ino)),
+        (&Method::GET, BACKUPS) => manager()?.backups().await.map(|backups| json(&backups)),
+        (&Method::POST, BACKUPS) => manager()?.note_backup(call.document()?).await.map(|()| json(&())),
+        (&Method::GET, path) if path.starts_with(BACKUP_FILE) => {
+            let body = manager()?.open_backup(path[BACKUP_FILE.len()..].to_owned()).await;
+            body.map(|body| Response::new(Either::Right(body)))
+        }
+        _ => return Ok(None),
+    };
+    reply.map(Some).map_err(|error| Failure::refused(format!("{error:#}")))
+}
+
+/// The process behind an admin socket.
+pub(crate) struct Local {
+    pages: Arc<dyn Pages>,
+    data: PathBuf,
+}
+
+impl Local {
+    pub(crate) fn new(pages: Arc<dyn Pages>, socket: Option<&Path>) -> Local {
+        let data = socket.and_then(Path::parent).and_then(|data| data.canonicalize().ok());
+        Local { pages, data: data.unwrap_or_else(|| "DIR".into()) }
+    }
+
+    /// Whoever can open the socket may do everything.
+    pub(crate) fn caller() -> Caller {
+        Caller { name: "admin socket".to_owned(), user: None, credential: None, access: Access::Admin }
+    }
+}
+
+impl Backend for Local {
+    fn installation(&self) -> Installation {
+        Installation {
+            platform: self.pages.manager().map_or(Platform::Cluster, |manager| manager.platform()),
+            command: "holdfast".to_owned(),
+            flags: format!("--data {}", shell_word(&self.data.to_string_lossy())),
+        }
+    }
+
+    async fn send(&self, call: Call) -> Result<Reply, Failure> {
+        Ok(http::answer(call, self.pages.as_ref(), true).await)
+    }
+
+    async fn findings(&self, overview: &Overview) -> Vec<Finding> {
+        let Installation { command, flags, .. } = self.installation();
+        doctor::of_overview(overview, &command, &flags)
+    }
+}

@@ -1,0 +1,34 @@
+//! What a process reports about itself to the metadata leader.
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use identity::Credentials;
+use remote::Uplink;
+use status::members::MemberFigures;
+
+/// The time between two reports.
+pub const INTERVAL: Duration = Duration::from_secs(2);
+
+static KERNEL: LazyLock<String> = LazyLock::new(|| {
+    std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().to_owned()
+});
+
+/// The figures of this process, without mounts.
+pub fn of_process(credentials: Option<&Credentials>) -> MemberFigures {
+    MemberFigures {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        kernel: KERNEL.clone(),
+        time_ms: admin_api::now() * 1_000,
+        certificate: credentials.map(crate::certificate::describe),
+        ..MemberFigures::default()
+    }
+}
+
+/// Reports the figures of a process without mounts. Never returns.
+pub async fn keep_reporting(uplink: &Uplink, credentials: &Credentials) {
+    loop {
+        uplink.report(of_process(Some(credentials)));
+        tokio::time::sleep(INTERVAL).await;
+    }
+}

@@ -1,0 +1,94 @@
+//! The leader's record of what each process reports about itself. It is in memory only.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use identity::{Name, Role};
+use namespace::FEATURE_LEVEL;
+use status::members::{Member, MemberFigures, MemberRole, SILENT_SECONDS};
+
+use crate::relay::Relay;
+use crate::uplink::{stamped, time_ms};
+
+/// A process that has been silent for this long is forgotten.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
+
+/// The largest report, in bytes. It holds more than 2,000 mounts.
+const FIGURES_MAX: usize = 1 << 20;
+
+/// The reports from which a clock's offset is estimated. A delay makes the clock seem behind, so the largest offset is the best.
+const OFFSETS: usize = 3;
+
+struct Known {
+    heard: Instant,
+    level: u32,
+    figures: Option<MemberFigures>,
+    offsets: VecDeque<i64>,
+}
+
+/// The processes of a cluster.
+#[derive(Default)]
+pub struct Members {
+    known: Mutex<BTreeMap<(String, Role), Known>>,
+    relay: Relay,
+}
+
+impl Members {
+    /// The way to send requests to clients.
+    pub fn relay(&self) -> &Relay {
+        &self.relay
+    }
+
+    /// Notes the figures of the leader itself.
+    pub fn note_own(&self, name: &Name, figures: MemberFigures) {
+        self.note(name, FEATURE_LEVEL, &stamped(figures));
+    }
+
+    /// Notes a periodic call. Not every call has figures.
+    pub(crate) fn note(&self, peer: &Name, level: u32, figures: &[u8]) {
+        let figures = Some(figures).filter(|figures| figures.len() <= FIGURES_MAX);
+        let figures: Option<MemberFigures> = figures.and_then(|figures| serde_json::from_slice(figures).ok());
+        let new = || Known { heard: Instant::now(), level, figures: None, offsets: VecDeque::new() };
+        let mut all = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        // Outside Kubernetes, a client that creates volumes has the operator's role.
+        let role = if peer.role == Role::Operator { Role::Client } else { peer.role };
+        let known = all.entry((peer.node.clone(), role)).or_insert_with(new);
+        if known.level != level || known.figures.is_none() {
+            *known = new();
+        }
+        if let Some(figures) = figures {
+            known.offsets.push_front((figures.time_ms as i64).saturating_sub(time_ms() as i64));
+            known.offsets.truncate(OFFSETS);
+            (known.heard, known.figures) = (Instant::now(), Some(figures));
+        }
+    }
+
+    /// All processes, sorted by node.
+    pub fn all(&self) -> Vec<Member> {
+        let mut all = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, known| known.heard.elapsed() < FORGOTTEN_AFTER);
+        let members = all.iter().map(|((node, role), known)| {
+            let age_seconds = known.heard.elapsed().as_secs();
+            Member {
+                node: node.clone(),
+                role: match role {
+                    Role::Metadata => MemberRole::Metadata,
+                    Role::Agent => MemberRole::Agent,
+                    Role::Client | Role::Operator => MemberRole::Client,
+                },
+                age_seconds,
+                silent: age_seconds > SILENT_SECONDS,
+                clock_offset_ms: known
+                    .offsets
+                    .iter()
+                    .copied()
+                    .max()
+                    .filter(|_| known.offsets.len() == OFFSETS),
+                level: known.level,
+                figures: known.figures.clone(),
+            }
+        });
+        members.collect()
+    }
+}

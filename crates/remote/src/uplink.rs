@@ -1,0 +1,97 @@
+//! What a process sends to the leader with its periodic calls: its figures, and a client's replies to the leader's requests.
+//!
+//! Clients take no calls, so a request comes with the answer to the long poll for the map, and its reply goes with a later poll.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::SystemTime;
+
+use prost::Message;
+use status::members::MemberFigures;
+use tokio::sync::watch;
+
+/// A request of the leader, or the reply to it.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Numbered {
+    /// Drawn at random for each request; never 0.
+    #[prost(fixed64, tag = "1")]
+    pub number: u64,
+    #[prost(bytes = "vec", tag = "2")]
+    pub body: Vec<u8>,
+}
+
+/// A part of the long poll for the map.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct UplinkCall {
+    /// `MemberFigures` as JSON, or nothing.
+    #[prost(bytes = "vec", tag = "1")]
+    pub figures: Vec<u8>,
+    /// The number of the last request that has arrived.
+    #[prost(fixed64, tag = "2")]
+    pub received: u64,
+    #[prost(message, optional, tag = "3")]
+    pub reply: Option<Numbered>,
+}
+
+/// The part of the answer that is for one client. It is appended to the map, which is the same for all.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct UplinkDone {
+    #[prost(message, optional, tag = "20")]
+    pub request: Option<Numbered>,
+}
+
+/// What waits for the next periodic call of a process.
+#[derive(Default)]
+pub struct Uplink {
+    figures: Mutex<Option<MemberFigures>>,
+    /// The leader has one request open at a time, so a new one replaces one that has not begun.
+    request: watch::Sender<Numbered>,
+    reply: Mutex<Option<Numbered>>,
+}
+
+impl Uplink {
+    /// Sends these figures with the next call.
+    pub fn report(&self, figures: MemberFigures) {
+        *self.figures.lock().unwrap_or_else(PoisonError::into_inner) = Some(figures);
+    }
+
+    /// Handles the leader's requests in order, each at most once. Never returns.
+    pub async fn serve<F: Future<Output = Vec<u8>>>(&self, handle: impl Fn(Vec<u8>) -> F) {
+        let (mut requests, mut handled) = (self.request.subscribe(), 0);
+        loop {
+            let next =
+                requests.wait_for(|request| request.number != handled).await.map(|request| request.clone());
+            let Numbered { number, body } = next.expect("the sender is part of self");
+            let reply = Numbered { number, body: handle(body).await };
+            *self.reply.lock().unwrap_or_else(PoisonError::into_inner) = Some(reply);
+            handled = number;
+        }
+    }
+
+    /// Takes the figures that wait, encoded.
+    pub(crate) fn take_figures(&self) -> Vec<u8> {
+        self.figures.lock().unwrap_or_else(PoisonError::into_inner).take().map(stamped).unwrap_or_default()
+    }
+
+    /// Takes everything that waits. The call must be repeated until it is answered.
+    pub(crate) fn take_call(&self) -> UplinkCall {
+        let reply = self.reply.lock().unwrap_or_else(PoisonError::into_inner).take();
+        UplinkCall { figures: self.take_figures(), received: self.request.borrow().number, reply }
+    }
+
+    /// Accepts the request in the answer to a long poll, if it has one.
+    pub(crate) fn note(&self, answer: &[u8]) {
+        if let Ok(UplinkDone { request: Some(request) }) = UplinkDone::decode(answer) {
+            self.request.send_replace(request);
+        }
+    }
+}
+
+/// Milliseconds since 1970.
+pub(crate) fn time_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}
+
+/// Encodes figures that are sent now.
+pub(crate) fn stamped(figures: MemberFigures) -> Vec<u8> {
+    serde_json::to_vec(&MemberFigures { time_ms: time_ms(), ..figures }).expect("figures serialize to JSON")
+}

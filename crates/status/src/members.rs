@@ -1,0 +1,108 @@
+//! What each process tells the metadata leader about itself and its mounts.
+
+use serde::{Deserialize, Serialize};
+
+use crate::CertificateReport;
+
+/// A process is silent if its last report is older than this many seconds.
+pub const SILENT_SECONDS: u64 = 10;
+
+/// A mount is stalled if a request has been open for this many seconds.
+pub const STALLED_SECONDS: u64 = 30;
+
+states! {
+    /// What a process does.
+    MemberRole {
+        /// It is a metadata replica.
+        Metadata = "metadata",
+        /// It serves disks.
+        Agent = "agent",
+        /// It serves mounts.
+        Client = "client",
+        /// It is a standalone `holdfast up`, which does all of that.
+        Standalone = "standalone",
+    }
+}
+
+/// A process, as the leader knows it.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Member {
+    /// Its node.
+    pub node: String,
+    /// What it does.
+    pub role: MemberRole,
+    /// The time since it was last heard, which is the age of `figures`.
+    pub age_seconds: u64,
+    /// Whether that exceeds [`SILENT_SECONDS`]. Its state is then unknown.
+    pub silent: bool,
+    /// How far its clock is ahead of the leader's; `None` until it has sent a few reports.
+    pub clock_offset_ms: Option<i64>,
+    /// The highest feature level that it supports. Release 0.1 has level 0.
+    pub level: u32,
+    /// Its last report. A process of release 0.1 sends none.
+    pub figures: Option<MemberFigures>,
+}
+
+/// The report of a process.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberFigures {
+    /// Its release.
+    pub version: String,
+    /// The release of its kernel, as `uname -r` prints it.
+    pub kernel: String,
+    /// Its clock when it sent the report, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// Its certificate, in a cluster.
+    pub certificate: Option<CertificateReport>,
+    /// Its ID in the Raft group, if it is a metadata replica.
+    pub replica: Option<String>,
+    /// One entry for each volume that it has mounted.
+    pub mounts: Vec<MountFigures>,
+}
+
+/// The mounts of one volume in one process.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MountFigures {
+    /// The volume's name.
+    pub volume: String,
+    /// The traffic in the last seconds.
+    pub traffic: Traffic,
+    /// Bytes accepted by write(2) and not yet on disk.
+    pub dirty_bytes: u64,
+    /// How long the oldest open request has been waiting.
+    pub oldest_request_seconds: u64,
+    /// Files whose accepted data was lost since the mount.
+    pub lost_files: u64,
+    /// The mount has lost its session and returns errors.
+    pub session_lost: bool,
+}
+
+/// The requests that reach mounts. Reads from the kernel's page cache do not.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Traffic {
+    /// Bytes read.
+    pub read_bytes_per_second: u64,
+    /// Bytes written.
+    pub written_bytes_per_second: u64,
+    /// Requests of all kinds.
+    pub operations_per_second: u64,
+    /// The mean time that one of them took.
+    pub latency_microseconds: u64,
+}
+
+impl std::iter::Sum for Traffic {
+    fn sum<I: Iterator<Item = Traffic>>(all: I) -> Traffic {
+        let (mut sum, mut time) = (Traffic::default(), 0u64);
+        for one in all {
+            sum.read_bytes_per_second = sum.read_bytes_per_second.saturating_add(one.read_bytes_per_second);
+            sum.written_bytes_per_second =
+                sum.written_bytes_per_second.saturating_add(one.written_bytes_per_second);
+            sum.operations_per_second = sum.operations_per_second.saturating_add(one.operations_per_second);
+            time = time.saturating_add(one.latency_microseconds.saturating_mul(one.operations_per_second));
+        }
+        Traffic { latency_microseconds: time.checked_div(sum.operations_per_second).unwrap_or(0), ..sum }
+    }
+}

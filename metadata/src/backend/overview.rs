@@ -1,0 +1,136 @@
+//! Builds the overview from the status document, the placement groups, the volumes and the reports of all processes.
+
+mod claims;
+mod nodes;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+
+use anyhow::bail;
+use extents::{Group, Slot};
+use namespace::SlotState;
+use status::admin::AdminAnswer;
+use status::members::Member;
+use status::overview::{Claim, Health, Overview, Platform, Totals};
+use status::volume::VolumeRequest;
+use status::{DiskState, ReplicaState, Report, UpState};
+use types::Redundancy;
+use uuid::Uuid;
+
+use crate::backend::safety::Demand;
+use crate::backend::{Admin, Backend};
+
+/// The complete copies or shards of a placement group.
+struct Copies {
+    redundancy: Redundancy,
+    /// The working disks that hold one.
+    disks: Vec<Uuid>,
+}
+
+impl Copies {
+    fn of(group: &Group) -> Copies {
+        let is_held = |slot: &&Slot| {
+            slot.state == SlotState::In && slot.store.as_ref().is_some_and(|store| !store.has_failed())
+        };
+        let disks = group.slots.iter().filter(is_held).map(|slot| Uuid::from_bytes(slot.disk.0)).collect();
+        Copies { redundancy: group.redundancy(), disks }
+    }
+}
+
+/// The inputs of an overview. It does not borrow the [`Backend`], so listing many volumes does not delay a change of leader.
+pub struct Survey {
+    admin: Admin,
+    report: Report,
+    members: Vec<Member>,
+    /// The groups whose state matters to files.
+    groups: Vec<Copies>,
+}
+
+impl Survey {
+    /// The name of the only node of a standalone `holdfast up`.
+    pub const THIS_MACHINE: &'static str = "this machine";
+
+    /// Notes the state of the placement groups. `report` is the status of this process.
+    pub fn new(backend: &Backend, admin: Admin, report: Report, members: Vec<Member>) -> Survey {
+        let jobs = report.placement.as_ref().map_or(&[][..], |placement| &placement.jobs);
+        let groups = Demand::of(backend, jobs).relevant(&backend.driver.for_writers(), &report.disks);
+        Survey { admin, report, members, groups: groups.iter().map(Copies::of).collect() }
+    }
+
+    /// The overview. Without claims, its totals have only what the history needs.
+    pub async fn overview(self, platform: Platform, with_claims: bool) -> anyhow::Result<Overview> {
+        let claims = if with_claims { self.claims().await? } else { Vec::new() };
+        let Survey { admin, report, members, groups } = self;
+        let working =
+            || report.disks.iter().filter(|disk| matches!(disk.state, DiskState::Ok | DiskState::Filling));
+        let reports = members.iter().filter(|member| !member.silent).flat_map(|member| &member.figures);
+        let kept = report.metadata.as_ref().map(|metadata| &metadata.snapshots);
+        let totals = Totals {
+            claims: claims.len() as u64,
+            unhealthy_claims: claims.iter().filter(|claim| claim.health != Health::Healthy).count() as u64,
+            requested_bytes: claims.iter().map(|claim| claim.requested_bytes).fold(0, u64::saturating_add),
+            used_bytes: admin
+                .service
+                .volumes()?
+                .iter()
+                .filter(|one| !one.is_deleted())
+                .map(|one| one.used)
+                .sum(),
+            stored_bytes: admin.meter.total().map_or(0, |size| size.stored_bytes),
+            reclaimable_bytes: kept.map_or(0, |kept| kept.held_bytes + kept.trashed_bytes),
+            capacity_bytes: working().map(|disk| disk.data_bytes).sum(),
+            free_bytes: working().map(|disk| disk.free_bytes).sum(),
+            traffic: reports.flat_map(|figures| &figures.mounts).map(|mount| mount.traffic).sum(),
+        };
+        Ok(Overview {
+            health: health(&report),
+            nodes: nodes::all(&report, &members, &groups, &claims),
+            report: Some(report),
+            totals,
+            claims,
+            ..Overview::empty(admin_api::now(), platform)
+        })
+    }
+
+    async fn claims(&self) -> anyhow::Result<Vec<Claim>> {
+        let listed = match self.admin.volume("", VolumeRequest::List).await {
+            AdminAnswer::Volumes { volumes } => volumes,
+            AdminAnswer::Refused { why, .. } => bail!(why),
+            _ => bail!("cannot list the volumes: unexpected answer"),
+        };
+        let rows: HashMap<_, _> =
+            self.admin.service.volumes()?.into_iter().map(|row| (row.id.0, row)).collect();
+        let default = Redundancy::copies(self.admin.driver.default_copies());
+        let facts = claims::Facts::new(&self.report, &self.members, &self.groups);
+        let claims = listed.into_iter().filter_map(|details| {
+            let row = rows.get(&details.id)?;
+            let schemes = row.options.redundancies().map(|redundancy| redundancy.unwrap_or(default));
+            let schemes: Vec<Redundancy> = schemes.flat_map(|scheme| [scheme, scheme.as_copies()]).collect();
+            Some(facts.claim(details, self.admin.policy_of(row), &schemes))
+        });
+        Ok(claims.collect())
+    }
+}
+
+fn health(report: &Report) -> Health {
+    let mut replicas = report.metadata.iter().flat_map(|metadata| &metadata.replicas);
+    match report.state {
+        UpState::Ready if report.data.at_risk || replicas.any(|one| one.state == ReplicaState::Away) => {
+            Health::Degraded
+        }
+        UpState::Ready => Health::Healthy,
+        UpState::Failed | UpState::ReadOnly | UpState::Waiting => Health::Failed,
+        UpState::Starting | UpState::Unknown => Health::Unknown,
+    }
+}
+
+/// The worst of some problems, with the reasons of all.
+fn verdict(problems: Vec<(Health, String)>) -> (Health, Option<String>) {
+    let mut worst_first = [Health::Failed, Health::Degraded, Health::Unknown].into_iter();
+    let health = worst_first.find(|health| problems.iter().any(|(one, _)| one == health));
+    (
+        health.unwrap_or(Health::Healthy),
+        problems.into_iter().map(|(_, why)| why).reduce(|all, one| format!("{all}; {one}")),
+    )
+}

@@ -1,0 +1,115 @@
+//! The health of each node, and whether it can be turned off now.
+
+use std::collections::BTreeSet;
+
+use status::admin::{NodeReport, NodeState};
+use status::members::Member;
+use status::overview::{Claim, Health, Node};
+use status::{DiskReport, DiskState, ReplicaReport, ReplicaState, Report};
+use uuid::Uuid;
+
+use super::{Copies, Survey, verdict};
+
+/// Every node that has a process, a disk or a mount.
+pub(super) fn all(report: &Report, members: &[Member], groups: &[Copies], claims: &[Claim]) -> Vec<Node> {
+    let storage = report.placement.as_ref().map_or(&[][..], |placement| &placement.nodes);
+    let replicas = report.metadata.as_ref().map_or(&[][..], |metadata| &metadata.replicas);
+    let mounting: BTreeSet<&String> =
+        claims.iter().flat_map(|claim| &claim.mounts).map(|mount| &mount.node).collect();
+    let mut names = mounting.clone();
+    names.extend(members.iter().map(|member| &member.node).chain(storage.iter().map(|node| &node.name)));
+    names.extend(report.disks.iter().flat_map(|disk| &disk.node));
+    let nodes = names.into_iter().map(|name| {
+        let own: Vec<Member> = members.iter().filter(|member| member.node == *name).cloned().collect();
+        let is_here = |disk: &&DiskReport| disk.node.as_deref().unwrap_or(Survey::THIS_MACHINE) == name;
+        let disks: Vec<DiskReport> = report.disks.iter().filter(is_here).cloned().collect();
+        let (health, why) = verdict(problems(&own, &disks));
+        let node = Node {
+            name: name.clone(),
+            health,
+            why,
+            can_turn_off: true,
+            turn_off_note: mounting
+                .contains(name)
+                .then(|| "stop the applications that use its mounts first".to_owned()),
+            storage: storage.iter().find(|node| node.name == *name).cloned(),
+            disks,
+            replica: replicas.iter().find(|replica| runs(&own, replica)).cloned(),
+            members: own,
+        };
+        match data_obstacle(&node, storage, groups).or_else(|| quorum_obstacle(&node, replicas, members)) {
+            Some(why) => Node { can_turn_off: false, turn_off_note: Some(why.to_owned()), ..node },
+            None => node,
+        }
+    });
+    nodes.collect()
+}
+
+fn runs(members: &[Member], replica: &ReplicaReport) -> bool {
+    members
+        .iter()
+        .flat_map(|member| &member.figures)
+        .any(|figures| figures.replica.as_ref() == Some(&replica.id))
+}
+
+fn problems(members: &[Member], disks: &[DiskReport]) -> Vec<(Health, String)> {
+    let silent = members.iter().filter(|member| member.silent);
+    let silent = silent
+        .map(|one| (Health::Unknown, format!("its {} has been silent for {} s", one.role, one.age_seconds)));
+    match members.iter().filter(|member| !member.silent).count() {
+        0 if members.is_empty() => {
+            vec![(Health::Unknown, "the metadata leader has not heard from it recently".to_owned())]
+        }
+        0 => silent.collect(),
+        _ => {
+            let bad = disks.iter().filter(|disk| disk.state != DiskState::Ok);
+            silent
+                .chain(bad.map(|disk| (Health::Degraded, format!("disk {} is {}", disk.uuid, disk.state))))
+                .collect()
+        }
+    }
+}
+
+/// The rule of a drain: without the node and those that are drained, each of its groups is readable and lacks at most one slot.
+fn data_obstacle(node: &Node, storage: &[NodeReport], groups: &[Copies]) -> Option<&'static str> {
+    if node.name == Survey::THIS_MACHINE {
+        return Some("it is the only machine, so all volumes are unavailable while it is off");
+    }
+    let is_here = |disk: &Uuid| node.disks.iter().any(|own| own.uuid == *disk);
+    let drained: BTreeSet<&Uuid> = storage
+        .iter()
+        .filter(|other| other.state == NodeState::Drained)
+        .flat_map(|other| &other.disks)
+        .collect();
+    let left =
+        |group: &Copies| group.disks.iter().filter(|disk| !is_here(disk) && !drained.contains(disk)).count();
+    let own = || groups.iter().filter(|group| group.disks.iter().any(is_here));
+    if own().any(|group| left(group) < group.redundancy.needed()) {
+        Some("some data would be unavailable; drain the node first")
+    } else if own().any(|group| left(group) + 1 < group.redundancy.width()) {
+        Some(
+            "other copies of its data are missing, or on a drained node; wait for the rebuild, or bring that node back",
+        )
+    } else {
+        node.storage
+            .as_ref()
+            .filter(|own| own.state == NodeState::Draining)
+            .map(|_| "its drain has not finished")
+    }
+}
+
+fn quorum_obstacle(node: &Node, replicas: &[ReplicaReport], members: &[Member]) -> Option<&'static str> {
+    let voters = replicas.iter().filter(|replica| replica.state != ReplicaState::Learns).count();
+    let live = || {
+        replicas.iter().filter(|replica| matches!(replica.state, ReplicaState::Leads | ReplicaState::Follows))
+    };
+    if live().count().saturating_sub(1) > voters / 2 {
+        None
+    } else if live().any(|replica| runs(&node.members, replica)) {
+        Some("the metadata would lose its quorum; bring back or add other replicas first")
+    } else {
+        live()
+            .any(|replica| !runs(members, replica))
+            .then_some("the metadata has no replica to spare, and not all have reported their nodes")
+    }
+}

@@ -1,0 +1,61 @@
+//! Verdicts about three nodes `a`, `b` and `c`, each with one disk and one metadata replica.
+
+use std::time::Instant;
+
+use serde_json::json;
+use status::Report;
+use status::members::Member;
+use status::overview::Health;
+use types::Redundancy;
+use uuid::Uuid;
+
+use super::claims::Facts;
+use super::{Copies, nodes};
+
+const NODES: [char; 3] = ['a', 'b', 'c'];
+
+fn disk(node: char) -> Uuid {
+    Uuid::from_u128(node.into())
+}
+
+fn group(copies: u8, nodes: &str) -> Copies {
+    Copies { redundancy: Redundancy::copies(copies), disks: nodes.chars().map(disk).collect() }
+}
+
+/// The processes of the `silent` nodes are not heard.
+fn cluster(silent: &str) -> (Report, Vec<Member>) {
+    let mut report = json!(Report::of_process(Uuid::nil(), 1, Instant::now()));
+    report["disks"] =
+        json!(NODES.map(|node| json!({"uuid": disk(node), "node": node, "path": "", "state": "ok",
+        "data_bytes": 0, "free_bytes": 0, "withheld_bytes": 0, "fragments": 0, "checkpoints": 0})));
+    let state = |node| if silent.contains(node) { "away" } else { "follows" };
+    report["metadata"] = json!({"copies": 3, "applied": 0, "synced": 0, "log_used_bytes": 0, "log_bytes": 0, "purges": 0,
+        "replicas": NODES.map(|node| json!({"id": node, "address": "", "state": state(node)}))});
+    let members =
+        json!(NODES.map(|node| json!({"node": node, "role": "metadata", "age_seconds": 0, "level": 1,
+        "silent": silent.contains(node), "figures": {"replica": node}})));
+    (serde_json::from_value(report).unwrap(), serde_json::from_value(members).unwrap())
+}
+
+#[test]
+fn a_node_can_be_turned_off_only_if_data_and_quorum_can_spare_it() {
+    let spare = |silent: &str, groups: &[Copies]| -> String {
+        let (report, members) = cluster(silent);
+        let all = nodes::all(&report, &members, groups, &[]);
+        assert!(all.iter().all(|node| (node.health == Health::Unknown) == silent.contains(&node.name)));
+        all.into_iter().filter(|node| node.can_turn_off).map(|node| node.name).collect()
+    };
+    assert_eq!(spare("", &[group(3, "abc"), group(2, "ab")]), "abc");
+    assert_eq!(spare("", &[group(1, "a")]), "bc");
+    assert_eq!(spare("", &[group(3, "ab")]), "c");
+    assert_eq!(spare("b", &[]), "b");
+}
+
+#[test]
+fn a_volume_is_affected_only_by_groups_of_its_redundancy() {
+    let (report, members) = cluster("");
+    let facts = Facts::new(&report, &members, &[group(1, ""), group(1, "a"), group(2, "ab"), group(3, "ab")]);
+    let health = [1, 2, 3]
+        .map(|copies| facts.data_problem("v", &[Redundancy::copies(copies)]).map(|(health, _)| health));
+    assert_eq!(health, [Some(Health::Failed), None, Some(Health::Degraded)]);
+}

@@ -1,0 +1,140 @@
+//! What the leader does for administrators on other machines: the overview, quotas, and backups.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use daemon::api::{Managed, Manager};
+use daemon::figures;
+use daemon::http::Pages;
+use daemon::stream::Streamed;
+use meta_client::MetaService;
+use remote::{Nodes, Replicas};
+use rpc::Limits;
+use status::api::{BackupFile, Lookup};
+use status::members::MemberFigures;
+use status::overview::{Overview, Platform};
+use status::quota::{Page, QuotaRequest};
+use volumes::{quotas, sessions, unmounted};
+
+use super::MetadataPages;
+use crate::backend::Survey;
+use crate::fencing::SILENT;
+use crate::last_backup::{self, Note};
+
+/// The node of the leader's own short sessions. It is never heard, so a mount can fence a session that a crash has left.
+const OWN_NODE: u64 = u64::MAX;
+
+/// How long a mount may take to change a quota, for which it flushes its writes.
+const RELAYED_WITHIN: Duration = Duration::from_secs(30);
+
+impl MetadataPages {
+    async fn led(&self) -> anyhow::Result<(Arc<dyn MetaService>, Arc<Nodes>)> {
+        let leading = self.leading.read().await;
+        let leading = leading.as_ref().with_context(|| self.elsewhere())?;
+        Ok((leading.fencing.clone(), Arc::clone(&leading.nodes)))
+    }
+
+    /// Handles a quota request. A mount predicts commands on its cached rows, so it must make a change itself.
+    pub(super) async fn quota(&self, request: QuotaRequest) -> anyhow::Result<Page> {
+        let (service, nodes) = self.led().await?;
+        let volume = unmounted::id_of(service.as_ref(), &request.volume).await?;
+        let turn = self.short_session.lock().await;
+        sessions::close_left(service.as_ref(), volume, OWN_NODE, &[]).await?;
+        let mounting = unmounted::mounting_nodes(service.as_ref(), volume).await?;
+        if mounting.is_empty() {
+            return unmounted::quota(service, volume, &request.what, (OWN_NODE, 1)).await;
+        }
+        drop(turn);
+        let refused = if request.what.is_read() { None } else { relay(&nodes, &mounting, &request).await? };
+        quotas::page(service.as_ref(), volume, &request.what, refused).await
+    }
+}
+
+/// Has one of these nodes change a quota. Returns the errno if it refuses.
+async fn relay(nodes: &Nodes, mounting: &[u64], request: &QuotaRequest) -> anyhow::Result<Option<String>> {
+    let old = nodes.old_clients();
+    let named = mounting.iter().filter_map(|node| Some((nodes.silent(*node), nodes.name_of(*node)?)));
+    let (_, node) = named.filter(|(silent, name)| *silent < SILENT && !old.contains(name)).min().with_context(|| {
+        format!(
+            "the nodes that have volume {} mounted are silent or run an older release; try again, upgrade them, or see \
+             `holdfast session list`",
+            request.volume
+        )
+    })?;
+    tracing::info!(node, volume = request.volume, "passing a quota change on to a mount");
+    let reply = nodes.members().relay().ask(&node, serde_json::to_vec(request)?, RELAYED_WITHIN).await;
+    let reply = reply.with_context(|| {
+        format!("the mount on {node} has not confirmed the change, but may still make it; repeat the command")
+    })?;
+    let outcome: Result<Option<String>, String> = serde_json::from_slice(&reply)?;
+    outcome.map_err(|why| anyhow!("{node}: {why}"))
+}
+
+/// Reports this replica's figures to the leader, until the process stops.
+pub(super) async fn keep_reporting(pages: Weak<MetadataPages>) {
+    let mut link: Option<(String, Replicas)> = None;
+    while let Some(pages) = pages.upgrade() {
+        let (who, replica) = (&pages.common.who, &pages.replica);
+        let own = MemberFigures {
+            replica: Some(format!("{:016x}", replica.id())),
+            ..figures::of_process(Some(who))
+        };
+        // A leader of release 0.1 would log each report as a refused call.
+        let leader = replica.standing().borrow().leader.clone();
+        let leader = leader.filter(|_| replica.figures().partition.feature_level > 0);
+        link.take_if(|(address, _)| Some(&*address) != leader.as_ref());
+        if let Ok((_, nodes)) = pages.led().await {
+            nodes.members().note_own(who.name(), own);
+        } else if let Some(leader) = leader {
+            let (address, peers) =
+                link.get_or_insert_with(|| (leader, Replicas::new(Arc::clone(who), Limits::default())));
+            peers.report(address, own).await;
+        }
+        drop(pages);
+        tokio::time::sleep(figures::INTERVAL).await;
+    }
+}
+
+impl Manager for MetadataPages {
+    fn platform(&self) -> Platform {
+        Platform::Cluster
+    }
+
+    fn overview(&self, with_claims: bool) -> Managed<'_, Overview> {
+        Box::pin(async move {
+            // First, so that the report is not that of a follower.
+            let (_, nodes) = self.led().await?;
+            let report = self.gather().await.context("the server is stopping")?.report;
+            let survey = self.leading.read().await.as_ref().map(|leading| {
+                Survey::new(
+                    &leading.backend,
+                    leading.admin(self.is_kubernetes),
+                    report,
+                    nodes.members().all(),
+                )
+            });
+            survey.with_context(|| self.elsewhere())?.overview(self.platform(), with_claims).await
+        })
+    }
+
+    fn lookup(&self, lookup: Lookup) -> Managed<'_, u64> {
+        Box::pin(async move { unmounted::lookup(self.led().await?.0.as_ref(), &lookup).await })
+    }
+
+    fn backups(&self) -> Managed<'_, Vec<BackupFile>> {
+        Box::pin(self.backups.list())
+    }
+
+    fn open_backup(&self, name: String) -> Managed<'_, Streamed> {
+        Box::pin(self.backups.open(name))
+    }
+
+    fn note_backup(&self, backup: BackupFile) -> Managed<'_, ()> {
+        Box::pin(async move {
+            let note =
+                Note { made: backup.created.try_into()?, entry: backup.entry, file: backup.name.into() };
+            last_backup::store(self.dir.read().await.path(), &note)
+        })
+    }
+}
