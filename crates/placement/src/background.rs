@@ -274,7 +274,12 @@ impl Loops {
             let outcome = repair.mend(bad).await;
             // A copy that is reported twice before it is replaced counts once.
             if outcome != Ok(Repaired::NotNeeded) {
-                add(&self.figures.bad_copies, 1);
+                self.figures.note_bad_copy(status::BadCopyReport {
+                    at: u64::try_from(self.clock.now().secs()).unwrap_or(0),
+                    volume: bad.row.id.volume.0,
+                    disk: uuid::Uuid::from_bytes(bad.disk.0),
+                    repaired: outcome == Ok(Repaired::Written),
+                });
             }
             self.judge("replacing a bad copy", outcome.map(|_| Duration::ZERO), &mut trouble);
         }

@@ -1,8 +1,13 @@
 //! The counters of the background tasks.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use serde::Serialize;
+use status::BadCopyReport;
+
+/// The number of bad copies that are remembered.
+const RECENT_MAX: usize = 32;
 
 /// Counters since the start, shared by all tasks.
 #[derive(Debug, Default)]
@@ -14,7 +19,8 @@ pub struct Figures {
     pub(crate) dead_extents: AtomicU64,
     pub(crate) out_of_reach: AtomicU64,
     pub(crate) failures: AtomicU64,
-    pub(crate) bad_copies: AtomicU64,
+    bad_copies: AtomicU64,
+    recent_bad_copies: Mutex<Vec<BadCopyReport>>,
     pub(crate) repaired: AtomicU64,
     pub(crate) filled_fragments: AtomicU64,
     pub(crate) filled_bytes: AtomicU64,
@@ -66,6 +72,22 @@ pub struct Counts {
 }
 
 impl Figures {
+    /// Counts and remembers a bad copy. Repaired copies are forgotten first.
+    pub(crate) fn note_bad_copy(&self, copy: BadCopyReport) {
+        let mut recent = self.recent_bad_copies.lock().unwrap_or_else(PoisonError::into_inner);
+        recent.push(copy);
+        if recent.len() > RECENT_MAX {
+            let oldest = recent[..RECENT_MAX].iter().position(|copy| copy.repaired).unwrap_or(0);
+            recent.remove(oldest);
+        }
+        add(&self.bad_copies, 1);
+    }
+
+    /// The latest bad copies, oldest first.
+    pub fn recent_bad_copies(&self) -> Vec<BadCopyReport> {
+        self.recent_bad_copies.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     /// Reads the counters, each on its own.
     pub fn counts(&self) -> Counts {
         let now = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
