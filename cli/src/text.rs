@@ -1,5 +1,7 @@
 //! Formatting of values for people.
 
+pub use status::text::{count, span};
+
 /// Escapes control characters and bidirectional overrides, so that a name cannot alter the terminal or forge a line.
 pub fn escaped(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
@@ -12,25 +14,10 @@ pub fn escaped(text: &str) -> String {
     out
 }
 
-/// A duration in a convenient unit.
-pub fn span(seconds: u64) -> String {
-    match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7_200 => format!("{} min", seconds / 60),
-        7_200..172_800 => format!("{} h", seconds / 3_600),
-        _ => format!("{} days", seconds / 86_400),
-    }
-}
-
 /// Seconds since 1970 as a date and time in UTC.
 pub fn time(seconds: u64) -> String {
     let [year, month, day, hour, minute, second] = types::calendar(seconds);
     format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
-}
-
-/// A count with its noun, such as `1 file` or `2 files`.
-pub fn count(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]

@@ -2,28 +2,14 @@
 
 use k8s_api::Cluster;
 use kube::ResourceExt;
-use types::ByteSize;
 
 use crate::cluster::observe::Problem;
 use crate::cluster::report::{Disk, Report};
 
-/// Free space thresholds in percent. Below the first the status warns; below the second the cluster is Degraded.
-const FREE_PERCENT_LOW: u128 = 20;
-const FREE_PERCENT_LEAST: u128 = 5;
-
 /// A warning if the disks are nearly full, and whether writes are about to fail.
 pub fn capacity_warning(report: &Report) -> Option<(String, bool)> {
     let sum = |of: fn(&Disk) -> u64| report.disks.iter().map(of).sum::<u64>();
-    let (all, free) = (sum(|disk| disk.data_bytes), sum(|disk| disk.free_bytes));
-    let free_percent = u128::from(free) * 100 / u128::from(all.max(1));
-    (all > 0 && free_percent < FREE_PERCENT_LOW).then(|| {
-        let left = ByteSize(free);
-        let message = format!(
-            "only {free_percent}% of the disk space ({left}) is free; writes will fail when the disks \
-             are full"
-        );
-        (message, free_percent < FREE_PERCENT_LEAST)
-    })
+    doctor::capacity_warning(sum(|disk| disk.free_bytes), sum(|disk| disk.data_bytes))
 }
 
 /// What to do about a disk that an agent refuses to use.
@@ -67,7 +53,7 @@ pub fn next_action(problem: &Problem, cluster: &Cluster) -> String {
             let kind = if problem.of.ends_with("-metadata") { "statefulset" } else { "daemonset" };
             format!("kubectl -n {namespace} describe {kind} {}", problem.of)
         }
-        "Unschedulable" => format!("kubectl -n {namespace} describe pod {}", problem.of),
+        "Unschedulable" | "FailedMount" => format!("kubectl -n {namespace} describe pod {}", problem.of),
         _ => format!("kubectl -n {namespace} logs {} --previous", problem.of),
     }
 }

@@ -108,7 +108,7 @@ async fn daemon_set(operator: &Operator, name: &str) -> Result<Option<DaemonSet>
     api.get_opt(name).await.map_err(|why| ApiError::new::<DaemonSet>("get", name, why))
 }
 
-async fn pods(operator: &Operator, labels: &str) -> Result<Vec<Pod>, ApiError> {
+pub(super) async fn pods(operator: &Operator, labels: &str) -> Result<Vec<Pod>, ApiError> {
     let api: Api<Pod> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
     let pods = api.list(&ListParams::default().labels(labels)).await;
     Ok(pods.map_err(|why| ApiError::new::<Pod>("list", "objects in this namespace", why))?.items)
@@ -263,7 +263,8 @@ async fn reset_backoff(operator: &Operator, name: &str) -> Result<(), ApiError> 
     }
 }
 
-fn problem(pod: &Pod) -> Option<Problem> {
+/// Why a pod cannot be scheduled or started, if its status says so.
+pub fn problem(pod: &Pod) -> Option<Problem> {
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone());
     let found = |reason: String, message: String| {
         Some(Problem { of: pod.name_any(), node: node.clone(), reason, message })

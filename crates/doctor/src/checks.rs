@@ -1,0 +1,128 @@
+//! The table of checks. docs/operate/doctor.md describes each of them, and the runbooks refer to their names.
+//!
+//! | module | has |
+//! |---|---|
+//! | `metadata` | whether the facts are complete, the quorum, backups |
+//! | `data` | copies, disks, space, corruption |
+//! | `background` | the scrub, jobs, the bucket |
+//! | `nodes` | silent nodes, certificates, versions, clocks, kernels |
+//! | `claims` | mounts, full claims, pending claims |
+//! | `workloads` | FUSE, kubelet's directory, Holdfast's pods, the Cluster resource |
+
+mod background;
+mod claims;
+mod data;
+mod metadata;
+mod nodes;
+mod workloads;
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use status::finding::{Finding, Severity};
+
+pub use self::data::capacity_warning;
+use crate::Facts;
+
+/// The check that reports missing facts. While it has a finding, the silence of another check proves nothing.
+pub const INCOMPLETE: &str = "api";
+
+/// A check lists this many findings, and sums up the others in one more.
+const FINDINGS_MAX: usize = 20;
+
+/// A check.
+pub struct Check {
+    /// Its name, which does not change between releases.
+    pub name: &'static str,
+    /// Whether it applies only on Kubernetes.
+    pub needs_kubernetes: bool,
+    run: fn(&Facts<'_>, &mut Vec<Problem>),
+}
+
+const fn everywhere(name: &'static str, run: fn(&Facts<'_>, &mut Vec<Problem>)) -> Check {
+    Check { name, needs_kubernetes: false, run }
+}
+
+const fn on_kubernetes(name: &'static str, run: fn(&Facts<'_>, &mut Vec<Problem>)) -> Check {
+    Check { name, needs_kubernetes: true, run }
+}
+
+/// All checks, in the order of their findings.
+pub const CHECKS: &[Check] = &[
+    everywhere("quorum", metadata::quorum),
+    everywhere(INCOMPLETE, metadata::api),
+    everywhere("copies", data::copies),
+    everywhere("disks", data::disks),
+    everywhere("nodes", nodes::silent),
+    everywhere("space", data::space),
+    everywhere("corruption", data::corruption),
+    everywhere("mounts", claims::mounts),
+    everywhere("full-claims", claims::full),
+    everywhere("certificates", nodes::certificates),
+    everywhere("backup", metadata::backup),
+    everywhere("bucket", background::bucket),
+    everywhere("scrub", background::scrub),
+    everywhere("jobs", background::jobs),
+    everywhere("versions", nodes::versions),
+    everywhere("clocks", nodes::clocks),
+    everywhere("kernels", nodes::kernels),
+    on_kubernetes("fuse", workloads::fuse),
+    on_kubernetes("kubelet-dir", workloads::kubelet_dir),
+    on_kubernetes("pending-claims", claims::pending),
+    on_kubernetes("pods", workloads::pods),
+    on_kubernetes("cluster", workloads::cluster),
+];
+
+/// A [`Finding`] without the name of its check.
+struct Problem {
+    severity: Severity,
+    summary: String,
+    cause: String,
+    advice: String,
+    command: String,
+    claims: Vec<String>,
+}
+
+/// Runs all checks. Failures come first.
+pub fn examine(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for check in CHECKS {
+        let mut problems = Vec::new();
+        (check.run)(facts, &mut problems);
+        problems.sort_by_key(|problem| Reverse(problem.severity));
+        if problems.len() > FINDINGS_MAX + 1 {
+            let rest = problems.split_off(FINDINGS_MAX);
+            problems.push(Problem {
+                severity: rest[0].severity,
+                summary: format!("this check has {} more findings", rest.len()),
+                cause: format!("only the first {FINDINGS_MAX} are listed"),
+                advice: "fix those, and run the check again".into(),
+                command: facts.holdfast(&format!("doctor --check {}", check.name)),
+                claims: rest.into_iter().flat_map(|problem| problem.claims).collect(),
+            });
+        }
+        for Problem { severity, summary, cause, advice, command, claims } in problems {
+            let claims = BTreeSet::from_iter(claims).into_iter().collect();
+            findings.push(Finding {
+                check: check.name.into(),
+                severity,
+                summary,
+                cause,
+                advice,
+                command,
+                claims,
+            });
+        }
+    }
+    findings.sort_by_key(|finding| Reverse(finding.severity));
+    findings
+}
+
+fn failure_if(is_failure: bool) -> Severity {
+    if is_failure { Severity::Failure } else { Severity::Warning }
+}
+
+/// `part` as a percentage of `whole`, rounded down; 0 if `whole` is 0.
+fn percent(part: u64, whole: u64) -> u128 {
+    (u128::from(part) * 100).checked_div(u128::from(whole)).unwrap_or(0)
+}

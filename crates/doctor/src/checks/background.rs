@@ -1,0 +1,132 @@
+//! Checks of background work: the scrub, jobs, and uploads to the bucket.
+
+use status::admin::{JobKind, JobState, NodeState};
+use status::bucket::BucketState;
+use status::finding::Severity::Warning;
+use status::text::{count, shell_word, span};
+
+use super::{Problem, failure_if};
+use crate::Facts;
+
+/// The scrub is overdue after two periods and this many seconds.
+const SCRUB_GRACE: u64 = 86_400;
+
+pub(super) fn scrub(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+    let Some((report, scrub)) = facts.leader().and_then(|report| Some((report, report.scrub.as_ref()?)))
+    else {
+        return;
+    };
+    let age = scrub.last_pass.map_or(report.uptime_seconds, |at| facts.overview.at.saturating_sub(at));
+    let (summary, cause, advice, words) = if scrub.paused {
+        let advice = match facts.kubernetes {
+            Some(_) => "resume it; if the chart value `cluster.scrub.paused` is set, change that instead",
+            None => "resume it",
+        };
+        ("the scrub is not looking for corruption".into(), "it was paused", advice, "scrub resume")
+    } else if scrub.period_seconds > 0 && age > 2 * scrub.period_seconds + SCRUB_GRACE {
+        (
+            format!(
+                "no scrub has finished for {}, although its period is {}",
+                span(age),
+                span(scrub.period_seconds)
+            ),
+            "its window is too short or its intensity too low, or the cluster was off",
+            "run a pass now, and review the settings with `holdfast scrub status`",
+            "scrub start",
+        )
+    } else if scrub.skipped_disks > 0 {
+        (
+            format!("the last scrub skipped {}", count(scrub.skipped_disks, "disk")),
+            "a disk was away or unreadable",
+            "run another pass once all disks are back",
+            "scrub start",
+        )
+    } else {
+        return;
+    };
+    found.push(Problem {
+        severity: Warning,
+        summary,
+        cause: cause.into(),
+        advice: advice.into(),
+        command: facts.holdfast(words),
+        claims: facts.all_claims(),
+    });
+}
+
+pub(super) fn jobs(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+    let Some(placement) = facts.leader().and_then(|report| report.placement.as_ref()) else { return };
+    for job in &placement.jobs {
+        let (cause, advice, verb) = match (job.state, &job.message) {
+            (JobState::Paused, _) => ("it was paused", "resume it", "resume"),
+            // A rebalance yields to all other work.
+            (JobState::Running, Some(why))
+                if job.remaining_seconds.is_none() && job.kind != JobKind::Rebalance =>
+            {
+                (why.as_str(), "provide what it waits for, or cancel it", "show")
+            }
+            _ => continue,
+        };
+        found.push(Problem {
+            severity: Warning,
+            summary: format!("job {} ({}) makes no progress", job.id, job.kind),
+            cause: cause.into(),
+            advice: advice.into(),
+            command: facts.holdfast(&format!("job {verb} {}", job.id)),
+            claims: facts.claims(|claim| claim.volume == job.target),
+        });
+    }
+    for node in placement.nodes.iter().filter(|node| node.state == NodeState::Draining) {
+        let name = shell_word(&node.name);
+        found.push(Problem {
+            severity: Warning,
+            summary: format!("{} is draining, and must not be turned off yet", node.name),
+            cause: node.message.clone().unwrap_or_else(|| "the data would not survive its loss".into()),
+            advice: "wait, or add a node if there is no room; the command cancels the drain".into(),
+            command: match facts.kubernetes {
+                Some(_) => format!("kubectl uncordon {name}"),
+                None => facts.holdfast(&format!("node undrain {name}")),
+            },
+            claims: Vec::new(),
+        });
+    }
+}
+
+pub(super) fn bucket(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+    let Some(bucket) = facts.leader().and_then(|report| report.bucket.as_ref()) else { return };
+    let Some(cause) = bucket.warning() else { return };
+    let check = match facts.kubernetes {
+        Some(kubernetes) => kubernetes.kubectl("describe clusters.holdfast.io"),
+        None => {
+            format!(
+                "holdfast bucket check --bucket {} --s3-endpoint https://HOST --s3-credentials PATH",
+                shell_word(&bucket.location)
+            )
+        }
+    };
+    let access = "check the endpoint, the credentials and the network; uploads continue by themselves";
+    let (summary, advice, command) = match (bucket.state, bucket.recovery_point_age_seconds) {
+        _ if bucket.damaged_blobs > 0 => (
+            "data in the bucket is missing or damaged".into(),
+            "put the objects back, or list the files that lack data and delete them",
+            facts.holdfast("fsck"),
+        ),
+        (BucketState::Refused, _) => (
+            "nothing is written to the bucket".into(),
+            "correct the bucket and its prefix; see docs/operate/bucket.md",
+            check,
+        ),
+        (BucketState::Behind, Some(age)) => {
+            (format!("a rebuild from the bucket would lose the last {}", span(age)), access, check)
+        }
+        _ => ("the bucket is not kept up to date".into(), access, check),
+    };
+    found.push(Problem {
+        severity: failure_if(bucket.damaged_blobs > 0 || bucket.state == BucketState::Refused),
+        summary,
+        cause,
+        advice: advice.into(),
+        command,
+        claims: facts.claims(|claim| claim.policy.as_ref().is_some_and(|policy| policy.tier != "local")),
+    });
+}

@@ -1,0 +1,269 @@
+//! Checks of file data: its copies, the disks, their space, and corruption.
+
+use std::collections::BTreeSet;
+
+use status::finding::Severity::{Failure, Warning};
+use status::overview::Claim;
+use status::text::{count, listed, shell_word};
+use status::{DiskReport, DiskState, Report, UpState};
+use types::ByteSize;
+
+use super::metadata::{host_of, node_of};
+use super::{Problem, failure_if, percent};
+use crate::Facts;
+
+/// Free space thresholds in percent. Below the first, space is low; below the second, writes are about to fail.
+const FREE_PERCENT_LOW: u128 = 20;
+const FREE_PERCENT_LEAST: u128 = 5;
+
+fn is_unavailable(disk: &&DiskReport) -> bool {
+    matches!(disk.state, DiskState::Away | DiskState::Failed)
+}
+
+fn name_of(disk: &DiskReport) -> String {
+    match &disk.node {
+        Some(node) => format!("disk {} on {node}", disk.uuid),
+        None if disk.path.as_os_str().is_empty() => format!("disk {}", disk.uuid),
+        None => format!("disk {}", disk.path.display()),
+    }
+}
+
+/// The advice and the command for an unavailable disk. Retiring cannot be undone, so it is suggested only for a broken disk.
+fn remedy(facts: &Facts<'_>, disk: &DiskReport) -> (String, String) {
+    let retire = facts.holdfast(&format!("disk fail {}", disk.uuid));
+    if disk.state == DiskState::Failed {
+        return ("retire the disk, which rebuilds its data on the others, and replace it".into(), retire);
+    }
+    let advice = format!(
+        "bring back every disk that is away; if this one is gone for good, retire it with `{retire}`"
+    );
+    (advice, facts.restart("agent", disk.node.as_deref().unwrap_or("NODE")))
+}
+
+pub(super) fn copies(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+    let Some(report) = facts.leader() else { return };
+    let data = &report.data;
+    let is_lost = report.state == UpState::Failed && data.copies_now == 0;
+    let placement = report.placement.clone().unwrap_or_default();
+    let unavailable = || report.disks.iter().filter(is_unavailable);
+    if !is_lost && data.slots_absent + data.slots_filling == 0 && unavailable().next().is_none() {
+        let place = match (placement.groups_colocated, placement.survives_zone_loss) {
+            (1.., _) => Some("two copies on one node"),
+            (0, Some(false)) if data.copies > 1 => Some("all their copies in one zone"),
+            _ => None,
+        };
+        if let Some(place) = place {
+            found.push(Problem {
+                severity: Warning,
+                summary: format!("some files have {place}"),
+                cause:
+                    "disks or zones have changed since the files were written, or there is no room elsewhere"
+                        .into(),
+                advice: "move the copies apart; add a node if the job makes no progress".into(),
+                command: facts.holdfast("disk rebalance --wait"),
+                claims: facts.claims(|claim| !has_one_copy(claim)),
+            });
+            return;
+        }
+    }
+    if !is_lost && !data.at_risk {
+        return;
+    }
+    let mut causes = Vec::new();
+    if unavailable().next().is_some() {
+        causes.push(listed(unavailable().map(|disk| format!("{} is {}", name_of(disk), disk.state))));
+    }
+    if data.slots_filling > 0 {
+        let (done, total) = (ByteSize(data.fill_done_bytes), ByteSize(data.fill_total_bytes));
+        causes.push(format!("the rebuild has copied {done} of {total}"));
+    }
+    if data.slots_stuck > 0 || causes.is_empty() {
+        causes.push("there are too few other nodes or disks to hold the missing copies".into());
+    }
+    let (advice, command) = match unavailable().next() {
+        Some(disk) => remedy(facts, disk),
+        None if is_lost || (data.slots_filling > 0 && data.unfillable > 0) => (
+            "list the files without a good copy, and restore or delete them; on one machine, stop `holdfast up` first".into(),
+            facts.holdfast("fsck"),
+        ),
+        None if data.slots_filling > 0 => ("stop no node until the rebuild has finished".into(), facts.holdfast("status")),
+        None => ("add a node or a disk, or lower the redundancy of the claims".into(), facts.holdfast("disk list")),
+    };
+    let summary = match (is_lost, data.groups_on_last_copy) {
+        (true, _) => "some files have no reachable copy, so their reads and writes wait",
+        (false, 1..) => "some files are down to their last copy",
+        (false, 0) => "some files have fewer copies than they should",
+    };
+    found.push(Problem {
+        severity: failure_if(is_lost || data.groups_on_last_copy > 0),
+        summary: summary.into(),
+        cause: causes.join("; "),
+        advice,
+        command,
+        claims: facts.claims_lacking_copies(failure_if(is_lost)),
+    });
+}
+
+pub(super) fn disks(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+    let Some(report) = &facts.overview.report else { return };
+    for disk in report.disks.iter().filter(is_unavailable) {
+        let (advice, command) = remedy(facts, disk);
+        let (what, cause) = match disk.state {
+            DiskState::Failed => ("has failed", "a write or a flush failed, or the disk hung"),
+            _ => ("is away", "the disk was removed, or the process that serves it cannot be reached"),
+        };
+        found.push(Problem {
+            severity: failure_if(disk.state == DiskState::Failed),
+            summary: format!("{} {what}", name_of(disk)),
+            cause: cause.into(),
+            advice,
+            command,
+            claims: facts.claims_lacking_copies(Warning),
+        });
+    }
+    // The leader reports a refused disk only in this phrase.
+    for refusal in report.why.iter().flat_map(|why| why.split("a disk of ")) {
+        let Some((node, why)) = refusal.split_once(" is not taken: ") else { continue };
+        found.push(Problem {
+            severity: Warning,
+            summary: format!("a disk on {node} is not used"),
+            cause: why.trim_end_matches("; ").into(),
+            advice: "take the device out of the configuration, or erase it if nobody needs it; then restart the agent".into(),
+            command: facts.restart("agent", node),
+            claims: Vec::new(),
+        });
+    }
+}
+
+/// A warning if disks with `all` bytes are nearly full, and whether writes are about to fail.
+pub fn capacity_warning(free: u64, all: u64) -> Option<(String, bool)> {
+    let free_percent = percent(free, all);
+    (all > 0 && free_percent < FREE_PERCENT_LOW).then(|| {
+        let left = ByteSize(free);
+        let message =
+            format!("only {free_percent}% of the disk space ({left}) is free; writes will fail when the disks are full");
+        (message, free_percent < FREE_PERCENT_LEAST)
+    })
+}
+
+pub(super) fn space(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+    let Some(report) = facts.leader() else { return };
+    metadata_space(facts, report, found);
+    let drained = report.placement.as_ref().map_or(&[][..], |placement| &placement.drained_disks);
+    let usable = || report.disks.iter().filter(|disk| !is_unavailable(disk) && !drained.contains(&disk.uuid));
+    let (free, all) =
+        (usable().map(|disk| disk.free_bytes).sum(), usable().map(|disk| disk.data_bytes).sum());
+    if let Some((summary, is_full)) = capacity_warning(free, all) {
+        let (claims, totals) = (&facts.overview.claims, facts.overview.totals);
+        let (used, held) = (ByteSize(totals.used_bytes), ByteSize(totals.reclaimable_bytes));
+        let mut cause = format!("before replication, files use {used}, and snapshots and the trash {held}");
+        if let Some(largest) = claims.iter().max_by_key(|claim| claim.used_bytes) {
+            cause +=
+                &format!("; the largest claim is {} with {}", largest.title(), ByteSize(largest.used_bytes));
+        }
+        let held_most = claims
+            .iter()
+            .filter(|claim| claim.reclaimable_bytes > 0)
+            .max_by_key(|claim| claim.reclaimable_bytes);
+        let words = held_most
+            .map_or("volume list".into(), |claim| format!("snapshot list {}", shell_word(&claim.title())));
+        found.push(Problem {
+            severity: failure_if(is_full),
+            summary,
+            cause,
+            advice:
+                "add a disk (docs/operate/nodes-and-disks.md#add-a-node-or-a-disk), or choose what to delete"
+                    .into(),
+            command: facts.holdfast(&words),
+            claims: facts.all_claims(),
+        });
+        return;
+    }
+    for disk in usable().filter(|disk| capacity_warning(disk.free_bytes, disk.data_bytes).is_some()) {
+        found.push(Problem {
+            severity: Warning,
+            summary: format!("{} has only {} free", name_of(disk), ByteSize(disk.free_bytes)),
+            cause: format!("the disks are used unevenly: together, they are {}% free", percent(free, all)),
+            advice: "even out the disks; if every node needs a copy, add a disk to this one".into(),
+            command: facts.holdfast("disk rebalance --wait"),
+            claims: facts.all_claims(),
+        });
+    }
+}
+
+fn metadata_space(facts: &Facts<'_>, report: &Report, found: &mut Vec<Problem>) {
+    let replicas = report.metadata.iter().flat_map(|metadata| &metadata.replicas);
+    let short = replicas.filter(|replica| replica.short_of_space);
+    let nodes: Vec<&str> = short.map(|replica| node_of(facts, replica).unwrap_or(host_of(replica))).collect();
+    let (severity, summary, cause) = match (report.state, &report.why) {
+        (UpState::ReadOnly, Some(why)) => {
+            (Failure, "the metadata is read-only; only deletions work", why.clone())
+        }
+        _ if nodes.is_empty() => return,
+        _ => (
+            Warning,
+            "a metadata replica is short of space",
+            format!("its filesystem is nearly full on {}", listed(&nodes)),
+        ),
+    };
+    found.push(Problem {
+        severity,
+        summary: summary.into(),
+        cause,
+        advice: "free 192 MiB on that filesystem; see docs/troubleshooting.md#full-metadata-filesystem"
+            .into(),
+        command: nodes.first().map_or("df -h".into(), |node| facts.on_node(node, "df -h")),
+        claims: facts.all_claims(),
+    });
+}
+
+fn has_one_copy(claim: &Claim) -> bool {
+    claim.details.as_ref().is_some_and(|volume| types::copies(&volume.redundancy) == Some(1))
+}
+
+/// Reports bad copies until a later pass of the scrub has found none.
+pub(super) fn corruption(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+    let Some(report) = facts.leader() else { return };
+    let (scrub, data) = (report.scrub.clone().unwrap_or_default(), &report.data);
+    let recent: Vec<_> = data
+        .recent_bad_copies
+        .iter()
+        .filter(|copy| scrub.bad > 0 || Some(copy.at) > scrub.last_pass)
+        .collect();
+    if scrub.bad == 0 && recent.is_empty() {
+        return;
+    }
+    // Nothing tries to repair an only copy, so only the scrub counts it. Its count also outlives the leader's counters.
+    let is_unexplained = scrub.bad > data.bad_copies;
+    let volumes: BTreeSet<u32> = recent.iter().map(|copy| copy.volume).collect();
+    let mut claims =
+        facts.claims(|claim| claim.details.as_ref().is_some_and(|volume| volumes.contains(&volume.id)));
+    let unprotected = facts.claims(|claim| is_unexplained && has_one_copy(claim) && claim.used_bytes > 0);
+    let is_lost = !unprotected.is_empty() || recent.iter().any(|copy| !copy.repaired);
+    claims.extend(unprotected);
+    let is_suspect = |disk: &&DiskReport| {
+        recent.iter().any(|copy| copy.disk == disk.uuid) || (is_unexplained && disk.withheld_bytes > 0)
+    };
+    let disks: Vec<String> = report.disks.iter().filter(is_suspect).map(name_of).collect();
+    let source = if disks.is_empty() { "a disk that the leader's log names".into() } else { listed(disks) };
+    let verify = "verify all data; if the same disk fails again, replace it with `holdfast disk remove`";
+    let (outcome, advice) = match (is_lost, is_unexplained) {
+        (true, _) => (
+            "some data may have no good copy",
+            "restore or delete the files whose reads fail with EIO, and then verify all data",
+        ),
+        (false, true) => ("their repair is not confirmed", verify),
+        (false, false) => ("all were repaired from good copies", verify),
+    };
+    found.push(Problem {
+        severity: failure_if(is_lost),
+        summary: format!(
+            "found {}; {outcome}",
+            count(scrub.bad.max(recent.len() as u64), "corrupt fragment")
+        ),
+        cause: format!("wrong bytes or read errors from {source}"),
+        advice: advice.into(),
+        command: facts.holdfast("scrub start --wait"),
+        claims,
+    });
+}

@@ -1,0 +1,218 @@
+//! Checks of the metadata service: whether it has answered, its quorum, its backups, and snapshot schedules.
+
+use status::finding::Severity::{Failure, Warning};
+use status::text::{listed, shell_word, span};
+use status::{ReplicaReport, ReplicaState, UpState};
+
+use super::{Problem, failure_if};
+use crate::Facts;
+use crate::commands::selector;
+use crate::kubernetes::Pod;
+
+/// A scheduled backup is overdue after two intervals and this many seconds.
+const BACKUP_GRACE: u64 = 600;
+
+/// The only copy of the metadata should be backed up at least this often, in seconds.
+const UNSCHEDULED_AGE_MAX: u64 = 7 * 86_400;
+
+pub(super) fn api(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+    let (report, mut errors) = (facts.overview.report.as_ref(), facts.overview.errors.clone());
+    errors.extend(facts.kubernetes.iter().flat_map(|kubernetes| kubernetes.errors.clone()));
+    let has_leader = facts.leader().is_some();
+    if has_leader && errors.is_empty() {
+        return;
+    }
+    let own_words = report.filter(|_| !has_leader).and_then(|report| report.why.clone());
+    errors.extend(own_words.filter(|why| !errors.iter().any(|error| error.contains(why))));
+    let (advice, command) = match facts.kubernetes {
+        _ if has_leader => ("remove the cause, and check again", facts.holdfast("doctor")),
+        Some(kubernetes) if kubernetes.pods.is_none() => {
+            ("check the kubeconfig and its permissions", kubernetes.kubectl("auth can-i --list"))
+        }
+        Some(kubernetes) if kubernetes.is_empty() => (
+            "Holdfast is not installed in this namespace; find the right one, and give it with --namespace",
+            "kubectl get clusters.holdfast.io --all-namespaces".into(),
+        ),
+        Some(kubernetes) if kubernetes.lacks("operator") => {
+            ("start the operator; mounted volumes work without it", kubernetes.scale_up("operator"))
+        }
+        Some(kubernetes) => (
+            "fix the other findings first; otherwise read the operator's log",
+            kubernetes.kubectl(&format!("logs --tail=50 {}", selector("operator"))),
+        ),
+        None if report.is_some() => (
+            "run `holdfast doctor` on the metadata leader; the status of any replica names it",
+            facts.holdfast("status"),
+        ),
+        None => (
+            "start the process if it has stopped; its log says why it does not answer",
+            "journalctl --unit 'holdfast*' --lines 50".into(),
+        ),
+    };
+    let summary = match has_leader {
+        true => "some facts are missing, so the checks may have overlooked a problem",
+        false => "the state of the data is unknown, because there is no report from the metadata leader",
+    };
+    found.push(Problem {
+        severity: failure_if(!has_leader && report.is_none_or(|report| report.state != UpState::Ready)),
+        summary: summary.into(),
+        cause: if errors.is_empty() { "the leader was not reached".into() } else { errors.join("; ") },
+        advice: advice.into(),
+        command,
+        claims: Vec::new(),
+    });
+}
+
+pub(super) fn quorum(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+    let Some(metadata) = facts.metadata() else {
+        found.extend(by_pods(facts).or_else(|| leaderless(facts)));
+        return;
+    };
+    let away = || metadata.replicas.iter().filter(|replica| replica.state == ReplicaState::Away);
+    let voters = metadata.replicas.iter().filter(|replica| replica.state != ReplicaState::Learns).count();
+    for replica in away() {
+        let node = node_of(facts, replica);
+        let command = match (node, facts.kubernetes) {
+            (Some(node), _) => facts.restart("metadata", node),
+            (None, Some(kubernetes)) => {
+                kubernetes.kubectl(&format!("describe pods {}", selector("metadata")))
+            }
+            (None, None) => facts.restart("metadata", host_of(replica)),
+        };
+        let cause = format!("the replica on {} does not answer the leader", node.unwrap_or(&replica.address));
+        found.push(missing_votes(facts, voters - away().count(), voters, cause, command));
+    }
+}
+
+fn missing_votes(facts: &Facts<'_>, up: usize, voters: usize, cause: String, command: String) -> Problem {
+    let spare = up.checked_sub(voters / 2 + 1);
+    let effect = match spare {
+        None => "all file operations wait",
+        Some(0) => "one more failure stops all file operations",
+        Some(_) => "the cluster tolerates one more failure",
+    };
+    Problem {
+        severity: failure_if(spare.is_none()),
+        summary: format!("{up} of {voters} metadata replicas are serving; {effect}"),
+        cause,
+        advice: match spare {
+            None => RESTORE_MAJORITY.into(),
+            Some(_) => {
+                "restart the replica; to replace it, see docs/operate/nodes-and-disks.md#metadata-replicas"
+                    .into()
+            }
+        },
+        command,
+        claims: facts.all_claims(),
+    }
+}
+
+const RESTORE_MAJORITY: &str = "start the replicas that are down, and nothing is lost; only if their data is gone, see \
+                                docs/troubleshooting.md#lost-metadata-quorum";
+
+/// The quorum as the readiness of the metadata pods shows it.
+fn by_pods(facts: &Facts<'_>) -> Option<Problem> {
+    let kubernetes = facts.kubernetes.filter(|kubernetes| kubernetes.pods.is_some())?;
+    let voters = kubernetes.clusters.iter().flatten().map(|cluster| cluster.voters).max()?;
+    let (up, down): (Vec<&Pod>, Vec<&Pod>) = kubernetes
+        .pods_of("metadata")
+        .partition(|pod| pod.ready_seconds.is_some() && !kubernetes.is_down(&pod.node));
+    let lost: Vec<&str> =
+        down.iter().map(|pod| pod.node.as_str()).filter(|node| kubernetes.is_down(node)).collect();
+    let describe = kubernetes.kubectl(&format!("describe statefulsets,pods {}", selector("metadata")));
+    let (cause, command) = match lost.first() {
+        Some(node) => {
+            (format!("nodes with a replica are NotReady: {}", listed(&lost)), facts.restart("metadata", node))
+        }
+        None if down.is_empty() => ("metadata pods are missing".into(), describe),
+        None => (format!("pods are not ready: {}", listed(down.iter().map(|pod| &pod.name))), describe),
+    };
+    (up.len() < voters).then(|| missing_votes(facts, up.len(), voters, cause, command))
+}
+
+/// The quorum as a replica without a leader sees it. It does not know which of the others are down.
+fn leaderless(facts: &Facts<'_>) -> Option<Problem> {
+    let report = facts.overview.report.as_ref().filter(|report| report.state == UpState::Failed)?;
+    let hosts = listed(report.metadata.as_ref()?.replicas.iter().map(host_of));
+    Some(Problem {
+        severity: Failure,
+        summary: "this metadata replica has no leader; without one, all file operations wait".into(),
+        cause: report.why.clone()?,
+        advice: format!("{RESTORE_MAJORITY}; run the command on each of {hosts}"),
+        command: "systemctl start holdfast-metadata".into(),
+        claims: facts.all_claims(),
+    })
+}
+
+/// The node of a replica, if the leader has heard from it.
+pub(super) fn node_of<'a>(facts: &Facts<'a>, replica: &ReplicaReport) -> Option<&'a str> {
+    let mut nodes = facts.overview.nodes.iter();
+    nodes
+        .find(|node| node.replica.as_ref().is_some_and(|own| own.id == replica.id))
+        .map(|node| node.name.as_str())
+}
+
+/// The address of a replica without the port.
+pub(super) fn host_of(replica: &ReplicaReport) -> &str {
+    replica.address.rsplit_once(':').map_or(&replica.address, |(host, _)| host.trim_matches(['[', ']']))
+}
+
+pub(super) fn backup(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+    let (Some(report), Some(metadata)) = (facts.leader(), facts.metadata()) else { return };
+    found.extend(metadata.snapshots.failing_schedules.iter().map(|why| failing_schedule(facts, why)));
+    let (age, back_up) =
+        (metadata.backup_age_seconds, facts.holdfast("metadata backup holdfast-metadata.backup"));
+    let is_only_copy =
+        metadata.copies <= 1 && report.bucket.is_none() && facts.overview.totals.used_bytes > 0;
+    let repair = "make the backup directory writable and give it room; until then, take backups by hand";
+    let (cause, advice, command) = match (&metadata.backup_error, metadata.backup_interval_seconds) {
+        (Some(error), _) => (format!("the last scheduled backup failed: {error}"), repair, back_up),
+        (None, Some(interval)) if age.unwrap_or(report.uptime_seconds) > 2 * interval + BACKUP_GRACE => {
+            (format!("a backup is due every {}, but none has finished", span(interval)), repair, back_up)
+        }
+        (None, None) if is_only_copy && age.is_none_or(|age| age > UNSCHEDULED_AGE_MAX) => (
+            "the metadata has one copy, no bucket and no backup schedule; without it, no file can be read"
+                .into(),
+            "back it up regularly, and keep the backups on another disk",
+            facts
+                .kubernetes
+                .map_or(back_up, |on| on.helm_set("cluster.metadata.backup.hostPath=/var/backups/holdfast")),
+        ),
+        _ => return,
+    };
+    found.push(Problem {
+        severity: Warning,
+        summary: match age {
+            Some(age) => format!("the last backup of the metadata is {} old", span(age)),
+            None => "the metadata has no backup".into(),
+        },
+        cause,
+        advice: advice.into(),
+        command,
+        claims: facts.all_claims(),
+    });
+}
+
+/// `why` begins with the volume's name.
+fn failing_schedule(facts: &Facts<'_>, why: &str) -> Problem {
+    let claim = why.split_once(": ").and_then(|(name, _)| facts.overview.claim(name));
+    let title = claim.map(|claim| shell_word(&claim.title())).unwrap_or_default();
+    let volume = claim.and_then(|claim| claim.details.as_ref());
+    let (advice, words) = match volume
+        .filter(|volume| volume.snapshot_limit_bytes.is_some_and(|limit| volume.held_bytes > limit))
+    {
+        Some(volume) => (
+            "delete snapshots, or raise their limit",
+            format!("volume set {title} --snapshot-limit {}MiB", volume.held_bytes.div_ceil(1 << 20) * 2),
+        ),
+        None => ("remove the cause; the schedule continues by itself", format!("snapshot list {title}")),
+    };
+    Problem {
+        severity: Warning,
+        summary: "a scheduled snapshot was not taken".into(),
+        cause: why.into(),
+        advice: advice.into(),
+        command: facts.holdfast(words.trim_end()),
+        claims: claim.iter().map(|claim| claim.title()).collect(),
+    }
+}
