@@ -1,0 +1,221 @@
+//! The planted faults.
+
+use ::doctor::kubernetes::{FailedMount, PendingClaim, PodProblem};
+use serde_json::json;
+use status::overview::Health;
+use status::{BadCopyReport, CertificateReport, DiskState, ReplicaState, UpState};
+use uuid::Uuid;
+
+use super::{NOW, World, parsed};
+
+/// All findings on Kubernetes with their claims, a part of the first one's command, and the fault.
+type Fault = (&'static str, &'static str, fn(&mut World));
+
+pub const ALL: &[Fault] = &[
+    ("api Warning []", "holdfast doctor", |w| w.kubernetes.errors.push("cannot list nodes".into())),
+    ("api Failure [], pods Failure []", "deployment/holdfast-operator --replicas=2", |w| {
+        w.overview.report = None;
+        stop(w, "operator");
+    }),
+    ("api Failure []", "--all-namespaces", |w| {
+        (w.overview.report, w.kubernetes.pods, w.kubernetes.clusters) = (None, Some(vec![]), Some(vec![]))
+    }),
+    ("quorum Warning [db web]", "metadata --field-selector spec.nodeName=n2", |w| {
+        w.metadata().replicas[2].state = ReplicaState::Away
+    }),
+    ("quorum Failure [db web], api Failure [], nodes Warning []", "ssh n2 systemctl restart kubelet", |w| {
+        (w.overview.report, w.kubernetes.nodes[2].is_ready, w.pod("metadata-0").ready_seconds) =
+            (None, false, None);
+    }),
+    ("copies Warning [db], disks Warning [db]", "agent --field-selector spec.nodeName=n2", lose_disk),
+    ("copies Failure [db], disks Warning [db]", "delete pod", |w| {
+        lose_disk(w);
+        w.report().data.groups_on_last_copy = 1;
+    }),
+    ("copies Failure [web], disks Warning [db web]", "delete pod", |w| {
+        lose_disk(w);
+        (w.report().state, w.report().data.copies_now) = (UpState::Failed, 0);
+        (w.overview.claims[1].health, w.overview.claims[1].lacks_copies) = (Health::Failed, true);
+    }),
+    ("copies Warning []", "holdfast fsck", |w| {
+        let data = &mut w.report().data;
+        (data.at_risk, data.slots_filling, data.unfillable) = (true, 1, 1);
+    }),
+    ("copies Warning []", "holdfast status", |w| {
+        (w.report().data.at_risk, w.report().data.slots_filling) = (true, 1)
+    }),
+    ("copies Warning []", "disk list", |w| {
+        (w.report().data.at_risk, w.report().data.slots_stuck) = (true, 1)
+    }),
+    ("copies Warning [db web]", "disk rebalance", |w| {
+        w.report().placement.get_or_insert_default().groups_colocated = 1
+    }),
+    ("disks Failure []", "disk fail 00000000-0000-0000-0000-000000000001", |w| {
+        w.report().disks[1].state = DiskState::Failed
+    }),
+    ("disks Warning []", "spec.nodeName=n0", |w| {
+        w.report().why = Some("a disk of n0 is not taken: not blank".into())
+    }),
+    ("nodes Warning [db]", "client --field-selector spec.nodeName=n1", |w| {
+        w.overview.nodes[..2].iter_mut().for_each(|node| node.members[0].silent = true);
+    }),
+    ("space Warning [db web]", "volume list", |w| w.report().disks[0].free_bytes = 19),
+    ("space Warning [db web]", "disk rebalance", |w| {
+        (w.report().disks[0].free_bytes, w.report().disks[1].free_bytes) = (19, 90)
+    }),
+    ("space Failure [db web]", "snapshot list apps/web", |w| {
+        w.report().disks.iter_mut().for_each(|disk| disk.free_bytes = 4);
+        w.overview.claims[1].reclaimable_bytes = 1;
+    }),
+    ("space Warning [db web]", "ssh n1 df", |w| w.metadata().replicas[1].short_of_space = true),
+    ("space Failure [db web]", "df", |w| {
+        (w.report().state, w.report().why) = (UpState::ReadOnly, Some("full".into()))
+    }),
+    ("corruption Warning [web]", "scrub start", |w| corrupt(w, true)),
+    ("corruption Failure [web]", "scrub start", |w| corrupt(w, false)),
+    ("corruption Failure [db]", "scrub start", |w| {
+        (w.scrub().bad, w.volume().redundancy) = (1, "replica:1".into())
+    }),
+    ("mounts Failure [db]", "client --field-selector spec.nodeName=n1", |w| {
+        w.mount().oldest_request_seconds = 30
+    }),
+    ("mounts Failure [db]", "--check copies", |w| {
+        (w.mount().oldest_request_seconds, w.report().data.copies_now) = (30, 0)
+    }),
+    ("mounts Failure [db]", "-n apps delete pod db-0", |w| w.mount().session_lost = true),
+    ("mounts Warning [db]", "-n apps delete pod db-0", |w| w.mount().lost_files = 1),
+    ("mounts Warning [db]", "describe pod db-7", |w| fail_mount(w, "no engine")),
+    ("mounts Failure [db]", "delete pod db-7", |w| {
+        fail_mount(w, "fenced");
+        (w.kubernetes.failed_mounts[0].is_lost, w.mount().session_lost) = (true, true);
+    }),
+    ("full-claims Warning [db]", r#"{"storage":"200Mi"}"#, |w| w.volume().used_bytes = 90 << 20),
+    ("full-claims Failure [db]", "--inodes 200 --in apps/db", |w| w.volume().inodes = 100),
+    ("full-claims Failure [db]", "--bytes none", |w| w.volume().limit_bytes = 1 << 20),
+    ("certificates Warning [db]", "--role client --node n1", |w| {
+        certificate(w).warnings.push("use `holdfast cert create`".into())
+    }),
+    ("certificates Failure [db]", "spec.nodeName=n1", |w| certificate(w).expires = NOW - 1),
+    ("certificates Warning []", "cert status", |w| certificate(w).handshake_failures.push("expired".into())),
+    ("certificates Warning [db web]", "cert rotate-ca", |w| {
+        certificate(w).warnings.push("the CA certificate expires".into())
+    }),
+    ("backup Warning [db web]", "metadata backup", |w| w.metadata().backup_age_seconds = Some(7801)),
+    ("backup Warning [db web]", "metadata backup", |w| w.metadata().backup_error = Some("no space".into())),
+    ("backup Warning [db web]", "--set cluster.metadata.backup.hostPath=", |w| {
+        let metadata = w.metadata();
+        (metadata.copies, metadata.backup_interval_seconds, metadata.backup_age_seconds) = (1, None, None);
+    }),
+    ("backup Warning [db]", "volume set apps/db --snapshot-limit 2MiB", |w| {
+        w.metadata().snapshots.failing_schedules.push("db: too large".into());
+        (w.volume().snapshot_limit_bytes, w.volume().held_bytes) = (Some(1), 2);
+    }),
+    ("bucket Warning [web]", "describe clusters", |w| bucket(w, "behind", 0)),
+    ("bucket Failure [web]", "describe clusters", |w| bucket(w, "refused", 0)),
+    ("bucket Failure [web]", "holdfast fsck", |w| bucket(w, "current", 1)),
+    ("scrub Warning [db web]", "scrub resume", |w| w.scrub().paused = true),
+    ("scrub Warning [db web]", "scrub start", |w| w.overview.at += 1),
+    ("scrub Warning [db web]", "scrub start", |w| w.scrub().skipped_disks = 1),
+    ("jobs Warning [web]", "job resume 7", |w| job(w, "paused")),
+    ("jobs Warning [web]", "job show 7", |w| job(w, "running")),
+    ("jobs Warning []", "kubectl uncordon n0", |w| {
+        let node = json!({"name": "n0", "zone": "", "state": "draining", "online": true, "disks": [], "has_data": true});
+        w.report().placement.get_or_insert_default().nodes.push(parsed(node));
+    }),
+    ("versions Warning [db]", "get clusters", |w| w.client().version = "0.9.0".into()),
+    ("versions Warning []", "get clusters", |w| w.pod("client-0").image = "old".into()),
+    ("versions Warning []", "get clusters", |w| w.metadata().level_blockers.push("an older release".into())),
+    // The wrong clock is the leader's.
+    ("clocks Warning []", "ssh n0 timedatectl", |w| {
+        w.overview.nodes[1].members[0].clock_offset_ms = Some(20_000)
+    }),
+    ("kernels Failure [db]", "kubectl drain n1", |w| w.client().kernel = "5.4.0-42-generic".into()),
+    ("kernels Failure []", "kubectl drain n0", |w| w.kubernetes.nodes[0].kernel = "4.18.0".into()),
+    ("kernels Warning [db]", "kubectl drain n2", |w| {
+        w.client().kernel = "6.6".into();
+        w.overview.claims[0].mounts.push(parsed(json!({"node": "n2"})));
+    }),
+    ("fuse Failure [db]", "csi --field-selector spec.nodeName=n1", |w| {
+        fail_mount(w, "cannot open /dev/fuse")
+    }),
+    ("kubelet-dir Failure []", "--set kubeletDir=/var/lib/k0s/kubelet", |w| {
+        w.kubernetes.nodes[0].lacks_driver = true
+    }),
+    ("kubelet-dir Failure [db]", "--set kubeletDir=", |w| fail_mount(w, "pass it as --kubelet-dir")),
+    ("pending-claims Warning [new]", "rollout restart", |w| {
+        [60, 61].into_iter().for_each(|seconds| pend(w, seconds, None))
+    }),
+    ("pending-claims Warning [new]", "describe pvc new", |w| pend(w, 1, Some("too few nodes"))),
+    ("pods Failure [], pending-claims Warning [new]", "holdfast-csi-controller --replicas=1", |w| {
+        pend(w, 1, None);
+        stop(w, "csi-controller");
+    }),
+    ("pods Failure [db]", "kubectl logs", |w| {
+        w.pod("client-1").problem =
+            Some(PodProblem { next_action: "kubectl logs".into(), ..Default::default() });
+    }),
+    ("cluster Failure [db web]", "cluster.create=true", |w| w.kubernetes.clusters = Some(Vec::new())),
+    ("cluster Warning []", "describe clusters", |w| {
+        let cluster = &mut w.kubernetes.clusters.get_or_insert_default()[0];
+        (cluster.phase, cluster.message) = ("Degraded".into(), "invalid spec".into());
+    }),
+];
+
+fn stop(world: &mut World, component: &str) {
+    world.kubernetes.pods.get_or_insert_default().retain(|pod| pod.component != component);
+}
+
+fn lose_disk(world: &mut World) {
+    (world.report().disks[2].state, world.report().data.at_risk) = (DiskState::Away, true);
+    world.overview.claims[0].lacks_copies = true;
+}
+
+/// The scrub has passed since the bad copy of `db` was found.
+fn corrupt(world: &mut World, repaired: bool) {
+    let copy = |at, volume| BadCopyReport { at, volume, disk: Uuid::nil(), repaired };
+    world.report().data.recent_bad_copies = vec![copy(0, 1), copy(NOW, 2)];
+}
+
+fn fail_mount(world: &mut World, message: &str) {
+    let [namespace, pod, node, claim, message] = ["apps", "db-7", "n1", "apps/db", message].map(String::from);
+    world.kubernetes.failed_mounts.push(FailedMount { namespace, pod, node, claim, message, is_lost: false });
+}
+
+fn pend(world: &mut World, seconds: u64, error: Option<&str>) {
+    let claim = PendingClaim {
+        namespace: "apps".into(),
+        name: "new".into(),
+        seconds,
+        error: error.map(String::from),
+    };
+    world.kubernetes.pending_claims.push(claim);
+}
+
+fn certificate(world: &mut World) -> &mut CertificateReport {
+    let identity = "holdfast://c/client/n1".into();
+    world.client().certificate.insert(CertificateReport {
+        identity,
+        expires: NOW,
+        ca_expires: Some(NOW),
+        ..Default::default()
+    })
+}
+
+fn bucket(world: &mut World, state: &str, damaged: u64) {
+    world.report().bucket = parsed(json!({
+        "location": "s3://b/p", "state": state, "rpo_seconds": 60, "backlog_bytes": 0, "syncing": [], "blobs": 0, "blob_bytes": 0,
+        "damaged_blobs": damaged, "uploaded_bytes": 0, "fetched_reads": 0, "cached_reads": 0, "failures": 0,
+    }));
+    for (claim, tier) in world.overview.claims.iter_mut().zip(["local", "mirror"]) {
+        claim.policy = parsed(
+            json!({"redundancy": "", "compression": "", "encryption": "", "dedupe": false, "tier": tier}),
+        );
+    }
+}
+
+fn job(world: &mut World, state: &str) {
+    world.report().placement.get_or_insert_default().jobs.push(parsed(json!({
+        "id": 7, "kind": "redundancy", "target": "web", "state": state, "done_bytes": 0, "total_bytes": 0, "message": "no room",
+        "history": [],
+    })));
+}

@@ -1,0 +1,162 @@
+//! Gathers what the API server knows for the checks of `holdfast doctor`.
+//!
+//! The operator does this for its API. When no operator answers, the command does it with the user's own permissions.
+
+mod convert;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+use std::time::{Duration, Instant};
+
+use doctor::kubernetes::{FailedMount, Kubernetes};
+use futures_util::future::join_all;
+use k8s_api::Cluster;
+use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::CSINode;
+use kube::api::ListParams;
+use kube::{Api, Client, Resource, ResourceExt};
+use serde::de::DeserializeOwned;
+use tokio::sync::Mutex;
+
+/// The label of all objects of the chart and the operator.
+pub(crate) const OURS: &str = "app.kubernetes.io/name=holdfast";
+
+/// How long the API server may take for one request.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+/// How long [`Recent`] keeps the facts.
+const KEPT: Duration = Duration::from_secs(10);
+
+/// The most events of one reason that are read, and the most pods that are looked up because of them.
+const EVENTS_MAX: u32 = 2000;
+const PODS_MAX: usize = 50;
+
+/// The latest facts, so that open consoles do not keep the API server busy.
+#[derive(Default)]
+pub(crate) struct Recent(Mutex<Option<(Instant, Kubernetes)>>);
+
+impl Recent {
+    /// Concurrent callers wait for the same gathering.
+    pub async fn get(&self, client: &Client, namespace: &str) -> Kubernetes {
+        let mut latest = self.0.lock().await;
+        if let Some((_, facts)) = latest.as_ref().filter(|(at, _)| at.elapsed() < KEPT) {
+            return facts.clone();
+        }
+        let facts = gather(client, namespace).await;
+        *latest = Some((Instant::now(), facts.clone()));
+        facts
+    }
+}
+
+/// Gathers the facts. What cannot be read is noted in [`Kubernetes::errors`].
+pub async fn gather(client: &Client, namespace: &str) -> Kubernetes {
+    let mut facts = Kubernetes { namespace: namespace.into(), ..Kubernetes::default() };
+    // The API server answers these from its cache.
+    let all = || ListParams::default().match_any();
+    let events = |reason: &str| {
+        list::<Event>(
+            Api::all(client.clone()),
+            ListParams::default().fields(&format!("reason={reason}")).limit(EVENTS_MAX),
+        )
+    };
+    let (pods, clusters, sets, nodes, drivers, volumes, claims, mount_events, claim_events) = tokio::join!(
+        list::<Pod>(Api::namespaced(client.clone(), namespace), all().labels(OURS)),
+        list::<Cluster>(Api::namespaced(client.clone(), namespace), all()),
+        list::<DaemonSet>(Api::namespaced(client.clone(), namespace), all().labels(OURS)),
+        list::<Node>(Api::all(client.clone()), all()),
+        list::<CSINode>(Api::all(client.clone()), all()),
+        list::<PersistentVolume>(Api::all(client.clone()), all()),
+        list::<PersistentVolumeClaim>(Api::all(client.clone()), all()),
+        events("FailedMount"),
+        events("ProvisioningFailed"),
+    );
+    let errors = &mut facts.errors;
+    let (pods, clusters, drivers) = (noted(pods, errors), noted(clusters, errors), noted(drivers, errors));
+    let mount_events = latest_by_object(noted(mount_events, errors).unwrap_or_default());
+    let claim_events = latest_by_object(noted(claim_events, errors).unwrap_or_default());
+    let bound: BTreeMap<_, _> =
+        noted(volumes, errors).iter().flatten().filter_map(convert::binding).collect();
+
+    if let Some(set) = noted(sets, errors).iter().flatten().find(|set| set.name_any() == "holdfast-csi") {
+        facts.release = set.annotations().get("meta.helm.sh/release-name").cloned();
+        facts.kubelet_dir = convert::kubelet_dir(set).unwrap_or_default();
+    }
+    let mut cluster = clusters.iter().flatten().next().cloned().unwrap_or_default();
+    cluster.metadata.namespace = Some(namespace.into());
+    facts.pods =
+        pods.map(|pods| pods.iter().filter_map(|pod| convert::pod(pod, &cluster, &mount_events)).collect());
+    facts.clusters = clusters.map(|clusters| clusters.iter().map(convert::cluster).collect());
+    facts.nodes =
+        noted(nodes, errors).iter().flatten().map(|node| convert::node(node, drivers.as_deref())).collect();
+    facts.pending_claims = noted(claims, errors)
+        .iter()
+        .flatten()
+        .filter_map(|claim| convert::pending(claim, &claim_events))
+        .collect();
+    facts.failed_mounts = failed_mounts(client, &mount_events, &bound, errors).await;
+    facts.claims = bound.into_values().collect();
+    // An API server that is down fails every request in the same way.
+    let mut causes = BTreeSet::new();
+    errors.retain(|error| causes.insert(error.split_once(": ").map(|(_, cause)| cause.to_owned())));
+    facts
+}
+
+/// Awaits a request to the API server, and describes its failure in one line.
+pub(crate) async fn answer<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, String> {
+    match tokio::time::timeout(PATIENCE, request).await {
+        Ok(Ok(answer)) => Ok(answer),
+        Ok(Err(kube::Error::Api(status))) => Err(status.message),
+        Ok(Err(error)) => {
+            Err(format!("the request to the API server failed: {}", anyhow::Error::new(error).root_cause()))
+        }
+        Err(_) => Err(format!("the API server did not answer within {PATIENCE:?}")),
+    }
+}
+
+async fn list<K>(api: Api<K>, params: ListParams) -> Result<Vec<K>, String>
+where
+    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
+{
+    let listed = answer(Box::pin(api.list(&params))).await;
+    listed.map(|list| list.items).map_err(|why| format!("cannot list {}: {why}", K::plural(&())))
+}
+
+fn noted<T>(result: Result<T, String>, errors: &mut Vec<String>) -> Option<T> {
+    result.map_err(|error| errors.push(error)).ok()
+}
+
+/// The latest event of each object, by the object's UID.
+fn latest_by_object(mut events: Vec<Event>) -> BTreeMap<String, Event> {
+    events.sort_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0));
+    events.into_iter().filter_map(|event| Some((event.involved_object.uid.clone()?, event))).collect()
+}
+
+/// Events outlive their cause, so this looks at each event's pod. `bound` has the claim of each PersistentVolume.
+async fn failed_mounts(
+    client: &Client,
+    events: &BTreeMap<String, Event>,
+    bound: &BTreeMap<String, String>,
+    errors: &mut Vec<String>,
+) -> Vec<FailedMount> {
+    let claim_of =
+        |event: &Event| event.message.as_ref()?.split('"').find_map(|quoted| bound.get(quoted)).cloned();
+    let mut ours: Vec<_> = events.values().filter_map(|event| Some((event, claim_of(event)?))).collect();
+    ours.sort_by_key(|(event, _)| std::cmp::Reverse(event.last_timestamp.as_ref().map(|time| time.0)));
+    ours.truncate(PODS_MAX);
+    let mut lookups = Vec::new();
+    for (event, _) in &ours {
+        let (pod, client) = (&event.involved_object, client.clone());
+        // The operator may list the pods of applications, but not get them.
+        let name = ListParams::default()
+            .fields(&format!("metadata.name={}", pod.name.as_deref().unwrap_or_default()));
+        lookups
+            .push(list::<Pod>(Api::namespaced(client, pod.namespace.as_deref().unwrap_or_default()), name));
+    }
+    let found = join_all(lookups).await.into_iter().zip(ours);
+    found
+        .filter_map(|(pods, (event, claim))| convert::failed_mount(&noted(pods, errors)?, event, claim))
+        .collect()
+}

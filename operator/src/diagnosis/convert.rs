@@ -1,0 +1,138 @@
+//! Turns Kubernetes objects into the facts of the checks.
+
+use std::collections::BTreeMap;
+
+use doctor::kubernetes as facts;
+use k8s_api::Cluster;
+use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::CSINode;
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
+
+use crate::DRIVER;
+use crate::cluster::{Problem, is_node_ready, next_action, problem, ready_seconds};
+
+/// The CSI driver's errors about a lost or fenced mount begin with this phrase.
+const LOST_MOUNT: &str = "this pod's mount of the volume";
+
+pub fn cluster(cluster: &Cluster) -> facts::Cluster {
+    let status = cluster.status.clone().unwrap_or_default();
+    let ready = status.conditions.iter().find(|condition| condition.r#type == "Ready");
+    facts::Cluster {
+        name: cluster.name_any(),
+        phase: status.phase.to_string(),
+        reason: ready.map(|ready| ready.reason.clone()).unwrap_or_default(),
+        message: status.message.unwrap_or_else(|| "no operator has reconciled it yet".into()),
+        next_action: status.next_action,
+        voters: status.metadata_replicas.iter().filter(|replica| replica.state != "learns").count(),
+    }
+}
+
+/// `drivers` is `None` if the CSINodes could not be read.
+pub fn node(node: &Node, drivers: Option<&[CSINode]>) -> facts::Node {
+    let info = node.status.as_ref().and_then(|status| status.node_info.clone()).unwrap_or_default();
+    let has_driver = |one: &CSINode| {
+        one.metadata.name == node.metadata.name && one.spec.drivers.iter().any(|driver| driver.name == DRIVER)
+    };
+    let usual_kubelet_dir = if info.kubelet_version.contains("+k0s") {
+        "/var/lib/k0s/kubelet"
+    } else if node.labels().contains_key("microk8s.io/cluster") {
+        "/var/snap/microk8s/common/var/lib/kubelet"
+    } else {
+        "/var/lib/kubelet"
+    };
+    facts::Node {
+        name: node.name_any(),
+        is_ready: is_node_ready(node),
+        kernel: info.kernel_version,
+        lacks_driver: drivers.is_some_and(|all| !all.iter().any(has_driver)),
+        usual_kubelet_dir: usual_kubelet_dir.into(),
+    }
+}
+
+/// The host path that the driver's DaemonSet takes for kubelet's directory.
+pub fn kubelet_dir(set: &DaemonSet) -> Option<String> {
+    let volumes = set.spec.as_ref()?.template.spec.as_ref()?.volumes.as_ref()?;
+    Some(volumes.iter().find(|volume| volume.name == "kubelet")?.host_path.as_ref()?.path.clone())
+}
+
+fn phase(pod: &Pod) -> &str {
+    pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending")
+}
+
+fn is_alive(pod: &Pod) -> bool {
+    pod.metadata.deletion_timestamp.is_none() && !matches!(phase(pod), "Succeeded" | "Failed")
+}
+
+/// Kubelet creates a pod's sandbox once all its volumes are mounted.
+fn waits_for_volumes(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    phase(pod) == "Pending"
+        && !conditions.any(|one| one.type_ == "PodReadyToStartContainers" && one.status == "True")
+}
+
+/// One of Holdfast's pods, unless it has ended. `events` are the `FailedMount` events by UID.
+pub fn pod(pod: &Pod, cluster: &Cluster, events: &BTreeMap<String, Event>) -> Option<facts::Pod> {
+    let spec = pod.spec.as_ref().filter(|_| is_alive(pod))?;
+    let unmounted = || {
+        let message = events.get(&pod.uid()?).filter(|_| waits_for_volumes(pod))?.message.clone()?;
+        Some(Problem { of: pod.name_any(), node: None, reason: "FailedMount".into(), message })
+    };
+    Some(facts::Pod {
+        name: pod.name_any(),
+        component: pod.labels().get("app.kubernetes.io/component")?.clone(),
+        node: spec.node_name.clone().unwrap_or_default(),
+        image: spec.containers.first().and_then(|container| container.image.clone()).unwrap_or_default(),
+        ready_seconds: ready_seconds(pod, Timestamp::now()).map(i64::unsigned_abs),
+        problem: problem(pod).or_else(unmounted).map(|problem| facts::PodProblem {
+            next_action: next_action(&problem, cluster),
+            reason: problem.reason,
+            message: problem.message,
+        }),
+    })
+}
+
+/// The name of a PersistentVolume of Holdfast, and its claim as `namespace/claim`.
+pub fn binding(volume: &PersistentVolume) -> Option<(String, String)> {
+    let spec =
+        volume.spec.as_ref().filter(|spec| spec.csi.as_ref().is_some_and(|csi| csi.driver == DRIVER))?;
+    let claim = spec.claim_ref.as_ref()?;
+    Some((volume.name_any(), format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?)))
+}
+
+/// A claim that waits for Holdfast. `events` are the `ProvisioningFailed` events by UID.
+pub fn pending(
+    claim: &PersistentVolumeClaim,
+    events: &BTreeMap<String, Event>,
+) -> Option<facts::PendingClaim> {
+    claim.status.as_ref()?.phase.as_ref().filter(|phase| *phase == "Pending")?;
+    let error = events.get(&claim.uid()?).and_then(|event| event.message.clone());
+    let is_ours = match claim.annotations().get("volume.kubernetes.io/storage-provisioner") {
+        Some(provisioner) => provisioner == DRIVER,
+        // Either the claim waits for its first pod, which is normal, or its class does not exist.
+        None => error.is_some() && claim.spec.as_ref()?.storage_class_name.as_ref()?.contains("holdfast"),
+    };
+    let age = Timestamp::now().as_second() - claim.metadata.creation_timestamp.as_ref()?.0.as_second();
+    is_ours.then_some(facts::PendingClaim {
+        namespace: claim.namespace()?,
+        name: claim.name_any(),
+        seconds: u64::try_from(age).unwrap_or(0),
+        error,
+    })
+}
+
+/// The failed mount that an event reports, if it still applies to one of the pods.
+pub fn failed_mount(pods: &[Pod], event: &Event, claim: String) -> Option<facts::FailedMount> {
+    let pod = pods.iter().find(|pod| pod.metadata.uid == event.involved_object.uid && is_alive(pod))?;
+    let message = event.message.clone()?;
+    let is_lost = message.contains(LOST_MOUNT);
+    (is_lost || waits_for_volumes(pod)).then_some(facts::FailedMount {
+        namespace: pod.namespace()?,
+        pod: pod.name_any(),
+        node: pod.spec.as_ref()?.node_name.clone()?,
+        claim,
+        is_lost,
+        message,
+    })
+}
