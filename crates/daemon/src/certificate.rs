@@ -7,9 +7,16 @@ use status::{CertificateReport, Report};
 ///
 /// The process stays ready even after expiry, because its established connections keep working.
 pub fn with_certificate(report: Report, credentials: &Credentials) -> Report {
-    let Health { expires, ca_expires, warnings, handshake_failures } = credentials.health();
-    let why = report.why.iter().chain(&warnings).cloned().reduce(|all, one| format!("{all}; {one}"));
-    let identity = credentials.name().to_string();
-    let certificate = CertificateReport { identity, expires, ca_expires, warnings, handshake_failures };
+    let certificate = describe(credentials);
+    let why =
+        report.why.iter().chain(&certificate.warnings).cloned().reduce(|all, one| format!("{all}; {one}"));
     Report { why, certificate: Some(certificate), ..report }
+}
+
+/// The state of a process's certificate.
+pub fn describe(credentials: &Credentials) -> CertificateReport {
+    let Health { expires, signed_by, trusted, ca_expires, warnings, handshake_failures } =
+        credentials.health();
+    let identity = credentials.name().to_string();
+    CertificateReport { identity, expires, signed_by, trusted, ca_expires, warnings, handshake_failures }
 }

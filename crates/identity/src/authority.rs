@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use crate::files::{self, FileError};
 use crate::name::{Name, NameError, authority_of, authority_uri};
-use crate::peer;
+use crate::{bundle, peer};
 
 /// The files of [`Authority::save`].
 const CERTIFICATE: &str = "ca.crt";
@@ -31,9 +31,12 @@ const VALID_MAX: Duration = YEAR.saturating_mul(30);
 const CLOCKS_APART: Duration = Duration::from_secs(60 * 60);
 
 /// Makes the certificates of one cluster. Its private key can issue a certificate for any process there.
+///
+/// During a rotation it also carries a second CA, which is trusted but does not sign.
 pub struct Authority {
     cluster: Uuid,
     certificate: String,
+    keys: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
@@ -85,7 +88,7 @@ impl Authority {
         let mut params = authority_params(cluster)?;
         set_valid(&mut params, SystemTime::now(), AUTHORITY_VALID);
         let certificate = params.self_signed(&key)?.pem();
-        Ok(Authority { cluster, certificate, issuer: Issuer::new(params, key) })
+        Ok(Authority { cluster, certificate, keys: key.serialize_pem(), issuer: Issuer::new(params, key) })
     }
 
     /// Reads what [`save`](Self::save) has written.
@@ -104,18 +107,52 @@ impl Authority {
             .map_err(|why| AuthorityError::NotOurs(why.to_string()))?;
         let uri = peer::uri_of(&der).map_err(|why| AuthorityError::NotOurs(why.to_string()))?;
         let cluster = authority_of(&uri).map_err(|why| AuthorityError::NotOurs(why.to_string()))?;
-        let key = KeyPair::from_pem(key).map_err(|_| AuthorityError::OtherKey)?;
-        let issuer = Issuer::new(authority_params(cluster)?, key);
-        let authority = Authority { cluster, certificate: certificate.to_owned(), issuer };
-        authority.check_key(&der)?;
-        Ok(authority)
+        for pair in bundle::blocks(key).filter_map(|block| KeyPair::from_pem(&block).ok()) {
+            let issuer = Issuer::new(authority_params(cluster)?, pair);
+            let authority =
+                Authority { cluster, certificate: certificate.to_owned(), keys: key.to_owned(), issuer };
+            if authority.check_key(&der).is_ok() {
+                return Ok(authority);
+            }
+        }
+        Err(AuthorityError::OtherKey)
     }
 
     /// Writes `ca.crt` and, for the owner alone, `ca.key` into a folder that is there; durable on return.
     pub fn save(&self, dir: &Path) -> Result<(), AuthorityError> {
-        files::replace(dir, KEY, &self.key(), 0o600)?;
+        // Until `ca.crt` is replaced, the keys of its CAs must survive a crash.
+        let previous = Authority::load(dir).map(|previous| previous.keys).unwrap_or_default();
+        files::replace(dir, KEY, &(self.key() + &previous), 0o600)?;
         files::replace(dir, CERTIFICATE, &self.certificate, 0o644)?;
+        files::replace(dir, KEY, &self.keys, 0o600)?;
         Ok(())
+    }
+
+    /// The fingerprints of its CAs. The first one signs.
+    pub fn fingerprints(&self) -> Vec<String> {
+        bundle::fingerprints(&self.certificate)
+    }
+
+    /// Whether the two have a CA in common, as the consecutive phases of a rotation do.
+    pub fn overlaps(&self, other: &Authority) -> bool {
+        self.fingerprints().iter().any(|one| other.fingerprints().contains(one))
+    }
+
+    /// The CA that signs, followed by a new one.
+    pub fn with_successor(&self) -> Result<Authority, AuthorityError> {
+        let next = Authority::new(self.cluster)?;
+        let certificates = bundle::signer(&self.certificate) + &next.certificate;
+        Authority::parse(&certificates, &(self.issuer.key().serialize_pem() + &next.keys))
+    }
+
+    /// The CAs with these fingerprints, in this order. `None` unless it has the certificate and key of each.
+    pub fn select(&self, fingerprints: &[String]) -> Option<Authority> {
+        let mut keys = String::new();
+        for one in fingerprints.chunks(1) {
+            let alone = Authority::parse(&bundle::select(&self.certificate, one), &self.keys).ok()?;
+            keys += &alone.issuer.key().serialize_pem();
+        }
+        Authority::parse(&bundle::select(&self.certificate, fingerprints), &keys).ok()
     }
 
     /// The cluster whose authority it is.
@@ -123,14 +160,14 @@ impl Authority {
         self.cluster
     }
 
-    /// The authority's certificate as PEM, which is public.
+    /// The [trust bundle](crate::bundle), which is public.
     pub fn certificate(&self) -> &str {
         &self.certificate
     }
 
-    /// Its private key (PKCS #8, PEM): it can issue a certificate for any process of the cluster.
+    /// The private keys of the bundle's CAs (PKCS #8, PEM). They can issue a certificate for any process of the cluster.
     pub fn key(&self) -> String {
-        self.issuer.key().serialize_pem()
+        self.keys.clone()
     }
 
     /// A new key and certificate for a process of this cluster, valid from now on (and an hour before, as clocks differ).

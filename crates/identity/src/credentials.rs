@@ -13,6 +13,7 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::TLS13;
 use rustls::{AlertDescription, ClientConfig, RootCertStore, ServerConfig};
 
+use crate::bundle::sha256;
 use crate::failures::Failures;
 use crate::files::{self, FileError};
 use crate::health::{Health, Own, Renewal};
@@ -91,6 +92,9 @@ struct Tls {
     validity: Validity,
     /// The validity of the trusted CA that signed `chain`.
     authority: Option<Validity>,
+    /// The fingerprints of that CA and of all trusted ones.
+    signed_by: Option<String>,
+    trusted: Vec<String>,
 }
 
 impl Credentials {
@@ -136,12 +140,22 @@ impl Credentials {
         })
     }
 
+    /// The configuration of a server whose clients may omit their certificate. One that is presented must be valid.
+    pub fn server_for_anyone(&self) -> Result<Arc<ServerConfig>, CredentialsError> {
+        let config = self.with_newest(|Tls { provider, roots, chain, key, .. }| {
+            server_config(&self.name, provider, roots, chain, key, &self.failures, false)
+        });
+        config.map(Arc::new).map_err(|why| CredentialsError::Tls(why.to_string()))
+    }
+
     /// The expiry dates, warnings and recent handshake failures. Reloads the files, as [`server`](Self::server) does.
     pub fn health(&self) -> Health {
         let current = self.newest();
         Health {
             expires: current.tls.validity.not_after,
             ca_expires: current.tls.authority.map(|authority| authority.not_after),
+            signed_by: current.tls.signed_by.clone(),
+            trusted: current.tls.trusted.clone(),
             warnings: self.own(&current).warnings(UnixTime::now().as_secs()),
             handshake_failures: self.failures.list(),
         }
@@ -239,9 +253,9 @@ impl Credentials {
         }
     }
 
-    #[cfg(test)]
-    pub(crate) fn look_now(&self) {
-        self.look(&mut self.current.lock().unwrap());
+    /// Reads the files at once, instead of within two seconds.
+    pub fn reload(&self) {
+        self.look(&mut self.current.lock().unwrap_or_else(PoisonError::into_inner));
     }
 }
 
@@ -274,13 +288,28 @@ impl Files {
         }
         let roots = Arc::new(roots);
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let server = server_config(&name, &provider, &roots, &chain, &key, failures)
+        let server = server_config(&name, &provider, &roots, &chain, &key, failures, true)
             .map_err(|why| CredentialsError::Tls(why.to_string()))?;
         let validity = Validity::of(&chain[0])
             .ok_or_else(|| PeerError::Certificate("its validity period is malformed".into()))?;
         let signers = authorities.iter().filter(|authority| is_signed_by(&chain, authority, validity));
+        let signed_by = signers.clone().next().map(|authority| sha256(authority));
+        let trusted = authorities.iter().map(|authority| sha256(authority)).collect();
         let authority = signers.filter_map(Validity::of).max_by_key(|authority| authority.not_after);
-        Ok((name, Tls { provider, roots, chain, key, server: Arc::new(server), validity, authority }))
+        Ok((
+            name,
+            Tls {
+                provider,
+                roots,
+                chain,
+                key,
+                server: Arc::new(server),
+                validity,
+                authority,
+                signed_by,
+                trusted,
+            },
+        ))
     }
 }
 
@@ -306,10 +335,15 @@ fn server_config(
     chain: &[CertificateDer<'static>],
     key: &PrivateKeyDer<'static>,
     failures: &Arc<Failures>,
+    is_mandatory: bool,
 ) -> Result<ServerConfig, Box<dyn std::error::Error>> {
     let chain_check = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?;
-    let verifier =
-        Arc::new(ClientOf { cluster: name.cluster, chain: chain_check, failures: Arc::clone(failures) });
+    let verifier = Arc::new(ClientOf {
+        cluster: name.cluster,
+        chain: chain_check,
+        is_mandatory,
+        failures: Arc::clone(failures),
+    });
     let mut config = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(verifier)

@@ -32,7 +32,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, FileError> {
 }
 
 /// Atomically replaces `dir/name` by `text`, durably: a reader sees the old file or the new one.
-pub(crate) fn replace(dir: &Path, name: &str, text: &str, mode: u32) -> Result<(), FileError> {
+pub fn replace(dir: &Path, name: &str, text: &str, mode: u32) -> Result<(), FileError> {
     let path = dir.join(name);
     let new = dir.join(format!(".{name}.new"));
     let write = || {

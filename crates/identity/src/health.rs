@@ -13,6 +13,10 @@ pub struct Health {
     pub expires: u64,
     /// When the certificate of its CA expires. `None` if `ca.crt` does not contain that CA.
     pub ca_expires: Option<u64>,
+    /// The fingerprint of that CA.
+    pub signed_by: Option<String>,
+    /// The fingerprints of the CAs in `ca.crt`, in order.
+    pub trusted: Vec<String>,
     /// What is wrong, or soon will be, and what to do about it.
     pub warnings: Vec<String>,
     /// Why TLS handshakes with peers have failed in the last minute.
@@ -66,11 +70,11 @@ impl Own<'_> {
                 self.dir.display()
             ),
             Renewal::Automatic => {
-                "it is renewed automatically; check the operator's log and the clocks of the nodes".into()
+                "it is renewed automatically; check this process's log and the clocks of the nodes".into()
             }
             Renewal::Failing { since, error } => format!(
-                "automatic renewal has been failing since {} ({error}); check that the operator is \
-                 running and reachable",
+                "automatic renewal has been failing since {} ({error}); check that the metadata leader \
+                 or, on Kubernetes, the operator is running and reachable",
                 date(*since)
             ),
         }
@@ -113,7 +117,7 @@ impl Own<'_> {
         authority.ends_soon(now).then(|| {
             format!(
                 "the CA certificate in {} {verb} on {}; replace the CA as described in \
-                 docs/operate/security.md",
+                 docs/operate/certificates.md",
                 file.display(),
                 date(authority.not_after)
             )

@@ -10,11 +10,13 @@
 //! |---|---|
 //! | `name` | the name of a process |
 //! | `authority`, `newcomer` | the CA; the key of a process that enrolls or renews |
+//! | `bundle` | trust bundles and the fingerprints of CAs |
 //! | `credentials`, `files` | a process's TLS credentials and their rotation; the files that hold them |
 //! | `peer` | verification of peers |
 //! | `health`, `failures`, `validity` | warnings about expiry; failed handshakes; a certificate's validity period |
 
 mod authority;
+pub mod bundle;
 mod credentials;
 mod failures;
 mod files;
@@ -27,9 +29,10 @@ mod validity;
 pub use authority::{Authority, AuthorityError, Issued};
 pub use credentials::{Credentials, CredentialsError};
 pub use failures::explain_invalid;
+pub use files::{FileError, replace as replace_file};
 pub use health::Health;
 pub use name::{Name, NameError, Role, check_node};
-pub use newcomer::{Newcomer, is_good};
+pub use newcomer::{Newcomer, client_without_certificate, is_good};
 pub use peer::{PeerError, name_of};
 
 #[cfg(test)]

@@ -27,6 +27,14 @@ pub enum Role {
 impl Role {
     const ALL: [Role; 4] = [Role::Metadata, Role::Agent, Role::Client, Role::Operator];
 
+    /// The role with this word.
+    pub fn parse(word: &str) -> Result<Role, NameError> {
+        Role::ALL
+            .into_iter()
+            .find(|known| known.as_str() == word)
+            .ok_or_else(|| NameError::Role(word.to_owned()))
+    }
+
     /// The role's word in a name.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -89,10 +97,7 @@ impl FromStr for Name {
         let (cluster, rest) = text.strip_prefix(SCHEME).ok_or_else(form)?.split_once('/').ok_or_else(form)?;
         let (role, node) = rest.split_once('/').ok_or_else(form)?;
         let cluster = read_cluster(cluster)?;
-        let role = Role::ALL
-            .into_iter()
-            .find(|known| known.as_str() == role)
-            .ok_or_else(|| NameError::Role(role.to_owned()))?;
+        let role = Role::parse(role)?;
         check_node(node)?;
         Ok(Name { cluster, role, node: node.to_owned() })
     }

@@ -25,7 +25,7 @@ pub struct Newcomer {
 }
 
 impl Newcomer {
-    /// Makes a key. `authorities` are certificates as PEM, of which the last one is that of the cluster's newest authority.
+    /// Makes a key. `authorities` is a [trust bundle](crate::bundle).
     pub fn new(authorities: String) -> Result<Newcomer, AuthorityError> {
         Ok(Newcomer { key: KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?, authorities })
     }
@@ -37,27 +37,7 @@ impl Newcomer {
 
     /// The configuration of a client that connects to the cluster's operator without a certificate.
     pub fn client(&self) -> Result<Arc<ClientConfig>, CredentialsError> {
-        let (mut roots, mut cluster) = (RootCertStore::empty(), Uuid::nil());
-        let wrong = |why: String| CredentialsError::Pem { file: AUTHORITIES, why };
-        for authority in certificates(AUTHORITIES, self.authorities.as_bytes())? {
-            cluster = authority_of(&uri_of(&authority)?).map_err(|why| wrong(why.to_string()))?;
-            roots.add(authority).map_err(|why| wrong(why.to_string()))?;
-        }
-        let provider = Arc::new(aws_lc_rs::default_provider());
-        let verifier = ServerOf {
-            cluster,
-            role: Role::Operator,
-            roots: Arc::new(roots),
-            provider: Arc::clone(&provider),
-            failures: Arc::default(),
-        };
-        let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
-        let builder = builder.map_err(|why| CredentialsError::Tls(why.to_string()))?;
-        let mut config =
-            builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();
-        config.resumption = Resumption::disabled();
-        config.enable_sni = false;
-        Ok(Arc::new(config))
+        client_without_certificate(&self.authorities, Role::Operator)
     }
 
     /// The key with the certificate that was made for it.
@@ -80,4 +60,32 @@ pub fn is_good(dir: &Path, authorities: &str, span: Duration) -> bool {
         (valid(now) && valid(now + span)).then_some(())
     };
     check().is_some()
+}
+
+/// The configuration of a client that presents no certificate, and accepts servers of `role` under these CAs.
+pub fn client_without_certificate(
+    authorities: &str,
+    role: Role,
+) -> Result<Arc<ClientConfig>, CredentialsError> {
+    let (mut roots, mut cluster) = (RootCertStore::empty(), Uuid::nil());
+    let wrong = |why: String| CredentialsError::Pem { file: AUTHORITIES, why };
+    for authority in certificates(AUTHORITIES, authorities.as_bytes())? {
+        cluster = authority_of(&uri_of(&authority)?).map_err(|why| wrong(why.to_string()))?;
+        roots.add(authority).map_err(|why| wrong(why.to_string()))?;
+    }
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    let verifier = ServerOf {
+        cluster,
+        role,
+        roots: Arc::new(roots),
+        provider: Arc::clone(&provider),
+        failures: Arc::default(),
+    };
+    let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
+    let builder = builder.map_err(|why| CredentialsError::Tls(why.to_string()))?;
+    let mut config =
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();
+    config.resumption = Resumption::disabled();
+    config.enable_sni = false;
+    Ok(Arc::new(config))
 }

@@ -163,10 +163,16 @@ impl ServerCertVerifier for ServerOf {
 pub(crate) struct ClientOf {
     pub(crate) cluster: Uuid,
     pub(crate) chain: Arc<dyn ClientCertVerifier>,
+    /// Whether a client must present a certificate.
+    pub(crate) is_mandatory: bool,
     pub(crate) failures: Arc<Failures>,
 }
 
 impl ClientCertVerifier for ClientOf {
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_mandatory
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.chain.root_hint_subjects()
     }

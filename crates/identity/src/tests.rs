@@ -107,8 +107,8 @@ fn another_cluster_is_refused_even_if_its_authority_is_trusted() {
     let (c, client) = issued(&theirs, Role::Client);
     trust_too(a.path(), &theirs);
     trust_too(c.path(), &ours);
-    agent.look_now();
-    client.look_now();
+    agent.reload();
+    client.reload();
     assert_refused(shake(client.client(Role::Agent).unwrap(), agent.server()), "client", "OtherCluster");
     // The server's own check, with a client that takes any cluster.
     let mut lenient = (*client.client(Role::Agent).unwrap()).clone();
@@ -162,17 +162,17 @@ fn an_authority_is_exchanged_without_a_gap() {
     let (c, client) = issued(&old, Role::Client);
     let meet = || shake(client.client(Role::Agent).unwrap(), agent.server());
     trust_too(a.path(), &new);
-    agent.look_now();
+    agent.reload();
     meet().unwrap();
     trust_too(c.path(), &new);
-    client.look_now();
+    client.reload();
     meet().unwrap();
     new.issue(&name(id, Role::Client), DAY).unwrap().save(c.path()).unwrap();
     trust_too(c.path(), &old);
-    client.look_now();
+    client.reload();
     meet().unwrap();
     new.issue(&name(id, Role::Agent), DAY).unwrap().save(a.path()).unwrap();
-    agent.look_now();
+    agent.reload();
     meet().unwrap();
     // The old one is trusted no more.
     let (_o, late) = issued(&old, Role::Client);
@@ -198,17 +198,17 @@ fn files_that_cannot_be_used_change_nothing() {
         let before = fs::read(c.path().join(file)).unwrap();
         fs::write(c.path().join(file), &text).unwrap();
         assert!(Credentials::load(c.path()).is_err(), "{file} of {} bytes", text.len());
-        client.look_now();
+        client.reload();
         shake(client.client(Role::Agent).unwrap(), agent.server()).unwrap();
         assert!(client.health().warnings.concat().contains("cannot use the certificate files"));
         fs::write(c.path().join(file), before).unwrap();
-        client.look_now();
+        client.reload();
         assert_eq!(client.health().warnings, [""; 0]);
     }
     assert_eq!(fs::read(c.path().join("tls.key")).unwrap(), good);
     // A good certificate of another process is not taken either.
     authority.issue(&name(authority.cluster(), Role::Operator), DAY).unwrap().save(c.path()).unwrap();
-    client.look_now();
+    client.reload();
     let met = shake(client.client(Role::Agent).unwrap(), agent.server()).unwrap();
     assert_eq!(met.role, Role::Client);
 }
@@ -302,7 +302,7 @@ fn health_names_the_ca_that_signed_the_certificate() {
     let health = agent.health();
     assert!(health.warnings.is_empty() && health.ca_expires > Some(health.expires), "{health:?}");
     fs::write(dir.path().join("ca.crt"), other.certificate()).unwrap();
-    agent.look_now();
+    agent.reload();
     let health = agent.health();
     assert!(health.ca_expires.is_none() && health.warnings[0].contains("signed by another CA"), "{health:?}");
 }

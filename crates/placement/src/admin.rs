@@ -91,6 +91,9 @@ impl Driver {
             }
             // A cluster's leader handles it before it gets here.
             AdminRequest::Access(_) => Err(Refusal::Invalid("there are no nodes on one machine".into())),
+            AdminRequest::Token(_) | AdminRequest::Ca(_) => Err(Refusal::Invalid(
+                "one machine has no CA; `holdfast metadata serve --init` starts a cluster".into(),
+            )),
             AdminRequest::Check { cursor } => {
                 let parsed = cursor.as_deref().map_or(Some(Cursor::default()), Cursor::parse);
                 let cursor =

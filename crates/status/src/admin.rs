@@ -133,6 +133,10 @@ pub enum AdminRequest {
     },
     /// Lists or changes the nodes that the cluster refuses: [`AdminAnswer::RefusedNodes`].
     Access(AccessRequest),
+    /// Creates, lists or revokes join tokens: [`AdminAnswer::Tokens`]. Repeating a creation yields another token.
+    Token(crate::token::TokenRequest),
+    /// Shows or rotates the CA: [`AdminAnswer::Ca`].
+    Ca(crate::ca::CaRequest),
     /// Shows or controls the scrub: [`AdminAnswer::Scrub`].
     Scrub(ScrubRequest),
     /// Lists volumes ([`AdminAnswer::Volumes`]), creates or resizes one ([`AdminAnswer::Volume`]), or deletes one
@@ -167,6 +171,13 @@ pub enum AdminAnswer {
         /// Sorted by name.
         nodes: Vec<RefusedNode>,
     },
+    /// Join tokens.
+    Tokens {
+        /// The new token, the revoked one, or all of them.
+        tokens: Vec<crate::token::TokenReport>,
+    },
+    /// The CA, after the request has taken effect.
+    Ca(crate::ca::CaReport),
     /// A page of a check.
     Checked(CheckPage),
     /// The storage policy of a volume.

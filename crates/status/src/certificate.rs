@@ -11,6 +11,12 @@ pub struct CertificateReport {
     pub expires: u64,
     /// When the certificate of its CA expires; `None` if `ca.crt` does not contain that CA.
     pub ca_expires: Option<u64>,
+    /// The SHA-256 fingerprint of that CA.
+    #[serde(default)]
+    pub signed_by: Option<String>,
+    /// The fingerprints of the CAs in `ca.crt`, in order.
+    #[serde(default)]
+    pub trusted: Vec<String>,
     /// What is wrong with either, or soon will be, and what to do.
     pub warnings: Vec<String>,
     /// Why TLS handshakes with peers have failed in the last minute; at most 16.
