@@ -1,5 +1,7 @@
 //! `holdfast cert`: the certificates with which the processes of a cluster authenticate each other.
 
+mod rotation;
+
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
@@ -7,15 +9,30 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use daemon::runtime::on_this_thread;
 use identity::{Authority, Name, Role};
 use uuid::Uuid;
 
 use crate::args::{CertWhat, RoleArg};
 use crate::output::print_line;
+use crate::server::Server;
 
-/// Creates a CA or issues a certificate.
+/// Runs a subcommand of `cert`.
 pub fn run(what: &CertWhat) -> anyhow::Result<ExitCode> {
     match what {
+        CertWhat::Status { server, json } => {
+            on_this_thread()?.block_on(rotation::status(&Server::of(server)?, *json))?
+        }
+        CertWhat::RotateCa { server, wait } => {
+            on_this_thread()?.block_on(rotation::rotate(&Server::of(server)?, *wait))?
+        }
+        CertWhat::Forget { server, node } => {
+            on_this_thread()?.block_on(rotation::forget(&Server::of(server)?, node))?
+        }
+        CertWhat::Rejoin { token, data } => {
+            let Name { role, node, .. } = crate::join::rejoin(data, token)?;
+            print_line(format_args!("the {role} of {node} has a new certificate; no restart is needed"))?;
+        }
         CertWhat::CreateCa { dir, cluster } => {
             if dir.join("ca.key").exists() {
                 bail!(

@@ -6,8 +6,14 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use daemon::member::{ClusterOptions, EnrollOptions};
+use identity::Role;
 
 use crate::args::{AgentArgs, ClusterArgs, EnrollArgs, ServeMetadataArgs};
+use crate::join;
+
+/// The default ports of processes that join by token.
+const METADATA_PORT: u16 = 7400;
+const AGENT_PORT: u16 = 7401;
 
 /// Runs a metadata replica until SIGINT or SIGTERM.
 pub fn metadata(args: ServeMetadataArgs) -> anyhow::Result<ExitCode> {
@@ -16,13 +22,26 @@ pub fn metadata(args: ServeMetadataArgs) -> anyhow::Result<ExitCode> {
 
 /// Runs a node agent until SIGINT or SIGTERM.
 pub fn agent(args: AgentArgs) -> anyhow::Result<ExitCode> {
-    let AgentArgs { data, disks, devices, capacity, cluster, listen, advertise, metrics, store, cache } =
-        args;
+    let AgentArgs {
+        data,
+        disks,
+        devices,
+        capacity,
+        cluster,
+        joining,
+        listen,
+        advertise,
+        metrics,
+        store,
+        cache,
+    } = args;
     must_have_no_metadata(&data)?;
+    let joined = || join::prepare(&data, &joining, Role::Agent).map(ClusterOptions::Joined);
+    let to_bind = |at| cluster.as_ref().map_or(at, |cluster| cluster.enroll.listening_address(at));
+    let cluster = cluster.as_ref().map_or_else(joined, |cluster| Ok(cluster_options(cluster)))?;
+    let listen = listen.map_or_else(|| join::default_address(&data, AGENT_PORT), Ok)?;
     let advertise = advertise.map(|advertised| advertised.address(listen)).transpose()?;
-    let listen = cluster.enroll.listening_address(listen);
-    let metrics = metrics.map(|at| cluster.enroll.listening_address(at));
-    let cluster = cluster_options(&cluster);
+    let (listen, metrics) = (to_bind(listen), metrics.map(to_bind));
     let options = node_agent::server::ServerOptions {
         data,
         disks,
@@ -39,13 +58,14 @@ pub fn agent(args: AgentArgs) -> anyhow::Result<ExitCode> {
 
 /// The options with which a process joins a cluster.
 pub fn cluster_options(args: &ClusterArgs) -> ClusterOptions {
-    ClusterOptions {
+    ClusterOptions::Given {
         metadata: args.metadata.split(',').map(str::to_string).collect(),
         certs: args.certs.clone(),
         enroll: enroll_options(args.enroll.clone()),
     }
 }
 
+/// Also creates or joins the cluster, if the flags ask for that.
 fn metadata_options(args: ServeMetadataArgs) -> anyhow::Result<metadata::server::ServerOptions> {
     let ServeMetadataArgs {
         data,
@@ -54,6 +74,9 @@ fn metadata_options(args: ServeMetadataArgs) -> anyhow::Result<metadata::server:
         advertise,
         replica,
         certs,
+        init,
+        ca,
+        joining,
         enroll,
         run,
         scrub_days,
@@ -64,6 +87,17 @@ fn metadata_options(args: ServeMetadataArgs) -> anyhow::Result<metadata::server:
         store,
         recovery,
     } = args;
+    if init {
+        join::init(&data, &joining, ca.as_deref())?;
+    }
+    let (certs, membership) = match certs {
+        Some(certs) => (certs, None),
+        None => {
+            let membership = join::prepare(&data, &joining, Role::Metadata)?;
+            (membership.certs().to_owned(), Some(membership))
+        }
+    };
+    let listen = listen.map_or_else(|| join::default_address(&data, METADATA_PORT), Ok)?;
     let listen = enroll.listening_address(listen);
     let metrics = metrics.map(|at| enroll.listening_address(at));
     let enroll = enroll_options(enroll);
@@ -79,6 +113,7 @@ fn metadata_options(args: ServeMetadataArgs) -> anyhow::Result<metadata::server:
         advertise,
         replica,
         certs,
+        membership,
         enroll,
         run,
         scrub_days,

@@ -1,8 +1,11 @@
 //! The metadata process (`holdfast metadata serve`): one replica. While it leads, it serves clients and places data.
 
 mod handlers;
+mod issuer;
+mod joining;
 mod leader;
 mod level;
+mod manager;
 mod peers;
 mod superseded;
 
@@ -17,8 +20,9 @@ use anyhow::anyhow;
 use clock::{Clock, SystemClock};
 use daemon::certificate::with_certificate;
 use daemon::data_dir::{DataDir, admin_socket, reachable};
-use daemon::http::{self, Live, Pages, QUOTAS_ELSEWHERE};
+use daemon::http::{self, Live, Pages};
 use daemon::member::{EnrollOptions, credentials};
+use daemon::metrics::VolumeUsage;
 use daemon::rejections::Refusals;
 use daemon::signals::Signals;
 use daemon::starting::Starting;
@@ -61,6 +65,8 @@ pub struct ServerOptions {
     pub replica: Option<u8>,
     /// The directory that contains this process's certificate.
     pub certs: PathBuf,
+    /// Its membership, if it was started with `--init` or `--join`. It then has the CA.
+    pub membership: Option<enroll::join::Membership>,
     /// Where the certificate comes from, on Kubernetes.
     pub enroll: Option<EnrollOptions>,
     /// The directory in which to create the volume API's socket for a CSI driver.
@@ -86,15 +92,15 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let name = who.name().clone();
     must_have_role(&name, Role::Metadata)?;
     let (listener, at) = listen(options.listen)?;
-    let places = Places::new(options, at)?;
+    let mut places = Places::new(options, at)?;
+    let has_begun = joining::add_known_replicas(&mut places, options)? || has_begun(options.enroll.as_ref());
     let metrics = options.metrics.map(bind_metrics).transpose()?;
     let mut dir = open_data_dir(&options.data, &name, node_number(&name))?;
     superseded::refuse(&dir)?;
     let starting = Starting::announce(&dir, "opening the metadata");
     let cluster = dir.identity().cluster;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-    let replica =
-        peers::open(&mut dir, &places, has_begun(options.enroll.as_ref()), &who, clock.clone(), &tuning);
+    let replica = peers::open(&mut dir, &places, has_begun, &who, clock.clone(), &tuning);
     let replica = Arc::new(replica.await?);
     owner::mark_replica(dir.path())?;
     let guard = Guard::new(&dir, &places, &who, Arc::clone(&replica));
@@ -102,13 +108,22 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let refusals = Arc::new(Refusals::default());
     let redirect =
         Redirect::new(Arc::new(peers::Asked { replica: replica.clone(), refusals: Arc::clone(&refusals) }));
-    let serving = tokio::spawn(rpc::serve(listener, Arc::clone(&who), Limits::default(), redirect.clone()));
+    let (enrollment, enrolling) = tokio::sync::mpsc::channel(1);
+    let serving = tokio::spawn(rpc::serve_with_enrollment(
+        listener,
+        Arc::clone(&who),
+        Limits::default(),
+        redirect.clone(),
+        Some(enrollment),
+    ));
     let (volume_handler, told) =
         (Arc::new(VolumeHandler::new(&name)), Arc::new(OnceLock::<Weak<dyn Pages>>::new()));
     let common = Common {
         who,
         clock,
         tuning,
+        address: places.own.clone(),
+        ca_files: options.membership.as_ref().map(|membership| membership.certs().to_owned()),
         scrub_days: options.scrub_days,
         bucket: options.bucket.clone(),
         since: began,
@@ -127,7 +142,10 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         common,
         since: began,
         is_kubernetes,
+        short_session: Default::default(),
     });
+    tokio::spawn(manager::keep_reporting(Arc::downgrade(&pages)));
+    joining::start(options, &places, enrolling, &pages);
     let for_others: Arc<dyn Pages> = pages.clone();
     let _ = told.set(Arc::downgrade(&for_others)); // set here only
     let socket = reachable(admin_socket(&options.data));
@@ -171,6 +189,12 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     ended.and(led).and(closed)
 }
 
+/// Whether a read failed because no majority confirmed the leadership in time. The replica may still lead, and tries again.
+fn is_unconfirmed(error: &anyhow::Error) -> bool {
+    // `CallError::Stopped` carries its reason only as text.
+    format!("{error:#}").contains(&meta_raft::Deposed.to_string())
+}
+
 /// Whether the operator reports the cluster as initialized. Initializing it again would reuse existing volume IDs.
 fn has_begun(enroll: Option<&EnrollOptions>) -> bool {
     enroll.is_some_and(|enroll| enroll.proof.join("begun").exists())
@@ -187,6 +211,8 @@ struct MetadataPages {
     since: Instant,
     /// Whether an operator or a CSI driver manages the volumes.
     is_kubernetes: bool,
+    /// Held while the leader has a session of its own.
+    short_session: tokio::sync::Mutex<()>,
 }
 
 impl MetadataPages {
@@ -211,7 +237,7 @@ impl MetadataPages {
                         error = self.guard.watch() => return error,
                     }
                 }
-                Err(error) if service.is_ready() => return error,
+                Err(error) if service.is_ready() && !is_unconfirmed(&error) => return error,
                 Err(error) => {
                     tracing::info!(
                         error = format!("{error:#}"),
@@ -270,7 +296,7 @@ impl Pages for MetadataPages {
             let process = Report::of_process(identity.cluster, identity.starts, self.since);
             let metadata = about::metadata(&dir, &self.replica.figures(), Some(&self.replica));
             let metadata = self.backups.report(metadata);
-            let Some(Leading { backend, nodes, answers, fencing, level, .. }) = &*leading else {
+            let Some(Leading { backend, nodes, answers, fencing, level, issuer, .. }) = &*leading else {
                 let (state, why) = replicas::state_of_follower(&self.replica);
                 let (data, warning) = about::seen_by_follower(&self.replica);
                 let why = why.into_iter().chain(warning).reduce(|all, one| format!("{all}; {one}"));
@@ -297,7 +323,7 @@ impl Pages for MetadataPages {
                 agent.refused.iter().map(|why| format!("a disk of {} is not taken: {why}", agent.name))
             });
             let lacking = replicas::lacking(&metadata.replicas);
-            let lacking = lacking.into_iter().chain(self.backups.warning());
+            let lacking = lacking.into_iter().chain(self.backups.warning()).chain(issuer.notice());
             let why = placed.why.clone().into_iter().chain(lacking).chain(refused);
             let report = Report {
                 why: why.reduce(|all, one| format!("{all}; {one}")),
@@ -315,11 +341,26 @@ impl Pages for MetadataPages {
         })
     }
 
+    fn usage(&self) -> Pin<Box<dyn Future<Output = Vec<VolumeUsage>> + Send + '_>> {
+        Box::pin(async {
+            self.leading
+                .read()
+                .await
+                .as_ref()
+                .map(|leading| about::usage(&leading.backend))
+                .unwrap_or_default()
+        })
+    }
+
     fn handle_quota(
         &self,
-        _: QuotaRequest,
+        request: QuotaRequest,
     ) -> Pin<Box<dyn Future<Output = Option<anyhow::Result<Page>>> + Send + '_>> {
-        Box::pin(std::future::ready(Some(Err(anyhow!(QUOTAS_ELSEWHERE)))))
+        Box::pin(async move { Some(self.quota(request).await) })
+    }
+
+    fn manager(&self) -> Option<&dyn daemon::api::Manager> {
+        Some(self)
     }
 
     fn locks(&self) -> Pin<Box<dyn Future<Output = Result<Vec<LockReport>, String>> + Send + '_>> {
@@ -335,6 +376,9 @@ impl Pages for MetadataPages {
 
     fn admin(&self, call: AdminCall) -> Pin<Box<dyn Future<Output = AdminAnswer> + Send + '_>> {
         Box::pin(async move {
+            if matches!(call.request, AdminRequest::Token(_) | AdminRequest::Ca(_)) {
+                return self.ask_issuer(call).await;
+            }
             let parts = |leading: &Leading| (leading.admin(self.is_kubernetes), Arc::clone(&leading.nodes));
             let leading = self.leading.read().await.as_ref().map(parts);
             let Some((admin, nodes)) = leading else { return AdminAnswer::later(self.elsewhere()) };

@@ -3,9 +3,12 @@
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand, ValueEnum};
+use status::token::Secret;
 use uuid::Uuid;
 
+use super::ServerArg;
 use super::parse::days_up_to;
+use super::token::{node, secret};
 
 /// Arguments of `cert`.
 #[derive(Parser, Debug)]
@@ -18,6 +21,52 @@ pub struct CertArgs {
 /// The subcommands of `cert`.
 #[derive(Subcommand, Debug)]
 pub enum CertWhat {
+    /// Show the CA, the certificate of each member, and the progress of a rotation.
+    Status {
+        /// The server.
+        #[command(flatten)]
+        server: ServerArg,
+
+        /// Print JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Replace the CA and all certificates without interrupting the cluster.
+    ///
+    /// All members first trust the new CA, then renew their certificates, and finally drop the old CA. Each phase
+    /// waits for every member. If a rotation is running, the command does not start another.
+    RotateCa {
+        /// The server.
+        #[command(flatten)]
+        server: ServerArg,
+
+        /// Show the progress until the rotation has finished.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Forget the processes of a node that are not running.
+    ///
+    /// A rotation no longer waits for them, and new processes can join under their names. This does not revoke
+    /// their certificates; `holdfast node revoke` does.
+    Forget {
+        /// The server.
+        #[command(flatten)]
+        server: ServerArg,
+
+        /// Name of the node.
+        #[arg(value_parser = node)]
+        node: String,
+    },
+    /// Give a new certificate to a process that has missed a change of the CA, without restarting it.
+    Rejoin {
+        /// Token from `holdfast token create`, or a file that contains one.
+        #[arg(value_name = "TOKEN_OR_FILE", value_parser = secret)]
+        token: Secret,
+
+        /// Data directory of the process.
+        #[arg(long, value_name = "DIR")]
+        data: PathBuf,
+    },
     /// Create the certificate authority (CA) of a cluster.
     ///
     /// Keep the CA's private key secret: it can issue a certificate for any process in the cluster.

@@ -58,6 +58,9 @@ impl EnrollArgs {
 
 /// Arguments of `agent`.
 #[derive(Parser, Debug)]
+// An agent that joins by token needs none of these flags.
+#[command(mut_arg("metadata", |arg| arg.required(false).requires("certs").conflicts_with("join")))]
+#[command(mut_arg("certs", |arg| arg.required(false).requires("metadata").requires("listen")))]
 pub struct AgentArgs {
     /// Data directory of this agent; created if missing.
     ///
@@ -88,13 +91,21 @@ pub struct AgentArgs {
     #[arg(long, value_name = "SIZE")]
     pub capacity: Option<ByteSize>,
 
-    /// The cluster to join.
+    /// The cluster, unless the agent joins by token.
     #[command(flatten)]
-    pub cluster: ClusterArgs,
+    pub cluster: Option<ClusterArgs>,
+
+    /// The token with which to join.
+    #[command(flatten)]
+    pub joining: super::JoinArgs,
 
     /// IP address and port to listen on, for example 10.0.0.2:7401 or `[fd00::2]:7401`.
+    ///
+    /// Required with --certs.
+    ///
+    /// [default: port 7401 on the address from which this machine reaches the cluster]
     #[arg(long, value_name = "ADDR", value_parser = address)]
-    pub listen: SocketAddr,
+    pub listen: Option<SocketAddr>,
 
     /// IP address and port at which other nodes reach this agent [default: the --listen address].
     #[arg(long, value_name = "ADDR", value_parser = advertised)]

@@ -17,7 +17,7 @@ use super::parse::{address, copies, days_up_to};
 /// Arguments of `up`.
 #[derive(Parser, Debug)]
 // A standalone process needs neither flag; a cluster client needs both.
-#[command(mut_arg("metadata", |arg| arg.required(false).requires("certs")))]
+#[command(mut_arg("metadata", |arg| arg.required(false).requires("certs").conflicts_with("join")))]
 #[command(mut_arg("certs", |arg| arg.required(false).requires("metadata")))]
 #[command(mut_arg("bucket", |arg| arg.conflicts_with("metadata").requires("recovery_key")))]
 pub struct UpArgs {
@@ -47,11 +47,15 @@ pub struct UpArgs {
     #[command(flatten)]
     pub cluster: Option<ClusterArgs>,
 
+    /// The token with which to join.
+    #[command(flatten)]
+    pub joining: super::JoinArgs,
+
     /// Allow several nodes to mount the same volumes at once.
     ///
-    /// Requires --metadata. Give this flag on every node that mounts the volume. Once an operation completes
+    /// Requires a cluster. Give this flag on every node that mounts the volume. Once an operation completes
     /// on one node, all other nodes see its result. Shared mounts are slower than exclusive mounts.
-    #[arg(long, requires = "metadata", conflicts_with = "run")]
+    #[arg(long, conflicts_with = "run")]
     pub shared: bool,
 
     /// Consistency mode of this process's shared mounts: strict, cached, close-to-open or uncached.
@@ -148,6 +152,24 @@ pub struct UpArgs {
 }
 
 impl UpArgs {
+    /// Whether this process is a client of a cluster.
+    pub fn is_client(&self) -> bool {
+        self.cluster.is_some() || self.joining.join.is_some() || crate::join::is_client(&self.data)
+    }
+
+    /// Checks the flags whose validity depends on whether the data directory has joined a cluster.
+    pub fn check_usage(&self) -> Result<(), clap::Error> {
+        let why = match self.is_client() {
+            false if self.shared => "--shared requires a cluster; add --join, or --metadata and --certs\n",
+            false if self.joining.node.is_some() => "--node requires --join\n",
+            true if self.store.bucket.is_some() || self.allow_missing_disks => {
+                "--bucket and --allow-missing-disks cannot be used on a client of a cluster\n"
+            }
+            _ => return Ok(()),
+        };
+        Err(clap::Error::raw(clap::error::ErrorKind::ArgumentConflict, why))
+    }
+
     /// The limit of the file cache; 0 if there is none.
     pub fn file_cache_bytes(&self) -> u64 {
         self.file_cache.map_or(0, |size| size.0)

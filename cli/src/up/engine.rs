@@ -83,7 +83,7 @@ async fn serve_until_the_end(args: &UpArgs, tuning: Tuning, link: &Arc<Link>) ->
     let socket = reachable(admin_socket(&args.data));
     let started = Instant::now();
     let starting = Parts::start(args, tuning, link);
-    let parts = match args.cluster.is_some() && !link.has_served() {
+    let parts = match args.is_client() && !link.has_served() {
         false => starting.await?,
         // The wait for the cluster is unbounded, so a signal may cancel it. No writes are buffered yet.
         true => tokio::select! {
@@ -95,7 +95,8 @@ async fn serve_until_the_end(args: &UpArgs, tuning: Tuning, link: &Arc<Link>) ->
     let pages = Arc::new(LivePages::new(parts, Arc::clone(link)));
     let listening = args.run.as_deref().map_or(Ok(()), |run| volume_server::serve(run, Arc::clone(&pages)));
     let served = match listening.and_then(|()| http::serve_all(&socket, metrics, pages.clone())) {
-        Ok(servers) => {
+        Ok(mut servers) => {
+            servers.push(tokio::spawn(Arc::clone(&pages).keep_reporting()));
             let served = until_the_end(&pages, link, &mut signals, started).await;
             servers.iter().for_each(JoinHandle::abort);
             served

@@ -7,6 +7,7 @@
 mod engine;
 mod first;
 mod holding;
+mod manager;
 mod pages;
 mod parts;
 mod report;
@@ -32,7 +33,9 @@ pub use self::holding::hold;
 
 /// Serves until a signal arrives or the last mount is unmounted, then flushes all buffered writes.
 pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
+    args.check_usage().unwrap_or_else(|error| error.exit());
     if args.run.is_some() {
+        join(args)?;
         return first::run();
     }
     let begin = match is_without_holder(&args.data) {
@@ -42,6 +45,7 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
         }
         false => {
             check(args)?;
+            join(args)?;
             Vec::new()
         }
     };
@@ -50,6 +54,14 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     // The holder lives as long as the mounts, and a fresh process uses the least memory.
     let error = Command::new(program).arg("holder").args(begin).args(words()).exec();
     Err(error).context("cannot start the holder")
+}
+
+/// Joins by token before anything is mounted, so that engines only have to load the certificate.
+fn join(args: &UpArgs) -> anyhow::Result<()> {
+    if args.cluster.is_none() && args.is_client() {
+        crate::join::prepare(&args.data, &args.joining, identity::Role::Client)?;
+    }
+    Ok(())
 }
 
 /// The original arguments of `up`, also when called in the holder.

@@ -81,7 +81,7 @@ fn mounts(asked: &[MountArg], data: &Path, features: Features) -> anyhow::Result
 
 /// Plans the disks of an existing or new data directory.
 pub fn disks(args: &UpArgs, dir: Option<&DataDir>) -> anyhow::Result<Disks> {
-    if args.cluster.is_some() {
+    if args.is_client() {
         return none(args, dir);
     }
     let options = DiskOptions {
@@ -105,7 +105,7 @@ pub fn disks(args: &UpArgs, dir: Option<&DataDir>) -> anyhow::Result<Disks> {
             }
             if dir.identity().disks.is_empty() && !metadata::Service::exists(dir.path()) {
                 bail!(
-                    "{} is the data directory of a cluster client; add --metadata and --certs, or choose \
+                    "{} is the data directory of a cluster client; add --metadata and --certs, or --join, or choose \
                      another directory",
                     args.data.display()
                 );
@@ -131,13 +131,13 @@ fn none(args: &UpArgs, dir: Option<&DataDir>) -> anyhow::Result<Disks> {
     if dir.is_some_and(|dir| metadata::Service::exists(dir.path())) {
         bail!(
             "{} contains a single-machine filesystem; choose another --data directory to mount volumes of \
-             a cluster, or omit --metadata",
+             a cluster, or omit --metadata and --join",
             args.data.display()
         );
     }
     if !args.disks.is_empty() || args.capacity.is_some() {
         bail!(
-            "--disk and --capacity cannot be used with --metadata, because the cluster's agents provide \
+            "--disk and --capacity cannot be used with --metadata or --join, because the cluster's agents provide \
              the disks; omit them"
         );
     }

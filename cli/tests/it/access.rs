@@ -50,8 +50,12 @@ impl Drop for Server {
 }
 
 async fn member(dir: &Path, role: &str, metadata: &str) -> anyhow::Result<Member> {
-    Member::load(&ClusterOptions { metadata: vec![metadata.to_owned()], certs: dir.join(role), enroll: None })
-        .await
+    Member::load(&ClusterOptions::Given {
+        metadata: vec![metadata.to_owned()],
+        certs: dir.join(role),
+        enroll: None,
+    })
+    .await
 }
 
 async fn call(member: &Member, command: Command) -> anyhow::Result<Reply> {

@@ -151,7 +151,7 @@ pub fn inspect(path: &Path) -> anyhow::Result<Found> {
         match name.to_string_lossy().as_ref() {
             IDENTITY => return read_identity(path).map(Found::Ours),
             // What a first start leaves before it has an identity, and what a fresh filesystem holds.
-            LOCK | IDENTITY_NEW | "lost+found" => {}
+            LOCK | IDENTITY_NEW | enroll::join::DIRECTORY | "lost+found" => {}
             other => others.push(other.to_string()),
         }
     }

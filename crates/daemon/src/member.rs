@@ -6,23 +6,28 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow, ensure};
 use clock::SystemClock;
 use enroll::Enrollment;
-use extents::Placement;
+use enroll::join::Membership;
 use identity::{Credentials, Name, Role};
 use meta_client::{MetaService, Remote};
-use remote::{Map, MetadataWire, node_number, places};
+use remote::{Map, MetadataWire, changing_places, node_number, places};
 use rpc::{Limits, Link};
 
 use crate::data_dir::DataDir;
 
 /// How a process finds its cluster and authenticates to it.
 #[derive(Clone, Debug)]
-pub struct ClusterOptions {
-    /// The addresses of the metadata replicas, as `HOST:PORT`.
-    pub metadata: Vec<String>,
-    /// The directory that contains this process's certificate.
-    pub certs: PathBuf,
-    /// Where the certificate comes from, on Kubernetes.
-    pub enroll: Option<EnrollOptions>,
+pub enum ClusterOptions {
+    /// By `--metadata` and `--certs`.
+    Given {
+        /// The addresses of the metadata replicas, as `HOST:PORT`.
+        metadata: Vec<String>,
+        /// The directory that contains this process's certificate.
+        certs: PathBuf,
+        /// Where the certificate comes from, on Kubernetes.
+        enroll: Option<EnrollOptions>,
+    },
+    /// By what it stored when it joined with a token.
+    Joined(Membership),
 }
 
 /// How a pod gets its certificate from the operator.
@@ -40,15 +45,30 @@ pub struct Member {
     metadata: Arc<Link>,
     /// The operator has signed its certificate, for the name that Kubernetes has for this node.
     is_enrolled: bool,
+    /// It has joined with a token.
+    has_joined: bool,
 }
 
 impl Member {
     /// Loads the certificate and starts connecting to the metadata service. Requires a tokio runtime.
     pub async fn load(options: &ClusterOptions) -> anyhow::Result<Member> {
-        let who = credentials(options.enroll.as_ref(), &options.certs).await?;
-        let replicas = places(options.metadata.clone());
+        let (who, replicas) = match options {
+            ClusterOptions::Given { metadata, certs, enroll } => {
+                (credentials(enroll.as_ref(), certs).await?, places(metadata.clone()))
+            }
+            ClusterOptions::Joined(membership) => {
+                let name = membership.name()?.context("this process has not joined a cluster")?;
+                membership.ready(&name).await.context("cannot renew the certificate")?;
+                let who = credentials(None, membership.certs()).await?;
+                let (tell, addresses) = tokio::sync::watch::channel(membership.addresses()?);
+                tokio::spawn(membership.clone().keep(Arc::clone(&who), Vec::new(), tell));
+                (who, changing_places(addresses))
+            }
+        };
+        let is_enrolled = matches!(options, ClusterOptions::Given { enroll: Some(_), .. });
+        let has_joined = matches!(options, ClusterOptions::Joined(_));
         let metadata = Link::among(replicas, Role::Metadata, Arc::clone(&who), Limits::default());
-        Ok(Member { who, metadata, is_enrolled: options.enroll.is_some() })
+        Ok(Member { who, metadata, is_enrolled, has_joined })
     }
 
     /// The identity in its certificate.
@@ -94,7 +114,12 @@ impl Member {
     /// Waits for a connection to the metadata service. Fails if either side rejects the other's certificate.
     pub async fn meet(&self) -> anyhow::Result<()> {
         let met = self.metadata.meet().await;
-        met.map_err(|why| anyhow!("cannot connect to the metadata service as {}: {why}", self.name()))
+        let hint = if self.has_joined {
+            "; if it has missed a rotation of the CA, add --join with a new token"
+        } else {
+            ""
+        };
+        met.map_err(|why| anyhow!("cannot connect to the metadata service as {}: {why}{hint}", self.name()))
     }
 
     /// The metadata service. Calls wait while it is unavailable.
@@ -104,9 +129,9 @@ impl Member {
     }
 
     /// The disks of the cluster, once the metadata service has told of them.
-    pub async fn placement(&self) -> anyhow::Result<Arc<dyn Placement>> {
+    pub async fn placement(&self) -> anyhow::Result<Arc<Map>> {
         let map = Map::follow(Arc::clone(&self.metadata), Arc::clone(&self.who), Limits::default()).await;
-        Ok(map.context("cannot get the disk map from the metadata service")?)
+        map.context("cannot get the disk map from the metadata service")
     }
 }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use identity::{Credentials, Newcomer, is_good};
+use identity::{Credentials, Newcomer, bundle, is_good, replace_file};
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -15,10 +15,13 @@ use crate::{Answer, EXCHANGE_MAX, Request, read};
 
 /// A certificate is renewed once it expires within this. It is valid for [30 days](crate::server::VALID), so the operator can be
 /// away for 20 of them before any certificate expires.
-const LEFT_MIN: Duration = Duration::from_secs(20 * 24 * 60 * 60);
+pub(crate) const LEFT_MIN: Duration = Duration::from_secs(20 * 24 * 60 * 60);
 
 /// How often the certificate is checked, and a failed renewal is retried.
 const LOOK: Duration = Duration::from_secs(60);
+
+/// How often the trust bundle is checked for a change.
+const WATCH: Duration = Duration::from_secs(1);
 
 /// Backoff between attempts while there is no certificate at all.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -52,8 +55,9 @@ impl Enrollment {
     /// Returns once the directory has a valid certificate: at once if there is one, else after the operator has signed one.
     pub async fn ready(&self) {
         let (mut pause, mut told) = (PAUSE_MIN, String::new());
-        while !self.has(Duration::ZERO) {
-            let Err(error) = self.renew().await else { return };
+        loop {
+            let trusted = self.bundle();
+            let Err(error) = self.update(&trusted, &trusted, Duration::ZERO).await else { return };
             let error = error.to_string();
             if error != told {
                 tracing::warn!(error, "waiting for a certificate");
@@ -64,27 +68,46 @@ impl Enrollment {
         }
     }
 
-    /// Renews the certificate before it expires, and reports failures to `credentials`. Never returns.
+    /// Renews the certificate before it expires and when the CA changes, and reports failures to `credentials`. Never returns.
     pub async fn keep(self, credentials: Arc<Credentials>) {
         let mut last_error = None;
         loop {
-            let error = match self.has(LEFT_MIN) {
-                true => None,
-                false => self.renew().await.err().map(|error| error.to_string()),
-            };
+            let trusted = self.bundle();
+            let updated = self.update(&trusted, &bundle::signer(&trusted), LEFT_MIN).await;
+            let error = updated.err().map(|error| error.to_string());
+            credentials.reload();
             if error.is_some() && error != last_error {
                 tracing::warn!(error, "cannot renew the certificate; retrying every minute");
             }
             credentials.note_renewal(error.clone());
             last_error = error;
-            sleep(LOOK).await;
+            // An operator may sign with the previous CA for a few seconds after the bundle has changed.
+            let is_outdated =
+                credentials.health().signed_by.as_ref() != bundle::fingerprints(&trusted).first();
+            let pause = if is_outdated { PAUSE_MAX } else { LOOK };
+            let changed = async {
+                while self.bundle() == trusted {
+                    sleep(WATCH).await;
+                }
+            };
+            let _ = timeout(pause, changed).await;
         }
     }
 
-    /// Whether there is a certificate that the current trust bundle verifies, and that is still valid after `span`.
-    fn has(&self, span: Duration) -> bool {
-        std::fs::read_to_string(self.proof.join("ca.crt"))
-            .is_ok_and(|authorities| is_good(&self.certs, &authorities, span))
+    /// The pod's trust bundle. If it cannot be read, it is empty and the renewal reports why.
+    fn bundle(&self) -> String {
+        std::fs::read_to_string(self.proof.join("ca.crt")).unwrap_or_default()
+    }
+
+    /// Installs the bundle `trusted`. Renews the certificate unless it is from one of `signers` and still valid after `span`.
+    async fn update(&self, trusted: &str, signers: &str, span: Duration) -> Result<(), EnrollError> {
+        if !is_good(&self.certs, signers, span) {
+            return self.renew().await;
+        }
+        if std::fs::read_to_string(self.certs.join("ca.crt")).is_ok_and(|installed| installed == trusted) {
+            return Ok(());
+        }
+        replace_file(&self.certs, "ca.crt", trusted, 0o644).map_err(|why| EnrollError::Identity(why.into()))
     }
 
     #[cfg(test)]

@@ -6,8 +6,11 @@
 //!
 //! The protocol runs over TLS 1.3 with a server certificate only. The client sends a [`Request`] as JSON and closes its side of the
 //! stream; the operator does the same with an [`Answer`]. Each message is limited to 64 KiB.
+//!
+//! Outside Kubernetes, processes [`join`] with a token, and the metadata leader signs.
 
 mod client;
+pub mod join;
 mod monitor;
 mod server;
 #[cfg(test)]

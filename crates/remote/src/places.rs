@@ -20,6 +20,26 @@ pub fn places(names: Vec<String>) -> watch::Receiver<Vec<SocketAddr>> {
     found
 }
 
+/// Like [`places`], for a list of names that changes.
+pub fn changing_places(mut names: watch::Receiver<Vec<String>>) -> watch::Receiver<Vec<SocketAddr>> {
+    let mut current = places(names.borrow_and_update().clone());
+    let (tell, found) = watch::channel(current.borrow().clone());
+    tokio::spawn(async move {
+        loop {
+            tokio::select! {
+                Ok(()) = names.changed() => current = places(names.borrow_and_update().clone()),
+                Ok(()) = current.changed() => {}
+                () = tell.closed() => return,
+            }
+            let all = current.borrow_and_update().clone();
+            if !all.is_empty() {
+                tell.send_replace(all);
+            }
+        }
+    });
+    found
+}
+
 async fn look_up(names: Vec<String>, tell: watch::Sender<Vec<SocketAddr>>) {
     let mut was_found = true;
     while !tell.is_closed() {

@@ -42,7 +42,7 @@ pub use message::{
     BULK_MAX, CallError, HEAD_MAX, Later, Message, Refused, RefusedCode, Repeat, Serve, TooLarge,
 };
 pub use rejected::Rejection;
-pub use server::serve;
+pub use server::{ENROLLMENT_PREFACE, serve, serve_with_enrollment};
 
 #[cfg(test)]
 mod tests;

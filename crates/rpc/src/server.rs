@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use identity::{Credentials, Name, name_of};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -29,13 +30,30 @@ const HANDSHAKES_MAX: usize = 128;
 /// How long to wait when the system has no more connections to give.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// The first bytes of a connection that asks for a certificate. No TLS record begins with them.
+pub const ENROLLMENT_PREFACE: [u8; 8] = *b"HFJOIN1\n";
+
+/// Receives such connections, of which nothing has been read.
+type Enrollment = Option<mpsc::Sender<TcpStream>>;
+
 /// Answers calls of this cluster's processes until it is dropped, which ends its connections; calls that have begun run to
 /// their end. Has to run in a runtime of tokio with I/O and time.
 pub async fn serve(on: TcpListener, who: Arc<Credentials>, limits: Limits, what: Arc<dyn Serve>) {
+    serve_with_enrollment(on, who, limits, what, None).await;
+}
+
+/// Like [`serve`], but passes connections that begin with [`ENROLLMENT_PREFACE`] to `enrollment`.
+pub async fn serve_with_enrollment(
+    on: TcpListener,
+    who: Arc<Credentials>,
+    limits: Limits,
+    what: Arc<dyn Serve>,
+    enrollment: Enrollment,
+) {
     let most = limits.connections;
     let room = Room::new(limits.bytes_of_all);
     let shared = Arc::new(Shared { limits, what, room });
-    let mut handshakes = Handshakes::default();
+    let mut handshakes = Handshakes { enrollment, ..Handshakes::default() };
     let mut connections = JoinSet::new();
     let mut failing = false;
     loop {
@@ -65,7 +83,7 @@ pub async fn serve(on: TcpListener, who: Arc<Credentials>, limits: Limits, what:
                     shared.what.rejected(Rejection::TooMany);
                 }
                 Ok(Err(Some(why))) => shared.what.rejected(why),
-                // It left, or had to make room.
+                // It left, is enrolling, or had to make room.
                 Ok(Err(None)) | Err(_) => {}
             },
             Some(_) = connections.join_next() => {}
@@ -97,6 +115,7 @@ type Known = Result<(TlsStream<Socket>, Arc<Name>), Option<Rejection>>;
 #[derive(Default)]
 struct Handshakes {
     tasks: JoinSet<Known>,
+    enrollment: Enrollment,
     /// Oldest first.
     waiting: VecDeque<Handshake>,
 }
@@ -118,20 +137,32 @@ impl Handshakes {
             }
         }
         let spoke = Arc::new(AtomicBool::new(false));
-        let task = self.tasks.spawn(meet(stream, who.clone(), spoke.clone()));
+        let task = self.tasks.spawn(meet(stream, who.clone(), spoke.clone(), self.enrollment.clone()));
         self.waiting.push_back(Handshake { task, spoke });
         full
     }
 }
 
 /// A peer's name, proven.
-async fn meet(stream: TcpStream, who: Arc<Credentials>, spoke: Arc<AtomicBool>) -> Known {
+async fn meet(
+    stream: TcpStream,
+    who: Arc<Credentials>,
+    spoke: Arc<AtomicBool>,
+    enrollment: Enrollment,
+) -> Known {
     let address = stream.peer_addr();
     let handshake = async {
         // Until it speaks, a peer costs nothing but its socket.
         stream.readable().await?;
         spoke.store(true, Ordering::Relaxed);
-        TlsAcceptor::from(who.server()).accept(socket(stream)?).await
+        if let Some(enrollment) = enrollment {
+            let mut first = [0; ENROLLMENT_PREFACE.len()];
+            if stream.peek(&mut first).await? == first.len() && first == ENROLLMENT_PREFACE {
+                let _ = enrollment.send(stream).await; // fails only while the process stops
+                return Ok(None);
+            }
+        }
+        TlsAcceptor::from(who.server()).accept(socket(stream)?).await.map(Some)
     };
     let met = tokio::time::timeout(HANDSHAKE_WITHIN, handshake).await;
     let stream = met.map_err(|_| Some(Rejection::Silent))?.map_err(|why: io::Error| {
@@ -142,6 +173,7 @@ async fn meet(stream: TcpStream, who: Arc<Credentials>, spoke: Arc<AtomicBool>) 
         tracing::debug!(%why, ?kind, "rejected a peer");
         kind
     })?;
+    let Some(stream) = stream else { return Err(None) };
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let peer = certificate.and_then(|certificate| name_of(certificate).ok());
     Ok((stream, Arc::new(peer.ok_or(Some(Rejection::NoCertificate))?)))

@@ -183,6 +183,12 @@ impl Machine {
         job.finish().map(drop)
     }
 
+    /// Kills a job of this machine.
+    pub fn kill(&self, mut job: Job) -> anyhow::Result<()> {
+        self.run(&format!("kill -KILL $(cat /run/{}.pid)", job.number))?;
+        job.wait().map(drop)
+    }
+
     /// Calls `work` on a thread in the machine's network.
     pub fn in_network<T: Send>(&self, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
         let network = File::open(self.namespaces.file("ns/net")).context("open the network namespace")?;

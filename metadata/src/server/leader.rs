@@ -20,6 +20,7 @@ use volumes::Site;
 
 use crate::backend::{Admin, Backend};
 use crate::server::handlers::{Asked, Led, VolumeHandler};
+use crate::server::issuer::Issuer;
 use crate::server::level::LevelRaiser;
 use crate::session_ends::SessionEnds;
 use crate::{Fencing, Replica, Served, Service};
@@ -38,6 +39,9 @@ pub struct Leading {
     pub fencing: Arc<Fencing>,
     /// Raises the feature level.
     pub level: LevelRaiser,
+    /// Admits members and rotates the CA.
+    pub issuer: Arc<Issuer>,
+    rotating: JoinHandle<()>,
     watching: JoinHandle<()>,
 }
 
@@ -45,6 +49,10 @@ pub struct Leading {
 pub struct Common {
     /// This process.
     pub who: Arc<Credentials>,
+    /// Where other processes reach it.
+    pub address: String,
+    /// The directory of the CA's files, if this replica has them.
+    pub ca_files: Option<std::path::PathBuf>,
     /// Its clock.
     pub clock: Arc<dyn Clock>,
     /// Its tuning.
@@ -72,7 +80,7 @@ impl Leading {
         service: Arc<Service>,
         is_failover: bool,
     ) -> anyhow::Result<Leading> {
-        let Common { who, clock, tuning, scrub_days, bucket, since, refusals, volume_handler, pages } =
+        let Common { who, clock, tuning, scrub_days, bucket, since, refusals, volume_handler, pages, .. } =
             common;
         end_one_machine(dir, service.as_ref(), who.name()).await?;
         let copies = usize::from(dir.identity().copies);
@@ -85,6 +93,7 @@ impl Leading {
         let driver = driver.context("cannot read the placement groups")?;
         let nodes = Nodes::start(driver.0.clone(), Arc::clone(who), Limits::default());
         let nodes = nodes.context("cannot generate a random number")?;
+        let issuer = Issuer::new(common, Arc::clone(&replica), Arc::clone(&service), Arc::clone(&nodes));
         let level = LevelRaiser::start(replica, Arc::clone(&nodes)).await;
         let store = Arc::clone(&service);
         let backend = Backend::start(dir, service, driver, clock, *scrub_days, tuning).with_bucket(
@@ -106,9 +115,10 @@ impl Leading {
         volume_handler.serve(Some(Led { service, driver: backend.driver.clone(), fencing: fencing.clone() }));
         let (volume_handler, pages, refusals) =
             (Arc::clone(volume_handler), Arc::clone(pages), Arc::clone(refusals));
-        let answers = Arc::new(Asked { served, volume_handler, pages, refusals });
+        let answers = Arc::new(Asked { served, forwarded: Arc::default(), volume_handler, pages, refusals });
         let server = MetadataServer::new(answers.clone(), Arc::clone(&nodes));
-        Ok(Leading { backend, nodes, answers, server, fencing, level, watching })
+        let rotating = tokio::spawn(Arc::clone(&issuer).run());
+        Ok(Leading { backend, nodes, answers, server, fencing, level, issuer, rotating, watching })
     }
 
     /// The handler of administrative requests.
@@ -122,6 +132,7 @@ impl Leading {
     pub async fn end(self, common: &Common) -> anyhow::Result<()> {
         common.volume_handler.serve(None);
         self.watching.abort();
+        self.rotating.abort();
         drop(self.level);
         self.backend.stop().await
     }

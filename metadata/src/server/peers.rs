@@ -158,6 +158,7 @@ mod tests {
                 advertise: advertise.map(str::to_owned),
                 replica,
                 certs: "/c".into(),
+                membership: None,
                 enroll: None,
                 run: None,
                 scrub_days: 7,

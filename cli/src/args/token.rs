@@ -1,0 +1,92 @@
+//! Arguments of `token`, and the flags with which a process uses a token.
+
+use clap::{Parser, Subcommand};
+use status::token::Secret;
+use types::spelling;
+
+use super::{RoleArg, ServerArg};
+
+/// The flags with which a process joins by token.
+#[derive(clap::Args, Clone, Debug)]
+pub struct JoinArgs {
+    /// Join a cluster with a token from `holdfast token create`, or with a file that contains one.
+    ///
+    /// Only the first start needs this flag. Prefer a file, because other users can see a command line.
+    #[arg(long, value_name = "TOKEN_OR_FILE", value_parser = secret, conflicts_with_all = ["certs", "enroll"])]
+    pub join: Option<Secret>,
+
+    /// Name under which this node joins [default: the host name].
+    #[arg(long, value_name = "NAME", value_parser = node, conflicts_with = "certs")]
+    pub node: Option<String>,
+}
+
+/// Arguments of `token`.
+#[derive(Parser, Debug)]
+pub struct TokenArgs {
+    /// The server.
+    #[command(flatten)]
+    pub server: ServerArg,
+
+    /// The subcommand.
+    #[command(subcommand)]
+    pub what: TokenWhat,
+}
+
+/// The subcommands of `token`.
+#[derive(Subcommand, Debug)]
+pub enum TokenWhat {
+    /// Create a token and print it. It cannot be shown again.
+    Create {
+        /// Roles in which processes may join, separated by commas.
+        ///
+        /// The roles metadata and operator give full control of the cluster.
+        #[arg(
+            long = "role",
+            value_name = "ROLE",
+            value_delimiter = ',',
+            ignore_case = true,
+            default_value = "agent,client"
+        )]
+        roles: Vec<RoleArg>,
+
+        /// How long the token is valid, from 1min to 1y.
+        #[arg(long = "ttl", value_name = "DURATION", default_value = "1h", value_parser = lifetime)]
+        seconds: u64,
+
+        /// Number of processes that may join [default: unlimited].
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+        uses: Option<u32>,
+
+        /// Print JSON instead of the bare token.
+        #[arg(long)]
+        json: bool,
+    },
+    /// List the tokens, without their secrets.
+    List {
+        /// Print JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Revoke a token. Processes that have joined with it stay members.
+    Revoke {
+        /// ID from `holdfast token list`, the token itself, or a file that contains it.
+        #[arg(value_name = "ID", value_parser = secret)]
+        token: Secret,
+    },
+}
+
+/// Accepts any text, because clap would quote a rejected one in its error.
+pub(super) fn secret(text: &str) -> Result<Secret, std::convert::Infallible> {
+    Ok(Secret(text.to_owned()))
+}
+
+pub(super) fn node(text: &str) -> Result<String, identity::NameError> {
+    identity::check_node(text).map(|()| text.to_owned())
+}
+
+fn lifetime(text: &str) -> Result<u64, &'static str> {
+    let minutes = spelling::minutes(text).filter(|minutes| (1..=365 * 24 * 60).contains(minutes));
+    minutes
+        .map(|minutes| minutes * 60)
+        .ok_or("expected whole minutes up to a year, for example 30min, 2h or 7d")
+}

@@ -1,0 +1,66 @@
+//! `holdfast token`: the tokens with which processes join a cluster.
+
+use std::process::ExitCode;
+
+use anyhow::{Context, bail};
+use daemon::runtime::on_this_thread;
+use enroll::join::Token;
+use identity::Role;
+use status::admin::{AdminAnswer, AdminRequest};
+use status::token::{TokenReport, TokenRequest};
+
+use crate::args::{TokenArgs, TokenWhat};
+use crate::join::read_token;
+use crate::output::{note, print, print_line};
+use crate::server::{Server, UNEXPECTED, print_json};
+use crate::table::Table;
+use crate::text::time;
+
+/// Runs a subcommand of `token`.
+pub fn run(args: &TokenArgs) -> anyhow::Result<ExitCode> {
+    let (server, runtime) = (Server::of(&args.server)?, on_this_thread()?);
+    let send = |request| match runtime.block_on(server.ask(AdminRequest::Token(request)))? {
+        AdminAnswer::Tokens { tokens } => Ok(tokens),
+        _ => bail!(UNEXPECTED),
+    };
+    match &args.what {
+        TokenWhat::Create { roles, seconds, uses, json } => {
+            let roles = roles.iter().map(|role| Role::from(*role).to_string()).collect();
+            let new = send(TokenRequest::Create { roles, seconds: *seconds, uses: *uses })?
+                .pop()
+                .context(UNEXPECTED)?;
+            if *json {
+                print_json(&new)?;
+            } else {
+                print_line(new.token.context(UNEXPECTED)?.0)?;
+                note(format_args!(
+                    "token {} admits {} until {}; pass it to --join",
+                    new.id,
+                    new.roles.join(", "),
+                    time(new.expires)
+                ));
+            }
+        }
+        TokenWhat::List { json: true } => print_json(&send(TokenRequest::List)?)?,
+        TokenWhat::List { json: false } => print(table(send(TokenRequest::List)?))?,
+        TokenWhat::Revoke { token } => {
+            let id = match Token::is_id(&token.0) {
+                true => token.0.to_lowercase(),
+                false => read_token(token).context("expected an ID from `holdfast token list`")?.id,
+            };
+            send(TokenRequest::Revoke { id: id.clone() })?;
+            print_line(format_args!("revoked token {id}; processes that have joined with it stay members"))?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn table(mut tokens: Vec<TokenReport>) -> Table {
+    tokens.sort_by_key(|token| token.expires);
+    let mut table = Table::new(&["ID", "ROLES", "STATE", "USED", "EXPIRES", "BY"]);
+    for TokenReport { id, roles, state, expires, used, uses, by, .. } in tokens {
+        let used = uses.map_or(used.to_string(), |uses| format!("{used} of {uses}"));
+        table.row([id, roles.join(","), state.to_string(), used, time(expires), by]);
+    }
+    table
+}
