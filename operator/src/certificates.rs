@@ -12,6 +12,7 @@ use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenRe
 use kube::api::PostParams;
 use kube::{Api, Client};
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::api::reason;
@@ -38,7 +39,7 @@ pub struct Issuer {
 
 /// The state of an issuer that has loaded a CA. Dropping it stops signing and renewal.
 struct Running {
-    authority: Arc<Authority>,
+    authority: watch::Sender<Arc<Authority>>,
     /// Authenticates with the certificate that this CA issued to the operator.
     metadata: Arc<MetadataClient>,
     credentials: Arc<Credentials>,
@@ -51,6 +52,11 @@ impl Issuer {
         Issuer { client, namespace, running: Mutex::default() }
     }
 
+    /// The operator's own certificate, once it has one.
+    pub fn credentials(&self) -> Option<Arc<Credentials>> {
+        self.running().as_ref().map(|running| Arc::clone(&running.credentials))
+    }
+
     /// The client for the metadata service, or `None` while the operator has no certificate.
     pub fn metadata_client(&self) -> Option<Arc<MetadataClient>> {
         self.running().as_ref().map(|running| Arc::clone(&running.metadata))
@@ -58,7 +64,7 @@ impl Issuer {
 
     /// The CA that is in use, if one has been loaded.
     pub fn authority(&self) -> Option<Arc<Authority>> {
-        self.running().as_ref().map(|running| Arc::clone(&running.authority))
+        self.running().as_ref().map(|running| Arc::clone(&running.authority.borrow()))
     }
 
     /// Starts signing with `authority` for the pods of the Cluster named `resource`. Does nothing if that CA is already in use.
@@ -68,31 +74,27 @@ impl Issuer {
         resource: &str,
     ) -> anyhow::Result<Arc<MetadataClient>> {
         match &mut *self.running() {
-            Some(running) if running.authority.certificate() == authority.certificate() => {
+            // The next phase of a rotation keeps the listener and all connections.
+            Some(running) if running.authority.borrow().overlaps(&authority) => {
+                running.authority.send_replace(Arc::clone(&authority));
+                renew_own(&authority).context("cannot renew the operator's certificate")?;
+                running.credentials.reload();
                 return Ok(Arc::clone(&running.metadata));
             }
             // Stop the old listener, because the new one needs the same port.
             running => *running = None,
         }
-        let name = Name { cluster: authority.cluster(), role: Role::Operator, node: NODE.to_owned() };
-        let dir = std::env::temp_dir().join("certificate");
-        std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
-        let issuer = Arc::clone(&authority);
-        let renew = move || -> anyhow::Result<()> {
-            if !identity::is_good(&dir, issuer.certificate(), VALID - RENEW) {
-                issuer.issue(&name, VALID)?.save(&dir)?;
-            }
-            Ok(())
-        };
-        renew().context("cannot issue the operator's certificate")?;
-        let credentials = Credentials::load(&std::env::temp_dir().join("certificate"))?;
+        renew_own(&authority).context("cannot issue the operator's certificate")?;
+        let credentials = Credentials::load(&own_directory())?;
+        let cluster = authority.cluster();
+        let (authority, current) = watch::channel(authority);
         let listener = rpc::listen(rpc::all_addresses(PORT))
             .and_then(TcpListener::from_std)
             .with_context(|| format!("cannot listen on port {PORT}"))?;
         let signer = Signer {
             client: self.client.clone(),
             accounts: format!("system:serviceaccount:{}:{resource}-", self.namespace),
-            authority: Arc::clone(&authority),
+            authority: current.clone(),
         };
         let signing = tokio::spawn(enroll::serve(listener, Arc::clone(&credentials), Arc::new(signer)));
         credentials.note_renewal(None);
@@ -100,7 +102,7 @@ impl Issuer {
         let renewing = tokio::spawn(async move {
             loop {
                 tokio::time::sleep(CHECK_EVERY).await;
-                let error = renew().err().map(|error| error.to_string());
+                let error = renew_own(&current.borrow()).err().map(|error| error.to_string());
                 if error.is_some() {
                     tracing::error!(error, "cannot renew the operator's certificate; will retry");
                 }
@@ -108,7 +110,7 @@ impl Issuer {
             }
         });
         let tasks = [signing, renewing, tokio::spawn(enroll::monitor(Arc::clone(&credentials)))];
-        let metadata = Arc::new(MetadataClient::new(authority.cluster(), Arc::clone(&credentials)));
+        let metadata = Arc::new(MetadataClient::new(cluster, Arc::clone(&credentials)));
         *self.running() = Some(Running { authority, metadata: Arc::clone(&metadata), credentials, tasks });
         Ok(metadata)
     }
@@ -126,15 +128,35 @@ impl Issuer {
         };
         let (expiry, warning) =
             ("holdfast_certificate_expiry_timestamp_seconds", "holdfast_certificate_warning");
-        let mut text =
-            format!("# TYPE {expiry} gauge\n{expiry}{{certificate=\"process\"}} {}\n", health.expires);
+        let mut text = format!(
+            "# HELP {expiry} When the certificate of this process, or of its CA, expires.\n\
+             # TYPE {expiry} gauge\n{expiry}{{certificate=\"process\"}} {}\n",
+            health.expires
+        );
         text.extend(health.ca_expires.map(|at| format!("{expiry}{{certificate=\"ca\"}} {at}\n")));
         text.push_str(&format!(
-            "# TYPE {warning} gauge\n{warning} {}\n",
+            "# HELP {warning} 1 if the certificate or its CA expires soon, is invalid, or cannot be renewed.\n\
+             # TYPE {warning} gauge\n{warning} {}\n",
             u8::from(!health.warnings.is_empty())
         ));
         text
     }
+}
+
+fn own_directory() -> std::path::PathBuf {
+    std::env::temp_dir().join("certificate")
+}
+
+/// Issues the operator's own certificate if it is due, or if the CAs have changed.
+fn renew_own(authority: &Authority) -> anyhow::Result<()> {
+    let (dir, trusted) = (own_directory(), authority.certificate());
+    let has_bundle = std::fs::read_to_string(dir.join("ca.crt")).is_ok_and(|installed| installed == trusted);
+    if !has_bundle || !identity::is_good(&dir, &identity::bundle::signer(trusted), VALID - RENEW) {
+        std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        let name = Name { cluster: authority.cluster(), role: Role::Operator, node: NODE.to_owned() };
+        authority.issue(&name, VALID)?.save(&dir)?;
+    }
+    Ok(())
 }
 
 impl Drop for Running {
@@ -148,13 +170,14 @@ struct Signer {
     client: Client,
     /// The common prefix of the cluster's ServiceAccount names. The suffix is the role.
     accounts: String,
-    authority: Arc<Authority>,
+    authority: watch::Receiver<Arc<Authority>>,
 }
 
 impl Sign for Signer {
     fn sign(&self, request: Request) -> Pin<Box<dyn Future<Output = Result<String, String>> + Send + '_>> {
         Box::pin(async move {
-            let audience = audience(self.authority.cluster());
+            let cluster = self.authority.borrow().cluster();
+            let audience = audience(cluster);
             let spec =
                 TokenReviewSpec { token: Some(request.token), audiences: Some(vec![audience.clone()]) };
             let review = TokenReview { spec, ..TokenReview::default() };
@@ -166,8 +189,8 @@ impl Sign for Signer {
                     return Err(format!("cannot verify the token: TokenReview failed: {}", reason(&error)));
                 }
             };
-            let name = name_of(&status, &audience, &self.accounts, self.authority.cluster())?;
-            let signed = self.authority.certify(&name, &request.public_key, VALID);
+            let name = name_of(&status, &audience, &self.accounts, cluster)?;
+            let signed = self.authority.borrow().certify(&name, &request.public_key, VALID);
             let certificate = signed.map_err(|why| why.to_string())?;
             tracing::info!(%name, "signed a certificate");
             Ok(certificate)

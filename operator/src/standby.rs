@@ -14,7 +14,7 @@ use crate::cluster::{ReconcileError, authority};
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often to check whether the Secret has changed.
-const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
+pub const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Signs certificates with the CA that the leader created. Never returns.
 pub async fn run(operator: &Operator) {
@@ -39,7 +39,7 @@ async fn load_ca(operator: &Operator) -> Result<bool, ReconcileError> {
     for cluster in all.items {
         if let Some(authority) = authority::find(&cluster, operator).await? {
             operator.issuer.start(authority, &cluster.name_any()).await?;
-            return Ok(true);
+            return Ok(crate::admin::find_replicas(operator).await?);
         }
     }
     Ok(false)

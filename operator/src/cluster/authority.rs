@@ -71,9 +71,7 @@ pub async fn find_or_create(
             ),
         }));
     }
-    if in_memory.is_some_and(|old| {
-        old.cluster() == authority.cluster() && old.certificate() != authority.certificate()
-    }) {
+    if in_memory.is_some_and(|old| old.cluster() == authority.cluster() && !old.overlaps(&authority)) {
         let message = format!(
             "Secret {name} now contains a different CA; pods that still use the old one cannot connect to the others for up \
              to an hour; see {MANUAL}"
@@ -167,12 +165,12 @@ fn current_id(cluster: &Cluster) -> Option<Uuid> {
     cluster.status.as_ref()?.cluster_id.as_ref()?.parse().ok()
 }
 
-async fn read(cluster: &Cluster, operator: &Operator) -> Result<Option<Secret>, ApiError> {
+pub(super) async fn read(cluster: &Cluster, operator: &Operator) -> Result<Option<Secret>, ApiError> {
     let name = build::name(cluster, "ca");
     secrets(operator).get_opt(&name).await.map_err(|why| ApiError::new::<Secret>("get", &name, why))
 }
 
-fn parse(secret: &Secret) -> Result<Arc<Authority>, Blocked> {
+pub(super) fn parse(secret: &Secret) -> Result<Arc<Authority>, Blocked> {
     let text = |key: &str| {
         let bytes = secret.data.as_ref().and_then(|data| data.get(key));
         bytes.map(|bytes| String::from_utf8_lossy(&bytes.0).into_owned()).unwrap_or_default()
@@ -233,7 +231,7 @@ async fn warn(cluster: &Cluster, reason: &str, message: String, operator: &Opera
     events::warn(&operator.client, cluster.object_ref(&()), reason, message).await;
 }
 
-fn secrets(operator: &Operator) -> Api<Secret> {
+pub(super) fn secrets(operator: &Operator) -> Api<Secret> {
     Api::namespaced(operator.client.clone(), &operator.settings.namespace)
 }
 

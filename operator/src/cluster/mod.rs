@@ -1,7 +1,7 @@
 //! The `Cluster` controller. It validates the spec ([`validate`]), places the metadata replicas ([`metadata_volumes`]),
 //! applies the desired objects ([`build`], [`rollout`]), observes the actual state ([`observe`]) and updates the status
 //! ([`status`]). [`maintenance`] makes drains wait for the data ([`drains`], [`guards`]) and passes requests on to the
-//! metadata leader ([`storage_nodes`], [`disk_drains`], [`scrub`]).
+//! metadata leader ([`storage_nodes`], [`disk_drains`], [`scrub`]). [`ca_rotation`] replaces the CA.
 
 mod adopt;
 mod advice;
@@ -9,6 +9,7 @@ pub mod authority;
 mod backup_claim;
 mod bucket;
 mod build;
+pub mod ca_rotation;
 mod daemons;
 mod departure;
 mod disk_drains;
@@ -59,6 +60,12 @@ use crate::cluster::nodes::NodeState;
 use crate::cluster::observe::{Availability, Rollout};
 pub use crate::cluster::report::Report;
 use crate::cluster::status::{Blocked, Observed};
+pub use crate::cluster::{
+    advice::next_action,
+    daemons::ready_seconds,
+    nodes::is_node_ready,
+    observe::{Problem, problem},
+};
 use crate::{Operator, connection};
 
 /// The requeue delay for a cluster that is not Ready.
@@ -217,7 +224,8 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         is_rolled_out,
     };
     // Before the next step, which must know the nodes that this releases.
-    let maintenance = maintenance::run(inputs, &mut group, &service, operator).await;
+    let mut maintenance = maintenance::run(inputs, &mut group, &service, operator).await;
+    maintenance.is_unsettled |= report.is_ok() && ca_rotation::step(cluster, operator).await;
     if let Some(step) = group.next().filter(|_| blocked.is_none())
         && let Err(error) = topology.take(&step, &group, &plan, &service, operator).await
     {
