@@ -10,8 +10,11 @@ mod bench;
 mod bucket;
 mod cert;
 mod cluster;
+mod console;
 mod csi;
 mod disk;
+mod doctor;
+mod export;
 mod job;
 mod lock;
 mod metadata;
@@ -23,24 +26,29 @@ mod quota;
 mod reference;
 mod session;
 mod snapshot;
+mod token;
 mod up;
 mod volume;
 
-pub use admin::{ServerArg, StatusArgs, SyncArgs};
+pub use admin::{KubeArgs, ServerArg, StatusArgs, SyncArgs, TopArgs, TopColumn};
 pub use bench::{BenchArgs, BenchCommitsArgs, BenchFloorArgs};
 pub use bucket::{BucketArgs, BucketWhat, CacheArgs, HeatArgs, RebuildArgs, RecoveryArgs, StoreArgs};
 pub use cert::{CertArgs, CertWhat, RoleArg};
 pub use cluster::{AgentArgs, ClusterArgs, EnrollArgs};
+pub use console::ConsoleArgs;
 pub use csi::CsiDriverArgs;
 pub use disk::{DiskArgs, DiskWhat, NodeArgs, NodeWhat};
+pub use doctor::{DoctorArgs, SupportBundleArgs};
+pub use export::ExportArgs;
 pub use job::{JobArgs, JobWhat, PolicyArgs, PolicyWhat, Rate, ScrubArgs, ScrubWhat};
 pub use lock::{LockArgs, LockWhat};
 pub use metadata::{BackupArgs, MetadataArgs, MetadataWhat, RestoreArgs, ServeMetadataArgs};
 pub use offline::{DumpArgs, DumpWhat, FsckArgs};
 pub use operator::{OperatorArgs, OperatorWhat};
-pub use quota::{Limit, QuotaArgs, QuotaOf, QuotaWhat};
+pub use quota::{Limit, OwnerArg, QuotaArgs, QuotaOf, QuotaWhat};
 pub use session::{SessionArgs, SessionWhat};
 pub use snapshot::{SnapshotArgs, SnapshotName, SnapshotWhat};
+pub use token::{JoinArgs, TokenArgs, TokenWhat};
 pub use up::{Begin, ClientArgs, ClientWhat, HolderArgs, MountArg, UpArgs};
 pub use volume::{CloneSource, VolumeArgs, VolumeSize, VolumeTarget, VolumeWhat};
 
@@ -58,7 +66,7 @@ pub struct Args {
 pub enum Command {
     /// Mount and serve volumes, on one machine or as a client of a cluster.
     ///
-    /// Without --metadata, this process stores all data and metadata itself. It runs until it receives SIGINT
+    /// Outside a cluster, this process stores all data and metadata itself. It runs until it receives SIGINT
     /// or SIGTERM.
     Up(UpArgs),
     /// Keep the mounts of `up` open while engines restart (internal).
@@ -73,17 +81,36 @@ pub enum Command {
     ///
     /// Runs until it receives SIGINT or SIGTERM.
     Agent(AgentArgs),
-    /// Create the CA and the TLS certificates of a cluster.
+    /// Show the certificates of a cluster, rotate its CA, or issue certificates by hand.
     Cert(CertArgs),
+    /// Create, list and revoke the tokens with which machines join a cluster.
+    Token(TokenArgs),
     /// Run the Kubernetes CSI driver, csi.holdfast.io.
     ///
     /// The Helm chart starts this command on every node. It runs until it receives SIGINT or SIGTERM.
     CsiDriver(CsiDriverArgs),
     /// Run the Kubernetes operator or one of its tools.
     Operator(OperatorArgs),
-    /// Show the status of a running Holdfast process.
+    /// Show the status of a cluster or of a running Holdfast process.
     Status(StatusArgs),
-    /// List, create, clone, resize, delete and recover volumes.
+    /// Show the busiest volumes, and refresh the list until interrupted.
+    ///
+    /// Reads that the kernel serves from its page cache are not counted.
+    Top(TopArgs),
+    /// Check an installation, and show each problem with its cause and what to run.
+    ///
+    /// The command changes nothing. It exits with code 0 if it finds nothing, 1 for warnings, and 2 for failures.
+    Doctor(DoctorArgs),
+    /// Collect findings, status, resources, events, metrics and logs in one archive.
+    ///
+    /// The archive contains no Secrets, keys or file contents, but logs may name files. It lists what could not be collected.
+    SupportBundle(SupportBundleArgs),
+    /// Serve the web console on this machine, and print a link to it.
+    ///
+    /// The console listens only on 127.0.0.1, and has the same access as your other commands. It runs until it
+    /// receives SIGINT or SIGTERM.
+    Console(ConsoleArgs),
+    /// List, describe, create, clone, resize, delete and recover volumes.
     Volume(VolumeArgs),
     /// Take, list, compare, restore and delete snapshots.
     Snapshot(SnapshotArgs),
@@ -113,14 +140,14 @@ pub enum Command {
     ///
     /// On one machine, stop `holdfast up` first. In a cluster, give the directory of the running metadata leader
     /// to check that every file has its copies, or that of a stopped replica or agent to check its contents. The
-    /// check changes nothing, and exits with code 1 if it finds a problem.
+    /// check changes nothing, and exits with code 1 if it finds a problem. Without --data, it checks the cluster of the kubeconfig.
     Fsck(FsckArgs),
     /// Print the on-disk structures of a data directory.
     ///
     /// Stop the process that uses the directory first, and give either a subcommand or --map. The command
     /// changes nothing.
     Dump(DumpArgs),
-    /// Manage byte and inode quotas of directories and volumes.
+    /// Manage byte and inode quotas of directories, users, groups and volumes.
     Quota(QuotaArgs),
     /// Inspect file locks on shared volumes.
     Lock(LockArgs),

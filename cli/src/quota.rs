@@ -1,15 +1,18 @@
-//! `holdfast quota`: limits of directories, and of the volume, of a running `up`.
+//! `holdfast quota`: limits of directories, users, groups and volumes.
+
+pub mod owners;
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use daemon::data_dir::{admin_socket, must_be_ours};
 use daemon::runtime::on_this_thread;
 use daemon::{admin_client, routes};
-use status::quota::{Page, QuotaRequest, What};
+use status::api::Lookup;
+use status::quota::{OwnerKind, OwnerLimits, Page, QuotaRequest, What};
 use status::{QuotaReport, QuotaState};
 use tokio::runtime::Runtime;
 use types::ByteSize;
@@ -17,6 +20,7 @@ use types::ByteSize;
 use crate::args::{Limit, QuotaArgs, QuotaWhat};
 use crate::output::{print, print_line};
 use crate::progress::Progress;
+use crate::server::Server;
 use crate::status::not_serving;
 use crate::table::Table;
 
@@ -29,9 +33,9 @@ const ROOT: u64 = 1;
 /// The filesystem type of a FUSE mount in statfs(2).
 const FUSE_SUPER_MAGIC: rustix::fs::FsWord = 0x6573_5546;
 
-/// A running `up` and a directory in its mount.
+/// A server, and a directory in one of its volumes.
 struct Target {
-    socket: PathBuf,
+    server: Server,
     volume: String,
     dir: u64,
     /// The directory's name as the user gave it.
@@ -41,10 +45,16 @@ struct Target {
 /// Sets, shows or removes a quota.
 pub fn run(args: &QuotaArgs) -> anyhow::Result<ExitCode> {
     let runtime = on_this_thread()?;
-    let data = args.data.as_deref();
     match &args.what {
-        QuotaWhat::Set { of, bytes, inodes } => {
-            let place = find(&runtime, data, of.dir.as_deref())?;
+        QuotaWhat::Set { of, owner, bytes, inodes, soft_bytes, soft_inodes, grace } => {
+            let place = find(&runtime, args, of.dir.as_deref())?;
+            if let Some(owner) = owners::selected(owner)? {
+                let [bytes, soft_bytes, inodes, soft_inodes] =
+                    [bytes, soft_bytes, inodes, soft_inodes].map(|limit| limit.map(value));
+                let limits = OwnerLimits { bytes, soft_bytes, inodes, soft_inodes, grace_seconds: *grace };
+                runtime.block_on(owners::set(place, owner, limits))?;
+                return Ok(ExitCode::SUCCESS);
+            }
             let page = runtime.block_on(change(&place, set_limits(place.dir, *bytes, *inodes)))?;
             let set = of_dir(&page, &place);
             print(for_people(set))?;
@@ -59,12 +69,19 @@ pub fn run(args: &QuotaArgs) -> anyhow::Result<ExitCode> {
                 );
             }
         }
-        QuotaWhat::Remove { of } => {
-            let place = find(&runtime, data, of.dir.as_deref())?;
-            runtime.block_on(change(&place, What::Remove { dir: place.dir }))?;
+        QuotaWhat::Remove { of, owner } => {
+            let place = find(&runtime, args, of.dir.as_deref())?;
+            match owners::selected(owner)? {
+                Some(owner) => runtime.block_on(owners::remove(place, owner))?,
+                None => _ = runtime.block_on(change(&place, What::Remove { dir: place.dir }))?,
+            }
         }
-        QuotaWhat::Get { of, json } => {
-            let place = find(&runtime, data, of.dir.as_deref())?;
+        QuotaWhat::Get { of, owner, json } => {
+            let place = find(&runtime, args, of.dir.as_deref())?;
+            if let Some(owner) = owners::selected(owner)? {
+                runtime.block_on(owners::get(&place, owner, *json))?;
+                return Ok(ExitCode::SUCCESS);
+            }
             let page = runtime.block_on(send(&place, What::List))?;
             let found = of_dir(&page, &place);
             if found.is_empty() {
@@ -76,22 +93,32 @@ pub fn run(args: &QuotaArgs) -> anyhow::Result<ExitCode> {
                 print(for_people(found))?;
             }
         }
-        QuotaWhat::List { dir, json } => {
-            let place = find(&runtime, data, dir.as_deref())?;
+        QuotaWhat::List { dir, users, groups, json } => {
+            let place = find(&runtime, args, dir.as_deref())?;
+            if *users || *groups {
+                let kinds = [users.then_some(OwnerKind::User), groups.then_some(OwnerKind::Group)];
+                runtime.block_on(owners::list(&place, kinds.into_iter().flatten(), *json))?;
+                return Ok(ExitCode::SUCCESS);
+            }
             let page = runtime.block_on(send(&place, What::List))?;
             if *json {
                 print_line(serde_json::to_string(&page.quotas).context("cannot encode the quota list")?)?;
             } else {
                 print(for_people(&page.quotas))?;
+                owners::print_quotas(&page.owners)?;
             }
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// The action that sets the given limits. A limit of `none` is sent as `u64::MAX`.
+/// A limit of `none` is sent as `u64::MAX`.
+fn value(limit: Limit) -> u64 {
+    limit.0.unwrap_or(u64::MAX)
+}
+
+/// The action that sets the given limits.
 fn set_limits(dir: u64, bytes: Option<Limit>, inodes: Option<Limit>) -> What {
-    let value = |limit: Limit| limit.0.unwrap_or(u64::MAX);
     What::Set { dir, bytes: bytes.map(value), inodes: inodes.map(value) }
 }
 
@@ -127,10 +154,7 @@ fn for_people(quotas: &[QuotaReport]) -> String {
 }
 
 async fn send(place: &Target, what: What) -> anyhow::Result<Page> {
-    let request = QuotaRequest { volume: place.volume.clone(), what };
-    let body = serde_json::to_string(&request).context("cannot encode the request")?;
-    let answer = admin_client::post(&place.socket, routes::QUOTA, body).await?;
-    serde_json::from_str(&answer).context("cannot parse the response")
+    place.server.call(routes::QUOTA, &QuotaRequest { volume: place.volume.clone(), what }).await
 }
 
 /// Changes a quota, and waits until everything is counted.
@@ -139,12 +163,22 @@ async fn change(place: &Target, wanted: What) -> anyhow::Result<Page> {
     loop {
         let page = send(place, wanted.clone()).await?;
         match page.refused.as_deref() {
+            None if !page.counting => return Ok(page),
             None => break,
             // Another quota is being counted: one at a time.
             Some("EBUSY") => wait(place, &mut progress).await?,
             Some("ENODATA") => bail!("{} has no quota", place.name),
             Some("ENOTDIR") => bail!("{} is not a directory; quotas apply only to directories", place.name),
             Some("ESTALE" | "ENOENT") => bail!("{} was removed", place.name),
+            Some("EINVAL") => bail!(
+                "cannot set the quota of {}: a soft limit would exceed its hard limit; change both",
+                place.name
+            ),
+            Some("EROFS") => bail!("cannot change the quota of {}: the volume is read-only", place.name),
+            Some("EOPNOTSUPP") => bail!(
+                "cannot set the quota of {}: part of the cluster runs release 0.1; finish the upgrade first",
+                place.name
+            ),
             Some(errno) => bail!("cannot change the quota of {}: {errno}", place.name),
         };
     }
@@ -159,7 +193,7 @@ async fn wait(place: &Target, progress: &mut Progress) -> anyhow::Result<Page> {
             return Ok(page);
         }
         let busy = page.quotas.iter().find(|quota| quota.state != QuotaState::Set);
-        let counted = busy.map_or(0, |quota| match quota.state {
+        let counted = busy.map_or(page.counted, |quota| match quota.state {
             QuotaState::Removing => page.inodes.saturating_sub(quota.inodes),
             _ => quota.inodes,
         });
@@ -168,47 +202,64 @@ async fn wait(place: &Target, progress: &mut Progress) -> anyhow::Result<Page> {
     }
 }
 
+/// Finds the directory in the volume that `--in` names, or else in a mount of this machine.
+fn find(runtime: &Runtime, args: &QuotaArgs, dir: Option<&Path>) -> anyhow::Result<Target> {
+    let Some(volume) = &args.within else {
+        ensure!(!args.server.kube.is_given(), "name the volume with --in NAMESPACE/CLAIM");
+        return find_mount(runtime, args.server.data(), dir);
+    };
+    let server = Server::of(&args.server)?;
+    let path = dir.map_or(Some("/"), Path::to_str).context("with --in, the path must be valid UTF-8")?;
+    let lookup = Lookup { volume: runtime.block_on(server.volume(volume))?, path: path.to_owned() };
+    let dir = runtime.block_on(server.call(routes::LOOKUP, &lookup))?;
+    Ok(Target { server, volume: lookup.volume, dir, name: lookup.path })
+}
+
 /// Finds the `up` that runs on `data`, or else the one whose mount contains `dir`, or else the only one. Without `dir`,
 /// the target is the whole volume.
-fn find(runtime: &Runtime, data: Option<&Path>, dir: Option<&Path>) -> anyhow::Result<Target> {
+fn find_mount(runtime: &Runtime, data: Option<&Path>, dir: Option<&Path>) -> anyhow::Result<Target> {
     let (name, wanted) = match dir {
         None => ("the volume".to_string(), None),
         Some(dir) => {
             let name = dir.display().to_string();
-            let found = std::fs::metadata(dir).with_context(|| format!("cannot access {name}"))?;
+            let found =
+                std::fs::metadata(dir).with_context(|| format!("cannot access {name} on this machine"))?;
             if !found.is_dir() {
                 bail!("{name} is not a directory; quotas apply only to directories");
             }
             (name, Some((found.dev(), found.ino())))
         }
     };
-    let sockets = match data {
+    let servers = match data {
         Some(data) => {
             must_be_ours(data)?;
-            vec![admin_socket(data)]
+            vec![data.to_path_buf()]
         }
         None => running().context("cannot search for a running `holdfast up`")?,
     };
     let mut answered = Vec::new();
     let mut failed = None;
-    for socket in sockets {
-        match runtime.block_on(admin_client::status(&socket)) {
-            Ok(report) => answered.push((socket, report)),
+    for data in servers {
+        match runtime.block_on(admin_client::status(&admin_socket(&data))) {
+            Ok(report) => answered.push((data, report)),
             // The socket may belong to another user, another release or another program.
-            Err(error) => failed = Some((socket, error)),
+            Err(error) => failed = Some(error),
         }
     }
-    if let (Some(data), Some((_, error)), true) = (data, failed, answered.is_empty()) {
+    if let (Some(data), Some(error), true) = (data, failed, answered.is_empty()) {
         return Err(error.context(runtime.block_on(not_serving(data))));
     }
     let Some((dev, ino)) = wanted else {
-        let mut all = answered.into_iter().flat_map(|(socket, report)| {
-            report.mounts.into_iter().map(move |mount| (socket.clone(), mount.volume))
+        let mut all = answered.into_iter().flat_map(|(data, report)| {
+            report.mounts.into_iter().map(move |mount| (data.clone(), mount.volume))
         });
         return match (all.next(), all.next()) {
-            (Some((socket, volume)), None) => Ok(Target { socket, volume, dir: ROOT, name }),
+            (Some((data, volume)), None) => {
+                Ok(Target { server: Server::Local(data), volume, dir: ROOT, name })
+            }
             (None, _) => bail!(
-                "no running `holdfast up` is accessible to this user; specify its data directory with --data"
+                "no running `holdfast up` is accessible to this user; specify its data directory with --data, \
+                 or a claim with --in"
             ),
             _ if data.is_some() => bail!("more than one volume is mounted; specify a mount point"),
             _ => bail!(
@@ -217,15 +268,17 @@ fn find(runtime: &Runtime, data: Option<&Path>, dir: Option<&Path>) -> anyhow::R
         };
     };
     // An `up` in another mount namespace reports mount points that are ordinary directories here.
-    for (socket, report) in answered.into_iter().filter(|_| dir.is_some_and(is_on_fuse)) {
+    for (data, report) in answered.into_iter().filter(|_| dir.is_some_and(is_on_fuse)) {
         let is_of = |dir: &Path| std::fs::metadata(dir).is_ok_and(|found| found.dev() == dev);
         if let Some(mount) = report.mounts.into_iter().find(|mount| is_of(&mount.dir)) {
-            return Ok(Target { socket, volume: mount.volume, dir: ino, name });
+            return Ok(Target { server: Server::Local(data), volume: mount.volume, dir: ino, name });
         }
     }
     match data {
         Some(_) => bail!("{name} is not in a mount served by that `holdfast up`"),
-        None => bail!("{name} is not in a Holdfast mount whose `holdfast up` is accessible to this user"),
+        None => bail!(
+            "{name} is not in a Holdfast mount whose `holdfast up` is accessible to this user; for a claim, add --in"
+        ),
     }
 }
 
@@ -233,7 +286,7 @@ fn is_on_fuse(dir: &Path) -> bool {
     rustix::fs::statfs(dir).is_ok_and(|found| found.f_type == FUSE_SUPER_MAGIC)
 }
 
-/// The admin sockets of this machine, as the kernel lists them.
+/// The data directories of the admin sockets of this machine, as the kernel lists them.
 fn running() -> std::io::Result<Vec<PathBuf>> {
     let mut sockets: Vec<PathBuf> = std::fs::read_to_string("/proc/net/unix")?
         .lines()
@@ -242,7 +295,7 @@ fn running() -> std::io::Result<Vec<PathBuf>> {
         .collect();
     sockets.sort();
     sockets.dedup();
-    Ok(sockets)
+    Ok(sockets.iter().filter_map(|socket| socket.parent()).map(Path::to_path_buf).collect())
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `holdfast status`: queries the server that runs on a data directory.
+//! `holdfast status`: queries the server that runs on a data directory, or the metadata leader on Kubernetes.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -17,15 +17,21 @@ use crate::args::StatusArgs;
 use crate::job::job_table;
 use crate::node::node_table;
 use crate::output::{print, print_line};
+use crate::server::Server;
 use crate::table::Table;
 use crate::text::{escaped, span};
 
 /// How long a server may take to answer.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Prints the status of the server on the data directory. Fails if none is running, or if it is still starting.
+/// Prints the status of the server. Fails if none is running, or if it is still starting.
 pub fn run(args: &StatusArgs) -> anyhow::Result<ExitCode> {
-    let (text, code) = match on_this_thread()?.block_on(ask_text(&args.data))? {
+    let (server, runtime) = (Server::of(&args.server)?, on_this_thread()?);
+    let status = match server.data() {
+        Some(data) => runtime.block_on(ask_text(data))?,
+        None => Status::Serving(runtime.block_on(server.get(routes::STATUS))?),
+    };
+    let (text, code) = match status {
         Status::Serving(text) => (text, ExitCode::SUCCESS),
         Status::Starting(text) => (text, ExitCode::FAILURE),
     };
@@ -316,6 +322,10 @@ fn for_people(report: &Report) -> String {
     let parts = [
         (!report.mounts.is_empty(), mounts),
         (report.mounts.iter().any(|mount| mount.file_cache_files > 0), cached),
+        (
+            report.mounts.iter().any(|mount| !mount.owner_quotas.is_empty()),
+            crate::quota::owners::summary(&report.mounts),
+        ),
         (report.data.groups > 0, data),
         (!report.disks.is_empty(), disks),
         (placement.nodes.iter().any(is_notable), node_table(&placement.nodes)),

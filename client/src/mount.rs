@@ -13,7 +13,7 @@ use meta_client::{SessionError, WriteBackClient};
 use shared_mount::SharedMount;
 use tokio::sync::{Mutex, oneshot};
 use tokio::task::JoinHandle;
-use types::{Errno, Ino};
+use types::Errno;
 use vfs::Vfs;
 
 use crate::figures::Figures;
@@ -166,17 +166,9 @@ impl Mount {
         beside(move || kernel.users_of_copies()).await
     }
 
-    /// Sets limits of a directory, or of the volume if it is the root. `None` leaves one as it is, `u64::MAX` is none.
-    ///
-    /// Durable on return. What a directory held before is counted in the background; `EBUSY` while another one's is.
-    /// `ENOTDIR`; `ESTALE` if it is gone.
-    pub async fn set_quota(&self, dir: Ino, bytes: Option<u64>, inodes: Option<u64>) -> Result<(), Errno> {
-        self.vfs.set_quota(dir, bytes, inodes).await
-    }
-
-    /// Takes the limits of a directory, or of the volume, away; as [`Mount::set_quota`], and `ENODATA` if there are none.
-    pub async fn remove_quota(&self, dir: Ino) -> Result<(), Errno> {
-        self.vfs.remove_quota(dir).await
+    /// Sets or removes a quota; see [`Vfs::change_quota`].
+    pub async fn change_quota(&self, command: namespace::Command) -> Result<(), Errno> {
+        self.vfs.change_quota(command).await
     }
 
     /// Wraps the key of an encrypted volume with the current master key, if the master keys have changed.
@@ -200,6 +192,7 @@ impl Mount {
         Figures {
             operations,
             running,
+            oldest_request: kernel.waiting_since().map(|since| since.elapsed()).unwrap_or_default(),
             files,
             pending: self.session.pending() as u64,
             locks: locks as u64,

@@ -7,12 +7,19 @@ use types::{ByteSize, spelling};
 
 /// Arguments of `quota`.
 #[derive(Parser, Debug)]
+#[command(mut_arg("data", |arg| arg.value_name("DATA").help(
+    "Data directory of the server [default: the `holdfast up` whose mount contains DIR, or the only one]"
+)))]
 pub struct QuotaArgs {
-    /// Data directory of the running `holdfast up`.
+    /// The server.
+    #[command(flatten)]
+    pub server: super::ServerArg,
+
+    /// Work on this volume or NAMESPACE/CLAIM from outside a mount; DIR is then a path from its root.
     ///
-    /// [default: the process whose mount contains DIR, or the only one that is running]
-    #[arg(long, value_name = "DATA", global = true)]
-    pub data: Option<PathBuf>,
+    /// The request goes to the standalone `holdfast up` or metadata leader that --data names, or else through the kubeconfig.
+    #[arg(long = "in", value_name = "VOLUME", global = true)]
+    pub within: Option<String>,
 
     /// The subcommand.
     #[command(subcommand)]
@@ -22,10 +29,13 @@ pub struct QuotaArgs {
 /// The subcommands of `quota`.
 #[derive(Subcommand, Debug)]
 pub enum QuotaWhat {
-    /// Set the quota of a directory tree or of the volume.
+    /// Set the quota of a directory tree, a user, a group or the volume.
     ///
-    /// Give --bytes, --inodes or both; a limit that you omit stays unchanged. Existing files count toward the
+    /// Give at least one limit; a limit that you omit stays unchanged. Existing files count toward the
     /// quota, and are kept even if they exceed it. The command returns when they have been counted.
+    ///
+    /// The quota of a user or group applies to the whole volume. It can also have soft limits, which may be
+    /// exceeded for a grace period.
     ///
     /// A limit on the volume that exceeds its size also grows the volume. In a cluster, that requires a
     /// certificate with the role `operator`; otherwise use `holdfast volume resize`.
@@ -34,19 +44,39 @@ pub enum QuotaWhat {
         #[command(flatten)]
         of: QuotaOf,
 
+        /// The user or group.
+        #[command(flatten)]
+        owner: OwnerArg,
+
         /// Maximum size, for example 10GiB, or `none` for no limit.
-        #[arg(long, value_name = "SIZE", value_parser = bytes, required_unless_present = "inodes")]
+        #[arg(long, value_name = "SIZE", value_parser = bytes, required_unless_present_any = ["inodes", "soft_bytes", "soft_inodes", "grace"])]
         bytes: Option<Limit>,
 
         /// Maximum number of inodes (files, directories and so on), or `none` for no limit.
         #[arg(long, value_name = "N", value_parser = inodes)]
         inodes: Option<Limit>,
+
+        /// Size that a user or group may exceed only for the grace period, or `none`.
+        #[arg(long, value_name = "SIZE", value_parser = bytes, requires = "owner")]
+        soft_bytes: Option<Limit>,
+
+        /// Number of inodes that a user or group may exceed only for the grace period, or `none`.
+        #[arg(long, value_name = "N", value_parser = inodes, requires = "owner")]
+        soft_inodes: Option<Limit>,
+
+        /// How long a user or group may grow above a soft limit, for example 12h. A new quota has 7d.
+        #[arg(long, value_name = "DURATION", value_parser = grace, requires = "owner")]
+        grace: Option<u64>,
     },
-    /// Show the quota and usage of a directory or of the volume.
+    /// Show the quota and usage of a directory, a user, a group or the volume.
     Get {
         /// The directory or volume.
         #[command(flatten)]
         of: QuotaOf,
+
+        /// The user or group.
+        #[command(flatten)]
+        owner: OwnerArg,
 
         /// Print JSON instead of a table.
         #[arg(long)]
@@ -58,15 +88,27 @@ pub enum QuotaWhat {
         #[arg(value_name = "DIR")]
         dir: Option<PathBuf>,
 
-        /// Print JSON instead of a table.
+        /// List every user who has files or a quota. The volume must have a user or group quota.
+        #[arg(long)]
+        users: bool,
+
+        /// List every group that has files or a quota. The volume must have a user or group quota.
+        #[arg(long)]
+        groups: bool,
+
+        /// Print JSON instead of a table. Without --users or --groups, it has only the volume and directories.
         #[arg(long)]
         json: bool,
     },
-    /// Remove the quota of a directory or of the volume.
+    /// Remove the quota of a directory, a user, a group or the volume.
     Remove {
         /// The directory or volume.
         #[command(flatten)]
         of: QuotaOf,
+
+        /// The user or group.
+        #[command(flatten)]
+        owner: OwnerArg,
     },
 }
 
@@ -81,6 +123,19 @@ pub struct QuotaOf {
     /// Select the whole volume instead of DIR, if only one volume is mounted.
     #[arg(long)]
     pub volume: bool,
+}
+
+/// The user or group that a quota applies to.
+#[derive(clap::Args, Debug)]
+#[group(id = "owner", multiple = false)]
+pub struct OwnerArg {
+    /// Select a user of the volume, by UID or by a name that this machine knows.
+    #[arg(long, value_name = "USER")]
+    pub user: Option<String>,
+
+    /// Select a group of the volume, by GID or by a name that this machine knows.
+    #[arg(long, value_name = "GROUP")]
+    pub group: Option<String>,
 }
 
 /// A quota limit; `None` means unlimited.
@@ -103,4 +158,14 @@ fn inodes(text: &str) -> Result<Limit, String> {
             .map(|inodes| Limit(Some(inodes)))
             .map_err(|_| "expected a whole number or `none`".to_string()),
     }
+}
+
+fn grace(text: &str) -> Result<u64, String> {
+    const SECONDS_MAX: u64 = 10 * 365 * 24 * 60 * 60;
+    // A bare number could mean any unit.
+    let is_valid =
+        |seconds: &u64| *seconds <= SECONDS_MAX && (*seconds == 0 || text.contains(char::is_alphabetic));
+    spelling::seconds(text)
+        .filter(is_valid)
+        .ok_or_else(|| "expected a duration of up to 10 years, such as 90s, 12h or 7d".to_string())
 }

@@ -152,7 +152,12 @@ impl WriteBackClient {
 
     /// Forgets rows that others need the memory of. To be called now and then: a mount that is in use does it by itself.
     pub async fn trim(&self) {
-        self.lock().await.cache.evict_now(self.queue.acked());
+        let mut state = self.lock().await;
+        if self.shared.is_some() {
+            // A mount that held no lease when a quota was set has got no recall.
+            state.cache.forget_owner_quotas();
+        }
+        state.cache.evict_now(self.queue.acked());
     }
 
     /// Which session it is.

@@ -15,8 +15,8 @@ use crate::snapshots::{self, catalog};
 use crate::tx::{Fail, Outcome, Tx};
 use crate::{
     attrs, cluster, commit, copy, deletion, fallocate, footprint, groups, intent, journal, keys, lease,
-    locks, names, placement, projects, reclaim, remove, rename, restored, rewrite, row, sessions, slots,
-    time, write, xattrs,
+    locks, names, owners, placement, projects, reclaim, remove, rename, restored, rewrite, row, sessions,
+    slots, time, write, xattrs,
 };
 
 /// The changes that an entry makes to the rows, and the answer to each of its commands.
@@ -226,7 +226,10 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
         }
         Command::SetQuota { dir, bytes, inodes } => projects::set(tx, *dir, *bytes, *inodes),
         Command::RemoveQuota { dir } => projects::remove(tx, *dir),
-        Command::CountQuota { steps } => projects::step(tx, *steps),
+        Command::OwnerQuota(owner, limits) => owners::change(tx, *owner, limits.as_ref()),
+        Command::CountQuota { steps } => {
+            Ok(Reply::Left(projects::step(tx, *steps)? + u32::from(owners::step(tx, *steps)?)))
+        }
         Command::Rewrite { ino, from, extents, to } => {
             rewrite::rewrite(tx, slot.session, *ino, from, extents, to)
         }

@@ -9,7 +9,7 @@ use crate::acl;
 use crate::command::{Reply, SetAttr, SetTime};
 use crate::row::inode::Inode;
 use crate::tx::{Outcome, Tx};
-use crate::{intent, truncate, xattrs};
+use crate::{intent, owners, truncate, xattrs};
 
 const S_ISUID: u32 = 0o4000;
 const S_ISGID: u32 = 0o2000;
@@ -26,7 +26,7 @@ pub(crate) fn set_attr(
     kill: bool,
     applied: Option<(Grant, Dseq)>,
 ) -> Outcome<Reply> {
-    tx.inode(ino)?;
+    let former = tx.inode(ino)?.owners();
     if let Some(size) = set.size {
         if let Some((grant, dseq)) = applied {
             let inode = tx.edit(ino)?;
@@ -47,6 +47,7 @@ pub(crate) fn set_attr(
             inode.touch_ctime(now);
         }
     }
+    owners::transfer(tx, ino, former)?;
     if set.mode.is_some() {
         acl::follow_mode(tx, ino)?;
     }

@@ -8,6 +8,7 @@ mod intents;
 mod lineage;
 mod locks;
 mod objects;
+mod owners;
 mod projects;
 mod tree;
 
@@ -375,6 +376,7 @@ impl Check<'_> {
             used += seen.allocated;
         }
         self.projects(volume, &inodes)?;
+        self.accounts(volume, &inodes)?;
         self.attribute_bytes(&inodes)?;
         self.compare(&key, "used", volume.used, used);
         self.compare(&key, "inodes", volume.inodes, inodes.len() as u64);
@@ -399,6 +401,7 @@ impl Check<'_> {
             kind::PINNED,
             kind::RECLAIM,
             kind::PROJECT,
+            kind::ACCOUNT,
             kind::LOCK,
             kind::ATTRIBUTE_BYTES,
             kind::LOGGED,

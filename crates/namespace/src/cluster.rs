@@ -87,6 +87,7 @@ pub(crate) struct NewVolume<'a> {
 /// A volume and its root directory.
 pub(crate) fn create_volume(over: &mut Overlay<'_>, now: Nanos, new: NewVolume<'_>) -> Outcome<Reply> {
     let NewVolume { name, limit, hash_key, mode, cred, options } = new;
+    let options = VolumeOptions { accounting: types::Accounting::Off, ..options };
     check_new(name, &options)?;
     if !options.extensions().is_empty() && feature_level(over)? < 1 {
         return Err(Errno::EOPNOTSUPP.into());

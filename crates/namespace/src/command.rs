@@ -8,11 +8,14 @@ use crate::intent::Intent;
 use crate::journal::Journaled;
 use crate::lease::Lease;
 use crate::lock::{Lock, LockOwner};
+use crate::owners::{Owner, OwnerLimits};
 use crate::placement::PlacementChange;
 use crate::query::ExtentRow;
 pub use crate::reply::Reply;
 use crate::snapshots::SnapshotChange;
-pub use crate::wanted::{FallocateMode, NewKind, RenameMode, SetAttr, SetTime, XattrMode};
+pub use crate::wanted::{
+    Commit, Content, FallocateMode, NewKind, RenameMode, Segment, SetAttr, SetTime, XattrMode,
+};
 
 /// One entry of the log: commands that are applied in order, at one time.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -54,56 +57,6 @@ pub struct Cred {
     pub uid: u32,
     /// Effective (filesystem) group id.
     pub gid: u32,
-}
-
-/// A range of a file that now is a part of an extent.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Segment {
-    /// First byte in the file.
-    pub start: u64,
-    /// Bytes, 1 to 1 MiB.
-    pub len: u32,
-    /// Which extent: one of the commit's new ones, or one that a row of this volume names.
-    pub extent: ExtentId,
-    /// First byte in the extent's plaintext.
-    pub offset: u32,
-}
-
-/// The content that a commit gives a file.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Content {
-    /// The whole file is these bytes, at most 4,096 and as many as the commit's size; what its map had goes, but for
-    /// space set aside behind the first 4,096 bytes.
-    Inline(Vec<u8>),
-    /// These ranges change, in ascending order without overlap. Inline bytes stay as the file's prefix as long as no
-    /// segment touches the first 4,096 bytes; the first that does must come with segments over all inline bytes, which
-    /// replace them (else `EINVAL`).
-    Segments {
-        /// Extents that no row names yet.
-        extents: Vec<ExtentRow>,
-        /// The ranges.
-        segments: Vec<Segment>,
-    },
-}
-
-/// Written data becomes the file's.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Commit {
-    /// The file.
-    pub ino: Ino,
-    /// The write grant under which the data was accepted.
-    pub grant: Grant,
-    /// Every record of the grant up to here is in: at or below what the inode row has is answered, not applied.
-    pub applied: Dseq,
-    /// The data.
-    pub content: Content,
-    /// The size after it; smaller than the file's size is `EINVAL` (truncate is setattr).
-    pub size: u64,
-    /// When the last of it was written; clamped to between the file's mtime and now. `None`: the times were set after
-    /// it was written, and stay.
-    pub mtime: Option<Nanos>,
-    /// Set-id bits and capabilities are cleared: the writer had no right to keep them.
-    pub kill_priv: bool,
 }
 
 /// What to do. Commands with a slot concern the slot's volume.
@@ -517,7 +470,13 @@ pub enum Command {
         /// Which directory.
         dir: Ino,
     },
-    /// At most `steps` names are counted for the quota that is being set or removed; without one nothing happens.
+    /// Sets the quota of a user or group, or removes it (`None`). From feature level 1 on.
+    ///
+    /// A volume's first quota starts a count, and the removal of its last one starts the deletion of the counts. `CountQuota`
+    /// continues either while something is `Left`. `EBUSY` during the deletion, `EINVAL` for a soft limit above the hard one,
+    /// `ENODATA` if there is no quota to remove.
+    OwnerQuota(Owner, Option<OwnerLimits>),
+    /// Continues the counts for quotas that are being set or removed, each by at most `steps` names or inodes.
     CountQuota {
         /// At most 1,000.
         steps: u32,

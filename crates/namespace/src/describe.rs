@@ -9,6 +9,7 @@ use types::SessionId;
 use crate::intent::Intent;
 use crate::keys::{KeyReader, class, kind};
 use crate::locks::keys::LockKey;
+use crate::owners::rows::{is_index_key, owner_of_key};
 use crate::query::GroupSlot;
 use crate::row;
 use crate::row::cluster::{Clock, Counters, Disk, Group, Node, Restored, VolumeName};
@@ -104,6 +105,8 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
         kind::WRITER => body::<Writer>(value),
         kind::PINNED => body::<Pinned>(value),
         kind::PROJECT => body::<Project>(value),
+        kind::ACCOUNT if is_index_key(key) => with::<row::Empty>(value, |_| "is set".to_string()),
+        kind::ACCOUNT => body::<crate::Account>(value),
         kind::INDEX => with::<row::Empty>(value, |_| "changed".to_string()),
         kind::HISTORY => {
             let Some((local, _)) = of_version(key) else { return unknown() };
@@ -195,6 +198,11 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
         kind::SLOT => format!("slot session {} slot {}", SessionId(rest.u64()?), rest.byte()?),
         kind::WRITER => format!("writer ino {}", rest.u64()?),
         kind::PINNED => format!("pinned ino {}", rest.u64()?),
+        kind::ACCOUNT => {
+            let (owner, what) = (owner_of_key(key)?, if is_index_key(key) { "quota" } else { "account" });
+            rest.rest();
+            format!("{what} of {} {}", owner.kind, owner.id)
+        }
         kind::PROJECT => format!("project {}", rest.u64()?),
         kind::CATALOG => match rest.byte()? {
             entry::LINEAGE => "lineage".to_string(),

@@ -39,6 +39,7 @@ const WITH_INTENTS: u8 = 8;
 const WITH_LEASES: u8 = 9;
 const WITH_SNAPSHOTS: u8 = 10;
 const WITH_POLICIES: u8 = 11;
+const WITH_OWNER_QUOTAS: u8 = 12;
 
 /// The tag of [`Command::Journal`].
 pub(crate) const JOURNAL: u8 = 45;
@@ -149,9 +150,15 @@ fn versioned_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
     out
 }
 
-/// The lowest version that has these commands. Of those within a journal only intents count: see docs/FORMATS/rows.md.
+/// The lowest version that has these commands. Of those within a journal only intents and owner quotas count: see docs/FORMATS/rows.md.
 fn version_of(commands: &[Envelope]) -> u8 {
     let version = |envelope: &Envelope| match envelope.command {
+        Command::OwnerQuota(..) => WITH_OWNER_QUOTAS,
+        Command::Journal { ref commands }
+            if commands.iter().any(|item| matches!(item.command, Command::OwnerQuota(..))) =>
+        {
+            WITH_OWNER_QUOTAS
+        }
         Command::Policy(..) => WITH_POLICIES,
         Command::Snapshot(_) => WITH_SNAPSHOTS,
         Command::RecordLeases { .. } | Command::ReserveInodes => WITH_LEASES,
@@ -188,7 +195,7 @@ fn is_version_of(version: u8, commands: &[Envelope]) -> Result<(), DecodeError> 
 fn versioned(bytes: &[u8]) -> Result<(u8, Reader<'_>), DecodeError> {
     let mut reader = Reader::new(bytes);
     match u8::read(&mut reader)? {
-        version @ VERSION..=WITH_POLICIES => Ok((version, reader)),
+        version @ VERSION..=WITH_OWNER_QUOTAS => Ok((version, reader)),
         version => Err(DecodeError::Version(version)),
     }
 }
@@ -351,6 +358,7 @@ wire_enum!(Command {
     70 => SetQuota { dir, bytes, inodes },
     71 => RemoveQuota { dir },
     72 => CountQuota { steps },
+    73 => OwnerQuota(owner, limits),
     60 => Rewrite { ino, from, extents, to },
 });
 

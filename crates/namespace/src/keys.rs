@@ -59,6 +59,7 @@ pub(crate) mod kind {
     pub(crate) const CATALOG: u8 = b'C';
     pub(crate) const HISTORY: u8 = b'H';
     pub(crate) const INDEX: u8 = b'J';
+    pub(crate) const ACCOUNT: u8 = b'q';
 }
 
 /// What a reclaim row is about; the first byte of its key behind the kind.

@@ -19,7 +19,7 @@
 //! | `policy`, `fingerprints`, `volume_key` | what mounts keep for a storage policy: the index for deduplication; the wrapped key of an encrypted volume |
 //! | `path_policies` | the storage policies of directories and files |
 //! | `bucket` | the objects in the bucket, and the rows of a rebuilt cluster |
-//! | `projects`, `footprint` | quotas; the limits on a volume's inodes and attribute bytes |
+//! | `projects`, `owners`, `footprint` | directory quotas; user and group quotas; the limits on a volume's inodes and attribute bytes |
 //! | `essential` | the commands that a service without free space still accepts |
 //! | `lock`, `locks` | advisory file locks: request and info types; owners and the wait queue |
 //! | `reclaim`, `leaving`, `deletion` | garbage collection of files and extents; the space that it will free; volume deletion |
@@ -28,6 +28,7 @@
 //! | `level`, `placement` | the feature level; closed groups, slot moves, relocation of extents and the placement driver's records |
 //! | `journal` | commands that an exclusive mount runs locally, on both the client and the service |
 //! | `query`, `cluster_rows`, `answer`, `bounds`, `limits`, `files` | reads; limits of queries; limits of files and names; which files use which extents |
+//! | `inventory` | all names, inodes and quotas of a volume, for the export |
 //! | `rows`, `row`, `keys`, `merged`, `memory` | the row store interface; row formats and keys; changes layered over stored rows; a store for tests |
 //! | `encoding`, `wire` | encoding of commands, replies and queries |
 //! | `check`, `describe`, `restored`, `skipped` | fsck; rows as text; ID allocation after a restore |
@@ -56,6 +57,7 @@ mod fingerprints;
 mod footprint;
 mod groups;
 mod intent;
+mod inventory;
 mod journal;
 mod keys;
 mod lease;
@@ -72,6 +74,7 @@ mod names;
 mod opened;
 mod orphans;
 mod overlay;
+mod owners;
 mod path_policies;
 mod placement;
 mod policy;
@@ -133,6 +136,7 @@ pub use intent::{
     INTENT_MAX, Intent, LOGGED_WRITE_OVERHEAD, LoggedWrite, intents, logged_files, rows_of_intents,
     rows_of_logged_files,
 };
+pub use inventory::Inventory;
 pub use journal::{
     Expected, Home, JOURNAL_COMMANDS_MAX, Journaled, Single, any_slot, ends_among_siblings, entries_of,
     has_no_map, home, inode_key, is_for_space, is_inode_row, is_quota_row, predict, predict_shared, siblings,
@@ -149,6 +153,11 @@ pub use memory::MemoryRows;
 pub use merged::Merged;
 pub use opened::{OpenSession, open_sessions, row_of_session, row_of_session_id, sessions_of};
 pub use orphans::{bytes_kept, rows_of_orphans};
+pub use owners::rows::{
+    account, accounts, decides_owner_quotas, owner_of_key, rows_of_accounts, rows_of_accounts_from,
+    rows_of_quota_owners,
+};
+pub use owners::{Owner, OwnerKind, OwnerLimits};
 pub use path_policies::{PATH_POLICIES_MAX, PathPolicies, Relabel, path_policies, row_of_path_policies};
 pub use placement::{
     FilePart, PlacementAnswer, PlacementChange, PlacementQuery, PlacementState, RECORD_KEY_MAX,
@@ -159,6 +168,7 @@ pub use query::{
     Answer, Attr, DirEntry, DiskRow, ExtentRow, FileKind, GroupRow, GroupSlot, MapSegment, Query, QuotaInfo,
     QuotaState, Scattered, SessionInfo, SlotState, VolumeInfo,
 };
+pub use row::account::{Account, Headroom, Usage};
 pub use rows::{Batch, Rows, RowsError, Write};
 pub use skipped::{epoch_by_clock, generation, skip_used_numbers};
 pub use slots::{SlotUse, slots_of, used_slots};

@@ -22,11 +22,15 @@ pub enum PolicyChange {
     },
     /// Offers extents for deduplication, at most [`FINGERPRINTS_MAX`](crate::FINGERPRINTS_MAX).
     Index(Vec<(Fingerprint, ExtentId)>),
+    /// Changes nothing. The leader refuses it with `EOPNOTSUPP` while a process of release 0.1 could not read a new volume option.
+    /// A mount sends it before a command that adds one, because the leader cannot keep a command with a slot out of the log.
+    CheckOptions,
 }
 
 wire_enum!(PolicyChange {
     1 => SetKey { old, new },
     2 => Index(extents),
+    3 => CheckOptions,
 });
 
 pub(crate) fn apply(
@@ -44,5 +48,6 @@ pub(crate) fn apply(
     match change {
         PolicyChange::SetKey { old, new } => volume_key::set(over, volume, old, new),
         PolicyChange::Index(extents) => fingerprints::index(over, volume, extents),
+        PolicyChange::CheckOptions => Ok(Reply::Done),
     }
 }

@@ -186,7 +186,7 @@ fn begin(tx: &mut Tx<'_, '_>, dir: Ino, to: Ino) -> Outcome<Reply> {
     let steps = STEPS_MAX as u32;
     #[cfg(test)]
     let steps = crate::tests::projects::steps_at_once();
-    step(tx, steps)
+    step(tx, steps).map(Reply::Left)
 }
 
 fn to_be_visited(tx: &mut Tx<'_, '_>, dir: Ino) {
@@ -227,7 +227,7 @@ fn walk(tx: &Tx<'_, '_>) -> Result<Option<Walk>, RowsError> {
 }
 
 /// Looks at no more than `steps` names; answers how many directories are left, at least.
-pub(crate) fn step(tx: &mut Tx<'_, '_>, steps: u32) -> Outcome<Reply> {
+pub(crate) fn step(tx: &mut Tx<'_, '_>, steps: u32) -> Outcome<u32> {
     let mut left = (steps as usize).min(STEPS_MAX);
     let rows = keys::reclaim_class(tx.id, class::UNVISITED);
     while left > 0 {
@@ -250,7 +250,7 @@ pub(crate) fn step(tx: &mut Tx<'_, '_>, steps: u32) -> Outcome<Reply> {
     if unvisited == 0 {
         finish(tx)?;
     }
-    Ok(Reply::Left(unvisited))
+    Ok(unvisited)
 }
 
 /// Names of the directory behind the cursor get their labels: how many were looked at, those of files with several counted

@@ -1,5 +1,6 @@
 //! What rows hold: `version u8 | born u64 | body`; drawn in docs/FORMATS/rows.md.
 
+pub(crate) mod account;
 pub(crate) mod cluster;
 pub(crate) mod data;
 pub(crate) mod deletion;

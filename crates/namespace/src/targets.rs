@@ -65,6 +65,8 @@ impl Command {
             Command::SetQuota { .. } | Command::RemoveQuota { .. } | Command::CountQuota { .. } => {
                 (vec![WHOLE_VOLUME], None, vec![])
             }
+            // Other mounts flush, and read the limits again.
+            Command::OwnerQuota(..) => (vec![WHOLE_VOLUME], None, vec![]),
             _ => return Targets::default(),
         };
         Targets { changed, read, names }

@@ -8,6 +8,7 @@ mod intents;
 mod locks;
 mod model;
 mod namespace;
+mod owners;
 mod placement;
 pub(crate) mod projects;
 mod reference;

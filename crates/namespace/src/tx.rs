@@ -8,6 +8,7 @@ use crate::footprint;
 use crate::keys;
 use crate::level::feature_level;
 use crate::overlay::Overlay;
+use crate::owners;
 use crate::projects;
 use crate::row;
 use crate::row::inode::Inode;
@@ -19,7 +20,7 @@ use crate::sessions;
 use crate::wire::Wire;
 
 const ONE: Use = Use { bytes: 0, inodes: 1 };
-const NOTHING: Use = Use { bytes: 0, inodes: 0 };
+pub(crate) const NOTHING: Use = Use { bytes: 0, inodes: 0 };
 
 /// Why a command did nothing.
 pub(crate) enum Fail {
@@ -194,6 +195,7 @@ impl<'o, 'r> Tx<'o, 'r> {
         self.volume.inodes += 1;
         footprint::check_inodes(self)?;
         projects::count(self, inode.project, ONE, NOTHING, !self.answered)?;
+        owners::count(self, ino, inode.owners(), ONE, NOTHING, !self.answered)?;
         self.inodes.insert(ino, (inode, true));
         Ok(ino)
     }
@@ -208,8 +210,9 @@ impl<'o, 'r> Tx<'o, 'r> {
     /// The inode's row goes; it takes no space any more.
     pub(crate) fn forget_inode(&mut self, ino: Ino) -> Outcome<()> {
         if let Some(inode) = self.stored_inode(ino)? {
-            let label = inode.project;
+            let (label, owners) = (inode.project, inode.owners());
             projects::count(self, label, NOTHING, ONE, false)?;
+            owners::count(self, ino, owners, NOTHING, ONE, false)?;
         }
         self.inodes.remove(&ino);
         self.over.delete(keys::inode(self.id, ino));
@@ -251,12 +254,13 @@ impl<'o, 'r> Tx<'o, 'r> {
     /// but what was `promised` to a write that was accepted is never refused.
     pub(crate) fn charge(&mut self, ino: Ino, added: u64, removed: u64, promised: bool) -> Outcome<()> {
         let inode = self.stored_inode(ino)?.ok_or(Errno::ESTALE)?;
-        let label = inode.project;
+        let (label, owners) = (inode.project, inode.owners());
         inode.allocated = inode.allocated.saturating_add(added).saturating_sub(removed);
         self.volume.used = self.volume.used.saturating_add(added).saturating_sub(removed);
         let bytes = |bytes: u64| Use { bytes, inodes: 0 };
         let promised = promised || self.answered;
         projects::count(self, label, bytes(added), bytes(removed), !promised)?;
+        owners::count(self, ino, owners, bytes(added), bytes(removed), !promised)?;
         if !promised && added > removed && self.volume.used > self.volume.most_bytes() {
             return Err(Errno::ENOSPC.into());
         }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use meta_client::{CallError, MetaFuture, MetaService};
-use namespace::{Answer, Command, Envelope, Query, Reply, SnapshotChange, VolumeInfo};
+use namespace::{Answer, Command, Envelope, PolicyChange, Query, Reply, SnapshotChange, VolumeInfo};
 use types::{Errno, Redundancy};
 
 use crate::Driver;
@@ -104,6 +104,7 @@ impl MetaService for Providing {
             }
             Command::CreateVolume { .. } => (None, false),
             Command::Snapshot(change) => return self.snapshot(change.clone(), false),
+            Command::Policy(_, _, PolicyChange::CheckOptions) => (None, true),
             _ => return self.service.call(envelope),
         };
         let (service, driver) = (Arc::clone(&self.service), Arc::clone(&self.driver));
@@ -113,7 +114,7 @@ impl MetaService for Providing {
         }
         Box::pin(async move {
             if let Some(why) = options_blocker(&driver).await {
-                tracing::warn!(why, "cannot create a volume with new options yet");
+                tracing::warn!(why, "cannot give a volume new options yet");
                 return Ok(Reply::Failed(Errno::EOPNOTSUPP));
             }
             make(service.call(envelope), driver, redundancy).await

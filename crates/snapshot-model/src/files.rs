@@ -2,8 +2,8 @@
 
 use anyhow::{bail, ensure};
 use namespace::{
-    Answer, Command, Commit, Content, Cred, ExtentRow, FallocateMode, NewKind, Query, RenameMode, Reply,
-    Segment, SetAttr, SlotRef, XattrMode,
+    Answer, Command, Commit, Content, Cred, ExtentRow, FallocateMode, NewKind, Owner, OwnerLimits, Query,
+    RenameMode, Reply, Segment, SetAttr, SlotRef, XattrMode,
 };
 use random::Random;
 use types::{BLOCK, Dseq, ExtentId, GroupId, Ino, LayoutId, VolumeId};
@@ -44,6 +44,17 @@ impl Mount {
         Ok(reply)
     }
 
+    /// Sets, counts or removes a user's quota. The check of the rows recounts the accounts of every volume and snapshot.
+    fn change_quota(&mut self, service: &mut Service, random: &mut Random) -> anyhow::Result<()> {
+        let [user, _] = Owner::both(CRED.uid, CRED.gid);
+        let command = match random.below(8) {
+            0 | 1 => Command::OwnerQuota(user, Some(OwnerLimits::default())),
+            2 => Command::OwnerQuota(user, None),
+            _ => Command::CountQuota { steps: 3 },
+        };
+        self.send(service, command).map(drop)
+    }
+
     /// One random call.
     pub(crate) fn call(
         &mut self,
@@ -51,6 +62,9 @@ impl Mount {
         tree: &mut Tree,
         random: &mut Random,
     ) -> anyhow::Result<()> {
+        if random.percent(15) {
+            self.change_quota(service, random)?;
+        }
         let of_kind = |is_directory| {
             tree.inodes
                 .iter()

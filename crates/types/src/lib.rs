@@ -9,6 +9,7 @@
 //! | `size`, `time` | byte counts and timestamps |
 //! | `volume_options`, `redundancy`, `reduction`, `consistency` | the options of a volume, and their text forms |
 //! | `path_policy` | the options that a directory or a file can override |
+//! | `accounting` | whether a volume counts the usage of users and groups |
 //! | `bucket` | a volume's use of the bucket, and places in it |
 //! | `codec` | how an extent's stored bytes relate to its plaintext |
 //! | `retention` | snapshot schedules and limits, and the time in the trash |
@@ -17,6 +18,7 @@
 #![no_std]
 extern crate alloc;
 
+mod accounting;
 mod bucket;
 mod codec;
 mod consistency;
@@ -31,6 +33,7 @@ pub mod spelling;
 mod time;
 mod volume_options;
 
+pub use accounting::Accounting;
 pub use bucket::{BlobRef, ObjectId, Tier};
 pub use codec::{Codec, FRAMES_MAX};
 pub use consistency::{Consistency, ConsistencyError};

@@ -33,6 +33,11 @@ pub fn days(text: &str) -> Option<u64> {
     duration(text, DAY_MINUTES * 60)
 }
 
+/// Parses a whole number of seconds, such as `90s`, `12h` or `7d`.
+pub fn seconds(text: &str) -> Option<u64> {
+    duration(text, 1)
+}
+
 /// Parses a whole number of minutes, such as `120`, `120 min` or `2h`.
 pub fn minutes(text: &str) -> Option<u64> {
     duration(text, 60)

@@ -7,6 +7,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
+use crate::accounting::Accounting;
 use crate::bucket::Tier;
 use crate::consistency::Consistency;
 use crate::path_policy::PathSummary;
@@ -38,6 +39,8 @@ pub struct VolumeOptions {
     pub tier: Tier,
     /// The redundancy of cold data that stays on the disks (option `coldRedundancy`).
     pub cold_redundancy: Option<Redundancy>,
+    /// Whether usage is counted by user and group (option `ownerQuotas`). Only the metadata service sets it.
+    pub accounting: Accounting,
 }
 
 impl VolumeOptions {
@@ -68,6 +71,9 @@ impl VolumeOptions {
     /// The name of the option that sets [`VolumeOptions::cold_redundancy`]. Its value `none` unsets it.
     pub const COLD_REDUNDANCY: &str = "coldRedundancy";
 
+    /// The name of the option that sets [`VolumeOptions::accounting`].
+    pub const OWNER_QUOTAS: &str = "ownerQuotas";
+
     /// The names of all options. Append new names: stored lists of options have this order.
     pub const NAMES: &[&str] = &[
         Self::REDUNDANCY,
@@ -79,6 +85,7 @@ impl VolumeOptions {
         Self::PATH_POLICIES,
         Self::TIER,
         Self::COLD_REDUNDANCY,
+        Self::OWNER_QUOTAS,
     ];
 
     /// The options that a StorageClass can set.
@@ -167,6 +174,10 @@ impl VolumeOptions {
                         .map_err(|_| invalid(alloc::format!("none, {}", RedundancyError::CHOICES)))?,
                 );
             }
+            Self::OWNER_QUOTAS => {
+                self.accounting = Accounting::parse(value)
+                    .ok_or_else(|| invalid("`holdfast quota set --user`".to_string()))?;
+            }
             _ => return Err(OptionError::Unknown(name.to_string())),
         }
         Ok(())
@@ -186,6 +197,7 @@ impl VolumeOptions {
             Self::PATH_POLICIES => (self.paths.generation > 0).then(|| self.paths.to_string()),
             Self::TIER => (self.tier != Tier::Local).then(|| self.tier.to_string()),
             Self::COLD_REDUNDANCY => self.cold_redundancy.map(|redundancy| redundancy.to_string()),
+            Self::OWNER_QUOTAS => (self.accounting != Accounting::Off).then(|| self.accounting.to_string()),
             _ => None,
         }
     }
@@ -259,6 +271,7 @@ mod tests {
         ("pathPolicies", "7 replica:1 ec:4+2"),
         ("tier", "s3-only"),
         ("coldRedundancy", "ec:8+3"),
+        ("ownerQuotas", "counting 7"),
     ];
 
     #[test]

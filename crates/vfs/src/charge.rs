@@ -1,4 +1,4 @@
-//! What accepted writes are charged for: the volume, the quotas around their file, and the disks.
+//! What accepted writes are charged for: the volume, the quotas of their file's directories and owners, and the disks.
 
 use std::ops::Range;
 
@@ -28,7 +28,8 @@ impl Vfs {
         if !self.quotas.charge(charge.label, charge.growth, new) {
             return false;
         }
-        let fits = self.space.charge(charge, new, || self.volume.extents.space());
+        let charge_space = || self.space.charge(charge, new, || self.volume.extents.space());
+        let fits = self.volume.allowances.charge(charge.owners.all(), charge.growth, new, charge_space);
         if !fits {
             self.quotas.release(charge.label, charge.growth);
         }
@@ -38,10 +39,11 @@ impl Vfs {
     /// Gives back what was charged.
     pub(crate) fn give_back(&self, charge: Charge) {
         self.quotas.release(charge.label, charge.growth);
+        self.volume.allowances.release(charge.owners.all(), charge.growth);
         self.space.release(charge);
     }
 
-    /// Adds a charge to that of the same file, under whose label it counts from now on.
+    /// Adds a charge to that of the same file, under whose label and owners it counts from now on.
     pub(crate) fn add_charge(&self, to: &mut Charge, charge: Charge) {
         if to.is_nothing() {
             *to = charge;
@@ -50,6 +52,10 @@ impl Vfs {
         if to.label != charge.label {
             self.quotas.recharge(to.label, charge.label, to.growth);
             to.label = charge.label;
+        }
+        if to.owners != charge.owners {
+            self.volume.allowances.recharge(to.owners, charge.owners, to.growth);
+            to.owners = charge.owners;
         }
         to.add(charge);
     }
@@ -71,7 +77,8 @@ impl Vfs {
         if self.is_shared() {
             return Ok(Charge::default());
         }
-        let charge = Charge { label: self.label_of(node).await?, ..charge };
+        let owners = self.volume.allowances.owners_of(&self.known_attr(node).await?);
+        let charge = Charge { label: self.label_of(node).await?, owners, ..charge };
         match self.charge(charge) {
             true => Ok(charge),
             false => self.wait_for_space(node.ino, range, charge).await,
@@ -88,6 +95,15 @@ impl Vfs {
         range: &Range<u64>,
         mut charge: Charge,
     ) -> Result<Charge, Errno> {
+        let owners = charge.owners;
+        let owners_have_room = |growth| self.volume.allowances.has_room(owners.all(), growth);
+        // Before the lock, which a user who is at a limit may hold for seconds.
+        if self.space.fits(charge.growth) && !owners_have_room(charge.growth) {
+            self.volume.renew_allowances(owners.all()).await?;
+            if self.charge(charge) {
+                return Ok(charge);
+            }
+        }
         let _one_at_a_time = self.space.close_look.lock().await;
         self.release_orphans().await;
         self.look_for(ino, &mut charge).await?;
@@ -100,16 +116,21 @@ impl Vfs {
         let mut round = 0;
         while round < WAITS_MAX {
             let flushed = self.flush_everything().await;
-            let shrank = self.space.take_shrank();
+            let (shrank, epoch) = (self.space.take_shrank(), self.volume.allowances.epoch());
             self.look_for(ino, &mut charge).await?;
             let growth = charge.growth.saturating_sub(self.allocated_in(ino, range).await?);
             self.space.let_disks_grow(&self.volume, charge).await;
             if self.charge_new(charge, growth) {
                 return Ok(charge);
             }
+            if self.volume.allowances.epoch() != epoch {
+                // A quota has changed, and what was just read has been forgotten.
+                (waits, round) = (if shrank { RECLAIM_WAITS } else { waits }, round + 1);
+                continue;
+            }
             // Other mounts give back room on the disks only: what they delete, and within a second or so what they were promised
             // and did not need. They may always write more, so that is waited for once.
-            let only_disks_are_full = self.space.fits(growth) && self.quotas.has_room(charge.label, growth);
+            let only_disks_are_full = self.space.fits(growth) && self.quotas_have_room(&charge, growth);
             if only_disks_are_full && flushed.is_ok() && self.volume.extents.is_offloading() {
                 // An outage of the bucket must not hold up the volumes that stay on the disks.
                 round = if self.volume.extents.offloads() { 0 } else { round + 1 };
@@ -120,6 +141,8 @@ impl Vfs {
                 && (self.volume.extents.offloads()
                     || self.space.last_known().is_some_and(|volume| volume.dead > 0));
             let comes = self.space.others_shrank() || !has_waited && self.space.has_rivals() || is_announced;
+            // Other users may delete files all the time, which frees nothing of this owner's quota.
+            let shrank = shrank && (!has_waited || owners_have_room(growth));
             if shrank || only_disks_are_full && comes {
                 (waits, has_waited) = (RECLAIM_WAITS, true);
             }
@@ -139,9 +162,14 @@ impl Vfs {
         Err(self.full(&charge, charge.growth))
     }
 
+    fn quotas_have_room(&self, charge: &Charge, growth: u64) -> bool {
+        self.quotas.has_room(charge.label, growth)
+            && self.volume.allowances.has_room(charge.owners.all(), growth)
+    }
+
     /// What to answer if there is no room for a charge of `growth` new bytes.
     fn full(&self, charge: &Charge, growth: u64) -> Errno {
-        match self.quotas.has_room(charge.label, growth) {
+        match self.quotas_have_room(charge, growth) {
             true => Errno::ENOSPC,
             false => Errno::EDQUOT,
         }
@@ -154,7 +182,7 @@ impl Vfs {
             let quotas = self.quotas.refresh(&self.volume, ino).await?;
             charge.label = quotas.first().map_or(Ino(0), |quota| quota.dir);
         }
-        Ok(())
+        self.volume.renew_allowances(charge.owners.all()).await
     }
 
     /// How many bytes of whole blocks in a range the file has already.

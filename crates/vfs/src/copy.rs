@@ -91,7 +91,7 @@ impl Vfs {
         self.flush_node(source).await?;
         let range = to.offset..to.offset + len;
         // The disks get nothing new.
-        let charge = Charge { growth: block_bytes(&range), disk: 0, label: Ino(0) };
+        let charge = Charge { growth: block_bytes(&range), ..Charge::default() };
         let charged = self.charge_for_command(target, &range, charge).await?;
         let shared = self.share_charged(ctx, from, target, &range).await;
         self.give_back(charged);

@@ -47,7 +47,7 @@ impl<'a> TakenCharge<'a> {
     fn split_off(&mut self, stored: u64) -> Charge {
         let growth = stored.min(self.charge.growth);
         self.charge.growth -= growth;
-        Charge { growth, disk: 0, label: self.charge.label }
+        Charge { growth, disk: 0, ..self.charge }
     }
 
     /// The flush has succeeded: the rest is given back when its commits are durable.

@@ -15,6 +15,7 @@
 //! | `intents`, `replay` | the intent log: small syncs; their recovery by the next mount |
 //! | `read`, `read_ahead`, `follow`, `seek`, `copy` | reads and read-ahead, extents that have moved, holes, copy_file_range(2) |
 //! | `space`, `charge`, `quota`, `room`, `statfs` | space reservation: `ENOSPC` and `EDQUOT`; free space |
+//! | `owner_quota`, `allowances` | user and group quotas: their changes and chown(2); the bytes that each owner may still write |
 //! | `memory` | the memory budget of all mounts |
 //! | `compact`, `dedupe` | compaction; deduplication |
 //! | `shared` | what differs on a shared mount: buffering under leases, write-through, compaction beside other writers |
@@ -24,6 +25,7 @@
 //! | `resent`, `resume` | failover: resent requests; recovery of buffered writes |
 //! | `errno` | translation of lower-level errors to errno values |
 
+mod allowances;
 mod attr;
 mod caller;
 mod charge;
@@ -48,6 +50,7 @@ mod notice;
 mod op;
 mod open;
 mod orphans;
+mod owner_quota;
 mod pack;
 mod path_policy;
 mod pending_commits;

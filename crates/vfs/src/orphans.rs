@@ -104,12 +104,20 @@ impl Vfs {
         }
     }
 
-    /// Runs a command that adds an inode, a link or an attribute. Removed inodes count toward every limit until they are
-    /// reclaimed, usually within a second, so a command that finds no room waits for that.
+    /// Runs a command that adds an inode, a link or an attribute.
     pub(crate) async fn call_for_inode(&self, ctx: Ctx, command: Command) -> Result<Reply, Errno> {
+        self.retry_while_reclaiming(|| self.call_for(ctx, command.clone())).await
+    }
+
+    /// Repeats an attempt that finds no room. Removed inodes count toward every limit until they are reclaimed, usually
+    /// within a second.
+    pub(crate) async fn retry_while_reclaiming<T, F: Future<Output = Result<T, Errno>>>(
+        &self,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, Errno> {
         for _ in 0..RECLAIM_WAITS {
             let removed = self.orphans.waiting().removed;
-            match self.call_for(ctx, command.clone()).await {
+            match attempt().await {
                 Err(Errno::EDQUOT | Errno::ENOSPC) if removed != self.orphans.waiting().removed_in_vain => {}
                 done => return done,
             }
@@ -117,7 +125,7 @@ impl Vfs {
             self.volume.clock.sleep(RECLAIM_WAIT).await;
         }
         let removed = self.orphans.waiting().removed;
-        let last = self.call_for(ctx, command).await;
+        let last = attempt().await;
         if last.is_err() {
             self.orphans.waiting().removed_in_vain = removed;
         }

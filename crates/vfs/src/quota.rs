@@ -241,8 +241,13 @@ impl Vfs {
         self.change_quota(Command::RemoveQuota { dir }).await
     }
 
-    async fn change_quota(&self, command: Command) -> Result<(), Errno> {
+    /// Runs a command that sets or removes any kind of quota, as [`Vfs::set_quota`] describes. The first quota of a user or
+    /// group is `EOPNOTSUPP` during an upgrade from release 0.1.
+    pub async fn change_quota(&self, command: Command) -> Result<(), Errno> {
         self.volume.check_not_broken()?;
+        if let Command::OwnerQuota(_, limits) = &command {
+            self.admit_owner_quota(limits.is_none()).await?;
+        }
         let _one = self.quotas.change.lock().await;
         // From here on each write asks what it counts for, and what was accepted before is counted where it lies.
         self.quotas.set_counting(true);
@@ -251,6 +256,7 @@ impl Vfs {
             Ok(()) => self.volume.call(command).await,
             Err(failed) => Err(failed.errno),
         };
+        self.volume.allowances.expire();
         let is_counting = self.is_counting().await;
         if is_counting == Ok(false) {
             self.counted();
@@ -264,15 +270,20 @@ impl Vfs {
     }
 
     async fn is_counting(&self) -> Result<bool, Errno> {
-        match self.volume.ask(Query::Volume { volume: self.volume.id() }).await? {
-            Answer::Volume(volume) => Ok(volume.counting != NONE),
-            other => Err(errno::of_wrong_answer(&other)),
+        Ok(self.space.refresh(&self.volume).await?.is_counting())
+    }
+
+    /// Joins a count that another mount has begun, because that mount may have failed.
+    pub(crate) fn help_counting(&self) {
+        if self.space.last_known().is_some_and(|volume| volume.is_counting()) {
+            self.quotas.to_count.notify_one();
         }
     }
 
     /// Labels are what they stay: what was remembered of them is forgotten.
     fn counted(&self) {
         self.table.forget_attrs();
+        self.volume.allowances.expire();
         self.quotas.set_counting(false);
     }
 
@@ -296,6 +307,8 @@ impl Vfs {
         while self.is_counting().await? {
             self.volume.call(Command::CountQuota { steps: STEPS }).await?;
         }
+        // They were computed from incomplete counts.
+        self.volume.allowances.expire();
         let _one = self.quotas.change.lock().await;
         if self.quotas.is_counting() && !self.is_counting().await? {
             // What was accepted under an old label is stored under the new one before that is relied upon.

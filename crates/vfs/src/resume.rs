@@ -101,13 +101,14 @@ impl Vfs {
         if label != Ino(0) {
             self.quotas.refresh(&self.volume, ino).await?;
         }
+        let owners = self.volume.allowances.owners_of(&attr);
         let mut state = node.state();
         state.grant = Some(attr.grant);
         for record in left {
             let range = record.range();
             let (run, growth) =
                 extend_run(state.charged_run, (range.start / BLOCK, range.end.div_ceil(BLOCK)));
-            let charge = Charge::of(&range, growth, label).with_tags(self.is_encrypted());
+            let charge = Charge::of(&range, growth, label, owners).with_tags(self.is_encrypted());
             // There was room for it when it was accepted, and nothing of that was given to others.
             match self.charge_new(charge, 0) {
                 true => self.add_charge(&mut state.charge, charge),

@@ -19,7 +19,7 @@ use meta_client::{Leases, SessionError, WriteBackClient};
 use namespace::{Answer, Command, Query, QuotaInfo, Reply, VolumeInfo};
 use types::{Errno, Ino};
 
-pub(crate) use self::buffer::credit_of;
+pub(crate) use self::buffer::credit_for;
 pub(crate) use self::compact::Pieces;
 use crate::errno;
 use crate::node::Node;

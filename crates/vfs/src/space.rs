@@ -12,9 +12,10 @@ use extents::margin_of;
 use namespace::{Answer, Query, VolumeInfo};
 use types::{BLOCK, EXTENT_MAX, Errno, Ino};
 
+use crate::allowances::Owners;
 use crate::errno;
 use crate::layout::block_bytes;
-use crate::shared::credit_of;
+use crate::shared::credit_for;
 use crate::volume::Volume;
 
 /// A write may take twice its blocks of the disk: a block of data comes with a block of header.
@@ -109,12 +110,14 @@ pub(crate) struct Charge {
     pub(crate) disk: u64,
     /// The label of the file, whose quotas get the growth too.
     pub(crate) label: Ino,
+    /// The user and group of the file, whose quotas do too.
+    pub(crate) owners: Owners,
 }
 
 impl Charge {
     /// For writing a range, of which `growth` bytes are new to the volume.
-    pub(crate) fn of(range: &Range<u64>, growth: u64, label: Ino) -> Charge {
-        Charge { growth, disk: block_bytes(range) * PHYSICAL, label }
+    pub(crate) fn of(range: &Range<u64>, growth: u64, label: Ino, owners: Owners) -> Charge {
+        Charge { growth, disk: block_bytes(range) * PHYSICAL, label, owners }
     }
 
     /// The same on a volume that may be encrypted, where the tags of whole blocks take one more.
@@ -123,10 +126,10 @@ impl Charge {
     }
 
     /// For setting a range aside. Nothing is written: what it takes of the disks later has headers of whole extents.
-    pub(crate) fn of_reserve(range: &Range<u64>, label: Ino) -> Charge {
+    pub(crate) fn of_reserve(range: &Range<u64>) -> Charge {
         let bytes = block_bytes(range);
         let extents = bytes.div_ceil(EXTENT_MAX) + 1;
-        Charge { growth: bytes, disk: bytes.saturating_add(extents * BLOCK), label }
+        Charge { growth: bytes, disk: bytes.saturating_add(extents * BLOCK), ..Charge::default() }
     }
 
     pub(crate) fn is_nothing(&self) -> bool {
@@ -240,12 +243,13 @@ impl Space {
     pub(crate) async fn refresh(&self, volume: &Volume) -> Result<VolumeInfo, Errno> {
         let mut looks = 0;
         loop {
-            let moves = self.moves();
+            let (moves, epoch) = (self.moves(), volume.allowances.epoch());
             let info = match volume.ask(Query::Volume { volume: volume.id() }).await? {
                 Answer::Volume(info) => info,
                 other => return Err(errno::of_wrong_answer(&other)),
             };
             volume.extents.follow(&info.options);
+            volume.allowances.follow(info.options.accounting, epoch);
             let mut known = self.known();
             looks += 1;
             if known.moves != moves && looks < LOOKS {
@@ -254,8 +258,11 @@ impl Space {
             // A flush that ended since the question was asked has given its charge back, and its bytes may not be in the
             // answer.
             known.used = if known.moves == moves { info.used } else { known.used.max(info.used) };
-            known.limit =
-                if volume.session.leases().is_some() { known.used + credit_of(&info) } else { info.limit };
+            known.limit = if volume.session.leases().is_some() {
+                known.used + credit_for(info.limit.saturating_sub(info.used))
+            } else {
+                info.limit
+            };
             *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(info.clone());
             return Ok(info);
         }
@@ -326,7 +333,6 @@ impl Drop for Space {
 mod tests {
     use super::{Charge, DiskReservations, Space};
     use std::sync::Arc;
-    use types::Ino;
 
     #[test]
     fn mounts_on_the_same_disks_are_not_promised_the_same_bytes() {
@@ -336,7 +342,7 @@ mod tests {
             space.known().limit = 1000;
         }
         let disks = || store::Space { total: 1000, free: 1000 };
-        let charge = Charge { growth: 300, disk: 600, label: Ino(0) };
+        let charge = Charge { growth: 300, disk: 600, ..Charge::default() };
         assert!(one.charge(charge, 300, disks) && !one.has_rivals() && other.has_rivals());
         assert!(!other.charge(charge, 300, disks) && other.lend(600, disks).is_none());
         one.release(charge);

@@ -9,6 +9,7 @@ mod interrupted;
 mod lost;
 mod model;
 mod names;
+mod owners;
 mod programs;
 mod quota;
 mod streams;

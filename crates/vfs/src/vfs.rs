@@ -147,8 +147,10 @@ impl Vfs {
         self.extent_cache.trim();
         if let Some(leases) = self.leases() {
             leases.trim();
-            self.space.expire();
+            self.expire_credit();
+            self.help_counting();
         }
+        self.volume.allowances.trim();
         self.volume.session.trim().await;
         if let Err(error) = self.arena.trim() {
             tracing::debug!(%error, "cannot release unused arena memory");
@@ -192,6 +194,11 @@ impl Vfs {
             },
             Op::FsyncDir { .. } => self.wait_durable().await.map(|()| Outcome::Done),
             // The rarer ones on the heap: the future is as large as its largest branch.
+            Op::SetAttr { ino, set, kill_priv }
+                if set.uid.or(set.gid).is_some() && self.volume.allowances.apply() =>
+            {
+                Box::pin(self.chown(ctx, ino, set, kill_priv)).await
+            }
             Op::SetAttr { ino, set, kill_priv } => Box::pin(self.setattr(ctx, ino, set, kill_priv)).await,
             Op::ReadLink { ino } => self.readlink(ino).await,
             Op::Create { parent, name, kind, mode, umask, open } => {

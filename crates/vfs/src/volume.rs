@@ -10,6 +10,7 @@ use namespace::{Answer, Command, ExtentRow, Query, Reply};
 use tokio::sync::Notify;
 use types::{Errno, Nanos, VolumeId};
 
+use crate::allowances::Allowances;
 use crate::errno;
 use crate::follow::read_extent;
 
@@ -20,6 +21,7 @@ pub(crate) struct Volume {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) duplicates: crate::dedupe::Duplicates,
     pub(crate) policies: crate::path_policy::PolicyCache,
+    pub(crate) allowances: Allowances,
     /// Why nothing can be changed any more, once that is so.
     broken: OnceLock<Errno>,
     /// The flusher has something to do.
@@ -32,6 +34,7 @@ impl Volume {
     pub(crate) fn new(session: Arc<WriteBackClient>, extents: Arc<Extents>, clock: Arc<dyn Clock>) -> Volume {
         let (broken, work, freed) = (OnceLock::new(), Notify::new(), Arc::new(Notify::new()));
         Volume {
+            allowances: Allowances::new(Arc::clone(&clock)),
             session,
             extents,
             clock,

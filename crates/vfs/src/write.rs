@@ -8,6 +8,7 @@ use arena::{AcceptError, RECORD_MAX};
 use namespace::{Attr, Command, FallocateMode, Reply, SetAttr};
 use types::{BLOCK, Errno, FILE_SIZE_MAX, Grant, Ino};
 
+use crate::allowances::Owners;
 use crate::errno;
 use crate::flusher::STREAM_BYTES;
 use crate::interrupt::EarlyReply;
@@ -32,6 +33,7 @@ pub(crate) struct Piece<'a> {
     pub(crate) kill_priv: bool,
     /// What the file counts for.
     pub(crate) label: Ino,
+    pub(crate) owners: Owners,
     /// On a shared mount: the [term](meta_client::Leases::write_term) of the write lease under which it was prepared.
     pub(crate) term: Option<u64>,
 }
@@ -87,6 +89,7 @@ impl Vfs {
                 is_first: written == 0,
                 kill_priv,
                 label,
+                owners: self.volume.allowances.owners_of(&attr),
                 term: None,
             };
             match self.write_piece(&node, &piece).await {
@@ -161,8 +164,8 @@ impl Vfs {
                 Refused::Failed(errno) => return Err(errno),
                 Refused::Space => {
                     let range = piece.range();
-                    let whole =
-                        Charge::of(&range, block_bytes(&range), piece.label).with_tags(self.is_encrypted());
+                    let whole = Charge::of(&range, block_bytes(&range), piece.label, piece.owners)
+                        .with_tags(self.is_encrypted());
                     *charged = Some(match self.is_shared() {
                         true => self.renew_credit(whole).await?,
                         false => self.wait_for_space(node.ino, &range, whole).await?,
@@ -209,7 +212,7 @@ impl Vfs {
         let blocks = (range.start / BLOCK, range.end.div_ceil(BLOCK));
         let (run, growth) = extend_run(state.charged_run, blocks);
         if charged.is_none() {
-            let charge = Charge::of(&range, growth, piece.label).with_tags(self.is_encrypted());
+            let charge = Charge::of(&range, growth, piece.label, piece.owners).with_tags(self.is_encrypted());
             if !self.charge(charge) {
                 return Err(Refused::Space);
             }
@@ -313,7 +316,7 @@ impl Vfs {
             _ => return Err(Errno::EFBIG),
         };
         let grows = mode != FallocateMode::PunchHole;
-        let mut charge = Charge::of_reserve(&range, Ino(0));
+        let mut charge = Charge::of_reserve(&range);
         // Nothing waits to be stored, so the range may be as large as all free space, not only this client's share.
         charge.disk = self.volume.extents.share_of(charge.disk);
         let charged = match grows {

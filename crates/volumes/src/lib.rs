@@ -10,8 +10,10 @@
 //! | `create` | lookup by name, and creation |
 //! | `size` | the size of a volume, and the capacity of the disks |
 //! | `meter` | the disk space that each volume takes |
+//! | `quotas` | the commands and reports of quota requests |
 //! | `busy` | one attach, detach or delete of a volume at a time |
 //! | `sessions`, `locks` | listing and eviction of sessions; listing of file locks |
+//! | `unmounted` | path lookups and quota changes without a mount |
 //! | `calls` | checked calls to the metadata service |
 
 mod admin;
@@ -21,9 +23,11 @@ mod create;
 mod lifecycle;
 pub mod locks;
 mod meter;
+pub mod quotas;
 pub mod sessions;
 mod size;
 mod snapshots;
+pub mod unmounted;
 
 pub use admin::{Site, VolumeAdmin};
 pub use busy::{Busy, Turn};

@@ -105,6 +105,7 @@ fn owner_of(command: &Command) -> Owner {
         | Command::SetQuota { .. }
         | Command::RemoveQuota { .. }
         | Command::CountQuota { .. }
+        | Command::OwnerQuota(..)
         | Command::Write { .. }
         | Command::UnpinAll { .. }
         | Command::Lock { .. }

@@ -9,7 +9,10 @@ use types::{ExtentId, Ino};
 pub(super) fn fresh_extents(command: &Command) -> Option<Vec<ExtentId>> {
     let commit = match command {
         Command::Commit(commit) => commit,
-        Command::SetQuota { .. } | Command::RemoveQuota { .. } | Command::CountQuota { .. } => return None,
+        Command::SetQuota { .. }
+        | Command::RemoveQuota { .. }
+        | Command::CountQuota { .. }
+        | Command::OwnerQuota(..) => return None,
         _ => return Some(Vec::new()),
     };
     let Content::Segments { extents, segments } = &commit.content else { return Some(Vec::new()) };

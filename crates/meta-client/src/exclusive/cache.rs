@@ -28,6 +28,9 @@ const KEEP_EIGHTHS: usize = 7;
 /// Rows that are not at the service yet are kept beyond the budget up to so many more bytes, and as much again.
 const BEYOND: usize = 256 << 10;
 
+/// The most rows of no inode. Each user and each group can have one.
+const SHARED_MAX: usize = 1 << 16;
+
 /// A place in the order of journaled commands; the first is 1.
 pub(super) type Seq = u64;
 
@@ -190,6 +193,7 @@ impl Cache {
     pub(super) fn invalidate(&mut self, ino: Ino, acked: Seq) {
         if ino == namespace::WHOLE_VOLUME {
             self.forget_acked(acked);
+            self.forget_owner_quotas();
             let busy: Vec<Ino> = self.groups.keys().copied().collect();
             return busy.into_iter().for_each(|ino| self.invalidate(ino, acked));
         }
@@ -228,8 +232,16 @@ impl Cache {
         self.shared.retain(|_, (_, changed)| *changed > acked);
     }
 
+    /// Forgets which users and groups have quotas. Only for a shared mount, whose predictions rely on no counter in those rows.
+    pub(super) fn forget_owner_quotas(&mut self) {
+        self.shared.retain(|key, _| !namespace::decides_owner_quotas(key));
+    }
+
     /// Makes room if the budget is used up: what was not used for long goes, if it is all at the service.
     pub(super) fn evict(&mut self, acked: Seq) {
+        if self.shared.len() > SHARED_MAX {
+            self.forget_shared(acked);
+        }
         self.share.hold(self.size() as u64);
         let budget = self.budget();
         if self.size() <= budget.max(self.look_above) {

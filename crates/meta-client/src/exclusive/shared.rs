@@ -14,7 +14,7 @@ use namespace::{
     WHOLE_VOLUME,
 };
 use tokio::sync::MutexGuard;
-use types::{Consistency, ExtentId, Ino, Nanos};
+use types::{Consistency, Errno, ExtentId, Ino, Nanos};
 
 use super::queue::Queue;
 use super::view::{Missing, View};
@@ -133,7 +133,8 @@ impl Shared {
                     let is_first = targets.changed.first().copied().or(targets.read) == Some(ino);
                     return Ok(Plan::Prepare(Need::Lease { ino, is_first }));
                 }
-                Look::Missing(Missing::Foreign) => {}
+                // `EAGAIN`: the command is subject to the quota of a user or group.
+                Look::Missing(Missing::Foreign) | Look::Found((_, Reply::Failed(Errno::EAGAIN))) => {}
                 found => return Ok(Plan::Journal(found)),
             }
         }

@@ -2,6 +2,7 @@
 
 use types::{Dseq, Grant, Ino, Nanos};
 
+use crate::owners::Owner;
 use crate::query::{Attr, FileKind};
 use crate::wire::wire_struct;
 
@@ -89,6 +90,10 @@ impl Inode {
             applied: self.applied,
             project: self.project,
         }
+    }
+
+    pub(crate) fn owners(&self) -> [Owner; 2] {
+        Owner::both(self.uid, self.gid)
     }
 
     pub(crate) fn is_dir(&self) -> bool {

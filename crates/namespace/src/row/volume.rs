@@ -1,7 +1,7 @@
 //! `V`: a volume. `B`: its attribute bytes.
 
 use alloc::vec::Vec;
-use types::{Epoch, Grant, Ino, SessionId, VolumeId, VolumeOptions};
+use types::{Accounting, Epoch, Grant, Ino, SessionId, VolumeId, VolumeOptions};
 
 use crate::query::VolumeInfo;
 use crate::wire::{Last, wire_struct};
@@ -54,6 +54,13 @@ wire_struct!(Volume {
     options
 });
 
+impl VolumeInfo {
+    /// Whether [`Command::CountQuota`](crate::Command::CountQuota) has work to do.
+    pub fn is_counting(&self) -> bool {
+        self.counting != super::project::NONE || self.options.accounting.is_changing()
+    }
+}
+
 impl Volume {
     pub(crate) fn info(self, id: VolumeId) -> VolumeInfo {
         VolumeInfo {
@@ -72,6 +79,15 @@ impl Volume {
 
     pub(crate) fn is_read_only(&self) -> bool {
         self.options.0.as_ref().is_some_and(|options| options.is_read_only)
+    }
+
+    pub(crate) fn accounting(&self) -> Accounting {
+        self.options.0.as_ref().map_or(Accounting::Off, |options| options.accounting)
+    }
+
+    pub(crate) fn set_accounting(&mut self, accounting: Accounting) {
+        let options = VolumeOptions { accounting, ..self.options.0.take().unwrap_or_default() };
+        self.options = Last(Some(options).filter(|options| !options.is_default()));
     }
 
     /// The most bytes of file data.

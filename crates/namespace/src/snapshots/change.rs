@@ -151,8 +151,9 @@ fn clone(
         ancestors.extend(over.get(&crate::keys::volume(ancestor))?.map(|_| ancestor));
     }
     let encryption = snapshot.volume.options.0.as_ref().map(|options| options.encryption).unwrap_or_default();
+    let accounting = snapshot.volume.accounting();
     let options = Last(
-        Some(VolumeOptions { encryption, paths: Default::default(), ..options.clone() })
+        Some(VolumeOptions { encryption, accounting, paths: Default::default(), ..options.clone() })
             .filter(|options| !options.is_default()),
     );
     let id = cluster::add_volume(

@@ -16,7 +16,7 @@ pub(crate) mod entry {
 }
 
 /// The kinds that have versions, in the order of their keys.
-pub(crate) const VERSIONED: [u8; 12] = [
+pub(crate) const VERSIONED: [u8; 13] = [
     kind::DENTRY,
     kind::RECLAIM,
     kind::INODE,
@@ -29,6 +29,7 @@ pub(crate) const VERSIONED: [u8; 12] = [
     kind::XATTR,
     kind::SYMLINK,
     kind::INTENT,
+    kind::ACCOUNT,
 ];
 
 /// A key without its table and its volume, which is the same in a clone and in its source.

@@ -60,7 +60,8 @@ pub(super) fn step(
     if page.next.is_none() {
         let snapshot = catalog::visible(over, SnapshotId { volume, number: rollback.to })?;
         let Volume { used, inodes, quota_bytes, quota_inodes, counting, .. } = snapshot.volume;
-        let present = deletion::volume_in_use(over, volume)?;
+        let mut present = deletion::volume_in_use(over, volume)?;
+        present.set_accounting(snapshot.volume.accounting());
         over.put(
             keys::volume(volume),
             row::value(&Volume { used, inodes, quota_bytes, quota_inodes, counting, ..present }),

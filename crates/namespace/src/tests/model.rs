@@ -2,6 +2,7 @@
 
 mod lists;
 mod maps;
+mod owners;
 
 use alloc::vec;
 use alloc::vec::Vec;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use namespace::{NewKind, Query, SetAttr};
+use namespace::{Command, NewKind, Owner, OwnerLimits, Query, SetAttr};
 use types::{Consistency, Errno, Ino};
 use vfs::{Op, Outcome, TimeToLive};
 
@@ -111,5 +111,29 @@ async fn nothing_is_buffered_below_a_quota_or_near_the_limit() {
         }
     };
     assert_eq!((error, written >> 20, mount.buffered()), (Errno::ENOSPC, 39, 0));
+    world.check();
+}
+
+#[tokio::test]
+async fn writes_are_buffered_only_far_from_their_owners_limit_and_outlast_a_lower_one() {
+    let world = World::of_size(1 << 30).with_leases();
+    let (writer, admin) =
+        (world.mount_as(Consistency::Cached).await, world.mount_as(Consistency::Cached).await);
+    let (ino, _) = writer.create("file").await;
+    let [user, _] = Owner::both(writer.attr(ino).await.expect("stat").uid, 0);
+    let data = pattern(8 << 10, 1);
+    for (bytes, written, buffered) in
+        [(1 << 29, Ok(8 << 10), 8 << 10), (4 << 10, Err(Errno::EDQUOT), 0), (16 << 10, Ok(8 << 10), 0)]
+    {
+        let limits = OwnerLimits { bytes: Some(bytes), ..OwnerLimits::default() };
+        admin.shared.vfs.change_quota(Command::OwnerQuota(user, Some(limits))).await.expect("a quota");
+        admin.shared.vfs.call(Command::CountQuota { steps: 100 }).await.expect("counted");
+        assert_eq!(
+            (writer.append(ino, &data).await, writer.buffered()),
+            (written, buffered),
+            "limit {bytes}"
+        );
+    }
+    assert_eq!(admin.read(ino, 0, 1 << 20).await, Ok(data.repeat(2)));
     world.check();
 }

@@ -2,10 +2,11 @@
 //!
 //! A write is buffered only under a write lease, outside directory quotas, and within the mount's credit of space. The service
 //! never refuses the commit of a buffered write, so the credit bounds how far a mount can take the volume beyond its size.
+//! The same holds for the quotas of users and groups.
 
 use std::sync::PoisonError;
 
-use namespace::{VolumeInfo, WHOLE_VOLUME};
+use namespace::WHOLE_VOLUME;
 use types::{Dseq, EXTENT_MAX, Errno, FILE_SIZE_MAX, Grant, Ino};
 
 use crate::errno;
@@ -18,15 +19,14 @@ use crate::write::Piece;
 /// The most credit. It lasts for up to a second.
 const CREDIT_MAX: u64 = 128 << 20;
 
-/// The credit is at most this fraction of the volume's free space.
+/// The credit is at most this fraction of the free space.
 const CREDIT_DIVISOR: u64 = 8;
 
 /// With less free space than this, writes are not buffered, and the service checks each one.
 const FREE_MIN: u64 = 32 << 20;
 
-/// How many bytes a mount may add to a volume with buffered writes before it asks again.
-pub(crate) fn credit_of(volume: &VolumeInfo) -> u64 {
-    let free = volume.limit.saturating_sub(volume.used);
+/// How many bytes a mount may add with buffered writes before it asks again, if a volume or an owner has `free` left.
+pub(crate) fn credit_for(free: u64) -> u64 {
     if free < FREE_MIN { 0 } else { CREDIT_MAX.min(free / CREDIT_DIVISOR) }
 }
 
@@ -81,10 +81,11 @@ impl Vfs {
             return Err(Errno::EAGAIN);
         }
         let kill_priv = self.buffered_write_kills_priv(node, &attr, clears_set_id).await?;
+        let owners = self.volume.allowances.owners_of(&attr);
         let (unique, request) = (ctx.unique, ctx.unique);
         self.write_piece(
             node,
-            &Piece { offset, data, unique, request, is_first: true, kill_priv, label, term },
+            &Piece { offset, data, unique, request, is_first: true, kill_priv, label, owners, term },
         )
         .await
     }
@@ -124,8 +125,19 @@ impl Vfs {
     /// Charges a write for which the credit did not suffice. `EAGAIN` if a new one does not either.
     pub(crate) async fn renew_credit(&self, charge: Charge) -> Result<Charge, Errno> {
         self.space.refresh(&self.volume).await?;
+        if self.volume.allowances.apply() && charge.owners.all().is_empty() {
+            // Another mount has just set the first quota.
+            return Err(Errno::EAGAIN);
+        }
+        self.volume.renew_allowances(charge.owners.all()).await?;
         self.space.let_disks_grow(&self.volume, charge).await;
         if self.charge(charge) { Ok(charge) } else { Err(Errno::EAGAIN) }
+    }
+
+    /// Ends the mount's credit, so that its next buffered write reads the limits again.
+    pub(crate) fn expire_credit(&self) {
+        self.space.expire();
+        self.volume.allowances.expire();
     }
 
     /// Commits the buffered writes of files whose leases are being returned, or of all files for [`WHOLE_VOLUME`].
@@ -134,6 +146,8 @@ impl Vfs {
         drop(self.writes_ended.write().unwrap_or_else(PoisonError::into_inner));
         match inos.contains(&WHOLE_VOLUME) {
             true => {
+                // A quota may be about to change.
+                self.expire_credit();
                 self.flush_files(
                     &self.arena.dirty(usize::MAX).iter().map(|dirty| dirty.ino).collect::<Vec<_>>(),
                 )

@@ -131,6 +131,7 @@ fn kind_of(command: &Command) -> &'static str {
         Command::GrantWrite { .. } => "GrantWrite",
         Command::Commit(_) => "Commit",
         Command::Intent(_) => "Intent",
+        Command::OwnerQuota(..) => "OwnerQuota",
         Command::SetAttr { .. } => "SetAttr",
         Command::Unpin { .. } => "Unpin",
         Command::UnpinAll { .. } => "UnpinAll",

@@ -1,0 +1,195 @@
+//! Quota requests: the command that each stands for, and the reports that answer it.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, anyhow, bail};
+use meta_client::MetaService;
+use namespace::{Account, Answer, Command, Query, QuotaInfo, Usage, VolumeInfo};
+use status::quota::{
+    OWNERS_MAX, Owner, OwnerKind, OwnerLimits, OwnerReport, OwnerState, Page, UsageReport, What,
+};
+use status::{QuotaReport, QuotaState};
+use types::{Accounting, Ino, Nanos, VolumeId};
+
+/// The most directory quotas in a page or a scrape.
+const LISTED_MAX: u32 = 10_000;
+
+/// The mount command for a request; `None` if it only reads.
+pub fn command(what: &What) -> Option<Command> {
+    Some(match *what {
+        What::Set { dir, bytes, inodes } => Command::SetQuota { dir: Ino(dir), bytes, inodes },
+        What::Remove { dir } => Command::RemoveQuota { dir: Ino(dir) },
+        What::SetOwner {
+            owner,
+            limits: OwnerLimits { bytes, soft_bytes, inodes, soft_inodes, grace_seconds },
+        } => {
+            let limits = namespace::OwnerLimits { bytes, soft_bytes, inodes, soft_inodes, grace_seconds };
+            Command::OwnerQuota(stored(owner), Some(limits))
+        }
+        What::RemoveOwner { owner } => Command::OwnerQuota(stored(owner), None),
+        What::List | What::Owners { .. } => return None,
+    })
+}
+
+/// The answer to a request whose command has been run, or was `refused` with the name of an errno.
+pub async fn page(
+    service: &dyn MetaService,
+    volume: VolumeId,
+    what: &What,
+    refused: Option<String>,
+) -> anyhow::Result<Page> {
+    let info = match ask(service, Query::Volume { volume }).await? {
+        Answer::Volume(info) => info,
+        other => bail!("cannot read volume {volume}: the metadata service answered {other:?}"),
+    };
+    let owners = match *what {
+        What::Set { .. } | What::Remove { .. } => Vec::new(),
+        What::List => of_owners(service, &info).await?,
+        What::SetOwner { owner, .. } | What::RemoveOwner { owner } => {
+            owner_reports(service, &info, namespace::rows_of_accounts(volume, &[stored(owner)])).await?
+        }
+        What::Owners { first, max } => {
+            let query = namespace::rows_of_accounts_from(volume, stored(first), max.clamp(1, OWNERS_MAX));
+            owner_reports(service, &info, query).await?
+        }
+    };
+    let mut quotas = vec![QuotaReport {
+        dir: "/".into(),
+        ino: Ino::ROOT.0,
+        limit_bytes: Some(info.limit),
+        limit_inodes: limit(info.limit_inodes),
+        used_bytes: info.used,
+        inodes: info.inodes,
+        state: QuotaState::Set,
+    }];
+    quotas.extend(of_directories(service, volume).await?);
+    let counted = match info.options.accounting {
+        Accounting::Counting(_) => {
+            let first = stored(Owner { kind: OwnerKind::Group, id: 0 });
+            let groups =
+                owner_reports(service, &info, namespace::rows_of_accounts_from(volume, first, OWNERS_MAX))
+                    .await?;
+            groups.iter().map(|group| group.inodes.used).sum()
+        }
+        _ => 0,
+    };
+    Ok(Page { refused, counting: info.is_counting(), inodes: info.inodes, counted, quotas, owners })
+}
+
+/// The users and groups of a volume that have a quota. A volume without any costs no query.
+pub async fn of_owners(service: &dyn MetaService, volume: &VolumeInfo) -> anyhow::Result<Vec<OwnerReport>> {
+    let index = account_rows(service, volume, namespace::rows_of_quota_owners(volume.id, OWNERS_MAX)).await?;
+    let owners: Vec<_> = index.iter().filter_map(|(key, _)| namespace::owner_of_key(key)).collect();
+    owner_reports(service, volume, namespace::rows_of_accounts(volume.id, &owners)).await
+}
+
+async fn account_rows(
+    service: &dyn MetaService,
+    volume: &VolumeInfo,
+    query: Query,
+) -> anyhow::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    if !volume.options.accounting.has_quotas() {
+        return Ok(Vec::new());
+    }
+    match ask(service, query).await? {
+        Answer::Rows(rows) => Ok(rows),
+        other => Err(unexpected(&other)),
+    }
+}
+
+async fn owner_reports(
+    service: &dyn MetaService,
+    volume: &VolumeInfo,
+    query: Query,
+) -> anyhow::Result<Vec<OwnerReport>> {
+    let accounts = namespace::accounts(&account_rows(service, volume, query).await?)?;
+    let now = Nanos(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as i64);
+    let is_counting = volume.options.accounting.is_changing();
+    let report = |(owner, account): (namespace::Owner, Account)| {
+        let usage = |usage: Usage| UsageReport {
+            used: usage.used,
+            soft_limit: limit(usage.soft),
+            limit: limit(usage.hard),
+            grace_ends: account.grace_ends(&usage).map(|end| end.0.max(0) as u64 / 1_000_000_000),
+        };
+        OwnerReport {
+            owner: reported(owner),
+            has_quota: account.has_quota,
+            grace_seconds: account.grace_seconds,
+            bytes: usage(account.bytes),
+            inodes: usage(account.inodes),
+            state: if is_counting { OwnerState::Counting } else { state_of(&account, now) },
+        }
+    };
+    Ok(accounts.into_iter().map(report).collect())
+}
+
+fn state_of(account: &Account, now: Nanos) -> OwnerState {
+    let usages = [account.bytes, account.inodes];
+    match usages.iter().filter_map(|usage| account.grace_ends(usage)).min() {
+        _ if usages.iter().any(|usage| usage.used >= usage.hard) => OwnerState::Full,
+        Some(end) if end <= now => OwnerState::Expired,
+        Some(_) => OwnerState::Grace,
+        None => OwnerState::Ok,
+    }
+}
+
+fn stored(owner: Owner) -> namespace::Owner {
+    let kind = match owner.kind {
+        OwnerKind::User => namespace::OwnerKind::User,
+        OwnerKind::Group => namespace::OwnerKind::Group,
+    };
+    namespace::Owner { kind, id: owner.id }
+}
+
+fn reported(owner: namespace::Owner) -> Owner {
+    let kind = match owner.kind {
+        namespace::OwnerKind::User => OwnerKind::User,
+        namespace::OwnerKind::Group => OwnerKind::Group,
+    };
+    Owner { kind, id: owner.id }
+}
+
+fn unexpected(answer: &Answer) -> anyhow::Error {
+    anyhow!("cannot list the quotas: unexpected response from the metadata service: {answer:?}")
+}
+
+/// The quotas of a volume's directories.
+pub async fn of_directories(service: &dyn MetaService, volume: VolumeId) -> anyhow::Result<Vec<QuotaReport>> {
+    let quotas = match ask(service, Query::Quotas { volume, after: Ino(0), max: LISTED_MAX }).await? {
+        Answer::Quotas(quotas) => quotas,
+        other => return Err(unexpected(&other)),
+    };
+    let mut reports = Vec::with_capacity(quotas.len());
+    for quota in quotas {
+        // One whose directory was removed just now is none any more.
+        if let Answer::Bytes(path) = ask(service, Query::Path { volume, ino: quota.dir }).await? {
+            reports.push(report(&quota, &path));
+        }
+    }
+    Ok(reports)
+}
+
+async fn ask(service: &dyn MetaService, query: Query) -> anyhow::Result<Answer> {
+    service.read(query).await.context("cannot query the metadata service")
+}
+
+fn report(quota: &QuotaInfo, path: &[u8]) -> QuotaReport {
+    QuotaReport {
+        dir: String::from_utf8_lossy(path).into_owned(),
+        ino: quota.dir.0,
+        limit_bytes: limit(quota.limit_bytes),
+        limit_inodes: limit(quota.limit_inodes),
+        used_bytes: quota.used_bytes,
+        inodes: quota.inodes,
+        state: match quota.state {
+            namespace::QuotaState::Set => QuotaState::Set,
+            namespace::QuotaState::Counting => QuotaState::Counting,
+            namespace::QuotaState::Removing | namespace::QuotaState::Removed => QuotaState::Removing,
+        },
+    }
+}
+
+fn limit(limit: u64) -> Option<u64> {
+    (limit < u64::MAX).then_some(limit)
+}
