@@ -1,5 +1,7 @@
 //! Quotas and volume limits on a real mount: the errno at each limit, and no loss of accepted data.
 
+pub mod owners;
+
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::FileExt;
