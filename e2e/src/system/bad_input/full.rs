@@ -90,8 +90,13 @@ fn stays_readable(
     up.tuning = "beat_commands=200,beat_ms=200".into();
     let served = up.start()?;
     let loose = served.mount().join(LOOSE);
+    let engine = served.engine()?;
     fs::write(&loose, "").context("write while there is space")?;
-    filesystem::fill(disk, 0)?;
+    // A running engine would release its reserve meanwhile, and the filler would take that too.
+    engine.signal(Signal::STOP);
+    let filled = filesystem::fill(disk, 0);
+    engine.signal(Signal::CONT);
+    filled?;
     let Written { synced, accepted } = write_until_refused(&served)?;
     let status = served.status().context("ask for the status")?;
     ensure!(status["state"] == "read-only", "its state is {}, not read-only", status["state"]);
