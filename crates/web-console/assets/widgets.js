@@ -87,10 +87,14 @@ export function commandLine(...words) {
   return [command, ...words.map(quote), flags].join(" ").trim();
 }
 
+/** A command to copy. Each word is a box, so that lines do not break inside a flag. */
 export const command = (line) =>
   h(
     ".command",
-    h("code", line),
+    h(
+      "code",
+      line.split(/( )/).map((word) => (word === " " ? word : h("span", word))),
+    ),
     h("button.quiet", { type: "button", title: "Copy the command", onclick: copy }, icon("copy")),
   );
 

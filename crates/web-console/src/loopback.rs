@@ -17,7 +17,7 @@ use tokio::sync::{Mutex, Semaphore};
 use crate::assets::asset;
 use crate::origin::{refuse_foreign_host, refuse_foreign_origin, text};
 use crate::response::{Answer, JSON, answer, problem};
-use crate::sign_in::SignIn;
+use crate::sign_in::{Redeemed, SignIn};
 
 /// Further connections wait to be accepted.
 const CONNECTIONS_MAX: usize = 64;
@@ -127,11 +127,17 @@ impl<B: Backend> Console<B> {
     }
 
     async fn redeem(&self, code: &str) -> Answer {
-        let Some(token) = self.sign_in.lock().await.redeem(code, Instant::now()) else {
-            return unauthorized("this link has been used or has expired");
+        let response = match self.sign_in.lock().await.redeem(code, Instant::now()) {
+            Redeemed::Token(token) => {
+                answer(StatusCode::OK, JSON, serde_json::json!({ "token": token }).to_string())
+            }
+            Redeemed::Expired => unauthorized("this link has expired; a new one is in your terminal"),
+            Redeemed::Unknown => {
+                return unauthorized("this link has been used, or belongs to an earlier run");
+            }
         };
         self.show_link().await;
-        answer(StatusCode::OK, JSON, serde_json::json!({ "token": token }).to_string())
+        response
     }
 
     /// Forwards no headers in either direction.

@@ -7,6 +7,15 @@ use std::time::{Duration, Instant};
 /// How long an unused link works.
 pub const CODE_LIFETIME: Duration = Duration::from_secs(10 * 60);
 
+/// The result of presenting a code.
+#[derive(PartialEq, Debug)]
+pub(crate) enum Redeemed {
+    Token(String),
+    Expired,
+    /// It is not the current code, which stays valid.
+    Unknown,
+}
+
 /// The secrets of one run of the console.
 pub(crate) struct SignIn {
     /// Random; the token and the codes are derived from it.
@@ -25,14 +34,14 @@ impl SignIn {
         self.derive(&format!("code {}", self.codes_used))
     }
 
-    /// Returns the token if `code` is valid, and replaces the code.
-    pub(crate) fn redeem(&mut self, code: &str, now: Instant) -> Option<String> {
-        if now >= self.code_expires || !is_equal(code, &self.code()) {
-            return None;
+    /// Replaces the current code if it is presented, even late, so that the user can always get a new link.
+    pub(crate) fn redeem(&mut self, code: &str, now: Instant) -> Redeemed {
+        if !is_equal(code, &self.code()) {
+            return Redeemed::Unknown;
         }
         self.codes_used += 1;
-        self.code_expires = now + CODE_LIFETIME;
-        Some(self.derive("token"))
+        let expires = std::mem::replace(&mut self.code_expires, now + CODE_LIFETIME);
+        if now < expires { Redeemed::Token(self.derive("token")) } else { Redeemed::Expired }
     }
 
     pub(crate) fn accepts(&self, token: &str) -> bool {
@@ -52,20 +61,20 @@ fn is_equal(given: &str, secret: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{CODE_LIFETIME, Instant, SignIn};
+    use super::{CODE_LIFETIME, Instant, Redeemed, SignIn};
 
     #[test]
-    fn a_code_works_once_and_expires() {
+    fn a_code_works_once_and_an_expired_one_is_replaced() {
         let start = Instant::now();
-        let (mut sign_in, later) = (SignIn::new([1; 32], start), start + CODE_LIFETIME / 2);
+        let (mut sign_in, late) = (SignIn::new([1; 32], start), start + CODE_LIFETIME);
         let first = sign_in.code();
-        assert_eq!(sign_in.redeem("", start), None);
-        let token = sign_in.redeem(&first, later).expect("a wrong guess does not use up the code");
-        assert_eq!(sign_in.redeem(&first, later), None);
-
+        assert_eq!(sign_in.redeem(&first, late), Redeemed::Expired);
         let second = sign_in.code();
-        assert_eq!(sign_in.redeem(&second, later + CODE_LIFETIME), None);
-        assert!(sign_in.redeem(&second, start + CODE_LIFETIME).is_some(), "each code has its own lifetime");
+        assert_eq!(sign_in.redeem(&first, late), Redeemed::Unknown);
+        let Redeemed::Token(token) = sign_in.redeem(&second, late) else {
+            panic!("the new code was refused")
+        };
+        assert_eq!(sign_in.redeem(&second, late), Redeemed::Unknown);
         assert!(sign_in.accepts(&token) && !sign_in.accepts(&sign_in.code()));
     }
 }

@@ -33,7 +33,7 @@ function judge({ health, report, totals }, findings) {
   if (isStale() || toneOf(health) === "plain") return ["plain", "The state of your data is unknown"];
   if (!totals.claims && !totals.capacity_bytes) return ["plain", "Waiting for the first disk"];
   if (health === "failed" || findings?.[0]?.severity === "failure") return ["bad", "Action is needed now"];
-  if (health === "degraded") return ["warn", "Working, but needs attention"];
+  if (health === "degraded" || totals.unhealthy_claims > 0) return ["warn", "Working, but needs attention"];
   if (!totals.claims) return ["good", `Ready for the first ${claimNoun()}`];
   // A single copy of data or metadata works, but does not survive the loss of its disk.
   return [
@@ -58,7 +58,8 @@ function verdict(overview, findings) {
 function checks(findings) {
   if (isStale() || errors("findings").length) return "The checks cannot run.";
   if (!findings) return "Running the checks…";
-  return findings.length ? `The checks found ${plural(findings.length, "problem")}.` : "All checks pass.";
+  const counts = [...Map.groupBy(findings, (found) => found.severity)].map(([kind, all]) => plural(all.length, kind));
+  return findings.length ? `The checks report ${counts.join(" and ")}.` : "All checks pass.";
 }
 
 function findingList(findings) {

@@ -41,7 +41,11 @@ const sessionTable = (sessions) =>
     key: (session) => session.id,
     columns: [
       claimColumn(),
-      { title: "Node", cell: (session) => session.node, sort: (session) => session.node },
+      {
+        title: "Node",
+        cell: (session) => [session.node, h("small", `session ${session.id.split("/").at(-1)}`)],
+        sort: (session) => session.node,
+      },
       { title: "State", cell: state, sort: silence },
       { title: "Mount", cell: mode },
       { title: "Actions", kind: "buttons", cell: evict },

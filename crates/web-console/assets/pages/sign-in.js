@@ -19,7 +19,7 @@ export const signInPage = ({ wantsLink, why }) =>
 
 const linkHelp = () => [
   h("p", prose("Open the last link that `holdfast console` printed in your terminal.")),
-  h("p.muted", "Each link works once. If the last one has expired, start the command again."),
+  h("p.muted", "Each link works once. Opening the last one makes the command print a new one."),
 ];
 
 function tokenForm() {
