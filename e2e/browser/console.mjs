@@ -1,0 +1,249 @@
+// The web console in Chromium, through `holdfast console`. e2e/src/system/console.rs starts the server in $SCRATCH.
+
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { randomBytes } from "node:crypto";
+import { once } from "node:events";
+import { writeFileSync } from "node:fs";
+import { createServer, request } from "node:http";
+import { after, test } from "node:test";
+import {
+  alterAnswers,
+  browser,
+  chooseByKeyboard,
+  faults,
+  holdfast,
+  inspect,
+  newPage,
+  openConsole,
+  sees,
+  start,
+  visit,
+} from "./harness.mjs";
+
+const { SCRATCH } = process.env;
+const DATA = `${SCRATCH}/data`;
+const PAGES = ["overview", "claims", "claims?name=default", "nodes", "jobs", "snapshots", "sessions"];
+const MARKUP = `"><img src=x onerror=alert(1)>&amp;`;
+
+const ask = (line) => holdfast(...line.split(" "), "--data", DATA);
+const button = (page, name) => page.getByRole("button", { name }).first();
+const closed = (page) => page.locator("dialog").waitFor({ state: "hidden" });
+
+/** Holds a lock on a file whose name is markup. */
+const holdLock = (t) =>
+  start(t, /locked/, ["--no-fork", `${SCRATCH}/mnt/${MARKUP}`, "sh", "-c", "echo locked; read _"], "flock");
+
+/** Carries out an action, and checks that its command line is no usage error. */
+async function act(page, name) {
+  await button(page, name).click();
+  const line = (await page.innerText("dialog .command")).replace(DATA, `${SCRATCH}/absent`);
+  assert.equal(spawnSync("sh", ["-c", line.replace(/^holdfast/, '"$HOLDFAST_BINARY"')]).status, 1, line);
+  for (const name of await page.locator("dialog label code").allInnerTexts()) await page.fill("dialog input", name);
+  await page.click("dialog .primary");
+  await page.locator("dialog:not([open]), dialog:has([role=alert])").waitFor({ state: "attached" });
+  assert.deepEqual(await page.locator("dialog [role=alert]").allInnerTexts(), []);
+}
+
+writeFileSync(`${SCRATCH}/mnt/file`, randomBytes(32 << 20), { flush: true });
+ask("snapshot create first default");
+ask("volume clone default@first copy");
+ask("volume create old --size 1GiB");
+ask("volume delete old --yes");
+ask("policy set default --compression lz4");
+after(() => browser.close());
+
+test("every page is accessible and shows the server's data", async (t) => {
+  await holdLock(t);
+  const { page } = await openConsole(t, DATA);
+  const expected = ["2 of 2", "not mounted", "replica:2", "<b>disk-1", "Reduction", "read by 1 clone", MARKUP];
+  for (const [index, path] of PAGES.entries()) {
+    await visit(page, path);
+    await sees(page, expected[index]);
+    await inspect(page, path.replace("s?name=default", ""));
+    assert.equal(await page.innerText(".problems"), "");
+  }
+});
+
+test("markup stays text, also in the names that Kubernetes adds", async (t) => {
+  await holdLock(t);
+  const { page } = await openConsole(t, DATA);
+  const texts = ["by", "cause", "claim", "command", "message", "name", "namespace", "node", "summary", "why"];
+  const altered = { platform: "kubernetes", pods: [MARKUP], ...Object.fromEntries(texts.map((key) => [key, MARKUP])) };
+  await alterAnswers(page, (field, value) => altered[field] ?? value);
+  for (const path of [...PAGES, `claims?name=${encodeURIComponent(MARKUP)}`]) {
+    await visit(page, path);
+    await sees(page, MARKUP);
+    assert.equal(await page.locator("main img").count(), 0, path);
+  }
+});
+
+test("the keyboard alone takes and deletes a snapshot", async (t) => {
+  const { page } = await openConsole(t, DATA);
+  const { keyboard } = page;
+  for (const name of ["Nodes", "Jobs", "Snapshots", "Sessions", "Volumes"]) {
+    await chooseByKeyboard(
+      page,
+      page.locator("nav").getByRole("link", { name }),
+      name === "Nodes" ? "Tab" : "Shift+Tab",
+    );
+    await sees(page.locator("h1"), name);
+  }
+  await keyboard.type("/co");
+  // A refresh keeps the text and the focus.
+  await (await page.waitForResponse("**/overview")).finished();
+  await keyboard.type("py");
+  assert.equal(await page.inputValue("input"), "copy");
+  await sees(page, "1 shown");
+  await chooseByKeyboard(page, page.getByRole("link", { name: "copy" }));
+  await chooseByKeyboard(page, button(page, "Take a snapshot"));
+  await keyboard.press("Control+A");
+  await keyboard.type("typed");
+  await sees(page, "holdfast snapshot create typed copy --data");
+  await keyboard.press("Enter");
+  await closed(page);
+
+  await chooseByKeyboard(page, button(page, "Delete snapshot copy@typed"));
+  await keyboard.type("type\n");
+  await inspect(page, "dialog");
+  assert.match(ask("snapshot list"), /typed/, "a wrong name confirmed the deletion");
+  await keyboard.press("Escape");
+  await closed(page);
+  await keyboard.type("\ntyped\n");
+  await sees(page, "No snapshots");
+  assert.doesNotMatch(ask("snapshot list"), /typed/);
+});
+
+test("a used link is refused, and the operator's pages ask for a token", async (t) => {
+  const first = await openConsole(t, DATA);
+  assert.doesNotMatch(first.page.url(), /code/);
+  const page = await newPage(t);
+  await page.goto(first.link);
+  await sees(page, "This link has been used");
+
+  // Without the realm, the console's 401 is like the operator's.
+  await page.route("**/api/v1/**", async (route) => {
+    const response = await route.fetch();
+    const body = (await response.text()).replace('"access":"admin"', '"access":"viewer"');
+    await route.fulfill({ status: response.status(), body });
+  });
+  await page.reload();
+  await page.getByLabel("Token").fill("wrong");
+  await button(page, "Sign in").click();
+  await page.locator(".sign-in [role=alert]").waitFor();
+  await inspect(page, "sign-in");
+  await page.getByLabel("Token").fill(await first.page.evaluate(() => localStorage["holdfast-token"]));
+  await button(page, "Sign in").click();
+  await visit(page, "jobs");
+  await button(page, "Pause the scrub").click();
+  await sees(page, "This change needs an admin");
+  assert.equal(await page.locator("dialog .primary").count(), 0);
+  await button(page, "Close").click();
+  await button(page, "Sign out").click();
+  await page.getByLabel("Token").waitFor();
+});
+
+test("an empty cluster explains itself, and a dead API never looks healthy", async (t) => {
+  const probe = createServer().listen(0, "127.0.0.1");
+  await once(probe, "listening");
+  const address = `127.0.0.1:${probe.address().port}`;
+  probe.close();
+  const [data, ca, certs] = ["empty", "ca", "certs"].map((name) => `${SCRATCH}/${name}`);
+  holdfast("cert", "create-ca", ca);
+  holdfast("cert", "create", certs, "--ca", ca, "--node", "node-1", "--role", "metadata");
+  const serve = () => start(t, /ready/, ["metadata", "serve", "--data", data, "--certs", certs, "--listen", address]);
+  const server = await serve();
+  const { page, child } = await openConsole(t, data);
+  const expected = [
+    "Waiting for the first disk",
+    "No volumes yet",
+    "not found",
+    "No disks yet",
+    "No jobs",
+    "No snapshots",
+    "Nothing is mounted",
+  ];
+  for (const [index, path] of PAGES.entries()) {
+    await visit(page, path);
+    await sees(page, expected[index]);
+    if (index < 2) await inspect(page, `empty-${path}`);
+  }
+
+  await visit(page, "overview");
+  server.child.kill("SIGKILL");
+  await sees(page, "Holdfast does not answer");
+  await sees(page, "The state of your data is unknown");
+  await inspect(page, "dead");
+  await page.reload();
+  await sees(page, "Holdfast does not answer");
+  await serve();
+  await sees(page, expected[0]);
+  child.kill();
+  await sees(page, "check that the console's server is still running");
+});
+
+test("the actions take effect", async (t) => {
+  const { page } = await openConsole(t, DATA);
+  const disks = JSON.parse(ask("disk list --json")).map((disk) => `disk ${disk.uuid.slice(0, 8)}`);
+  await visit(page, "jobs");
+  for (const verb of ["Pause", "Resume"]) await act(page, `${verb} the scrub`);
+  await visit(page, "nodes");
+  for (const name of [`Drain ${disks[0]}`, `Undrain ${disks[0]}`, "Rebalance"]) await act(page, name);
+  for (const name of [`Remove ${disks[0]}`, `Fail ${disks[1]}`]) {
+    await act(page, name);
+    await button(page, name).waitFor({ state: "detached" });
+  }
+  // Two copies need both remaining disks, so this job cannot finish.
+  await act(page, `Drain ${disks[2]}`);
+  const { id } = JSON.parse(ask("job list --json")).findLast((job) => job.kind === "drain");
+  await visit(page, "jobs");
+  for (const verb of ["Pause", "Resume", "Cancel"]) await act(page, `${verb} job ${id}`);
+  assert.equal(JSON.parse(ask(`job show ${id} --json`)).state, "canceled");
+});
+
+test("1,000 claims are listed, searched and sorted", async (t) => {
+  for (let n = 1; n <= 998; n++) {
+    const change = { type: "create", bytes: n * 2 ** 30 };
+    const body = { type: "volume", action: "change", name: `claim-${n}`, change, bypass_kubernetes: false };
+    const call = request({ socketPath: `${DATA}/admin.sock`, path: "/api/v1/admin", method: "POST" });
+    const [response] = await once(call.end(JSON.stringify(body)), "response");
+    assert.equal(response.resume().statusCode, 200);
+  }
+  const { page } = await openConsole(t, DATA);
+  await visit(page, "claims");
+  await sees(page, "1–50 of 1,000");
+  await button(page, "Requested").click();
+  await sees(page.locator("tbody tr").first(), "claim-998");
+  await button(page, "Next").click();
+  await sees(page.locator("tbody tr").first(), "claim-948");
+  await page.fill("input", "CLAIM-77");
+  await sees(page, "11 shown");
+
+  // From the start of a reload until the rows are painted. It depends on the machine, so it is only reported.
+  await page.addInitScript(() => {
+    localStorage.isMeasuring = true;
+    window.listed = new Promise(function look(done) {
+      if (document.querySelector("tbody tr")) setTimeout(() => done(Math.round(performance.now())));
+      else requestAnimationFrame(() => look(done));
+    });
+  });
+  const times = [];
+  while (times.length < 5) {
+    // Lets the server's cached overview expire.
+    await page.waitForTimeout(2500);
+    await page.reload();
+    times.push(await page.evaluate(() => window.listed));
+  }
+  t.diagnostic(`1,000 claims listed in ${times.join(", ")} ms`);
+});
+
+// Late, because it ends the mount.
+test("a session is evicted", async (t) => {
+  const { page } = await openConsole(t, DATA);
+  const [{ id }] = JSON.parse(ask("session list --json"));
+  await visit(page, "sessions");
+  await act(page, "Evict");
+  assert.ok(JSON.parse(ask("session list --json")).every((session) => session.id !== id));
+});
+
+test("no page has thrown, violated its policy or read a missing field", () => assert.deepEqual([...faults], []));

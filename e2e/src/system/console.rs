@@ -1,0 +1,164 @@
+//! `holdfast console`: the requests that it refuses, and its pages in Chromium.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::process::{Child, ChildStdout, Command, Stdio};
+
+use anyhow::{Context, ensure};
+use serde_json::Value;
+use tooling::{shell, tree};
+
+use super::volumes::refused;
+use super::{Run, Tally};
+use crate::harness::served::Up;
+
+const READ: &str = "GET /api/v1/claims";
+const CHANGE: &str = "POST /api/v1/admin";
+const SIGN_IN: &str = "POST /sign-in";
+const PAUSE_SCRUB: &str = r#"{"type":"scrub","action":"pause"}"#;
+
+/// Neither has dependencies, so these versions pin everything.
+const NPM_PACKAGES: [&str; 2] = ["playwright-core@1.65.2", "axe-core@4.14.1"];
+
+/// Runs the tests that need no browser.
+pub fn guards(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    let up = Up::in_folder(&run.scratch("console")?, "256MiB");
+    let served = up.start()?;
+    let (mut console, code) = Console::start(&up)?;
+    let token = console.sign_in(&code)?;
+    let own = console.headers(&token);
+
+    tally.test("console", "a link works once", || {
+        console.expect(401, SIGN_IN, &console.headers(&code))?;
+        let next = console.read_link()?;
+        console.expect(401, READ, &console.headers(&next))?;
+        console.expect(200, READ, &console.headers(&console.sign_in(&next)?)).map(drop)
+    });
+    tally.test("console", "wrong tokens, origins and hosts are refused", || {
+        let (other, other_code) = Console::start(&up)?;
+        for (status, headers) in [
+            (401, format!("Host: {}", console.address)),
+            (401, console.headers(&other.sign_in(&other_code)?)),
+            (403, format!("{own}\r\nOrigin: http://elsewhere.example")),
+            (403, format!("{own}\r\nOrigin: http://{}", other.address)),
+            (403, own.replace("127.0.0.1", "elsewhere.example")),
+        ] {
+            console.expect(status, READ, &headers)?;
+            console.expect(status, CHANGE, &headers)?;
+        }
+        let is_paused = || up.ask("scrub status --json").map(|text| text.contains(r#""state":"paused""#));
+        ensure!(!is_paused()?, "a refused request took effect");
+        console.expect(200, CHANGE, &format!("{own}\r\nOrigin: http://{}", console.address))?;
+        ensure!(is_paused()?, "the accepted request had no effect");
+        Ok(())
+    });
+    tally.test("console", "only the pages and the API are served", || {
+        let page = console.expect(200, "GET /", "Host: localhost")?;
+        ensure!(page.contains("content-security-policy: default-src 'none'"), "no policy in: {page}");
+        console.expect(404, "GET /backup", &own)?;
+        console.expect(404, "GET /api/v1/../../backup", &own).map(drop)
+    });
+    served.stop()?;
+    tally.test("console", "the console outlives a restart of the server", || {
+        console.expect(502, READ, &own)?;
+        refused(up.ask("console"), &up.data.display().to_string())?;
+        let served = up.start()?;
+        console.expect(200, READ, &own)?;
+        served.stop().map(drop)
+    });
+    Ok(())
+}
+
+/// Runs `e2e/browser/console.mjs`, which leaves screenshots in `target/console`.
+pub fn browser(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    let packages = tree::target().join("tools/browser");
+    let mut npm = shell::program("npm");
+    npm.args([
+        "install",
+        "--engine-strict",
+        "--ignore-scripts",
+        "--no-audit",
+        "--prefer-offline",
+        "--prefix",
+    ]);
+    shell::read(npm.arg(&packages).args(NPM_PACKAGES))
+        .context("the browser tests need npm and Node.js 20 or newer")?;
+
+    let scratch = run.scratch("console")?;
+    let mut up = Up::in_folder(&scratch, "256MiB");
+    // A second mount makes both shared, so that their locks reach the metadata service.
+    up.also_mount("default")?;
+    up.args.push("--redundancy=replica:2".into());
+    up.args.extend((1..=4).map(|n| format!("--disk={}/<b>disk-{n}", scratch.display())));
+    let _served = up.start()?;
+    tally.test("console", "the pages work in Chromium", || {
+        let mut node = shell::program("node");
+        node.args(["--test-reporter=spec", "e2e/browser/console.mjs"]);
+        node.env("NODE_PATH", packages.join("node_modules")).env(tree::BINARY_VARIABLE, &up.program);
+        shell::run(node.env("SCRATCH", &scratch).env("SCREENSHOTS", tree::target().join("console")))
+    });
+    Ok(())
+}
+
+/// A running `holdfast console`, which is killed when dropped.
+struct Console {
+    child: Child,
+    links: BufReader<ChildStdout>,
+    address: String,
+}
+
+impl Console {
+    /// Also returns the code of the first link.
+    fn start(up: &Up) -> anyhow::Result<(Console, String)> {
+        let mut command = Command::new(&up.program);
+        let mut child = command.args(["console", "--data"]).arg(&up.data).stdout(Stdio::piped()).spawn()?;
+        let links = BufReader::new(child.stdout.take().context("the console has no output")?);
+        let mut console = Console { child, links, address: String::new() };
+        let code = console.read_link()?;
+        Ok((console, code))
+    }
+
+    /// Waits for the next link, and returns its code.
+    fn read_link(&mut self) -> anyhow::Result<String> {
+        let mut line = String::new();
+        self.links.read_line(&mut line)?;
+        let parts = line.trim().strip_prefix("http://127.0.0.1:").and_then(|rest| rest.split_once("/#code="));
+        let (port, code) = parts.with_context(|| format!("expected a link to loopback, got {line:?}"))?;
+        self.address = format!("127.0.0.1:{port}");
+        Ok(code.to_owned())
+    }
+
+    fn headers(&self, secret: &str) -> String {
+        format!("Host: {}\r\nAuthorization: Bearer {secret}", self.address)
+    }
+
+    /// Exchanges a code for the token.
+    fn sign_in(&self, code: &str) -> anyhow::Result<String> {
+        let response = self.expect(200, SIGN_IN, &self.headers(code))?;
+        let body: Value = serde_json::from_str(response.lines().last().unwrap_or_default())?;
+        Ok(body["token"].as_str().context("the answer has no token")?.to_owned())
+    }
+
+    /// Sends a request, checks the status, and returns the whole response.
+    fn expect(&self, status: u16, request: &str, headers: &str) -> anyhow::Result<String> {
+        let body = if request == CHANGE { PAUSE_SCRUB } else { "" };
+        let head =
+            format!("{request} HTTP/1.1\r\n{headers}\r\nConnection: close\r\nContent-Length: {}", body.len());
+        let (mut stream, mut response) = (TcpStream::connect(&self.address)?, String::new());
+        stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes())?;
+        stream.read_to_string(&mut response)?;
+        ensure!(
+            response.starts_with(&format!("HTTP/1.1 {status} ")),
+            "expected {status} for {head:?}, got: {response}"
+        );
+        Ok(response)
+    }
+}
+
+impl Drop for Console {
+    fn drop(&mut self) {
+        // An error means that it has ended already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
