@@ -7,10 +7,13 @@
 //! |---|---|
 //! | `scenario`, `scale` | a small cluster with overlapping events; a large one with many leader changes |
 //! | `faults`, `operations` | the events: what breaks, and what an administrator does |
+//! | `contents`, `corruption` | what files contain; flipped bits and their repair |
 //! | `model`, `verdict` | the checks during a run, and those at its end |
 //! | `world`, `setup`, `time` | the shared state; building a cluster; the virtual clock |
 //! | `leader`, `mount`, `disk`, `meta` | the processes, and the unreliable calls between them |
 
+mod contents;
+mod corruption;
 mod disk;
 mod faults;
 mod leader;
@@ -55,11 +58,17 @@ const EXPECTED: [(u64, &[&str]); 2] = [
             "slots filled",
             "late disk calls",
             "lost disk calls",
+            "files compressed",
+            "files encrypted",
+            "files deduplicated",
+            "bits flipped",
+            "corrupt fragments replaced",
         ],
     ),
     (
         300,
         &[
+            "files in ec:4+2 with all three reductions",
             "node outages",
             "nodes lost",
             "disks failed",
@@ -116,9 +125,11 @@ pub struct Outcome {
 }
 
 /// Runs a cluster of 3 to 12 nodes through two to four overlapping events. With every fourth seed it has `ec:2+1` and `ec:4+2`.
+/// With every eighth, its volumes also compress, encrypt and deduplicate, and bits flip after the events.
 pub fn faults(seed: u64) -> Outcome {
     simulate(seed, |world| {
         world.state().has_codes = seed.is_multiple_of(4);
+        world.state().has_reductions = seed.is_multiple_of(8);
         scenario::run(world, None, RECOVERY)
     })
 }

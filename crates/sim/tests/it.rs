@@ -40,9 +40,14 @@ fn promises_are_kept_and_planted_bugs_are_caught() {
     let trace = sim::replicas::one(7, Duration::from_secs(10));
     assert_eq!(sim::replicas::one(7, Duration::from_secs(10)), trace, "one seed gives one trace");
     assert_ne!(sim::replicas::one(8, Duration::from_secs(10)).trace, trace.trace);
-    let cluster = sim::placement::faults(7);
-    assert_eq!(sim::placement::faults(7), cluster, "one seed gives one trace");
-    assert_ne!(sim::placement::faults(8).trace, cluster.trace);
+    // This seed encrypts, with salts that differ in each run.
+    let cluster = sim::placement::faults(64);
+    assert_eq!(cluster.violation, None);
+    for event in ["files in ec:4+2 with all three reductions", "corrupt fragments replaced"] {
+        assert!(cluster.counts.contains_key(event), "{event}: {:?}", cluster.counts);
+    }
+    assert_eq!(sim::placement::faults(64), cluster, "one seed gives one trace");
+    assert_ne!(sim::placement::faults(7).trace, cluster.trace);
 }
 
 #[test]

@@ -69,6 +69,11 @@ impl Disk {
         u128::from_be_bytes(id) as u64 as usize
     }
 
+    /// Whether it has this fragment, with a flipped bit.
+    pub(super) fn is_corrupt(&self, id: FragmentId) -> bool {
+        matches!(done(self.store.check(id)), Err(ReadError::Damaged { .. }))
+    }
+
     /// Updates what others know about the disk.
     pub(super) fn heartbeat(&self) {
         let mut space = self.store.space();
@@ -199,11 +204,13 @@ impl Link {
         self.call_after(transfer, move |state, at| {
             let (disk, id, epoch) = (&mut state.disks[at], put.id, put.epoch);
             let is_there = disk.fragments.contains(&id);
+            let repairs = replaces && disk.is_corrupt(id);
             let answer = if disk.is_full && !is_there {
                 Err(PutError::NoSpace(put.stored_len))
             } else if replaces && is_there {
-                // Nothing rots here, so the old copy is as good. It stays if the put is refused, as on a real disk.
-                done(disk.store.put(put, data)).map(|_| PutAck::Stored)
+                // The old copy stays if the put is refused, as on a real disk.
+                let accepted = done(disk.store.put(put.clone(), data.clone()));
+                accepted.and_then(|_| done(disk.store.replace(put, data))).map(|()| PutAck::Stored)
             } else {
                 done(disk.store.put(put, data))
             };
@@ -212,6 +219,9 @@ impl Link {
                     disk.background_io += u64::from(is_background);
                     disk.fragments.insert(id);
                     state.model.stored(at, id);
+                    if repairs {
+                        state.count("corrupt fragments replaced");
+                    }
                 }
                 Err(PutError::NoSpace(_)) => state.count("puts refused by a full disk"),
                 Err(PutError::StaleEpoch { .. }) => state.count("puts refused by a fence"),
@@ -246,7 +256,7 @@ impl Link {
     }
 }
 
-fn done<T>(answer: StoreFuture<T>) -> T {
+pub(super) fn done<T>(answer: StoreFuture<T>) -> T {
     answer.now_or_never().expect("a store in memory answers at once")
 }
 

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use namespace::ExtentRow;
-use types::{ExtentId, FragmentId, Ino};
+use types::{ExtentId, FragmentId, Ino, VolumeId};
+
+use super::contents::Contents;
 
 /// The cluster cannot be blamed for a decision that it takes this soon after a fault, which it may not have noticed yet.
 pub(super) const UNNOTICED: Duration = Duration::from_secs(2);
@@ -12,19 +14,23 @@ pub(super) const UNNOTICED: Duration = Duration::from_secs(2);
 /// The simulated leader from before a restore runs until its next heartbeat.
 const OLD_LEADER_STOPS: Duration = Duration::from_millis(super::leader::BEAT.end);
 
+/// The extent and the number of a file. Deduplicated files share their extent.
+type FileKey = (ExtentId, u64);
+
 /// A file of one extent.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct File {
     pub(super) ino: Ino,
-    /// The number in its name, which is also the seed of its content.
+    /// The number in its name.
     pub(super) number: u64,
-    /// Its row when it was committed.
+    pub(super) contents: Contents,
+    /// Its row when it was committed or deduplicated.
     pub(super) row: ExtentRow,
 }
 
 impl File {
-    pub(super) fn content(&self) -> Vec<u8> {
-        random::content(self.number, self.row.plain_len as usize)
+    pub(super) fn key(&self) -> FileKey {
+        (self.row.id, self.number)
     }
 }
 
@@ -65,11 +71,24 @@ impl Copies {
 #[derive(Default)]
 pub(super) struct Model {
     /// The files that were acknowledged and not deleted.
-    pub(super) files: BTreeMap<ExtentId, File>,
+    pub(super) files: BTreeMap<FileKey, File>,
     copies: BTreeMap<ExtentId, Copies>,
 }
 
 impl Model {
+    pub(super) fn files_of(&self, volume: VolumeId) -> Vec<File> {
+        self.files.values().filter(|file| file.row.id.volume == volume).copied().collect()
+    }
+
+    /// The extents that files use.
+    pub(super) fn extents(&self) -> BTreeSet<ExtentId> {
+        self.files.keys().map(|(extent, _)| *extent).collect()
+    }
+
+    pub(super) fn is_used(&self, extent: ExtentId) -> bool {
+        self.files.range((extent, 0)..=(extent, u64::MAX)).next().is_some()
+    }
+
     pub(super) fn stored(&mut self, disk: usize, id: FragmentId) {
         let copies = self.copies.entry(id.extent).or_default();
         copies.at.insert((disk, id));
@@ -79,9 +98,11 @@ impl Model {
     }
 
     /// Returns to the files of a backup. Those that were deleted since come back with whatever is left of their data.
-    pub(super) fn restore(&mut self, files: BTreeMap<ExtentId, File>, now: Duration) {
-        for id in files.keys().filter(|id| !self.files.contains_key(id)) {
-            self.copies.entry(*id).or_default().returned = Some(now);
+    pub(super) fn restore(&mut self, files: BTreeMap<FileKey, File>, now: Duration) {
+        for (id, _) in files.keys() {
+            if !self.is_used(*id) {
+                self.copies.entry(*id).or_default().returned = Some(now);
+            }
         }
         self.files = files;
     }
@@ -114,15 +135,15 @@ impl Model {
                 Some(format!("the cluster released disk {disk}, which had the last copy {id}"))
             }
         };
-        match &copies.blame {
-            Some(blame) if self.files.contains_key(&id.extent) => Err(format!("data lost: {blame}")),
+        match copies.blame.clone() {
+            Some(blame) if self.is_used(id.extent) => Err(format!("data lost: {blame}")),
             _ => Ok(()),
         }
     }
 
     /// Fails if the extent has lost all copies since it was written, and no fault explains it.
     pub(super) fn committed(&mut self, file: File) -> Result<(), String> {
-        self.files.insert(file.row.id, file);
+        self.files.insert(file.key(), file);
         match self.copies.get(&file.row.id).and_then(|copies| copies.blame.as_ref()) {
             Some(blame) => Err(format!("data lost before its commit: {blame}")),
             None if self

@@ -1,15 +1,20 @@
 //! Mounts: real writers and readers of extents, whose map of the groups lags and whose commits are delayed.
 
+mod reductions;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use clock::Clock;
-use extents::{BadCopy, CurrentRow, Extents, Group, Placement, ReadExtentError, SealError};
-use namespace::{Command, Commit, Content, Cred, Envelope, NewKind, Reply, Segment, SessionInfo, SlotRef};
+use extents::{BadCopy, CurrentRow, Extents, Group, Placement, ReadExtentError, SealError, VolumeKey};
+use namespace::{
+    Command, Commit, Content, Cred, Envelope, ExtentRow, NewKind, Reply, Segment, SessionInfo, SlotRef,
+};
 use store::{DiskId, FragmentStore, StoreFuture};
 use types::{Dseq, Ino, VolumeId};
 
+use super::contents::Contents;
 use super::disk::{Caller, Disk, Link};
 use super::model::File;
 use super::world::{State, World};
@@ -120,6 +125,9 @@ impl Mount {
         let Reply::Session(session) = reply else { panic!("cannot open a session: {reply:?}") };
         let extents = Extents::new(volume, session.session, 1, map.clone(), None);
         extents.follow(&options);
+        if options.is_encrypted() {
+            extents.unlock(VolumeKey::from_bytes(&[volume.0 as u8; VolumeKey::LEN]).expect("a whole key"));
+        }
         let mount = Arc::new(Mount {
             world: Arc::clone(world),
             map,
@@ -161,8 +169,7 @@ impl Mount {
             }
             self.world.pause(20..800).await;
             let (known, file) = self.world.with(|state| {
-                let all = state.model.files.values().filter(|file| file.row.id.volume == self.session.volume);
-                let all: Vec<File> = all.copied().collect();
+                let all = state.model.files_of(self.session.volume);
                 (all.len(), state.pick(&all))
             });
             match (self.world.below(10), file) {
@@ -184,19 +191,22 @@ impl Mount {
 
     /// Writes a file of one extent.
     pub(super) async fn write(&self, delays_commit: bool) -> Result<(), SealError> {
-        let (number, len) = self.world.with(|state| {
+        let (number, contents) = self.world.with(|state| {
             state.files_created += 1;
-            // The least sizes for two and for four data shards.
-            let (least, more) = if state.has_codes {
-                (state.random.pick(&[16, 32 << 10, 64 << 10]), 5_000)
-            } else {
-                (16, 200)
-            };
-            (state.files_created, least + state.random.below(more))
+            (state.files_created, state.draw_contents(self.session.volume))
         });
-        let row = self.extents.seal(&random::content(number, len as usize)).await?;
+        let row = self.extents.seal(&contents.bytes()).await?;
         self.world.pause(if delays_commit { 200..5_000 } else { 0..10 }).await;
         self.world.driver().await;
+        let file = self.commit(number, contents, row);
+        if self.world.state().has_reductions {
+            self.reduce(file).await;
+        }
+        Ok(())
+    }
+
+    /// Creates the file of an extent that has been written.
+    fn commit(&self, number: u64, contents: Contents, row: ExtentRow) -> File {
         let mut state = self.world.state();
         let (name, kind) = (name(number), NewKind::File);
         let create = Command::Create { parent: Ino::ROOT, name, kind, mode: 0o644, umask: 0, cred: ROOT };
@@ -205,25 +215,24 @@ impl Mount {
         let Reply::Granted(grant) = self.call(&mut state, Command::GrantWrite { ino }) else {
             panic!("no grant")
         };
-        let segments = vec![Segment { start: 0, len: row.plain_len, extent: row.id, offset: 0 }];
-        let content = Content::Segments { extents: vec![row], segments };
-        let commit =
-            Commit { ino, grant, applied: Dseq(1), content, size: len, mtime: None, kill_priv: false };
+        let (file, size) = (File { ino, number, contents, row }, row.plain_len.into());
+        let content = Content::Segments { extents: vec![row], segments: whole(&row) };
+        let commit = Commit { ino, grant, applied: Dseq(1), content, size, mtime: None, kill_priv: false };
         let outcome = match self.call(&mut state, Command::Commit(commit)) {
-            Reply::Attr(_) => state.model.committed(File { ino, number, row }),
+            Reply::Attr(_) => state.model.committed(file),
             refused => Err(format!("the commit of extent {} was refused: {refused:?}", row.id)),
         };
         tracing::trace!(at = ?state.now(), extent = %row.id, group = %row.group, "commit");
         state.count("files written");
         outcome.unwrap_or_else(|text| state.violated(text));
         self.extents.committed(row.id);
-        Ok(())
+        file
     }
 
     async fn delete(&self, file: &File) {
         self.world.driver().await;
         let mut state = self.world.state();
-        if state.model.files.remove(&file.row.id).is_none() {
+        if state.model.files.remove(&file.key()).is_none() {
             return;
         }
         let unlink =
@@ -245,7 +254,7 @@ impl Mount {
         let bytes = self.extents.read_following(&file.row, 0..file.row.plain_len, current).await?;
         let mut state = self.world.state();
         state.count("files read");
-        if bytes != file.content() {
+        if bytes != file.contents.bytes() {
             state.violated(format!("a read of extent {} returned wrong bytes", file.row.id));
         }
         Ok(())
@@ -255,7 +264,7 @@ impl Mount {
     async fn read_while_faults_last(&self, file: &File) {
         let Some(Err(error)) = self.world.within(READ_PATIENCE, self.read(file)).await else { return };
         let mut state = self.world.state();
-        if state.model.files.contains_key(&file.row.id) && !state.is_harmed {
+        if state.model.files.contains_key(&file.key()) && !state.is_harmed {
             state.violated(format!("a read failed although no fault has destroyed a copy: {error}"));
         }
     }
@@ -269,6 +278,11 @@ impl Mount {
             command,
         })
     }
+}
+
+/// The map of a file that consists of this extent.
+fn whole(row: &ExtentRow) -> Vec<Segment> {
+    vec![Segment { start: 0, len: row.plain_len, extent: row.id, offset: 0 }]
 }
 
 fn name(number: u64) -> Vec<u8> {

@@ -101,7 +101,7 @@ async fn lose_a_node(world: &Arc<World>) -> Result<(), String> {
     }
     settle(world).await?;
     world.with(|state| state.figure("usage spread after the rebuild, points", state.spread()));
-    match world.with(|state| state.model.files.keys().copied().find(|extent| !state.model.survives(*extent)))
+    match world.with(|state| state.model.extents().into_iter().find(|extent| !state.model.survives(*extent)))
     {
         Some(extent) => Err(format!("data lost: extent {extent} has no copy after the loss of one node")),
         None => Ok(()),

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use super::disk::Disk;
 use super::leader::{TIMEOUTS, admin};
 use super::world::{Noise, State, World};
-use super::{faults, operations, setup, verdict};
+use super::{corruption, faults, operations, setup, verdict};
 
 type Event = fn(Arc<World>) -> BoxFuture<'static, ()>;
 
@@ -140,6 +140,10 @@ pub(super) async fn run(
         tracing::info!(at = ?state.now(), "the recovery begins");
     });
     recover(&world, &events, recovery).await?;
+    if world.state().has_reductions {
+        corruption::run(&world, recovery).await?;
+        recover(&world, &[], recovery).await?;
+    }
     verdict::check_files(&world).await
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use namespace::{Command, Reply};
 use status::admin::{AdminAnswer, AdminRequest, NodeUpdate};
-use types::{Redundancy, VolumeOptions};
+use types::{Compression, Encryption, Redundancy, VolumeOptions};
 
 use super::leader::{admin, elect};
 use super::mount::{Mount, ROOT};
@@ -51,8 +51,13 @@ pub(super) async fn start(world: &Arc<World>, volumes: &[Redundancy]) {
     }
     for redundancy in volumes {
         let name = format!("volume-{}", redundancy.width());
+        let mut options = VolumeOptions { redundancy: Some(*redundancy), ..VolumeOptions::default() };
+        if world.state().has_reductions {
+            options.compression = world.state().random.pick(&[Compression::Lz4, Compression::Zstd]);
+            (options.encryption, options.dedupe) = (Encryption::Aes256Gcm, true);
+        }
         let create = Command::CreateWithOptions {
-            options: VolumeOptions { redundancy: Some(*redundancy), ..VolumeOptions::default() },
+            options,
             name: name.clone().into_bytes(),
             limit: 1 << 40,
             hash_key: [1; 16],

@@ -10,7 +10,6 @@ use types::{FragmentId, FragmentKind, VolumeId};
 
 use super::disk::Disk;
 use super::leader::admin;
-use super::model::File;
 use super::setup;
 use super::world::{State, World};
 
@@ -102,9 +101,9 @@ fn live_rows(state: &State) -> Result<Vec<ExtentRow>, String> {
         };
         namespace::extents(&state.rows, *volume, &mut keep).map_err(|error| error.to_string())?;
     }
-    match rows.iter().find(|row| !state.model.files.contains_key(&row.id)) {
+    match rows.iter().find(|row| !state.model.is_used(row.id)) {
         Some(row) => Err(format!("leak: the deleted extent {} of group {} keeps its row", row.id, row.group)),
-        None if rows.len() < state.model.files.len() => Err("data lost: a file has no extent row".into()),
+        None if rows.len() < state.model.extents().len() => Err("data lost: a file has no extent row".into()),
         None => Ok(rows),
     }
 }
@@ -130,8 +129,8 @@ pub(super) async fn check_files(world: &Arc<World>) -> Result<(), String> {
             Some(Err(error)) => return Err(format!("dead end: a write to {name} fails: {error}")),
             None => return Err(format!("dead end: a write to {name} does not end")),
         }
-        let files: Vec<File> = world.state().model.files.values().copied().collect();
-        for file in files.iter().filter(|file| file.row.id.volume == *volume) {
+        let files = world.state().model.files_of(*volume);
+        for file in &files {
             let (extent, survives) = (file.row.id, world.state().model.survives(file.row.id));
             match world.within(PATIENCE, mount.read(file)).await {
                 Some(Ok(())) => {}

@@ -65,6 +65,8 @@ pub(super) struct State {
     pub(super) noise: Noise,
     /// Volumes may be erasure-coded, and some files are large enough for that.
     pub(super) has_codes: bool,
+    /// Volumes compress, encrypt and deduplicate.
+    pub(super) has_reductions: bool,
     /// The number of zones; 0 for none.
     pub(super) zones: u64,
     pub(super) nodes: Vec<Node>,
@@ -103,6 +105,7 @@ impl World {
             random: Random::new(seed),
             noise: Noise::default(),
             has_codes: false,
+            has_reductions: false,
             zones: 0,
             nodes: Vec::new(),
             disks: Vec::new(),
