@@ -4,6 +4,7 @@ mod cluster;
 mod encryption;
 mod faults;
 mod paths;
+mod ratio;
 mod restore;
 
 use std::fs::{self, File};
@@ -17,6 +18,7 @@ use serde_json::Value;
 
 pub use self::cluster::run as in_cluster;
 pub use self::faults::run as under_faults;
+pub use self::ratio::run as beside_zstd;
 use super::snapshots::has;
 use super::volumes::refused;
 use super::{Run, Tally};
