@@ -8,6 +8,7 @@ mod layers;
 mod links;
 mod markdown;
 mod modules;
+mod no_std;
 mod places;
 mod pure;
 mod semantics;
@@ -48,6 +49,7 @@ const CHECKS: &[Check] = &[
     ("modules", modules::check),
     ("links", links::check),
     ("chart", chart::check),
+    ("no-std", no_std::check),
     ("lints", lints),
     ("invariants", invariants_guarded),
     ("semantics", semantics_guarded),
