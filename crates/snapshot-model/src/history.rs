@@ -11,6 +11,7 @@ use random::Random;
 use types::{Errno, Ino, VolumeId, VolumeOptions};
 
 use crate::files::{CRED, Mount};
+use crate::inventory;
 use crate::service::Service;
 use crate::tree::Tree;
 
@@ -299,6 +300,8 @@ impl History<'_> {
                 ensure!(Tree::read(&self.service, *id)? == volume.tree, "volume {id} differs from its copy");
             }
         }
+        let copies = self.volumes.iter().map(|(id, volume)| (*id, volume.is_trashed, &volume.tree));
+        inventory::compare(&self.service.rows, &copies.collect::<Vec<_>>())?;
         // A snapshot is read through a clone, which is made in a copy of the rows.
         let mut scratch = self.service.clone();
         for (index, (source, tree)) in self.snapshots.iter().enumerate() {

@@ -9,10 +9,12 @@
 //! | `service` | the rows, the disks, and the leader's background work |
 //! | `tree` | the copy of a volume's files, and how it is read from the rows |
 //! | `files` | random calls of a mount |
+//! | `inventory` | the comparison of the metadata export with the copies |
 //! | `history` | random changes of snapshots and volumes, and the comparisons |
 
 mod files;
 mod history;
+mod inventory;
 mod service;
 #[cfg(test)]
 mod tests;
