@@ -1,8 +1,9 @@
 //! An encrypted claim in use, with a snapshot, changes its redundancy by VolumeAttributesClass, and its key is rotated.
+//! Its history and its metadata export are read through the kubeconfig.
 
 use std::process::Command;
 
-use tooling::shell;
+use tooling::{shell, tree};
 
 use super::{Outcome, namespace_of};
 use crate::kubernetes::cluster::Cluster;
@@ -14,6 +15,7 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     let mut bash = Command::new("timeout");
     bash.args(["600", "bash", "-euo", "pipefail", "-c", include_str!("policies.sh")]);
     bash.env("KUBECTL", lab.dir().join("bin/kubectl")).env("KUBECONFIG", cluster.kubeconfig());
+    bash.env("HOLDFAST", tree::holdfast());
     println!("{}", shell::read(bash.env("NAMESPACE", namespace_of("policies")).env("IMAGE", image))?);
     Ok(Outcome::Passed)
 }

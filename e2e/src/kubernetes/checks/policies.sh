@@ -1,4 +1,4 @@
-# The steps of `cargo xtask e2e run policies`. It needs KUBECTL, NAMESPACE and IMAGE.
+# The steps of `cargo xtask e2e run policies`. It needs KUBECTL, HOLDFAST, NAMESPACE and IMAGE.
 
 kubectl() { "$KUBECTL" --namespace "$NAMESPACE" "$@"; }
 system() { "$KUBECTL" --namespace holdfast-system "$@"; }
@@ -88,6 +88,14 @@ choose copies replica:3
 await has redundancy replica:3
 await refreshed takes 192
 echo "policies: replica:3 takes $(field stored)"
+history=$("$HOLDFAST" policy history "$NAMESPACE/data")
+echo "$history"
+[ "$(sed -n 's/.*started: \(\(replica\|ec\):\)/\1/p' <<< "$history")" = $'replica:3 to ec:2+1\nec:2+1 to replica:3' ] ||
+    { echo "the history does not show both changes in order" >&2; exit 1; }
+usage=$(mktemp -d)
+"$HOLDFAST" metadata export "$usage" --volume "$NAMESPACE/data" | grep '1 volume, 4 inodes and 3 names'
+grep --quiet "$NAMESPACE" "$usage/volumes.parquet"
+rm -r "$usage"
 choose wide ec:8+3
 await said '11 shards need 11'
 has redundancy replica:3
