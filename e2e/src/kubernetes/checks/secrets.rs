@@ -23,13 +23,19 @@ const SECRET_MIN: usize = 24;
 const RESOURCES: &str = "clusters.holdfast.io,volumes.holdfast.io,pods,statefulsets,daemonsets,deployments,replicasets,services,\
                          configmaps,serviceaccounts,persistentvolumeclaims,persistentvolumes,csidrivers,storageclasses,jobs,leases";
 
-pub fn run(cluster: &Cluster, _image: &str) -> anyhow::Result<Outcome> {
+/// Pieces of the keys and tokens that Holdfast's pods have.
+pub fn of_pods(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     let mut secrets: Vec<String> = BEGINNINGS.map(String::from).into();
     for part in Part::ALL.into_iter().filter(|part| *part != Part::Driver) {
         let own = parts(&ours::run(cluster, part, OWN)?);
         ensure!(!own.is_empty(), "{part:?} has no token and no key");
         secrets.extend(own);
     }
+    Ok(secrets)
+}
+
+pub fn run(cluster: &Cluster, _image: &str) -> anyhow::Result<Outcome> {
+    let secrets = of_pods(cluster)?;
     // What this looks for is found where it is.
     let of_cluster =
         ["get", "secrets", "--namespace", NAMESPACE, "--output=json", "--field-selector=type=Opaque"];
