@@ -1,6 +1,6 @@
 //! `holdfast metadata backup`: writes a point-in-time copy of all metadata to one file.
 //!
-//! A running server streams it over the admin socket; for a stopped one, the rows are read here. The backup is written
+//! A running server streams it to the command; for a stopped one, the rows are read here. The backup is written
 //! under a temporary name, synced, verified against its checksums, and then renamed, so a file with the final name is
 //! complete.
 
@@ -12,18 +12,23 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use clock::{Clock, SystemClock};
-use daemon::admin_client::{self, is_served};
+use daemon::admin_client::is_served;
 use daemon::data_dir::{DataDir, admin_socket, sync_dir};
 use daemon::routes;
 use daemon::runtime::on_this_thread;
 use metadata::{Backup, Head, Offline, ReadError, Reader, Totals, last_backup};
 use status::Report;
+use status::api::BackupFile;
+use tokio::runtime::Runtime;
 use types::ByteSize;
 use uuid::Uuid;
 
-use crate::args::BackupArgs;
-use crate::output::print_line;
-use crate::progress::Progress;
+use crate::args::{BackupArgs, ServerArg};
+use crate::output::{print, print_line};
+use crate::progress::{Progress, StatusLine};
+use crate::server::{Server, print_json};
+use crate::table::Table;
+use crate::text::time;
 
 /// The file name that stands for standard input or output.
 pub const STANDARD_STREAM: &str = "-";
@@ -31,41 +36,84 @@ pub const STANDARD_STREAM: &str = "-";
 /// More than the head of a backup.
 const HEAD_MAX: usize = 4096;
 
-/// Backs up the metadata of a running or stopped data directory.
-pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
-    if args.file == Path::new(STANDARD_STREAM) {
-        return to_standard_output(&args.data);
+/// Where a backup comes from.
+pub(crate) enum Source {
+    /// A route of a running server.
+    Served(Server, String),
+    Stopped(Box<DataDir>),
+}
+
+impl Source {
+    /// The current metadata of a cluster, or of a running or stopped data directory.
+    pub(crate) fn current(server: &ServerArg, runtime: &Runtime) -> anyhow::Result<Source> {
+        if let Some(data) = server.data()
+            && !runtime.block_on(is_served(&admin_socket(data)))
+        {
+            return Ok(Source::Stopped(Box::new(DataDir::open_whole(data)?)));
+        }
+        Ok(Source::Served(Server::of(server)?, routes::BACKUP.to_owned()))
     }
-    let target = Target::check(&args.file)?;
+
+    fn of(args: &BackupArgs, runtime: &Runtime) -> anyhow::Result<Source> {
+        let Some(name) = &args.scheduled else { return Source::current(&args.server, runtime) };
+        let server = Server::of(&args.server)?;
+        let all: Vec<BackupFile> = runtime.block_on(server.fetch(routes::BACKUPS))?;
+        let Some(found) = all.iter().find(|one| name == "latest" || one.name == *name) else {
+            bail!("scheduled backup {name} not found; {} lists them", server.command("metadata backups"));
+        };
+        Ok(Source::Served(server, format!("{}{}", routes::BACKUP_FILE, found.name)))
+    }
+
+    /// Passes the backup to `take` in parts, and shows the progress.
+    pub(crate) fn read(
+        &self,
+        runtime: &Runtime,
+        mut take: impl FnMut(&[u8]) -> std::io::Result<()>,
+    ) -> anyhow::Result<()> {
+        let (line, mut bytes) = (StatusLine::start(), 0);
+        let mut take = |part: &[u8]| {
+            bytes += part.len() as u64;
+            line.show(&format!("{} read", ByteSize(bytes)));
+            take(part)
+        };
+        match self {
+            Source::Served(server, route) => runtime.block_on(server.read(route, &mut take)),
+            Source::Stopped(dir) => {
+                of_stopped(dir)?.write(&mut |part| take(&part)).map(drop).context("cannot write the backup")
+            }
+        }
+    }
+
+    /// Records a new backup, so that the status shows its age.
+    fn record(&self, runtime: &Runtime, head: &Head, file: &Path, bytes: u64) -> anyhow::Result<()> {
+        match self {
+            Source::Stopped(dir) => last_backup::write(dir.path(), head, file),
+            Source::Served(_, route) if route != routes::BACKUP => Ok(()),
+            Source::Served(Server::Local(data), _) => last_backup::write(data, head, file),
+            Source::Served(server, _) => {
+                let (name, created) = (file.display().to_string(), head.made.secs() as u64);
+                let stored = BackupFile { name, created, entry: head.position.index, bytes };
+                runtime
+                    .block_on(server.call(routes::BACKUPS, &stored))
+                    .context("the backup is complete, but the leader has not recorded it")
+            }
+        }
+    }
+}
+
+/// Backs up the metadata of a cluster, or of a running or stopped data directory.
+pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
     let runtime = on_this_thread()?;
-    let socket = admin_socket(&args.data);
-    let mut progress = Progress::new("bytes");
-    if runtime.block_on(is_served(&socket)) {
-        target.not_within(&runtime.block_on(crate::status::ask(&args.data))?)?;
-        target.write(|out| {
-            let mut got = 0;
-            runtime.block_on(admin_client::read(&socket, routes::BACKUP, &mut |part| {
-                got += part.len() as u64;
-                progress.at(got, got);
-                out.write_all(part)
-            }))
-        })
-    } else {
-        let dir = DataDir::open_whole(&args.data)?;
-        let backup = of_stopped(&dir)?;
-        target.write(|out| {
-            let mut got = 0;
-            let written = backup.write(&mut |part| {
-                got += part.len() as u64;
-                progress.at(got, got);
-                out.write_all(&part)
-            });
-            written.map(|_| ()).context("cannot write the backup")
-        })
-    }?;
-    drop(progress);
+    if args.file == Path::new(STANDARD_STREAM) {
+        return to_standard_output(args, &runtime);
+    }
+    let (target, source) = (Target::check(&args.file)?, Source::of(args, &runtime)?);
+    if let Source::Served(server @ Server::Local(_), _) = &source {
+        target.not_within(&runtime.block_on(server.report())?)?;
+    }
+    target.write(|out| source.read(&runtime, |part| out.write_all(part)))?;
     let (head, totals) = target.finish()?;
-    last_backup::write(&args.data, &head, &target.file)?;
+    source.record(&runtime, &head, &target.file, totals.bytes)?;
     print_line(format_args!(
         "{}: backed up {} rows up to log entry {}, {}",
         args.file.display(),
@@ -77,25 +125,28 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Streams a backup to a pipe. It cannot be read back, so the receiver has to verify it.
-fn to_standard_output(data: &Path) -> anyhow::Result<ExitCode> {
+fn to_standard_output(args: &BackupArgs, runtime: &Runtime) -> anyhow::Result<ExitCode> {
     let mut out = std::io::stdout().lock();
     ensure!(!out.is_terminal(), "a backup is binary data; redirect standard output to a file");
-    let mut begin = Vec::new();
-    let mut send = |part: &[u8]| {
+    let (source, mut begin, mut bytes) = (Source::of(args, runtime)?, Vec::new(), 0);
+    source.read(runtime, |part| {
         begin.extend(part.iter().take(HEAD_MAX - begin.len()));
+        bytes += part.len() as u64;
         out.write_all(part)
-    };
-    let (runtime, socket) = (on_this_thread()?, admin_socket(data));
-    if runtime.block_on(is_served(&socket)) {
-        runtime.block_on(admin_client::read(&socket, routes::BACKUP, &mut send))?;
-    } else {
-        let dir = DataDir::open_whole(data)?;
-        of_stopped(&dir)?.write(&mut |part| send(&part)).context("cannot write the backup")?;
-    }
+    })?;
     out.flush().context("cannot write the backup")?;
-    let head = *Reader::open(begin.as_slice())?.head();
-    last_backup::write(data, &head, Path::new(STANDARD_STREAM))?;
+    source.record(runtime, Reader::open(begin.as_slice())?.head(), &args.file, bytes)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// `holdfast metadata backups`: lists the scheduled backups.
+pub fn list(server: &ServerArg, json: bool) -> anyhow::Result<ExitCode> {
+    let all: Vec<BackupFile> = on_this_thread()?.block_on(Server::of(server)?.fetch(routes::BACKUPS))?;
+    let mut table = Table::new(&["BACKUP", "TAKEN", "LOG ENTRY", "SIZE"]);
+    for BackupFile { name, created, entry, bytes } in all.clone() {
+        table.row([name, time(created), entry.to_string(), ByteSize(bytes).to_string()]);
+    }
+    if json { print_json(&all) } else { print(table) }.map(|()| ExitCode::SUCCESS)
 }
 
 /// `holdfast metadata verify`: reads a whole backup and prints what it is.
@@ -113,6 +164,7 @@ pub fn describe(file: &Path) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// The backup of a data directory that no process uses.
 fn of_stopped(dir: &DataDir) -> anyhow::Result<Backup> {
     let offline = Offline::open(dir.path()).context("cannot read the metadata")?;
     let backup = Backup::of_stopped(offline, *dir.identity().cluster.as_bytes(), SystemClock::new().now());

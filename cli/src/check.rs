@@ -1,22 +1,21 @@
 //! The online check: asks a running server which files cannot be read in full, and lists them.
 
 use std::io::Write;
-use std::path::Path;
 
 use anyhow::{Context, bail};
-use daemon::admin_client::admin;
 use status::admin::{AdminAnswer, AdminRequest, CheckPage, FaultyFile, FileFault};
 use types::ByteSize;
 
 use crate::output::write;
 use crate::progress::StatusLine;
+use crate::server::Server;
 use crate::text::escaped;
 
-/// Checks all files through the admin socket at `socket`. Returns the sum of all pages, with one entry per file and fault.
-pub async fn all(socket: &Path) -> anyhow::Result<CheckPage> {
+/// Checks all files. Returns the sum of all pages, with one entry per file and fault.
+pub async fn all(server: &Server) -> anyhow::Result<CheckPage> {
     let (mut sum, line) = (CheckPage::default(), StatusLine::start());
     loop {
-        let answer = admin(socket, AdminRequest::Check { cursor: sum.next.take() }).await;
+        let answer = server.ask(AdminRequest::Check { cursor: sum.next.take() }).await;
         let AdminAnswer::Checked(page) = answer.context("cannot check the files")? else {
             bail!("cannot check the files: unexpected answer from the server");
         };

@@ -4,7 +4,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use daemon::admin_client::{OldServer, fail_disk};
+use daemon::admin_client::OldServer;
+use daemon::routes::FAIL_DISK;
 use daemon::runtime::on_this_thread;
 use status::admin::{AdminRequest, FileFault};
 use status::{DiskReport, Report};
@@ -15,14 +16,14 @@ use crate::check;
 use crate::job::follow;
 use crate::output::{note, print, print_line};
 use crate::server::{Server, print_json};
-use crate::status::{ask, disk_table, follower_notice};
+use crate::status::{disk_table, follower_notice};
 use crate::text::count;
 
 /// Runs a subcommand of `disk`.
 pub fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
     let server = Server::of(&args.server)?;
     on_this_thread()?.block_on(async {
-        let report = ask(&server.data).await?;
+        let report = server.report().await?;
         match &args.what {
             DiskWhat::List { json } => {
                 follower_notice(&report).into_iter().for_each(note);
@@ -76,14 +77,16 @@ async fn fail(server: &Server, disk: Uuid, accept_data_loss: bool) -> anyhow::Re
     match server.start(AdminRequest::FailDisk { disk, accept_data_loss }).await {
         Ok(Some(job)) => follow(server, job, true).await?,
         Ok(None) => {}
-        Err(error) if error.is::<OldServer>() && !accept_data_loss => fail_disk(&server.socket, disk).await?,
+        Err(error) if error.is::<OldServer>() && !accept_data_loss => {
+            _ = server.post(&format!("{FAIL_DISK}{disk}"), String::new()).await?
+        }
         Err(error) => return Err(error),
     }
     print_line(format_args!("{disk}: retired; `holdfast status` shows the progress of the rebuild"))
 }
 
 async fn list_losses(server: &Server) -> anyhow::Result<()> {
-    let files = check::all(&server.socket).await?.files;
+    let files = check::all(server).await?.files;
     check::print_files(&files)?;
     match files.iter().filter(|file| file.fault == FileFault::Lost).count() as u64 {
         0 if files.is_empty() => print_line("no file lost data"),

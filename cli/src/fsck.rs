@@ -27,6 +27,7 @@ use crate::args::FsckArgs;
 use crate::damage;
 use crate::output::{print, print_line};
 use crate::progress::Progress;
+use crate::server::Server;
 
 /// What a check found.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
@@ -63,15 +64,20 @@ pub fn run(args: &FsckArgs) -> anyhow::Result<ExitCode> {
     let tuning = Tuning::from_env()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.context("cannot start a runtime")?;
-    let socket = admin_socket(&args.data);
-    let is_replica = match inspect(&args.data)? {
-        Found::Ours(identity) => owner::of(&args.data, &identity) == Owner::Replica,
-        Found::Blank => false,
+    let is_running_replica = |data| {
+        anyhow::Ok(match inspect(data)? {
+            Found::Ours(identity) => {
+                owner::of(data, &identity) == Owner::Replica
+                    && runtime.block_on(is_served(&admin_socket(data)))
+            }
+            Found::Blank => false,
+        })
     };
-    let findings = if is_replica && runtime.block_on(is_served(&socket)) {
-        runtime.block_on(online::check(&socket))?
-    } else {
-        runtime.block_on(check(&DataDir::open(&args.data)?, &tuning))?
+    let findings = match args.server.data() {
+        Some(data) if !is_running_replica(data)? => {
+            runtime.block_on(check(&DataDir::open(data)?, &tuning))?
+        }
+        _ => runtime.block_on(online::check(&Server::of(&args.server)?))?,
     };
     if args.json {
         print_line(serde_json::to_string(&findings).context("cannot encode the results")?)?;

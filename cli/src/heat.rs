@@ -11,6 +11,7 @@ use types::ByteSize;
 
 use crate::args::HeatArgs;
 use crate::output::print;
+use crate::progress::StatusLine;
 use crate::server::{Server, UNEXPECTED, print_json};
 use crate::table::Table;
 
@@ -26,8 +27,8 @@ struct Shown {
 /// Prints the heat of the named volumes, or of all.
 pub fn run(args: &HeatArgs) -> anyhow::Result<ExitCode> {
     let server = Server::of(&args.server)?;
-    let volumes = on_this_thread()?.block_on(async {
-        let names = if args.volumes.is_empty() {
+    on_this_thread()?.block_on(async {
+        let names: Vec<String> = if args.volumes.is_empty() {
             // Deleted volumes hold data for the trash, and for their clones and snapshots.
             let (live, deleted) =
                 (crate::volume::list(&server, false).await?, crate::volume::list(&server, true).await?);
@@ -39,15 +40,21 @@ pub fn run(args: &HeatArgs) -> anyhow::Result<ExitCode> {
         } else {
             args.volumes.clone()
         };
-        let mut volumes = Vec::new();
-        for volume in names {
+        let (mut volumes, line) = (Vec::new(), StatusLine::start());
+        for volume in names.clone() {
+            line.show(&format!("reading volume {} of {}", volumes.len() + 1, names.len()));
             let (tier, heat) =
                 (crate::policy::policy(&server, &volume).await?.tier, sum(&server, &volume).await?);
             volumes.push(Shown { volume, tier, heat });
         }
-        anyhow::Ok(volumes)
+        drop(line);
+        if args.json {
+            print_json(&volumes)
+        } else {
+            print(server.with_claims(table(volumes), names.iter()).await?)
+        }
     })?;
-    if args.json { print_json(&volumes) } else { print(table(volumes)) }.map(|()| ExitCode::SUCCESS)
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn sum(server: &Server, volume: &str) -> anyhow::Result<HeatPage> {

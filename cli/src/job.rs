@@ -19,14 +19,14 @@ use crate::text::{escaped, span, time};
 const POLL: Duration = Duration::from_millis(250);
 
 /// How long a waiting command tolerates errors, so that it outlasts a restart of the server.
-const OUTAGE_MAX: Duration = Duration::from_secs(30);
+const OUTAGE_MAX: Duration = Duration::from_secs(90);
 
 /// Runs a subcommand of `job`.
 pub fn run(args: &JobArgs) -> anyhow::Result<ExitCode> {
     let server = Server::of(&args.server)?;
     on_this_thread()?.block_on(async {
         match args.what {
-            JobWhat::List { json } => list(&server.jobs().await?.0, json),
+            JobWhat::List { json } => list(&server, json).await,
             JobWhat::Show { id, json: true } => print_json(&find(server.jobs().await?.0, id)?),
             JobWhat::Show { id, json: false } => print(details(&find(server.jobs().await?.0, id)?)),
             JobWhat::Pause { id } => change(&server, AdminRequest::PauseJob { id }).await,
@@ -49,8 +49,13 @@ pub fn run(args: &JobArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn list(jobs: &[JobReport], json: bool) -> anyhow::Result<()> {
-    if json { print_json(&jobs) } else { print(job_table(jobs)) }
+async fn list(server: &Server, json: bool) -> anyhow::Result<()> {
+    let (jobs, _) = server.jobs().await?;
+    if json {
+        print_json(&jobs)
+    } else {
+        print(server.with_claims(job_table(&jobs), jobs.iter().map(|job| &job.target)).await?)
+    }
 }
 
 fn find(jobs: Vec<JobReport>, id: u64) -> anyhow::Result<JobReport> {

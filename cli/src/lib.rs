@@ -8,12 +8,16 @@
 //! | `args` | commands and flags |
 //! | `up` | `holdfast up`: the holder process, and the engine process that combines metadata, disks and mounts |
 //! | `serve` | `holdfast metadata serve` and `holdfast agent` |
-//! | `cert`, `operator`, `status`, `volume`, `snapshot`, `locks`, `quota`, `session`, `sync`, `bench` | the commands of these names |
-//! | `disk`, `node`, `job`, `policy`, `scrub`, `server` | the commands that move and verify data; their requests to the server |
+//! | `cert`, `operator`, `status`, `top`, `volume`, `snapshot`, `locks`, `quota`, `session`, `sync`, `bench` | the commands of these names |
+//! | `disk`, `node`, `job`, `policy`, `scrub` | the commands that move and verify data |
+//! | `server` | requests to an admin socket, or through the kubeconfig to the operator |
+//! | `console` | `holdfast console`; the pages are in the crate `web-console` |
+//! | `token`, `join` | `holdfast token`; the flags `--init` and `--join` |
 //! | `commits`, `upgrade` | `holdfast bench-commits`; `holdfast client upgrade` |
-//! | `backup`, `restore`, `replicas` | `holdfast metadata`: backup, restore; listing, removal and recovery of replicas |
+//! | `backup`, `restore`, `export`, `replicas` | `holdfast metadata`: backup, restore, export; listing, removal and recovery of replicas |
 //! | `bucket`, `heat`, `rebuild` | the commands of these names; the flags of a bucket as options |
 //! | `fsck`, `dump`, `damage` | offline checks, stored formats as text, lost files by name |
+//! | `doctor`, `support_bundle` | the commands that diagnose an installation |
 //! | `check` | the online check for files that cannot be read |
 //! | `output`, `table`, `text`, `progress`, `logging` | standard output, tables, times and escaped names, progress bars, logs |
 
@@ -27,12 +31,16 @@ pub mod bucket;
 pub mod cert;
 pub mod check;
 mod commits;
+pub mod console;
 pub mod damage;
 pub mod disk;
+pub mod doctor;
 pub mod dump;
+pub mod export;
 pub mod fsck;
 pub mod heat;
 pub mod job;
+mod join;
 pub mod locks;
 pub mod logging;
 pub mod node;
@@ -50,9 +58,12 @@ pub mod server;
 pub mod session;
 pub mod snapshot;
 pub mod status;
+pub mod support_bundle;
 pub mod sync;
 pub mod table;
 pub mod text;
+pub mod token;
+pub mod top;
 pub mod up;
 pub mod upgrade;
 pub mod volume;
@@ -75,12 +86,17 @@ pub fn run() -> ExitCode {
         Command::Client(args) => upgrade::run(&args.what),
         Command::Agent(args) => serve::agent(args),
         Command::Cert(args) => cert::run(&args.what),
+        Command::Token(args) => token::run(&args),
         Command::CsiDriver(CsiDriverArgs { run, kubelet_dir, node, endpoint }) => {
             let node = node.zip(kubelet_dir).map(|(name, kubelet)| csi_driver::Node { name, kubelet });
             csi_driver::run(csi_driver::Options { run, node, endpoint }).map(|()| ExitCode::SUCCESS)
         }
         Command::Operator(args) => operator::run(&args.what),
         Command::Status(args) => status::run(&args),
+        Command::Console(args) => console::run(&args),
+        Command::Doctor(args) => Ok(doctor::run(&args)),
+        Command::SupportBundle(args) => support_bundle::run(&args),
+        Command::Top(args) => top::run(&args),
         Command::Volume(args) => volume::run(&args),
         Command::Snapshot(args) => snapshot::run(&args),
         Command::Disk(args) => disk::run(&args),
@@ -91,7 +107,7 @@ pub fn run() -> ExitCode {
         Command::Bucket(args) => bucket::run(&args.what),
         Command::Rebuild(args) => rebuild::run(&args),
         Command::Scrub(args) => scrub::run(&args),
-        Command::Session(args) => session::run(&args.what),
+        Command::Session(args) => session::run(&args),
         Command::Fsck(args) => fsck::run(&args),
         Command::Dump(args) => dump::run(&args),
         Command::Quota(args) => quota::run(&args),
@@ -99,11 +115,13 @@ pub fn run() -> ExitCode {
         Command::Sync(args) => sync::run(&args),
         Command::Metadata(args) => match args.what {
             MetadataWhat::Backup(args) => backup::run(&args),
+            MetadataWhat::Export(args) => export::run(&args),
+            MetadataWhat::Backups { server, json } => backup::list(&server, json),
             MetadataWhat::Restore(args) => restore::run(&args),
             MetadataWhat::Verify { file } => backup::describe(&file),
             MetadataWhat::Serve(args) => serve::metadata(*args),
-            MetadataWhat::Replicas { data, json } => replicas::list(&data, json),
-            MetadataWhat::Remove { data, replicas } => replicas::remove(&data, &replicas),
+            MetadataWhat::Replicas { server, json } => replicas::list(&server, json),
+            MetadataWhat::Remove { server, replicas } => replicas::remove(&server, &replicas),
             MetadataWhat::Recover { data, .. } => replicas::recover(&data),
         },
         Command::Bench(args) => bench::run(args),

@@ -4,30 +4,31 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use daemon::data_dir::{admin_socket, must_be_ours};
+use daemon::routes;
 use daemon::runtime::on_this_thread;
-use daemon::{admin_client, routes};
 use status::LockReport;
 
 use crate::args::{LockArgs, LockWhat};
 use crate::output::{print, print_line};
+use crate::server::Server;
 use crate::table::Table;
 
 /// Shows locks.
 pub fn run(args: &LockArgs) -> anyhow::Result<ExitCode> {
-    must_be_ours(&args.data)?;
-    let text = on_this_thread()?.block_on(admin_client::ask(&admin_socket(&args.data), routes::LOCKS))?;
-    let locks: Vec<LockReport> = serde_json::from_str(&text).context("cannot parse the lock list")?;
+    let (server, runtime) = (Server::of(&args.server)?, on_this_thread()?);
+    let locks: Vec<LockReport> = runtime.block_on(server.fetch(routes::LOCKS))?;
     match args.what {
         LockWhat::List { json: true } => {
             print_line(serde_json::to_string(&locks).context("cannot encode the lock list")?)?;
         }
-        LockWhat::List { json: false } => print(for_people(&locks))?,
+        LockWhat::List { json: false } => print(
+            runtime.block_on(server.with_claims(for_people(&locks), locks.iter().map(|one| &one.volume)))?,
+        )?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn for_people(locks: &[LockReport]) -> String {
+fn for_people(locks: &[LockReport]) -> Table {
     let mut table = Table::new(&["VOLUME", "FILE", "KIND", "MODE", "STATE", "BYTES", "NODE", "PID"]);
     for lock in locks {
         table.row([
@@ -41,7 +42,7 @@ fn for_people(locks: &[LockReport]) -> String {
             lock.pid.to_string(),
         ]);
     }
-    table.to_string()
+    table
 }
 
 #[cfg(test)]
@@ -76,7 +77,7 @@ mod tests {
             assert_eq!(mount.session().call(command).await, Ok(reply));
         }
         let locks = of_volumes(service.as_ref(), [("v".to_string(), volume)]).await.expect("a list");
-        let text = for_people(&locks);
+        let text = for_people(&locks).to_string();
         let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
         let node = "0000000000000007";
         assert_eq!(

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use ::operator::{Settings, definitions, provisioner, static_pv, uninstall_check};
+use ::operator::{Settings, Tunnel, definitions, provisioner, static_pv, uninstall_check};
 use anyhow::Context;
 use daemon::data_dir::{Found, inspect};
 use daemon::runtime::on_workers;
@@ -27,8 +27,15 @@ pub fn run(what: &OperatorWhat) -> anyhow::Result<ExitCode> {
         OperatorWhat::Crds => print(definitions::yaml())?,
         OperatorWhat::ApplyCrds => on_workers()?.block_on(definitions::apply())?,
         OperatorWhat::MayUninstall => on_workers()?.block_on(uninstall_check::may_uninstall())?,
-        OperatorWhat::Pv { name, secret } => {
-            print(on_workers()?.block_on(static_pv::manifests(&namespace()?, name, secret.as_deref()))?)?;
+        OperatorWhat::Pv { name, secret, kube } => {
+            let mut options = kube.options();
+            options.namespace = options.namespace.or(namespace().ok());
+            let tunnel = Tunnel::new(options).context("cannot read a kubeconfig")?;
+            let manifests = async {
+                static_pv::manifests(tunnel.client().await?, tunnel.namespace(), name, secret.as_deref())
+                    .await
+            };
+            print(on_workers()?.block_on(manifests)?)?;
         }
         OperatorWhat::Erase { cluster, dir } => erase(*cluster, dir)?,
         OperatorWhat::Idle => {
@@ -40,7 +47,7 @@ pub fn run(what: &OperatorWhat) -> anyhow::Result<ExitCode> {
 
 fn namespace() -> anyhow::Result<String> {
     std::env::var("POD_NAMESPACE")
-        .context("POD_NAMESPACE is not set; run this command in the operator's pod with `kubectl exec`")
+        .context("POD_NAMESPACE is not set; set it in the Deployment, as the Helm chart does")
 }
 
 /// Runs a CSI controller that provisions volumes through the Kubernetes API server.

@@ -162,7 +162,7 @@ fn path_table(rules: Vec<PathRule>) -> Table {
 
 /// The jobs that changed the volume's policy, oldest first.
 async fn changes(server: &Server, volume: &str) -> anyhow::Result<Vec<JobReport>> {
-    let (mut jobs, _) = server.jobs().await?;
+    let (volume, (mut jobs, _)) = (server.volume(volume).await?, server.jobs().await?);
     jobs.retain(|job| {
         matches!(job.kind, JobKind::Redundancy | JobKind::Reduction | JobKind::Tier) && job.target == volume
     });

@@ -4,16 +4,18 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use daemon::admin_client::leave;
-use daemon::data_dir::{DataDir, admin_socket};
+use daemon::data_dir::DataDir;
+use daemon::routes::LEAVE;
 use daemon::runtime::on_this_thread;
 
+use crate::args::ServerArg;
 use crate::output::{print, print_line};
-use crate::status::{ask, replica_table};
+use crate::server::Server;
+use crate::status::replica_table;
 
-/// Shows the replicas, as the one in `data` knows them.
-pub fn list(data: &Path, json: bool) -> anyhow::Result<ExitCode> {
-    let report = on_this_thread()?.block_on(ask(data))?;
+/// Shows the replicas, as the server knows them.
+pub fn list(server: &ServerArg, json: bool) -> anyhow::Result<ExitCode> {
+    let report = on_this_thread()?.block_on(Server::of(server)?.report())?;
     let metadata = report.metadata.context(
         "this process does not store metadata; use the --data directory of `holdfast metadata serve`",
     )?;
@@ -27,8 +29,9 @@ pub fn list(data: &Path, json: bool) -> anyhow::Result<ExitCode> {
 }
 
 /// Removes replicas from their Raft group.
-pub fn remove(data: &Path, replicas: &[String]) -> anyhow::Result<ExitCode> {
-    on_this_thread()?.block_on(leave(&admin_socket(data), replicas))?;
+pub fn remove(server: &ServerArg, replicas: &[String]) -> anyhow::Result<ExitCode> {
+    let route = format!("{LEAVE}{}", replicas.join(","));
+    on_this_thread()?.block_on(Server::of(server)?.post(&route, String::new()))?;
     print_line(format_args!(
         "{}: removed from the group; stop the removed replicas and delete their data directories",
         replicas.join(", ")

@@ -4,32 +4,29 @@ use std::io::{IsTerminal, stdin};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use daemon::admin_client;
-use daemon::data_dir::{admin_socket, must_be_ours};
 use daemon::routes::{EVICT, SESSIONS};
 use daemon::runtime::on_this_thread;
 use status::SessionReport;
 
-use crate::args::SessionWhat;
+use crate::args::{SessionArgs, SessionWhat};
 use crate::output::{print, print_line};
+use crate::server::Server;
 use crate::table::Table;
 
 /// Lists the sessions, or ends one.
-pub fn run(what: &SessionWhat) -> anyhow::Result<ExitCode> {
-    let runtime = on_this_thread()?;
-    let data = match what {
-        SessionWhat::List { data, .. } | SessionWhat::Evict { data, .. } => data,
-    };
-    must_be_ours(data)?;
-    let socket = admin_socket(data);
-    let text = runtime.block_on(admin_client::ask(&socket, SESSIONS)).context("cannot list the sessions")?;
+pub fn run(args: &SessionArgs) -> anyhow::Result<ExitCode> {
+    let (server, runtime) = (Server::of(&args.server)?, on_this_thread()?);
+    let text = runtime.block_on(server.get(SESSIONS)).context("cannot list the sessions")?;
     let sessions: Vec<SessionReport> =
         serde_json::from_str(&text).context("cannot parse the session list")?;
-    match what {
+    match &args.what {
         // Print the response unchanged: a newer server may report fields that this binary does not know.
         SessionWhat::List { json: true, .. } => print_line(text)?,
         SessionWhat::List { .. } => {
-            print(table(&sessions))?;
+            print(
+                runtime
+                    .block_on(server.with_claims(table(&sessions), sessions.iter().map(|one| &one.volume)))?,
+            )?;
             if sessions.iter().any(|session| !session.contended.is_empty()) {
                 print_line("\nContended in the last seconds, and therefore not cached:")?;
                 print(contended(&sessions))?;
@@ -43,9 +40,11 @@ pub fn run(what: &SessionWhat) -> anyhow::Result<ExitCode> {
                 bail!("canceled; the session was not evicted");
             }
             let page = format!("{EVICT}{id}");
-            runtime.block_on(admin_client::post(&socket, &page, String::new()))?;
+            runtime.block_on(server.post(&page, String::new()))?;
+            let next =
+                if server.kubernetes().is_some() { "delete its pods" } else { "restart `holdfast up`" };
             print_line(format_args!(
-                "{id}: evicted; restart `holdfast up` on {} to mount the volume there again",
+                "{id}: evicted; {next} on {} to mount the volume there again",
                 session.node
             ))?;
         }

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 use std::process::ExitCode;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use anyhow::{Context, bail, ensure};
 use daemon::runtime::on_this_thread;
@@ -11,14 +11,13 @@ use status::snapshot::{ChangedFile, SnapshotReport, SnapshotRequest};
 use types::{ByteSize, calendar};
 
 use crate::args::{SnapshotArgs, SnapshotName, SnapshotWhat};
+use crate::job::Watch;
 use crate::output::{self, note, print, print_line};
+use crate::progress::StatusLine;
 use crate::server::{Server, UNEXPECTED, print_json};
 use crate::table::Table;
 use crate::text::{count, escaped, time};
 use crate::volume;
-
-/// How often a rollback is asked whether it has finished.
-const POLL: Duration = Duration::from_millis(200);
 
 /// Runs a subcommand of `snapshot`.
 pub fn run(args: &SnapshotArgs) -> anyhow::Result<ExitCode> {
@@ -33,9 +32,12 @@ pub fn run(args: &SnapshotArgs) -> anyhow::Result<ExitCode> {
                         snapshot.volume
                     ));
                 }
-                show(&taken, *json)
+                show(&server, &taken, *json).await
             }
-            SnapshotWhat::List { volume, json } => show(&snapshots(&server, SnapshotRequest::List { volume: volume.clone() }).await?, *json),
+            SnapshotWhat::List { volume, json } => {
+                let listed = snapshots(&server, SnapshotRequest::List { volume: volume.clone() }).await?;
+                show(&server, &listed, *json).await
+            }
             SnapshotWhat::Diff { from, to, json } => diff(&server, from, to.as_deref(), *json).await,
             SnapshotWhat::Rollback { snapshot, bypass_kubernetes } => roll_back(&server, snapshot, *bypass_kubernetes).await,
             SnapshotWhat::Delete { snapshot, dry_run, bypass_kubernetes } => delete(&server, snapshot, *dry_run, *bypass_kubernetes).await,
@@ -51,7 +53,7 @@ async fn snapshots(server: &Server, request: SnapshotRequest) -> anyhow::Result<
     }
 }
 
-fn show(snapshots: &[SnapshotReport], json: bool) -> anyhow::Result<()> {
+async fn show(server: &Server, snapshots: &[SnapshotReport], json: bool) -> anyhow::Result<()> {
     if json {
         return print_json(&snapshots);
     }
@@ -72,7 +74,7 @@ fn show(snapshots: &[SnapshotReport], json: bool) -> anyhow::Result<()> {
             note.to_owned(),
         ]);
     }
-    print(table)
+    print(server.with_claims(table, snapshots.iter().map(|snapshot| &snapshot.volume)).await?)
 }
 
 async fn diff(server: &Server, from: &SnapshotName, to: Option<&str>, json: bool) -> anyhow::Result<()> {
@@ -82,7 +84,7 @@ async fn diff(server: &Server, from: &SnapshotName, to: Option<&str>, json: bool
         "both snapshots must be of volume {}",
         from.volume
     );
-    let (mut all, mut next) = (Vec::new(), Some(Vec::new()));
+    let (mut all, mut next, line) = (Vec::new(), Some(Vec::new()), StatusLine::start());
     while let Some(cursor) = next {
         let request = SnapshotRequest::Diff {
             volume: from.volume.clone(),
@@ -97,7 +99,9 @@ async fn diff(server: &Server, from: &SnapshotName, to: Option<&str>, json: bool
         };
         all.extend(files);
         next = following;
+        line.show(&format!("comparing: {} so far", count(all.len() as u64, "change")));
     }
+    drop(line);
     all.sort_by_cached_key(|file| {
         (file.new_path.clone().or_else(|| file.old_path.clone()), file.new_path.is_some())
     });
@@ -140,10 +144,17 @@ async fn roll_back(server: &Server, snapshot: &SnapshotName, bypass_kubernetes: 
         bypass_kubernetes,
     };
     server.ask(AdminRequest::Snapshot(request)).await?;
-    while volume::list(server, false).await?.iter().any(|report| report.name == volume && report.rolling_back)
-    {
-        tokio::time::sleep(POLL).await;
-    }
+    let (name, watch) = (server.volume(&volume).await?, Watch::start());
+    watch.line.show(&format!("rolling back {volume}"));
+    let is_busy = async || {
+        Ok(volume::list(server, false).await?.iter().any(|one| one.name == name && one.rolling_back))
+    };
+    while watch
+        .poll(&is_busy)
+        .await
+        .context("lost track of the rollback, which continues in the background")?
+    {}
+    drop(watch);
     print_line(format_args!(
         "{volume}: rolled back to {}; its previous state is the snapshot {volume}@{saved_as}",
         snapshot.name

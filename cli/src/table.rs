@@ -13,6 +13,18 @@ impl Table {
         Table { rows: vec![header.iter().map(|cell| cell.to_string()).collect()] }
     }
 
+    /// Puts a column before the others, unless none of its cells has a value.
+    pub fn led_by(mut self, header: &str, cells: Vec<Option<&String>>) -> Table {
+        if cells.iter().any(Option::is_some) {
+            let cells = cells.into_iter().map(|cell| cell.map_or("-", String::as_str));
+            self.rows
+                .iter_mut()
+                .zip(std::iter::once(header).chain(cells))
+                .for_each(|(row, cell)| row.insert(0, escaped(cell)));
+        }
+        self
+    }
+
     /// Adds a row; it has as many cells as the header. Control characters are escaped.
     pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
         let cells: Vec<String> = cells.into_iter().map(|cell| escaped(&cell)).collect();

@@ -1,6 +1,8 @@
-//! `holdfast volume`: lists, creates, clones, changes, deletes and recovers volumes.
+//! `holdfast volume`: lists, describes, creates, clones, changes, deletes and recovers volumes.
 
+mod claims;
 mod deleted;
+mod describe;
 
 use std::process::ExitCode;
 
@@ -20,9 +22,8 @@ pub fn run(args: &VolumeArgs) -> anyhow::Result<ExitCode> {
     let server = Server::of(&args.server)?;
     on_this_thread()?.block_on(async {
         match &args.what {
-            VolumeWhat::List { deleted, json: true } => print_json(&list(&server, *deleted).await?),
-            VolumeWhat::List { deleted: false, .. } => print(table(&list(&server, false).await?)),
-            VolumeWhat::List { deleted: true, .. } => print(deleted::table(&list(&server, true).await?)),
+            VolumeWhat::List { deleted, json } => claims::print_list(&server, *deleted, *json).await,
+            VolumeWhat::Describe { name, json } => describe::run(&server, name, *json).await,
             VolumeWhat::Create {
                 target,
                 size,
@@ -54,7 +55,7 @@ pub fn run(args: &VolumeArgs) -> anyhow::Result<ExitCode> {
                 show(change(&server, target, create).await?, *json)
             }
             VolumeWhat::Resize { target, size, json } => {
-                show(change(&server, target, VolumeChange::Resize { bytes: size.0 }).await?, *json)
+                show(claims::resize(&server, target, size.0).await?, *json)
             }
             VolumeWhat::Clone { source, target, read_only, size, consistency, json } => {
                 let (CloneSource { volume: source, snapshot }, bytes) =

@@ -19,6 +19,7 @@
 //! | `holder_link` | the connection to the holder, which keeps the mounts' descriptors |
 //! | `volume_server` | the server of the volume API: attach, flush and detach for a CSI driver |
 //! | `quotas`, `report` | quota requests; a mount in the status document |
+//! | `traffic` | the rates of all mounts, for the overview |
 //! | `unmount` | unmounting at shutdown |
 
 mod figures;
@@ -33,6 +34,7 @@ mod report;
 mod shared;
 mod snapshots;
 mod start;
+mod traffic;
 pub mod unmount;
 pub mod volume_server;
 
@@ -48,4 +50,5 @@ pub use mount::{FlushError, Mount, StopError};
 pub use mounted::Mounted;
 pub use report::mount_report;
 pub use start::{Left, MountOptions, Opened, StartError, open, recover, resume};
+pub use traffic::TrafficMeter;
 pub use vfs::{DiskReservations, Memory};

@@ -1,6 +1,6 @@
 //! Turns the counters of all mounts into the rates that the overview shows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
 use status::members::{MountFigures, Traffic};
@@ -8,25 +8,30 @@ use status::members::{MountFigures, Traffic};
 use crate::Figures;
 use crate::mounts::Mounts;
 
-/// Remembers each mount's counters from the last measurement, by its number.
+/// The measurements that a rate spans. They cover the 10 s between two samples of the history, which thus misses no burst.
+const WINDOW: usize = 5;
+
+/// Each mount's latest counters, newest first, by its number.
 #[derive(Default)]
-pub struct TrafficMeter(BTreeMap<u32, (Instant, Figures)>);
+pub struct TrafficMeter(BTreeMap<u32, VecDeque<(Instant, Figures)>>);
 
 impl TrafficMeter {
-    /// The figures of each mounted volume, with its traffic since the last call. Does not ask the metadata service.
+    /// The figures of each mounted volume, with its recent traffic. Does not ask the metadata service.
     pub fn measure(&mut self, mounts: &Mounts) -> Vec<MountFigures> {
-        let (earlier, mut volumes) = (std::mem::take(&mut self.0), BTreeMap::<String, MountFigures>::new());
+        let (mut earlier, mut volumes) =
+            (std::mem::take(&mut self.0), BTreeMap::<String, MountFigures>::new());
         for one in mounts.all() {
             let (now, sum) = (one.mount.figures(), volumes.entry(one.name.clone()).or_default());
-            let traffic = earlier
-                .get(&one.number)
-                .map(|(at, before)| between(before, &now, at.elapsed().as_secs_f64()));
+            let mut window = earlier.remove(&one.number).unwrap_or_default();
+            let traffic = window.back().map(|(at, before)| between(before, &now, at.elapsed().as_secs_f64()));
             sum.traffic = traffic.into_iter().chain([sum.traffic]).sum();
             sum.dirty_bytes += now.files.dirty_bytes;
             sum.oldest_request_seconds = sum.oldest_request_seconds.max(now.oldest_request.as_secs());
             sum.lost_files += now.files.lost;
             sum.session_lost |= one.mount.is_over();
-            self.0.insert(one.number, (Instant::now(), now));
+            window.push_front((Instant::now(), now));
+            window.truncate(WINDOW);
+            self.0.insert(one.number, window);
         }
         volumes.into_iter().map(|(volume, figures)| MountFigures { volume, ..figures }).collect()
     }

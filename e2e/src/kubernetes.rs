@@ -150,6 +150,7 @@ pub fn up(args: &Up) -> anyhow::Result<()> {
     let tools = kubernetes::binaries(args.from_source)?;
     lab.link(&[tools.join("kubectl"), kubernetes::helm()?])?;
     let program = image::program(args.binary.as_deref())?;
+    lab.link_plugin(&args.binary.clone().unwrap_or_else(tooling::tree::holdfast))?;
     let began = Instant::now();
     let say = |what: &str| println!("e2e: {:5.1} s  {what}", began.elapsed().as_secs_f64());
     lab.start(args.nodes, &tools)?;

@@ -1,11 +1,15 @@
 //! Tests on real mounts and on clusters in network namespaces. Each module is a stage; `suites.rs` assigns them to tiers.
 
+pub mod api;
 pub mod backup;
 pub mod bad_input;
 pub mod bench;
 pub mod bucket;
 pub mod coherence;
+pub mod console;
 pub mod crash;
+pub mod doctor;
+pub mod export;
 mod filesystem;
 pub mod fixtures;
 pub mod flips;
@@ -14,9 +18,11 @@ pub mod full;
 pub mod intents;
 pub mod interface;
 pub mod ipv6;
+pub mod join;
 pub mod lives;
 pub mod manual;
 pub mod memory;
+pub mod monitoring;
 pub mod nodes;
 pub mod pjdfstest;
 pub mod points;

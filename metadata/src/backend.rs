@@ -6,6 +6,7 @@ mod bucket;
 mod estimate;
 mod leases;
 mod level;
+mod overview;
 pub(crate) mod replicas;
 pub mod report;
 mod safety;
@@ -30,6 +31,7 @@ use crate::{Backup, OnFailure, Options, Service};
 
 pub use admin::Admin;
 pub(crate) use admin::to_its_end;
+pub use overview::Survey;
 
 /// The metadata service, and what looks after the disks.
 pub struct Backend {

@@ -104,6 +104,9 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         Arc::clone(&stores),
         refused.clone(),
     ));
+    let (reported, who) = (Arc::clone(&stores), Arc::clone(member.credentials()));
+    let reporting =
+        tokio::spawn(async move { daemon::figures::keep_reporting(&reported.status().uplink, &who).await });
     let identity = dir.identity();
     let (cluster, starts, count) = (identity.cluster, identity.starts, agent.disks().len());
     let agent = Arc::new(RwLock::new(Some(agent)));
@@ -126,7 +129,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     notify(&format!("ready: {count} disks of {node} on {at} (started in {took:.1} s)"));
     let signal = signals.next().await;
     tracing::info!(signal, "stopping");
-    for task in servers.iter().chain([&announcing, &serving]) {
+    for task in servers.iter().chain([&announcing, &reporting, &serving]) {
         task.abort();
     }
     let closed = match pages.agent.write().await.take() {

@@ -25,7 +25,7 @@ pub async fn connect() -> anyhow::Result<Client> {
     client(config, SILENCE_MAX).context("cannot create a client for the Kubernetes API server")
 }
 
-fn client(mut config: Config, silence_max: Duration) -> kube::Result<Client> {
+pub(crate) fn client(mut config: Config, silence_max: Duration) -> kube::Result<Client> {
     config.connect_timeout = Some(CONNECT_TIMEOUT);
     (config.read_timeout, config.write_timeout) = (Some(silence_max), Some(silence_max));
     // Otherwise the time that a connection spent idle in the pool counts against its next request.

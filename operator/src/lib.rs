@@ -13,19 +13,25 @@
 //! | `provisioner`, `static_pv` | dynamic provisioning for the CSI driver, as Volume and Snapshot resources; static provisioning |
 //! | `certificates` | the CA that signs the certificates of pods |
 //! | `metadata_client` | the RPC client for the metadata service |
+//! | `admin`, `tunnel` | the JSON API over TLS, with claims and pods; its client, which goes through a kubeconfig |
+//! | `diagnosis`, `bundle` | what `holdfast doctor` and `holdfast support-bundle` read from the API server |
 //! | `definitions` | prints and applies the CRDs, and detects outdated ones |
 //! | `failover` | moves pods with Holdfast volumes off failed nodes |
-//! | `leader`, `standby` | leader election; standby operators only sign certificates |
+//! | `leader`, `standby` | leader election; standby operators only sign certificates and serve the API |
 //! | `uninstall_check` | blocks an uninstall while pods use volumes |
 //! | `connection` | the client for the API server, and its timeouts |
 //! | `api`, `events` | server-side apply, owner references, status conditions; Kubernetes Events |
+//! | `volume_info` | the metric that names the claim of each volume |
 //! | `http`, `settings` | /metrics, /healthz and /readyz; environment variables |
 
+mod admin;
 mod api;
+pub mod bundle;
 mod certificates;
 mod cluster;
 mod connection;
 pub mod definitions;
+pub mod diagnosis;
 mod events;
 mod failover;
 #[cfg(test)]
@@ -46,8 +52,10 @@ mod snapshot;
 mod standby;
 pub mod static_pv;
 mod trash;
+mod tunnel;
 pub mod uninstall_check;
 mod volume;
+mod volume_info;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -60,6 +68,7 @@ use crate::leader::Candidate;
 
 pub use crate::connection::connect;
 pub use crate::settings::Settings;
+pub use crate::tunnel::{DEFAULT_NAMESPACE, KubeOptions, Tunnel};
 
 /// The name of the CSI driver in PersistentVolumes.
 const DRIVER: &str = "csi.holdfast.io";
@@ -121,6 +130,7 @@ impl Operator {
 pub async fn run(settings: Settings, end: impl Future) -> anyhow::Result<()> {
     let operator = Arc::new(Operator::new(connect().await?, settings));
     http::serve(Arc::clone(&operator)).await?;
+    admin::serve(Arc::clone(&operator))?;
     let Settings { namespace, pod, .. } = &operator.settings;
     tracing::info!(namespace, "operator started");
     let candidate = Candidate::new(operator.client.clone(), namespace, pod.clone());
@@ -129,6 +139,7 @@ pub async fn run(settings: Settings, end: impl Future) -> anyhow::Result<()> {
         () = candidate.run(async || lead(&operator).await, async || standby::run(&operator).await) => {}
         () = failover::observe(&operator) => {}
         () = cluster::authority::keep(&operator) => {}
+        () = volume_info::keep(&operator) => {}
         _ = end => {}
     }
     // The last chance to save a CA whose Secret was deleted a moment ago.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use admin_api::{Call, Failure, Reply, forward, routes};
 use identity::{Credentials, Role};
 use rpc::{CallError, Limits, Link, Message, RefusedCode, Repeat};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
@@ -16,6 +17,9 @@ use volume_api::{Answer, Kind, Refusal, Request, Snapshot, Volume};
 
 use crate::api::MANAGER;
 use crate::cluster::Report;
+
+/// The timeout of a forwarded call, which may wait for mounts to flush.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The timeout of a call, including the time to connect.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -224,6 +228,37 @@ impl MetadataClient {
         let reply = self.call(message_kinds::REPORT, Vec::new()).await.map_err(MetadataError::unavailable)?;
         let report: Option<Report> = serde_json::from_slice(&reply).map_err(MetadataError::unavailable)?;
         report.ok_or_else(|| MetadataError::unavailable("it is starting or stopping"))
+    }
+
+    /// Sends a call to a plain route of the leader's admin socket. The leader may execute it twice.
+    pub async fn forward(&self, call: Call) -> Result<Reply, Failure> {
+        let unavailable = |why: &dyn std::fmt::Display| {
+            Failure::unavailable(format!(
+                "no metadata leader answers ({why}); `kubectl holdfast doctor` looks for the cause"
+            ))
+        };
+        // The status comes first: every release has it, and without a leader it fails sooner.
+        let status = self.call(message_kinds::REPORT, Vec::new()).await.map_err(|error| match error {
+            CallError::TimedOut => unavailable(&"timed out"),
+            error => unavailable(&error),
+        })?;
+        let report: status::Report =
+            serde_json::from_slice(&status).map_err(|_| unavailable(&"it is starting or stopping"))?;
+        if call.path == routes::STATUS {
+            return Ok(admin_api::reply(hyper::StatusCode::OK, "application/json", status));
+        }
+        if report.metadata.is_none_or(|metadata| metadata.supported_level == 0) {
+            return Err(Failure::refused(
+                "the metadata leader runs an older release; wait for the upgrade to finish",
+            ));
+        }
+        let link = Arc::clone(&self.link);
+        let exchange = move |head| {
+            let message = Message { kind: message_kinds::FORWARD, head, ..Message::default() };
+            let answer = link.call(message, Repeat::Within(FORWARD_TIMEOUT));
+            async move { answer.await.map(|answer| answer.head).map_err(|error| unavailable(&error)) }
+        };
+        forward::send(call, exchange).await
     }
 
     /// The feature level of the cluster. Release 0.1 has level 0.

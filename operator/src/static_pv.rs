@@ -17,8 +17,13 @@ use crate::api::quantities;
 /// A PersistentVolume and a claim for the Volume `name`, as YAML to apply in the application's namespace.
 ///
 /// `secret` is the Secret in Holdfast's `namespace` that has the master keys of an encrypted volume.
-pub async fn manifests(namespace: &str, name: &str, secret: Option<&str>) -> anyhow::Result<String> {
-    let api: Api<Volume> = Api::namespaced(crate::connect().await?, namespace);
+pub async fn manifests(
+    client: kube::Client,
+    namespace: &str,
+    name: &str,
+    secret: Option<&str>,
+) -> anyhow::Result<String> {
+    let api: Api<Volume> = Api::namespaced(client, namespace);
     let volume = api.get_opt(name).await.context("cannot get the Volume")?;
     let volume = volume.with_context(|| format!("Volume {name} does not exist in namespace {namespace}"))?;
     let secret =

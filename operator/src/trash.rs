@@ -3,6 +3,7 @@
 //! The metadata service does not know claims, and the `Volume` resource goes with its volume. So the operator keeps a
 //! ConfigMap for each volume in the trash, from which users take the ID to recover it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -72,6 +73,17 @@ pub async fn forget(id: u32, operator: &Operator) {
     if let Err(error) = delete(&records(operator), &name(id)).await {
         tracing::debug!(%error, "cannot remove the record of a recovered volume");
     }
+}
+
+/// The former claim of each volume in the trash that had one, by the volume's ID.
+pub async fn claims(client: kube::Client, namespace: &str) -> Result<BTreeMap<u32, String>, ApiError> {
+    let all =
+        Api::<ConfigMap>::namespaced(client, namespace).list(&ListParams::default().labels(LABEL)).await;
+    let all = all.map_err(|why| ApiError::new::<ConfigMap>("list", "objects in this namespace", why))?;
+    let claim = |mut data: BTreeMap<String, String>| {
+        Some((data.get("volumeID")?.parse().ok()?, data.remove("claim").filter(|claim| !claim.is_empty())?))
+    };
+    Ok(all.items.into_iter().filter_map(|record| claim(record.data?)).collect())
 }
 
 /// Removes all records.

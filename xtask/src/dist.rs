@@ -37,6 +37,8 @@ fn write(folder: &Path, name: &str, program: &Path) -> anyhow::Result<PathBuf> {
     let bin = root.join("bin");
     fs::create_dir_all(&bin).with_context(|| format!("make {}", bin.display()))?;
     fs::copy(program, bin.join("holdfast")).with_context(|| format!("copy {}", program.display()))?;
+    std::os::unix::fs::symlink("holdfast", bin.join("kubectl-holdfast"))
+        .context("link the kubectl plugin")?;
     for (file, place) in FILES {
         let place = root.join(place);
         fs::create_dir_all(&place).with_context(|| format!("make {}", place.display()))?;
@@ -70,6 +72,7 @@ mod tests {
         let said = shell::read(Command::new(place.join("bin/holdfast")).arg("it runs")).expect("it starts");
         assert_eq!(said, "it runs\n");
         for file in [
+            "bin/kubectl-holdfast",
             "share/doc/holdfast/LICENSE",
             "share/doc/holdfast/docs/install/one-machine.md",
             "lib/systemd/system/holdfast.service",

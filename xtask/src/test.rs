@@ -156,6 +156,7 @@ fn prepare<'a>(args: &'a Args, selected: &[Selected<'_>], timings: &mut Timings)
     if !system.is_empty() {
         let mut stages: Vec<&str> = system.iter().map(|suite| suite.stage()).collect();
         stages.extend(system.iter().any(|suite| suite.name.ends_with("::postgres")).then_some("postgres"));
+        stages.extend(system.iter().any(|suite| suite.name == "console::browser").then_some("browser"));
         timings.step("setup", || setup::run(&stages))?;
     }
     let is_given = std::env::var_os(tree::BINARY_VARIABLE).is_some();

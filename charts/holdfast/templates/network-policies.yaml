@@ -28,6 +28,10 @@ spec:
   ingress:
     # Prometheus can run in any namespace, or outside the cluster.
     - ports: [{port: 7490, protocol: TCP}]
+    {{- if eq $part.component "operator" }}
+    # So can an Ingress controller. The API needs a token.
+    - ports: [{port: 7443, protocol: TCP}]
+    {{- end }}
     {{- with $part.from }}
     - ports: [{port: {{ $part.port }}, protocol: TCP}]
       from:

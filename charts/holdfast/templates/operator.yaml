@@ -20,9 +20,10 @@ metadata:
   labels:
     {{- include "holdfast.labels" (dict "component" "operator") | nindent 4 }}
 rules:
+  # `patch`: `kubectl holdfast scrub` edits spec.scrub.
   - apiGroups: [holdfast.io]
     resources: [clusters]
-    verbs: [list, watch]
+    verbs: [list, watch, patch]
   - apiGroups: [holdfast.io]
     resources: [volumes, snapshots]
     verbs: [get, list, watch, create, patch, delete]
@@ -110,7 +111,18 @@ rules:
   - apiGroups: [""]
     resources: [nodes]
     verbs: [list, watch]
-  # Authenticates pods that enroll for a certificate.
+  # `holdfast doctor` finds unregistered drivers, failed mounts and failed provisioning.
+  - apiGroups: [storage.k8s.io]
+    resources: [csinodes]
+    verbs: [list]
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [list]
+  # The API shows the claims and pods of volumes.
+  - apiGroups: [""]
+    resources: [pods, persistentvolumeclaims]
+    verbs: [list]
+  # Authenticates pods that enroll for a certificate, and callers of the API.
   - apiGroups: [authentication.k8s.io]
     resources: [tokenreviews]
     verbs: [create]
@@ -239,6 +251,7 @@ spec:
             - {name: HOLDFAST_CSI_DAEMONSET, value: holdfast-csi}
           ports:
             - {name: enroll, containerPort: 7400}
+            - {name: api, containerPort: 7443}
             - {name: metrics, containerPort: 7490}
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}

@@ -1,15 +1,14 @@
 //! Arguments of `lock`.
 
-use std::path::PathBuf;
-
 use clap::{Parser, Subcommand};
 
 /// Arguments of `lock`.
 #[derive(Parser, Debug)]
+#[command(mut_arg("data", |arg| arg.help("Data directory of a running `holdfast up`, or of the metadata leader for all volumes [default: use the kubeconfig]")))]
 pub struct LockArgs {
-    /// Data directory of a running `holdfast up`, or of the metadata leader to see all volumes.
-    #[arg(long, value_name = "DIR")]
-    pub data: PathBuf,
+    /// The server.
+    #[command(flatten)]
+    pub server: super::ServerArg,
 
     /// The subcommand.
     #[command(subcommand)]

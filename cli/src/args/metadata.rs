@@ -24,15 +24,31 @@ pub enum MetadataWhat {
     /// Works whether or not the data directory is in use. The backup does not contain file data, except for
     /// small files (up to 4 KiB) that are stored in the metadata.
     Backup(BackupArgs),
+    /// List the scheduled backups of the metadata leader, or of the replica that --data names.
+    Backups {
+        /// The server.
+        #[command(flatten)]
+        server: super::ServerArg,
+        /// Print JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Export the names and attributes of all files as Parquet tables, with views for DuckDB.
+    ///
+    /// Reads a backup file, a running or stopped data directory, or the cluster of the kubeconfig. The export
+    /// shows one moment, and contains no file data.
+    Export(super::ExportArgs),
     /// Run a replica of a cluster's metadata service.
     ///
     /// Runs until it receives SIGINT or SIGTERM.
     Serve(Box<ServeMetadataArgs>),
     /// List the metadata replicas, and show which one leads and which ones lag.
+    ///
+    /// --data may name any running replica.
     Replicas {
-        /// Data directory of any running `holdfast metadata serve`.
-        #[arg(long, value_name = "DIR")]
-        data: PathBuf,
+        /// The server.
+        #[command(flatten)]
+        server: super::ServerArg,
 
         /// Print JSON instead of a table.
         #[arg(long)]
@@ -43,9 +59,9 @@ pub enum MetadataWhat {
     /// 1, 3 or 5 replicas must remain. You do not need this command to replace a lost replica: start a new
     /// one at the same address with an empty data directory.
     Remove {
-        /// Data directory of any running `holdfast metadata serve`.
-        #[arg(long, value_name = "DIR")]
-        data: PathBuf,
+        /// The server.
+        #[command(flatten)]
+        server: super::ServerArg,
 
         /// Addresses or IDs of the replicas to remove, as shown by `holdfast metadata replicas`.
         #[arg(required = true, value_name = "REPLICA")]
@@ -91,13 +107,17 @@ pub struct ServeMetadataArgs {
     pub data: PathBuf,
 
     /// IP address and port to listen on, for example 10.0.0.1:7400 or `[fd00::1]:7400`.
+    ///
+    /// Required with --init and --certs.
+    ///
+    /// [default: port 7400 on the address from which this machine reaches the cluster]
     #[arg(long, value_name = "ADDR", value_parser = address)]
-    pub listen: SocketAddr,
+    pub listen: Option<SocketAddr>,
 
     /// Addresses of all 3 or 5 replicas, including this one, separated by commas.
     ///
     /// Run each replica on a different node. New replicas join the existing cluster, or form a new cluster
-    /// once all of them are running. Omit this flag to run a single replica.
+    /// once all of them are running. Omit this flag to run a single replica, or with --init and --join.
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = host_and_port)]
     pub replicas: Vec<String>,
 
@@ -112,8 +132,24 @@ pub struct ServeMetadataArgs {
     pub replica: Option<u8>,
 
     /// Directory with this process's certificate, which must have the `metadata` role.
-    #[arg(long, value_name = "DIR")]
-    pub certs: PathBuf,
+    #[arg(long, value_name = "DIR", requires = "listen")]
+    pub certs: Option<PathBuf>,
+
+    /// Create a cluster with its own CA, which other processes then join by token.
+    ///
+    /// Existing metadata in the data directory is kept. The flag has no effect at later starts.
+    #[arg(long, requires = "listen", conflicts_with_all = ["certs", "enroll", "join", "replicas"])]
+    pub init: bool,
+
+    /// With --init: copy the cluster's existing CA from DIR instead of creating one.
+    ///
+    /// Use it after a restore, or to switch from --certs.
+    #[arg(long, value_name = "DIR", requires = "init", conflicts_with_all = ["certs", "join"])]
+    pub ca: Option<PathBuf>,
+
+    /// The token with which to join.
+    #[command(flatten)]
+    pub joining: super::JoinArgs,
 
     /// The source of the certificate on Kubernetes.
     #[command(flatten)]
@@ -156,15 +192,20 @@ pub struct ServeMetadataArgs {
 
 /// Arguments of `metadata backup`.
 #[derive(Parser, Debug)]
+#[command(mut_arg("data", |arg| arg.help("Data directory of `holdfast up`, of the metadata leader, or of a stopped replica [default: use the kubeconfig]")))]
 pub struct BackupArgs {
     /// Backup file to write, or - for standard output; an existing backup is replaced.
     ///
     /// Store it on a different disk from the data directory.
     pub file: PathBuf,
 
-    /// Data directory of a standalone `holdfast up`, of the metadata leader, or of a stopped replica.
-    #[arg(long, value_name = "DIR")]
-    pub data: PathBuf,
+    /// Fetch this scheduled backup of the leader instead of taking a new one; `latest` is the newest.
+    #[arg(long, value_name = "NAME")]
+    pub scheduled: Option<String>,
+
+    /// The server.
+    #[command(flatten)]
+    pub server: super::ServerArg,
 }
 
 /// Arguments of `metadata restore`.

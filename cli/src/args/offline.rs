@@ -6,10 +6,11 @@ use clap::{Parser, Subcommand};
 
 /// Arguments of `fsck`.
 #[derive(Parser, Debug)]
+#[command(mut_arg("data", |arg| arg.help("Data directory to check [default: use the kubeconfig]")))]
 pub struct FsckArgs {
-    /// Data directory to check.
-    #[arg(long, value_name = "DIR")]
-    pub data: PathBuf,
+    /// The server.
+    #[command(flatten)]
+    pub server: super::ServerArg,
 
     /// Print JSON instead of text.
     #[arg(long)]

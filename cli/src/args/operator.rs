@@ -42,7 +42,7 @@ pub enum OperatorWhat {
     MayUninstall,
     /// Print a PersistentVolume and a PersistentVolumeClaim for a manually created Volume.
     ///
-    /// Run this command in the operator's pod with `kubectl exec`, and pipe its output to `kubectl apply`.
+    /// Pipe the output to `kubectl apply`.
     Pv {
         /// Name of the Volume resource.
         #[arg(value_name = "NAME")]
@@ -50,6 +50,9 @@ pub enum OperatorWhat {
         /// Secret in Holdfast's namespace that holds the keys of an encrypted volume.
         #[arg(long, value_name = "NAME")]
         secret: Option<String>,
+        /// The installation.
+        #[command(flatten)]
+        kube: super::KubeArgs,
     },
     /// Erase a cluster's data on this node (internal).
     #[command(hide = true)]

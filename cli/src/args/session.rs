@@ -1,12 +1,14 @@
 //! Arguments of `session`.
 
-use std::path::PathBuf;
-
 use clap::{Parser, Subcommand};
 
 /// Arguments of `session`.
 #[derive(Parser, Debug)]
 pub struct SessionArgs {
+    /// The server.
+    #[command(flatten)]
+    pub server: super::ServerArg,
+
     /// The subcommand.
     #[command(subcommand)]
     pub what: SessionWhat,
@@ -17,10 +19,6 @@ pub struct SessionArgs {
 pub enum SessionWhat {
     /// List the mounts of all volumes, with each node's last heartbeat.
     List {
-        /// Data directory of a standalone `holdfast up` or of the metadata leader.
-        #[arg(long, value_name = "DIR")]
-        data: PathBuf,
-
         /// Print JSON instead of a table.
         #[arg(long)]
         json: bool,
@@ -33,10 +31,6 @@ pub enum SessionWhat {
         /// Session ID, as shown by `holdfast session list`.
         #[arg(value_name = "SESSION")]
         id: String,
-
-        /// Data directory of a standalone `holdfast up` or of the metadata leader.
-        #[arg(long, value_name = "DIR")]
-        data: PathBuf,
 
         /// Do not ask for confirmation; required if standard input is not a terminal.
         #[arg(long)]

@@ -31,6 +31,15 @@ pub enum VolumeWhat {
         #[arg(long)]
         json: bool,
     },
+    /// Show a volume's claim, health, sizes, policy, mounts and snapshots.
+    Describe {
+        /// Name of the volume, or NAMESPACE/CLAIM.
+        #[arg(value_name = "VOLUME")]
+        name: String,
+        /// Print JSON instead of text.
+        #[arg(long)]
+        json: bool,
+    },
     /// Create an empty volume.
     ///
     /// The command also succeeds if the volume already exists with the settings that you give.
@@ -219,7 +228,7 @@ fn source(text: &str) -> Result<CloneSource, &'static str> {
 /// The volume that a command changes.
 #[derive(clap::Args, Debug)]
 pub struct VolumeTarget {
-    /// Name of the volume: 1 to 63 lowercase letters, digits and hyphens.
+    /// Name of the volume: 1 to 63 lowercase letters, digits and hyphens; or NAMESPACE/CLAIM.
     #[arg(value_name = "VOLUME")]
     pub name: String,
 

@@ -1,16 +1,15 @@
 //! `holdfast fsck` of a running cluster: the metadata leader checks that every file has its copies.
 
-use std::path::Path;
-
 use status::admin::{CheckPage, FileFault};
 
 use super::Findings;
 use crate::check::{all, describe};
+use crate::server::Server;
 use crate::text::count;
 
-/// Checks all files through the leader behind `socket`.
-pub(super) async fn check(socket: &Path) -> anyhow::Result<Findings> {
-    all(socket).await.map(|checked| findings(&checked))
+/// Checks all files through the leader.
+pub(super) async fn check(server: &Server) -> anyhow::Result<Findings> {
+    all(server).await.map(|checked| findings(&checked))
 }
 
 fn findings(checked: &CheckPage) -> Findings {

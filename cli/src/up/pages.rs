@@ -6,20 +6,23 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Instant;
 
+use client::OpFigures;
 use client::holder_link::Link;
 use client::volume_server::{Engine, MountsGuard};
-use client::{OpFigures, quotas};
 use daemon::certificate::with_certificate;
 use daemon::http::{Live, Pages};
+use daemon::metrics::VolumeUsage;
 use daemon::stream::Streamed;
 use status::admin::{AdminAnswer, AdminCall};
+use status::members::MemberFigures;
 use status::quota::{Page, QuotaRequest};
 use status::{LockReport, Report, SessionReport};
-use tokio::sync::{RwLock, RwLockReadGuard};
+use tokio::sync::{RwLock, RwLockReadGuard, watch};
 use types::VolumeId;
 use volumes::locks;
 use volumes::sessions::{self, NodeState};
 
+use crate::up::manager::quota;
 use crate::up::parts::Parts;
 use crate::up::report::report;
 use crate::up::sizes::grow_for_quota;
@@ -27,14 +30,23 @@ use crate::up::sizes::grow_for_quota;
 /// The pages of running parts, until those are taken away to be stopped.
 pub struct LivePages {
     parts: RwLock<Option<Parts>>,
-    since: Instant,
+    pub(super) since: Instant,
     link: Arc<Link>,
+    pub(super) is_standalone: bool,
+    /// The latest figures of this process.
+    pub(super) figures: watch::Sender<MemberFigures>,
 }
 
 impl LivePages {
     /// Pages that count the time from now.
     pub fn new(parts: Parts, link: Arc<Link>) -> LivePages {
-        LivePages { parts: RwLock::new(Some(parts)), since: Instant::now(), link }
+        LivePages {
+            is_standalone: parts.backend.is_some(),
+            parts: RwLock::new(Some(parts)),
+            since: Instant::now(),
+            link,
+            figures: watch::Sender::new(daemon::figures::of_process(None)),
+        }
     }
 
     /// The parts, if they were not taken yet. They stay as long as the guard does.
@@ -78,6 +90,14 @@ impl Pages for LivePages {
         })
     }
 
+    fn usage(&self) -> Pin<Box<dyn Future<Output = Vec<VolumeUsage>> + Send + '_>> {
+        Box::pin(async {
+            let parts = self.parts().await;
+            let backend = parts.as_ref().and_then(|parts| parts.backend.as_ref());
+            backend.map(metadata::backend::report::usage).unwrap_or_default()
+        })
+    }
+
     fn handle_quota(
         &self,
         request: QuotaRequest,
@@ -87,8 +107,12 @@ impl Pages for LivePages {
             if let Err(error) = grow_for_quota(&parts, &request).await {
                 return Some(Err(error));
             }
-            Some(quotas::handle(&parts.mounts, &request).await)
+            Some(quota(&parts, &request).await)
         })
+    }
+
+    fn manager(&self) -> Option<&dyn daemon::api::Manager> {
+        Some(self)
     }
 
     fn locks(&self) -> Pin<Box<dyn Future<Output = Result<Vec<LockReport>, String>> + Send + '_>> {
@@ -163,4 +187,4 @@ impl Pages for LivePages {
 }
 
 /// The error for requests that only the metadata server can handle.
-const ELSEWHERE: &str = "this process is a client of a cluster; use the --data directory of the cluster's `holdfast metadata serve`";
+pub(super) const ELSEWHERE: &str = "this process is a client of a cluster; use the --data directory of the cluster's `holdfast metadata serve`";

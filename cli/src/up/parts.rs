@@ -16,7 +16,7 @@ use daemon::tuning::Tuning;
 use extents::Placement;
 use meta_client::MetaService;
 use metadata::OnFailure;
-use metadata::backend::{Admin, Backend, make_service, open_service};
+use metadata::backend::{Admin, Backend, Survey, make_service, open_service};
 use node_agent::plan::DiskPlan;
 use node_agent::{NodeAgent, disks};
 use placement::Driver;
@@ -50,6 +50,8 @@ pub struct Parts {
     pub is_kubernetes: bool,
     /// The certificate of a cluster's client.
     pub credentials: Option<Arc<identity::Credentials>>,
+    /// What a cluster's client exchanges with the metadata leader for administrators.
+    pub uplink: Option<Arc<remote::Uplink>>,
 }
 
 /// The inputs of startup.
@@ -76,16 +78,23 @@ impl Parts {
         let dir = DataDir::held(&args.data, lock)?;
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let step = match &args.cluster {
-            None => "opening the disks and the metadata".to_string(),
+            None if !args.is_client() => "opening the disks and the metadata".to_string(),
             Some(cluster) if cluster.enroll.enroll.is_some() => {
                 "waiting for a certificate from the operator".to_string()
             }
-            Some(_) => "loading the certificate".to_string(),
+            _ => "loading the certificate".to_string(),
         };
         let starting = Starting::announce(&dir, &step);
         let start =
             Start { args, tuning, link, clock, dir, left: Found::new(), metadata: None, began, starting };
         match &args.cluster {
+            None if args.is_client() => {
+                let membership = enroll::join::Membership::of(&args.data);
+                let addresses = membership.addresses()?.join(",");
+                let member = Member::load(&daemon::member::ClusterOptions::Joined(membership)).await?;
+                start.starting.set(format!("waiting for the metadata service at {addresses}"));
+                start.in_cluster(member).await
+            }
             None => start.alone().await,
             Some(cluster) => {
                 let member = Member::load(&cluster_options(cluster)).await?;
@@ -100,7 +109,7 @@ impl Parts {
         Some(self.backend.as_ref()?.admin(Site {
             fixed_sizes: Some(FixedSizes::of(self.dir.path())),
             is_kubernetes: self.is_kubernetes,
-            node_name: Box::new(|_| Some("this machine".to_string())),
+            node_name: Box::new(|_| Some(Survey::THIS_MACHINE.to_string())),
         }))
     }
 
@@ -238,6 +247,7 @@ impl Start<'_> {
             register(&mut self.dir, service.as_ref()).await?;
         }
         let placement = member.placement().await?;
+        let uplink = Some(placement.uplink());
         let copies = self.args.redundancy;
         self.starting.set("opening the volumes; if another node has one mounted, waiting for its release");
         if self.left.is_empty() {
@@ -245,7 +255,7 @@ impl Start<'_> {
         }
         self.metadata = Some(Arc::clone(member.metadata()));
         let parts = self.serve(service, placement, None, NodeAgent::default(), copies).await?;
-        Ok(Parts { credentials: Some(Arc::clone(member.credentials())), ..parts })
+        Ok(Parts { credentials: Some(Arc::clone(member.credentials())), uplink, ..parts })
     }
 
     /// Warns about flags that have no effect in this cluster, and notes if a new volume has to wait for disks. These flags are
@@ -320,6 +330,7 @@ impl Start<'_> {
             mounts,
             is_kubernetes: self.args.run.is_some(),
             credentials: None,
+            uplink: None,
         })
     }
 }

@@ -14,7 +14,7 @@ use crate::table::Table;
 use crate::text::{count, span, time};
 
 pub(super) async fn delete(server: &Server, target: &VolumeTarget, yes: bool) -> anyhow::Result<()> {
-    let name = &target.name;
+    let name = &server.volume(&target.name).await?;
     let Some(volume) = list(server, false).await?.into_iter().find(|volume| volume.name == *name) else {
         bail!("volume {name} does not exist; {} shows the volumes", server.command("volume list"));
     };
@@ -75,9 +75,12 @@ fn former_name(volume: &VolumeReport) -> &str {
 }
 
 async fn find_in_trash(server: &Server, name: &str) -> anyhow::Result<VolumeReport> {
-    let mut found = list(server, true).await?;
-    found
-        .retain(|volume| volume.deleted_at.is_some() && (volume.name == name || former_name(volume) == name));
+    let (mut found, claims) = (list(server, true).await?, super::claims::former(server).await?);
+    let was_claimed = |volume: &VolumeReport| claims.get(&volume.id).is_some_and(|claim| claim == name);
+    found.retain(|volume| {
+        volume.deleted_at.is_some()
+            && (volume.name == name || former_name(volume) == name || was_claimed(volume))
+    });
     let names: Vec<&str> = found.iter().map(|volume| volume.name.as_str()).collect();
     ensure!(
         names.len() <= 1,

@@ -7,7 +7,8 @@
 //! | `data_dir` | the layout of a data directory, and its lock |
 //! | `member`, `registration` | cluster membership: the certificate, the metadata connection, the node's incarnation |
 //! | `certificate` | the certificate's part of the status document |
-//! | `http`, `routes`, `stream` | the HTTP server of the metrics port and the admin socket; its paths; streamed bodies |
+//! | `http`, `api` | the HTTP server of the metrics port and the admin socket; the JSON API on that socket |
+//! | `figures` | what a process reports about itself to the metadata leader |
 //! | `admin`, `admin_client` | administrative requests on the server; the client of the admin socket |
 //! | `metrics`, `rejections` | `/metrics`, built from the status document; counters of rejected peers |
 //! | `tuning` | sizes and timeouts that tests override |
@@ -17,20 +18,22 @@
 
 pub mod admin;
 pub mod admin_client;
+pub mod api;
 pub mod certificate;
 pub mod data_dir;
+pub mod figures;
 #[cfg(test)]
 mod fixtures;
 pub mod http;
 pub mod member;
-mod metrics;
+pub mod metrics;
 pub mod registration;
 pub mod rejections;
-pub mod routes;
 pub mod runtime;
 pub mod signals;
 pub mod starting;
 pub mod startup;
 pub mod stdout;
-pub mod stream;
 pub mod tuning;
+
+pub use admin_api::{routes, stream};

@@ -12,6 +12,7 @@
 //! | `redirect`, `metadata_server` | the RPC server of the metadata service: redirects to the leader; calls from clients, agents and operators, authorized by role |
 //! | `access` | authorization that follows the node: an agent's check that a client has the volume open; removed nodes |
 //! | `map`, `free_space` | the cluster map on a client, by long polling: placement groups and disks; what a client knows of free space and of other writers |
+//! | `uplink`, `members`, `relay` | the figures that a process sends with its polls; the leader's record of them; the leader's requests to a client |
 //! | `discard` | the deletion of extents that clients have stored and will never commit |
 //! | `agent_server`, `others` | the RPC server of an agent's disks; its connections to other agents, for re-replication and repair |
 //! | `remote_store`, `failure` | a disk on another node, with its timeout; store errors on the wire |
@@ -30,6 +31,7 @@ mod failure;
 mod free_space;
 mod gateway;
 mod map;
+mod members;
 mod messages;
 mod metadata_server;
 mod nodes;
@@ -37,10 +39,12 @@ mod others;
 mod places;
 mod recode;
 mod redirect;
+mod relay;
 mod remote_store;
 mod replicas;
 #[cfg(test)]
 mod tests;
+mod uplink;
 mod wire;
 
 use message_kinds as kind;
@@ -50,9 +54,12 @@ pub use agent_server::AgentServer;
 pub use agent_status::{AgentStatus, DiskCounters};
 pub use announce::announce;
 pub use map::Map;
+pub use members::Members;
 pub use metadata_server::{Metadata, MetadataServer};
 pub use nodes::{NodeStatus, Nodes};
-pub use places::places;
+pub use places::{changing_places, places};
 pub use redirect::{Redirect, Replica};
+pub use relay::Relay;
 pub use replicas::Replicas;
+pub use uplink::Uplink;
 pub use wire::{MetadataWire, node_name, node_number};

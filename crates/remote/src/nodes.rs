@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use crate::access::changes::AccessChanges;
 use crate::access::removed::RemovedNodes;
 use crate::agent_status::DiskCounters;
+use crate::members::Members;
 use crate::messages::{
     DiskHead, GroupHead, HereCall, Malformed, MapDone, NodeHead, SlotHead, address, disk_id,
 };
@@ -125,6 +126,7 @@ pub struct Nodes {
     map: watch::Sender<Arc<MapDone>>,
     access_changes: Arc<AccessChanges>,
     removed: RemovedNodes,
+    members: Members,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -149,6 +151,7 @@ impl Nodes {
             who,
             limits,
             began: Instant::now(),
+            members: Members::default(),
             agents: Mutex::default(),
             clients: Mutex::default(),
             contact: Mutex::new(Instant::now()),
@@ -399,6 +402,11 @@ impl Nodes {
         locked(&self.agents).iter().map(status).collect()
     }
 
+    /// What each process reports about itself.
+    pub fn members(&self) -> &Members {
+        &self.members
+    }
+
     /// The placement driver.
     pub fn driver(&self) -> &Arc<Driver> {
         &self.driver
@@ -407,6 +415,11 @@ impl Nodes {
     /// The log of events after which agents check the rights of their callers again.
     pub fn access_changes(&self) -> &Arc<AccessChanges> {
         &self.access_changes
+    }
+
+    /// Why the cluster refuses a process although its certificate is valid, if it does.
+    pub fn refusal(&self, name: &Name) -> Option<String> {
+        self.removed.refusal(name)
     }
 
     pub(crate) fn removed(&self) -> &RemovedNodes {

@@ -76,6 +76,10 @@ impl Metadata for Counts {
         Box::pin(std::future::ready(request))
     }
 
+    fn forward(&self, message: Vec<u8>) -> Later<Vec<u8>> {
+        Box::pin(std::future::ready(message))
+    }
+
     fn volume_request(&self, document: Vec<u8>) -> Later<Vec<u8>> {
         Box::pin(std::future::ready(document))
     }

@@ -6,7 +6,7 @@ use namespace::{
     RenameMode, Reply, Segment, SetAttr, SlotRef, XattrMode,
 };
 use random::Random;
-use types::{BLOCK, Dseq, ExtentId, GroupId, Ino, LayoutId, VolumeId};
+use types::{BLOCK, Dseq, ExtentId, GroupId, Ino, LayoutId, Nanos, VolumeId};
 
 use crate::service::{NODE, Service};
 use crate::tree::{Inode, Tree};
@@ -248,7 +248,8 @@ impl Mount {
                     applied: Dseq(applied),
                     content,
                     size,
-                    mtime: None,
+                    // Capped to the present. The ctime tells a write after a rollback from one before it.
+                    mtime: Some(Nanos(i64::MAX)),
                     kill_priv: false,
                 }),
             )?;

@@ -6,6 +6,8 @@
 //! | module | has |
 //! |---|---|
 //! | `report` | the status document, [`Report`] |
+//! | `overview`, `members` | claims, nodes and disks in one document; what each process reports to the leader |
+//! | `api`, `finding` | the envelopes of the JSON API; the findings of `holdfast doctor` |
 //! | `bucket` | the state of the bucket, and the temperature of data |
 //! | `certificate` | the state of a process's certificate |
 //! | `sessions`, `locks` | entries of the session and lock listings |
@@ -15,6 +17,8 @@
 //! | `volume` | requests to list, create, resize and delete volumes |
 //! | `snapshot` | requests about snapshots, and their reports |
 //! | `access` | requests that revoke and admit nodes |
+//! | `text` | durations, counts and lists in sentences |
+//! | `token`, `ca` | requests about join tokens; the rotation of the CA and its phases |
 //! | `states` | the macro that defines states with their names in JSON |
 //! | `scrub` | requests to the scrub, and its settings |
 
@@ -23,22 +27,29 @@ mod states;
 
 pub mod access;
 pub mod admin;
+pub mod api;
 pub mod bucket;
+pub mod ca;
 mod certificate;
+pub mod finding;
 mod leases;
 mod locks;
+pub mod members;
+pub mod overview;
 pub mod quota;
 mod report;
 pub mod scrub;
 mod sessions;
 pub mod snapshot;
+pub mod text;
+pub mod token;
 pub mod volume;
 
 pub use certificate::CertificateReport;
 pub use leases::{ContendedReport, LeaseReport};
 pub use locks::LockReport;
 pub use report::{
-    DataReport, DiskReport, DiskState, MemoryReport, MetadataReport, MountReport, QuotaReport, QuotaState,
-    ReplicaReport, ReplicaState, Report, ScrubReport, UpState,
+    BadCopyReport, DataReport, DiskReport, DiskState, MemoryReport, MetadataReport, MountReport, QuotaReport,
+    QuotaState, ReplicaReport, ReplicaState, Report, ScrubReport, UpState,
 };
 pub use sessions::SessionReport;

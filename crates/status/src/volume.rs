@@ -96,6 +96,9 @@ pub struct VolumeReport {
     pub used_bytes: u64,
     /// Its files, directories and other inodes.
     pub inodes: u64,
+    /// The most inodes that it may have.
+    #[serde(default)]
+    pub limit_inodes: u64,
     /// The number of copies that new data gets, as `replica:N`.
     pub redundancy: String,
     /// The consistency mode of its shared mounts, unless a mount overrides it.

@@ -91,6 +91,9 @@ pub async fn assemble(sources: &[Source], stored_len: u32, crc: Option<u32>) -> 
             }
         }
     }
+    if first.kind == FragmentKind::Data && is_right(&shards[0].1) {
+        return Ok(shards.swap_remove(0).1);
+    }
     if let Some(stored) = Some(decode(&shards, stored_len)).filter(is_right) {
         return Ok(stored);
     }

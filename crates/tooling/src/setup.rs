@@ -29,6 +29,8 @@ const PACKAGES: &[Package] = &[
     ("mount", &["/usr/sbin/losetup", "/sbin/losetup"]),
     ("util-linux", &["/usr/bin/unshare"]),
     ("xz-utils", &["/usr/bin/xz"]),
+    ("zstd", &["/usr/bin/zstd"]),
+    ("time", &["/usr/bin/time"]),
     ("python3", &["/usr/bin/python3"]),
     ("libacl1-dev", &["/usr/include/sys/acl.h"]),
 ];
@@ -45,6 +47,12 @@ const POSTGRES: &[Package] = &[
         ],
     ),
 ];
+
+/// What the suite `console::browser` needs besides Node.js, of which Debian 12 has too old a version.
+const BROWSER: &[Package] = &[("chromium", &["/usr/bin/chromium"])];
+
+/// What the tests of the alerts need. The package brings `promtool` too.
+pub const PROMETHEUS: &[Package] = &[("prometheus", &["/usr/bin/prometheus"])];
 
 /// Debian packages that the Kubernetes lab needs.
 pub const KUBERNETES: &[Package] = &[
@@ -73,6 +81,9 @@ const PROGRAMS: &[(&str, &str, &str)] = &[
     ("pjdfstest", "0.2.2", "cached"),
 ];
 
+/// The version of DuckDB that queries the metadata export.
+const DUCKDB: &str = "2.0.1";
+
 /// Where the test programs are kept between runs.
 fn tools() -> PathBuf {
     tree::target().join("tools")
@@ -85,6 +96,22 @@ fn build_folder() -> PathBuf {
 /// One of the test programs.
 pub fn program(name: &str) -> PathBuf {
     tools().join("bin").join(name)
+}
+
+/// A Python that can import DuckDB, which the first call installs from PyPI.
+pub fn python_with_duckdb() -> anyhow::Result<std::process::Command> {
+    let dir = tools().join(format!("duckdb-{DUCKDB}"));
+    if !dir.join("duckdb").exists() {
+        if shell::read(shell::program("python3").args(["-m", "pip", "--version"])).is_err() {
+            packages(&[("python3-pip", &["/usr/bin/pip3"])])?;
+        }
+        let mut pip = shell::program("python3");
+        pip.args(["-m", "pip", "install", "--only-binary=:all:", &format!("duckdb=={DUCKDB}"), "--target"]);
+        shell::read(pip.arg(&dir)).context("install DuckDB")?;
+    }
+    let mut python = shell::program("python3");
+    python.env("PYTHONPATH", dir);
+    Ok(python)
 }
 
 /// Checks that this machine can run tests with real mounts.
@@ -103,6 +130,12 @@ pub fn run(stages: &[&str]) -> anyhow::Result<()> {
     packages(PACKAGES)?;
     if stages.contains(&"postgres") {
         packages(POSTGRES)?;
+    }
+    if stages.contains(&"browser") {
+        packages(BROWSER)?;
+    }
+    if stages.contains(&"promtool") {
+        packages(PROMETHEUS)?;
     }
     if stages.contains(&"cluster") {
         packages(KUBERNETES)?;
@@ -125,7 +158,8 @@ pub fn missing(packages: &[Package]) -> Vec<&'static str> {
     packages.iter().filter(|(_, files)| !is_there(files)).map(|(package, _)| *package).collect()
 }
 
-fn packages(needed: &[Package]) -> anyhow::Result<()> {
+/// Installs those that are missing.
+pub fn packages(needed: &[Package]) -> anyhow::Result<()> {
     let missing = missing(needed);
     if missing.is_empty() {
         return Ok(());

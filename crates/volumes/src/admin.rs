@@ -302,6 +302,7 @@ impl VolumeAdmin<'_> {
             read_only: volume.options.is_read_only,
             snapshots: entry.snapshots().count() as u64,
             held_bytes: 0,
+            limit_inodes: volume.inode_limit(),
             source: self.source(entry).await?,
             flattening: catalog.is_flattening,
             rolling_back: catalog.is_rolling_back,

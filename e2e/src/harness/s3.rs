@@ -38,6 +38,8 @@ pub enum Fault {
     Truncate,
     /// Its connection is closed.
     Outage,
+    /// The same, but only if it uploads a blob.
+    NoBlobs,
 }
 
 #[derive(Default)]
@@ -185,6 +187,7 @@ impl Shared {
             }
             let answer = match (fault, self.upstream) {
                 (Some(Fault::Outage | Fault::Hang), _) => break,
+                (Some(Fault::NoBlobs), _) if request.body.starts_with(b"HFBLOB") => break,
                 (Some(Fault::Refused(status, code)), _) => error(status, code),
                 (_, Some(upstream)) => request.forward(upstream)?,
                 (_, None) => request.answer_from(&self.objects)?,

@@ -5,10 +5,12 @@ mod api_cut;
 mod apps;
 mod arenas;
 mod bad_input;
+mod ca_rotation;
 mod ca_secret;
 mod churn;
 mod claim;
 mod deleted_node;
+mod doctor;
 mod drain;
 mod external_storage;
 mod failover;
@@ -17,12 +19,14 @@ mod leader;
 mod loads;
 mod machines;
 mod modes;
+mod monitoring;
 mod node_pool;
 mod nodes;
 mod other_ways;
 mod ours;
 mod outages;
 mod platforms;
+mod plugin;
 mod policies;
 mod rebuild;
 mod reinstall;
@@ -77,9 +81,13 @@ const LONG: &[(&str, Check)] = &[
     ("restore", restore::run),
     ("snapshots", snapshots::run),
     ("policies", policies::run),
+    ("plugin", plugin::run),
     ("rebuild", rebuild::run),
+    ("monitoring", monitoring::run),
+    ("doctor", doctor::run),
     ("kills", kills::run),
     ("leader", leader::run),
+    ("ca-rotation", ca_rotation::run),
     ("ca-secret", ca_secret::run),
     ("outages", outages::run),
     ("machines", machines::run),
@@ -100,7 +108,7 @@ const LONG: &[(&str, Check)] = &[
 pub const SECOND_TAG: &str = "2";
 
 /// The checks that need that image.
-pub const NEED_SECOND_IMAGE: [&str; 3] = ["upgrade", "kills", "platforms"];
+pub const NEED_SECOND_IMAGE: [&str; 4] = ["upgrade", "kills", "platforms", "monitoring"];
 
 /// The results of tests.
 #[derive(Default)]

@@ -142,6 +142,12 @@ impl Lab {
         write_secret(&self.dir.join("tokens.csv"), &tokens)
     }
 
+    /// Makes `program` the lab's `kubectl holdfast`.
+    pub fn link_plugin(&self, program: &Path) -> anyhow::Result<()> {
+        symlink(std::path::absolute(program)?, self.dir.join("bin/kubectl-holdfast"))
+            .context("link the kubectl plugin")
+    }
+
     /// Links programs into the lab's folder, for its users.
     pub fn link(&self, programs: &[PathBuf]) -> anyhow::Result<()> {
         for program in programs {

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod faults;
+mod procedures;
 mod rebuild;
 
 use std::fs::{self, File};
@@ -18,6 +19,7 @@ use tooling::{shell, tree};
 
 pub use self::cluster::run as in_cluster;
 pub use self::faults::long_outage;
+pub use self::procedures::run as procedures;
 use super::snapshots::has;
 use super::{Run, Tally};
 use crate::harness::s3::S3;
@@ -46,7 +48,11 @@ const TESTS: &[Test] = &[
 
 /// Runs the tests on one machine. `is_real`: against versitygw, and with more data.
 pub fn run(run: &Run, tally: &mut Tally, is_real: bool) -> anyhow::Result<()> {
-    for (number, (name, test)) in TESTS.iter().enumerate() {
+    run_each(run, tally, TESTS, is_real)
+}
+
+fn run_each(run: &Run, tally: &mut Tally, tests: &[Test], is_real: bool) -> anyhow::Result<()> {
+    for (number, (name, test)) in tests.iter().enumerate() {
         tally.test("bucket", name, || {
             let dir = run.scratch(&format!("bucket-{number}"))?;
             test(&dir, &S3::start(&dir.join("s3"), is_real)?)?;
@@ -78,7 +84,7 @@ fn holdfast(words: &str, flags: &[String]) -> anyhow::Result<String> {
     shell::read(Command::new(tree::holdfast()).args(words.split(' ')).args(flags))
 }
 
-fn write_synced(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
+pub(super) fn write_synced(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     let mut file = File::create(path)?;
     file.write_all(bytes).and_then(|()| file.sync_all()).with_context(|| format!("write {}", path.display()))
 }

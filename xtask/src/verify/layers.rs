@@ -25,6 +25,7 @@ const NAMED_ONLY_BY: &[(&str, &[&str])] = &[
     ("openraft-rt-tokio", &["meta-raft"]),
     ("lsm-tree", &["meta-raft"]),
     ("fuser", &["bench", "e2e"]),
+    ("parquet", &["export"]),
     ("io-uring", &["device"]),
     ("rustls", &["enroll", "identity", "object-s3", "rpc"]),
     ("aws-sdk-s3", &["object-s3"]),

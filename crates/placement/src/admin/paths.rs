@@ -79,7 +79,7 @@ impl Driver {
             )));
         }
         // The job comes first: a leader that fails in between leaves no change without one.
-        let action = format!("{}: {old} to {}", rule.path, changed(old));
+        let action = format!("/{}: {old} to {}", rule.path.trim_start_matches('/'), changed(old));
         let goal = match moves_data {
             true => self.replace_conversion(&volume, own, by).await?,
             false => Goal::Reduction { volume: volume.id.0 },

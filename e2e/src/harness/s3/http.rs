@@ -11,7 +11,7 @@ pub(super) struct Request {
     path: String,
     /// The request line and the headers, each with its line break.
     lines: Vec<String>,
-    body: Vec<u8>,
+    pub(super) body: Vec<u8>,
 }
 
 fn response(status: u16, body: &[u8]) -> Vec<u8> {

@@ -125,7 +125,8 @@ pub fn run(cluster: &Cluster, part: Part, script: &str) -> anyhow::Result<String
     run_in(cluster, part, &pod(cluster, part)?, script)
 }
 
-fn run_in(cluster: &Cluster, part: Part, pod: &Pod, script: &str) -> anyhow::Result<String> {
+/// The same in this pod.
+pub fn run_in(cluster: &Cluster, part: Part, pod: &Pod, script: &str) -> anyhow::Result<String> {
     let container = part.container();
     let exec = ["exec", "--namespace", NAMESPACE, &pod.name, "--container", container, "--", "sh", "-c"];
     cluster.ask(&[&exec[..], &[script]].concat())

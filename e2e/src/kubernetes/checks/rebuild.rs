@@ -100,12 +100,11 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
         .replace("s3://backups/holdfast", &bucket)
         .replace("https://s3.example.com", &endpoint);
     let restore = procedure(&replicas[0].node)?;
-    let restores = restore
-        .lines()
-        .find(|line| line.contains("metadata restore"))
-        .context("the manual restores nothing")?;
-    let rebuilds = &step[step.find("kubectl").context("the manual rebuilds nothing")?..];
-    println!("{}", follow(cluster, &dir, &restore.replace(restores, rebuilds)).context(MANUAL)?);
+    let kept =
+        restore.lines().filter(|line| !line.contains("--for=condition=Ready") && !line.contains(" attach "));
+    let script: Vec<&str> =
+        kept.map(|line| if line.starts_with("command=") { &step } else { line }).collect();
+    println!("{}", follow(cluster, &dir, &script.join("\n")).context(MANUAL)?);
     ours::wait_replicas(cluster, replicas.len())?;
     cluster.wait(
         DEADLINE,

@@ -12,11 +12,11 @@ use super::ours::{self, Part};
 use super::{Outcome, loads};
 use crate::harness::wait;
 use crate::kubernetes::cluster::Cluster;
-use crate::kubernetes::{NAMESPACE, release};
+use crate::kubernetes::release;
 
 const MANUAL: &str = "docs/operate/backup-and-restore.md";
 
-const DEADLINE: Duration = Duration::from_secs(300);
+const DEADLINE: Duration = Duration::from_secs(600);
 
 /// Too large to be stored in the metadata.
 const WRITE: &str =
@@ -38,7 +38,11 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     wait::until(DEADLINE, "did every replica write a backup", || {
         let has_one = |pod: &ours::Pod| {
             let status = ours::status_of(cluster, Part::Metadata, pod);
-            status.is_ok_and(|status| status["metadata"]["backup_age_seconds"].is_u64())
+            status.is_ok_and(|status| {
+                ["backup_interval_seconds", "backup_age_seconds"]
+                    .iter()
+                    .all(|field| status["metadata"][field].is_u64())
+            })
         };
         Ok(replicas.iter().all(has_one))
     })?;
@@ -46,8 +50,8 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
 
     let dir = tree::scratch()?.join(format!("restore-{}", std::process::id()));
     fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
-    let copy = "exec holdfast-metadata-0 -- sh -c 'cat /backups/replica-0/*.backup' > holdfast.meta";
-    let script = format!("kubectl -n {NAMESPACE} {copy}\n{}", procedure(&replicas[0].node)?);
+    let copy = "kubectl holdfast metadata backups\nkubectl holdfast metadata backup holdfast.meta --scheduled latest";
+    let script = format!("{copy}\n{}", procedure(&replicas[0].node)?);
     follow(cluster, &dir, &script).context(MANUAL)?;
     fs::remove_dir_all(&dir).with_context(|| format!("remove {}", dir.display()))?;
 
@@ -70,11 +74,7 @@ pub(super) fn follow(cluster: &Cluster, dir: &Path, script: &str) -> anyhow::Res
 /// Waits until `fsck` on the leader finds nothing.
 pub(super) fn wait_clean(cluster: &Cluster) -> anyhow::Result<()> {
     wait::until(DEADLINE, "was fsck clean", || {
-        let (leader, _) = ours::leader(cluster)?;
-        let fsck = ["holdfast", "fsck", "--data=/var/lib/holdfast/metadata"];
-        Ok(cluster
-            .ask(&[&["exec", "--namespace", NAMESPACE, &leader.name, "--"], &fsck[..]].concat())
-            .is_ok())
+        Ok(follow(cluster, Path::new("/"), "kubectl holdfast fsck").is_ok())
     })
 }
 

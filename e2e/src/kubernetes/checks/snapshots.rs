@@ -159,7 +159,8 @@ impl Check<'_> {
     /// Runs a script in which `kubectl` defaults to the test's namespace. A later `-n` overrides that.
     fn shell(&self, script: &str) -> anyhow::Result<String> {
         let script = format!(
-            "kubectl() {{ \"$KUBECTL\" --namespace {} \"$@\"; }}\n{script}",
+            "kubectl() {{ if [ $1 = holdfast ]; then \"$KUBECTL-holdfast\" \"${{@:2}}\"; \
+             else \"$KUBECTL\" --namespace {} \"$@\"; fi; }}\n{script}",
             namespace_of("snapshots")
         );
         let mut bash = Command::new("timeout");

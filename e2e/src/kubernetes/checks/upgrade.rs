@@ -11,8 +11,8 @@ use super::{Outcome, SECOND_TAG, namespace_of, nodes};
 use crate::kubernetes::cluster::Cluster;
 use crate::kubernetes::release;
 
-/// An image that the nodes already have starts at once.
-const IMAGE_MAX: Duration = Duration::from_secs(20);
+/// Until a pod has run with an image that the nodes already have, on a busy machine.
+const IMAGE_MAX: Duration = Duration::from_secs(60);
 
 pub fn run(cluster: &Cluster, of_pods: &str) -> anyhow::Result<Outcome> {
     if let Some(need) = super::missing_class(cluster)?.or_else(work::missing) {

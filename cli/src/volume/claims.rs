@@ -1,0 +1,88 @@
+//! The parts of `holdfast volume` that involve claims on Kubernetes: the listing, and expansion.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use serde::Serialize;
+use status::admin::AdminAnswer;
+use status::volume::{VolumeChange, VolumeReport};
+use types::ByteSize;
+
+use super::{change, deleted, list, table};
+use crate::args::VolumeTarget;
+use crate::job::Watch;
+use crate::output::print;
+use crate::server::{Server, print_json};
+
+/// How long the command waits for Kubernetes to expand a claim.
+const EXPANDED_WITHIN: Duration = Duration::from_secs(120);
+
+/// An entry of `volume list --json`.
+#[derive(Serialize)]
+struct Listed<'a> {
+    #[serde(flatten)]
+    volume: &'a VolumeReport,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    claim: Option<&'a String>,
+}
+
+/// The claims that the volumes in the trash had, by their IDs.
+pub(super) async fn former(server: &Server) -> anyhow::Result<BTreeMap<u32, String>> {
+    match server.kubernetes() {
+        Some(tunnel) => tunnel.deleted_claims().await,
+        None => Ok(BTreeMap::new()),
+    }
+}
+
+pub(super) async fn print_list(server: &Server, of_deleted: bool, json: bool) -> anyhow::Result<()> {
+    let mut volumes = list(server, of_deleted).await?;
+    let claims = if of_deleted {
+        former(server).await?
+    } else {
+        let mut named = server.claims().await?;
+        volumes.iter().filter_map(|volume| Some((volume.id, named.remove(&volume.name)?))).collect()
+    };
+    volumes.sort_by_key(|volume| claims.get(&volume.id));
+    let claims = volumes.iter().map(|volume| claims.get(&volume.id));
+    if json {
+        return print_json(&Vec::from_iter(
+            volumes.iter().zip(claims).map(|(volume, claim)| Listed { volume, claim }),
+        ));
+    }
+    let table = if of_deleted { deleted::table(&volumes) } else { table(&volumes) };
+    print(table.led_by("CLAIM", claims.collect()))
+}
+
+/// Resizes a volume. If it has a claim, edits that and waits for the volume to follow.
+pub(super) async fn resize(
+    server: &Server,
+    target: &VolumeTarget,
+    bytes: Option<u64>,
+) -> anyhow::Result<AdminAnswer> {
+    if let Some(tunnel) = server.kubernetes().filter(|_| !target.bypass_kubernetes)
+        && let found = server.claim(&target.name).await?
+        && let Some((namespace, claim)) = found.namespace.zip(found.claim)
+    {
+        let bytes = bytes.filter(|bytes| *bytes >= found.requested_bytes);
+        let bytes = bytes.with_context(|| {
+            format!("a claim can only grow; give a --size above {}", ByteSize(found.requested_bytes))
+        })?;
+        tunnel.expand(&namespace, &claim, bytes).await?;
+        let (watch, began) = (Watch::start(), Instant::now());
+        watch.line.show("waiting for Kubernetes to expand the claim");
+        loop {
+            let all = watch.poll(async || list(server, false).await).await?;
+            if let Some(grown) =
+                all.into_iter().find(|one| one.name == found.volume && one.size_bytes >= bytes)
+            {
+                return Ok(AdminAnswer::Volume(grown));
+            }
+            ensure!(
+                began.elapsed() < EXPANDED_WITHIN,
+                "the claim was edited, but has not grown yet; see `kubectl -n {namespace} describe pvc {claim}`"
+            );
+        }
+    }
+    change(server, target, VolumeChange::Resize { bytes }).await
+}

@@ -1,0 +1,79 @@
+//! `holdfast volume describe`: everything about one volume on one screen.
+
+use status::admin::Policy;
+use status::overview::{Claim, ClaimMount};
+use types::{ByteSize, Period};
+
+use super::{notes, snapshots};
+use crate::job::job_table;
+use crate::output::print;
+use crate::server::{Server, print_json};
+use crate::table::Table;
+use crate::text::{escaped, span};
+use crate::top::{TRAFFIC, traffic_cells};
+
+pub(super) async fn run(server: &Server, name: &str, json: bool) -> anyhow::Result<()> {
+    let claim = server.claim(name).await?;
+    if json {
+        return print_json(&claim);
+    }
+    for (name, value) in fields(&claim).into_iter().filter(|(_, value)| !["", "-"].contains(&value.as_str()))
+    {
+        print(format_args!("{:<19}{}\n", format!("{name}:"), escaped(&value)))?;
+    }
+    if !claim.mounts.is_empty() {
+        print(format_args!("\n{}", mount_table(&claim.mounts)))?;
+    }
+    let (mut jobs, _) = server.jobs().await?;
+    jobs.retain(|job| job.target == claim.volume && job.state.is_active());
+    if jobs.is_empty() { Ok(()) } else { print(format_args!("\n{}", job_table(&jobs))) }
+}
+
+fn fields(claim: &Claim) -> Vec<(&'static str, String)> {
+    let size = |bytes| ByteSize(bytes).to_string();
+    let mut fields = vec![
+        ("claim", claim.claim.as_ref().map(|_| claim.title()).unwrap_or_default()),
+        ("volume", claim.volume.clone()),
+        ("pods", claim.pods.join(", ")),
+        ("health", claim.why.iter().fold(claim.health.to_string(), |health, why| format!("{health}: {why}"))),
+    ];
+    let (Some(volume), Some(policy)) = (&claim.details, &claim.policy) else { return fields };
+    let Policy { redundancy, compression, encryption, dedupe, tier, cold_redundancy, .. } = policy.clone();
+    let percent = claim.used_bytes as f64 * 100.0 / volume.limit_bytes.max(1) as f64;
+    fields.extend([
+        ("requested", size(claim.requested_bytes)),
+        (
+            "quota",
+            if volume.limit_bytes < volume.size_bytes { size(volume.limit_bytes) } else { String::new() },
+        ),
+        ("used", format!("{} ({percent:.0}%)", size(claim.used_bytes))),
+        ("stored", claim.stored_bytes.map_or("not measured yet".to_owned(), size)),
+        ("reclaimable", size(claim.reclaimable_bytes)),
+        ("inodes", volume.inodes.to_string()),
+        ("redundancy", redundancy),
+        ("cold redundancy", cold_redundancy.unwrap_or_default()),
+        ("compression", compression),
+        ("dedupe", dedupe.to_string()),
+        ("encryption", encryption),
+        ("tier", tier),
+        ("consistency", volume.consistency.clone()),
+        ("snapshots", snapshots(volume)),
+        ("snapshot schedule", volume.snapshot_schedule.clone()),
+        ("snapshot limit", volume.snapshot_limit_bytes.map(size).unwrap_or_default()),
+        ("trash retention", Period(volume.trash_retention_seconds as u32).to_string()),
+        ("note", notes(volume)),
+    ]);
+    fields
+}
+
+fn mount_table(mounts: &[ClaimMount]) -> Table {
+    let mut table = Table::new(&[&["MOUNTED ON"][..], &TRAFFIC, &["UNFLUSHED", "REPORTED"]].concat());
+    for ClaimMount { node, age_seconds, figures } in mounts {
+        let traffic = traffic_cells(figures.as_ref().map(|figures| figures.traffic));
+        let dirty =
+            figures.as_ref().map_or("?".to_owned(), |figures| ByteSize(figures.dirty_bytes).to_string());
+        let age = age_seconds.map_or("never".to_owned(), |age| format!("{} ago", span(age)));
+        table.row([node.clone()].into_iter().chain(traffic).chain([dirty, age]));
+    }
+    table
+}

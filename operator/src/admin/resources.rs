@@ -1,0 +1,237 @@
+//! Keeps administrative changes and Kubernetes resources in agreement, so that there is no hidden state and no controller undoes
+//! a command.
+//!
+//! The leader makes a change first, because it validates it. Then the Volume or the Cluster is edited to match. A change of
+//! something that belongs to a claim, a Snapshot or a Node is refused, with the command that edits that object.
+
+use std::fmt::Debug;
+
+use admin_api::{Call, Failure, parse, routes, shell_word};
+use k8s_api::{Cluster, Quantity, Snapshot, Volume, VolumeSpec};
+use k8s_openapi::NamespaceResourceScope;
+use kube::api::{ListParams, Patch, PatchParams, PostParams};
+use kube::{Api, Resource, ResourceExt};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use status::admin::{AdminAnswer, AdminCall, AdminRequest, NodeIntent, NodeUpdate};
+use status::scrub::ScrubRequest;
+use status::snapshot::SnapshotRequest;
+use status::volume::{VolumeChange, VolumeRequest};
+
+use super::claims::{Binding, bindings};
+use super::{cluster, leader, unlisted};
+use crate::Operator;
+use crate::api::ApiError;
+
+/// What follows a change that the leader has made.
+enum Edit {
+    Nothing,
+    /// Merge these fields into the spec of the Volume with this name.
+    Volume(String, Value),
+    /// Merge these fields into the Cluster's `spec.scrub`.
+    Scrub(Value),
+    /// Create a Volume for the new volume.
+    Adopt,
+}
+
+pub(super) async fn carry_out(operator: &Operator, mut call: AdminCall) -> Result<AdminAnswer, Failure> {
+    let edit = plan(operator, &mut call.request).await?;
+    let answer = parse(leader(operator)?.forward(Call::post(routes::ADMIN, &call)).await?).await?;
+    let edited = match (edit, &answer) {
+        (_, AdminAnswer::Refused { .. }) => Ok(()),
+        (Edit::Volume(name, spec), _) => patch::<Volume>(operator, &name, spec).await,
+        (Edit::Scrub(scrub), _) => {
+            patch::<Cluster>(operator, &cluster(operator).await?.name_any(), json!({"scrub": scrub})).await
+        }
+        (Edit::Adopt, AdminAnswer::Volume(volume)) => {
+            let capacity = Quantity::Text(quantity(volume.size_bytes));
+            let spec = VolumeSpec { capacity, volume_id: Some(volume.id.into()), ..VolumeSpec::default() };
+            let created =
+                own(operator).create(&PostParams::default(), &Volume::new(&volume.name, spec)).await;
+            created.map(drop).map_err(|why| ApiError::new::<Volume>("create", &volume.name, why))
+        }
+        (Edit::Nothing | Edit::Adopt, _) => Ok(()),
+    };
+    edited.map(|()| answer).map_err(|error| {
+        Failure::unavailable(format!("the change was made, but its resource does not show it: {error}; repeat the command, or edit the resource"))
+    })
+}
+
+/// Decides what a request means for resources. It lets the request bypass the leader's refusal if they are taken care of.
+async fn plan(operator: &Operator, request: &mut AdminRequest) -> Result<Edit, Failure> {
+    match request {
+        AdminRequest::SetRedundancy { volume, redundancy } => {
+            settings(operator, volume, json!({"redundancy": redundancy})).await
+        }
+        AdminRequest::SetReduction { volume, compression, dedupe } => {
+            settings(operator, volume, json!({"compression": compression, "dedupe": dedupe})).await
+        }
+        AdminRequest::SetTier { volume, tier, cold_redundancy } => {
+            settings(operator, volume, json!({"tier": tier, "coldRedundancy": cold_redundancy})).await
+        }
+        AdminRequest::Volume(VolumeRequest::Change { name, change, bypass_kubernetes: bypass @ false }) => {
+            *bypass = true;
+            plan_volume(operator, name, change).await
+        }
+        AdminRequest::Snapshot(SnapshotRequest::Rollback { bypass_kubernetes, .. }) => {
+            *bypass_kubernetes = true;
+            Ok(Edit::Nothing)
+        }
+        AdminRequest::Snapshot(SnapshotRequest::Delete {
+            volume,
+            number,
+            bypass_kubernetes: bypass @ false,
+        }) => {
+            *bypass = true;
+            check_snapshot(operator, volume, *number).await.map(|()| Edit::Nothing)
+        }
+        AdminRequest::Scrub(ScrubRequest::Pause) => Ok(Edit::Scrub(json!({"paused": true}))),
+        AdminRequest::Scrub(ScrubRequest::Resume) => Ok(Edit::Scrub(json!({"paused": false}))),
+        AdminRequest::Scrub(ScrubRequest::Set { period_days, window, intensity }) => {
+            let mut fields =
+                given(json!({"periodDays": period_days, "window": window, "intensity": intensity}));
+            if *period_days == Some(0) {
+                fields["periodDays"] = Value::Null;
+            }
+            Ok(Edit::Scrub(fields))
+        }
+        AdminRequest::UndrainDisk { disk } => {
+            let drains = cluster(operator).await?.status.unwrap_or_default().disk_drains;
+            match drains.iter().any(|drain| drain.disk == disk.to_string()) {
+                true => Err(Failure::refused(
+                    "the Cluster drains this disk; remove it or its node from spec.storage.drain",
+                )),
+                false => Ok(Edit::Nothing),
+            }
+        }
+        AdminRequest::UpdateNodes { nodes } => match nodes.iter().find_map(node_command) {
+            Some(command) => {
+                Err(Failure::refused(format!("on Kubernetes, the Node object decides this; run `{command}`")))
+            }
+            None => Ok(Edit::Nothing),
+        },
+        _ => Ok(Edit::Nothing),
+    }
+}
+
+async fn plan_volume(operator: &Operator, name: &str, change: &VolumeChange) -> Result<Edit, Failure> {
+    match change {
+        VolumeChange::Clone { read_only: true, .. } => Err(Failure::refused(
+            "on Kubernetes, a read-only clone is a ReadOnlyMany claim with a dataSource, or a Volume with spec.readOnly",
+        )),
+        VolumeChange::Create { .. } | VolumeChange::Clone { .. } | VolumeChange::Undelete { .. } => {
+            Ok(resource_of(operator, name).await?.map_or(Edit::Adopt, |_| Edit::Nothing))
+        }
+        VolumeChange::Flatten => Ok(Edit::Nothing),
+        VolumeChange::Set { snapshot_schedule: schedule, snapshot_limit: limit, trash_retention: trash } => {
+            settings(
+                operator,
+                name,
+                json!({"snapshotSchedule": schedule, "snapshotLimit": limit, "trashRetention": trash}),
+            )
+            .await
+        }
+        VolumeChange::Resize { bytes } => {
+            let Some(volume) = find(operator, name).await? else { return Ok(Edit::Nothing) };
+            check_unbound(operator, volume.id, "edit").await?;
+            let bytes = bytes.filter(|bytes| *bytes >= volume.bytes);
+            let bytes = bytes.ok_or_else(|| {
+                Failure::refused("on Kubernetes, a volume can only grow; give a larger --size in bytes")
+            })?;
+            settings(operator, name, json!({"capacity": quantity(bytes)})).await
+        }
+        VolumeChange::Delete { id, .. } => {
+            check_unbound(operator, *id, "delete").await?;
+            settings(operator, name, json!({"erase": true})).await
+        }
+    }
+}
+
+/// The kubectl command that makes this change, unless no Node object can.
+fn node_command(update: &NodeUpdate) -> Option<String> {
+    let (node, label) = (shell_word(&update.name), "topology.kubernetes.io/zone");
+    Some(match (update.intent, update.zone.as_deref()) {
+        (Some(NodeIntent::Drain), _) => {
+            format!("kubectl drain {node} --ignore-daemonsets --delete-emptydir-data")
+        }
+        (Some(NodeIntent::Stay), _) => format!("kubectl uncordon {node}"),
+        // The leader keeps a zone whose label was removed, until it is cleared.
+        (_, None | Some("")) => return None,
+        (_, Some(zone)) => format!("kubectl label node {node} --overwrite {label}={}", shell_word(zone)),
+    })
+}
+
+/// Refuses a change of a volume that has a PersistentVolume. `verb` is what kubectl should do instead.
+async fn check_unbound(operator: &Operator, id: u32, verb: &str) -> Result<(), Failure> {
+    Err(Failure::refused(match bindings(operator).await?.into_iter().rfind(|binding| binding.volume == id) {
+        Some(Binding { claim: Some((namespace, claim)), .. }) => {
+            format!("the volume belongs to a claim; run `kubectl -n {namespace} {verb} pvc {claim}` instead")
+        }
+        Some(Binding { name, .. }) => {
+            format!("the volume has the PersistentVolume {name}; delete that first")
+        }
+        None => return Ok(()),
+    }))
+}
+
+/// Refuses to delete a snapshot that has a resource.
+async fn check_snapshot(operator: &Operator, volume: &str, number: u64) -> Result<(), Failure> {
+    let id = match volume.split_once('~') {
+        Some((_, id)) => id.parse().ok(),
+        None => find(operator, volume).await?.map(|volume| i64::from(volume.id)),
+    };
+    let id = id.ok_or_else(|| Failure::refused(format!("volume {volume} does not exist")))?;
+    for snapshot in
+        own::<Snapshot>(operator).list(&ListParams::default()).await.map_err(unlisted::<Snapshot>)?
+    {
+        let mut members = snapshot.status.iter().flat_map(|status| &status.members);
+        if members.any(|member| member.volume_id == id && member.number as u64 == number) {
+            let name = snapshot.name_any();
+            return Err(Failure::refused(format!(
+                "the snapshot belongs to the Snapshot {name}; delete its VolumeSnapshot, or set its spec.erase"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The edit of a volume's resource, if it has one. Fields that are null stay as they are.
+async fn settings(operator: &Operator, volume: &str, spec: Value) -> Result<Edit, Failure> {
+    Ok(resource_of(operator, volume).await?.map_or(Edit::Nothing, |name| Edit::Volume(name, given(spec))))
+}
+
+/// The name of a volume's resource, which differs from its own if it was adopted.
+async fn resource_of(operator: &Operator, volume: &str) -> Result<Option<String>, Failure> {
+    let Some(volume) = find(operator, volume).await? else { return Ok(None) };
+    let all = own::<Volume>(operator).list(&ListParams::default()).await.map_err(unlisted::<Volume>)?;
+    Ok(all.items.iter().find(|one| one.number() == Some(volume.id.into())).map(ResourceExt::name_any))
+}
+
+async fn find(operator: &Operator, name: &str) -> Result<Option<volume_api::Volume>, Failure> {
+    let all = leader(operator)?.volumes().await.map_err(Failure::unavailable)?;
+    Ok(all.into_iter().find(|volume| volume.name == name))
+}
+
+fn given(mut fields: Value) -> Value {
+    fields.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
+    fields
+}
+
+/// Bytes as a Kubernetes quantity, in the largest unit that is exact.
+pub fn quantity(bytes: u64) -> String {
+    let unit = (bytes.trailing_zeros() / 10).min(4);
+    format!("{}{}", bytes >> (10 * unit), ["", "Ki", "Mi", "Gi", "Ti"][unit as usize])
+}
+
+fn own<K: Resource<DynamicType = (), Scope = NamespaceResourceScope>>(operator: &Operator) -> Api<K> {
+    Api::namespaced(operator.client.clone(), &operator.settings.namespace)
+}
+
+async fn patch<K>(operator: &Operator, name: &str, spec: Value) -> Result<(), ApiError>
+where
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
+{
+    let params = PatchParams { field_manager: Some("kubectl-holdfast".to_owned()), ..PatchParams::default() };
+    let patched = own::<K>(operator).patch(name, &params, &Patch::Merge(json!({"spec": spec}))).await;
+    patched.map(drop).map_err(|why| ApiError::new::<K>("edit", name, why))
+}
