@@ -1,11 +1,11 @@
 //! The metadata process (`holdfast metadata serve`): one replica. While it leads, it serves clients and places data.
 
+mod admin;
 mod handlers;
 mod issuer;
 mod joining;
 mod leader;
 mod level;
-mod manager;
 mod peers;
 mod superseded;
 
@@ -144,7 +144,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         is_kubernetes,
         short_session: Default::default(),
     });
-    tokio::spawn(manager::keep_reporting(Arc::downgrade(&pages)));
+    tokio::spawn(admin::keep_reporting(Arc::downgrade(&pages)));
     joining::start(options, &places, enrolling, &pages);
     let for_others: Arc<dyn Pages> = pages.clone();
     let _ = told.set(Arc::downgrade(&for_others)); // set here only

@@ -4,10 +4,10 @@
 //! restarts the engine ([`serve`]) whenever it dies. The engine combines the metadata service, the node agent and the
 //! client. docs/design/takeover.md explains the design.
 
+mod admin;
 mod engine;
 mod first;
 mod holding;
-mod manager;
 mod pages;
 mod parts;
 mod report;

@@ -22,7 +22,7 @@ use types::VolumeId;
 use volumes::locks;
 use volumes::sessions::{self, NodeState};
 
-use crate::up::manager::quota;
+use crate::up::admin::quota;
 use crate::up::parts::Parts;
 use crate::up::report::report;
 use crate::up::sizes::grow_for_quota;

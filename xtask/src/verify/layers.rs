@@ -31,7 +31,7 @@ const NAMED_ONLY_BY: &[(&str, &[&str])] = &[
     ("aws-sdk-s3", &["object-s3"]),
     // It would ask instance metadata addresses for credentials.
     ("aws-config", &[]),
-    ("tokio-rustls", &["enroll", "identity", "rpc"]),
+    ("tokio-rustls", &["enroll", "identity", "operator", "rpc"]),
     ("kube", &["k8s-api", "operator"]),
     ("k8s-openapi", &["k8s-api", "operator"]),
     ("tonic", &["csi-driver"]),
