@@ -1,4 +1,4 @@
-# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum f9b79398
+# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum a576c647
 ---
 apiVersion: v1
 kind: Namespace
@@ -26,6 +26,28 @@ spec:
     matchExpressions:
       - {scopeName: PriorityClass, operator: In, values: [system-node-critical, system-cluster-critical]}
 
+---
+# It has no permissions. Its tokens give viewer access to the API.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: holdfast-viewer
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: api
+automountServiceAccountToken: false
+---
+# It has no permissions. Its tokens give admin access to the API.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: holdfast-admin
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: api
+automountServiceAccountToken: false
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -131,7 +153,18 @@ rules:
   - apiGroups: [""]
     resources: [nodes]
     verbs: [list, watch]
-  # Authenticates pods that enroll for a certificate.
+  # `holdfast doctor` finds unregistered drivers, failed mounts and failed provisioning.
+  - apiGroups: [storage.k8s.io]
+    resources: [csinodes]
+    verbs: [list]
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [list]
+  # The API shows the claims and pods of volumes.
+  - apiGroups: [""]
+    resources: [pods, persistentvolumeclaims]
+    verbs: [list]
+  # Authenticates pods that enroll for a certificate, and callers of the API.
   - apiGroups: [authentication.k8s.io]
     resources: [tokenreviews]
     verbs: [create]
@@ -203,6 +236,57 @@ subjects:
     name: holdfast-operator
     namespace: holdfast-system
 ---
+# Bind this Role to give people viewer access through `kubectl holdfast`.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: holdfast-viewer
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: api
+rules:
+  - apiGroups: [""]
+    resources: [serviceaccounts/token]
+    resourceNames: [holdfast-viewer]
+    verbs: [create]
+  # The operator's pods, and the CA's certificate that verifies them.
+  - apiGroups: [""]
+    resources: [pods, configmaps]
+    verbs: [list]
+  - apiGroups: [""]
+    resources: [pods/portforward]
+    verbs: [get, create]
+  - apiGroups: [holdfast.io]
+    resources: [clusters, volumes, snapshots]
+    verbs: [get, list]
+---
+# Bind this Role to give people admin access through `kubectl holdfast`.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: holdfast-admin
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: api
+rules:
+  - apiGroups: [""]
+    resources: [serviceaccounts/token]
+    resourceNames: [holdfast-viewer, holdfast-admin]
+    verbs: [create]
+  # The operator's pods, and the CA's certificate that verifies them.
+  - apiGroups: [""]
+    resources: [pods, configmaps]
+    verbs: [list]
+  - apiGroups: [""]
+    resources: [pods/portforward]
+    verbs: [get, create]
+  - apiGroups: [holdfast.io]
+    resources: [clusters, volumes, snapshots]
+    verbs: [get, list]
+
+---
 # The driver creates a Volume for each claim, and a Snapshot for each VolumeSnapshot.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -230,9 +314,10 @@ metadata:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/component: operator
 rules:
+  # `patch`: `kubectl holdfast scrub` edits spec.scrub.
   - apiGroups: [holdfast.io]
     resources: [clusters]
-    verbs: [list, watch]
+    verbs: [list, watch, patch]
   - apiGroups: [holdfast.io]
     resources: [volumes, snapshots]
     verbs: [get, list, watch, create, patch, delete]
@@ -353,6 +438,22 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
+---
+# The JSON API and the web console. `kubectl holdfast` forwards a port to a pod instead.
+apiVersion: v1
+kind: Service
+metadata:
+  name: holdfast-api
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: api
+spec:
+  selector:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: operator
+  ports:
+    - {name: https, port: 7443, targetPort: api, appProtocol: https}
 ---
 # A headless Service for all pods that serve /metrics, and its ServiceMonitor.
 apiVersion: v1
@@ -622,6 +723,7 @@ spec:
             - {name: HOLDFAST_CSI_DAEMONSET, value: holdfast-csi}
           ports:
             - {name: enroll, containerPort: 7400}
+            - {name: api, containerPort: 7443}
             - {name: metrics, containerPort: 7490}
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}

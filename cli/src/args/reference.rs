@@ -142,7 +142,12 @@ fn argument(command: &str, arg: &Arg) -> String {
     let mut description: Vec<String> =
         help.split("\n\n").filter(|part| !part.is_empty()).map(sentence).collect();
     let takes_values = arg.get_action().takes_values();
-    for value in arg.get_possible_values().iter().filter(|_| takes_values) {
+    let mut values = if takes_values { arg.get_possible_values() } else { Vec::new() };
+    if !values.is_empty() && values.iter().all(|value| value.get_help().is_none()) {
+        let names: Vec<_> = values.drain(..).map(|value| format!("`{}`", value.get_name())).collect();
+        description.push(format!("One of {}.", names.join(", ")));
+    }
+    for value in values {
         let help =
             value.get_help().unwrap_or_else(|| panic!("{command}: a value of {name} has no description"));
         description.push(format!("`{}`: {}", value.get_name(), sentence(&help.to_string())));
