@@ -27,6 +27,10 @@ pub(crate) const UPLOADS_MAX: usize = 2;
 /// Extents that an upload reads from the disks at a time.
 const DISK_READS: usize = 4;
 
+/// A read of at least so many bytes is part of a stream. It is cached only when it is repeated, so that a single scan
+/// neither waits for the cache nor empties it.
+const STREAMED_MIN: usize = 512 << 10;
+
 /// The pause before a read fails as unavailable.
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -67,11 +71,12 @@ struct Seen {
 }
 
 impl Seen {
-    fn note_read(&mut self, id: ExtentId, now: u64) {
+    /// Returns whether the extent was read before.
+    fn note_read(&mut self, id: ExtentId, now: u64) -> bool {
         let before = self.heats.get(&id).copied();
         let heat = before.unwrap_or(Heat::cold(now)).read(now);
         if before == Some(heat) {
-            return;
+            return true;
         }
         if before.is_none() {
             self.order.push_back(id);
@@ -83,6 +88,7 @@ impl Seen {
         if heat.temperature(now) == Temperature::Hot && self.hot.len() < REPORTED_MAX {
             self.hot.insert(id);
         }
+        before.is_some()
     }
 }
 
@@ -144,6 +150,7 @@ impl Inner {
         &self,
         extent: &Checksummed,
         at: BlobRef,
+        is_worth_caching: bool,
     ) -> Result<Arc<Vec<u8>>, BucketError> {
         let len = blob::entry(extent, 0).end as usize;
         if let Some(cache) = &self.cache
@@ -155,7 +162,7 @@ impl Inner {
         }
         let entry = Arc::new(self.fetch(extent, at).await?);
         locked(&self.seen).fetched += 1;
-        if let Some(cache) = &self.cache {
+        if is_worth_caching && let Some(cache) = &self.cache {
             cache.put(extent.id, Arc::clone(&entry)).await;
         }
         Ok(entry)
@@ -179,8 +186,9 @@ impl Inner {
         let entry = match reader {
             Reader::Cluster => self.fetch(&extent, at).await.map(Arc::new),
             Reader::Application => {
-                locked(&self.seen).note_read(extent.id, seconds(self.clock.now()));
-                self.flight(&extent, at).get_or_init(|| self.cached_or_fetched(&extent, at)).await.clone()
+                let is_repeated = locked(&self.seen).note_read(extent.id, seconds(self.clock.now()));
+                let fetch = || self.cached_or_fetched(&extent, at, is_repeated || range.len() < STREAMED_MIN);
+                self.flight(&extent, at).get_or_init(fetch).await.clone()
             }
         };
         if let Err(BucketError::Unavailable(_)) = entry {

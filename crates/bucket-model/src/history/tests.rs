@@ -175,6 +175,26 @@ fn an_upload_to_the_wrong_prefix_leaves_the_data_on_the_disks() -> anyhow::Resul
 }
 
 #[test]
+fn a_stream_is_cached_only_when_it_is_repeated() -> anyhow::Result<()> {
+    with_world(async |world| {
+        let row = world.mounts[S3_ONLY].seal(&world.leader, 1 << 20).await?;
+        world.mounts[S3_ONLY].commit(&world.service, world.files[0], row)?;
+        world.settle().await?;
+        // The cache is a file without a name.
+        let (dir, clock) = (std::env::temp_dir(), Arc::new(world.service.clock));
+        let gateway = LocalGateway::new(bucket(&world.objects), Some((&dir, 4 << 20)), clock);
+        world.leader.driver.offload().gateway = Some(Arc::new(gateway));
+        for expected in [(1, 0), (2, 0), (2, 1)] {
+            world.expect(S3_ONLY, "only in the bucket", ExtentRow::is_offloaded).await?;
+            world.settle().await?;
+            let report = world.leader.keeper.report();
+            ensure!((report.fetched_reads, report.cached_reads) == expected, "{report:?}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn a_leader_that_starts_during_an_outage_lets_writers_wait() -> anyhow::Result<()> {
     with_world(async |world| {
         ensure!(!world.leader.driver.is_offloading(), "nothing waits for its upload");
