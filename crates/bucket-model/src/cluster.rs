@@ -50,6 +50,7 @@ pub(crate) fn content(id: ExtentId, len: u32) -> Vec<u8> {
 pub(crate) struct Leader {
     pub(crate) driver: Arc<Driver>,
     _background: Background,
+    #[cfg_attr(not(test), expect(dead_code, reason = "it works until it is dropped"))]
     pub(crate) keeper: Keeper,
 }
 
