@@ -36,14 +36,21 @@ async fn the_metadata_service_counts_what_it_refuses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_an_operator_may_send_admin_calls() {
+async fn only_operators_and_replicas_may_send_admin_calls() {
     let cluster = Cluster::new();
     let (_nodes, at) = metadata_with(&cluster, Arc::new(Counts::default())).await;
-    for role in [Role::Agent, Role::Client, Role::Metadata] {
+    for role in [Role::Agent, Role::Client] {
         let link = cluster.link(at, Role::Metadata, role);
         assert_eq!(ask(&link, kind::ADMIN, b"{}").await, Some(RefusedCode::NotAllowed), "{role:?}");
     }
-    assert_eq!(ask(&cluster.link(at, Role::Metadata, Role::Operator), kind::ADMIN, b"{}").await, None);
+    // A follower forwards requests about tokens and the CA.
+    for role in [Role::Operator, Role::Metadata] {
+        assert_eq!(ask(&cluster.link(at, Role::Metadata, role), kind::ADMIN, b"{}").await, None);
+    }
+    for role in [Role::Agent, Role::Client, Role::Metadata] {
+        let link = cluster.link(at, Role::Metadata, role);
+        assert_eq!(ask(&link, kind::FORWARD, b"{}").await, Some(RefusedCode::NotAllowed), "{role:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

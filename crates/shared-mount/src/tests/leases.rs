@@ -120,7 +120,7 @@ async fn writes_are_buffered_only_far_from_their_owners_limit_and_outlast_a_lowe
     let (writer, admin) =
         (world.mount_as(Consistency::Cached).await, world.mount_as(Consistency::Cached).await);
     let (ino, _) = writer.create("file").await;
-    let [user, _] = Owner::both(writer.attr(ino).await.expect("stat").uid, 0);
+    let [user, _] = Owner::both(0, 0);
     let data = pattern(8 << 10, 1);
     for (bytes, written, buffered) in
         [(1 << 29, Ok(8 << 10), 8 << 10), (4 << 10, Err(Errno::EDQUOT), 0), (16 << 10, Ok(8 << 10), 0)]

@@ -116,6 +116,7 @@ fn with_slot() -> Vec<Command> {
         Command::Journal { commands: vec![] },
         Command::SetQuota { dir: ino, bytes: Some(1), inodes: None },
         Command::RemoveQuota { dir: ino },
+        Command::OwnerQuota(namespace::Owner::both(1, 1)[0], None),
         Command::CountQuota { steps: 1 },
         Command::Write { ino, at: None, len: 1, head: vec![1], extent: None, kill_priv: false },
         Command::UnpinAll { inos: vec![] },
