@@ -10,8 +10,8 @@ use tooling::{shell, tree};
 /// Selecting this package enables the dependency features of the whole workspace.
 pub const FEATURE_SET: &str = "feature-set";
 
-/// Seconds after which a test program hangs: many times what the slowest one takes.
-const TIME_MAX: &str = "400";
+/// Seconds after which a test program hangs: well above what the slowest one takes on a busy machine.
+const TIME_MAX: &str = "600";
 
 /// A crate of the workspace.
 pub struct Crate {

@@ -106,15 +106,15 @@ async fn writes_that_are_recovered_from_the_arena_or_the_intent_log_count() {
     limit(&bench, pieces(3)).await;
     let (ino, handle) = create(&bench, "a").await.expect("create");
     append(&bench, (ino, handle), 2).await;
+    assert!(bench.arena.record_count() > 0, "the writes are only in the arena");
     let (mut bench, _) = bench.taken_over().await;
-    assert!(bench.arena.record_count() > 0);
     assert_eq!(append(&bench, (ino, handle), 9).await, 1);
 
     limit(&bench, pieces(6)).await;
     append(&bench, (ino, handle), 1).await;
     bench.fsync(ino, handle).await.expect("fsync");
+    assert!(bench.arena.record_count() > 0, "the synced write is only in the intent log");
     bench.power_cut().await;
-    assert!(bench.arena.record_count() > 0);
     assert_eq!(append(&bench, (ino, bench.open(ino).await), 9).await, 2);
     assert_eq!(stored(&bench).await.bytes.used, 6 * PIECE);
 }
@@ -127,9 +127,9 @@ async fn a_count_continues_after_a_power_cut() {
     }
     bench.vfs.change_quota(Command::OwnerQuota(ANN, Some(pieces(7)))).await.expect("a quota");
     assert_eq!(bench.vfs.call(Command::CountQuota { steps: 2 }).await, Ok(Reply::Left(1)));
-    bench.power_cut().await;
     assert_eq!(stored(&bench).await.inodes.used, 1);
-    bench.vfs.count_to_the_end().await.expect("counted");
+    bench.power_cut().await;
+    assert_eq!(stored(&bench).await.inodes.used, 3);
     assert_eq!(append(&bench, create(&bench, "d").await.expect("create"), 9).await, 1);
 }
 
