@@ -43,6 +43,9 @@ use crate::objects::Bucket;
 const IDLE: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_secs(2);
 
+/// Objects per query.
+const PAGE: u32 = 1_024;
+
 /// Sees each batch of rows before it becomes visible.
 pub type Observer = Box<dyn Fn(&Batch) + Send + Sync>;
 
@@ -300,7 +303,7 @@ impl Shared {
         &self,
         first: &mut ObjectId,
     ) -> Result<Option<Vec<(ObjectId, ObjectRow)>>, Trouble> {
-        let page = self.look_up(namespace::objects_from(*first, ownership::PAGE)).await?;
+        let page = self.look_up(namespace::objects_from(*first, PAGE)).await?;
         let Some((last, _)) = page.last() else { return Ok(None) };
         *first = ObjectId(last.0 + 1);
         Ok(Some(page))

@@ -55,8 +55,8 @@ pub struct Offload {
     pub damaged: BTreeSet<ObjectId>,
     /// The volumes with extents that wait for their upload.
     pub backlog: BTreeSet<VolumeId>,
-    /// The last upload has failed.
-    pub is_failing: bool,
+    /// Uploads have been failing for longer than a brief fault lasts.
+    pub is_stalled: bool,
     /// The disks are so full that data leaves them whatever its temperature.
     pub is_pressed: bool,
 }
@@ -104,7 +104,7 @@ impl Driver {
     /// The volumes with data that stays on the disks because uploads fail.
     pub fn stalled_volumes(&self) -> BTreeSet<VolumeId> {
         let offload = self.offload();
-        if offload.is_failing { offload.backlog.clone() } else { BTreeSet::new() }
+        if offload.is_stalled { offload.backlog.clone() } else { BTreeSet::new() }
     }
 
     /// Whether uploads will make room on the disks.

@@ -20,9 +20,6 @@ const RESERVED: u32 = 64;
 /// The generations that the owner remembers.
 const GENERATIONS_MAX: usize = 16;
 
-/// Objects per command or query.
-pub(super) const PAGE: u32 = 1_024;
-
 /// The numbers of this generation.
 #[derive(Default)]
 pub(super) struct Numbers {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::time::Duration;
 
 use extents::Placement;
 use futures_util::StreamExt;
@@ -21,6 +22,10 @@ const AT_ONCE_MAX: usize = 32;
 /// An extent counts as lost after so many failed reads in a row. One may only have met a move.
 const READS_MAX: u32 = 3;
 
+/// Uploads that have failed for this long count as stalled, which can cost a volume its place in the trash. A write waits twice
+/// as long for space.
+const STALLED_AFTER: Duration = Duration::from_secs(30);
+
 /// The extents that an upload has left out, each with whether it may be readable later.
 type Unread = Vec<(ExtentId, bool)>;
 
@@ -28,9 +33,12 @@ impl Shared {
     pub(super) async fn upload_all(&self) -> Result<Infallible, String> {
         let (mut running, mut failed_reads) = (FuturesUnordered::new(), BTreeMap::<ExtentId, u32>::new());
         let (mut paused_until, mut flushed, mut resting) = (self.elapsed(), self.elapsed(), Vec::new());
+        let mut last_healthy = self.elapsed();
         loop {
             let is_failing = self.figures().errors.contains_key(&Task::Upload);
-            let (now, is_pressed) = (self.elapsed(), self.exchange_backlog(is_failing));
+            let now = self.elapsed();
+            last_healthy = if is_failing { last_healthy } else { now };
+            let is_pressed = self.exchange_backlog(now >= last_healthy + STALLED_AFTER);
             for (id, _) in resting.extract_if(.., |(_, until): &mut (ExtentId, _)| *until <= now) {
                 self.feed().taken.remove(&id);
             }
@@ -74,13 +82,13 @@ impl Shared {
     }
 
     /// Takes the extents that placement wants uploaded, and tells it whose are waiting. Returns whether the disks need room.
-    fn exchange_backlog(&self, is_failing: bool) -> bool {
+    fn exchange_backlog(&self, is_stalled: bool) -> bool {
         let mut offload = self.parts.driver.offload();
         let mut feed = self.feed();
         std::mem::take(&mut offload.wanted)
             .into_iter()
             .for_each(|(id, stored_len)| feed.queue(id, stored_len));
-        (offload.backlog, offload.is_failing) = (feed.backlog().1, is_failing);
+        (offload.backlog, offload.is_stalled) = (feed.backlog().1, is_stalled);
         offload.is_pressed
     }
 

@@ -1,6 +1,7 @@
 //! The manual's rarer procedures with a bucket, on one machine.
 
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use random::content;
@@ -75,9 +76,10 @@ fn trash_in_outage(dir: &Path, s3: &S3) -> anyhow::Result<()> {
     write_synced(&mount.join("file"), &bytes)?;
     served.stop()?;
     let up = with_bucket(dir, s3)?;
-    let served = up.start()?;
+    let (began, served) = (Instant::now(), up.start()?);
     up.ask("volume delete data --yes")?;
     write_synced(&served.mount().join("file"), &bytes)?;
+    ensure!(began.elapsed() >= Duration::from_secs(30), "a brief fault was enough to purge the volume");
     ensure!(
         number(&served.status()?, "/metadata/snapshots/purged_early")? == 1,
         "the trash was not in the way"
