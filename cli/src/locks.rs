@@ -38,7 +38,7 @@ fn for_people(locks: &[LockReport]) -> Table {
             if lock.exclusive { "exclusive" } else { "shared" }.to_string(),
             if lock.waits { "waits" } else { "held" }.to_string(),
             lock.last.map_or_else(|| format!("{}-", lock.start), |last| format!("{}-{last}", lock.start)),
-            lock.node.clone(),
+            lock.node_name.as_ref().unwrap_or(&lock.node).clone(),
             lock.pid.to_string(),
         ]);
     }
@@ -76,10 +76,12 @@ mod tests {
             let command = Command::Lock { ino: attr.ino, lock, request: id, waits: true };
             assert_eq!(mount.session().call(command).await, Ok(reply));
         }
-        let locks = of_volumes(service.as_ref(), [("v".to_string(), volume)]).await.expect("a list");
+        let name_of = |node| Some(format!("node-{node}"));
+        let locks = of_volumes(service.as_ref(), [("v".to_string(), volume)], name_of).await.expect("a list");
         let text = for_people(&locks).to_string();
         let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
-        let node = "0000000000000007";
+        assert_eq!(locks[0].node, "0000000000000007");
+        let node = "node-7";
         assert_eq!(
             lines[1..],
             [

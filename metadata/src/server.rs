@@ -366,11 +366,13 @@ impl Pages for MetadataPages {
     fn locks(&self) -> Pin<Box<dyn Future<Output = Result<Vec<LockReport>, String>> + Send + '_>> {
         Box::pin(async move {
             let leading = self.leading.read().await;
-            let Some(Leading { backend, .. }) = &*leading else { return Err(self.elsewhere()) };
+            let Some(Leading { backend, nodes, .. }) = &*leading else { return Err(self.elsewhere()) };
             let volumes = backend.service.volumes().map_err(|error| error.to_string())?;
             let there = volumes.into_iter().filter(|volume| !volume.is_deleted());
             let named = there.map(|volume| (String::from_utf8_lossy(&volume.name).into_owned(), volume.id));
-            locks::of_volumes(backend.service.as_ref(), named).await.map_err(|error| format!("{error:#}"))
+            locks::of_volumes(backend.service.as_ref(), named, |node| nodes.name_of(node))
+                .await
+                .map_err(|error| format!("{error:#}"))
         })
     }
 

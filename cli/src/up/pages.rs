@@ -122,7 +122,9 @@ impl Pages for LivePages {
             let all = parts.mounts.all();
             let volumes: BTreeMap<String, VolumeId> =
                 all.iter().map(|one| (one.name.clone(), one.volume)).collect();
-            locks::of_volumes(parts.service.as_ref(), volumes).await.map_err(|error| format!("{error:#}"))
+            locks::of_volumes(parts.service.as_ref(), volumes, |_| None)
+                .await
+                .map_err(|error| format!("{error:#}"))
         })
     }
 

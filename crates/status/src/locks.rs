@@ -23,6 +23,9 @@ pub struct LockReport {
     pub last: Option<u64>,
     /// The node of the program, in hexadecimal digits.
     pub node: String,
+    /// The name of that node, if the metadata leader was asked and knows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_name: Option<String>,
     /// The program's process there, 0 if it is not known.
     pub pid: u32,
 }

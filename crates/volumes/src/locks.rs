@@ -9,10 +9,11 @@ use types::{Ino, VolumeId};
 /// Locks that are asked for at once.
 const AT_ONCE: u32 = 1_000;
 
-/// The locks of some volumes, by their names.
+/// The locks of some volumes, by their names. `name_of` returns the name of a node.
 pub async fn of_volumes(
     service: &dyn MetaService,
     volumes: impl IntoIterator<Item = (String, VolumeId)>,
+    name_of: impl Fn(u64) -> Option<String>,
 ) -> anyhow::Result<Vec<LockReport>> {
     let mut reports = Vec::new();
     for (name, volume) in volumes {
@@ -32,7 +33,7 @@ pub async fn of_volumes(
                     of = lock.ino;
                     path = path_of(service, volume, of).await?;
                 }
-                reports.push(report(&name, path.clone(), &lock));
+                reports.push(report(&name, path.clone(), name_of(lock.node), &lock));
             }
             after = last;
         }
@@ -48,7 +49,7 @@ async fn path_of(service: &dyn MetaService, volume: VolumeId, ino: Ino) -> anyho
     }
 }
 
-fn report(volume: &str, file: Option<String>, lock: &LockInfo) -> LockReport {
+fn report(volume: &str, file: Option<String>, node_name: Option<String>, lock: &LockInfo) -> LockReport {
     LockReport {
         volume: volume.to_string(),
         file,
@@ -63,6 +64,7 @@ fn report(volume: &str, file: Option<String>, lock: &LockInfo) -> LockReport {
         start: lock.range.start,
         last: (lock.range.last < LockRange::LAST).then_some(lock.range.last),
         node: format!("{:016x}", lock.node),
+        node_name,
         pid: lock.pid,
     }
 }

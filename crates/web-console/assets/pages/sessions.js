@@ -71,6 +71,8 @@ const evict = ({ id, node, volume }) =>
     request: { id },
   });
 
+const holder = (lock) => lock.node_name ?? lock.node;
+
 const lockTable = (locks) =>
   table({
     name: "locks",
@@ -84,9 +86,9 @@ const lockTable = (locks) =>
         title: "Lock",
         cell: (lock) => [`${lock.exclusive ? "Exclusive" : "Shared"} ${lock.kind}`, h("small", range(lock))],
       },
-      { title: "Node", cell: (lock) => [lock.node, lock.pid > 0 && h("small", `process ${lock.pid}`)] },
+      { title: "Node", cell: (lock) => [holder(lock), lock.pid > 0 && h("small", `process ${lock.pid}`)] },
     ],
-    search: (lock) => [lock.file, lock.node, volumeTitle(lock.volume)],
+    search: (lock) => [lock.file, holder(lock), volumeTitle(lock.volume)],
     blank: empty("lock", "No locks", h("p", "Only the locks on shared mounts appear here.")),
   });
 
