@@ -78,6 +78,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("join::tokens", Gate, system::join::tokens::run),
         suite("join::rotation", Full, system::join::rotation::run),
         suite("join::recovery", Full, system::join::recovery::run),
+        suite("join::disasters", Full, system::join::disasters::run),
         suite("backup", Gate, system::backup::run),
         suite("quota::directories", Gate, system::quota::run),
         suite("quota::owners", Gate, system::quota::owners::run),

@@ -104,7 +104,8 @@ impl S3 {
         )
     }
 
-    fn serve(dir: &Path, listener: TcpListener, is_real: bool) -> anyhow::Result<S3> {
+    /// The same on a socket of the caller.
+    pub fn serve(dir: &Path, listener: TcpListener, is_real: bool) -> anyhow::Result<S3> {
         let objects = dir.join("objects");
         fs::create_dir_all(objects.join(BUCKET))?;
         let versitygw = is_real.then(|| Versitygw::start(&objects)).transpose()?;

@@ -1,8 +1,9 @@
 //! Stage `join`: joining by token, the renewal of certificates and the rotation of the CA, on simulated machines.
 //!
 //! The stage `manual` follows the installation page. [`tokens`] tries what must be refused, [`rotation`] rotates the CA under load
-//! and through faults, and [`recovery`] switches from copied files and restores backups.
+//! and through faults, [`recovery`] switches from copied files and restores backups, and [`disasters`] follows the last resorts.
 
+pub mod disasters;
 pub mod recovery;
 pub mod rotation;
 pub mod tokens;
@@ -75,15 +76,30 @@ impl Site {
 
     /// Runs a command against the replica of the first machine.
     fn admin(&self, words: &str) -> anyhow::Result<String> {
-        self.on(1).run(&format!("holdfast {words} --data /var/lib/metadata"))
+        self.admin_on(1, words)
+    }
+
+    fn admin_on(&self, node: usize, words: &str) -> anyhow::Result<String> {
+        self.on(node).run(&format!("holdfast {words} --data /var/lib/metadata"))
     }
 
     /// Repeats such a command until its JSON output satisfies `is`. It may fail during an election.
     fn until(&self, words: &str, what: &str, is: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
+        self.until_on(1, words, what, is)
+    }
+
+    fn until_on(
+        &self,
+        node: usize,
+        words: &str,
+        what: &str,
+        is: impl Fn(&Value) -> bool,
+    ) -> anyhow::Result<Value> {
         let mut last = String::new();
         let found = wait::until_some(DEADLINE, what, || {
             std::thread::sleep(Duration::from_millis(200));
-            last = self.admin(&format!("{words} --json")).unwrap_or_else(|error| format!("{error:#}"));
+            last =
+                self.admin_on(node, &format!("{words} --json")).unwrap_or_else(|error| format!("{error:#}"));
             Ok(serde_json::from_str(&last).ok().filter(&is))
         });
         found.context(last)
