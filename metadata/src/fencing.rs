@@ -1,5 +1,7 @@
 //! Fencing: the sessions of a node that is gone are closed when they are in the way of others.
 
+mod gateways;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,9 +10,11 @@ use clock::Clock;
 use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::{
     Answer, Command, Envelope, LeaseRequest, LeaseResponse, LockInfo, OpenSession, Query, Reply, SessionInfo,
-    SnapshotChange, SnapshotId, open_sessions, sessions_of,
+    SessionKind, SnapshotChange, SnapshotId, open_sessions, row_of_session_id, sessions_of,
 };
 use types::{Errno, Ino, SessionId, VolumeId};
+
+use self::gateways::{FAILOVER, Silences};
 
 /// A node that was silent for so long is fenced when others need what it has. Clients send a ping each second.
 pub const SILENT: Duration = Duration::from_secs(10);
@@ -18,8 +22,11 @@ pub const SILENT: Duration = Duration::from_secs(10);
 /// After so long a node is fenced for the space of removed files alone, which stay for shared mounts that may have them open.
 const LOST: Duration = Duration::from_secs(600);
 
-/// The interval at which such nodes are looked for.
-const LOOK: Duration = Duration::from_secs(60);
+/// The step in which the silence of gateways is counted.
+const TICK: Duration = Duration::from_secs(1);
+
+/// Such nodes, and abandoned sessions of gateways, are looked for after this many ticks.
+const TICKS_PER_LOOK: u32 = 15;
 
 /// Steps of reclaim, of 1,000 rows each, that run before a caller without space tries again.
 const RECLAIMS_MAX: u32 = 64;
@@ -35,6 +42,7 @@ pub struct Fencing(Arc<Inner>);
 struct Inner {
     service: Arc<dyn MetaService>,
     silence: Silence,
+    gateways: Silences,
     fenced: AtomicU64,
 }
 
@@ -55,8 +63,8 @@ impl Fencing {
         service: Arc<dyn MetaService>,
         silence: impl Fn(u64) -> Duration + Send + Sync + 'static,
     ) -> Arc<Fencing> {
-        let fenced = AtomicU64::new(0);
-        Arc::new(Fencing(Arc::new(Inner { service, silence: Arc::new(silence), fenced })))
+        let (gateways, fenced) = Default::default();
+        Arc::new(Fencing(Arc::new(Inner { service, silence: Arc::new(silence), gateways, fenced })))
     }
 
     /// How many sessions were fenced or evicted.
@@ -77,7 +85,7 @@ impl Fencing {
             return Err(FenceError::Heard(silent));
         }
         for SessionInfo { session, .. } in
-            self.0.sessions(volume).await?.into_iter().filter(|info| info.node == node)
+            self.0.sessions(volume).await?.into_iter().map(|open| open.info).filter(|info| info.node == node)
         {
             tracing::warn!(%volume, %session, node = format!("{node:016x}"), ?silent, "fenced an unresponsive node so that its pods can move");
             self.0.close(volume, session).await?;
@@ -85,10 +93,14 @@ impl Fencing {
         Ok(())
     }
 
-    /// Fences nodes that were silent for 10 minutes and keep removed files. Runs until it is dropped.
+    /// Fences nodes that were silent for 10 minutes and keep removed files, and closes the sessions that gateways have abandoned.
+    /// Runs until it is dropped.
     pub async fn watch(&self, clock: Arc<dyn Clock>) {
         loop {
-            clock.sleep(LOOK).await;
+            for _ in 0..TICKS_PER_LOOK {
+                clock.sleep(TICK).await;
+                self.0.gateways.advance(TICK);
+            }
             if let Err(error) = self.0.end_lost().await {
                 tracing::debug!(%error, "cannot check for lost nodes; retrying");
             }
@@ -109,10 +121,7 @@ impl Inner {
         loop {
             let reply = self.service.call(envelope.clone()).await?;
             let Reply::Held(SessionInfo { volume, session, node, .. }) = reply else { return Ok(reply) };
-            let silent = (self.silence)(node);
-            if silent < SILENT {
-                return Ok(reply);
-            }
+            let Some(silent) = self.silence_of_obstacle(volume, session).await? else { return Ok(reply) };
             tracing::warn!(%volume, %session, node = format!("{node:016x}"), ?silent, "fenced an unresponsive node: another node requested its volume");
             self.close(volume, session).await?;
         }
@@ -124,24 +133,27 @@ impl Inner {
             let answer = self.service.read(query.clone()).await?;
             let Answer::Locks(found) = &answer else { return Ok(answer) };
             let Some(&LockInfo { session, node, .. }) = found.first() else { return Ok(answer) };
-            let silent = (self.silence)(node);
-            if silent < SILENT {
-                return Ok(answer);
-            }
+            let Some(silent) = self.silence_of_obstacle(volume, session).await? else { return Ok(answer) };
             tracing::warn!(%volume, %session, node = format!("{node:016x}"), ?silent, "fenced an unresponsive node: another node requested its lock");
             self.close(volume, session).await?;
         }
     }
 
-    /// Runs a command that needs an unmounted volume, after closing the sessions of silent nodes if they are in the way.
+    /// Runs a command that needs unmounted volumes, after closing the sessions of silent nodes if they are in the way.
     async fn when_idle(
         &self,
-        volume: VolumeId,
+        volumes: &[VolumeId],
         envelope: Envelope,
         send: SendBy,
     ) -> Result<Reply, CallError> {
         let reply = send(self.service.as_ref(), envelope.clone()).await?;
-        if reply != Reply::Failed(Errno::EBUSY) || self.end_silent(volume, SILENT, false).await? == 0 {
+        let mut closed = 0;
+        if reply == Reply::Failed(Errno::EBUSY) {
+            for volume in volumes {
+                closed += self.end_silent(*volume, SILENT, false).await?;
+            }
+        }
+        if closed == 0 {
             return Ok(reply);
         }
         send(self.service.as_ref(), envelope).await
@@ -150,9 +162,10 @@ impl Inner {
     /// Closes the sessions of nodes that were silent for at least so long: all, or only those that keep removed files. Returns how many.
     async fn end_silent(&self, volume: VolumeId, least: Duration, keepers: bool) -> Result<u32, CallError> {
         let mut ended = 0;
-        for SessionInfo { session, node, .. } in self.sessions(volume).await? {
-            let silent = (self.silence)(node);
-            if silent < least || keepers && !self.keeps_files(volume, session).await? {
+        for open in self.sessions(volume).await? {
+            let SessionInfo { session, node, .. } = open.info;
+            let Some(silent) = self.overdue(&open, least).await? else { continue };
+            if keepers && !self.keeps_files(volume, session).await? {
                 continue;
             }
             tracing::warn!(%volume, %session, node = format!("{node:016x}"), ?silent, "fenced an unresponsive node to release the space that it holds");
@@ -162,10 +175,58 @@ impl Inner {
         Ok(ended)
     }
 
-    async fn sessions(&self, volume: VolumeId) -> Result<Vec<SessionInfo>, CallError> {
-        let Answer::Rows(rows) = self.service.read(sessions_of(volume)).await? else { return Ok(Vec::new()) };
-        let open = open_sessions(volume, &rows).map_err(|error| CallError::Stopped(error.to_string()))?;
-        Ok(open.into_iter().map(|OpenSession { info, .. }| info).collect())
+    /// The silence of a session that is in the way, if it may be closed for that.
+    async fn silence_of_obstacle(
+        &self,
+        volume: VolumeId,
+        session: SessionId,
+    ) -> Result<Option<Duration>, CallError> {
+        match self.read_sessions(volume, row_of_session_id(volume, session)).await?.first() {
+            Some(open) => self.overdue(open, SILENT).await,
+            None => Ok(None),
+        }
+    }
+
+    /// The silence of a session, if it is at least `least`. A gateway's locks last for [`FAILOVER`] in any case, and its other
+    /// sessions are closed before them.
+    async fn overdue(&self, open: &OpenSession, least: Duration) -> Result<Option<Duration>, CallError> {
+        let silent = self.silence_of(open);
+        let has_locks = open.kind == SessionKind::Locks;
+        if silent < least || has_locks && silent < FAILOVER {
+            return Ok(None);
+        }
+        if has_locks {
+            self.end_abandoned(open.info.volume).await?;
+        }
+        Ok(Some(silent))
+    }
+
+    fn silence_of(&self, OpenSession { info, kind, .. }: &OpenSession) -> Duration {
+        match kind {
+            SessionKind::Mount => (self.silence)(info.node),
+            _ => self.gateways.of(info.volume, info.session),
+        }
+    }
+
+    /// Closes the sessions of gateway processes that have ended. No later start of their node would.
+    async fn end_abandoned(&self, volume: VolumeId) -> Result<(), CallError> {
+        for open in self.sessions(volume).await? {
+            let (session, silent) = (open.info.session, self.silence_of(&open));
+            if silent > gateways::lifetime(open.kind) {
+                tracing::info!(%volume, %session, ?silent, "closing a session of a gateway that is gone");
+                self.close(volume, session).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn sessions(&self, volume: VolumeId) -> Result<Vec<OpenSession>, CallError> {
+        self.read_sessions(volume, sessions_of(volume)).await
+    }
+
+    async fn read_sessions(&self, volume: VolumeId, query: Query) -> Result<Vec<OpenSession>, CallError> {
+        let Answer::Rows(rows) = self.service.read(query).await? else { return Ok(Vec::new()) };
+        open_sessions(volume, &rows).map_err(|error| CallError::Stopped(error.to_string()))
     }
 
     async fn keeps_files(&self, volume: VolumeId, session: SessionId) -> Result<bool, CallError> {
@@ -191,6 +252,7 @@ impl Inner {
     async fn end_lost(&self) -> Result<(), CallError> {
         let Answer::Volumes(volumes) = self.service.read(Query::Volumes).await? else { return Ok(()) };
         for volume in volumes.iter().filter(|volume| !volume.is_deleted()) {
+            self.end_abandoned(volume.id).await?;
             self.end_silent(volume.id, LOST, true).await?;
         }
         Ok(())
@@ -216,13 +278,17 @@ impl Fencing {
             }
             Command::DeleteVolume { volume } => {
                 let send: SendBy = |service, envelope| service.call_promised(envelope);
-                return Box::pin(async move { inner.when_idle(volume, envelope, send).await });
+                return Box::pin(async move { inner.when_idle(&[volume], envelope, send).await });
             }
             Command::Snapshot(
                 SnapshotChange::Trash { volume, .. }
                 | SnapshotChange::Rollback { to: SnapshotId { volume, .. }, .. },
             ) => {
-                return Box::pin(async move { inner.when_idle(volume, envelope, send).await });
+                return Box::pin(async move { inner.when_idle(&[volume], envelope, send).await });
+            }
+            Command::Snapshot(SnapshotChange::Replication(ref change)) if change.is_administrative() => {
+                let volumes = change.volumes.clone();
+                return Box::pin(async move { inner.when_idle(&volumes, envelope, send).await });
             }
             _ => envelope.slot.map(|slot| slot.volume),
         };
@@ -260,6 +326,7 @@ impl MetaService for Fencing {
     }
 
     fn lease(&self, request: LeaseRequest) -> MetaFuture<LeaseResponse> {
+        self.0.gateways.hear(request.volume, request.session);
         self.0.service.lease(request)
     }
 

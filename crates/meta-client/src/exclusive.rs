@@ -51,7 +51,7 @@ use self::command_log::CommandLog;
 use self::fetch::Fetched;
 use self::queue::{Queue, Withdrawn, weight};
 pub use self::resume::ResumeError;
-use self::shared::{Plan, Route, Shared};
+use self::shared::{Plan, Shared};
 use self::view::{Missing, View};
 use crate::{CallError, Session, SessionError};
 
@@ -218,7 +218,7 @@ impl WriteBackClient {
         let (fresh, released, slot) = (fresh_extents(&command), released(&command), self.slot());
         let (mut fetched, bytes) = (Fetched::default(), weight(&command));
         let (mut has_drained, mut may_delete) = (false, false);
-        let mut route = Route::of(&command);
+        let mut route = self.route(unique, &command);
         loop {
             if self.queue.is_full() {
                 Box::pin(self.queue.wait_for_room()).await;

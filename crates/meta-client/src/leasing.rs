@@ -376,7 +376,7 @@ impl Leases {
         // Maps are read even under a doubtful lease, for the page fills that its return waits for. Other readers ask for the
         // attributes first.
         let is_leased = match query {
-            Query::Lookup { .. } | Query::ReadDir { attrs: true, .. } => false,
+            Query::Lookup { .. } | Query::LookupMany { .. } | Query::ReadDir { attrs: true, .. } => false,
             Query::Map { .. } => lease >= Lease::Read,
             _ => lease == Lease::Write,
         };

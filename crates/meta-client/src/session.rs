@@ -37,6 +37,14 @@ pub enum OpenSessionError {
     /// A rollback of the volume has not finished.
     #[error("the volume is being rolled back to a snapshot; mount it when that has finished")]
     RollingBack,
+    /// The volume is replicated, and this site is not its primary.
+    #[error(
+        "the volume is a replication secondary; run `holdfast replication promote` first, or mount a clone of it"
+    )]
+    Secondary,
+    /// Two-way replication changes the volume, so no mount can have it alone.
+    #[error("the volume is replicated both ways, so it must be mounted with --shared, or as ReadWriteMany")]
+    TwoWay,
     /// The service refused with an error that opening a session does not have.
     #[error("the metadata service refused the session: {0}")]
     Refused(Errno),
@@ -138,7 +146,9 @@ impl Session {
                 Reply::Failed(Errno::EAGAIN) => {}
                 Reply::Failed(Errno::EUCLEAN) if is_shared => return Err(OpenSessionError::HasIntents),
                 Reply::Failed(Errno::EUCLEAN) => adopts = true,
+                Reply::Failed(Errno::EMEDIUMTYPE) => return Err(OpenSessionError::TwoWay),
                 Reply::Failed(Errno::EBUSY) => return Err(OpenSessionError::RollingBack),
+                Reply::Failed(Errno::EROFS) => return Err(OpenSessionError::Secondary),
                 Reply::Failed(Errno::ENOENT) => return Err(OpenSessionError::NoVolume(volume)),
                 // Metadata that was restored from a backup may not know this start of the node. Registering it
                 // fails if there is a later one.

@@ -46,6 +46,23 @@ pub(crate) fn is_acl(name: &[u8]) -> bool {
     name == ACCESS || name == DEFAULT
 }
 
+/// Whether an access list grants all of the `wanted` bits (4, 2 and 1) to a user who does not own the file. `gid` is the file's
+/// group. This is the algorithm of acl(5); an invalid list grants nothing.
+pub fn acl_allows(list: &[u8], gid: u32, uid: u32, is_in: &dyn Fn(u32) -> bool, wanted: u16) -> bool {
+    let Ok(Some(Acl(entries))) = Acl::read(list) else { return false };
+    let grants = |entry: &Entry| entry.permissions & wanted == wanted;
+    let tagged = |tag| entries.iter().filter(move |entry| entry.tag == tag);
+    let mut matching: Vec<&Entry> = tagged(USER).filter(|entry| entry.id == uid).collect();
+    if matching.is_empty() {
+        matching.extend(tagged(GROUP_OBJ).filter(|_| is_in(gid)));
+        matching.extend(tagged(GROUP).filter(|entry| is_in(entry.id)));
+    }
+    match matching.is_empty() {
+        true => tagged(OTHER).any(grants),
+        false => matching.into_iter().any(grants) && tagged(MASK).all(grants),
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Entry {
     tag: u16,

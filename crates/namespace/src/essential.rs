@@ -33,6 +33,7 @@ impl Command {
             | Command::OpenShared { .. }
             | Command::Reopen { .. }
             | Command::RecordLeases { .. }
+            | Command::SetSessionKind(_)
             | Command::Policy(_, _, crate::PolicyChange::SetKey { .. })
             | Command::CloseSession { .. }
             | Command::AddDisk { .. }
@@ -51,6 +52,7 @@ impl Command {
                 | SnapshotChange::Purge(_),
             )
             | Command::Placement(_) => true,
+            Command::Snapshot(SnapshotChange::Replication(change)) => change.is_essential(),
             command => command.deletes(),
         }
     }

@@ -23,6 +23,8 @@ pub struct OpenSession {
     pub is_shared: bool,
     /// The highest lease that it may hold.
     pub leases: Lease,
+    /// What it is for.
+    pub kind: crate::SessionKind,
 }
 
 /// The query for the rows of a volume's sessions, which [`open_sessions`] decodes.
@@ -49,7 +51,7 @@ pub fn open_sessions(volume: VolumeId, rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Ve
     let one = |(key, value): &(Vec<u8>, Vec<u8>)| {
         let session: Session = row::parse(key, value)?;
         let info = session.info(volume, SessionId(keys::last_u64(key)));
-        Ok(OpenSession { info, is_shared: session.is_shared, leases: session.leases })
+        Ok(OpenSession { info, is_shared: session.is_shared, leases: session.leases, kind: session.kind() })
     };
     rows.iter().map(one).collect()
 }

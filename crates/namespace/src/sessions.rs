@@ -11,16 +11,18 @@ use crate::limits::UNPINNED_MAX;
 use crate::locks;
 use crate::overlay::Overlay;
 use crate::query::FileKind;
+use crate::replication::stored;
 use crate::row;
 use crate::row::cluster::Node;
 use crate::row::reclaim::{DeadSession, SessionPhase};
 use crate::row::session::{Pinned, Session, Writer};
 use crate::rows::{Rows, RowsError};
-use crate::snapshots::catalog;
+use crate::snapshots::rollback;
 use crate::tx::{Fail, Outcome, Tx};
 
 /// Opens an exclusive session, each time anew.
 pub(crate) fn open(tx: &mut Tx<'_, '_>, node: u64, incarnation: u64) -> Outcome<Reply> {
+    crate::two_way::refuse(tx.over, tx.id)?;
     match holder(tx, node, incarnation)? {
         Some(_) => Err(Errno::EBUSY.into()),
         None => {
@@ -40,6 +42,7 @@ pub(crate) fn open_numbered(
     nonce: u64,
     adopts: bool,
 ) -> Outcome<Reply> {
+    crate::two_way::refuse(tx.over, tx.id)?;
     if let Some((id, row)) = holder(tx, node, incarnation)? {
         let asked = (session, node, incarnation, Some(nonce), false);
         let info = row.info(tx.id, id);
@@ -111,12 +114,15 @@ fn next_epoch(tx: &mut Tx<'_, '_>) -> Outcome<Epoch> {
 }
 
 /// The first session that has the volume. `ENOENT` if it is deleted, `EBUSY` during a rollback, `ESTALE` if this start of the node is not its
-/// newest.
+/// newest, and `EROFS` if another site is the volume's primary.
 fn holder(tx: &Tx<'_, '_>, node: u64, incarnation: u64) -> Outcome<Option<(SessionId, Session)>> {
     if tx.volume.is_deleted() {
         return Err(Errno::ENOENT.into());
     }
-    if catalog::lineage(tx.over, tx.id)?.is_some_and(|lineage| lineage.rollback.is_some()) {
+    if stored::is_standby(tx.over, tx.id)? {
+        return Err(Errno::EROFS.into());
+    }
+    if rollback::is_running(tx.over, tx.id)? {
         return Err(Errno::EBUSY.into());
     }
     let registered: Option<Node> = tx.get(&keys::node(node))?;
@@ -128,7 +134,7 @@ fn holder(tx: &Tx<'_, '_>, node: u64, incarnation: u64) -> Outcome<Option<(Sessi
     Ok(first.map(|(key, row)| (SessionId(keys::last_u64(&key)), row)))
 }
 
-fn begin(
+pub(crate) fn begin(
     tx: &mut Tx<'_, '_>,
     node: u64,
     incarnation: u64,
@@ -142,7 +148,8 @@ fn begin(
     }
     let epoch = next_epoch(tx)?;
     tx.volume.next_session = SessionId(id.0 + 1);
-    let session = Session { epoch, node, incarnation, settled: 0, nonce, is_shared, leases: Lease::None };
+    let session =
+        Session { epoch, node, incarnation, settled: 0, nonce, is_shared, leases: Lease::None, kind: None };
     let key = keys::session(tx.id, id);
     tx.put(key, &session);
     Ok(Reply::Session(session.info(tx.id, id)))

@@ -9,6 +9,7 @@ use crate::lease::WHOLE_VOLUME;
 use crate::placement::PlacementQuery;
 use crate::query::{Answer, Query};
 use crate::snapshots::keys::{is_versioned, local};
+use crate::two_way::{self, TwoWayChange};
 
 /// A name that a command creates, replaces or removes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,10 +39,14 @@ impl Command {
         let named = |parent: &Ino, name, is_unlinked| TargetName { parent: *parent, name, is_unlinked };
         let (changed, read, names) = match self {
             Command::ForRequest { command, .. } => return command.0.targets(),
+            Command::TwoWay(_, TwoWayChange::Transaction(steps)) => return two_way::change::targets(steps),
             Command::Create { parent, name, .. } => (vec![*parent], None, vec![named(parent, name, false)]),
             Command::CreateNameless { parent, .. } => (vec![], Some(*parent), vec![]),
             Command::Link { ino, parent, name } => {
                 (vec![*ino, *parent], None, vec![named(parent, name, false)])
+            }
+            Command::Publish(crate::Publish { ino, parent, name, .. }) => {
+                (vec![*ino, *parent], None, vec![named(parent, name, true)])
             }
             Command::Unlink { parent, name, .. } | Command::Rmdir { parent, name, .. } => {
                 (vec![*parent], None, vec![named(parent, name, true)])
@@ -109,6 +114,7 @@ impl Query {
     pub fn target(&self) -> Option<(VolumeId, Ino)> {
         match self {
             Query::Lookup { volume, parent: ino, .. }
+            | Query::LookupMany { volume, parent: ino, .. }
             | Query::GetAttr { volume, ino }
             | Query::Parent { volume, ino }
             | Query::ReadDir { volume, ino, .. }
@@ -126,6 +132,7 @@ impl Answer {
     pub fn inodes(&self) -> Vec<Ino> {
         match self {
             Answer::Attr(attr) => vec![attr.ino],
+            Answer::Found(found) => found.iter().flatten().map(|(attr, _)| attr.ino).collect(),
             Answer::Entries(entries) => {
                 entries.iter().filter(|entry| entry.attr.is_some()).map(|entry| entry.ino).collect()
             }

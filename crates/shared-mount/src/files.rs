@@ -75,13 +75,7 @@ impl SharedMount {
 
     pub(crate) async fn write(&self, ctx: Ctx, id: NodeId, op: &Op) -> Result<Outcome, Errno> {
         let Op::Write { ino, offset, data, flags, .. } = op else { return Err(Errno::EINVAL) };
-        let mut tries = 0;
-        let result = loop {
-            match self.vfs.handle_write(op, ctx).await {
-                Err(error) if self.should_retry(ctx, error, tries).await? => tries += 1,
-                result => break result,
-            }
-        };
+        let result = self.write_direct(op, ctx).await;
         if flags.direct && result != Ok(Outcome::Written(data.len() as u32)) {
             self.rollbacks.expect(*ino, ctx);
         }

@@ -9,6 +9,7 @@
 //! | `mount`, `filesystem` | the parts of a mount and the dispatch of operations; the implementation of [`vfs::Filesystem`] |
 //! | `names`, `create` | lookup, listings, links and renames; new inodes, and files that two mounts create at once |
 //! | `files` | opening, reading and writing files |
+//! | `direct` | the use of a mount without a kernel, by gateways |
 //! | `recalls` | the poll that renews the leases, and their return |
 //! | `lifetimes` | how long the kernel caches attributes and names, and their invalidation |
 //! | `pages`, `open_files` | the kernel's pages under leases; the table of open files, which outlives the engine |
@@ -21,6 +22,7 @@
 
 mod claims;
 mod create;
+mod direct;
 mod files;
 mod filesystem;
 mod in_flight;
@@ -40,6 +42,7 @@ mod statfs;
 #[cfg(test)]
 mod tests;
 
+pub use direct::Hold;
 pub use mount::{Notify, Parts, SharedMount};
 pub use open_files::OpenFiles;
 pub use orphans::{AskKernel, DoneLater, EntryName, InodesLater, PruneKernel};

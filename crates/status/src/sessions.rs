@@ -15,6 +15,9 @@ pub struct SessionReport {
     pub node: String,
     /// Other nodes may have the volume too.
     pub shared: bool,
+    /// It holds the locks of a gateway, which outlast the gateway's process.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub gateway_locks: bool,
     /// Seconds since its node was last seen; `None` for a mount of the process that runs the metadata service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_seconds: Option<u64>,

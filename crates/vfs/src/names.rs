@@ -1,7 +1,7 @@
 //! Names: looked up, made, taken away, moved.
 
 use namespace::limits::NAME_MAX;
-use namespace::{Answer, Attr, Command, FileKind, NewKind, Query, RenameMode, Reply};
+use namespace::{Answer, Attr, Command, FileKind, NewKind, Publish, Query, RenameMode, Reply};
 use types::{Errno, Ino};
 
 use crate::caller::CHECKED;
@@ -193,6 +193,40 @@ impl Vfs {
         }
     }
 
+    /// Flushes a nameless file of a shared mount and gives it a name. Both are durable on return. Must be polled to its end.
+    pub async fn publish(&self, publish: Publish) -> Result<Attr, Errno> {
+        self.volume.check_not_broken()?;
+        let Publish { ino, parent, .. } = publish;
+        if !self.volume.has_same_redundancy(ino, parent).await? {
+            return Err(Errno::EXDEV);
+        }
+        let (node, directory) = (self.node(ino), self.node(parent));
+        self.flush_node(&node).await?;
+        let changing = directory.change();
+        let asked = self.table.asked();
+        let reply = self.volume.call(Command::Publish(publish)).await?;
+        drop(changing);
+        self.renamed(asked, &reply, parent, parent)?;
+        match reply {
+            Reply::Renamed { moved, .. } => Ok(moved),
+            other => Err(errno::of_wrong_reply(&other)),
+        }
+    }
+
+    /// Takes back the references and the open file that an outcome has counted, for a caller that is not a kernel.
+    pub fn drop_references(&self, outcome: &Outcome) {
+        let forget = |attr: &Attr| _ = self.forget(attr.ino, 1);
+        match outcome {
+            Outcome::Entry { attr, .. } => forget(attr),
+            Outcome::Created { attr, handle, .. } => {
+                self.close_one(&self.node(attr.ino), *handle);
+                forget(attr);
+            }
+            Outcome::Entries(all) => all.iter().flat_map(|listed| &listed.entry.attr).for_each(forget),
+            _ => {}
+        }
+    }
+
     /// Keeps this mount from changing a name. That is of no use on a shared mount, where others change it too.
     async fn lock_name(&self, parent: Ino, name: &[u8]) -> Option<tokio::sync::MutexGuard<'_, ()>> {
         if self.is_shared() { None } else { Some(self.names.lock(parent, name).await) }
@@ -361,7 +395,8 @@ impl Vfs {
 
     /// These went from one directory to the other, or back.
     pub(crate) fn have_gone(&self, moved: &[Option<Attr>], from: Ino, to: Ino) {
-        if from != to {
+        // The kernel caches no listings of a shared mount.
+        if from != to && !self.is_shared() {
             let directories = moved.iter().flatten().filter(|attr| is_directory(attr));
             self.reparented().extend(directories.map(|attr| attr.ino));
         }

@@ -101,7 +101,7 @@ impl Vfs {
     }
 
     /// One open file less.
-    fn close_one(&self, node: &Node, handle: Handle) {
+    pub(crate) fn close_one(&self, node: &Node, handle: Handle) {
         let is_over = {
             let mut state = node.state();
             state.closed(handle);

@@ -35,6 +35,7 @@ pub async fn list(
                 volume: volume.clone(),
                 node: name.unwrap_or_else(|| format!("{:016x}", open.info.node)),
                 shared: open.is_shared,
+                gateway_locks: open.kind == namespace::SessionKind::Locks,
                 silent_seconds: silent.map(|silent| silent.as_secs()),
                 read_leases: 0,
                 write_leases: 0,
@@ -101,6 +102,19 @@ pub async fn close_left(
         tracing::warn!(%volume, session = %left.session, "closing a stale session of a previous engine");
         let command = Command::CloseSession { volume, session: left.session };
         done(service, command, "cannot close a stale session").await?;
+    }
+    Ok(())
+}
+
+/// Closes the sessions of all gateways, on a standalone machine that no longer serves any.
+pub async fn close_gateways(service: &dyn MetaService) -> anyhow::Result<()> {
+    for VolumeInfo { id: volume, .. } in volumes(service).await? {
+        for open in of_volume(service, volume).await? {
+            if open.kind != namespace::SessionKind::Mount {
+                let command = Command::CloseSession { volume, session: open.info.session };
+                done(service, command, "cannot close a gateway's session").await?;
+            }
+        }
     }
     Ok(())
 }

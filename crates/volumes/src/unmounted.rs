@@ -28,9 +28,14 @@ pub async fn id_of(service: &dyn MetaService, name: &str) -> anyhow::Result<Volu
         .id)
 }
 
-/// The node of each session of a volume.
+/// The node of each mount of a volume. Gateways do not count, because they take no requests from the leader.
 pub async fn mounting_nodes(service: &dyn MetaService, volume: VolumeId) -> anyhow::Result<Vec<u64>> {
-    Ok(sessions::of_volume(service, volume).await?.iter().map(|open| open.info.node).collect())
+    let sessions = sessions::of_volume(service, volume).await?;
+    Ok(sessions
+        .iter()
+        .filter(|open| open.kind == namespace::SessionKind::Mount)
+        .map(|open| open.info.node)
+        .collect())
 }
 
 /// The inode number of a directory.

@@ -7,11 +7,12 @@ use std::time::Duration;
 use meta_client::memory::MemoryService;
 use meta_client::{MetaService, OpenSessionError, Session, SessionError, SharedSession};
 use namespace::{
-    Answer, Command, Cred, Envelope, Lock, LockKind, LockOwner, LockRange, NewKind, Query, Reply,
+    Answer, Command, Cred, Envelope, GATEWAY_INCARNATION, Lock, LockKind, LockOwner, LockRange, NewKind,
+    PlacementChange, Query, Reply, SessionKind,
 };
 use types::{Errno, Ino, VolumeId};
 
-use super::{FenceError, Fencing, LOST, SILENT};
+use super::{FAILOVER, FenceError, Fencing, LOST, SILENT, TICK};
 
 async fn call(service: &dyn MetaService, command: Command) -> Reply {
     service.call(Envelope { slot: None, command }).await.expect("a reply")
@@ -150,4 +151,40 @@ async fn a_silent_node_does_not_keep_a_volume_out_of_the_trash() {
     silence[1].store(SILENT.as_secs(), Ordering::Relaxed);
     assert_eq!(call(&*fencing, trash).await, Reply::Done);
     assert_eq!(fencing.fenced(), 1);
+}
+
+#[tokio::test]
+async fn a_silent_gateway_keeps_its_locks_for_a_failover_and_loses_its_other_sessions_first() {
+    let (fencing, _silence) = fencing(1 << 30).await;
+    let volume = VolumeId(1);
+    call(fencing.as_ref(), Command::Placement(PlacementChange::RaiseLevel { level: 1 })).await;
+    let open = async |node, incarnation| {
+        Arc::clone(
+            SharedSession::open(fencing.clone(), volume, node, incarnation)
+                .await
+                .expect("a session")
+                .session(),
+        )
+    };
+    let (pod, locks) = (open(2, 1).await, open(1, GATEWAY_INCARNATION).await);
+    let (dead, alive) = (open(1, GATEWAY_INCARNATION).await, open(1, GATEWAY_INCARNATION).await);
+    let mark = Command::SetSessionKind(SessionKind::Locks);
+    assert_eq!(pod.call(mark.clone()).await, Ok(Reply::Failed(Errno::EINVAL)));
+    assert_eq!(locks.call(mark).await, Ok(Reply::Done));
+    let owner = LockOwner { kind: LockKind::Record, id: 1 };
+    let lock = Lock { owner, handle: 0, pid: 0, range: LockRange::whole(true) };
+    let lock = || Command::Lock { ino: Ino::ROOT, lock, request: 0, waits: false };
+    assert_eq!(locks.call(lock()).await, Ok(Reply::Done));
+    fencing.0.end_lost().await.expect("a first look");
+
+    fencing.0.gateways.advance(FAILOVER - TICK);
+    fencing.0.gateways.hear(volume, alive.info().session);
+    assert_eq!([pod.call(lock()).await, pod.call(lock()).await], [Ok(Reply::Blocked), Ok(Reply::Blocked)]);
+    fencing.0.gateways.advance(TICK);
+    assert_eq!([pod.call(lock()).await, pod.call(lock()).await], [Ok(Reply::Blocked), Ok(Reply::Done)]);
+    assert_eq!((dead.settle(1).await, alive.settle(1).await), (Err(SessionError::Fenced), Ok(())));
+
+    fencing.0.gateways.advance(FAILOVER);
+    fencing.0.end_lost().await.expect("another look");
+    assert_eq!((alive.settle(2).await, pod.settle(1).await), (Err(SessionError::Fenced), Ok(())));
 }

@@ -27,6 +27,10 @@ impl WriteBackClient {
             self.check()?;
             return Box::pin(self.session.read(query)).await;
         };
+        if matches!(query, Query::LookupMany { .. }) {
+            // One round trip, instead of a lease and rows for each name.
+            return Box::pin(self.read_directly(ino, query)).await;
+        }
         let (mut fetched, mut acquisitions) = (Fetched::of(&query), 0);
         loop {
             let mut state = self.lock().await;

@@ -5,7 +5,7 @@
 //! sent directly.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use arena::{CommandJournal, FoundCommandJournal};
 use clock::Clock;
@@ -33,6 +33,8 @@ pub(super) struct Shared {
     reserving: tokio::sync::Mutex<()>,
     /// Direct commands that remove or move a name. Each changes a file that is not known until its reply.
     unlinking: AtomicU32,
+    /// See [`WriteBackClient::keep_replies_at_service`].
+    keeps_replies: AtomicBool,
 }
 
 /// Counts a command in [`Shared::unlinking`], until it is dropped.
@@ -70,7 +72,7 @@ pub(super) enum Need {
 }
 
 impl Route {
-    pub(super) fn of(command: &Command) -> Route {
+    fn of(command: &Command) -> Route {
         // The others depend on the volume's free space, on other sessions or on the volume's counter of inodes.
         let may_predict = match command {
             Command::Rename { mode, .. } => {
@@ -208,9 +210,24 @@ impl WriteBackClient {
 
     fn sharing(mut self, session: SharedSession, consistency: Consistency) -> WriteBackClient {
         let leases = Leases::new(Arc::clone(&self.session), consistency);
-        let (reserving, unlinking) = Default::default();
-        self.shared = Some(Shared { session, leases, reserving, unlinking });
+        let (reserving, unlinking, keeps_replies) = Default::default();
+        self.shared = Some(Shared { session, leases, reserving, unlinking, keeps_replies });
         self
+    }
+
+    /// From now on, requests that change names bypass the journal. The service then has their replies until they are answered,
+    /// where a process on another machine can find them.
+    pub fn keep_replies_at_service(&self) {
+        self.shared.iter().for_each(|shared| shared.keeps_replies.store(true, Ordering::Relaxed));
+    }
+
+    /// How the command of a request begins its way.
+    pub(super) fn route(&self, unique: u64, command: &Command) -> Route {
+        let keeps_replies =
+            self.shared.as_ref().is_some_and(|shared| shared.keeps_replies.load(Ordering::Relaxed));
+        let mut route = Route::of(command);
+        route.may_predict &= unique == 0 || !keeps_replies;
+        route
     }
 
     /// The leases of a shared mount; `None` on an exclusive one, which needs none.
@@ -284,7 +301,10 @@ impl WriteBackClient {
             state.cache.group(ino, self.queue.acked()).map_or(0, |group| group.changed.max(group.blocked));
         drop(state);
         self.queue.wait(own).await?;
-        if matches!(query, Query::Lookup { .. } | Query::ReadDir { attrs: true, .. }) {
+        if matches!(
+            query,
+            Query::Lookup { .. } | Query::LookupMany { .. } | Query::ReadDir { attrs: true, .. }
+        ) {
             // The inodes behind the names may have commands in the journal too.
             match self.sync().await {
                 Ok(()) | Err(SessionError::Call(CallError::ReadOnly(_))) => {}

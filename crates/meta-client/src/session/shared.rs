@@ -114,6 +114,11 @@ impl SharedSession {
         self.requests().found.get(&request).cloned()
     }
 
+    /// All such results, by request.
+    pub fn replies(&self) -> HashMap<u64, Reply> {
+        self.requests().found.clone()
+    }
+
     /// A request has its reply: its result is not needed any more, and its slot is free again.
     pub fn answered(&self, request: u64) {
         let slot = {

@@ -172,6 +172,38 @@ pub fn locked_files(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<LockedFile>, Rows
     rows.iter().map(read).collect()
 }
 
+/// A range that an owner has locked.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct HeldLock {
+    /// The file.
+    pub ino: Ino,
+    /// The owner's ID.
+    pub owner: u64,
+    /// The range.
+    pub range: LockRange,
+}
+
+/// Asks for the ranges of these owners. [`held_locks`] reads the answer.
+pub fn rows_of_locks(session: &SessionInfo, files: &[LockedFile]) -> Query {
+    let key = |file: &LockedFile| keys::held(session.volume, file.ino, session.session, file.owner);
+    Query::RowsAt { keys: files.iter().map(key).collect() }
+}
+
+/// Reads what [`rows_of_locks`] asks for.
+///
+/// # Errors
+/// A row is damaged.
+pub fn held_locks(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<HeldLock>, RowsError> {
+    let mut locks = Vec::new();
+    for (key, value) in rows {
+        if let Some(LockKey::Held { ino, owner, .. }) = LockKey::of(key) {
+            let held: Held = row::parse(key, value)?;
+            locks.extend(held.ranges.into_iter().map(|range| HeldLock { ino, owner: owner.id, range }));
+        }
+    }
+    Ok(locks)
+}
+
 /// Asks which requests of a session have waited for a lock, and have it now. [`granted_requests`] reads the answer.
 pub fn granted_to(session: &SessionInfo) -> Query {
     let from = keys::of_session(session.volume, class::GRANTED, session.session);

@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 use types::{Epoch, Grant, SessionId, VolumeId};
 
 use crate::command::Reply;
+use crate::gateway::{GATEWAY_INCARNATION, SessionKind};
 use crate::lease::Lease;
 use crate::query::SessionInfo;
 use crate::wire::{DecodeError, Last, Reader, Wire, wire_struct};
@@ -22,6 +23,8 @@ pub(crate) struct Session {
     pub(crate) is_shared: bool,
     /// The highest lease that a shared session may hold. One more byte, unless it is none.
     pub(crate) leases: Lease,
+    /// The kind that a gateway has set. One more byte, after that of the leases.
+    pub(crate) kind: Option<SessionKind>,
 }
 
 /// The byte that marks a shared session's row.
@@ -37,8 +40,9 @@ impl Wire for Session {
             nonce.write(out);
             if self.is_shared {
                 SHARED.write(out);
-                if self.leases != Lease::None {
+                if self.leases != Lease::None || self.kind.is_some() {
                     self.leases.write(out);
+                    Last(self.kind).write(out);
                 }
             }
         }
@@ -57,11 +61,17 @@ impl Wire for Session {
                 Some(tag) => return Err(DecodeError::Tag { what: "a session", tag }),
             },
             leases: Last::read(from)?.0.unwrap_or_default(),
+            kind: Last::read(from)?.0,
         })
     }
 }
 
 impl Session {
+    pub(crate) fn kind(&self) -> SessionKind {
+        let is_gateway = self.incarnation == GATEWAY_INCARNATION;
+        self.kind.unwrap_or(if is_gateway { SessionKind::Replica } else { SessionKind::Mount })
+    }
+
     pub(crate) fn info(&self, volume: VolumeId, session: SessionId) -> SessionInfo {
         SessionInfo { volume, session, epoch: self.epoch, node: self.node }
     }

@@ -138,6 +138,7 @@ fn version_1_as_it_was_written() {
         nonce: None,
         is_shared: false,
         leases: crate::Lease::None,
+        kind: None,
     };
     let fields = "01000000 0200000000000000 0300000000000000 0400000000000000";
     let key = keys::session(volume, SessionId(5));
@@ -149,6 +150,8 @@ fn version_1_as_it_was_written() {
     // One that others may have the volume beside, which releases up to commit 9bf3430 do not know.
     let shared = Session { is_shared: true, ..numbered };
     check((key.clone(), session_key), shared.clone(), &format!("{fields} 0600000000000000 01"));
+    let of_gateway = Session { kind: Some(crate::SessionKind::Locks), ..shared.clone() };
+    check((key.clone(), session_key), of_gateway, &format!("{fields} 0600000000000000 01 00 03"));
     // A session that may hold leases records the highest level after that.
     let leasing = Session { leases: crate::Lease::Write, ..shared.clone() };
     check((key, session_key), leasing, &format!("{fields} 0600000000000000 01 03"));
