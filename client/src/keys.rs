@@ -24,7 +24,7 @@ pub struct Keys {
 #[derive(Debug, thiserror::Error)]
 pub enum UnlockError {
     /// The user has given no master keys.
-    #[error("no key was given; name a Secret in the StorageClass, or pass --key-file to `holdfast up`")]
+    #[error("no key was given; name a Secret in the StorageClass, or pass --key-file")]
     NoMasterKey,
     /// They are not the right ones.
     #[error("the Secret or key file does not fit: {0}")]
@@ -41,6 +41,13 @@ pub enum UnlockError {
 }
 
 impl Keys {
+    /// The keys of a process that has no holder.
+    pub fn without_holder(master: MasterKeys) -> io::Result<Keys> {
+        process::forbid_core_dumps();
+        let memory = rustix::fs::memfd_create("volume-key", rustix::fs::MemfdFlags::CLOEXEC)?;
+        Ok(Keys { master: Some(master), memory: memory.into() })
+    }
+
     /// Gets the volume's key, and keeps it for this engine and the next.
     pub(crate) async fn unlock(&self, session: &Session) -> Result<(), UnlockError> {
         let key = unwrap(session, self.master.as_ref().ok_or(UnlockError::NoMasterKey)?, None).await?;
@@ -54,16 +61,32 @@ impl Keys {
     }
 }
 
-/// The master keys of a key file.
+/// The master keys of a key file, or of a mounted Secret with one file for each version.
 ///
 /// # Errors
 /// It cannot be read, or is no key file.
 pub fn read_key_file(path: &Path) -> anyhow::Result<MasterKeys> {
     use anyhow::Context;
+    if path.is_dir() {
+        return read_key_directory(path)
+            .with_context(|| format!("cannot read the keys in {}", path.display()));
+    }
     let text = std::fs::read_to_string(path)
         .with_context(|| format!("cannot read the key file {}", path.display()))?;
     MasterKeys::parse(&text)
         .with_context(|| format!("the key file {} needs lines of the form VERSION:KEY", path.display()))
+}
+
+fn read_key_directory(path: &Path) -> anyhow::Result<MasterKeys> {
+    let mut keys = Vec::new();
+    for entry in std::fs::read_dir(path)? {
+        let version = entry?.file_name().to_string_lossy().into_owned();
+        // kubelet keeps its own entries there.
+        if !version.starts_with('.') {
+            keys.push((std::fs::read_to_string(path.join(&version))?, version));
+        }
+    }
+    Ok(MasterKeys::new(keys.iter().map(|(key, version)| (version.as_str(), key.as_str())))?)
 }
 
 /// Unwraps the volume's key, or creates it. Afterwards it is wrapped with the current master key.

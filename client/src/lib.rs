@@ -12,6 +12,7 @@
 //! | module | has |
 //! |---|---|
 //! | `start`, `mount`, `shared` | one mount: opening and resuming, flushing and stopping, a mount of a shared volume |
+//! | `running` | the background tasks and the stop of an open volume, which a gateway uses without a kernel |
 //! | `heartbeat`, `figures` | a mount's periodic work, and its counters |
 //! | `keys` | the key of an encrypted volume |
 //! | `snapshots` | the flush that the metadata service requests before a snapshot |
@@ -31,6 +32,7 @@ mod mounted;
 pub mod mounts;
 pub mod quotas;
 mod report;
+mod running;
 mod shared;
 mod snapshots;
 mod start;
@@ -46,9 +48,11 @@ pub use fuse::{
     User, check_mount_point, request_memory, sync,
 };
 pub use keys::{Keys, UnlockError, read_key_file};
-pub use mount::{FlushError, Mount, StopError};
+pub use mount::{FlushError, Mount};
 pub use mounted::Mounted;
 pub use report::mount_report;
-pub use start::{Left, MountOptions, Opened, StartError, open, recover, resume};
+pub use running::{RunningVolume, StopError};
+pub use shared::open_for_gateway;
+pub use start::{Left, MountOptions, Opened, SessionOptions, StartError, open, recover, resume};
 pub use traffic::TrafficMeter;
 pub use vfs::{DiskReservations, Memory};

@@ -26,10 +26,13 @@ use volumes::{Volumes, find_volume, open_volume};
 
 use crate::holder_link::{Link, Name};
 use crate::mounted::Mounted;
-use crate::{DiskReservations, FileCache, Keys, Memory, MountOptions, Opened, StartError, read_key_file};
+use crate::{
+    DiskReservations, FileCache, Keys, Memory, MountOptions, Opened, SessionOptions, StartError,
+    read_key_file,
+};
 
 /// The most memory of accepted writes of one mount, unless a test wants less. All of them share one budget.
-const ARENA_BYTES: u64 = 64 << 20;
+pub const ARENA_BYTES: u64 = 64 << 20;
 
 /// Threads that read requests from the kernel unless a test wants others.
 const READERS: usize = 2;
@@ -229,7 +232,8 @@ impl Mounts {
             close_left(service.as_ref(), volume, *node, &ours).await?;
         }
         let keys = self.keys(number, volume, left.is_some()).await?;
-        let options = MountOptions { keys, ..self.options(number, name, left.is_some())? };
+        let mut options = self.options(number, name, left.is_some())?;
+        options.session.keys = keys;
         let opened = match left {
             None => {
                 let is_shared = options.kept.agreed.is_shared();
@@ -319,21 +323,23 @@ impl Mounts {
         let cached_files = cached_files.context("cannot set up the table of cached files")?;
         Ok(MountOptions {
             kept,
-            keys: None,
             file_cache: cached_files.map(|table| (Arc::clone(&self.common.file_cache), table)),
             open_files: open_files.context("cannot set up the table of open files")?,
-            volume: name.to_string(),
-            arena_bytes: tuning.arena_bytes.unwrap_or(ARENA_BYTES),
-            memory: Arc::clone(memory),
-            service: service.clone(),
-            placement: placement.clone(),
-            reservations: Arc::clone(reservations),
-            node: *node,
-            incarnation: *incarnation,
-            patience: if *is_alone { Duration::ZERO } else { PATIENCE },
-            clock: clock.clone(),
             threads: tuning.readers.map_or(READERS, |readers| readers as usize),
-            consistency: self.common.consistency,
+            session: SessionOptions {
+                keys: None,
+                volume: name.to_string(),
+                arena_bytes: tuning.arena_bytes.unwrap_or(ARENA_BYTES),
+                memory: Arc::clone(memory),
+                service: service.clone(),
+                placement: placement.clone(),
+                reservations: Arc::clone(reservations),
+                node: *node,
+                incarnation: *incarnation,
+                patience: if *is_alone { Duration::ZERO } else { PATIENCE },
+                clock: clock.clone(),
+                consistency: self.common.consistency,
+            },
         })
     }
 

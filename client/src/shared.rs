@@ -15,21 +15,22 @@ use shared_mount::{
 use types::{Consistency, Ino, VolumeOptions};
 use vfs::{Notice, Vfs};
 
+use crate::running::RunningVolume;
 use crate::start::{
-    MountOptions, OpenVolume, StartError, blocking, commit_intents, create_arena, open_session,
-    tell_left_open,
+    MountOptions, OpenVolume, SessionOptions, StartError, blocking, commit_intents, create_arena,
+    find_volume, open_session, tell_left_open,
 };
 
 /// The pause before notices are sent again for which no thread could be started.
 const RETRY: Duration = Duration::from_millis(100);
 
-fn consistency(options: &MountOptions, volume: &VolumeOptions) -> Consistency {
+fn consistency(options: &SessionOptions, volume: &VolumeOptions) -> Consistency {
     options.consistency.or(volume.consistency).unwrap_or_default()
 }
 
 /// Opens a shared session of a volume, which other mounts may have open too.
 pub(crate) async fn open(
-    options: &MountOptions,
+    options: &SessionOptions,
     volume: &VolumeInfo,
     keep: impl FnOnce(BorrowedFd<'_>) -> io::Result<()>,
 ) -> Result<OpenVolume, StartError> {
@@ -66,9 +67,22 @@ pub(crate) async fn open(
     started
 }
 
+/// Opens a volume for a gateway: a shared mount without a kernel or a holder. Its mode is `cached`, unless the volume is
+/// `uncached`.
+pub async fn open_for_gateway(mut options: SessionOptions) -> Result<RunningVolume, StartError> {
+    let info = find_volume(options.service.as_ref(), &options.volume).await?;
+    if info.options.consistency != Some(Consistency::Uncached) {
+        options.consistency = Some(Consistency::Cached);
+    }
+    let volume = open(&options, &info, |_| Ok(())).await?;
+    let shared = Arc::new(SharedMount::without_kernel(Arc::clone(&volume.vfs), Arc::clone(&options.clock)));
+    let poll = tokio::spawn(Arc::clone(&shared).run_leases());
+    Ok(RunningVolume::start(volume, Some(shared), options.clock, poll))
+}
+
 /// Failover: resumes the session of the engine that died and had this arena, and sends its journal.
 pub(crate) async fn resume(
-    options: &MountOptions,
+    options: &SessionOptions,
     volume: &VolumeOptions,
     arena: &Arena,
     journal: FoundCommandJournal,
@@ -87,7 +101,7 @@ pub(crate) fn around(vfs: Arc<Vfs>, options: &MountOptions) -> Result<Arc<Shared
     let memory = options.open_files.as_ref().map(OwnedFd::try_clone).transpose().map_err(failed)?;
     let parts = Parts {
         vfs,
-        clock: Arc::clone(&options.clock),
+        clock: Arc::clone(&options.session.clock),
         before: kept.was_served.then(|| ask_kernel(Arc::clone(&device))),
         prune_kernel: prune_kernel(Arc::clone(&device), agreed.prunes()),
         notify: notify(device),

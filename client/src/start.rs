@@ -37,6 +37,14 @@ pub struct MountOptions {
     pub open_files: Option<OwnedFd>,
     /// On a mount with passthrough: the file cache, and memory for the table of its files there, which the holder keeps.
     pub file_cache: Option<(Arc<FileCache>, OwnedFd)>,
+    /// Threads that read requests from the kernel; 2 is a good number.
+    pub threads: usize,
+    /// The rest, which does not concern the kernel.
+    pub session: SessionOptions,
+}
+
+/// The services and the limits of an open volume.
+pub struct SessionOptions {
     /// The keys, if the volume is encrypted.
     pub keys: Option<Keys>,
     /// The volume's name.
@@ -60,8 +68,6 @@ pub struct MountOptions {
     pub patience: Duration,
     /// The time that writes are stamped with.
     pub clock: Arc<dyn Clock>,
-    /// Threads that read requests from the kernel; 2 is a good number.
-    pub threads: usize,
     /// The mode of a shared mount, or `None` for the volume's option. An exclusive mount ignores it.
     pub consistency: Option<Consistency>,
 }
@@ -168,7 +174,7 @@ pub enum StartError {
     Stopping,
 }
 
-impl MountOptions {
+impl SessionOptions {
     /// Gets the key of an encrypted volume. This must precede the arena, with which the next engine would resume the mount.
     pub(crate) async fn unlock(&self, volume: &VolumeInfo, session: &Session) -> Result<(), StartError> {
         let unlocked = match &self.keys {
@@ -202,7 +208,7 @@ pub(crate) struct OpenVolume {
 impl OpenVolume {
     /// Over a session that was just opened. Replays the volume's intents.
     pub(crate) async fn start(
-        options: &MountOptions,
+        options: &SessionOptions,
         volume_options: &VolumeOptions,
         arena: Arc<Arena>,
         client: Result<WriteBackClient, SessionError>,
@@ -239,17 +245,18 @@ pub async fn open(
     options: MountOptions,
     keep: impl FnOnce(BorrowedFd<'_>) -> io::Result<()>,
 ) -> Result<Opened, StartError> {
-    let volume = find_volume(options.service.as_ref(), &options.volume).await?;
+    let session = &options.session;
+    let volume = find_volume(session.service.as_ref(), &session.volume).await?;
     let volume = match options.kept.agreed.is_shared() {
-        true => shared::open(&options, &volume, keep).await?,
-        false => open_exclusive(&options, &volume, options.patience, keep).await?,
+        true => shared::open(session, &volume, keep).await?,
+        false => open_exclusive(session, &volume, session.patience, keep).await?,
     };
     Ok(Opened { options, volume })
 }
 
 /// Opens an exclusive session and replays the volume's intents.
 async fn open_exclusive(
-    options: &MountOptions,
+    options: &SessionOptions,
     volume: &VolumeInfo,
     patience: Duration,
     keep: impl FnOnce(BorrowedFd<'_>) -> io::Result<()>,
@@ -270,7 +277,7 @@ async fn open_exclusive(
 }
 
 /// Commits the intents that a lost exclusive mount has left, in a session of its own. A shared mount cannot replay them.
-pub(crate) async fn commit_intents(options: &MountOptions, volume: &VolumeInfo) -> Result<(), StartError> {
+pub(crate) async fn commit_intents(options: &SessionOptions, volume: &VolumeInfo) -> Result<(), StartError> {
     // No holder needs the arena: the intents stay in the log until they are committed.
     let OpenVolume { vfs, session, .. } = open_exclusive(options, volume, Duration::ZERO, |_| Ok(())).await?;
     session.only_finishes();
@@ -284,7 +291,7 @@ pub(crate) async fn commit_intents(options: &MountOptions, volume: &VolumeInfo) 
 
 /// Opens a session with `open`; retries while another node has the volume, for up to `patience`.
 pub(crate) async fn open_session<S, F: Future<Output = Result<S, OpenSessionError>>>(
-    options: &MountOptions,
+    options: &SessionOptions,
     volume: VolumeId,
     patience: Duration,
     open: impl Fn(Arc<dyn MetaService>, VolumeId, u64, u64) -> F,
@@ -325,7 +332,8 @@ pub fn recover(arena: OwnedFd) -> Result<Left, StartError> {
 /// each request in flight takes effect once.
 ///
 /// After an error, or a dropped future, the next engine does the same.
-pub async fn resume(options: MountOptions, left: Left) -> Result<Opened, StartError> {
+pub async fn resume(mount: MountOptions, left: Left) -> Result<Opened, StartError> {
+    let options = &mount.session;
     let Left { arena, recovery: Recovery { records, damaged, journal } } = left;
     for lost in damaged {
         let (ino, dseq) = lost.record.map(|(ino, dseq)| (ino.0, dseq.0)).unzip();
@@ -347,8 +355,8 @@ pub async fn resume(options: MountOptions, left: Left) -> Result<Opened, StartEr
         Answer::Failed(Errno::ENOENT) => VolumeOptions::default(),
         _ => return Err(StartError::Protocol),
     };
-    let resumed = match options.kept.agreed.is_shared() {
-        true => shared::resume(&options, &volume_options, &arena, journal).await,
+    let resumed = match mount.kept.agreed.is_shared() {
+        true => shared::resume(options, &volume_options, &arena, journal).await,
         false => {
             let (clock, left) = (Arc::clone(&options.clock), (Arc::clone(arena.journal()), journal));
             WriteBackClient::resume(Arc::clone(&options.service), info, clock, options.rows(), left).await
@@ -362,17 +370,17 @@ pub async fn resume(options: MountOptions, left: Left) -> Result<Opened, StartEr
         source => StartError::Resume { volume: options.volume.clone(), source },
     })?;
     let session = Arc::new(session);
-    let (parts, extents) = parts(&options, &arena, &session, &volume_options);
+    let (parts, extents) = parts(options, &arena, &session, &volume_options);
     let vfs = Arc::new(Vfs::resume(parts).await.map_err(StartError::Adopt)?);
     tracing::info!(volume = options.volume, records, commands, "resuming the mount from the previous engine");
     let is_read_only = volume_options.is_read_only;
-    Ok(Opened { options, volume: OpenVolume { vfs, arena, session, extents, is_read_only } })
+    Ok(Opened { options: mount, volume: OpenVolume { vfs, arena, session, extents, is_read_only } })
 }
 
 /// Creates the arena of a new mount, for its accepted writes and its journal.
 pub(crate) fn create_arena(
     info: SessionInfo,
-    options: &MountOptions,
+    options: &SessionOptions,
     keep: impl FnOnce(BorrowedFd<'_>) -> io::Result<()>,
 ) -> Result<Arc<Arena>, StartError> {
     let owner = Owner { volume: info.volume, session: info.session, epoch: info.epoch };
@@ -383,7 +391,7 @@ pub(crate) fn create_arena(
 }
 
 fn parts(
-    options: &MountOptions,
+    options: &SessionOptions,
     arena: &Arc<Arena>,
     session: &Arc<WriteBackClient>,
     volume_options: &VolumeOptions,
@@ -426,7 +434,7 @@ impl Opened {
                 Some(shared) => Arc::clone(shared) as Arc<dyn Filesystem>,
                 None => Arc::clone(&volume.vfs) as Arc<dyn Filesystem>,
             };
-            let (MountOptions { kept, threads, clock, file_cache, .. }, runtime) =
+            let (MountOptions { kept, threads, session, file_cache, .. }, runtime) =
                 (options, Runtime::current());
             let cached = file_cache.filter(|_| volume.is_read_only && !volume.extents.is_encrypted()).map(
                 |(cache, table)| {
@@ -440,7 +448,7 @@ impl Opened {
             let cached = cached.as_ref().map_or_else(Weak::new, Arc::downgrade);
             let kernel =
                 blocking(move || fuse::Session::resume(filesystem, &kept, threads, runtime)).await??;
-            Ok((kernel, shared, cached, clock))
+            Ok((kernel, shared, cached, session.clock))
         };
         match served.await {
             Ok((kernel, shared, cached, clock)) => Ok(Mount::new(kernel, volume, shared, cached, clock)),
@@ -460,7 +468,7 @@ pub(crate) fn tell_left_open(closed: Result<(), SessionError>) {
     }
 }
 
-async fn find_volume(service: &dyn MetaService, name: &str) -> Result<VolumeInfo, StartError> {
+pub(crate) async fn find_volume(service: &dyn MetaService, name: &str) -> Result<VolumeInfo, StartError> {
     match service.read(Query::VolumeByName { name: name.as_bytes().to_vec() }).await? {
         Answer::Volume(volume) => Ok(volume),
         Answer::Failed(Errno::ENOENT) => Err(StartError::NoVolume(name.to_string())),

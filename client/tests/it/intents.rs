@@ -25,7 +25,8 @@ fn every_kind_of_sync_is_logged_and_a_shared_mount_finds_what_was_left_in_the_lo
     world.meta.raise_level();
     let features = MetadataFeatures { level: 1, intents: true };
     let placement = FixedPlacement::with_features(world.groups.clone(), features);
-    let options = client::MountOptions { placement, ..world.options() };
+    let mut options = world.options();
+    options.session.placement = placement;
     let served = async { client::open(options, |_| Ok(())).await?.serve().await };
     let mount = world.runtime.block_on(served).expect("a mount");
     // The disk takes no extent, so only the log can have the data.

@@ -59,20 +59,22 @@ impl World {
         MountOptions {
             open_files: None,
             file_cache: None,
-            keys: None,
             kept: fuse_mount::begin(&self.dir, "holdfast:main").expect("a mount").into(),
-            volume: "main".to_string(),
-            arena_bytes: 64 << 20,
-            memory: Arc::default(),
-            service: self.meta.clone(),
-            placement: FixedPlacement::of(self.groups.clone()),
-            reservations: Arc::default(),
-            node: 1,
-            incarnation: self.starts,
-            patience: Duration::ZERO,
-            clock: Arc::new(SystemClock::new()),
             threads: 2,
-            consistency: None,
+            session: client::SessionOptions {
+                keys: None,
+                volume: "main".to_string(),
+                arena_bytes: 64 << 20,
+                memory: Arc::default(),
+                service: self.meta.clone(),
+                placement: FixedPlacement::of(self.groups.clone()),
+                reservations: Arc::default(),
+                node: 1,
+                incarnation: self.starts,
+                patience: Duration::ZERO,
+                clock: Arc::new(SystemClock::new()),
+                consistency: None,
+            },
         }
     }
 
@@ -256,9 +258,9 @@ fn a_start_that_fails_says_why_and_leaves_the_volume_free() {
         place.unmount(true).expect("the mounter takes it away");
         error
     };
-    let error = refused(&mut world, &|options| options.volume = "other".to_string(), || Ok(()));
+    let error = refused(&mut world, &|options| options.session.volume = "other".to_string(), || Ok(()));
     assert_eq!(error.to_string(), "volume 'other' does not exist");
-    let error = refused(&mut world, &|options| options.arena_bytes = 1, || Ok(()));
+    let error = refused(&mut world, &|options| options.session.arena_bytes = 1, || Ok(()));
     assert!(matches!(error, StartError::Arena(_)), "{error}");
     let error = refused(&mut world, &|_| {}, || Err(io::Error::other("no holder")));
     assert!(matches!(error, StartError::Keep(_)), "{error}");

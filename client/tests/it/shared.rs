@@ -64,7 +64,6 @@ pub(crate) fn mount(world: &World, dir: &Path) -> Mount {
     fs::create_dir(dir).expect("a mount point");
     let options = MountOptions {
         file_cache: None,
-        keys: None,
         kept: fuse_mount::begin_as(
             dir,
             "holdfast:main",
@@ -72,18 +71,21 @@ pub(crate) fn mount(world: &World, dir: &Path) -> Mount {
         )
         .expect("a mount")
         .into(),
-        volume: "main".to_string(),
-        arena_bytes: 64 << 20,
-        memory: Arc::default(),
-        service: world.meta.clone(),
-        placement: FixedPlacement::of(world.groups.clone()),
-        reservations: Arc::default(),
-        node: 1,
-        incarnation: world.starts,
-        patience: Duration::ZERO,
-        clock: Arc::new(SystemClock::new()),
         threads: 2,
-        consistency: None,
+        session: client::SessionOptions {
+            keys: None,
+            volume: "main".to_string(),
+            arena_bytes: 64 << 20,
+            memory: Arc::default(),
+            service: world.meta.clone(),
+            placement: FixedPlacement::of(world.groups.clone()),
+            reservations: Arc::default(),
+            node: 1,
+            incarnation: world.starts,
+            patience: Duration::ZERO,
+            clock: Arc::new(SystemClock::new()),
+            consistency: None,
+        },
         open_files: None,
     };
     let served = async { client::open(options, |_| Ok(())).await?.serve().await };
