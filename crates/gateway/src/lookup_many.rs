@@ -1,0 +1,39 @@
+//! Lookups of many names in one round trip.
+
+use namespace::{Answer, Found, Query};
+use types::{Errno, Ino};
+
+use crate::attrs::exported;
+use crate::caller::Caller;
+use crate::volume::{Volume, unexpected};
+
+/// The names in one query.
+const BATCH: usize = 2048;
+
+impl Volume {
+    /// Looks up names, and reads one extended attribute of each inode without checking the permission for it.
+    ///
+    /// The result has an item for each name, `None` if it does not exist. It includes the writes of all other mounts, but not
+    /// this gateway's own unstable writes. It takes no leases.
+    pub async fn lookup_many(
+        &self,
+        who: &Caller,
+        dir: Ino,
+        names: Vec<Vec<u8>>,
+        xattr: &[u8],
+    ) -> Result<Vec<Option<Found>>, Errno> {
+        self.searchable(who, dir).await?;
+        let mut all = Vec::with_capacity(names.len());
+        while all.len() < names.len() {
+            let names = names[all.len()..].iter().take(BATCH).cloned().collect();
+            match self
+                .ask(Query::LookupMany { volume: self.id(), parent: dir, names, xattr: xattr.to_vec() })
+                .await?
+            {
+                Answer::Found(found) if !found.is_empty() => all.extend(found),
+                _ => return Err(unexpected()),
+            }
+        }
+        Ok(all.into_iter().map(|found| found.map(|(attr, value)| (exported(attr), value))).collect())
+    }
+}
