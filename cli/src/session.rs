@@ -41,6 +41,10 @@ pub fn run(args: &SessionArgs) -> anyhow::Result<ExitCode> {
             }
             let page = format!("{EVICT}{id}");
             runtime.block_on(server.post(&page, String::new()))?;
+            if session.node.ends_with(identity::GATEWAY_SUFFIX) {
+                print_line(format_args!("{id}: evicted; if {} is running, it restarts", session.node))?;
+                return Ok(ExitCode::SUCCESS);
+            }
             let next =
                 if server.kubernetes().is_some() { "delete its pods" } else { "restart `holdfast up`" };
             print_line(format_args!(
@@ -59,7 +63,7 @@ fn table(sessions: &[SessionReport]) -> Table {
         table.row([
             session.id.clone(),
             session.volume.clone(),
-            session.node.clone(),
+            format!("{}{}", session.node, if session.gateway_locks { " (locks)" } else { "" }),
             if session.shared { "yes" } else { "no" }.to_string(),
             session.silent_seconds.map_or("-".to_string(), |seconds| format!("{seconds} s ago")),
             session.read_leases.to_string(),

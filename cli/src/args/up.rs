@@ -51,10 +51,12 @@ pub struct UpArgs {
     #[command(flatten)]
     pub joining: super::JoinArgs,
 
-    /// Allow several nodes to mount the same volumes at once.
+    /// Allow other nodes and gateways to use the same volumes at once.
     ///
-    /// Requires a cluster. Give this flag on every node that mounts the volume. Once an operation completes
-    /// on one node, all other nodes see its result. Shared mounts are slower than exclusive mounts.
+    /// Give this flag on every node that mounts the volume. Once an operation completes on one node, all other
+    /// nodes see its result. Shared mounts are slower than exclusive mounts.
+    ///
+    /// Without a cluster, the flag lets `holdfast gateway` connect from this machine.
     #[arg(long, conflicts_with = "run")]
     pub shared: bool,
 
@@ -160,7 +162,6 @@ impl UpArgs {
     /// Checks the flags whose validity depends on whether the data directory has joined a cluster.
     pub fn check_usage(&self) -> Result<(), clap::Error> {
         let why = match self.is_client() {
-            false if self.shared => "--shared requires a cluster; add --join, or --metadata and --certs\n",
             false if self.joining.node.is_some() => "--node requires --join\n",
             true if self.store.bucket.is_some() || self.allow_missing_disks => {
                 "--bucket and --allow-missing-disks cannot be used on a client of a cluster\n"

@@ -96,7 +96,8 @@ impl LivePages {
             level: namespace::FEATURE_LEVEL,
             figures: Some(self.figures.borrow().clone()),
         };
-        Ok(Survey::new(backend, admin, report, vec![own]))
+        let gateways = parts.gateways.iter().flat_map(|gateways| gateways.nodes.members().all());
+        Ok(Survey::new(backend, admin, report, std::iter::once(own).chain(gateways).collect()))
     }
 }
 

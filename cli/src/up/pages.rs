@@ -122,7 +122,7 @@ impl Pages for LivePages {
             let all = parts.mounts.all();
             let volumes: BTreeMap<String, VolumeId> =
                 all.iter().map(|one| (one.name.clone(), one.volume)).collect();
-            locks::of_volumes(parts.service.as_ref(), volumes, |_| None)
+            locks::of_volumes(parts.service.as_ref(), volumes, parts.gateway_names())
                 .await
                 .map_err(|error| format!("{error:#}"))
         })
@@ -153,7 +153,13 @@ impl Pages for LivePages {
         Box::pin(async move {
             let parts = self.parts().await.ok_or("stopping")?;
             let backend = parts.backend.as_ref().ok_or(ELSEWHERE)?;
-            let here = |_| NodeState { name: Some("this one".to_string()), silent: None };
+            let here = |node| match &parts.gateways {
+                Some(gateways) if node != parts.dir.identity().node => NodeState {
+                    name: gateways.nodes.name_of(node),
+                    silent: Some(gateways.nodes.silent(node)),
+                },
+                _ => NodeState { name: Some("this one".to_string()), silent: None },
+            };
             let listed = sessions::list(parts.service.as_ref(), &here).await;
             Ok(backend.with_leases(listed.map_err(|error| format!("{error:#}"))?).await)
         })

@@ -9,6 +9,7 @@ use client::mounts::{self, Common, Found, Mounts};
 use client::{FileCache, Memory};
 use clock::{Clock, SystemClock};
 use daemon::data_dir::{DataDir, SetupState};
+use daemon::local_access::LocalAccess;
 use daemon::member::Member;
 use daemon::registration::register;
 use daemon::starting::Starting;
@@ -17,6 +18,7 @@ use extents::Placement;
 use meta_client::MetaService;
 use metadata::OnFailure;
 use metadata::backend::{Admin, Backend, Survey, make_service, open_service};
+use metadata::server::standalone::GatewayServers;
 use node_agent::plan::DiskPlan;
 use node_agent::{NodeAgent, disks};
 use placement::Driver;
@@ -52,6 +54,8 @@ pub struct Parts {
     pub credentials: Option<Arc<identity::Credentials>>,
     /// What a cluster's client exchanges with the metadata leader for administrators.
     pub uplink: Option<Arc<remote::Uplink>>,
+    /// What gateways connect to, on a standalone machine with `--shared`.
+    pub gateways: Option<GatewayServers>,
 }
 
 /// The inputs of startup.
@@ -106,11 +110,20 @@ impl Parts {
 
     /// The handler of administrative requests; `None` on a client of a cluster.
     pub fn admin(&self) -> Option<Admin> {
+        let gateway_name = self.gateway_names();
         Some(self.backend.as_ref()?.admin(Site {
             fixed_sizes: Some(FixedSizes::of(self.dir.path())),
             is_kubernetes: self.is_kubernetes,
-            node_name: Box::new(|_| Some(Survey::THIS_MACHINE.to_string())),
+            node_name: Box::new(move |node| {
+                gateway_name(node).or_else(|| Some(Survey::THIS_MACHINE.to_string()))
+            }),
         }))
+    }
+
+    /// Looks up the names of the gateways beside a standalone process by their node numbers.
+    pub fn gateway_names(&self) -> impl Fn(u64) -> Option<String> + Send + Sync + use<> {
+        let nodes = self.gateways.as_ref().map(|gateways| Arc::clone(&gateways.nodes));
+        move |node| nodes.as_ref()?.name_of(node)
     }
 
     /// The `ready:` line.
@@ -149,6 +162,7 @@ impl Parts {
         if flushed.is_ok() {
             has_stored();
         }
+        drop(self.gateways);
         match self.backend {
             Some(backend) => {
                 backend.make_last_point().await;
@@ -202,6 +216,9 @@ impl Start<'_> {
         if !goes_on {
             register(dir, service.as_ref()).await?;
         }
+        if !goes_on && !args.shared {
+            volumes::sessions::close_gateways(service.as_ref()).await?;
+        }
         let started = match args.allow_missing_disks {
             true => Driver::start_incomplete(service.clone(), agent.stores(), usize::from(copies)).await,
             false => Driver::start(service.clone(), agent.stores(), usize::from(copies)).await,
@@ -226,7 +243,19 @@ impl Start<'_> {
             FixedSizes::of(dir.path()).follow_disks(service.as_ref(), &mount.volume, copies).await?;
         }
         tracing::info!(?disks_open, ?metadata_open, all_open = ?began.elapsed(), "opened");
-        self.serve(service, placement, Some(backend), agent, Some(copies)).await
+        let gateways = args
+            .shared
+            .then(|| GatewayServers::start(dir, &backend, Arc::clone(&service), agent.stores(), clock));
+        // The mounts must start even if the data directory's filesystem is full.
+        let gateways = gateways.transpose().unwrap_or_else(|error| {
+            tracing::error!(error = format!("{error:#}"), "cannot serve gateways until the next start");
+            None
+        });
+        if gateways.is_none() {
+            LocalAccess::of(dir.path()).withdraw();
+        }
+        let service = gateways.as_ref().map_or(service, |gateways| Arc::clone(&gateways.service));
+        Ok(Parts { gateways, ..self.serve(service, placement, Some(backend), agent, Some(copies)).await? })
     }
 
     /// With the metadata and disks of a cluster.
@@ -331,6 +360,7 @@ impl Start<'_> {
             is_kubernetes: self.args.run.is_some(),
             credentials: None,
             uplink: None,
+            gateways: None,
         })
     }
 }

@@ -33,6 +33,8 @@ use crate::stream::Streamed;
 /// The most connections that are served at a time; further ones wait to be accepted.
 const CONNECTIONS_MAX: usize = 64;
 
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
 /// The error for requests that need the metadata service.
 pub(crate) const NO_METADATA: &str = "this process does not store metadata; use the --data directory of the cluster's `holdfast metadata serve`";
 
@@ -126,6 +128,30 @@ pub async fn serve_tcp(listener: TcpListener, pages: Arc<dyn Pages>) {
     }
 }
 
+/// The same for a process without a status document. `scrape` returns its metrics, or `None` while it is not ready.
+pub async fn serve_scrapes(
+    listener: TcpListener,
+    scrape: impl Fn() -> Option<String> + Clone + Send + 'static,
+) {
+    let seats = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let handle = move |request: Request<Incoming>| {
+        let plain = |status, line: &str| admin_api::reply(status, "text/plain", format!("{line}\n"));
+        std::future::ready(match (request.uri().path(), scrape()) {
+            (HEALTHZ, _) => plain(StatusCode::OK, "ok"),
+            (READYZ, Some(_)) => plain(StatusCode::OK, "ready"),
+            (METRICS, Some(metrics)) => admin_api::reply(StatusCode::OK, OPEN_METRICS, metrics),
+            (READYZ | METRICS, None) => plain(StatusCode::SERVICE_UNAVAILABLE, "starting or stopping"),
+            _ => plain(StatusCode::NOT_FOUND, "not found"),
+        })
+    };
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => serve_with(stream, handle.clone(), seats.clone()).await,
+            Err(error) => refused(&error).await,
+        }
+    }
+}
+
 /// Makes the admin socket, which only its owner may use.
 pub fn bind_admin(path: &Path) -> anyhow::Result<UnixListener> {
     match std::fs::remove_file(path) {
@@ -167,12 +193,27 @@ async fn serve<S>(stream: S, pages: Arc<dyn Pages>, api: Option<Arc<Api<Local>>>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
+    let handle = move |request| {
+        let (pages, api) = (pages.clone(), api.clone());
+        async move { respond(request, pages.as_ref(), api).await }
+    };
+    serve_with(stream, handle, seats).await;
+}
+
+async fn serve_with<S, F>(
+    stream: S,
+    handle: impl Fn(Request<Incoming>) -> F + Send + 'static,
+    seats: Arc<Semaphore>,
+) where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    F: Future<Output = Reply> + Send + 'static,
+{
     let Ok(seat) = seats.acquire_owned().await else { return };
     tokio::spawn(async move {
         let _seat = seat;
         let service = hyper::service::service_fn(move |request| {
-            let (pages, api) = (pages.clone(), api.clone());
-            async move { Ok::<_, Infallible>(respond(request, pages.as_ref(), api).await) }
+            let reply = handle(request);
+            async move { Ok::<_, Infallible>(reply.await) }
         });
         let mut http = hyper::server::conn::http1::Builder::new();
         http.timer(hyper_util::rt::TokioTimer::new()).header_read_timeout(std::time::Duration::from_secs(10));
@@ -209,10 +250,11 @@ pub async fn answer(call: Call, pages: &dyn Pages, admin: bool) -> Reply {
         },
         (&Method::GET, METRICS) => match pages.gather().await {
             None => stopping,
-            Some(live) => {
-                let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-                (StatusCode::OK, kind, metrics::text(&live.report, live.operations, &pages.usage().await))
-            }
+            Some(live) => (
+                StatusCode::OK,
+                OPEN_METRICS,
+                metrics::text(&live.report, live.operations, &pages.usage().await),
+            ),
         },
         (&Method::GET, STATUS) if admin => match pages.gather().await {
             None => stopping,

@@ -6,6 +6,7 @@
 //! | `starting` | the status of a process that is not serving yet |
 //! | `data_dir` | the layout of a data directory, and its lock |
 //! | `member`, `registration` | cluster membership: the certificate, the metadata connection, the node's incarnation |
+//! | `local_access` | how a gateway reaches a standalone `holdfast up` |
 //! | `certificate` | the certificate's part of the status document |
 //! | `http`, `api` | the HTTP server of the metrics port and the admin socket; the JSON API on that socket |
 //! | `figures` | what a process reports about itself to the metadata leader |
@@ -25,6 +26,7 @@ pub mod figures;
 #[cfg(test)]
 mod fixtures;
 pub mod http;
+pub mod local_access;
 pub mod member;
 pub mod metrics;
 pub mod registration;

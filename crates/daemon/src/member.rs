@@ -13,6 +13,7 @@ use remote::{Map, MetadataWire, changing_places, node_number, places};
 use rpc::{Limits, Link};
 
 use crate::data_dir::DataDir;
+use crate::local_access::LocalAccess;
 
 /// How a process finds its cluster and authenticates to it.
 #[derive(Clone, Debug)]
@@ -69,6 +70,15 @@ impl Member {
         let has_joined = matches!(options, ClusterOptions::Joined(_));
         let metadata = Link::among(replicas, Role::Metadata, Arc::clone(&who), Limits::default());
         Ok(Member { who, metadata, is_enrolled, has_joined })
+    }
+
+    /// The same for a gateway beside the standalone `holdfast up` that serves `data`.
+    pub fn beside(data: &Path, node: &str) -> anyhow::Result<Member> {
+        let access = LocalAccess::of(data);
+        let addresses = access.addresses()?;
+        let who = access.credentials(Role::Client, node).context("cannot issue the gateway's certificate")?;
+        let metadata = Link::among(addresses, Role::Metadata, Arc::clone(&who), Limits::default());
+        Ok(Member { who, metadata, is_enrolled: false, has_joined: false })
     }
 
     /// The identity in its certificate.

@@ -12,7 +12,7 @@ use rpc::{Link, Message, Repeat};
 
 use crate::agent_server::AgentServer;
 use crate::kind;
-use crate::messages::{DiskHead, HereCall, HereDone, decode};
+use crate::messages::{HereCall, HereDone, decode};
 
 /// The interval of heartbeats.
 const BEAT: Duration = Duration::from_secs(1);
@@ -28,13 +28,7 @@ async fn send_heartbeats(metadata: &Link, at: SocketAddr, stores: &AgentServer, 
     // The hasher's keys are random. 0 would mean that the agent sends no number.
     let life = RandomState::new().hash_one(at) | 1;
     loop {
-        let disks = stores.disks().iter().map(|(disk, store)| {
-            let space = store.space();
-            let (total, free) = (space.total, space.free);
-            let (failed, grown_free) = (store.has_failed(), store.grown_space().free);
-            DiskHead { disk: disk.0.to_vec(), total, free, failed, node: 0, grown_free }
-        });
-        let (at, disks, served) = (at.to_string(), disks.collect(), stores.served());
+        let (at, disks, served) = (at.to_string(), stores.disk_heads(), stores.served());
         let here = HereCall {
             at,
             disks,

@@ -1,11 +1,12 @@
 //! Membership: the live nodes, as the metadata service knows them by heartbeats. It is in memory only.
 
+mod own_disks;
 mod restarts;
 mod twins;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use extents::{BadCopy, Group, Placement};
@@ -25,6 +26,7 @@ use crate::members::Members;
 use crate::messages::{
     DiskHead, GroupHead, HereCall, Malformed, MapDone, NodeHead, SlotHead, address, disk_id,
 };
+use crate::nodes::own_disks::OwnDisks;
 use crate::nodes::restarts::Process;
 use crate::nodes::twins::Twins;
 use crate::remote_store::{RemoteStore, Said};
@@ -127,6 +129,7 @@ pub struct Nodes {
     access_changes: Arc<AccessChanges>,
     removed: RemovedNodes,
     members: Members,
+    own_disks: OnceLock<OwnDisks>,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -152,6 +155,7 @@ impl Nodes {
             limits,
             began: Instant::now(),
             members: Members::default(),
+            own_disks: OnceLock::new(),
             agents: Mutex::default(),
             clients: Mutex::default(),
             contact: Mutex::new(Instant::now()),
@@ -468,7 +472,8 @@ impl Nodes {
             return;
         }
         let (nodes, disks) = self.nodes_and_disks();
-        let (mut clients, mut idle_clients) = (0, 0);
+        // A process with disks of its own has mounts too.
+        let (mut clients, mut idle_clients) = (u32::from(self.own_disks.get().is_some()), 0);
         for client in locked(&self.clients).values().filter(|client| client.heard.elapsed() < WRITES) {
             clients += 1;
             idle_clients += u32::from(client.is_idle);
@@ -499,7 +504,7 @@ impl Nodes {
     }
 
     fn nodes_and_disks(&self) -> (Vec<NodeHead>, Vec<DiskHead>) {
-        let (mut nodes, mut disks) = (Vec::new(), Vec::new());
+        let (mut nodes, mut disks) = self.own_disks.get().map(OwnDisks::heads).unwrap_or_default();
         for (name, agent) in locked(&self.agents).iter().filter(|(_, agent)| agent.is_here) {
             let at = agent.at.borrow().map(|at| at.to_string()).unwrap_or_default();
             for (disk, store) in &agent.disks {

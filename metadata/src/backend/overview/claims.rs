@@ -27,9 +27,9 @@ impl<'a> Facts<'a> {
     pub(super) fn new(report: &'a Report, members: &'a [Member], groups: &[Copies]) -> Facts<'a> {
         let mut facts =
             Facts { report, clients: HashMap::new(), mounts: HashMap::new(), held: BTreeMap::new() };
-        for client in
-            members.iter().filter(|one| matches!(one.role, MemberRole::Client | MemberRole::Standalone))
-        {
+        for client in members.iter().filter(|one| {
+            matches!(one.role, MemberRole::Client | MemberRole::Gateway | MemberRole::Standalone)
+        }) {
             facts.clients.insert(&client.node, client);
             for mount in client.figures.iter().filter(|_| !client.silent).flat_map(|figures| &figures.mounts)
             {

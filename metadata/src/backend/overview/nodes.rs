@@ -19,6 +19,8 @@ pub(super) fn all(report: &Report, members: &[Member], groups: &[Copies], claims
     let mut names = mounting.clone();
     names.extend(members.iter().map(|member| &member.node).chain(storage.iter().map(|node| &node.name)));
     names.extend(report.disks.iter().flat_map(|disk| &disk.node));
+    // A gateway that has closed its sessions was stopped on purpose.
+    names.retain(|name| !name.ends_with(identity::GATEWAY_SUFFIX) || mounting.contains(name));
     let nodes = names.into_iter().map(|name| {
         let own: Vec<Member> = members.iter().filter(|member| member.node == *name).cloned().collect();
         let is_here = |disk: &&DiskReport| disk.node.as_deref().unwrap_or(Survey::THIS_MACHINE) == name;

@@ -1,0 +1,238 @@
+//! The volumes of a gateway process: opening them, their keys and figures, and closing them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use client::mounts::ARENA_BYTES;
+use client::{DiskReservations, Keys, Memory, RunningVolume, SessionOptions, StartError, read_key_file};
+use clock::SystemClock;
+use codec::MasterKeys;
+use daemon::figures;
+use daemon::member::Member;
+use extents::Placement;
+use gateway::{Gateway, Options};
+use meta_client::{MetaService, OpenSessionError};
+use namespace::GATEWAY_INCARNATION;
+use remote::Map;
+use status::members::{MemberFigures, MountFigures, Traffic};
+
+use super::Protocol;
+use crate::args::{CommonGatewayArgs, ExportArg};
+
+/// How often key files are read again, and missing volumes are tried.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// A new cluster raises its feature level within a few seconds.
+const LEVEL_CHECKS: u32 = 100;
+const LEVEL_PAUSE: Duration = Duration::from_millis(100);
+
+/// The exported volumes.
+pub(super) struct Exports<'a> {
+    opener: Opener<'a>,
+    gateway: Arc<Gateway>,
+    open: Vec<(&'a ExportArg, RunningVolume)>,
+}
+
+/// What it takes to open a volume.
+struct Opener<'a> {
+    args: &'a CommonGatewayArgs,
+    member: Member,
+    service: Arc<dyn MetaService>,
+    placement: Arc<Map>,
+    memory: Arc<Memory>,
+    reservations: Arc<DiskReservations>,
+}
+
+pub(super) fn check_distinct(exports: &[ExportArg]) -> anyhow::Result<()> {
+    for (at, ExportArg { name, volume }) in exports.iter().enumerate() {
+        ensure!(
+            exports[..at].iter().all(|other| other.volume != *volume),
+            "volume {volume} is given twice; export it once"
+        );
+        ensure!(
+            exports[..at].iter().all(|other| other.name != *name),
+            "two volumes are exported as {name}; rename one"
+        );
+    }
+    Ok(())
+}
+
+impl<'a> Exports<'a> {
+    pub(super) async fn open(
+        protocol: Protocol,
+        args: &'a CommonGatewayArgs,
+        member: Member,
+    ) -> anyhow::Result<Exports<'a>> {
+        let (service, placement) = (member.service(), member.placement().await?);
+        require_level(&placement).await?;
+        let mut gateway = Gateway::new(Options {
+            name: member.name().node.clone(),
+            cluster: member.name().cluster.into_bytes(),
+            service: Arc::clone(&service),
+            fails_over: protocol.fails_over,
+            is_read_only: args.read_only,
+        });
+        let opener =
+            Opener { args, member, service, placement, memory: Arc::default(), reservations: Arc::default() };
+        // All are opened first, so that a mistyped name does not fence a running gateway.
+        let open = opener.open_all().await?;
+        for (export, volume) in &open {
+            let exported =
+                gateway.export(&export.name, volume.shared().context("the mount is not shared")?).await;
+            exported.with_context(|| format!("cannot export volume {}", export.volume))?;
+        }
+        for ExportArg { name, .. } in &args.volumes {
+            gateway.metrics().set_available(name, gateway.volume(name).is_some());
+        }
+        Ok(Exports { opener, gateway: Arc::new(gateway), open })
+    }
+
+    pub(super) fn gateway(&self) -> Arc<Gateway> {
+        Arc::clone(&self.gateway)
+    }
+
+    /// Reports to the leader and follows the key files. Resolves when a missing volume can be opened.
+    pub(super) async fn maintain(&self) {
+        let retrying = async {
+            loop {
+                tokio::time::sleep(RETRY).await;
+                self.rewrap_keys().await;
+                if self.can_open_more().await {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            () = retrying => {}
+            () = self.keep_reporting() => {}
+        }
+    }
+
+    async fn rewrap_keys(&self) {
+        for (export, volume) in &self.open {
+            // The file may be in the middle of an edit.
+            if let Ok(Some(master)) = self.opener.master_keys(&export.volume)
+                && let Err(error) = volume.rewrap(&master).await
+            {
+                tracing::warn!(volume = export.volume, %error, "cannot wrap the volume's key with the new master key");
+            }
+        }
+    }
+
+    async fn can_open_more(&self) -> bool {
+        for export in
+            self.opener.args.volumes.iter().filter(|export| self.gateway.volume(&export.name).is_none())
+        {
+            if let Ok(volume) = self.opener.open(&export.volume).await {
+                return volume.stop().await.is_ok();
+            }
+        }
+        false
+    }
+
+    async fn keep_reporting(&self) {
+        let mut earlier = vec![(0, 0); self.open.len()];
+        loop {
+            let mounts = self.open.iter().zip(&mut earlier).map(|((export, _), earlier)| {
+                let now = self.gateway.volume(&export.name).map_or((0, 0), gateway::Volume::transferred);
+                let (before, seconds) = (std::mem::replace(earlier, now), figures::INTERVAL.as_secs());
+                let traffic = Traffic {
+                    read_bytes_per_second: (now.0 - before.0) / seconds,
+                    written_bytes_per_second: (now.1 - before.1) / seconds,
+                    ..Traffic::default()
+                };
+                MountFigures { volume: export.volume.clone(), traffic, ..MountFigures::default() }
+            });
+            let process = figures::of_process(Some(self.opener.member.credentials()));
+            self.opener.placement.uplink().report(MemberFigures { mounts: mounts.collect(), ..process });
+            tokio::time::sleep(figures::INTERVAL).await;
+        }
+    }
+
+    /// Flushes the volumes and closes their sessions, except those that hold locks.
+    pub(super) async fn close(&self) -> anyhow::Result<()> {
+        self.gateway.stop().await;
+        stop_all(&self.open).await
+    }
+}
+
+impl<'a> Opener<'a> {
+    async fn open_all(&self) -> anyhow::Result<Vec<(&'a ExportArg, RunningVolume)>> {
+        let (mut open, mut errors) = (Vec::new(), Vec::new());
+        for export in &self.args.volumes {
+            match self.open(&export.volume).await {
+                Ok(volume) => open.push((export, volume)),
+                Err(error) => errors.push(error),
+            }
+        }
+        for error in errors {
+            if open.is_empty() || !self.args.allow_missing_volumes {
+                return stop_all(&open).await.and(Err(error));
+            }
+            tracing::error!(error = format!("{error:#}"), "a volume is not exported; retrying");
+        }
+        Ok(open)
+    }
+
+    async fn open(&self, volume: &str) -> anyhow::Result<RunningVolume> {
+        let options = SessionOptions {
+            keys: self.master_keys(volume)?.map(Keys::without_holder).transpose()?,
+            volume: volume.to_owned(),
+            arena_bytes: ARENA_BYTES,
+            memory: Arc::clone(&self.memory),
+            service: Arc::clone(&self.service),
+            placement: self.placement.clone(),
+            reservations: Arc::clone(&self.reservations),
+            node: self.member.node(),
+            incarnation: GATEWAY_INCARNATION,
+            patience: Duration::ZERO,
+            clock: Arc::new(SystemClock::new()),
+            consistency: None,
+        };
+        match Box::pin(client::open_for_gateway(options)).await {
+            Err(StartError::Session { source: OpenSessionError::Busy { node }, .. }) => {
+                let node = remote::node_name(self.member.metadata(), node)
+                    .await
+                    .unwrap_or_else(|| "another node".to_owned());
+                bail!(
+                    "volume {volume} is mounted exclusively on {node}; restart `holdfast up` there with --shared, or use a \
+                     ReadWriteMany claim"
+                )
+            }
+            Err(error @ StartError::NoVolume(_)) => {
+                Err(anyhow!("{error}; `holdfast volume list` shows the volumes"))
+            }
+            opened => Ok(opened?),
+        }
+    }
+
+    fn master_keys(&self, volume: &str) -> anyhow::Result<Option<MasterKeys>> {
+        let source_for =
+            |volume| self.args.key_files.iter().find(|source| source.volume.as_deref() == volume);
+        source_for(Some(volume))
+            .or_else(|| source_for(None))
+            .map(|source| read_key_file(&source.path))
+            .transpose()
+    }
+}
+
+async fn stop_all(open: &[(&ExportArg, RunningVolume)]) -> anyhow::Result<()> {
+    let mut all = Ok(());
+    for (export, volume) in open {
+        all = all.and(volume.stop().await.with_context(|| format!("cannot flush volume {}", export.volume)));
+    }
+    all
+}
+
+async fn require_level(placement: &Map) -> anyhow::Result<()> {
+    for _ in 0..LEVEL_CHECKS {
+        if placement.metadata_features().level >= 1 {
+            return Ok(());
+        }
+        tokio::time::sleep(LEVEL_PAUSE).await;
+    }
+    bail!(
+        "gateways need feature level 1; finish the upgrade of the cluster, whose state `holdfast status` shows"
+    )
+}
