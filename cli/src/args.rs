@@ -10,11 +10,13 @@ mod bench;
 mod bucket;
 mod cert;
 mod cluster;
+mod conflict;
 mod console;
 mod csi;
 mod disk;
 mod doctor;
 mod export;
+mod gateway;
 mod job;
 mod lock;
 mod metadata;
@@ -24,6 +26,7 @@ mod parse;
 mod quota;
 #[cfg(test)]
 mod reference;
+mod replication;
 mod session;
 mod snapshot;
 mod token;
@@ -35,17 +38,22 @@ pub use bench::{BenchArgs, BenchCommitsArgs, BenchFloorArgs};
 pub use bucket::{BucketArgs, BucketWhat, CacheArgs, HeatArgs, RebuildArgs, RecoveryArgs, StoreArgs};
 pub use cert::{CertArgs, CertWhat, RoleArg};
 pub use cluster::{AgentArgs, ClusterArgs, EnrollArgs};
+pub use conflict::{ConflictArgs, ConflictWhat, KeepArg};
 pub use console::ConsoleArgs;
 pub use csi::CsiDriverArgs;
 pub use disk::{DiskArgs, DiskWhat, NodeArgs, NodeWhat};
 pub use doctor::{DoctorArgs, SupportBundleArgs};
 pub use export::ExportArgs;
+pub use gateway::*;
 pub use job::{JobArgs, JobWhat, PolicyArgs, PolicyWhat, Rate, ScrubArgs, ScrubWhat};
 pub use lock::{LockArgs, LockWhat};
 pub use metadata::{BackupArgs, MetadataArgs, MetadataWhat, RestoreArgs, ServeMetadataArgs};
 pub use offline::{DumpArgs, DumpWhat, FsckArgs};
 pub use operator::{OperatorArgs, OperatorWhat};
 pub use quota::{Limit, OwnerArg, QuotaArgs, QuotaOf, QuotaWhat};
+pub use replication::{
+    Named, ReplicationArgs, ReplicationWhat, ReplicatorArgs, SiteArgs, SiteRoleArg, SiteWhat,
+};
 pub use session::{SessionArgs, SessionWhat};
 pub use snapshot::{SnapshotArgs, SnapshotName, SnapshotWhat};
 pub use token::{JoinArgs, TokenArgs, TokenWhat};
@@ -81,6 +89,10 @@ pub enum Command {
     ///
     /// Runs until it receives SIGINT or SIGTERM.
     Agent(AgentArgs),
+    /// Serve volumes over S3, NFS or SMB.
+    ///
+    /// Runs until it receives SIGINT or SIGTERM.
+    Gateway(Box<GatewayArgs>),
     /// Show the certificates of a cluster, rotate its CA, or issue certificates by hand.
     Cert(CertArgs),
     /// Create, list and revoke the tokens with which machines join a cluster.
@@ -114,6 +126,16 @@ pub enum Command {
     Volume(VolumeArgs),
     /// Take, list, compare, restore and delete snapshots.
     Snapshot(SnapshotArgs),
+    /// Connect this cluster to other sites, for replication.
+    Site(SiteArgs),
+    /// Replicate volumes to another site, and fail over to it.
+    Replication(ReplicationArgs),
+    /// List and resolve the conflicts of two-way replication.
+    Conflict(ConflictArgs),
+    /// Transfer replicated volumes between this cluster and other sites.
+    ///
+    /// Each site runs one replicator. It runs until it receives SIGINT or SIGTERM.
+    Replicator(ReplicatorArgs),
     /// List, drain, retire and rebalance disks.
     Disk(DiskArgs),
     /// List storage nodes, prepare them for a shutdown, and set their zones.

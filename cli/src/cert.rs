@@ -80,6 +80,7 @@ impl From<RoleArg> for Role {
             RoleArg::Agent => Role::Agent,
             RoleArg::Client => Role::Client,
             RoleArg::Operator => Role::Operator,
+            RoleArg::Replicator => Role::Replicator,
         }
     }
 }

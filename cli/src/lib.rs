@@ -7,11 +7,13 @@
 //! |---|---|
 //! | `args` | commands and flags |
 //! | `up` | `holdfast up`: the holder process, and the engine process that combines metadata, disks and mounts |
-//! | `serve` | `holdfast metadata serve` and `holdfast agent` |
+//! | `serve` | `holdfast metadata serve`, `holdfast agent` and `holdfast replicator` |
+//! | `gateway` | `holdfast gateway`: its volumes, its stop and restart, and the wiring of each protocol |
 //! | `cert`, `operator`, `status`, `top`, `volume`, `snapshot`, `locks`, `quota`, `session`, `sync`, `bench` | the commands of these names |
 //! | `disk`, `node`, `job`, `policy`, `scrub` | the commands that move and verify data |
 //! | `server` | requests to an admin socket, or through the kubeconfig to the operator |
 //! | `console` | `holdfast console`; the pages are in the crate `web-console` |
+//! | `site`, `replication`, `conflict` | the commands that connect sites and replicate volumes between them |
 //! | `token`, `join` | `holdfast token`; the flags `--init` and `--join` |
 //! | `commits`, `upgrade` | `holdfast bench-commits`; `holdfast client upgrade` |
 //! | `backup`, `restore`, `export`, `replicas` | `holdfast metadata`: backup, restore, export; listing, removal and recovery of replicas |
@@ -31,6 +33,7 @@ pub mod bucket;
 pub mod cert;
 pub mod check;
 mod commits;
+mod conflict;
 pub mod console;
 pub mod damage;
 pub mod disk;
@@ -38,6 +41,7 @@ pub mod doctor;
 pub mod dump;
 pub mod export;
 pub mod fsck;
+mod gateway;
 pub mod heat;
 pub mod job;
 mod join;
@@ -51,11 +55,13 @@ pub mod progress;
 pub mod quota;
 pub mod rebuild;
 pub mod replicas;
+pub mod replication;
 pub mod restore;
 pub mod scrub;
 pub mod serve;
 pub mod server;
 pub mod session;
+pub mod site;
 pub mod snapshot;
 pub mod status;
 pub mod support_bundle;
@@ -85,6 +91,7 @@ pub fn run() -> ExitCode {
         Command::Engine(args) => up::serve(&args),
         Command::Client(args) => upgrade::run(&args.what),
         Command::Agent(args) => serve::agent(args),
+        Command::Gateway(args) => gateway::run(&args.what),
         Command::Cert(args) => cert::run(&args.what),
         Command::Token(args) => token::run(&args),
         Command::CsiDriver(CsiDriverArgs { run, kubelet_dir, node, endpoint }) => {
@@ -99,6 +106,10 @@ pub fn run() -> ExitCode {
         Command::Top(args) => top::run(&args),
         Command::Volume(args) => volume::run(&args),
         Command::Snapshot(args) => snapshot::run(&args),
+        Command::Site(args) => site::run(&args),
+        Command::Replication(args) => replication::run(&args),
+        Command::Conflict(args) => conflict::run(&args),
+        Command::Replicator(args) => serve::replicator(args),
         Command::Disk(args) => disk::run(&args),
         Command::Node(args) => node::run(&args),
         Command::Job(args) => job::run(&args),

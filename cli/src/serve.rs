@@ -1,14 +1,16 @@
-//! `holdfast metadata serve` and `holdfast agent`: turns their arguments into the options of the servers.
+//! `holdfast metadata serve`, `agent` and `replicator`: turns their arguments into the options of the servers.
 
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::ensure;
 use daemon::member::{ClusterOptions, EnrollOptions};
 use identity::Role;
+use status::replication::REPLICATOR_PORT;
 
-use crate::args::{AgentArgs, ClusterArgs, EnrollArgs, ServeMetadataArgs};
+use crate::args::{AgentArgs, ClusterArgs, EnrollArgs, ReplicatorArgs, ServeMetadataArgs};
 use crate::join;
 
 /// The default ports of processes that join by token.
@@ -54,6 +56,18 @@ pub fn agent(args: AgentArgs) -> anyhow::Result<ExitCode> {
         bucket: crate::bucket::options(&store, None, Some(&cache))?,
     };
     node_agent::server::run(&options).map(|()| ExitCode::SUCCESS)
+}
+
+/// Runs a replicator until SIGINT or SIGTERM.
+pub fn replicator(args: ReplicatorArgs) -> anyhow::Result<ExitCode> {
+    let ReplicatorArgs { data, cluster, joining, listen, key_file, metrics } = args;
+    let joined = || join::prepare(&data, &joining, Role::Replicator).map(ClusterOptions::Joined);
+    let to_bind = |at| cluster.as_ref().map_or(at, |cluster| cluster.enroll.listening_address(at));
+    let cluster = cluster.as_ref().map_or_else(joined, |cluster| Ok(cluster_options(cluster)))?;
+    let listen = to_bind(listen.map_or_else(|| join::default_address(&data, REPLICATOR_PORT), Ok)?);
+    let keys = key_file.map(|path| Arc::new(move || client::read_key_file(&path)) as replicator::KeySource);
+    let options = replicator::Options { data, cluster, listen, keys, metrics: metrics.map(to_bind) };
+    replicator::run(&options).map(|()| ExitCode::SUCCESS)
 }
 
 /// The options with which a process joins a cluster.

@@ -338,5 +338,8 @@ fn for_people(report: &Report) -> String {
     for (_, table) in parts.into_iter().filter(|(is_there, _)| *is_there) {
         text.push_str(&format!("\n{table}"));
     }
+    if let Some(sites) = report.replication.as_ref().filter(|sites| !sites.replications.is_empty()) {
+        text.push_str(&format!("\n{}", crate::replication::listing(&sites.replications)));
+    }
     text
 }

@@ -65,6 +65,31 @@ test("every page is accessible and shows the server's data", async (t) => {
   }
 });
 
+test("the sites page shows every state, and another site's message stays text", async (t) => {
+  const { page } = await openConsole(t, DATA);
+  await visit(page, "sites");
+  await sees(page, "No other sites");
+  const link = { connected: true, last_contact: Date.now() / 1000, sent_bytes: 7e11, received_bytes: 4e9 };
+  const usual = { site: "west", volumes: ["default"], role: "primary", rpo_seconds: 300, rpo_met: true };
+  const diverged = { state: "split-brain", rpo_met: false, message: "both sites are primaries" };
+  const replication = {
+    replicator: "node-1",
+    sites: [
+      { ...link, name: "north", address: "10.8.0.1:7402", connected: false, last_contact: null, message: MARKUP },
+      { ...link, name: "west", address: "west.example:7402", bandwidth_limit: 10 << 20 },
+    ],
+    replications: [
+      { ...usual, name: "archive", site: "north", role: "secondary", state: "stalled", lag_seconds: null },
+      { ...usual, name: "home", role: "arbiter", state: "idle", lag_seconds: 40, conflicts: 2 },
+      { ...usual, name: "shop", state: "syncing", lag_seconds: 130, transferred_bytes: 3e8 },
+      { ...usual, name: "wiki", lag_seconds: 7200, ...diverged },
+    ],
+  };
+  await alterAnswers(page, (field, value) => (field === "report" ? { ...value, replication } : value));
+  for (const text of [MARKUP, "2 conflicts", "No recovery point yet", "Resync"]) await sees(page, text);
+  await inspect(page, "sites");
+});
+
 test("markup stays text, also in the names that Kubernetes adds", async (t) => {
   await holdLock(t);
   const { page } = await openConsole(t, DATA);
@@ -81,7 +106,7 @@ test("markup stays text, also in the names that Kubernetes adds", async (t) => {
 test("the keyboard alone takes and deletes a snapshot", async (t) => {
   const { page } = await openConsole(t, DATA);
   const { keyboard } = page;
-  for (const name of ["Nodes", "Jobs", "Snapshots", "Sessions", "Volumes"]) {
+  for (const name of ["Nodes", "Jobs", "Snapshots", "Sites", "Sessions", "Volumes"]) {
     await chooseByKeyboard(
       page,
       page.locator("nav").getByRole("link", { name }),

@@ -5,21 +5,29 @@
 //! | `served` | a running `holdfast up` |
 //! | `cluster` | several nodes on this machine, with fault injection: kill, freeze, partition, power cut |
 //! | `machines`, `installation` | simulated machines with the paths and addresses of real ones; Holdfast installed on them |
+//! | `sites` | two clusters, and a link between them that can be cut, limited and delayed |
+//! | `gateway` | a small cluster on the loopback interface, and gateways to it |
+//! | `guest` | another Linux kernel in QEMU, with its NFS and SMB clients |
 //! | `probe` | a child process that keeps files open and mapped, and makes system calls on request |
 //! | `prometheus` | a real Prometheus server, and its linter |
 //! | `doctor` | an administrator's shell that runs `holdfast doctor` and its suggestions |
 //! | `s3` | an S3 endpoint with fault injection |
+//! | `page` | the commands in a page of the manual |
 //! | `scratch` | directories for the files of tests |
 //! | `wait`, `watchdog` | conditions with a deadline; the deadline of a whole suite |
 
 pub mod cluster;
 pub mod doctor;
+pub mod gateway;
+pub mod guest;
 pub mod installation;
 pub mod machines;
+pub mod page;
 pub mod probe;
 pub mod prometheus;
 pub mod s3;
 pub mod scratch;
 pub mod served;
+pub mod sites;
 pub mod wait;
 pub mod watchdog;

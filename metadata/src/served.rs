@@ -16,10 +16,12 @@ use std::task::{Context, Poll, Waker};
 
 use meta_client::protocol::{Refusal, Request, Response, Ticket};
 use meta_client::{CallError, MetaService};
+use namespace::replication::{ReplicationAnswer, ReplicationQuery};
 use namespace::{
     Answer, Command, Envelope, MESSAGE_MAX, Query, Reply, SessionInfo, SnapshotAnswer, SnapshotQuery,
     row_of_session, volume_of_extent_query,
 };
+use remote::Use;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use types::{SessionId, VolumeId};
@@ -104,10 +106,10 @@ impl Served {
         }
     }
 
-    /// Whether each node has a session on the volume or, if it only reads, on a clone of it; `None` if the service cannot be read now.
+    /// Whether each node may use the volume in this way; `None` if the service cannot be read now.
     pub fn has_sessions(
         &self,
-        nodes: Vec<(VolumeId, u64, bool)>,
+        nodes: Vec<(VolumeId, u64, Use)>,
     ) -> impl Future<Output = Option<Vec<bool>>> + Send + use<> {
         let inner = Arc::clone(&self.0);
         async move {
@@ -115,8 +117,9 @@ impl Served {
             let runtime = Handle::current();
             let read = tokio::task::spawn_blocking(move || {
                 let _permit = permit;
-                let has = |(volume, node, only_reads)| {
-                    runtime.block_on(inner.may_use(volume, node, only_reads)).ok()
+                let has = |(volume, node, usage)| match usage {
+                    Use::Replicate => runtime.block_on(inner.is_replicated(volume)).ok(),
+                    _ => runtime.block_on(inner.may_use(volume, node, usage == Use::Read)).ok(),
                 };
                 nodes.into_iter().map(has).collect()
             });
@@ -172,6 +175,11 @@ impl Inner {
     }
 
     async fn read_here(&self, caller: Caller, right: Right, query: Query) -> Result<Vec<u8>, Refused> {
+        if let Right::OfReplicated(volume) = right
+            && let Some(refusal) = self.unless_replicated(volume).await
+        {
+            return refusal;
+        }
         if let Right::OfVolume(volume) = right {
             match self.may_use(volume, caller.node, volume_of_extent_query(&query).is_some()).await {
                 Ok(true) => {}
@@ -191,7 +199,13 @@ impl Inner {
         ticket: Option<Ticket>,
         envelope: Envelope,
     ) -> Result<Vec<u8>, Refused> {
-        if let Right::OfSession(volume, session) = rights::of_command(&caller, &envelope)? {
+        let right = rights::of_command(&caller, &envelope)?;
+        if let Right::OfReplicated(volume) = right
+            && let Some(refusal) = self.unless_replicated(volume).await
+        {
+            return refusal;
+        }
+        if let Right::OfSession(volume, session) = right {
             match Arc::clone(&self).owner(volume, session).await {
                 Ok(Some(node)) if node == caller.node => {}
                 Ok(Some(_)) => {
@@ -246,6 +260,23 @@ impl Inner {
         let Some(found) = found.into_iter().find(|info| info.session == session) else { return Ok(None) };
         remember(&self.owners, (volume, session), found.node);
         Ok(Some(found.node))
+    }
+
+    async fn is_replicated(&self, volume: VolumeId) -> Result<bool, CallError> {
+        let answer = self.service.read(ReplicationQuery::IsReadable(volume).into()).await?;
+        Ok(matches!(
+            answer,
+            Answer::Snapshots(SnapshotAnswer::Replication(ReplicationAnswer::IsReadable(true)))
+        ))
+    }
+
+    /// The response that turns a replicator away from a volume; `None` if it may use the volume.
+    async fn unless_replicated(&self, volume: VolumeId) -> Option<Result<Vec<u8>, Refused>> {
+        match self.is_replicated(volume).await {
+            Ok(true) => None,
+            Ok(false) => Some(Err(Refused(Refusal::NotYours, format!("volume {volume} is not replicated")))),
+            Err(error) => Some(answer_none(error)),
+        }
     }
 
     /// Whether a node has a volume open. To read its extents, having a clone open is enough.

@@ -7,6 +7,7 @@ mod joining;
 mod leader;
 mod level;
 mod peers;
+pub mod standalone;
 mod superseded;
 
 use std::future::Future;
@@ -335,6 +336,7 @@ impl Pages for MetadataPages {
                     )
                 }),
                 refused: answers.refused(),
+                replication: Some(answers.sites.report().await).filter(|report| !report.sites.is_empty()),
                 ..placed
             };
             Some(Live { report: with_certificate(report, &self.common.who), operations: Vec::new() })
@@ -388,6 +390,7 @@ impl Pages for MetadataPages {
                 AdminRequest::Access(request) => {
                     to_its_end(async move { nodes.handle_access(&call.by, request).await }).await
                 }
+                AdminRequest::Replication(request) => self.replication(call.by, request).await,
                 _ => admin.call(call).await,
             }
         })

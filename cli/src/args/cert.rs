@@ -117,4 +117,6 @@ pub enum RoleArg {
     Client,
     /// Mounts, creates and deletes volumes.
     Operator,
+    /// Replicates volumes to and from other sites.
+    Replicator,
 }

@@ -80,14 +80,14 @@ pub enum JobWhat {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rate(pub Option<u64>);
 
-fn rate(text: &str) -> Result<Rate, String> {
+pub(super) fn rate(text: &str) -> Result<Rate, String> {
     if spelling::is_unlimited(text) {
         return Ok(Rate(None));
     }
     let size = text.rsplit_once('/').filter(|(_, per)| spelling::is_one_of(per, &["s", "sec", "second"]));
     match size.map_or(text, |(size, _)| size).parse::<ByteSize>().map_err(|error| error.to_string())? {
         ByteSize(0) => {
-            Err("use `none` to remove the limit, or `holdfast job pause` to stop a job".to_string())
+            Err("use `none` to remove the limit, or the subcommand `pause` to stop the transfer".to_string())
         }
         ByteSize(bytes) => Ok(Rate(Some(bytes))),
     }

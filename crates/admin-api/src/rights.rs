@@ -4,6 +4,8 @@ use serde_json::Value;
 use status::access::AccessRequest;
 use status::admin::AdminRequest;
 use status::ca::CaRequest;
+use status::conflict::ConflictAction;
+use status::replication::ReplicationRequest;
 use status::scrub::ScrubRequest;
 use status::snapshot::SnapshotRequest;
 use status::token::TokenRequest;
@@ -32,11 +34,15 @@ pub(crate) fn need_of(request: &AdminRequest) -> Need {
         | AdminRequest::Access(AccessRequest::List)
         | AdminRequest::Ca(CaRequest::Status)
         | AdminRequest::Token(TokenRequest::List)
+        | AdminRequest::Replication(ReplicationRequest::Status)
         | AdminRequest::Scrub(ScrubRequest::Show)
         | AdminRequest::Volume(VolumeRequest::List | VolumeRequest::ListDeleted)
         | AdminRequest::Snapshot(SnapshotRequest::List { .. }) => Need::View,
         AdminRequest::UpdateNodes { nodes } if nodes.is_empty() => Need::View,
         AdminRequest::Check { .. } | AdminRequest::Snapshot(SnapshotRequest::Diff { .. }) => Need::Files,
+        AdminRequest::Conflict(request) if !matches!(request.action, ConflictAction::Resolve { .. }) => {
+            Need::Files
+        }
         _ => Need::Change,
     }
 }
@@ -58,6 +64,10 @@ pub(crate) fn volumes_in(request: &mut AdminRequest) -> Vec<&mut String> {
             | SnapshotRequest::Rollback { volume, .. },
         ) => vec![volume],
         AdminRequest::Snapshot(SnapshotRequest::Create { volumes, .. }) => volumes.iter_mut().collect(),
+        AdminRequest::Replication(ReplicationRequest::Create { spec, .. }) => {
+            spec.volumes.iter_mut().collect()
+        }
+        AdminRequest::Conflict(request) => request.volume.iter_mut().collect(),
         AdminRequest::Volume(VolumeRequest::Change { name, change, .. }) => match change {
             VolumeChange::Clone { source, .. } => vec![source],
             VolumeChange::Create { .. } | VolumeChange::Undelete { .. } => Vec::new(),

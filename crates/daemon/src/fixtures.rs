@@ -68,6 +68,7 @@ pub fn blank_report() -> Report {
         scrub: Some(ScrubReport::default()),
         placement: None,
         bucket: None,
+        replication: None,
         metadata: Some(metadata),
         memory: None,
         certificate: Some(CertificateReport {

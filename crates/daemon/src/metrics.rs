@@ -8,6 +8,7 @@ mod health;
 mod leases;
 mod owner_quotas;
 mod placement;
+mod replication;
 mod snapshots;
 mod volumes;
 
@@ -378,6 +379,7 @@ fn counters(registry: &mut Registry, report: &Report) {
     snapshots::register(registry, report);
     data_size::register(registry, report);
     report.bucket.iter().for_each(|report| bucket::register(registry, report));
+    report.replication.iter().for_each(|report| replication::register(registry, report));
     let mut counter =
         |name: &str, help: &str, unit: Option<Unit>, label: &str, counts: Vec<(String, u64)>| {
             let family = Family::<Labels, Counter>::default();

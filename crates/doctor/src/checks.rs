@@ -5,6 +5,7 @@
 //! | `metadata` | whether the facts are complete, the quorum, backups |
 //! | `data` | copies, disks, space, corruption |
 //! | `background` | the scrub, jobs, the bucket |
+//! | `replication` | other sites, recovery points, conflicts |
 //! | `nodes` | silent nodes, certificates, versions, clocks, kernels |
 //! | `claims` | mounts, full claims, pending claims |
 //! | `workloads` | FUSE, kubelet's directory, Holdfast's pods, the Cluster resource |
@@ -14,6 +15,7 @@ mod claims;
 mod data;
 mod metadata;
 mod nodes;
+mod replication;
 mod workloads;
 
 use std::cmp::Reverse;
@@ -61,6 +63,7 @@ pub const CHECKS: &[Check] = &[
     everywhere("certificates", nodes::certificates),
     everywhere("backup", metadata::backup),
     everywhere("bucket", background::bucket),
+    everywhere("replication", replication::replication),
     everywhere("scrub", background::scrub),
     everywhere("jobs", background::jobs),
     everywhere("versions", nodes::versions),

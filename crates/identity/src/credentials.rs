@@ -6,16 +6,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustls::client::Resumption;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::TLS13;
 use rustls::{AlertDescription, ClientConfig, RootCertStore, ServerConfig};
 
-use crate::bundle::sha256;
+use crate::bundle::{select, sha256};
 use crate::failures::Failures;
 use crate::files::{self, FileError};
+use crate::foreign::ForeignTrust;
 use crate::health::{Health, Own, Renewal};
 use crate::name::{Name, Role};
 use crate::peer::{ClientOf, PeerError, ServerOf, is_signed_by, name_of};
@@ -33,8 +36,10 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 pub struct Credentials {
     dir: PathBuf,
     name: Name,
-    current: Mutex<Current>,
+    current: Arc<Mutex<Current>>,
     failures: Arc<Failures>,
+    /// If set, it decides about peers instead of `ca.crt`.
+    foreign: Option<Arc<ForeignTrust>>,
 }
 
 /// Why files cannot be used.
@@ -95,6 +100,8 @@ struct Tls {
     /// The fingerprints of that CA and of all trusted ones.
     signed_by: Option<String>,
     trusted: Vec<String>,
+    /// The trusted CAs as PEM, without anything else that their file contains.
+    bundle: String,
 }
 
 impl Credentials {
@@ -106,7 +113,25 @@ impl Credentials {
         let (name, tls) = read.parse(&failures)?;
         let (read, renewal) = (Some(read), Renewal::Manual);
         let current = Mutex::new(Current { looked: Instant::now(), read, unusable: None, tls, renewal });
-        Ok(Arc::new(Credentials { dir: dir.to_owned(), name, current, failures }))
+        Ok(Arc::new(Credentials {
+            dir: dir.to_owned(),
+            name,
+            current: Arc::new(current),
+            failures,
+            foreign: None,
+        }))
+    }
+
+    /// The same certificate for a link between sites. [`server`](Self::server) and [`client`](Self::client) then accept only the
+    /// replicators in `trust`.
+    pub fn for_sites(&self, trust: Arc<ForeignTrust>) -> Arc<Credentials> {
+        let (dir, name, current) = (self.dir.clone(), self.name.clone(), Arc::clone(&self.current));
+        Arc::new(Credentials { dir, name, current, failures: Arc::default(), foreign: Some(trust) })
+    }
+
+    /// The CAs of this cluster, as PEM.
+    pub fn authorities(&self) -> String {
+        self.with_newest(|tls| tls.bundle.clone())
     }
 
     /// The name in its certificate. It stays the same whatever the files become.
@@ -117,13 +142,29 @@ impl Credentials {
     /// The configuration of a server: TLS 1.3, and clients of this cluster only (mutual TLS). Ask anew for each
     /// connection: the files may have changed. This reads them, at most once in two seconds.
     pub fn server(&self) -> Arc<ServerConfig> {
-        self.with_newest(|tls| tls.server.clone())
+        self.with_newest(|tls| match &self.foreign {
+            None => tls.server.clone(),
+            Some(trust) => {
+                let config = server_with(trust.clone(), &tls.provider, &tls.chain, &tls.key);
+                Arc::new(config.expect("`tls.server` was built from the same certificate and key"))
+            }
+        })
     }
 
     /// The configuration of a client that accepts only servers of this cluster and of `role`. Ask anew for each
     /// connection, as for [`server`](Self::server).
     pub fn client(&self, role: Role) -> Result<Arc<ClientConfig>, CredentialsError> {
-        self.with_newest(|tls| tls.client(self.name.cluster, role, &self.failures)).map(Arc::new)
+        let config = self.with_newest(|tls| match &self.foreign {
+            None => tls.client(Arc::new(ServerOf {
+                cluster: self.name.cluster,
+                role,
+                roots: tls.roots.clone(),
+                provider: tls.provider.clone(),
+                failures: Arc::clone(&self.failures),
+            })),
+            Some(trust) => tls.client(trust.clone()),
+        });
+        config.map(Arc::new)
     }
 
     /// The configuration of a server for processes that have no certificate yet: they verify this side, and are not
@@ -189,6 +230,9 @@ impl Credentials {
                 date(not_before),
                 date(not_after)
             ),
+            AlertDescription::UnknownCA | AlertDescription::DecryptError if self.foreign.is_some() => {
+                "that site does not trust this cluster's CA; run `holdfast site export` here and `holdfast site add` there".to_owned()
+            }
             AlertDescription::UnknownCA | AlertDescription::DecryptError => {
                 "it was signed by another CA than those in the peer's ca.crt; issue both certificates from \
                  the cluster's CA"
@@ -294,7 +338,8 @@ impl Files {
             .ok_or_else(|| PeerError::Certificate("its validity period is malformed".into()))?;
         let signers = authorities.iter().filter(|authority| is_signed_by(&chain, authority, validity));
         let signed_by = signers.clone().next().map(|authority| sha256(authority));
-        let trusted = authorities.iter().map(|authority| sha256(authority)).collect();
+        let trusted: Vec<_> = authorities.iter().map(|authority| sha256(authority)).collect();
+        let bundle = select(&String::from_utf8_lossy(&self.authorities), &trusted);
         let authority = signers.filter_map(Validity::of).max_by_key(|authority| authority.not_after);
         Ok((
             name,
@@ -308,6 +353,7 @@ impl Files {
                 authority,
                 signed_by,
                 trusted,
+                bundle,
             },
         ))
     }
@@ -344,6 +390,15 @@ fn server_config(
         is_mandatory,
         failures: Arc::clone(failures),
     });
+    Ok(server_with(verifier, provider, chain, key)?)
+}
+
+fn server_with(
+    verifier: Arc<dyn ClientCertVerifier>,
+    provider: &Arc<CryptoProvider>,
+    chain: &[CertificateDer<'static>],
+    key: &PrivateKeyDer<'static>,
+) -> Result<ServerConfig, rustls::Error> {
     let mut config = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(verifier)
@@ -355,24 +410,12 @@ fn server_config(
 }
 
 impl Tls {
-    fn client(
-        &self,
-        cluster: uuid::Uuid,
-        role: Role,
-        failures: &Arc<Failures>,
-    ) -> Result<ClientConfig, CredentialsError> {
-        let verifier = ServerOf {
-            cluster,
-            role,
-            roots: self.roots.clone(),
-            provider: self.provider.clone(),
-            failures: Arc::clone(failures),
-        };
+    fn client(&self, verifier: Arc<dyn ServerCertVerifier>) -> Result<ClientConfig, CredentialsError> {
         let build = || {
             ClientConfig::builder_with_provider(self.provider.clone())
                 .with_protocol_versions(&[&TLS13])?
                 .dangerous()
-                .with_custom_certificate_verifier(Arc::new(verifier))
+                .with_custom_certificate_verifier(verifier)
                 .with_client_auth_cert(self.chain.clone(), self.key.clone_key())
         };
         let mut config = build().map_err(|why| CredentialsError::Tls(why.to_string()))?;

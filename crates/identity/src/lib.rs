@@ -12,7 +12,7 @@
 //! | `authority`, `newcomer` | the CA; the key of a process that enrolls or renews |
 //! | `bundle` | trust bundles and the fingerprints of CAs |
 //! | `credentials`, `files` | a process's TLS credentials and their rotation; the files that hold them |
-//! | `peer` | verification of peers |
+//! | `peer`, `foreign` | verification of peers, and of the replicators of other clusters |
 //! | `health`, `failures`, `validity` | warnings about expiry; failed handshakes; a certificate's validity period |
 
 mod authority;
@@ -20,6 +20,7 @@ pub mod bundle;
 mod credentials;
 mod failures;
 mod files;
+mod foreign;
 mod health;
 mod name;
 mod newcomer;
@@ -30,8 +31,9 @@ pub use authority::{Authority, AuthorityError, Issued};
 pub use credentials::{Credentials, CredentialsError};
 pub use failures::explain_invalid;
 pub use files::{FileError, replace as replace_file};
+pub use foreign::{BundleError, ForeignTrust};
 pub use health::Health;
-pub use name::{Name, NameError, Role, check_node};
+pub use name::{GATEWAY_SUFFIX, Name, NameError, Role, check_node};
 pub use newcomer::{Newcomer, client_without_certificate, is_good};
 pub use peer::{PeerError, name_of};
 

@@ -8,6 +8,9 @@ use uuid::Uuid;
 /// How the URI of every name begins.
 const SCHEME: &str = "holdfast://";
 
+/// The end of a gateway's node name. A gateway is a client with a name of its own, which it keeps on any machine.
+pub const GATEWAY_SUFFIX: &str = ".gateway";
+
 /// The longest name of a node, in bytes (Kubernetes: a DNS subdomain).
 const NODE_BYTES_MAX: usize = 253;
 
@@ -22,10 +25,12 @@ pub enum Role {
     Client,
     /// What sets the cluster up.
     Operator,
+    /// Replicates volumes to and from other sites.
+    Replicator,
 }
 
 impl Role {
-    const ALL: [Role; 4] = [Role::Metadata, Role::Agent, Role::Client, Role::Operator];
+    const ALL: [Role; 5] = [Role::Metadata, Role::Agent, Role::Client, Role::Operator, Role::Replicator];
 
     /// The role with this word.
     pub fn parse(word: &str) -> Result<Role, NameError> {
@@ -42,6 +47,7 @@ impl Role {
             Role::Agent => "agent",
             Role::Client => "client",
             Role::Operator => "operator",
+            Role::Replicator => "replicator",
         }
     }
 }
@@ -73,7 +79,7 @@ pub enum NameError {
     #[error("invalid cluster ID {0:?}: expected a lowercase UUID with hyphens")]
     Cluster(String),
     /// There is no such role.
-    #[error("invalid role {0:?}: expected metadata, agent, client or operator")]
+    #[error("invalid role {0:?}: expected metadata, agent, client, operator or replicator")]
     Role(String),
     /// No node can be called that.
     #[error(

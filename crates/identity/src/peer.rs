@@ -49,6 +49,11 @@ pub enum PeerError {
         /// The role that was expected.
         role: Role,
     },
+    /// A replicator's certificate is not from a CA that is recorded for its site.
+    #[error(
+        "its certificate is not from a CA that is known here; run `holdfast site export` there and `holdfast site add` here"
+    )]
+    UnknownSite,
 }
 
 /// The name in a certificate. The signature is not checked here: rustls has done that for the certificates of a
@@ -220,6 +225,6 @@ fn of_cluster(certificate: &CertificateDer<'_>, cluster: Uuid) -> Result<Name, E
     Ok(name)
 }
 
-fn refused(why: PeerError) -> Error {
+pub(crate) fn refused(why: PeerError) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(why))))
 }

@@ -12,7 +12,8 @@ use tempfile::TempDir;
 use uuid::Uuid;
 
 use crate::{
-    Authority, AuthorityError, Credentials, CredentialsError, Name, Newcomer, Role, is_good, name_of,
+    Authority, AuthorityError, BundleError, Credentials, CredentialsError, ForeignTrust, Name, Newcomer,
+    Role, is_good, name_of,
 };
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -305,4 +306,35 @@ fn health_names_the_ca_that_signed_the_certificate() {
     agent.reload();
     let health = agent.health();
     assert!(health.ca_expires.is_none() && health.warnings[0].contains("signed by another CA"), "{health:?}");
+}
+
+#[test]
+fn a_foreign_ca_vouches_only_for_the_replicators_of_its_own_cluster() {
+    let [home, west, north] = [(); 3].map(|()| Authority::new(Uuid::new_v4()).unwrap());
+    let trust = |all: &[&Authority]| {
+        ForeignTrust::new(all.iter().map(|ca| (ca.cluster(), ca.certificate()))).unwrap()
+    };
+    let (_dir, own) = issued(&home, Role::Replicator);
+    let port = own.for_sites(trust(&[&west, &north]));
+    let peer = |by: &Authority, role| issued(by, role).1.for_sites(trust(&[&home]));
+    let call =
+        |from: &Credentials, to: &Credentials| shake(from.client(Role::Replicator).unwrap(), to.server());
+
+    assert_eq!(call(&peer(&west, Role::Replicator), &port), Ok(name(west.cluster(), Role::Replicator)));
+    assert_refused(call(&peer(&west, Role::Replicator), &own), "server", "certificate");
+    assert_refused(call(&peer(&west, Role::Operator), &port), "server", "OtherRole");
+    assert_refused(call(&peer(&home, Role::Replicator), &port), "server", "UnknownIssuer");
+    let same_id = Authority::new(west.cluster()).unwrap();
+    assert_refused(call(&peer(&same_id, Role::Replicator), &port), "server", "certificate");
+    assert_refused(
+        call(&own.for_sites(trust(&[&west])), &peer(&north, Role::Replicator)),
+        "client",
+        "UnknownSite",
+    );
+
+    let check = |bundle: &str| ForeignTrust::new([(west.cluster(), bundle)]).err();
+    assert_eq!(check(west.with_successor().unwrap().certificate()), None);
+    assert_eq!(check(north.certificate()), Some(BundleError::OtherCluster(north.cluster())));
+    assert_eq!(check(&(west.key() + west.certificate())), Some(BundleError::Malformed));
+    assert_eq!(check(""), Some(BundleError::Malformed));
 }

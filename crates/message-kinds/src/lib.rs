@@ -34,6 +34,12 @@ pub const ACCESS: u16 = 13;
 pub const FORWARD: u16 = 20;
 /// A metadata replica reports its figures to the leader.
 pub const MEMBER: u16 = 21;
+/// A replicator reports its state to the leader, and gets its settings.
+pub const REPLICATOR: u16 = 24;
+/// Between the replicators of two sites: the heartbeat.
+pub const SITE_HELLO: u16 = 25;
+/// Between the replicators of two sites: a request about one replication.
+pub const SITE_CALL: u16 = 26;
 /// To an agent: the calls of a fragment store.
 pub const PUT: u16 = 32;
 /// See [`PUT`].
@@ -89,6 +95,9 @@ pub fn name(kind: u16) -> &'static str {
         ACCESS => "access",
         FORWARD => "forward",
         MEMBER => "member",
+        REPLICATOR => "replicator",
+        SITE_HELLO => "site-hello",
+        SITE_CALL => "site-call",
         PUT => "put",
         REPLACE => "replace",
         FENCE => "fence",

@@ -85,12 +85,16 @@ impl Driver {
             AdminRequest::UpdateNodes { nodes } => self.update_nodes(&nodes).await,
             AdminRequest::Volume(_)
             | AdminRequest::Snapshot(_)
+            | AdminRequest::Conflict(_)
             | AdminRequest::Policy { .. }
             | AdminRequest::Scrub(_) => {
                 Err(Refusal::Invalid("the placement driver does not handle this request".into()))
             }
             // A cluster's leader handles it before it gets here.
             AdminRequest::Access(_) => Err(Refusal::Invalid("there are no nodes on one machine".into())),
+            AdminRequest::Replication(_) => Err(Refusal::Invalid(
+                "replication needs a cluster; `holdfast metadata serve --init` starts one, even on one machine".into(),
+            )),
             AdminRequest::Token(_) | AdminRequest::Ca(_) => Err(Refusal::Invalid(
                 "one machine has no CA; `holdfast metadata serve --init` starts a cluster".into(),
             )),

@@ -12,7 +12,7 @@ pub(crate) mod removed;
 
 use std::sync::Arc;
 
-use identity::Name;
+use identity::{Name, Role};
 use types::VolumeId;
 
 use self::messages::{AccessCall, AccessDone};
@@ -32,6 +32,27 @@ pub(crate) struct Claim {
     pub(crate) volume: Option<VolumeId>,
     /// The call only reads, for which a session on a clone of the volume is enough.
     pub(crate) only_reads: bool,
+}
+
+/// What a node does with the fragments of a volume.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Use {
+    /// It needs a session on the volume.
+    Write,
+    /// A session on a clone of the volume is enough.
+    Read,
+    /// A replicator reads. That needs no session if the volume is replicated.
+    Replicate,
+}
+
+impl Claim {
+    fn usage(&self) -> Use {
+        match (self.only_reads, self.peer.role) {
+            (false, _) => Use::Write,
+            (true, Role::Replicator) => Use::Replicate,
+            (true, _) => Use::Read,
+        }
+    }
 }
 
 /// The leader's answer to a [`Claim`].
@@ -56,7 +77,7 @@ pub(crate) async fn judge(
     }
     let claims = call.claims.iter().map(|claim| claim.read(agent.cluster)).collect::<Result<Vec<_>, _>>()?;
     let sessions =
-        claims.iter().filter_map(|claim| Some((claim.volume?, node_number(&claim.peer), claim.only_reads)));
+        claims.iter().filter_map(|claim| Some((claim.volume?, node_number(&claim.peer), claim.usage())));
     let Some(are_open) = metadata.has_sessions(sessions.collect()).await else { return Ok(None) };
     let mut are_open = are_open.into_iter();
     let verdict = |claim: &Claim| {

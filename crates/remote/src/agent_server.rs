@@ -1,7 +1,7 @@
 //! The RPC server of an agent: serves its disks to clients, to other agents and to the placement driver.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use device::{IoError, IoVec};
@@ -17,9 +17,9 @@ use crate::access::{Claim, Verdict};
 use crate::agent_status::AgentStatus;
 use crate::failure::Failure;
 use crate::messages::{
-    CheckDone, FenceCall, FetchCall, FetchDone, Fragment, GrowCall, GrowDone, HaveDone, HeatDone, IdsCall,
-    ListCall, ListDone, Malformed, PutCall, PutDone, ReadCall, ReadDone, UsageCall, UsageDone, decode,
-    disk_id, fragment_id, fragment_ids,
+    CheckDone, DiskHead, FenceCall, FetchCall, FetchDone, Fragment, GrowCall, GrowDone, HaveDone, HeatDone,
+    IdsCall, ListCall, ListDone, Malformed, PutCall, PutDone, ReadCall, ReadDone, UsageCall, UsageDone,
+    decode, disk_id, fragment_id, fragment_ids,
 };
 use crate::others::PeerAgents;
 use crate::recode::RecodeCall;
@@ -37,6 +37,7 @@ pub struct AgentServer {
     served: AtomicU64,
     status: AgentStatus,
     grants: Grants,
+    trusts_callers: AtomicBool,
     rejected: Box<dyn Fn(Rejection) + Send + Sync>,
 }
 
@@ -54,6 +55,7 @@ impl AgentServer {
         Arc::new_cyclic(|me| AgentServer {
             me: Weak::clone(me),
             grants: Grants::default(),
+            trusts_callers: AtomicBool::new(false),
             disks: disks.into_iter().collect(),
             others: PeerAgents::new(who, limits),
             gateway: OnceLock::new(),
@@ -73,6 +75,22 @@ impl AgentServer {
         &self.disks
     }
 
+    /// Their state, as a heartbeat or a map has it.
+    pub(crate) fn disk_heads(&self) -> Vec<DiskHead> {
+        let disks = self.disks.iter().map(|(disk, store)| {
+            let space = store.space();
+            let (total, free) = (space.total, space.free);
+            let (failed, grown_free) = (store.has_failed(), store.grown_space().free);
+            DiskHead { disk: disk.0.to_vec(), total, free, failed, node: 0, grown_free }
+        });
+        disks.collect()
+    }
+
+    /// Stops asking the leader about callers. Whoever has a certificate of a standalone process can read its data directory.
+    pub(crate) fn trust_callers(&self) {
+        self.trusts_callers.store(true, Ordering::Relaxed);
+    }
+
     /// What its heartbeats report and learn.
     pub fn status(&self) -> &AgentStatus {
         &self.status
@@ -90,7 +108,9 @@ impl AgentServer {
     /// Starts a call, if the caller may make it.
     fn begin_checked(&self, peer: &Arc<Name>, call: Message) -> Later<Result<Done, Refused>> {
         let begun = match claim_of(peer, &call) {
-            Ok(Some(claim)) if !self.grants.allow(&claim) => return self.begin_after_verdict(claim, call),
+            Ok(Some(claim)) if !self.trusts_callers.load(Ordering::Relaxed) && !self.grants.allow(&claim) => {
+                return self.begin_after_verdict(claim, call);
+            }
             Ok(_) => self.begin(peer.role, call),
             Err(refused) => Err(refused),
         };
@@ -288,7 +308,9 @@ async fn fetched(fetching: store::StoreFuture<Result<(), FetchError>>) -> Result
 fn may(role: Role, kind: u16) -> bool {
     match role {
         Role::Metadata | Role::Operator => true,
-        Role::Client => matches!(kind, kind::PUT | kind::READ | kind::GROW | kind::BUCKET_READ),
+        Role::Client | Role::Replicator => {
+            matches!(kind, kind::PUT | kind::READ | kind::GROW | kind::BUCKET_READ)
+        }
         // To fetch copies.
         Role::Agent => kind == kind::READ,
     }
@@ -303,9 +325,11 @@ fn claim_of(peer: &Arc<Name>, call: &Message) -> Result<Option<Claim>, Refused> 
     }
     let extent = match (peer.role, kind) {
         (Role::Metadata, _) => return Ok(None),
-        (Role::Client, kind::PUT) => Some(decode::<PutCall>(&call.head)?.put()?.id.extent),
-        (Role::Client, kind::READ) => Some(fragment_id(&decode::<ReadCall>(&call.head)?.id)?.extent),
-        (Role::Client, kind::BUCKET_READ) => Some(gateway::extent_of(&call.head)?),
+        (Role::Client | Role::Replicator, kind::PUT) => Some(decode::<PutCall>(&call.head)?.put()?.id.extent),
+        (Role::Client | Role::Replicator, kind::READ) => {
+            Some(fragment_id(&decode::<ReadCall>(&call.head)?.id)?.extent)
+        }
+        (Role::Client | Role::Replicator, kind::BUCKET_READ) => Some(gateway::extent_of(&call.head)?),
         _ => None,
     };
     Ok(Some(Claim {

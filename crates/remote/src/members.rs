@@ -73,8 +73,10 @@ impl Members {
             Member {
                 node: node.clone(),
                 role: match role {
+                    _ if node.ends_with(identity::GATEWAY_SUFFIX) => MemberRole::Gateway,
                     Role::Metadata => MemberRole::Metadata,
                     Role::Agent => MemberRole::Agent,
+                    Role::Replicator => MemberRole::Replicator,
                     Role::Client | Role::Operator => MemberRole::Client,
                 },
                 age_seconds,

@@ -40,6 +40,9 @@ pub trait Metadata: Send + Sync + 'static {
     /// Answers a message of `admin_api::forward`.
     fn forward(&self, message: Vec<u8>) -> Later<Vec<u8>>;
 
+    /// Answers the `CheckIn` of a replicator with its `Assignment`, both JSON documents of the crate `sites`.
+    fn replicator(&self, peer: &Name, document: &[u8]) -> Result<Vec<u8>, String>;
+
     /// The status report: the document of `holdfast status --json`.
     fn report(&self) -> Later<Vec<u8>>;
 
@@ -49,9 +52,9 @@ pub trait Metadata: Send + Sync + 'static {
     /// Those of these extents that no row names and no session can commit any more; none if that cannot be checked now.
     fn garbage(&self, extents: Vec<ExtentId>) -> Later<Vec<ExtentId>>;
 
-    /// Whether each node, by its number, has a session on the volume. If the flag is set it only reads, and a session on a clone counts too.
+    /// Whether each node, by its number, may use the volume in this way.
     /// The answer is linearizable; `None` if there is none now.
-    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, bool)>) -> Later<Option<Vec<bool>>>;
+    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, access::Use)>) -> Later<Option<Vec<bool>>>;
 
     /// Counts a connection or call that was refused.
     fn rejected(&self, why: Rejection);
@@ -162,6 +165,10 @@ impl MetadataServer {
                 let answer = self.metadata.forward(head);
                 Box::pin(async move { Ok(answer.await) })
             }
+            kind::REPLICATOR => {
+                let answer = self.metadata.replicator(peer, &head).map_err(Malformed)?;
+                Box::pin(std::future::ready(Ok(answer)))
+            }
             kind::REPORT => {
                 let report = self.metadata.report();
                 Box::pin(async move { Ok(report.await) })
@@ -210,6 +217,7 @@ fn may(role: Role, kind: u16) -> bool {
                 kind::METADATA | kind::MAP | kind::LOST | kind::BAD_COPY | kind::DISCARD | kind::NODE_NAME
             )
         }
+        Role::Replicator => kind == kind::REPLICATOR || may(Role::Client, kind),
         Role::Agent => matches!(kind, kind::HERE | kind::ACCESS),
         Role::Metadata => kind == kind::ADMIN,
     }
@@ -233,7 +241,7 @@ impl Serve for MetadataServer {
             self.metadata.rejected(Rejection::RemovedNode);
             return Box::pin(refuse_removed(kind, why));
         }
-        if matches!(peer.role, Role::Client | Role::Operator) {
+        if matches!(peer.role, Role::Client | Role::Operator | Role::Replicator) {
             self.nodes.hears(peer);
         }
         let begun = match may(peer.role, kind) {

@@ -52,7 +52,7 @@ async fn look_up(names: Vec<String>, tell: watch::Sender<Vec<SocketAddr>>) {
         }
         if let Some((name, error)) = missing.filter(|_| was_found) {
             // Logged once: it is resolved again until that succeeds.
-            tracing::warn!(name, %error, "cannot resolve a metadata service address; retrying");
+            tracing::warn!(name, %error, "cannot resolve an address; retrying");
         }
         was_found = !all.is_empty();
         let mut known = std::collections::BTreeSet::new();

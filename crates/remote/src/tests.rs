@@ -92,6 +92,10 @@ impl Metadata for Counts {
         Box::pin(std::future::ready(b"null".to_vec()))
     }
 
+    fn replicator(&self, _: &Name, document: &[u8]) -> Result<Vec<u8>, String> {
+        Ok(document.to_vec())
+    }
+
     fn leave(&self, _: Vec<String>) -> Later<Result<(), String>> {
         Box::pin(std::future::ready(Ok(())))
     }
@@ -102,7 +106,7 @@ impl Metadata for Counts {
         Box::pin(std::future::ready(extents))
     }
 
-    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, bool)>) -> Later<Option<Vec<bool>>> {
+    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, crate::Use)>) -> Later<Option<Vec<bool>>> {
         let closed = self.closed.lock().expect("volumes");
         Box::pin(std::future::ready(Some(
             nodes.iter().map(|(volume, ..)| !closed.contains(volume)).collect(),

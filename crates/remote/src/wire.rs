@@ -50,6 +50,10 @@ pub async fn node_name(metadata: &Link, node: u64) -> Option<String> {
 pub fn node_number(name: &Name) -> u64 {
     let mut hasher = SipHasher24::new_with_key(name.cluster.as_bytes());
     hasher.write(name.node.as_bytes());
+    // Registering a number ends its sessions, so a replicator must not share one with the mounts of its machine.
+    if name.role == identity::Role::Replicator {
+        hasher.write(b"/replicator");
+    }
     // 0 stands for none.
     hasher.finish().max(1)
 }

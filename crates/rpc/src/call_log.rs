@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use identity::Name;
-use message_kinds::{HERE, MAP, REPLICA, name};
+use message_kinds::{HERE, MAP, REPLICA, SITE_CALL, name};
 use request_id::{RequestId, SLOW, warn_limited};
 
 use crate::lane::Lane;
@@ -14,7 +14,8 @@ use crate::message::{CallError, Message, Refused, RefusedCode};
 const LONG_POLL: Duration = Duration::from_secs(1);
 
 fn is_slow(kind: u16, took: Duration) -> bool {
-    took > if kind == MAP { SLOW + LONG_POLL } else { SLOW }
+    // A transfer between sites is as slow as its link.
+    kind != SITE_CALL && took > if kind == MAP { SLOW + LONG_POLL } else { SLOW }
 }
 
 /// A call in progress, on either side.

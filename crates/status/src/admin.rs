@@ -144,6 +144,10 @@ pub enum AdminRequest {
     Volume(VolumeRequest),
     /// Lists, takes, compares or deletes snapshots.
     Snapshot(SnapshotRequest),
+    /// Shows or changes other sites and the replications to them: [`AdminAnswer::Sites`].
+    Replication(crate::replication::ReplicationRequest),
+    /// Lists or resolves conflicts of two-way replication: [`AdminAnswer::Conflicts`].
+    Conflict(crate::conflict::ConflictRequest),
 }
 
 /// The answer to an [`AdminRequest`].
@@ -178,6 +182,10 @@ pub enum AdminAnswer {
     },
     /// The CA, after the request has taken effect.
     Ca(crate::ca::CaReport),
+    /// The sites and replications, after the request has taken effect.
+    Sites(crate::replication::SitesReport),
+    /// Conflicts of two-way replication.
+    Conflicts(crate::conflict::ConflictPage),
     /// A page of a check.
     Checked(CheckPage),
     /// The storage policy of a volume.

@@ -16,6 +16,8 @@
 //! | `admin` | requests that move data, jobs and storage nodes |
 //! | `volume` | requests to list, create, resize and delete volumes |
 //! | `snapshot` | requests about snapshots, and their reports |
+//! | `replication` | requests about other sites and replications, and their state |
+//! | `conflict` | requests about the conflicts of two-way replication |
 //! | `access` | requests that revoke and admit nodes |
 //! | `text` | durations, counts and lists in sentences |
 //! | `token`, `ca` | requests about join tokens; the rotation of the CA and its phases |
@@ -30,6 +32,7 @@ pub mod admin;
 pub mod api;
 pub mod bucket;
 pub mod ca;
+pub mod conflict;
 mod certificate;
 pub mod finding;
 mod leases;
@@ -37,6 +40,7 @@ mod locks;
 pub mod members;
 pub mod overview;
 pub mod quota;
+pub mod replication;
 mod report;
 pub mod scrub;
 mod sessions;

@@ -19,6 +19,10 @@ states! {
         Agent = "agent",
         /// It serves mounts.
         Client = "client",
+        /// It replicates volumes to and from other sites.
+        Replicator = "replicator",
+        /// It serves volumes over S3 or NFS. Its `node` is its own name, not a machine's.
+        Gateway = "gateway",
         /// It is a standalone `holdfast up`, which does all of that.
         Standalone = "standalone",
     }

@@ -92,6 +92,9 @@ pub struct Report {
     /// The bucket; `None` unless there is one and this process places the data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<crate::bucket::BucketReport>,
+    /// Other sites and the replications to them; `None` unless there are some and this process is the metadata leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<crate::replication::SitesReport>,
     /// Its metadata service, unless that is another process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<MetadataReport>,
@@ -444,6 +447,7 @@ impl Report {
             scrub: None,
             placement: None,
             bucket: None,
+            replication: None,
             metadata: None,
             memory: None,
             certificate: None,

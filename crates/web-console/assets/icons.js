@@ -11,6 +11,7 @@ const PATHS = {
   nodes: "M3 3h14v5.5H3zM3 11.5h14V17H3zM6 5.75h1M6 14.25h1",
   jobs: "M3 6h14l-3-3M17 14H3l3 3M7 10h6",
   snapshots: "M2.5 6H6l1.5-2.5h5L14 6h3.5v10h-15zM7.5 10.5a2.5 2.5 0 1 0 5 0a2.5 2.5 0 1 0-5 0",
+  sites: `${CIRCLE}M2.5 10h15M10 2.5q-6 7.5 0 15q6-7.5 0-15`,
   sessions: "M7.5 2v4M12.5 2v4M5 6h10v3a5 5 0 0 1-10 0zM10 14v4",
   lock: "M4 9h12v8H4zM7 9V6a3 3 0 0 1 6 0v3",
   good: `${SHIELD}M7 10l2 2l4-4`,

@@ -13,6 +13,7 @@ import { nodesPage } from "./pages/nodes.js";
 import { overviewPage } from "./pages/overview.js";
 import { sessionsPage } from "./pages/sessions.js";
 import { signInPage } from "./pages/sign-in.js";
+import { sitesPage } from "./pages/sites.js";
 import { snapshotsPage } from "./pages/snapshots.js";
 import { focusContent, shell } from "./shell.js";
 import { claimNoun, refresh, track, watch } from "./store.js";
@@ -27,6 +28,7 @@ const pages = () => [
   { id: "nodes", title: "Nodes", view: nodesPage },
   { id: "jobs", title: "Jobs", view: jobsPage },
   { id: "snapshots", title: "Snapshots", view: snapshotsPage },
+  { id: "sites", title: "Sites", view: sitesPage },
   { id: "sessions", title: "Sessions", view: sessionsPage },
 ];
 

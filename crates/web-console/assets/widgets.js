@@ -6,10 +6,10 @@ import { icon } from "./icons.js";
 import { errors, findClaim, titleOf, watch } from "./store.js";
 
 const TONES = {
-  good: ["healthy", "ok", "done", "connected", "held"],
-  warn: ["degraded", "warning", "away", "paused", "waiting", "silent"],
-  bad: ["failed", "failure"],
-  busy: ["running", "filling", "draining"],
+  good: ["healthy", "ok", "done", "connected", "held", "idle"],
+  warn: ["degraded", "warning", "away", "paused", "waiting", "silent", "stalled", "unreachable"],
+  bad: ["failed", "failure", "split-brain"],
+  busy: ["running", "filling", "draining", "syncing", "demoting", "promoting"],
 };
 
 /** The color class of a state. States that this release does not know are gray. */

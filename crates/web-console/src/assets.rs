@@ -31,6 +31,7 @@ static FILES: &[(&str, &str)] = embed![
     "pages/overview.js",
     "pages/sessions.js",
     "pages/sign-in.js",
+    "pages/sites.js",
     "pages/snapshots.js",
     "shell.js",
     "store.js",

@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use tooling::tree;
 
 pub use disk::end_disks;
-pub use lab::{Lab, SHARED_VOLUME, Shape, Target};
+pub use lab::{Lab, SHARED_VOLUME, Shape, Target, faketime};
 
 /// Arguments of `cluster`.
 #[derive(clap::Args, Clone, Debug)]

@@ -49,10 +49,10 @@ read -r _
 "#;
 
 /// A process that keeps namespaces alive until its standard input is closed.
-struct Namespaces(Child);
+pub(super) struct Namespaces(Child);
 
 impl Namespaces {
-    fn create(flags: &[&str], script: &str, args: &[&Path]) -> anyhow::Result<Namespaces> {
+    pub fn create(flags: &[&str], script: &str, args: &[&Path]) -> anyhow::Result<Namespaces> {
         let mut command = Command::new("unshare");
         command.args(flags).args(["bash", "-euc", script, "init"]).args(args);
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("run unshare")?;
@@ -63,12 +63,12 @@ impl Namespaces {
         Ok(namespaces)
     }
 
-    fn file(&self, name: &str) -> String {
+    pub fn file(&self, name: &str) -> String {
         format!("/proc/{}/{name}", self.0.id())
     }
 
     /// Runs ip(8) commands, one per line, in the network namespace.
-    fn ip(&self, commands: &str) -> anyhow::Result<()> {
+    pub fn ip(&self, commands: &str) -> anyhow::Result<()> {
         commands.lines().try_for_each(|line| {
             let mut command = Command::new("nsenter");
             command.arg(format!("--net={}", self.file("ns/net"))).arg("ip").args(line.split(' '));
@@ -94,7 +94,7 @@ impl Drop for Namespaces {
 pub struct Machines {
     /// The machines, starting with `node-1`.
     pub all: Vec<Machine>,
-    _switch: Namespaces,
+    switch: Namespaces,
 }
 
 impl Machines {
@@ -105,7 +105,13 @@ impl Machines {
         let switch = Namespaces::create(&["--net"], "echo started; read -r _", &[])?;
         switch.ip("link add name br0 type bridge\nlink set br0 up")?;
         let all = (1..=count).map(|number| Machine::start(&dir, number, &binary, &switch));
-        Ok(Machines { all: all.collect::<anyhow::Result<_>>()?, _switch: switch })
+        Ok(Machines { all: all.collect::<anyhow::Result<_>>()?, switch })
+    }
+
+    /// Plugs a machine into the switch, or drops all its packets without an error.
+    pub fn set_connected(&self, index: usize, is_connected: bool) -> anyhow::Result<()> {
+        let master = if is_connected { "master br0" } else { "nomaster" };
+        self.switch.ip(&format!("link set {} {master}", self.all[index].name))
     }
 
     /// Installs a shell script as a command on every machine.
@@ -187,6 +193,17 @@ impl Machine {
     pub fn kill(&self, mut job: Job) -> anyhow::Result<()> {
         self.run(&format!("kill -KILL $(cat /run/{}.pid)", job.number))?;
         job.wait().map(drop)
+    }
+
+    /// Kills everything that was started on the machine, and detaches its mounts. The machine stays usable.
+    pub fn crash(&self) -> anyhow::Result<()> {
+        // Its /proc lists only its own processes. The second pass finds those that were forked during the first.
+        let script = r#"[ "$HOSTNAME" = "$MACHINE" ]
+            for _ in 1 2; do
+                for pid in $(cd /proc; echo [0-9]*); do [ $pid = 1 ] || [ $pid = $$ ] || kill -KILL $pid || true; done
+            done
+            umount --lazy --no-canonicalize /mnt/* || true"#;
+        self.run(&format!("MACHINE={}\n{script}", self.name)).map(drop)
     }
 
     /// Calls `work` on a thread in the machine's network.

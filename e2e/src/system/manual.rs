@@ -43,7 +43,7 @@ fn follow(page: &str, count: u8, scratch: &Path) -> anyhow::Result<()> {
     let is_checked = |step: &Step| matches!(step, Step::Run(block) if !block.expected.is_empty());
     ensure!(steps.iter().any(is_checked), "the page has no commands with expected output");
     let mut machines = Machines::start(scratch, count, &tree::holdfast())?;
-    machines.install("scp", SCP)?;
+    install_scp(&machines)?;
     let mut background = Vec::new();
     for step in steps {
         match step {
@@ -59,6 +59,26 @@ fn follow(page: &str, count: u8, scratch: &Path) -> anyhow::Result<()> {
                 machines.all[index].stop(job)?;
             }
             Step::PowerOff(index) => machines.all[index].power_off()?,
+        }
+    }
+    Ok(())
+}
+
+/// Gives the machines the command `scp`.
+pub(super) fn install_scp(machines: &Machines) -> anyhow::Result<()> {
+    machines.install("scp", SCP)
+}
+
+/// Runs the commands under one second-level heading of a page.
+pub(super) fn follow_section(page: &str, heading: &str, machines: &Machines) -> anyhow::Result<()> {
+    let text = fs::read_to_string(tree::root().join(page))?;
+    let section = text.split("\n## ").find(|section| section.lines().next() == Some(heading));
+    let steps = page::steps(section.unwrap_or_default(), machines.all.len())?;
+    ensure!(!steps.is_empty(), "{page} has no commands under {heading:?}");
+    for step in steps {
+        let Step::Run(block) = step else { anyhow::bail!("a section can only run commands") };
+        for &index in &block.machines {
+            run_block(&machines.all[index], &block).with_context(|| format!("{page}, {heading}"))?;
         }
     }
     Ok(())

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use meta_client::protocol::{Refusal, Response};
 use namespace::{LeaseAction, LeaseRequest, LeaseResponse};
 
-use super::{Caller, Inner, Refused, answer_none, bounded, rights};
+use super::{Caller, Inner, Refused, Role, answer_none, bounded, rights};
 
 impl Inner {
     pub(super) async fn lease(
@@ -13,6 +13,13 @@ impl Inner {
         caller: Caller,
         mut request: LeaseRequest,
     ) -> Result<Vec<u8>, Refused> {
+        if caller.role == Role::Replicator && matches!(request.action, LeaseAction::FlushMounts) {
+            if let Some(refusal) = self.unless_replicated(request.volume).await {
+                return refusal;
+            }
+            let flushed = self.service.lease(request).await;
+            return flushed.map_or_else(answer_none, |response| bounded(&Response::Lease(response)));
+        }
         rights::check_lease(&caller, &request)?;
         let (volume, session) = (request.volume, request.session);
         match Arc::clone(&self).owner(volume, session).await {

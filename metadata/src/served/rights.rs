@@ -1,6 +1,8 @@
 //! Authorization: which role may send which command and query. Fencing trusts the node's number, so it comes from the
 //! connection, never from a request.
 
+mod replicator;
+
 use meta_client::protocol::Refusal;
 use namespace::{
     Command, Envelope, JOURNAL_COMMANDS_MAX, LEASES_PER_MESSAGE, LeaseAction, LeaseRequest, Query,
@@ -17,6 +19,8 @@ pub enum Role {
     Agent,
     /// Runs the cluster: it may do all that can be asked for more than once.
     Operator,
+    /// Transfers replicated volumes.
+    Replicator,
 }
 
 /// The sender of a request, as the connection has authenticated it.
@@ -41,6 +45,8 @@ pub(super) enum Right {
     OfSession(VolumeId, SessionId),
     /// This, if its node has a session of the volume.
     OfVolume(VolumeId),
+    /// This, if the volume or one of its clones is replicated.
+    OfReplicated(VolumeId),
 }
 
 /// The owner of a command.
@@ -112,6 +118,9 @@ fn owner_of(command: &Command) -> Owner {
         | Command::Unlock { .. }
         | Command::ForRequest { .. }
         | Command::ReserveInodes
+        | Command::TwoWay(..)
+        | Command::Publish(_)
+        | Command::SetSessionKind(_)
         | Command::Rewrite { .. } => Owner::Mount,
     }
 }
@@ -127,6 +136,10 @@ pub(super) fn of_command(caller: &Caller, envelope: &Envelope) -> Result<Right, 
         return Err(Refused(Refusal::TooMuch, why));
     }
     match (owner_of(&envelope.command), envelope.slot, caller.role) {
+        (.., Role::Replicator) => replicator::of_command(caller, envelope),
+        _ if matches!(envelope.command, Command::TwoWay(..)) => {
+            not_allowed("only a replicator may merge another site's changes")
+        }
         (Owner::Service, ..) => {
             not_allowed("the command is not idempotent, so only the metadata service may issue it")
         }
@@ -202,6 +215,7 @@ fn about(query: &Query) -> About {
         | Query::GetAttr { volume, .. }
         | Query::Parent { volume, .. }
         | Query::ReadDir { volume, .. }
+        | Query::LookupMany { volume, .. }
         | Query::ReadLink { volume, .. }
         | Query::GetXattr { volume, .. }
         | Query::ListXattr { volume, .. }
@@ -244,6 +258,7 @@ fn about(query: &Query) -> About {
 pub(super) fn of_query(caller: &Caller, query: &Query) -> Result<Right, Refused> {
     query.check_size().map_err(|error| Refused(Refusal::TooMuch, error.to_string()))?;
     match (about(query), caller.role) {
+        (_, Role::Replicator) => replicator::of_query(caller, query),
         (About::Driver, _) => {
             Err(Refused(Refusal::NotAllowed, "only the metadata service itself may send this query".into()))
         }

@@ -1,4 +1,4 @@
-//! What the leader does for administrators on other machines: the overview, quotas, and backups.
+//! What the leader does for administrators on other machines: the overview, quotas, replication and backups.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -11,14 +11,16 @@ use daemon::stream::Streamed;
 use meta_client::MetaService;
 use remote::{Nodes, Replicas};
 use rpc::Limits;
+use status::admin::AdminAnswer;
 use status::api::{BackupFile, Lookup};
 use status::members::MemberFigures;
 use status::overview::{Overview, Platform};
 use status::quota::{Page, QuotaRequest};
+use status::replication::{ReplicationChange, ReplicationRequest};
 use volumes::{quotas, sessions, unmounted};
 
 use super::MetadataPages;
-use crate::backend::Survey;
+use crate::backend::{Survey, to_its_end};
 use crate::fencing::SILENT;
 use crate::last_backup::{self, Note};
 
@@ -33,6 +35,33 @@ impl MetadataPages {
         let leading = self.leading.read().await;
         let leading = leading.as_ref().with_context(|| self.elsewhere())?;
         Ok((leading.fencing.clone(), Arc::clone(&leading.nodes)))
+    }
+
+    /// Handles a request about sites or replications.
+    pub(super) async fn replication(&self, by: String, request: ReplicationRequest) -> AdminAnswer {
+        let leading = self
+            .leading
+            .read()
+            .await
+            .as_ref()
+            .map(|led| (Arc::clone(&led.answers.sites), Arc::clone(&led.nodes)));
+        let Some((sites, nodes)) = leading else { return AdminAnswer::later(self.elsewhere()) };
+        let ends_access = matches!(
+            request,
+            ReplicationRequest::Change {
+                change: ReplicationChange::Delete | ReplicationChange::Promote { .. },
+                ..
+            }
+        );
+        to_its_end(async move {
+            let answer = sites.handle(&by, request).await;
+            // Agents remember what the replicator may read and write.
+            if ends_access {
+                nodes.access_changes().note(None);
+            }
+            answer
+        })
+        .await
     }
 
     /// Handles a quota request. A mount predicts commands on its cached rows, so it must make a change itself.

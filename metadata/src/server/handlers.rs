@@ -101,6 +101,8 @@ impl Handler for VolumeHandler {
 pub struct Asked {
     /// Answers clients.
     pub served: Served,
+    /// Answers replicators, and requests about replication.
+    pub sites: Arc<sites::Registry>,
     /// The replies to operators' calls that are still being fetched.
     pub forwarded: Arc<Forwarded>,
     /// Answers operators.
@@ -123,6 +125,7 @@ impl Metadata for Asked {
         let role = match peer.role {
             Role::Operator => crate::Role::Operator,
             Role::Client => crate::Role::Client,
+            Role::Replicator => crate::Role::Replicator,
             Role::Agent | Role::Metadata => crate::Role::Agent,
         };
         Box::pin(self.served.answer(&Caller { role, node: node_number(peer) }, &request))
@@ -158,6 +161,13 @@ impl Metadata for Asked {
         Box::pin(async move { forwarded.answer(&message, serve).await })
     }
 
+    fn replicator(&self, peer: &Name, document: &[u8]) -> Result<Vec<u8>, String> {
+        let report =
+            serde_json::from_slice(document).map_err(|error| format!("invalid check-in: {error}"))?;
+        Ok(serde_json::to_vec(&self.sites.check_in(&peer.node, report))
+            .expect("an assignment serializes to JSON"))
+    }
+
     fn report(&self) -> Later<Vec<u8>> {
         let pages = self.pages.get().and_then(Weak::upgrade);
         Box::pin(async move {
@@ -190,7 +200,7 @@ impl Metadata for Asked {
         })
     }
 
-    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, bool)>) -> Later<Option<Vec<bool>>> {
+    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, remote::Use)>) -> Later<Option<Vec<bool>>> {
         Box::pin(self.served.has_sessions(nodes))
     }
 

@@ -115,7 +115,14 @@ impl Leading {
         volume_handler.serve(Some(Led { service, driver: backend.driver.clone(), fencing: fencing.clone() }));
         let (volume_handler, pages, refusals) =
             (Arc::clone(volume_handler), Arc::clone(pages), Arc::clone(refusals));
-        let answers = Arc::new(Asked { served, forwarded: Arc::default(), volume_handler, pages, refusals });
+        let sites = sites::Registry::new(
+            fencing.clone(),
+            backend.driver.clone(),
+            Arc::clone(who),
+            common.clock.clone(),
+        );
+        let answers =
+            Arc::new(Asked { served, sites, forwarded: Arc::default(), volume_handler, pages, refusals });
         let server = MetadataServer::new(answers.clone(), Arc::clone(&nodes));
         let rotating = tokio::spawn(Arc::clone(&issuer).run());
         Ok(Leading { backend, nodes, answers, server, fencing, level, issuer, rotating, watching })

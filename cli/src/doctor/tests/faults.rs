@@ -3,6 +3,7 @@
 use ::doctor::kubernetes::{FailedMount, PendingClaim, PodProblem};
 use serde_json::json;
 use status::overview::Health;
+use status::replication::{ReplicationState, SitesReport};
 use status::{BadCopyReport, CertificateReport, DiskState, ReplicaState, UpState};
 use uuid::Uuid;
 
@@ -70,6 +71,12 @@ pub const ALL: &[Fault] = &[
     ("space Warning [db web]", "ssh n1 df", |w| w.metadata().replicas[1].short_of_space = true),
     ("space Failure [db web]", "df", |w| {
         (w.report().state, w.report().why) = (UpState::ReadOnly, Some("full".into()))
+    }),
+    ("replication Warning []", "site list", |w| sites(w).sites[0].link.message = Some("no answer".into())),
+    ("replication Warning []", "replication status shop", |w| sites(w).replications[0].rpo_met = false),
+    ("replication Warning []", "conflict list", |w| sites(w).replications[0].conflicts = 1),
+    ("replication Failure []", "replication status shop", |w| {
+        sites(w).replications[0].state = ReplicationState::SplitBrain
     }),
     ("corruption Warning [web]", "scrub start", |w| corrupt(w, true)),
     ("corruption Failure [web]", "scrub start", |w| corrupt(w, false)),
@@ -218,4 +225,18 @@ fn job(world: &mut World, state: &str) {
         "id": 7, "kind": "redundancy", "target": "web", "state": state, "done_bytes": 0, "total_bytes": 0, "message": "no room",
         "history": [],
     })));
+}
+
+/// Adds a healthy replication.
+fn sites(world: &mut World) -> &mut SitesReport {
+    world.report().replication.insert(parsed(json!({
+        "sites": [{
+            "name": "west", "cluster": Uuid::nil(), "address": "w:1", "ca_bundle": "",
+            "connected": true, "clock_skew_seconds": -2,
+        }],
+        "replications": [{
+            "name": "shop", "site": "west", "volumes": [], "rpo_seconds": 60, "paused": false,
+            "role": "primary", "epoch": 1, "state": "idle", "lag_seconds": 5, "rpo_met": true,
+        }],
+    })))
 }

@@ -19,6 +19,20 @@ fn reads() -> OpFigures {
     OpFigures { kind: OpKind::Read, succeeded: 1, failed: [(5, 1)].into(), latency, total_us: 30, bytes: 9 }
 }
 
+fn sites() -> status::replication::SitesReport {
+    serde_json::from_value(serde_json::json!({
+        "sites": [{
+            "name": "west", "cluster": Uuid::nil(), "address": "w:1", "ca_bundle": "",
+            "connected": true, "clock_skew_seconds": -2,
+        }],
+        "replications": [{
+            "name": "shop", "site": "west", "volumes": [], "rpo_seconds": 60, "paused": false,
+            "role": "primary", "epoch": 1, "state": "idle", "lag_seconds": 5, "rpo_met": true,
+        }],
+    }))
+    .expect("a valid report")
+}
+
 /// A report with one of everything.
 fn full() -> Report {
     let quota = QuotaReport {
@@ -119,6 +133,7 @@ fn full() -> Report {
             .metadata
             .map(|rest| status::MetadataReport { replicas: vec![replica], ..rest }),
         bucket,
+        replication: Some(sites()),
         mounts: vec![mount],
         disks: vec![disk],
         placement: Some(placement),

@@ -11,7 +11,7 @@ use super::{Claim, Verdict};
 use crate::messages::Malformed;
 
 /// The roles that are checked. A role's number on the wire is its position here.
-const ROLES: [Role; 3] = [Role::Client, Role::Agent, Role::Operator];
+const ROLES: [Role; 4] = [Role::Client, Role::Agent, Role::Operator, Role::Replicator];
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ClaimHead {

@@ -569,7 +569,7 @@ impl Lab {
 }
 
 /// The library of the package faketime.
-fn faketime() -> anyhow::Result<PathBuf> {
+pub fn faketime() -> anyhow::Result<PathBuf> {
     let machines = ["x86_64", "aarch64"].into_iter();
     let mut places =
         machines.map(|machine| format!("/usr/lib/{machine}-linux-gnu/faketime/libfaketimeMT.so.1").into());

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use meta_client::protocol::Refusal::{self, NotAllowed, NotYours};
+use namespace::replication::{Action, ReplicationChange};
 use namespace::{
     Command, Commit, Content, DecodeError, Envelope, Expected, FallocateMode, Intent, Journaled, Lock,
     LockKind, LockOwner, LockRange, NewKind, Plain, Query, RenameMode, SetAttr, SlotRef, XattrMode,
@@ -129,8 +130,21 @@ fn with_slot() -> Vec<Command> {
         Command::Unlock { ino, owner: OWNER, start: 0, last: 1 },
         Command::ForRequest { request: 1, command: Plain(Box::new(Command::Unpin { ino })) },
         Command::ReserveInodes,
+        Command::SetSessionKind(namespace::SessionKind::Locks),
+        Command::Publish(namespace::Publish {
+            ino,
+            parent,
+            name: b"a".to_vec(),
+            expect: namespace::Expect::Absent,
+            cred,
+        }),
         Command::Rewrite { ino, from: vec![], extents: vec![], to: vec![] },
     ]
+}
+
+/// The command that only a replicator sends in a slot.
+fn merge() -> Command {
+    Command::TwoWay(VOLUME, namespace::two_way::TwoWayChange::ReserveInodes(1))
 }
 
 fn queries() -> Vec<(Query, Told)> {
@@ -149,6 +163,7 @@ fn queries() -> Vec<(Query, Told)> {
         (Query::Map { volume, ino, start: 0, end: 1, max }, CONTENT),
         (Query::Quotas { volume, after: ino, max }, CONTENT),
         (Query::QuotasOf { volume, ino }, CONTENT),
+        (Query::LookupMany { volume, parent: ino, names: Vec::new(), xattr: Vec::new() }, CONTENT),
         (Query::Path { volume, ino }, CONTENT),
         (Query::PathEnd { volume, ino, max }, CONTENT),
         (Query::Pinned { volume, session: SESSION, after: ino, max }, CONTENT),
@@ -195,7 +210,7 @@ fn every_command_for_every_role() {
     let free = without_slot().into_iter().map(|(command, told)| (command, told, false));
     let slotted = with_slot().into_iter().map(|command| (command, [IF_ITS_SESSION, NONE, YES], true));
     let mut tags = BTreeSet::new();
-    for (command, expected, has_slot) in free.chain(slotted) {
+    for (command, expected, has_slot) in free.chain(slotted).chain([(merge(), NO_ROLE, true)]) {
         let found = callers().map(|caller| told(of_command(&caller, &sent(&command, has_slot))));
         assert_eq!(found, expected, "{command:?}");
         let hidden = callers().map(|caller| told(of_command(&caller, &sent(&command, !has_slot))));
@@ -274,4 +289,30 @@ fn what_is_too_much_is_refused_for_every_role() {
         assert_eq!(told(of_query(&caller, &query)), Err(Refusal::TooMuch));
     }
     assert_eq!(told(of_command(&callers()[0], &sent(&journal(512), true))), IF_ITS_SESSION);
+}
+
+#[test]
+fn a_replicator_reaches_only_replicated_volumes_and_changes_no_role() {
+    let replicator = Caller { role: Role::Replicator, node: NODE };
+    let may = |command: &Command, has_slot| told(of_command(&replicator, &sent(command, has_slot)));
+    for (command, [of_client, ..]) in without_slot() {
+        let expected = match command {
+            Command::OpenShared { .. } => Ok(Right::OfReplicated(VOLUME)),
+            Command::OpenNumbered { .. } | Command::OpenAdopting { .. } | Command::Reopen { .. } => NONE,
+            _ => of_client,
+        };
+        assert_eq!(may(&command, false), expected, "{command:?}");
+    }
+    assert_eq!([may(&merge(), true), may(&merge(), false)], [IF_ITS_SESSION, NONE]);
+    with_slot().iter().for_each(|command| assert_eq!(may(command, true), NONE, "{command:?}"));
+    for (query, [of_client, ..]) in queries() {
+        let expected = if of_client == IF_ITS_VOLUME { Ok(Right::OfReplicated(VOLUME)) } else { of_client };
+        assert_eq!(told(of_query(&replicator, &query)), expected, "{query:?}");
+    }
+    for (action, expected) in
+        [(Action::Advance, YES), (Action::Promote(Some(1)), NONE), (Action::Delete, NONE)]
+    {
+        let command = ReplicationChange { name: b"r".to_vec(), volumes: vec![VOLUME], action }.into();
+        assert_eq!(may(&command, false), expected, "{command:?}");
+    }
 }

@@ -1,0 +1,73 @@
+//! The check of other sites and the replications to them.
+
+use status::finding::Severity::{Failure, Warning};
+use status::replication::{ReplicationReport, ReplicationState, SiteReport};
+use status::text::{count, span};
+
+use super::Problem;
+use crate::Facts;
+
+pub(super) fn replication(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+    let Some(report) = facts.leader().and_then(|leader| leader.replication.as_ref()) else { return };
+    found.extend(report.sites.iter().filter_map(|site| of_site(facts, site)));
+    for one in &report.replications {
+        found.extend(progress(facts, one).into_iter().chain(conflicts(facts, one)));
+    }
+}
+
+fn of_site(facts: &Facts<'_>, SiteReport { spec, link }: &SiteReport) -> Option<Problem> {
+    let (summary, advice) = match link.connected {
+        true => ("needs attention", "fix the cause, and check the link again"),
+        false => ("is unreachable", "check that both replicators run and can reach each other's port"),
+    };
+    Some(Problem {
+        severity: Warning,
+        summary: format!("site {} {summary}", spec.name),
+        cause: link.message.clone()?,
+        advice: advice.into(),
+        command: facts.holdfast("site list"),
+        claims: Vec::new(),
+    })
+}
+
+fn progress(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Problem> {
+    let behind = match one.lag_seconds {
+        Some(lag) => format!("is {} behind, and its objective is {}", span(lag), span(one.spec.rpo_seconds)),
+        None => "has not completed its first transfer".to_owned(),
+    };
+    let (severity, summary, advice, command) = match one.state {
+        // The suggested command must not choose which site gives way.
+        ReplicationState::SplitBrain => {
+            (Failure, "has diverged", "decide which site's data to keep, and resync the other site", "status")
+        }
+        _ if one.rpo_met => return None,
+        ReplicationState::Paused => (Warning, behind.as_str(), "resume it", "resume"),
+        _ if one.message.is_some() => {
+            (Warning, behind.as_str(), "fix the cause; the transfer then resumes", "status")
+        }
+        _ => (Warning, behind.as_str(), "wait, or raise the bandwidth or the objective", "status"),
+    };
+    Some(Problem {
+        severity,
+        summary: format!("replication {} {summary}", one.spec.name),
+        cause: one.message.clone().unwrap_or_else(|| "the changes are still being transferred".into()),
+        advice: advice.into(),
+        command: facts.holdfast(&format!("replication {command} {}", one.spec.name)),
+        claims: claims(facts, one),
+    })
+}
+
+fn conflicts(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Problem> {
+    (one.conflicts > 0).then(|| Problem {
+        severity: Warning,
+        summary: format!("replication {} has {}", one.spec.name, count(one.conflicts, "unresolved conflict")),
+        cause: "both sites changed the same files; the later versions won, and the others were kept".into(),
+        advice: "review and resolve each conflict".into(),
+        command: facts.holdfast("conflict list"),
+        claims: claims(facts, one),
+    })
+}
+
+fn claims(facts: &Facts<'_>, one: &ReplicationReport) -> Vec<String> {
+    facts.claims(|claim| one.spec.volumes.contains(&claim.volume))
+}

@@ -1,0 +1,94 @@
+//! One interface for the one-way and the two-way engine.
+
+use std::sync::Arc;
+
+use meta_client::MetaService;
+use replication::{Error, ErrorKind, Site};
+use sites::protocol::Record;
+use two_way::SiteNames;
+
+use crate::peer::Channel;
+
+pub(crate) enum Engine {
+    OneWay(Box<replication::Replicator>),
+    TwoWay(Box<two_way::Replicator>, Arc<dyn MetaService>),
+}
+
+/// What an engine has seen since it started.
+pub(crate) struct Figures {
+    pub(crate) problem: Option<Error>,
+    /// In both directions.
+    pub(crate) bytes: u64,
+    pub(crate) rounds: u64,
+}
+
+impl Engine {
+    /// `our_name` is the other site's name for this one.
+    pub(crate) fn new(site: Site, record: &Record, link: Arc<Channel>, our_name: &str) -> Engine {
+        if !record.two_way {
+            return Engine::OneWay(Box::new(replication::Replicator::new(site, &record.spec.name, link)));
+        }
+        let names = SiteNames { ours: our_name.to_owned(), theirs: record.spec.site.clone() };
+        Engine::TwoWay(
+            Box::new(two_way::Replicator::new(site.clone(), record.volumes(), link, names)),
+            site.service,
+        )
+    }
+
+    /// Runs this site's part of a round. Returns `false` if it has to wait for its turn.
+    pub(crate) async fn step(&self) -> Result<bool, Error> {
+        match self {
+            Engine::OneWay(engine) => engine.step().await.map(|_| true),
+            Engine::TwoWay(engine, _) => engine.step().await.map(|round| round.is_some()),
+        }
+    }
+
+    /// Whether a request is fulfilled, after so many complete steps that began later. Its number is its time in milliseconds.
+    pub(crate) async fn has_synced(&self, record: &Record, request: u64, steps: u32) -> bool {
+        match self {
+            Engine::OneWay(_) => steps > 0,
+            // The first turn takes the snapshot, and the second follows its merge. Each volume has its own turns.
+            Engine::TwoWay(_, service) if steps > 1 => {
+                let summary = two_way::control::state(service.as_ref(), &record.volumes()).await;
+                summary
+                    .is_ok_and(|summary| summary.synced.is_some_and(|at| at.0 / 1_000_000 >= request as i64))
+            }
+            Engine::TwoWay(..) => false,
+        }
+    }
+
+    pub(crate) async fn answer(&self, request: &[u8]) -> Vec<u8> {
+        match self {
+            Engine::OneWay(engine) => engine.answer(request).await,
+            Engine::TwoWay(engine, _) => engine.answer(request).await,
+        }
+    }
+
+    /// The volumes whose content differs between the sites.
+    pub(crate) async fn verify(&self) -> Result<Vec<String>, Error> {
+        match self {
+            Engine::OneWay(engine) => engine.verify().await.map(|verified| verified.differing),
+            Engine::TwoWay(..) => Err(Error::new(ErrorKind::Refused, "the sites have no common snapshot")),
+        }
+    }
+
+    pub(crate) fn figures(&self) -> Figures {
+        match self {
+            Engine::OneWay(engine) => {
+                let replication::Status { problem, sent_bytes, received_bytes, rounds, .. } = engine.status();
+                Figures { problem, bytes: sent_bytes + received_bytes, rounds }
+            }
+            Engine::TwoWay(engine, _) => {
+                let two_way::Status { problem, sent_bytes, received_bytes, rounds } = engine.status();
+                Figures { problem, bytes: sent_bytes + received_bytes, rounds }
+            }
+        }
+    }
+
+    /// Ends the sessions that outlast a step.
+    pub(crate) async fn close(&self) {
+        if let Engine::TwoWay(engine, _) = self {
+            engine.close().await;
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Health and the status document. The metadata leader reports the replications themselves.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::anyhow;
+use daemon::certificate::with_certificate;
+use daemon::http::{Live, Pages};
+use daemon::stream::Streamed;
+use replication::BoxFuture;
+use status::quota::{Page, QuotaRequest};
+use status::{Report, UpState};
+
+use crate::port::Port;
+
+const ELSEWHERE: &str = "this process only replicates; use the --data directory of `holdfast metadata serve`";
+
+pub(crate) struct ReplicatorPages {
+    pub(crate) port: Arc<Port>,
+    pub(crate) starts: u64,
+    pub(crate) since: Instant,
+}
+
+impl Pages for ReplicatorPages {
+    fn gather(&self) -> BoxFuture<'_, Option<Live>> {
+        // Readiness must not depend on other sites: a load balancer would keep them away for good.
+        let why = match &self.port.routes.borrow().standby_for {
+            _ if !self.port.has_metadata() => Some("cannot reach the metadata service".to_owned()),
+            other => {
+                other.as_ref().map(|node| format!("standing by, because the replicator of {node} is active"))
+            }
+        };
+        let report = Report {
+            state: if why.is_some() { UpState::Waiting } else { UpState::Ready },
+            why,
+            refused: self.port.refusals.counts(),
+            ..Report::of_process(self.port.who.name().cluster, self.starts, self.since)
+        };
+        Box::pin(async {
+            Some(Live { report: with_certificate(report, &self.port.who), operations: Vec::new() })
+        })
+    }
+
+    fn handle_quota(&self, _: QuotaRequest) -> BoxFuture<'_, Option<anyhow::Result<Page>>> {
+        Box::pin(async { Some(Err(anyhow!(ELSEWHERE))) })
+    }
+
+    fn checkpoint(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn backup(&self) -> BoxFuture<'_, Result<Streamed, String>> {
+        Box::pin(async { Err(ELSEWHERE.to_owned()) })
+    }
+}

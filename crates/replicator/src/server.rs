@@ -1,0 +1,89 @@
+//! Startup and shutdown.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
+
+use clock::SystemClock;
+use daemon::data_dir::{SetupState, admin_socket, reachable};
+use daemon::member::{ClusterOptions, Member};
+use daemon::registration::register;
+use daemon::signals::Signals;
+use daemon::starting::Starting;
+use daemon::startup::{self, bind_metrics, listen, must_have_role, open_data_dir};
+use daemon::stdout::notify;
+use daemon::{figures, http};
+use identity::Role;
+use replication::Site;
+
+use crate::pages::ReplicatorPages;
+use crate::port::Port;
+use crate::storage::{KeySource, LocalStorage};
+use crate::supervisor::Supervisor;
+
+/// The options of the replicator process.
+pub struct Options {
+    /// The directory of its identity and admin socket, which is created if it does not exist.
+    pub data: PathBuf,
+    /// The cluster to join.
+    pub cluster: ClusterOptions,
+    /// The address on which other sites are served.
+    pub listen: SocketAddr,
+    /// The master keys of encrypted volumes.
+    pub keys: Option<KeySource>,
+    /// The address of `/metrics`, `/healthz` and `/readyz`.
+    pub metrics: Option<SocketAddr>,
+}
+
+/// Serves until SIGINT or SIGTERM. Stopping needs no cleanup, because every transfer resumes after a crash.
+pub fn run(options: &Options) -> anyhow::Result<()> {
+    startup::run(async {
+        let mut signals = Signals::take()?;
+        tokio::select! {
+            signal = signals.next() => tracing::info!(signal, "stopping"),
+            failed = serve(options) => failed?,
+        }
+        Ok(())
+    })
+}
+
+async fn serve(options: &Options) -> anyhow::Result<()> {
+    let since = Instant::now();
+    if let Some(read) = &options.keys {
+        process::forbid_core_dumps();
+        read()?;
+    }
+    let member = Member::load(&options.cluster).await?;
+    must_have_role(member.name(), Role::Replicator)?;
+    let (listener, at) = listen(options.listen)?;
+    let metrics = options.metrics.map(bind_metrics).transpose()?;
+    let mut dir = open_data_dir(&options.data, member.name(), member.node())?;
+    member.must_be_of(&dir)?;
+    dir.update(|identity| identity.state = SetupState::Ready)?;
+
+    let starting = Starting::announce(&dir, "waiting for the metadata service");
+    let port = Port::new(&member);
+    let pages = ReplicatorPages { port: Arc::clone(&port), starts: dir.identity().starts, since };
+    http::serve_all(&reachable(admin_socket(&options.data)), metrics, Arc::new(pages))?;
+    member.meet().await?;
+    let service = member.service();
+    register(&mut dir, service.as_ref()).await?;
+    let placement = member.placement().await?;
+    let uplink = placement.uplink();
+    let storage = LocalStorage { service: Arc::clone(&service), placement, keys: options.keys.clone() };
+    let site = Site {
+        service,
+        storage: Arc::new(storage),
+        clock: Arc::new(SystemClock::new()),
+        node: member.node(),
+        incarnation: dir.identity().starts,
+    };
+    let mut supervisor = Supervisor::new(site, port, listener.into_std()?);
+    supervisor.check_in().await?;
+    drop(starting);
+    let (node, took) = (&member.name().node, since.elapsed().as_secs_f64());
+    notify(&format!("ready: replicator of {node} on {at} (started in {took:.1} s)"));
+    tokio::join!(supervisor.run(), figures::keep_reporting(&uplink, member.credentials()));
+    Ok(())
+}

@@ -1,0 +1,73 @@
+//! This site's extents and keys, as the engines use them.
+
+use std::sync::Arc;
+
+use anyhow::{Context, bail};
+use codec::{MasterKeys, VolumeKey};
+use extents::{Extents, Placement};
+use meta_client::MetaService;
+use namespace::{Answer, Command, Envelope, PolicyChange, Reply, SessionInfo, VolumeInfo};
+use replication::{BoxFuture, Storage};
+use types::{Errno, SessionId, VolumeId};
+
+/// Reads the master keys. It is called for each transfer, so a rotation needs no restart.
+pub type KeySource = Arc<dyn Fn() -> anyhow::Result<MasterKeys> + Send + Sync>;
+
+pub(crate) struct LocalStorage {
+    pub(crate) service: Arc<dyn MetaService>,
+    pub(crate) placement: Arc<dyn Placement>,
+    pub(crate) keys: Option<KeySource>,
+}
+
+impl Storage for LocalStorage {
+    fn extents<'a>(
+        &'a self,
+        volume: &'a VolumeInfo,
+        session: Option<SessionInfo>,
+    ) -> BoxFuture<'a, Result<Arc<Extents>, String>> {
+        Box::pin(async move {
+            let (session, placement) = (session.map(|info| info.session), Arc::clone(&self.placement));
+            let extents = Extents::new(volume.id, session.unwrap_or(SessionId(0)), 1, placement, None);
+            extents.follow(&volume.options);
+            if volume.options.is_encrypted() {
+                let name = String::from_utf8_lossy(&volume.name);
+                let key = self.key(volume.id, session).await;
+                if let Some(key) =
+                    key.map_err(|error| format!("cannot unlock the encrypted volume {name}: {error:#}"))?
+                {
+                    extents.unlock(key);
+                }
+            }
+            Ok(Arc::new(extents))
+        })
+    }
+}
+
+impl LocalStorage {
+    /// A writer creates the key and wraps it with the current master key, because nobody mounts a secondary. A reader gets `None` for
+    /// a volume that was never written.
+    async fn key(&self, volume: VolumeId, writer: Option<SessionId>) -> anyhow::Result<Option<VolumeKey>> {
+        let master =
+            self.keys.as_ref().context("the replicator has no master key; start it with --key-file")?()?;
+        loop {
+            let Answer::Rows(rows) = self.service.read(namespace::row_of_key(volume)).await? else {
+                bail!("cannot read its key");
+            };
+            let old = namespace::wrapped_key(&rows).ok().context("its key is malformed")?;
+            let key = (!old.is_empty()).then(|| master.unwrap(&old)).transpose()?;
+            let Some(session) = writer.filter(|_| codec::version_of(&old) != Some(master.current())) else {
+                return Ok(key);
+            };
+            let change =
+                PolicyChange::SetKey { old, new: master.wrap(&key.unwrap_or_else(VolumeKey::generate)) };
+            match self
+                .service
+                .call(Envelope { slot: None, command: Command::Policy(volume, session, change) })
+                .await?
+            {
+                Reply::Done | Reply::Failed(Errno::EAGAIN) => {}
+                other => bail!("cannot store its key: {other:?}"),
+            }
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! The messages between the replicators of two sites (docs/FORMATS/sites.md).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use rpc::{Limits, Message};
+use serde::{Deserialize, Serialize};
+
+/// The answer to a heartbeat.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Hello {
+    /// The clock of the answering site, since 1970.
+    pub(crate) time_ms: i64,
+    /// Its name for the caller's site.
+    pub(crate) your_name: String,
+    /// The fingerprints of its CAs.
+    pub(crate) authorities: Vec<String>,
+    /// Whether it reaches its metadata service.
+    pub(crate) has_metadata: bool,
+    /// Its replications that name the caller's site.
+    pub(crate) replications: BTreeMap<String, Half>,
+}
+
+/// One site's half of a replication.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Half {
+    pub(crate) two_way: bool,
+    pub(crate) paused: bool,
+    /// Someone there waits for a round.
+    pub(crate) is_urgent: bool,
+}
+
+/// A wide-area link has more bytes in flight than one inside a cluster, and stalls for longer.
+pub(crate) fn limits() -> Limits {
+    Limits {
+        connections: 512,
+        bytes: 96 << 20,
+        bytes_of_all: 192 << 20,
+        silence: Duration::from_secs(15),
+        ..Limits::default()
+    }
+}
+
+pub(crate) fn message(kind: u16, head: Vec<u8>) -> Message {
+    Message { kind, head, ..Message::default() }
+}
+
+/// Appends the name of a replication to a request, which saves moving the request.
+pub(crate) fn put_name(request: &mut Vec<u8>, name: &str) {
+    request.extend(name.bytes().chain([name.len() as u8]));
+}
+
+/// Undoes [`put_name`].
+pub(crate) fn take_name(request: &mut Vec<u8>) -> Option<String> {
+    let len = request.pop()?;
+    String::from_utf8(request.split_off(request.len().checked_sub(len.into())?)).ok()
+}

@@ -1,0 +1,154 @@
+//! The status of sites and replications. Roles and lags come from the metadata, so they are right even without a replicator.
+
+use std::time::Duration;
+
+use replication::{Error, Role};
+use status::replication::{
+    LinkReport, ReplicationReport, ReplicationRole, ReplicationState, SiteIdentity, SiteReport, SitesReport,
+};
+use tokio::time::{Instant, timeout_at};
+use two_way::Side;
+use types::Nanos;
+
+use crate::live::Requested;
+use crate::protocol::{Progress, Record};
+use crate::{Registry, unavailable};
+
+const NO_REPLICATOR: &str = "no replicator is running at this site; start `holdfast replicator`";
+
+/// A leader that has lost its quorum must still report its status.
+const READ_WITHIN: Duration = Duration::from_secs(5);
+
+/// The part of a replication's state that is in the metadata.
+struct Stored {
+    role: ReplicationRole,
+    epoch: u64,
+    state: ReplicationState,
+    point: Option<Nanos>,
+    lag_seconds: Option<u64>,
+    conflicts: u64,
+}
+
+impl Stored {
+    const UNKNOWN: Stored = Stored {
+        role: ReplicationRole::Unknown,
+        epoch: 0,
+        state: ReplicationState::Unknown,
+        point: None,
+        lag_seconds: None,
+        conflicts: 0,
+    };
+}
+
+impl Registry {
+    /// This cluster, the other sites and all replications.
+    pub async fn report(&self) -> SitesReport {
+        let active =
+            self.live().active(self.clock.elapsed()).map(|one| (one.node.clone(), one.report.clone()));
+        let (replicator, live) = active.unzip();
+        let mut live = live.unwrap_or_default();
+        let absent = || {
+            Some(if replicator.is_some() { "the replicator is connecting" } else { NO_REPLICATOR }.to_owned())
+        };
+        let sites = self.sites().into_iter().map(|spec| {
+            let link = live.links.remove(&spec.name);
+            SiteReport {
+                spec,
+                link: link.unwrap_or_else(|| LinkReport { message: absent(), ..LinkReport::default() }),
+            }
+        });
+        let (sites, mut replications, deadline) = (sites.collect(), Vec::new(), Instant::now() + READ_WITHIN);
+        for record in self.records() {
+            let progress = live.progress.remove(&record.id);
+            let mut progress =
+                progress.unwrap_or_else(|| Progress { problem: absent(), ..Progress::default() });
+            // Before the rows, so that a finished request never comes with the recovery point from before it.
+            let requested = self.live().requests.get(&record.id).cloned().unwrap_or_default();
+            let stored = timeout_at(deadline, self.stored(&record)).await.map_err(unavailable).flatten();
+            let stored = stored.unwrap_or_else(|error| {
+                progress.problem = Some(format!("cannot read the state: {error}"));
+                Stored::UNKNOWN
+            });
+            replications.push(combine(record, stored, progress, requested));
+        }
+        let local = SiteIdentity {
+            cluster: self.who.name().cluster,
+            address: live.address,
+            ca_bundle: self.who.authorities(),
+        };
+        SitesReport { local, replicator, sites, replications }
+    }
+
+    async fn stored(&self, record: &Record) -> Result<Stored, Error> {
+        let (service, now) = (self.service.as_ref(), self.clock.now());
+        if record.two_way {
+            let summary = two_way::control::state(service, &record.volumes()).await?;
+            return Ok(Stored {
+                role: if summary.side == Side::Arbiter {
+                    ReplicationRole::Arbiter
+                } else {
+                    ReplicationRole::Member
+                },
+                epoch: 1,
+                state: ReplicationState::Idle,
+                point: summary.synced,
+                lag_seconds: summary.synced.map(|at| seconds(now).saturating_sub(seconds(at))),
+                conflicts: summary.open_conflicts,
+            });
+        }
+        let row = replication::control::state(service, &record.spec.name).await?;
+        let (role, state) = match row.role {
+            Role::Primary => (ReplicationRole::Primary, ReplicationState::Idle),
+            Role::Demoting => (ReplicationRole::Primary, ReplicationState::Demoting),
+            Role::Secondary if row.incoming.is_some() => {
+                (ReplicationRole::Secondary, ReplicationState::Syncing)
+            }
+            Role::Secondary => (ReplicationRole::Secondary, ReplicationState::Idle),
+            Role::Promoting => (ReplicationRole::Secondary, ReplicationState::Promoting),
+        };
+        let (point, lag_seconds) =
+            (row.base.as_ref().map(|base| base.time), row.lag(now).map(|lag| lag.as_secs()));
+        Ok(Stored { role, epoch: row.epoch, state, point, lag_seconds, conflicts: 0 })
+    }
+}
+
+fn combine(
+    Record { spec, .. }: Record,
+    stored: Stored,
+    progress: Progress,
+    requested: Requested,
+) -> ReplicationReport {
+    let Requested { syncs, verifications, verification } = requested;
+    // A resync may have ended the split brain that the replicator saw before the request.
+    let is_outdated = progress.has_diverged && progress.attempted < syncs.requested;
+    let (state, message) = match (stored.state, progress.problem.filter(|_| !is_outdated)) {
+        (ReplicationState::Promoting, _) => (stored.state, None),
+        _ if spec.paused => (ReplicationState::Paused, Some("it is paused at this site".into())),
+        (_, why @ Some(_)) if progress.has_diverged => (ReplicationState::SplitBrain, why),
+        (ReplicationState::Demoting, why) => (stored.state, why),
+        (_, why @ Some(_)) => (ReplicationState::Stalled, why),
+        _ if progress.is_syncing => (ReplicationState::Syncing, None),
+        (state, None) => (state, None),
+    };
+    ReplicationReport {
+        role: stored.role,
+        epoch: stored.epoch,
+        state,
+        message,
+        last_sync: stored.point.map(seconds),
+        lag_seconds: stored.lag_seconds,
+        rpo_met: state != ReplicationState::SplitBrain
+            && stored.lag_seconds.is_some_and(|lag| lag <= spec.rpo_seconds),
+        last_round_millis: progress.last_round_millis.filter(|_| stored.role != ReplicationRole::Secondary),
+        transferred_bytes: progress.transferred_bytes,
+        conflicts: stored.conflicts,
+        syncs,
+        verifications,
+        verification,
+        spec,
+    }
+}
+
+fn seconds(time: Nanos) -> u64 {
+    time.secs().try_into().unwrap_or(0)
+}
