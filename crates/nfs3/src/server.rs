@@ -1,0 +1,79 @@
+//! The NFS program: decodes a call, runs it at most once, and encodes the reply.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use gateway::Caller;
+use nfs::{Exports, Status};
+use onc_rpc::{Call, Program, Rejection, ReplyFuture};
+use xdr::Encoder;
+
+use crate::operation::Operation;
+use crate::procedure::Procedure;
+use crate::reply_cache::{Key, Reply, ReplyCache};
+use crate::request::Request;
+use crate::{PROTOCOL, VERSION};
+
+pub(crate) struct Nfs {
+    exports: Arc<Exports>,
+    replies: ReplyCache,
+}
+
+impl Nfs {
+    pub fn new(exports: Arc<Exports>) -> Nfs {
+        Nfs { exports, replies: ReplyCache::default() }
+    }
+
+    async fn answer(&self, call: &Call) -> Result<Encoder, Rejection> {
+        let started = Instant::now();
+        let (procedure, handle, request) = decode(call)?;
+        let caller = self.exports.caller(call);
+        let reply = match procedure.retention() {
+            Some(retention) => {
+                let key = Key::of(call);
+                let execute = Box::pin(self.execute(caller.for_request(key.request_id()), handle, request));
+                self.replies.once(key, retention, execute).await
+            }
+            None => self.execute(caller, handle, request).await,
+        };
+        let status = reply.as_ref().err().unwrap_or(&Status::OK);
+        self.exports.gateway.metrics().request(PROTOCOL, procedure.name(), status.name(), started.elapsed());
+        Ok(reply.unwrap_or_else(|status| failure(procedure, status)))
+    }
+
+    async fn execute(&self, caller: Caller, handle: &[u8], request: Request<'_>) -> Reply {
+        let (volume, ino) = self.exports.resolve(handle)?;
+        let mut out = Encoder::new();
+        Operation { exports: &self.exports, caller, volume, ino }.run(request, out.u32(Status::OK.0)).await?;
+        Ok(out)
+    }
+}
+
+impl Program for Nfs {
+    fn id(&self) -> (u32, u32) {
+        (nfs::PROGRAM, VERSION)
+    }
+
+    fn reply_max(&self, call: &Call) -> usize {
+        decode(call).map_or(0, |(_, _, request)| request.results_max())
+    }
+
+    fn call<'a>(&'a self, call: &'a Call) -> ReplyFuture<'a> {
+        Box::pin(self.answer(call))
+    }
+}
+
+fn decode(call: &Call) -> Result<(Procedure, &[u8], Request<'_>), Rejection> {
+    let procedure = Procedure::from_number(call.header.procedure).ok_or(Rejection::UnknownProcedure)?;
+    let (handle, request) = Request::decode(procedure, &mut call.args())?;
+    Ok((procedure, handle, request))
+}
+
+fn failure(procedure: Procedure, status: Status) -> Encoder {
+    let mut out = Encoder::new();
+    out.u32(status.0);
+    for _ in 0..procedure.attributes_after_failure() {
+        out.bool(false);
+    }
+    out
+}
