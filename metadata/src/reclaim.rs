@@ -33,13 +33,14 @@ impl Deleted {
     pub(crate) fn note(&self, envelope: &Envelope) -> bool {
         let volume = match (&envelope.command, envelope.slot) {
             (Command::RegisterNode { .. }, _) => EVERY,
-            (Command::Snapshot(change), _) => match change.reclaims() {
-                Some(volume) => volume,
-                None => return true,
-            },
+            (Command::Snapshot(change), _) => {
+                change.reclaims().iter().for_each(|volume| self.add(*volume));
+                return true;
+            }
             (
                 Command::CloseSession { volume, .. }
                 | Command::Settle { volume, .. }
+                | Command::TwoWay(volume, _)
                 | Command::DeleteVolume { volume },
                 _,
             ) => *volume,
@@ -54,7 +55,7 @@ impl Deleted {
         self.add(volume);
         matches!(
             envelope.command,
-            Command::CloseSession { .. } | Command::RegisterNode { .. } | Command::Snapshot(_)
+            Command::CloseSession { .. } | Command::RegisterNode { .. } | Command::TwoWay(..)
         )
     }
 

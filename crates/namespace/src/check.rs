@@ -10,6 +10,7 @@ mod locks;
 mod objects;
 mod owners;
 mod projects;
+mod replication;
 mod tree;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -127,6 +128,8 @@ pub enum Fault {
     MissingIndexEntry,
     #[error("the index entry belongs to no version")]
     StrayIndexEntry,
+    #[error("the replication {0}")]
+    BadReplication(&'static str),
 }
 
 /// Compares all rows of a volume with each other: names and inodes lead to each other, counts are right, maps do not
@@ -260,6 +263,7 @@ impl Check<'_> {
         self.each(kind::LAYOUT, |_, _, _: OpenLayout| {})?;
         self.each(kind::RECORD, |_, _, _: Record| {})?;
         self.objects()?;
+        self.replications()?;
         let level = self.one::<Level>(&keys::level())?.map_or(0, |row| row.level);
         let ahead = |volume: u32, group: u32| {
             counters.as_ref().is_none_or(|next| volume >= next.volume.0 || group >= next.group.0)
@@ -312,6 +316,7 @@ impl Check<'_> {
 
     fn volume(&mut self) -> Result<(), RowsError> {
         self.unknown_kinds()?;
+        self.each(kind::LEDGER, |_, _, _: Vec<u8>| {})?;
         let key = keys::volume(self.id);
         let mut volume = None;
         self.each(kind::VOLUME, |_, _, row: Volume| volume = Some(row))?;
@@ -402,6 +407,7 @@ impl Check<'_> {
             kind::RECLAIM,
             kind::PROJECT,
             kind::ACCOUNT,
+            kind::SUSPENDED_QUOTA,
             kind::LOCK,
             kind::ATTRIBUTE_BYTES,
             kind::LOGGED,
@@ -411,6 +417,7 @@ impl Check<'_> {
             kind::INDEX,
             kind::KEY,
             kind::PATH_POLICIES,
+            kind::LEDGER,
             kind::FINGERPRINT,
             kind::FINGERPRINTED,
         ]

@@ -14,6 +14,7 @@ use crate::command::Reply;
 use crate::keys::{self, class, kind};
 use crate::overlay::Overlay;
 use crate::reclaim::STEPS_MAX;
+use crate::replication::stored;
 use crate::row;
 
 use crate::row::data::Extent;
@@ -63,8 +64,14 @@ pub(crate) fn volume_in_use(rows: &dyn Rows, id: VolumeId) -> Outcome<Volume> {
 
 /// `EBUSY` while a volume is mounted or being rolled back.
 pub(crate) fn check_idle(rows: &dyn Rows, id: VolumeId) -> Outcome<()> {
-    let is_rolling_back = catalog::lineage(rows, id)?.is_some_and(|lineage| lineage.rollback.is_some());
+    crate::two_way::refuse(rows, id)?;
+    let is_rolling_back = snapshots::rollback::is_running(rows, id)?;
     if is_rolling_back || sessions::is_mounted(rows, id)? { Err(Errno::EBUSY.into()) } else { Ok(()) }
+}
+
+/// As [`check_idle`], and `EPERM` while the volume is replicated.
+pub(crate) fn check_deletable(rows: &dyn Rows, id: VolumeId) -> Outcome<()> {
+    if stored::is_replicated(rows, id)? { Err(Errno::EPERM.into()) } else { check_idle(rows, id) }
 }
 
 /// It contains the ID, because another volume of that name may be deleted before this one is gone.
@@ -83,7 +90,7 @@ pub(crate) fn delete(over: &mut Overlay<'_>, id: VolumeId) -> Outcome<Reply> {
     if over.get(&keys::deletion(id))?.is_some() {
         return Ok(Reply::Done);
     }
-    check_idle(over, id)?;
+    check_deletable(over, id)?;
     if trash::get(over, id)?.is_some() {
         over.delete(snapshots::keys::catalog(id, snapshots::keys::entry::TRASHED));
     }

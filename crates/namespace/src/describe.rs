@@ -11,6 +11,7 @@ use crate::keys::{KeyReader, class, kind};
 use crate::locks::keys::LockKey;
 use crate::owners::rows::{is_index_key, owner_of_key};
 use crate::query::GroupSlot;
+use crate::replication::{Replication, quotas::Limits, stored::Membership};
 use crate::row;
 use crate::row::cluster::{Clock, Counters, Disk, Group, Node, Restored, VolumeName};
 use crate::row::data::{Extent, Inline, Map};
@@ -48,6 +49,8 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
         kind::RESTORED => body::<Restored>(value),
         kind::LEVEL => body::<Level>(value),
         kind::LAYOUT => body::<OpenLayout>(value),
+        kind::REPLICATION => body::<Replication>(value),
+        kind::SUSPENDED_QUOTA => body::<Limits>(value),
         kind::RECLAIMABLE => body::<Reclaimable>(value),
         kind::BUCKET => body::<crate::BucketCounters>(value),
         kind::OBJECT => body::<crate::ObjectRow>(value),
@@ -78,7 +81,7 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
             )
         }),
         kind::ATTRIBUTE_BYTES => body::<AttributeBytes>(value),
-        kind::KEY => with::<Vec<u8>>(value, |wrapped| format!("{} bytes", wrapped.len())),
+        kind::KEY | kind::LEDGER => with::<Vec<u8>>(value, |bytes| format!("{} bytes", bytes.len())),
         kind::PATH_POLICIES => {
             with::<Vec<(types::Ino, types::PathPolicy)>>(value, |policies| format!("{policies:?}"))
         }
@@ -127,6 +130,7 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
             }),
             Some(entry::PRUNING) => body::<Pruning>(value),
             Some(entry::RETENTION) => body::<Retention>(value),
+            Some(entry::REPLICATED) => body::<Membership>(value),
             _ => body::<Trashed>(value),
         },
         kind::LOCK => match LockKey::of(key) {
@@ -173,6 +177,8 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
         kind::COVERED => format!("data of volume {}", rest.u32()?),
         kind::CLOSED => format!("closed group {}", rest.u32()?),
         kind::RECORD => format!("record {}", rest.rest().escape_ascii()),
+        kind::REPLICATION => format!("replication {}", rest.rest().escape_ascii()),
+        kind::SUSPENDED_QUOTA => format!("suspended quota dir {}", rest.u64()?),
         kind::RECLAIMABLE => format!("trash of volume {}", rest.u32()?),
         kind::NODE => format!("node {}", rest.u64()?),
         kind::GROUP => format!("group {}", rest.u32()?),
@@ -180,6 +186,7 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
         kind::NAME => format!("volume name {}", rest.rest().escape_ascii()),
         kind::VOLUME => "volume".to_string(),
         kind::ATTRIBUTE_BYTES => "attribute bytes".to_string(),
+        kind::LEDGER => format!("two-way ledger {}", key_text(rest.rest())),
         kind::KEY => "wrapped key".to_string(),
         kind::PATH_POLICIES => "path policies".to_string(),
         kind::FINGERPRINT => format!("fingerprint {:02x?}", rest.rest()),
@@ -210,6 +217,7 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
             entry::PRUNING => format!("pruning of snapshot {}", rest.u64()?),
             entry::RETENTION => "retention".to_string(),
             entry::TRASHED => "trash".to_string(),
+            entry::REPLICATED => "replication".to_string(),
             _ => return None,
         },
         kind::HISTORY => {

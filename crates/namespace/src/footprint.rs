@@ -39,11 +39,11 @@ pub(crate) fn of_row(len: usize) -> u64 {
 }
 
 /// An explicit inode quota replaces the derived limit, even if it is higher.
-fn inode_limit(size: u64, quota: u64) -> u64 {
+pub(crate) fn inode_limit(size: u64, quota: u64) -> u64 {
     if quota == UNLIMITED { size.max(SIZE_MIN) / BYTES_PER_INODE } else { quota }
 }
 
-fn attribute_limit(size: u64) -> u64 {
+pub(crate) fn attribute_limit(size: u64) -> u64 {
     size.max(SIZE_MIN) / 2
 }
 

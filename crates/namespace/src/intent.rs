@@ -129,6 +129,29 @@ pub(crate) fn retire(tx: &mut Tx<'_, '_>, ino: Ino, applied: Dseq, through: Dseq
     Ok(())
 }
 
+/// The last write of a file's intents that end before `before`, or else `applied`.
+pub(crate) fn last_before(
+    rows: &dyn Rows,
+    volume: VolumeId,
+    ino: Ino,
+    applied: Dseq,
+    before: Dseq,
+) -> Result<Dseq, RowsError> {
+    let mut last = applied;
+    if applied < before {
+        rows.scan(
+            &keys::intent(volume, ino, applied),
+            &keys::intent(volume, ino, before),
+            true,
+            &mut |key, _| {
+                last = Dseq(keys::last_u64(key));
+                false
+            },
+        )?;
+    }
+    Ok(last)
+}
+
 /// Whether any file of the volume has intents.
 pub(crate) fn volume_has_intents(tx: &Tx<'_, '_>) -> Result<bool, RowsError> {
     let prefix = keys::prefix(tx.id, kind::LOGGED);

@@ -32,6 +32,7 @@ pub(crate) mod kind {
     pub(crate) const BUCKET: u8 = b'u';
     pub(crate) const OBJECT: u8 = b'o';
     pub(crate) const COVERED: u8 = b'w';
+    pub(crate) const REPLICATION: u8 = b'p';
 
     pub(crate) const VOLUME: u8 = b'V';
     pub(crate) const INODE: u8 = b'I';
@@ -59,7 +60,9 @@ pub(crate) mod kind {
     pub(crate) const CATALOG: u8 = b'C';
     pub(crate) const HISTORY: u8 = b'H';
     pub(crate) const INDEX: u8 = b'J';
+    pub(crate) const LEDGER: u8 = b'm';
     pub(crate) const ACCOUNT: u8 = b'q';
+    pub(crate) const SUSPENDED_QUOTA: u8 = b's';
 }
 
 /// What a reclaim row is about; the first byte of its key behind the kind.
@@ -302,7 +305,7 @@ pub(crate) fn extent_of(key: &[u8]) -> Option<ExtentId> {
     rest.extent()
 }
 
-/// The inode of a map row's key.
+/// The inode with which the key of a map row, or of another row of an inode, begins.
 pub(crate) fn map_ino(key: &[u8]) -> Ino {
     let ino = key.get(PREFIX..).and_then(|rest| rest.first_chunk::<8>());
     Ino(ino.map_or(0, |bytes| u64::from_be_bytes(*bytes)))

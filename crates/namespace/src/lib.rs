@@ -15,6 +15,7 @@
 //! | `commit`, `write`, `map`, `truncate`, `fallocate`, `copy` | file data: writes of exclusive and shared mounts, the extent map, truncation, preallocation, range copies |
 //! | `intent` | the intent log: small synced writes that no commit includes yet |
 //! | `lease`, `targets` | leases: their messages and commands; the inodes that commands and queries concern |
+//! | `gateway` | the kinds of sessions that gateways have; the conditional replacement of a file |
 //! | `rewrite`, `scattered` | compaction: committing it, and finding candidates |
 //! | `policy`, `fingerprints`, `volume_key` | what mounts keep for a storage policy: the index for deduplication; the wrapped key of an encrypted volume |
 //! | `path_policies` | the storage policies of directories and files |
@@ -24,6 +25,8 @@
 //! | `lock`, `locks` | advisory file locks: request and info types; owners and the wait queue |
 //! | `reclaim`, `leaving`, `deletion` | garbage collection of files and extents; the space that it will free; volume deletion |
 //! | `snapshots` | snapshots, clones, rollback and the trash |
+//! | [`two_way`] | transactions, the ledger and the queries of two-way replication |
+//! | [`replication`] | one-way replication: roles, the stream of a snapshot diff, and its import |
 //! | `cluster`, `groups` | nodes and volumes; disks and placement groups |
 //! | `level`, `placement` | the feature level; closed groups, slot moves, relocation of extents and the placement driver's records |
 //! | `journal` | commands that an exclusive mount runs locally, on both the client and the service |
@@ -55,6 +58,7 @@ mod fallocate;
 mod files;
 mod fingerprints;
 mod footprint;
+mod gateway;
 mod groups;
 mod intent;
 mod inventory;
@@ -83,6 +87,7 @@ mod query;
 mod reclaim;
 mod remove;
 mod rename;
+pub mod replication;
 mod reply;
 mod restored;
 mod rewrite;
@@ -98,13 +103,15 @@ mod targets;
 mod tests;
 mod time;
 mod truncate;
+pub mod two_way;
 mod tx;
 mod volume_key;
 mod wanted;
-mod wire;
+pub mod wire;
 mod write;
 mod xattrs;
 
+pub use acl::acl_allows;
 pub use answer::{query, query_present};
 pub use apply::apply;
 pub use attrs::is_due_for_touch;
@@ -131,6 +138,7 @@ pub use encoding::{
 pub use files::maps;
 pub use fingerprints::{FINGERPRINTS_MAX, Fingerprint, fingerprinted, rows_of_fingerprints};
 pub use footprint::{attribute_bytes, attribute_bytes_of, volume_size, volume_size_of};
+pub use gateway::{Expect, GATEWAY_INCARNATION, Publish, SessionKind, row_of_secret, volume_secret};
 pub use groups::{GROUPS_MAX, GROUPS_MAX_AT_LEVEL_0};
 pub use intent::{
     INTENT_MAX, Intent, LOGGED_WRITE_OVERHEAD, LoggedWrite, intents, logged_files, rows_of_intents,
@@ -148,7 +156,11 @@ pub use lease::{
 pub use level::{FEATURE_LEVEL, feature_level, row_of_level};
 pub use located::{live_extent, row_of_extent, volume_of_extent_query};
 pub use lock::{Lock, LockInfo, LockKind, LockOwner, LockRange};
-pub use locks::answer::{LockedFile, granted_requests, granted_to, is_granted_to, locked_by, locked_files};
+pub use locks::answer::{
+    HeldLock, LockedFile, granted_requests, granted_to, held_locks, is_granted_to, locked_by, locked_files,
+    rows_of_locks,
+};
+pub use locks::ranges::{clear as clear_lock_range, set as set_lock_range};
 pub use memory::MemoryRows;
 pub use merged::Merged;
 pub use opened::{OpenSession, open_sessions, row_of_session, row_of_session_id, sessions_of};
@@ -165,8 +177,8 @@ pub use placement::{
 };
 pub use policy::PolicyChange;
 pub use query::{
-    Answer, Attr, DirEntry, DiskRow, ExtentRow, FileKind, GroupRow, GroupSlot, MapSegment, Query, QuotaInfo,
-    QuotaState, Scattered, SessionInfo, SlotState, VolumeInfo,
+    Answer, Attr, DirEntry, DiskRow, ExtentRow, FileKind, Found, GroupRow, GroupSlot, MapSegment, Query,
+    QuotaInfo, QuotaState, Scattered, SessionInfo, SlotState, VolumeInfo,
 };
 pub use row::account::{Account, Headroom, Usage};
 pub use rows::{Batch, Rows, RowsError, Write};

@@ -168,15 +168,7 @@ pub(crate) fn create(
     check(name)?;
     tx.dir(parent)?;
     let cookie = vacant(tx, parent, name)?;
-    let (file_kind, rdev) = match kind {
-        NewKind::File => (FileKind::File, 0),
-        NewKind::Directory => (FileKind::Directory, 0),
-        NewKind::Symlink(_) => (FileKind::Symlink, 0),
-        NewKind::Fifo => (FileKind::Fifo, 0),
-        NewKind::Socket => (FileKind::Socket, 0),
-        NewKind::CharDevice(number) => (FileKind::CharDevice, *number),
-        NewKind::BlockDevice(number) => (FileKind::BlockDevice, *number),
-    };
+    let (file_kind, rdev) = kind_and_device(kind);
     let (inode, lists) = born_in(tx, parent, file_kind, mode, cred)?;
     let mut inode = Inode { rdev, parent, cookie, ..inode };
     let now = tx.now;
@@ -187,12 +179,7 @@ pub(crate) fn create(
         inode.nlink = 2;
     }
     if let NewKind::Symlink(path) = kind {
-        if path.is_empty() || path.contains(&0) {
-            return Err(Errno::EINVAL.into());
-        }
-        if path.len() > SYMLINK_MAX {
-            return Err(Errno::ENAMETOOLONG.into());
-        }
+        check_target(path)?;
         inode.size = path.len() as u64;
     }
     let ino = tx.add_inode(inode)?;
@@ -204,6 +191,30 @@ pub(crate) fn create(
         tx.attributes_added += footprint::of_row(path.len());
     }
     Ok(Reply::Attr(tx.inode(ino)?.attr(ino)))
+}
+
+/// The type of a new inode, and its device number.
+pub(crate) fn kind_and_device(kind: &NewKind) -> (FileKind, u32) {
+    match kind {
+        NewKind::File => (FileKind::File, 0),
+        NewKind::Directory => (FileKind::Directory, 0),
+        NewKind::Symlink(_) => (FileKind::Symlink, 0),
+        NewKind::Fifo => (FileKind::Fifo, 0),
+        NewKind::Socket => (FileKind::Socket, 0),
+        NewKind::CharDevice(number) => (FileKind::CharDevice, *number),
+        NewKind::BlockDevice(number) => (FileKind::BlockDevice, *number),
+    }
+}
+
+/// Refuses what cannot be the target of a symbolic link.
+pub(crate) fn check_target(path: &[u8]) -> Outcome<()> {
+    if path.is_empty() || path.contains(&0) {
+        return Err(Errno::EINVAL.into());
+    }
+    if path.len() > SYMLINK_MAX {
+        return Err(Errno::ENAMETOOLONG.into());
+    }
+    Ok(())
 }
 
 /// A new inode with what it has of its directory: access control lists, label, and with set-group-id the group.
@@ -267,7 +278,7 @@ pub(crate) fn link(tx: &mut Tx<'_, '_>, ino: Ino, parent: Ino, name: &[u8]) -> O
 }
 
 /// The inode, whose `nlink` counts it already, is also at this name.
-fn add_pointer(tx: &mut Tx<'_, '_>, ino: Ino, dir: Ino, cookie: u64) -> Outcome<()> {
+pub(crate) fn add_pointer(tx: &mut Tx<'_, '_>, ino: Ino, dir: Ino, cookie: u64) -> Outcome<()> {
     let inode = tx.edit(ino)?;
     if inode.nlink == 1 {
         inode.parent = dir;

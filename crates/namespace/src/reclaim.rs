@@ -64,7 +64,7 @@ fn items(tx: &Tx<'_, '_>, class: u8, max: usize) -> Result<Vec<(u8, u64)>, RowsE
 }
 
 /// The first rows of a range.
-fn some<T: Wire>(
+pub(crate) fn some<T: Wire>(
     tx: &Tx<'_, '_>,
     from: &[u8],
     to: &[u8],

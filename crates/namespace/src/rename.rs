@@ -69,7 +69,7 @@ pub(crate) fn rename(
 }
 
 /// `EINVAL` if `dir` is `moving` or lies below it: a directory cannot go into itself.
-fn refuse_inside(tx: &mut Tx<'_, '_>, moving: Ino, dir: Ino) -> Outcome<()> {
+pub(crate) fn refuse_inside(tx: &mut Tx<'_, '_>, moving: Ino, dir: Ino) -> Outcome<()> {
     let mut at = dir;
     while at != Ino::ROOT {
         if at == moving {

@@ -7,6 +7,7 @@ use types::{BLOCK, EXTENT_MAX, ExtentId, Ino, VolumeId};
 use crate::keys::{self, kind};
 use crate::map;
 use crate::query::{Answer, Scattered};
+use crate::replication::stored;
 use crate::row;
 use crate::row::data::{Extent, Map, MapData};
 use crate::row::snapshot::Lineage;
@@ -18,6 +19,9 @@ use crate::tx::{Outcome, live_inode};
 /// Map rows that one question may look at, whatever it asks for.
 const LOOK_MAX: usize = 16_384;
 
+/// Replication sends again what compaction rewrites, so a replicated volume tolerates this many times as many rows.
+const REPLICATED_ROWS: u32 = 8;
+
 /// Looks at some map rows from `from` on, whole windows of 1 MiB of a file. Each stands alone, so the walk may be cut
 /// anywhere; a window with more rows than are looked at is told in parts.
 pub(crate) fn scattered(rows: &dyn Rows, volume: VolumeId, from: (Ino, u64), look: usize) -> Outcome<Answer> {
@@ -26,7 +30,7 @@ pub(crate) fn scattered(rows: &dyn Rows, volume: VolumeId, from: (Ino, u64), loo
     }
     let look = look.clamp(1, LOOK_MAX);
     let found = some_rows(rows, volume, from, look)?;
-    let lineage = catalog::lineage(rows, volume)?;
+    let lineage = lasting_lineage(rows, volume)?;
     let mut windows: Vec<&[(Ino, u64, Map)]> =
         found.chunk_by(|one, next| one.0 == next.0 && one.1 / EXTENT_MAX == next.1 / EXTENT_MAX).collect();
     let mut next = None;
@@ -44,7 +48,22 @@ pub(crate) fn scattered(rows: &dyn Rows, volume: VolumeId, from: (Ino, u64), loo
     for window in windows {
         answers.extend(weigh(rows, volume, lineage.as_ref(), window)?);
     }
+    if stored::is_replicated(rows, volume)? {
+        answers.iter_mut().for_each(|window| window.needless_rows /= REPLICATED_ROWS);
+    }
     Ok(Answer::Scattered { windows: answers, next })
+}
+
+/// The lineage without the snapshots of replication. One of those always exists, but each is soon deleted.
+fn lasting_lineage(rows: &dyn Rows, volume: VolumeId) -> Result<Option<Lineage>, RowsError> {
+    let Some(mut lineage) = catalog::lineage(rows, volume)? else { return Ok(None) };
+    let held =
+        [stored::held_snapshots(rows, volume)?, crate::two_way::held_snapshots(rows, volume)?].concat();
+    if held.contains(&lineage.newest) {
+        lineage.newest =
+            catalog::numbers(rows, volume)?.into_iter().rfind(|number| !held.contains(number)).unwrap_or(0);
+    }
+    Ok(Some(lineage))
 }
 
 fn some_rows(

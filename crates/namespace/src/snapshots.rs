@@ -26,15 +26,18 @@ pub(crate) mod keys;
 pub(crate) mod layered;
 mod merge;
 mod prune;
-mod rollback;
+pub(crate) mod rollback;
 pub(crate) mod trash;
 pub(crate) mod versions;
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::slice;
 use types::{ExtentId, Ino, Nanos, VolumeId, VolumeOptions};
 
 pub use self::held::{HeldSpace, HeldTally};
 use crate::query::{FileKind, SessionInfo};
+use crate::replication::{ReplicationAnswer, ReplicationChange, ReplicationQuery};
 
 /// The most snapshots of one volume.
 pub const SNAPSHOTS_MAX: usize = 1024;
@@ -142,15 +145,20 @@ pub enum SnapshotChange {
     },
     /// Deletes a volume for good if it is in the trash; `ENOENT` if it is not.
     Purge(VolumeId),
+    /// A change by one-way replication. It makes the other commands fail with `EPERM` where they would disturb it.
+    Replication(Box<ReplicationChange>),
 }
 
 impl SnapshotChange {
-    /// The volume that has work for `Reclaim` after the command. A new clone has some too.
-    pub fn reclaims(&self) -> Option<VolumeId> {
+    /// The volumes that have work for `Reclaim` after the command. A new clone has some too.
+    pub fn reclaims(&self) -> &[VolumeId] {
         match self {
-            SnapshotChange::Delete(id) | SnapshotChange::Rollback { to: id, .. } => Some(id.volume),
-            SnapshotChange::Flatten(volume) | SnapshotChange::Purge(volume) => Some(*volume),
-            _ => None,
+            SnapshotChange::Delete(id) | SnapshotChange::Rollback { to: id, .. } => {
+                slice::from_ref(&id.volume)
+            }
+            SnapshotChange::Flatten(volume) | SnapshotChange::Purge(volume) => slice::from_ref(volume),
+            SnapshotChange::Replication(change) => change.reclaims(),
+            _ => &[],
         }
     }
 }
@@ -180,6 +188,10 @@ pub enum SnapshotQuery {
         /// How many versions to look at.
         look: u32,
     },
+    /// A query of one-way replication.
+    Replication(ReplicationQuery),
+    /// A query of two-way replication.
+    TwoWay(VolumeId, crate::two_way::TwoWayQuery),
     /// A session of the node on a clone that may share extents of the volume.
     CloneSession {
         /// The volume.
@@ -208,6 +220,10 @@ pub enum SnapshotAnswer {
         /// The cursor of the next page, if there is one.
         next: Option<Vec<u8>>,
     },
+    /// To `Replication`.
+    Replication(ReplicationAnswer),
+    /// To `TwoWay`.
+    TwoWay(crate::two_way::TwoWayAnswer),
     /// To `CloneSession`.
     CloneSession(Option<SessionInfo>),
 }

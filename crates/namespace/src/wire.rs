@@ -1,5 +1,6 @@
 //! Bytes of rows and commands: fixed little-endian fields in order, counted lists, one tag byte per variant.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use types::{Dseq, Epoch, Errno, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos, SessionId, VolumeId};
 
@@ -32,10 +33,11 @@ pub enum DecodeError {
 }
 
 /// The rest of some bytes.
-pub(crate) struct Reader<'a>(&'a [u8]);
+pub struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
-    pub(crate) fn new(bytes: &'a [u8]) -> Reader<'a> {
+    /// Starts at the first byte.
+    pub fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader(bytes)
     }
 
@@ -65,7 +67,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The value, if nothing follows it.
-    pub(crate) fn whole<T: Wire>(mut self) -> Result<T, DecodeError> {
+    pub fn whole<T: Wire>(mut self) -> Result<T, DecodeError> {
         let value = T::read(&mut self)?;
         match self.0.len() {
             0 => Ok(value),
@@ -84,8 +86,11 @@ impl<'a> Reader<'a> {
 }
 
 /// A type with one byte form.
-pub(crate) trait Wire: Sized {
+pub trait Wire: Sized {
+    /// Appends the value.
     fn write(&self, out: &mut Vec<u8>);
+
+    /// Consumes one value.
     fn read(from: &mut Reader<'_>) -> Result<Self, DecodeError>;
 
     /// The items without their count.
@@ -95,6 +100,7 @@ pub(crate) trait Wire: Sized {
         }
     }
 
+    /// The reverse of [`Wire::write_all`].
     fn read_all(count: usize, from: &mut Reader<'_>) -> Result<Vec<Self>, DecodeError> {
         // Every item takes at least a byte, so a forged count cannot ask for more memory than it brought.
         if count > from.left() {
@@ -229,6 +235,16 @@ impl<T: Wire> Wire for Option<T> {
     }
 }
 
+impl<T: Wire> Wire for Box<T> {
+    fn write(&self, out: &mut Vec<u8>) {
+        T::write(self, out);
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<Box<T>, DecodeError> {
+        T::read(from).map(Box::new)
+    }
+}
+
 /// The last field of a row that earlier releases wrote without it: nothing is no byte, so their bytes stay as they are.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Last<T>(pub(crate) Option<T>);
@@ -257,6 +273,7 @@ impl<A: Wire, B: Wire> Wire for (A, B) {
 }
 
 /// The fields of a struct, in the order written here: that order is the format.
+#[macro_export]
 macro_rules! wire_struct {
     ($name:ident { $($field:ident),* $(,)? }) => {
         impl $crate::wire::Wire for $name {
@@ -274,6 +291,7 @@ macro_rules! wire_struct {
 }
 
 /// A tag byte, then the variant's fields in the order written here.
+#[macro_export]
 macro_rules! wire_enum {
     ($name:ident { $($tag:literal => $variant:ident $(( $($item:ident),* ))? $({ $($field:ident),* $(,)? })?),* $(,)? }) => {
         impl $crate::wire::Wire for $name {
@@ -304,4 +322,4 @@ macro_rules! wire_enum {
     };
 }
 
-pub(crate) use {wire_enum, wire_struct};
+pub use {wire_enum, wire_struct};

@@ -33,7 +33,7 @@ impl Service {
 
     pub(crate) fn send(&mut self, slot: Option<SlotRef>, command: Command) -> anyhow::Result<Reply> {
         self.woken.extend(match &command {
-            Command::Snapshot(change) => change.reclaims(),
+            Command::Snapshot(change) => change.reclaims().first().copied(),
             Command::DeleteVolume { volume } | Command::CloseSession { volume, .. } => Some(*volume),
             _ => slot.map(|slot| slot.volume),
         });

@@ -30,6 +30,7 @@ impl Check<'_> {
                 entry::SNAPSHOT => check.one::<Snapshot>(key).map(drop),
                 entry::PRUNING => check.one::<Pruning>(key).map(drop),
                 entry::RETENTION => check.one::<Retention>(key).map(drop),
+                entry::REPLICATED => check.membership(key),
                 _ => check.one::<Trashed>(key).map(|row| is_trashed = row.is_some()),
             };
             failure = failure.take().or(read.err());

@@ -9,6 +9,7 @@ use super::tree::numbers;
 use super::{Check, Fault, Inodes};
 use crate::keys::{self, class, kind};
 use crate::query::{FileKind, QuotaState};
+use crate::replication::quotas::Limits;
 use crate::row::names::Dentry;
 use crate::row::project::{NONE, Project, Unvisited, Use};
 use crate::row::volume::Volume;
@@ -45,6 +46,7 @@ impl Check<'_> {
         self.each(kind::PROJECT, |_, key, row: Project| {
             projects.insert(Ino(keys::last_u64(key)), row);
         })?;
+        self.each(kind::SUSPENDED_QUOTA, |_, _, _: Limits| {})?;
         let unvisited = self.unvisited(inodes)?;
         let mut counted: BTreeMap<Ino, Use> = BTreeMap::new();
         for (ino, seen) in inodes {

@@ -48,7 +48,7 @@ wire_enum!(Inheritance {
 pub(crate) struct Rollback {
     /// The snapshot that is restored.
     pub(crate) to: u64,
-    /// The snapshot of the state before it.
+    /// The number of the state before it. It equals `to` when only suspended quotas are left to resume.
     pub(crate) from: u64,
     /// The next key of the index to look at.
     pub(crate) cursor: Vec<u8>,

@@ -19,6 +19,12 @@ pub(crate) fn answer(rows: &dyn Rows, query: &SnapshotQuery) -> Outcome<Snapshot
         SnapshotQuery::Changes { from, to, cursor, look } => {
             diff::page(rows, *from, *to, cursor, *look as usize)
         }
+        SnapshotQuery::Replication(query) => {
+            crate::replication::answer::answer(rows, query).map(SnapshotAnswer::Replication)
+        }
+        SnapshotQuery::TwoWay(volume, query) => {
+            crate::two_way::answer::answer(rows, *volume, query).map(SnapshotAnswer::TwoWay)
+        }
         SnapshotQuery::Held { volume, cursor, look } => {
             Ok(held::page(rows, *volume, cursor, *look as usize)?)
         }
@@ -28,7 +34,7 @@ pub(crate) fn answer(rows: &dyn Rows, query: &SnapshotQuery) -> Outcome<Snapshot
     }
 }
 
-fn describe(rows: &dyn Rows, volume: VolumeId) -> Outcome<Catalog> {
+pub(crate) fn describe(rows: &dyn Rows, volume: VolumeId) -> Outcome<Catalog> {
     rows.get(&crate::keys::volume(volume))?.ok_or(Errno::ENOENT)?;
     let retention = row::get(rows, &keys::catalog(volume, entry::RETENTION))?.unwrap_or_default();
     let plain = Catalog { retention, trashed: trash::get(rows, volume)?, ..Catalog::default() };

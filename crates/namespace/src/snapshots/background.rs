@@ -43,7 +43,7 @@ pub(crate) fn reclaim(
 ) -> Outcome<Reply> {
     let max = (steps as usize).clamp(1, STEPS_MAX);
     if let Some(rollback) = &lineage.rollback {
-        return rollback::step(over, volume, lineage, rollback, max).map(|()| Reply::Left(1));
+        return rollback::step(over, now, volume, lineage, rollback, max).map(|()| Reply::Left(1));
     }
     let deletion: Option<Deletion> = row::get(over, &keys::deletion(volume))?;
     if deletion.as_ref().is_some_and(|deletion| deletion.phase != DeletionPhase::Files) {

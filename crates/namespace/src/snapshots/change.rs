@@ -14,6 +14,7 @@ use crate::command::Reply;
 use crate::keys::{class, kind, numbers_under};
 use crate::level::feature_level;
 use crate::overlay::Overlay;
+use crate::replication::{roles, stored};
 use crate::row::cluster::VolumeName;
 use crate::row::reclaim::{DeadSession, SessionPhase};
 use crate::row::snapshot::{Inheritance, Lineage, Snapshot};
@@ -40,6 +41,7 @@ pub(crate) fn apply(over: &mut Overlay<'_>, now: Nanos, change: &SnapshotChange)
         SnapshotChange::AgeTrash { volume, seconds_left } => trash::age(over, *volume, *seconds_left)?,
         SnapshotChange::Untrash { volume, name } => trash::take_out(over, *volume, name)?,
         SnapshotChange::Purge(volume) => trash::purge(over, *volume)?,
+        SnapshotChange::Replication(change) => return roles::apply(over, now, change),
     }
     Ok(Reply::Done)
 }
@@ -51,6 +53,7 @@ fn create(over: &mut Overlay<'_>, now: Nanos, name: &[u8], volumes: &[(VolumeId,
     }
     let mut existing = 0;
     for volume in distinct {
+        crate::two_way::refuse_snapshot(over, volume, name)?;
         existing += usize::from(has_snapshot(over, volume, name)?);
     }
     match existing {
@@ -62,14 +65,14 @@ fn create(over: &mut Overlay<'_>, now: Nanos, name: &[u8], volumes: &[(VolumeId,
     }
 }
 
-pub(super) fn has_snapshot(rows: &dyn Rows, volume: VolumeId, name: &[u8]) -> Result<bool, RowsError> {
+pub(crate) fn has_snapshot(rows: &dyn Rows, volume: VolumeId, name: &[u8]) -> Result<bool, RowsError> {
     Ok(catalog::snapshots(rows, volume)?
         .iter()
         .any(|(_, snapshot)| !snapshot.is_deleted && snapshot.name == name))
 }
 
 /// Takes a snapshot of one volume, and returns its new lineage.
-pub(super) fn take(
+pub(crate) fn take(
     over: &mut Overlay<'_>,
     time: Nanos,
     id: VolumeId,
@@ -81,7 +84,7 @@ pub(super) fn take(
     }
     let volume = deletion::volume_in_use(over, id)?;
     let mut lineage = catalog::lineage(over, id)?.unwrap_or_else(Lineage::new);
-    if lineage.rollback.is_some() {
+    if lineage.rollback.is_some() || stored::is_incomplete(over, id)? {
         return Err(Errno::EBUSY.into());
     }
     if catalog::snapshots(over, id)?.iter().filter(|(_, snapshot)| !snapshot.is_deleted).count()
@@ -91,6 +94,7 @@ pub(super) fn take(
     }
     let mut sessions = numbers_under(over, &crate::keys::prefix(id, kind::SESSION), usize::MAX)?;
     sessions.extend(numbers_under(over, &crate::keys::reclaim_class(id, class::SESSION), usize::MAX)?);
+    sessions.extend(crate::two_way::is_two_way(over, id)?.then_some(crate::two_way::STAGING.0));
     let snapshot = Snapshot {
         name: name.to_vec(),
         time,
@@ -115,6 +119,10 @@ pub(super) fn take(
 
 fn delete(over: &mut Overlay<'_>, id: SnapshotId) -> Outcome<()> {
     let Some(snapshot) = row::get::<Snapshot>(over, &keys::snapshot(id))? else { return Ok(()) };
+    crate::two_way::refuse_snapshot(over, id.volume, &snapshot.name)?;
+    if stored::held_snapshots(over, id.volume)?.contains(&id.number) {
+        return Err(Errno::EPERM.into());
+    }
     let rollback = catalog::known_lineage(over, id.volume)?.rollback;
     if rollback.is_some_and(|rollback| [rollback.to, rollback.from].contains(&id.number)) {
         return Err(Errno::EBUSY.into());

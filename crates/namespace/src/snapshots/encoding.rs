@@ -35,6 +35,7 @@ wire_enum!(SnapshotChange {
     8 => AgeTrash { volume, seconds_left },
     9 => Untrash { volume, name },
     10 => Purge(volume),
+    11 => Replication(change),
 });
 
 wire_enum!(SnapshotQuery {
@@ -42,6 +43,8 @@ wire_enum!(SnapshotQuery {
     2 => Changes { from, to, cursor, look },
     3 => Held { volume, cursor, look },
     4 => CloneSession { volume, node },
+    5 => Replication(query),
+    6 => TwoWay(volume, query),
 });
 
 wire_enum!(SnapshotAnswer {
@@ -49,4 +52,6 @@ wire_enum!(SnapshotAnswer {
     2 => Changes { changes, next },
     3 => Held { references, next },
     4 => CloneSession(session),
+    5 => Replication(answer),
+    6 => TwoWay(answer),
 });

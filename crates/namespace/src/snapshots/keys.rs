@@ -13,10 +13,11 @@ pub(crate) mod entry {
     pub(crate) const PRUNING: u8 = 3;
     pub(crate) const RETENTION: u8 = 4;
     pub(crate) const TRASHED: u8 = 5;
+    pub(crate) const REPLICATED: u8 = 6;
 }
 
 /// The kinds that have versions, in the order of their keys.
-pub(crate) const VERSIONED: [u8; 13] = [
+pub(crate) const VERSIONED: [u8; 14] = [
     kind::DENTRY,
     kind::RECLAIM,
     kind::INODE,
@@ -30,6 +31,7 @@ pub(crate) const VERSIONED: [u8; 13] = [
     kind::SYMLINK,
     kind::INTENT,
     kind::ACCOUNT,
+    kind::SUSPENDED_QUOTA,
 ];
 
 /// A key without its table and its volume, which is the same in a clone and in its source.

@@ -9,21 +9,26 @@ use super::versions::Versions;
 use super::{SnapshotId, catalog, change, index};
 use crate::keys::{self, class};
 use crate::overlay::Overlay;
+use crate::replication::{quotas, stored};
 use crate::row;
 use crate::row::snapshot::{Lineage, Rollback};
 use crate::row::volume::Volume;
-use crate::rows::Rows;
+use crate::rows::{Rows, RowsError};
 use crate::tx::Outcome;
-use crate::{deletion, sessions};
+use crate::{Reply, apply, deletion, sessions};
 
 pub(super) fn begin(over: &mut Overlay<'_>, now: Nanos, to: SnapshotId, saved_as: &[u8]) -> Outcome<()> {
     let (volume, snapshot) = (deletion::volume_in_use(over, to.volume)?, catalog::visible(over, to)?);
     if change::has_snapshot(over, to.volume, saved_as)? {
         return Ok(());
     }
+    if stored::is_standby(over, to.volume)? {
+        return Err(Errno::EPERM.into());
+    }
     if volume.is_read_only() {
         return Err(Errno::EROFS.into());
     }
+    crate::two_way::refuse(over, to.volume)?;
     if sessions::is_mounted(over, to.volume)? {
         return Err(Errno::EBUSY.into());
     }
@@ -40,14 +45,33 @@ pub(super) fn begin(over: &mut Overlay<'_>, now: Nanos, to: SnapshotId, saved_as
     Ok(())
 }
 
+/// Begins a rollback that saves nothing, unless one is running. No row of a session may refer to an inode.
+pub(crate) fn discard_present(over: &mut Overlay<'_>, to: SnapshotId) -> Outcome<()> {
+    let mut lineage = catalog::known_lineage(over, to.volume)?;
+    if lineage.rollback.is_none() {
+        lineage.rollback = Some(Rollback { to: to.number, from: lineage.next, cursor: Vec::new() });
+        lineage.next += 1;
+        catalog::put_lineage(over, to.volume, &lineage);
+    }
+    Ok(())
+}
+
+pub(crate) fn is_running(rows: &dyn Rows, volume: VolumeId) -> Result<bool, RowsError> {
+    Ok(catalog::lineage(rows, volume)?.is_some_and(|lineage| lineage.rollback.is_some()))
+}
+
 /// Restores up to `max` rows.
 pub(super) fn step(
     over: &mut Overlay<'_>,
+    now: Nanos,
     volume: VolumeId,
     lineage: &Lineage,
     rollback: &Rollback,
     max: usize,
 ) -> Outcome<()> {
+    if rollback.from == rollback.to {
+        return resume_quotas(over, now, volume, lineage, rollback.clone());
+    }
     let page = index::page(over, volume, &VERSIONED, (rollback.to, rollback.from), &rollback.cursor, max)?;
     let restored = Layered::at(over, volume, lineage, rollback.to)?;
     let values = page.entries.iter().map(|(local, _)| restored.get(&in_volume(volume, local)));
@@ -67,8 +91,30 @@ pub(super) fn step(
             row::value(&Volume { used, inodes, quota_bytes, quota_inodes, counting, ..present }),
         );
         change::start_from(over, volume, &snapshot);
+        if quotas::has_suspended(&Layered::present(over, volume)?, volume)?
+            && !stored::is_standby(over, volume)?
+        {
+            let restored = Rollback { to: rollback.to, from: rollback.to, cursor: Vec::new() };
+            return resume_quotas(over, now, volume, lineage, restored);
+        }
     }
     let rollback = page.next.map(|cursor| Rollback { cursor, ..*rollback });
+    catalog::put_lineage(over, volume, &Lineage { rollback, ..lineage.clone() });
+    Ok(())
+}
+
+/// The last phase, if the snapshot was taken while the volume was a replication secondary.
+fn resume_quotas(
+    over: &mut Overlay<'_>,
+    now: Nanos,
+    volume: VolumeId,
+    lineage: &Lineage,
+    mut rollback: Rollback,
+) -> Outcome<()> {
+    let reply = apply::with(over, now, volume, |tx| {
+        Ok(if quotas::resume(tx, &mut rollback.cursor)? { Reply::Done } else { Reply::Left(1) })
+    })?;
+    let rollback = (reply != Reply::Done).then_some(rollback);
     catalog::put_lineage(over, volume, &Lineage { rollback, ..lineage.clone() });
     Ok(())
 }

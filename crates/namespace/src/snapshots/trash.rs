@@ -39,7 +39,7 @@ pub(crate) fn forget_bytes(over: &mut Overlay<'_>, id: VolumeId) -> Result<(), R
 pub(super) fn put(over: &mut Overlay<'_>, now: Nanos, id: VolumeId, seconds_left: u64) -> Outcome<()> {
     let volume: Volume = row::get(over, &crate::keys::volume(id))?.ok_or(Errno::ENOENT)?;
     if !volume.is_deleted() {
-        deletion::check_idle(over, id)?;
+        deletion::check_deletable(over, id)?;
         if volume.used > 0 {
             over.put(crate::keys::reclaimable(id), row::value(&Reclaimable { bytes: volume.used }));
         }

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use meta_client::MetaService;
-use namespace::{CLONE_DEPTH_MAX, Reply, SnapshotChange, SnapshotId};
+use namespace::replication::{ReplicationAnswer, ReplicationQuery};
+use namespace::{Answer, CLONE_DEPTH_MAX, Reply, SnapshotAnswer, SnapshotChange, SnapshotId};
 use types::{ByteSize, Errno, VolumeId, VolumeOptions};
 use volume_api::{Kind, Refusal};
 
 use super::catalog::Entry;
-use super::{Done, check_name, refused, run, taking, unexpected};
+use super::{Done, check_name, refused, run, taking, unavailable, unexpected};
 
 /// The snapshots from which the present content of a volume is cloned have names that start with this.
 pub(super) const TEMPORARY: &str = "auto-clone-";
@@ -70,6 +71,20 @@ pub(crate) async fn create(service: &dyn MetaService, source: &Entry, new: NewCl
             .await;
     }
     checked_size(source.volume.limit, new.bytes)?;
+    let mut tried = None;
+    while let Some(id) =
+        last_complete(service, source.volume.id).await?.filter(|id| tried.replace(*id) != Some(*id))
+    {
+        let cloned = async {
+            let size = Entry::by_id(service, id.volume).await?.snapshot_numbered(id.number)?.size;
+            from_snapshot(service, id, name, checked_size(size, new.bytes)?, options.clone()).await
+        };
+        match cloned.await {
+            // A round has just replaced the snapshot.
+            Err(refusal) if refusal.kind == Kind::NotFound => {}
+            cloned => return cloned,
+        }
+    }
     let temporary =
         format!("{TEMPORARY}{:016x}", getrandom::u64().map_err(|error| Refusal::new(Kind::Failed, error))?);
     taking::take(service, &temporary, std::slice::from_ref(source)).await?;
@@ -80,6 +95,14 @@ pub(crate) async fn create(service: &dyn MetaService, source: &Entry, new: NewCl
         async { from_snapshot(service, id, name, checked_size(snapshot.size, new.bytes)?, options).await }
             .await;
     taking::delete(service, id).await.and(cloned)
+}
+
+/// The last complete snapshot of a replication secondary.
+async fn last_complete(service: &dyn MetaService, volume: VolumeId) -> Done<Option<SnapshotId>> {
+    match service.read(ReplicationQuery::LastComplete(volume).into()).await.map_err(unavailable)? {
+        Answer::Snapshots(SnapshotAnswer::Replication(ReplicationAnswer::LastComplete(id))) => Ok(id),
+        other => Err(unexpected(other)),
+    }
 }
 
 fn exists(name: &str) -> Refusal {

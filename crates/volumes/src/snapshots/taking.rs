@@ -61,8 +61,11 @@ pub(crate) async fn take(service: &dyn MetaService, name: &str, volumes: &[Entry
         Err(Errno::EEXIST) => Err(exists("some of the volumes")),
         Err(Errno::EBUSY) => Err(Refusal::new(
             Kind::Later,
-            "cannot take a snapshot during a rollback; wait until it has finished",
+            "cannot take a snapshot during a rollback or a transfer from another site; wait until it has finished",
         )),
+        Err(Errno::EMEDIUMTYPE) => {
+            Err(Refusal::new(Kind::Invalid, "this snapshot name is reserved for replication"))
+        }
         Err(errno) => Err(refused("take a snapshot", errno)),
     }
 }
@@ -129,6 +132,10 @@ pub(crate) async fn delete(service: &dyn MetaService, id: SnapshotId) -> Done<()
         Err(Errno::EBUSY) => {
             Err(Refusal::new(Kind::Later, "a rollback needs this snapshot; wait until it has finished"))
         }
+        Err(Errno::EPERM | Errno::EMEDIUMTYPE) => Err(Refusal::new(
+            Kind::InUse,
+            "replication needs this snapshot, and deletes it after the next round",
+        )),
         Err(errno) => Err(refused("delete the snapshot", errno)),
     }
 }
@@ -158,6 +165,13 @@ pub(crate) async fn roll_back(
             Err(Errno::EBUSY) => {
                 refusal(Kind::InUse, " while it is mounted; unmount it first, or clone the snapshot instead")
             }
+            Err(Errno::EPERM) => {
+                refusal(Kind::InUse, ": it is a replication secondary; clone the snapshot instead")
+            }
+            Err(Errno::EMEDIUMTYPE) => refusal(
+                Kind::InUse,
+                ": it is replicated both ways; clone the snapshot and copy files from it",
+            ),
             Err(Errno::EROFS) => refusal(Kind::Invalid, ": it is read-only"),
             Err(Errno::ENOSPC) => refusal(
                 Kind::Full,

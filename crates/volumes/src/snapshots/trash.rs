@@ -59,6 +59,10 @@ pub(crate) async fn delete(service: &dyn MetaService, entry: &Entry, purge: bool
             Kind::InUse,
             format!("volume {volume} is in use on another node; unmount it there first"),
         )),
+        Err(Errno::EPERM | Errno::EMEDIUMTYPE) => Err(Refusal::new(
+            Kind::InUse,
+            format!("volume {} is replicated; run `holdfast replication delete` first", entry.name()),
+        )),
         Err(errno) => Err(refused("delete the volume", errno)),
     }
 }

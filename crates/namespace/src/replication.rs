@@ -1,0 +1,230 @@
+//! One-way replication to another cluster. docs/design/replication.md explains the design.
+//!
+//! The primary turns the difference between two snapshots into [`Record`]s. The secondary validates and applies them to volumes
+//! that nobody can mount, and takes a snapshot when all have arrived.
+//!
+//! | module | has |
+//! |---|---|
+//! | `state`, `stored` | the state of a replication; its rows, and what it forbids |
+//! | `record` | the records of the stream |
+//! | `roles` | the commands of administrators and of the primary |
+//! | `transfer`, `stages` | the secondary: the start and the end of a transfer; the steps before a transfer and before a promotion |
+//! | `import`, `staging`, `content`, `quotas` | applying records: inodes; names; file data; quotas |
+//! | `answer`, `export`, `page` | the queries; the order of the stream; the limits of a page |
+//! | `changed`, `inodes`, `ranges` | what differs between two snapshots: rows; attributes; byte ranges |
+
+pub(crate) mod answer;
+pub(crate) mod changed;
+mod content;
+mod export;
+mod import;
+mod inodes;
+mod page;
+pub(crate) mod quotas;
+pub(crate) mod ranges;
+mod record;
+pub(crate) mod roles;
+mod stages;
+mod staging;
+mod state;
+pub(crate) mod stored;
+mod transfer;
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use types::VolumeId;
+
+pub use self::page::{CURSOR_MAX, PAYLOAD_MAX, Page, RECORDS_MAX, Source};
+pub use self::record::{Attributes, Record};
+pub use self::state::{Incoming, Member, Offer, Outline, Point, Replication, Role, Stage};
+use crate::wire::{wire_enum, wire_struct};
+use crate::{Command, ExtentRow, Query, SnapshotChange, SnapshotId, SnapshotQuery};
+
+/// A command about one replication. It can be repeated after a lost reply.
+///
+/// `ENOENT` if there is no replication of this name and these volumes, and `EAGAIN` while `Reclaim` has to run first.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ReplicationChange {
+    /// The replication's name, which follows the rules for volume names.
+    pub name: Vec<u8>,
+    /// Its volumes.
+    pub volumes: Vec<VolumeId>,
+    /// What to do.
+    pub action: Action,
+}
+wire_struct!(ReplicationChange { name, volumes, action });
+
+/// What a [`ReplicationChange`] does. After the reply `Left`, the caller continues with [`Action::Advance`]; `Left(0)` asks for a
+/// pause first.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Action {
+    /// Creates it as a primary or a secondary. `EEXIST` if the name or a volume is taken, `EBUSY` if a volume of a secondary is
+    /// mounted, and `EROFS` for a read-only clone.
+    Create(Role),
+    /// Deletes it and its snapshots. The volumes keep their last complete state.
+    Delete,
+    /// Forbids mounts of the primary, so that its next snapshot is the final one. `EBUSY` while a volume is mounted.
+    Demote,
+    /// Makes this site the primary. `EPERM` if the peer may still be one, unless the current epoch is given. `ESTALE` for another
+    /// epoch, and `ENODATA` before the first complete transfer.
+    Promote(Option<u64>),
+    /// Saves the present as a snapshot, and lets the peer replace it. `ESTALE` unless this is the current epoch. After `Left`, a
+    /// partial transfer is being rolled back, and the command must be repeated.
+    Resync(u64),
+    /// Does one bounded step toward a transfer or a promotion.
+    Advance,
+    /// Takes the snapshots of the next point, unless one is pending.
+    Snapshot {
+        /// The point's ID.
+        point: u64,
+        /// Whether all mounts have flushed.
+        is_flushed: bool,
+    },
+    /// The peer has all of the pending point, which becomes the base.
+    Confirm {
+        /// The point's ID.
+        point: u64,
+        /// The peer's epoch.
+        epoch: u64,
+    },
+    /// Drops the pending point, which the peer can no longer complete.
+    Abandon(u64),
+    /// Keeps a point for a verification, in place of the one that is kept now. `ESTALE` if it is gone.
+    Pin(Option<u64>),
+    /// Starts a transfer, unless it is under way or complete. `EEXIST` if this site is no secondary, and `EUCLEAN` if the transfer
+    /// would replace data that the peer does not know.
+    Begin(Offer),
+    /// Opens the session in which a transfer writes extents, and ends the previous one.
+    Attach {
+        /// The volume.
+        volume: VolumeId,
+        /// The replicator's node.
+        node: u64,
+        /// Its incarnation.
+        incarnation: u64,
+    },
+    /// Applies one page.
+    Import(Import),
+    /// Takes the snapshots of this point once all of it is imported.
+    Finish(u64),
+}
+wire_enum!(Action {
+    1 => Create(role),
+    2 => Delete,
+    3 => Demote,
+    4 => Promote(epoch),
+    5 => Resync(epoch),
+    6 => Advance,
+    7 => Snapshot { point, is_flushed },
+    8 => Confirm { point, epoch },
+    9 => Abandon(point),
+    10 => Pin(point),
+    11 => Begin(offer),
+    12 => Attach { volume, node, incarnation },
+    13 => Import(import),
+    14 => Finish(point),
+});
+
+/// One page of the stream. The reply is `Fenced` unless the transfer stands at its cursor, `ENOSPC` if the volume grows far beyond
+/// its size, and another errno for an invalid record.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Import {
+    /// The ID of the point that is being transferred.
+    pub point: u64,
+    /// The volume.
+    pub volume: VolumeId,
+    /// The page's cursor.
+    pub cursor: Vec<u8>,
+    /// The cursor of the volume's next page, if there is one.
+    pub next: Option<Vec<u8>>,
+    /// At most [`RECORDS_MAX`].
+    pub records: Vec<Record>,
+    /// New extents which, one after the other, contain the page's payload.
+    pub extents: Vec<ExtentRow>,
+}
+wire_struct!(Import { point, volume, cursor, next, records, extents });
+
+impl ReplicationChange {
+    /// Whether only an administrator may ask for it, and a replicator may not.
+    pub fn is_administrative(&self) -> bool {
+        matches!(
+            self.action,
+            Action::Create(_) | Action::Delete | Action::Demote | Action::Promote(_) | Action::Resync(_)
+        )
+    }
+
+    /// The volumes that may have work for `Reclaim` after the command.
+    pub fn reclaims(&self) -> &[VolumeId] {
+        match &self.action {
+            Action::Import(import) => core::slice::from_ref(&import.volume),
+            Action::Snapshot { .. } | Action::Attach { .. } => &[],
+            _ => &self.volumes,
+        }
+    }
+
+    /// Whether it frees space, or is needed to mount a volume.
+    pub(crate) fn is_essential(&self) -> bool {
+        matches!(self.action, Action::Delete | Action::Promote(_) | Action::Advance | Action::Confirm { .. })
+    }
+}
+
+impl From<ReplicationChange> for Command {
+    fn from(change: ReplicationChange) -> Command {
+        Command::Snapshot(SnapshotChange::Replication(Box::new(change)))
+    }
+}
+
+/// A query about replication.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ReplicationQuery {
+    /// The replication of this name.
+    State(Vec<u8>),
+    /// One page of a replicated volume's stream. `ESTALE` if a point is gone.
+    Export {
+        /// The volume.
+        volume: VolumeId,
+        /// The point that the receiver has, or `None` for a full copy.
+        from: Option<u64>,
+        /// The point that the stream leads to.
+        to: u64,
+        /// Empty, or the last page's `next`.
+        cursor: Vec<u8>,
+        /// The most records, up to [`RECORDS_MAX`].
+        max: u32,
+    },
+    /// Whether a replicator may read the volume's extents: the volume or one of its clones is replicated.
+    IsReadable(VolumeId),
+    /// The snapshot that stands for the volume's content, if it is a secondary whose head may be incomplete at any moment.
+    LastComplete(VolumeId),
+}
+wire_enum!(ReplicationQuery {
+    1 => State(name),
+    2 => Export { volume, from, to, cursor, max },
+    3 => IsReadable(volume),
+    4 => LastComplete(volume),
+});
+
+impl From<ReplicationQuery> for Query {
+    fn from(query: ReplicationQuery) -> Query {
+        Query::Snapshots(SnapshotQuery::Replication(query))
+    }
+}
+
+/// The answer to a [`ReplicationQuery`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ReplicationAnswer {
+    /// To `State`: the replication, and its volumes in order.
+    State(Box<Replication>, Vec<Member>),
+    /// To `Export`.
+    Page(Page),
+    /// To `IsReadable`.
+    IsReadable(bool),
+    /// To `LastComplete`.
+    LastComplete(Option<SnapshotId>),
+}
+wire_enum!(ReplicationAnswer {
+    1 => State(replication, members),
+    2 => Page(page),
+    3 => IsReadable(is_readable),
+    4 => LastComplete(snapshot),
+});

@@ -1,0 +1,125 @@
+//! The file data of an import.
+
+use alloc::vec::Vec;
+use types::{Dseq, Errno, FILE_SIZE_MAX, Ino};
+
+use super::staging::Staging;
+use crate::limits::INLINE_MAX;
+use crate::map::MapEdit;
+use crate::row::data::{Extent, MapData};
+use crate::row::inode::{self, Inode};
+use crate::rows::Rows;
+use crate::tx::{Fail, Outcome, Tx};
+use crate::{ExtentRow, FileKind, Intent, LoggedWrite, commit, intent, keys};
+
+/// The extents that contain a page's payload.
+pub(super) struct Payload<'a>(&'a [ExtentRow]);
+
+impl<'a> Payload<'a> {
+    pub(super) fn bring_in(tx: &mut Tx<'_, '_>, extents: &'a [ExtentRow]) -> Outcome<Payload<'a>> {
+        if let Some(first) = extents.first() {
+            tx.over.get(&keys::session(tx.id, first.id.session))?.ok_or(Fail::Fenced)?;
+            commit::bring_in(tx, first.id.session, extents)?;
+        }
+        Ok(Payload(extents))
+    }
+
+    /// The pieces of extents, with their lengths, that contain a range of the payload.
+    pub(super) fn slice(&self, mut at: u32, mut len: u32) -> Result<Vec<(u64, MapData)>, Errno> {
+        let mut pieces = Vec::new();
+        for extent in self.0 {
+            let here = extent.plain_len.saturating_sub(at).min(len);
+            if here > 0 {
+                pieces.push((here.into(), MapData::Extent { id: extent.id, offset: at }));
+            }
+            (at, len) = (at.saturating_sub(extent.plain_len), len - here);
+            if len == 0 {
+                return Ok(pieces);
+            }
+        }
+        Err(Errno::EINVAL)
+    }
+
+    /// `EINVAL` if no record refers to one of the extents, or if later records have overwritten all of one.
+    pub(super) fn check_used(&self, tx: &Tx<'_, '_>) -> Outcome<()> {
+        for ExtentRow { id, .. } in self.0 {
+            let is_unused = tx.get::<Extent>(&keys::extent(*id))?.is_none_or(|extent| extent.refs == 0);
+            if is_unused || tx.over.get(&keys::dead_extent(*id))?.is_some() {
+                return Err(Errno::EINVAL.into());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A regular file that one record changes.
+pub(super) struct File {
+    ino: Ino,
+    inode: Inode,
+}
+
+impl File {
+    pub(super) fn open(tx: &mut Tx<'_, '_>, staging: Staging, ino: Ino) -> Outcome<File> {
+        let inode = staging.inode(tx, ino)?.clone();
+        if inode.kind == FileKind::File { Ok(File { ino, inode }) } else { Err(Errno::EINVAL.into()) }
+    }
+
+    pub(super) fn set_inline(self, tx: &mut Tx<'_, '_>, bytes: &[u8]) -> Outcome<()> {
+        check_unencrypted(tx)?;
+        if bytes.len() as u64 > self.inode.size.min(INLINE_MAX) {
+            return Err(Errno::EINVAL.into());
+        }
+        let mut edit = MapEdit::begin(tx, self.ino)?;
+        if !bytes.is_empty() {
+            edit.clear(tx, 0, INLINE_MAX)?;
+        }
+        commit::set_inline(tx, &mut edit, self.ino, bytes)?;
+        edit.finish(tx)
+    }
+
+    pub(super) fn write(self, tx: &mut Tx<'_, '_>, offset: u64, pieces: &[(u64, MapData)]) -> Outcome<()> {
+        let end = end_of(offset, pieces.iter().map(|(len, _)| len).sum(), self.inode.size)?;
+        self.replace(tx, offset, end, pieces)
+    }
+
+    pub(super) fn zero(self, tx: &mut Tx<'_, '_>, offset: u64, len: u64, is_allocated: bool) -> Outcome<()> {
+        let piece = is_allocated.then_some((len, MapData::Unwritten));
+        self.replace(tx, offset, end_of(offset, len, FILE_SIZE_MAX)?, piece.as_slice())
+    }
+
+    fn replace(self, tx: &mut Tx<'_, '_>, mut at: u64, end: u64, pieces: &[(u64, MapData)]) -> Outcome<()> {
+        if !pieces.is_empty() && at < INLINE_MAX && self.inode.has(inode::INLINE) {
+            return Err(Errno::EINVAL.into());
+        }
+        let mut edit = MapEdit::begin(tx, self.ino)?;
+        edit.clear(tx, at, end)?;
+        for &(len, data) in pieces {
+            edit.put(tx, at, len, data);
+            at += len;
+        }
+        edit.finish(tx)
+    }
+
+    pub(super) fn drop_intents(self, tx: &mut Tx<'_, '_>) -> Outcome<()> {
+        Ok(intent::retire(tx, self.ino, self.inode.applied, Dseq(u64::MAX))?)
+    }
+
+    pub(super) fn log(self, tx: &mut Tx<'_, '_>, writes: &[LoggedWrite]) -> Outcome<()> {
+        check_unencrypted(tx)?;
+        let last = intent::last_before(tx.over, tx.id, self.ino, self.inode.applied, Dseq(u64::MAX))?;
+        let renumber = |(write, dseq): (&LoggedWrite, u64)| LoggedWrite { dseq: Dseq(dseq), ..write.clone() };
+        let writes = writes.iter().zip(last.0 + 1..).map(renumber).collect();
+        intent::log(tx, &Intent { ino: self.ino, grant: self.inode.grant, writes }).map(drop)
+    }
+}
+
+/// The end of a range, which must not be empty or reach beyond `limit`.
+fn end_of(offset: u64, len: u64, limit: u64) -> Result<u64, Errno> {
+    offset.checked_add(len).filter(|end| len > 0 && *end <= limit).ok_or(Errno::EINVAL)
+}
+
+/// Rows are not encrypted, so an encrypted volume keeps no file data in them.
+fn check_unencrypted(tx: &Tx<'_, '_>) -> Result<(), Errno> {
+    let is_encrypted = tx.volume.options.0.as_ref().is_some_and(|options| options.is_encrypted());
+    if is_encrypted { Err(Errno::EINVAL) } else { Ok(()) }
+}

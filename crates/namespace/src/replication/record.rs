@@ -1,0 +1,68 @@
+//! The records of the stream. They describe files and not rows, so the receiver computes every count itself.
+
+use alloc::vec::Vec;
+use types::{Ino, Nanos};
+
+use crate::wire::{wire_enum, wire_struct};
+use crate::{LoggedWrite, NewKind, Owner, OwnerLimits};
+
+/// One change of a volume. Only `Inode` changes timestamps.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(missing_docs)] // each variant explains its fields
+pub enum Record {
+    /// Removes a name. An inode without another one waits for a `Link` or a `Remove`.
+    Unlink { dir: Ino, name: Vec<u8> },
+    /// Deletes an inode that has lost all its names.
+    Remove { ino: Ino },
+    /// Creates an inode, which then waits for a `Link`, or sets its attributes. A smaller size truncates it.
+    Inode { ino: Ino, attributes: Attributes },
+    /// Adds a name.
+    Link { dir: Ino, name: Vec<u8>, ino: Ino },
+    /// Sets or removes an extended attribute.
+    Xattr { ino: Ino, name: Vec<u8>, value: Option<Vec<u8>> },
+    /// Replaces a file's first block by inline bytes. Without bytes, it removes those that the file has.
+    Inline { ino: Ino, bytes: Vec<u8> },
+    /// Writes the `len` bytes that lie `at` this position in the page's payload.
+    Data { ino: Ino, offset: u64, len: u32, at: u32 },
+    /// Makes a range a hole, or preallocates it.
+    Zero { ino: Ino, offset: u64, len: u64, is_allocated: bool },
+    /// Empties a file's intent log.
+    DropIntents { ino: Ino },
+    /// Appends synced writes to a file's intent log. The receiver numbers them anew.
+    Intent { ino: Ino, writes: Vec<LoggedWrite> },
+    /// Sets or removes a directory's limits on bytes and inodes.
+    Quota { dir: Ino, limits: Option<(u64, u64)> },
+    /// Sets or removes the quota of a user or group.
+    OwnerQuota { owner: Owner, limits: Option<OwnerLimits> },
+}
+wire_enum!(Record {
+    1 => Unlink { dir, name },
+    2 => Remove { ino },
+    3 => Inode { ino, attributes },
+    4 => Link { dir, name, ino },
+    5 => Xattr { ino, name, value },
+    6 => Inline { ino, bytes },
+    7 => Data { ino, offset, len, at },
+    8 => Zero { ino, offset, len, is_allocated },
+    9 => DropIntents { ino },
+    10 => Intent { ino, writes },
+    11 => Quota { dir, limits },
+    12 => OwnerQuota { owner, limits },
+});
+
+/// The attributes of an inode that are equal at both sites.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(missing_docs)] // as in statx(2)
+pub struct Attributes {
+    pub kind: NewKind,
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+    /// Ignored unless it is a regular file.
+    pub size: u64,
+    pub atime: Nanos,
+    pub mtime: Nanos,
+    pub ctime: Nanos,
+    pub btime: Nanos,
+}
+wire_struct!(Attributes { kind, mode, uid, gid, size, atime, mtime, ctime, btime });

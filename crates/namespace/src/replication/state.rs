@@ -1,0 +1,195 @@
+//! The state of a replication at one site.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::time::Duration;
+use types::{Ino, Nanos, VolumeId};
+
+use crate::VolumeInfo;
+use crate::wire::{wire_enum, wire_struct};
+
+/// The role of a site. Only a primary's volumes can be mounted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Role {
+    /// It sends snapshots.
+    Primary,
+    /// It becomes a secondary when the peer has its final snapshot.
+    Demoting,
+    /// It receives snapshots.
+    Secondary,
+    /// It becomes the primary when a partial transfer is rolled back and its directory quotas are counted.
+    Promoting,
+}
+wire_enum!(Role { 1 => Primary, 2 => Demoting, 3 => Secondary, 4 => Promoting });
+
+/// A group of volumes that are replicated together.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Replication {
+    /// The role of this site.
+    pub role: Role,
+    /// Rises with each promotion and resync, so that a stale request cannot repeat one.
+    pub epoch: u64,
+    /// The volumes. They pair with the peer's by position.
+    pub volumes: Vec<VolumeId>,
+    /// The newest point that both sites are known to have.
+    pub base: Option<Point>,
+    /// A later point of this site, which the peer may have.
+    pub pending: Option<Point>,
+    /// The point that a verification reads.
+    pub pinned: Option<Point>,
+    /// The transfer that has begun to change the volumes.
+    pub incoming: Option<Incoming>,
+    /// The volumes may differ from the base, and the peer may replace them.
+    pub is_resyncing: bool,
+    /// The promotion ends with the deletion of the replication.
+    pub is_deleting: bool,
+}
+wire_struct!(Replication {
+    role,
+    epoch,
+    volumes,
+    base,
+    pending,
+    pinned,
+    incoming,
+    is_resyncing,
+    is_deleting
+});
+
+impl Replication {
+    /// The age of the base at the time `now` of this site.
+    pub fn lag(&self, now: Nanos) -> Option<Duration> {
+        self.base.as_ref().map(|base| Duration::from_nanos(base.age(now)))
+    }
+
+    /// The name of the snapshot that a resync in this epoch takes.
+    pub fn diverged_name(epoch: u64) -> String {
+        format!("diverged-{epoch}")
+    }
+
+    /// Whether the base has this ID.
+    pub fn is_at(&self, point: u64) -> bool {
+        self.base.as_ref().is_some_and(|base| base.id == point)
+    }
+
+    /// Whether the transfer of this point is under way.
+    pub fn is_receiving(&self, point: u64) -> bool {
+        self.incoming.as_ref().is_some_and(|incoming| incoming.point.id == point)
+    }
+
+    /// The points whose snapshots it holds.
+    pub(crate) fn points(&self) -> impl Iterator<Item = &Point> {
+        [&self.base, &self.pending, &self.pinned].into_iter().flatten()
+    }
+
+    pub(super) fn point(&self, id: u64) -> Option<&Point> {
+        self.points().find(|point| point.id == id)
+    }
+}
+
+/// A recovery point: a snapshot of each volume, which both sites know by one ID.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Point {
+    /// A random number.
+    pub id: u64,
+    /// When the primary took it, by its own clock.
+    pub time: Nanos,
+    /// The same moment by this site's clock.
+    pub local_time: Nanos,
+    /// The primary was demoted before it, so its receiver can be promoted without force.
+    pub is_final: bool,
+    /// The number of each volume's snapshot at this site.
+    pub snapshots: Vec<u64>,
+}
+wire_struct!(Point { id, time, local_time, is_final, snapshots });
+
+impl Point {
+    /// The name of its snapshots.
+    pub fn snapshot_name(&self) -> String {
+        format!("replication-{:016x}", self.id)
+    }
+
+    /// Its age in nanoseconds at the time `now` of this site.
+    pub fn age(&self, now: Nanos) -> u64 {
+        now.0.saturating_sub(self.local_time.0).try_into().unwrap_or(0)
+    }
+}
+
+/// A transfer to this site.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Incoming {
+    /// Its point, without snapshots yet.
+    pub point: Point,
+    /// It starts from empty volumes, and not from the base.
+    pub is_full: bool,
+}
+wire_struct!(Incoming { point, is_full });
+
+/// The primary's proposal of a transfer.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Offer {
+    /// The primary's epoch.
+    pub epoch: u64,
+    /// The ID of its base.
+    pub base: Option<u64>,
+    /// The ID of the new point.
+    pub point: u64,
+    /// As in [`Point`].
+    pub time: Nanos,
+    /// The point's age in nanoseconds. The sites' clocks need not agree.
+    pub age: u64,
+    /// As in [`Point`].
+    pub is_final: bool,
+    /// The volumes at that point.
+    pub volumes: Vec<Outline>,
+}
+wire_struct!(Offer { epoch, base, point, time, age, is_final, volumes });
+
+/// What a secondary must know about a volume before it accepts its stream.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Outline {
+    /// Its name.
+    pub name: Vec<u8>,
+    /// Its size.
+    pub size: u64,
+    /// The bytes of its files.
+    pub used: u64,
+    /// All its inode numbers are lower.
+    pub next_ino: Ino,
+    /// Whether it is encrypted.
+    pub is_encrypted: bool,
+}
+wire_struct!(Outline { name, size, used, next_ino, is_encrypted });
+
+/// How far a transfer has come in one volume.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Stage {
+    /// There is no transfer.
+    Idle,
+    /// Its directory quotas are being suspended.
+    Suspending,
+    /// Its files are being removed for a full copy.
+    Clearing,
+    /// It accepts pages.
+    Importing,
+    /// Its last page is applied.
+    Imported,
+}
+wire_enum!(Stage { 0 => Idle, 1 => Suspending, 2 => Clearing, 3 => Importing, 4 => Imported });
+
+/// A volume of a replication.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Member {
+    /// The volume.
+    pub volume: VolumeInfo,
+    /// Its size, regardless of its quota.
+    pub size: u64,
+    /// Its outline at the pending point.
+    pub pending: Option<Outline>,
+    /// The stage of the incoming transfer.
+    pub stage: Stage,
+    /// While it is `Importing`: the cursor of the next page.
+    pub cursor: Vec<u8>,
+}
+wire_struct!(Member { volume, size, pending, stage, cursor });
