@@ -1,0 +1,118 @@
+//! What the engine needs from its own cluster, and from the network.
+
+use std::hash::{BuildHasher, RandomState};
+use std::ops::Range;
+use std::sync::Arc;
+
+use clock::Clock;
+use extents::{CurrentRow, Extents, ReadExtentError};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use meta_client::MetaService;
+use namespace::replication::Source;
+use namespace::{Answer, ExtentRow, SessionInfo, VolumeInfo, live_extent, row_of_extent};
+use types::ExtentId;
+
+use crate::{BoxFuture, Error};
+
+/// How many extents of one page are read or written at once.
+pub(crate) const EXTENTS_AT_ONCE: usize = 8;
+
+/// An authenticated connection to the peer's replicator of the same replication.
+pub trait Link: Send + Sync + 'static {
+    /// Delivers a request to [`Replicator::answer`](crate::Replicator::answer). Calls must be answered concurrently.
+    fn call(&self, request: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>, String>>;
+}
+
+/// The disks of the cluster.
+pub trait Storage: Send + Sync + 'static {
+    /// Access to a volume's extents, with its options and its key. Without a session, they are only read.
+    fn extents<'a>(
+        &'a self,
+        volume: &'a VolumeInfo,
+        session: Option<SessionInfo>,
+    ) -> BoxFuture<'a, Result<Arc<Extents>, String>>;
+}
+
+/// The local cluster.
+#[derive(Clone)]
+pub struct Site {
+    /// Its metadata service.
+    pub service: Arc<dyn MetaService>,
+    /// Its disks.
+    pub storage: Arc<dyn Storage>,
+    /// The clock of this process.
+    pub clock: Arc<dyn Clock>,
+    /// The node of this process.
+    pub node: u64,
+    /// The incarnation that it has registered.
+    pub incarnation: u64,
+}
+
+impl Site {
+    /// Reads a verified range of an extent, wherever it is stored by now.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Malformed`](crate::ErrorKind::Malformed) if all copies are corrupt.
+    pub async fn read(
+        &self,
+        extents: &Extents,
+        row: &ExtentRow,
+        range: Range<u32>,
+    ) -> Result<Vec<u8>, Error> {
+        extents.read_following(row, range, || self.current_row(row.id)).await.map_err(|error| match error {
+            ReadExtentError::Damaged { .. } => Error::malformed(format!(
+                "{error}; find its file with `holdfast fsck`, and restore or delete it"
+            )),
+            _ => Error::unavailable(error),
+        })
+    }
+
+    async fn current_row(&self, id: ExtentId) -> CurrentRow {
+        let Ok(Answer::Rows(rows)) = self.service.read(row_of_extent(id)).await else {
+            return CurrentRow::Unknown;
+        };
+        live_extent(id, &rows)
+            .map_or(CurrentRow::Unknown, |row| row.map_or(CurrentRow::Freed, CurrentRow::Live))
+    }
+
+    pub(crate) async fn extents(
+        &self,
+        volume: &VolumeInfo,
+        session: Option<SessionInfo>,
+    ) -> Result<Arc<Extents>, Error> {
+        self.storage.extents(volume, session).await.map_err(Error::unavailable)
+    }
+
+    /// The parts of a page's payload.
+    pub(crate) async fn read_parts(
+        &self,
+        extents: &Extents,
+        sources: Vec<Source>,
+    ) -> Result<Vec<Vec<u8>>, Error> {
+        stream::iter(sources)
+            .map(|source| self.read_part(extents, source))
+            .buffered(EXTENTS_AT_ONCE)
+            .try_collect()
+            .await
+    }
+
+    async fn read_part(
+        &self,
+        extents: &Extents,
+        Source { extent, ranges }: Source,
+    ) -> Result<Vec<u8>, Error> {
+        let start = ranges.iter().map(|(at, _)| *at).min().unwrap_or(0);
+        let end = ranges.iter().map(|(at, len)| at + len).max().unwrap_or(0);
+        let span = self.read(extents, &extent, start..end).await?;
+        if ranges.len() == 1 {
+            return Ok(span);
+        }
+        let slice = |&(at, len): &(u32, u32)| &span[(at - start) as usize..][..len as usize];
+        Ok(ranges.iter().map(slice).collect::<Vec<_>>().concat())
+    }
+}
+
+/// A number that no other process draws, and that users cannot predict.
+pub(crate) fn draw() -> u64 {
+    RandomState::new().hash_one(0)
+}

@@ -1,0 +1,246 @@
+//! One cluster in memory: its rows, its disks and the leader's background work.
+
+use std::collections::BTreeSet;
+use std::future::{pending, ready};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use clock::Clock;
+use extents::memory::MemoryStore;
+use extents::{Extents, FixedPlacement, Group, MetadataFeatures, Stores, VolumeKey};
+use meta_client::{CallError, MetaFuture, MetaService};
+use namespace::{
+    Answer, Command, Cred, Entry, Envelope, MemoryRows, PlacementChange, Query, Reply, Rows, RowsError,
+    SessionInfo, SlotRef, SnapshotAnswer, SnapshotChange, SnapshotId, SnapshotQuery, VolumeInfo,
+};
+use random::Random;
+use store::DiskId;
+use types::{Nanos, SessionId, VolumeId, VolumeOptions};
+
+use super::world::Faults;
+use crate::{BoxFuture, Storage};
+
+pub(super) const ROOT: Cred = Cred { uid: 0, gid: 0 };
+pub(super) const NODE: u64 = 7;
+pub(super) const SIZE: u64 = 64 << 20;
+
+#[derive(Clone)]
+pub(super) struct Metadata {
+    pub(super) rows: MemoryRows,
+    pub(super) time: i64,
+    /// The volumes that the leader would send `Reclaim` to.
+    woken: BTreeSet<VolumeId>,
+}
+
+impl Metadata {
+    pub(super) fn send(&mut self, slot: Option<SlotRef>, command: Command) -> Reply {
+        match &command {
+            Command::Snapshot(change) => self.woken.extend(change.reclaims()),
+            Command::CloseSession { volume, .. } | Command::DeleteVolume { volume } => {
+                _ = self.woken.insert(*volume)
+            }
+            _ => self.woken.extend(slot.map(|slot| slot.volume)),
+        }
+        self.time += 1_000;
+        let entry = Entry { time: Nanos(self.time), commands: vec![Envelope { slot, command }] };
+        let entry = namespace::decode_entry(&namespace::encode_entry(&entry)).unwrap();
+        let (batch, mut replies) =
+            namespace::apply(&self.rows, &entry).expect("no command stops the service");
+        self.rows.commit(&batch);
+        replies.remove(0)
+    }
+
+    pub(super) fn change(&mut self, change: SnapshotChange) -> Reply {
+        self.send(None, Command::Snapshot(change))
+    }
+
+    pub(super) fn ask(&self, query: Query) -> Answer {
+        namespace::query(&self.rows, &query).unwrap()
+    }
+
+    pub(super) fn volume(&self, volume: VolumeId) -> VolumeInfo {
+        let Answer::Volume(info) = self.ask(Query::Volume { volume }) else { panic!("no volume {volume}") };
+        info
+    }
+
+    pub(super) fn snapshots(&self, volume: VolumeId) -> Vec<(String, SnapshotId)> {
+        let answer = self.ask(Query::Snapshots(SnapshotQuery::Catalog(volume)));
+        let Answer::Snapshots(SnapshotAnswer::Catalog(catalog)) = answer else { panic!("{answer:?}") };
+        let visible = catalog.snapshots.into_iter().filter(|snapshot| !snapshot.is_deleted);
+        visible
+            .map(|one| (String::from_utf8(one.name).unwrap(), SnapshotId { volume, number: one.number }))
+            .collect()
+    }
+
+    pub(super) fn clone_of(&mut self, source: SnapshotId, name: &str) -> VolumeId {
+        let (name, options) = (name.into(), VolumeOptions::default());
+        let reply = self.change(SnapshotChange::Clone { source, name, limit: SIZE, options });
+        let Reply::Volume(clone) = reply else { panic!("{reply:?}") };
+        self.woken.insert(clone);
+        clone
+    }
+
+    fn reclaim(&mut self, steps: u32) {
+        for volume in std::mem::take(&mut self.woken) {
+            match self.send(None, Command::Reclaim { volume, steps }) {
+                Reply::Left(1..) => self.woken.extend([volume]),
+                Reply::Volume(other) => self.woken.extend([volume, other]),
+                _ => {}
+            }
+        }
+    }
+
+    pub(super) fn settle(&mut self) {
+        while !self.woken.is_empty() {
+            self.reclaim(1_000);
+        }
+    }
+
+    pub(super) fn fsck(&self) {
+        let Answer::Volumes(volumes) = self.ask(Query::Volumes) else { panic!("no volumes") };
+        for volume in volumes.iter().map(|volume| volume.id).chain([VolumeId(0)]) {
+            assert_eq!(namespace::check(&self.rows, volume, &mut |_| {}).unwrap(), []);
+        }
+    }
+}
+
+pub(super) struct Cluster {
+    metadata: Mutex<Metadata>,
+    pub(super) disk: Arc<MemoryStore>,
+    /// How many rows the engine's queries have read.
+    pub(super) rows_read: AtomicU64,
+    slept: Mutex<Duration>,
+    key: [u8; 32],
+    random: Mutex<Random>,
+    faults: Arc<Faults>,
+}
+
+impl Cluster {
+    /// The clocks of the sites are a year apart.
+    pub(super) fn start(site: u8, seed: u64, faults: Arc<Faults>) -> Arc<Cluster> {
+        let time = (50 + i64::from(site)) * 365 * 86_400 * 1_000_000_000;
+        let mut metadata = Metadata { rows: MemoryRows::default(), time, woken: BTreeSet::new() };
+        metadata.send(None, Command::Placement(PlacementChange::RaiseLevel { level: 1 }));
+        metadata.send(None, Command::AddDisk { disk: [1; 16], bytes: 1 << 30 });
+        metadata.send(None, Command::AddGroup { disks: vec![[1; 16]] });
+        metadata.send(None, Command::RegisterNode { node: NODE, incarnation: 1 });
+        Arc::new(Cluster {
+            metadata: Mutex::new(metadata),
+            disk: Arc::new(MemoryStore::new(1 << 30)),
+            rows_read: AtomicU64::new(0),
+            slept: Mutex::default(),
+            key: [site; 32],
+            random: Mutex::new(Random::new(seed)),
+            faults,
+        })
+    }
+
+    pub(super) fn metadata(&self) -> MutexGuard<'_, Metadata> {
+        self.metadata.lock().unwrap()
+    }
+
+    pub(super) fn create_volume(&self, name: &str, options: VolumeOptions) -> VolumeId {
+        let (name, hash_key) = (name.into(), [self.key[0]; 16]);
+        let create = match options.is_default() {
+            true => Command::CreateVolume { name, limit: SIZE, hash_key, mode: 0o755, cred: ROOT },
+            false => {
+                Command::CreateWithOptions { options, name, limit: SIZE, hash_key, mode: 0o755, cred: ROOT }
+            }
+        };
+        let Reply::Volume(volume) = self.metadata().send(None, create) else { panic!("no volume") };
+        volume
+    }
+
+    pub(super) fn groups(&self) -> Vec<Group> {
+        let Answer::Groups(groups) = self.metadata().ask(Query::Groups) else { panic!("no groups") };
+        let mut stores = Stores::new();
+        stores.insert(DiskId([1; 16]), self.disk.clone());
+        extents::join(groups, &stores)
+    }
+
+    pub(super) fn open(&self, volume: &VolumeInfo, session: SessionId) -> Extents {
+        let features = MetadataFeatures { level: 1, intents: true };
+        let placement = FixedPlacement::with_features(self.groups(), features);
+        let extents = Extents::new(volume.id, session, 1, placement, None);
+        extents.follow(&volume.options);
+        if volume.options.is_encrypted() {
+            extents.unlock(VolumeKey::from_bytes(&self.key).unwrap());
+        }
+        extents
+    }
+
+    fn apply(&self, envelope: Envelope) -> Result<Reply, String> {
+        self.faults.pass("before a command")?;
+        let (mut metadata, mut random) = (self.metadata(), self.random.lock().unwrap());
+        let reply = metadata.send(envelope.slot, envelope.command);
+        if random.percent(20) {
+            metadata.reclaim(random.pick(&[1, 10, 1_000]));
+        }
+        self.faults.pass("after a command").map(|()| reply)
+    }
+}
+
+impl MetaService for Cluster {
+    fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
+        Box::pin(ready(self.apply(envelope).map_err(CallError::Lost)))
+    }
+
+    fn read(&self, query: Query) -> MetaFuture<Answer> {
+        let answer = namespace::query(&Counted(&self.metadata().rows, &self.rows_read), &query).unwrap();
+        let answer = namespace::decode_answer(&namespace::encode_answer(&answer)).unwrap();
+        Box::pin(ready(self.faults.pass("a query").map(|()| answer).map_err(CallError::Lost)))
+    }
+}
+
+impl Storage for Cluster {
+    fn extents<'a>(
+        &'a self,
+        volume: &'a VolumeInfo,
+        session: Option<SessionInfo>,
+    ) -> BoxFuture<'a, Result<Arc<Extents>, String>> {
+        Box::pin(ready(Ok(Arc::new(self.open(volume, session.map_or(SessionId(0), |info| info.session))))))
+    }
+}
+
+impl Clock for Cluster {
+    fn now(&self) -> Nanos {
+        Nanos(self.metadata().time)
+    }
+
+    fn elapsed(&self) -> Duration {
+        *self.slept.lock().unwrap()
+    }
+
+    /// A pause lets the background work run, and a timeout never expires.
+    fn sleep(&self, span: Duration) -> BoxFuture<'static, ()> {
+        if span > Duration::from_secs(1) {
+            return Box::pin(pending());
+        }
+        *self.slept.lock().unwrap() += span;
+        self.metadata().reclaim(100);
+        Box::pin(ready(()))
+    }
+}
+
+struct Counted<'a>(&'a MemoryRows, &'a AtomicU64);
+
+impl Rows for Counted<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
+        self.1.fetch_add(1, Relaxed);
+        self.0.get(key)
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        backward: bool,
+        each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), RowsError> {
+        self.0.scan(from, to, backward, &mut |key, value| {
+            self.1.fetch_add(1, Relaxed);
+            each(key, value)
+        })
+    }
+}
