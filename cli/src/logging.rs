@@ -8,9 +8,13 @@ use tracing_subscriber::EnvFilter;
 /// The default filter. openraft's info messages are useful only to its developers.
 const DEFAULT: &str = "info,openraft=warn";
 
+/// Added to every filter. s3s logs valid signatures, and each mistake of a client as an error.
+const NEVER: &str = "s3s=off";
+
 /// Starts logging for this process. `HOLDFAST_LOG` chooses what is shown, as `info` or `vfs=debug,info`.
 pub fn start() {
     let filter = EnvFilter::try_from_env("HOLDFAST_LOG").unwrap_or_else(|_| EnvFilter::new(DEFAULT));
+    let filter = filter.add_directive(NEVER.parse().expect("a valid directive"));
     let is_json = !io::stderr().is_terminal();
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || Stderr { is_json });
     // A second start in one process (tests) keeps the first.

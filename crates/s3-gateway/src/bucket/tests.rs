@@ -1,0 +1,189 @@
+//! Buckets on real volumes. The system tests cover HTTP.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use futures_util::{TryStreamExt, stream};
+use gateway::{Caller, Gateway, Nanos, Stability};
+use gateway_fixture::Fixture;
+use random::Random;
+use s3s::dto::{ETag, ETagCondition};
+use s3s::{S3ErrorCode, S3Result};
+
+use super::listing::Query;
+use super::sorted::{SortedDirectories, WINDOW_BYTES};
+use super::{Bucket, uploads};
+use crate::checksum::Digest;
+use crate::conditions::Conditions;
+use crate::key::Key;
+use crate::record::{Headers, Object, UploadRecord};
+use crate::transfer;
+
+const ALL: Query<'_> = Query { prefix: "", delimiter: "", after: "", max: 1000 };
+
+fn bucket_of(gateway: &Gateway) -> Bucket {
+    Bucket { volume: gateway.volumes()[0].clone(), caller: Caller::new(1000, 1000, Vec::new()) }
+}
+
+async fn start() -> (Fixture, Bucket) {
+    let fixture = Fixture::new(&["data"]).await;
+    let bucket = bucket_of(&fixture.gateway());
+    (fixture, bucket)
+}
+
+fn key(text: &str) -> Key<'_> {
+    Key::parse(text).unwrap()
+}
+
+async fn put(bucket: &Bucket, name: &str, headers: Headers) -> S3Result<Object> {
+    let (key, always) = (Key::parse(name)?, Conditions::default());
+    if key.file_name().is_none() {
+        return bucket.put_marker(key, headers, &always).await;
+    }
+    let draft = bucket.draft(key, &always).await?;
+    let digest = transfer::digest(stream::iter([Ok(name.into())]), None, Some(&draft)).await?;
+    bucket.publish(key, &draft, digest.into(), headers, &always).await
+}
+
+/// Follows a listing through all its pages.
+async fn list(bucket: &Bucket, sorted: &SortedDirectories, query: Query<'_>) -> Vec<String> {
+    let (mut keys, began) = (Vec::new(), Instant::now());
+    loop {
+        let after = keys.last().map_or(query.after, String::as_str);
+        let page = bucket.list(sorted, Query { after, ..query }, began).await.unwrap();
+        assert!(!page.is_truncated || page.items.len() == query.max);
+        keys.extend(page.items.into_iter().map(|item| item.key));
+        if !page.is_truncated {
+            return keys;
+        }
+    }
+}
+
+/// What S3 lists for a flat set of keys.
+fn model_listing(keys: &BTreeSet<String>, query: Query<'_>) -> Vec<String> {
+    let items = keys.iter().filter_map(|key| {
+        let split = key
+            .strip_prefix(query.prefix)?
+            .split_once(query.delimiter)
+            .filter(|_| !query.delimiter.is_empty());
+        Some(split.map_or(key.clone(), |(head, _)| [query.prefix, head, query.delimiter].concat()))
+    });
+    items.filter(|item| item.as_str() > query.after).collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+/// Has characters on both sides of the slash, where the order of names differs from that of keys.
+fn random_text(random: &mut Random, max: u64) -> String {
+    (0..random.below(max + 1)).map(|_| random.pick(&['-', '/', '/', '0', 'a', 'é'])).collect()
+}
+
+#[tokio::test]
+async fn listings_match_a_flat_set_of_keys() {
+    // The small windows hold three names.
+    for (seed, window_bytes) in [(1, WINDOW_BYTES), (2, 80)] {
+        let (_fixture, bucket) = start().await;
+        let (mut random, sorted, mut keys) =
+            (Random::new(seed), SortedDirectories::new(window_bytes), BTreeSet::new());
+        for _ in 0..200 {
+            let name = random_text(&mut random, 6);
+            if put(&bucket, &name, Headers::new()).await.is_ok() {
+                keys.insert(name);
+            }
+            let [prefix, delimiter, after] = [2, 2, 3].map(|max| random_text(&mut random, max));
+            let query = Query {
+                prefix: &prefix,
+                delimiter: &delimiter,
+                after: &after,
+                max: random.pick(&[1, 3, 99]),
+            };
+            assert_eq!(
+                list(&bucket, &sorted, query).await,
+                model_listing(&keys, query),
+                "seed {seed}: {query:?}"
+            );
+        }
+        assert!(keys.len() > 40);
+        while let Some(name) = keys.pop_first() {
+            bucket.delete(key(&name)).await.unwrap();
+            bucket.prune(key(&name)).await;
+            if keys.len() % 10 == 0 {
+                assert_eq!(list(&bucket, &sorted, ALL).await, model_listing(&keys, ALL), "seed {seed}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_listing_sees_another_gateway_and_records_that_exceed_one_message() {
+    let (fixture, bucket) = start().await;
+    let (other, sorted) = (bucket_of(&*fixture.other().await), SortedDirectories::new(WINDOW_BYTES));
+    assert!(list(&bucket, &sorted, ALL).await.is_empty());
+    let mut expected = Vec::new();
+    for name in 10..30 {
+        let headers = Headers::from([("x-amz-meta-a".to_owned(), "a".repeat(60_000))]);
+        expected.push(put(&other, &name.to_string(), headers).await.unwrap().etag());
+    }
+    let page = bucket.list(&sorted, ALL, Instant::now()).await.unwrap();
+    assert_eq!(page.items.into_iter().map(|item| item.object.unwrap().1).collect::<Vec<_>>(), expected);
+}
+
+#[tokio::test]
+async fn one_of_the_conditional_writers_on_two_gateways_wins() {
+    let (fixture, bucket) = start().await;
+    let buckets = [bucket, bucket_of(&*fixture.other().await)];
+    let mut conditions = Conditions::on_etag(None, Some(ETagCondition::Any));
+    for round in 0..3 {
+        let mut drafts = Vec::new();
+        for bucket in buckets.iter().cycle().take(16) {
+            drafts.push((bucket, bucket.draft(key("a/b"), &conditions).await.unwrap()));
+        }
+        let writers = drafts.iter().enumerate().map(|(writer, (bucket, draft))| {
+            let digest = Digest { etag: format!("{round}-{writer}"), checksum: None };
+            bucket.publish(key("a/b"), draft, digest.into(), Headers::new(), &conditions)
+        });
+        let results = join_all(writers).await;
+        let winners: Vec<_> = results.iter().flatten().map(Object::etag).collect();
+        assert_eq!(winners, [buckets[0].find(key("a/b")).await.unwrap().unwrap().etag()]);
+        for error in results.into_iter().filter_map(Result::err) {
+            assert_eq!(*error.code(), S3ErrorCode::PreconditionFailed);
+        }
+        conditions = Conditions::on_etag(Some(ETagCondition::ETag(ETag::Strong(winners[0].clone()))), None);
+    }
+}
+
+#[tokio::test]
+async fn a_read_survives_a_replacement_but_not_a_change_in_place() {
+    let (fixture, bucket) = start().await;
+    let other = bucket_of(&*fixture.other().await);
+    let read =
+        |opened: super::Opened| transfer::read(opened.file.unwrap(), opened.object.attr, 0..4).try_concat();
+    put(&bucket, "file", Headers::new()).await.unwrap();
+    let opened = bucket.open(key("file")).await.unwrap();
+    let second = put(&other, "file", Headers::new()).await.unwrap();
+    assert_eq!(read(opened).await.unwrap(), b"file");
+
+    let opened = bucket.open(key("file")).await.unwrap();
+    other.volume.write(&other.caller, second.attr.ino, 0, b"m".to_vec(), Stability::Unstable).await.unwrap();
+    assert!(read(opened).await.is_err());
+    assert_ne!(bucket.find(key("file")).await.unwrap().unwrap().etag(), second.etag());
+}
+
+#[tokio::test]
+async fn an_upload_is_private_and_expires_after_its_last_part() {
+    let (_fixture, bucket) = start().await;
+    let record =
+        UploadRecord { key: "a".to_owned(), headers: Headers::new(), algorithm: None, composite: true };
+    let id = bucket.create_upload(record, Nanos(0)).await.unwrap();
+    let upload = bucket.upload(key("a"), &id).await.unwrap();
+    let draft = bucket.draft_part(&upload).await.unwrap();
+    bucket.publish_part(&upload, 1, &draft, Digest::default()).await.unwrap();
+    let stranger = Bucket { caller: Caller::new(1001, 1000, Vec::new()), ..bucket.clone() };
+    assert!(stranger.upload(key("a"), &id).await.is_err() && bucket.upload(key("b"), &id).await.is_err());
+
+    let (last_part, expiry) =
+        (bucket.upload(key("a"), &id).await.unwrap().dir.mtime.0, Duration::from_nanos(100));
+    uploads::expire(&bucket.volume, expiry, Nanos(last_part + 99)).await.unwrap();
+    assert_eq!(bucket.part_numbers(upload.dir.ino).await.unwrap(), [1]);
+    uploads::expire(&bucket.volume, expiry, Nanos(last_part + 100)).await.unwrap();
+    assert!(bucket.is_empty(gateway::Ino::ROOT).await.unwrap());
+}

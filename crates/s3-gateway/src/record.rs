@@ -1,0 +1,139 @@
+//! What the gateway stores in an extended attribute; see `docs/FORMATS/s3.md`.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use gateway::{Attr, FileKind};
+use serde::{Deserialize, Serialize};
+
+use crate::checksum::{Algorithm, Checksum, Digest, Hasher, multipart_etag};
+
+/// Unprivileged pods can neither see nor forge an attribute in the `trusted` namespace.
+pub(crate) const XATTR: &[u8] = b"trusted.holdfast.s3";
+
+const VERSION: u8 = b'1';
+
+/// The HTTP headers that are stored with an object, by their names in lower case.
+pub(crate) type Headers = BTreeMap<String, String>;
+
+/// The value of [`XATTR`].
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Record {
+    /// An object or a part. `content` is valid while the file has this size and mtime.
+    File { size: u64, mtime: i64, content: Content, headers: Headers },
+    /// A directory that a client has stored under a key that ends in a slash.
+    Marker { headers: Headers },
+    /// A directory that exists only for the keys in it, and is removed with the last one.
+    Prefix,
+    /// The directory of a multipart upload.
+    Upload(UploadRecord),
+}
+
+/// What is known about the bytes of a file.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Content {
+    pub(crate) digest: Digest,
+    /// The multipart upload that produced them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) upload: Option<String>,
+    /// The sizes of its parts, as runs of (count, size).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) parts: Vec<(u16, u64)>,
+}
+
+impl From<Digest> for Content {
+    fn from(digest: Digest) -> Content {
+        Content { digest, ..Content::default() }
+    }
+}
+
+/// What a client has asked for when it created a multipart upload.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct UploadRecord {
+    pub(crate) key: String,
+    pub(crate) headers: Headers,
+    pub(crate) algorithm: Option<Algorithm>,
+    /// Whether the object's checksum is one of the parts' checksums instead of the bytes.
+    pub(crate) composite: bool,
+}
+
+impl Record {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut bytes = vec![VERSION];
+        serde_json::to_writer(&mut bytes, self).expect("all maps have strings as keys");
+        bytes
+    }
+
+    /// `None` for another version or invalid bytes: the file is then served like any file that a pod wrote.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Record> {
+        serde_json::from_slice(bytes.strip_prefix(&[VERSION])?).ok()
+    }
+}
+
+/// A file or a directory as S3 shows it.
+#[derive(Clone, Debug)]
+pub(crate) struct Object {
+    pub(crate) attr: Attr,
+    pub(crate) headers: Headers,
+    /// `None` if the bytes were written or changed by another protocol.
+    pub(crate) content: Option<Content>,
+}
+
+impl Object {
+    pub(crate) fn new(attr: Attr, record: Option<Record>) -> Object {
+        let (headers, content) = match record {
+            Some(Record::File { size, mtime, content, headers }) => {
+                (headers, ((size, mtime) == (attr.size, attr.mtime.0)).then_some(content))
+            }
+            Some(Record::Marker { headers }) => (headers, None),
+            _ => (Headers::new(), None),
+        };
+        if attr.kind == FileKind::Directory {
+            // A marker is an empty object, which the keys in the directory do not change.
+            let attr = Attr { size: 0, mtime: attr.btime, ..attr };
+            return Object { attr, headers, content: Some(Hasher::new(None).finish().into()) };
+        }
+        Object { attr, headers, content }
+    }
+
+    pub(crate) fn etag(&self) -> String {
+        if let Some(content) = &self.content {
+            return content.digest.etag.clone();
+        }
+        let Attr { ino, size, mtime, .. } = self.attr;
+        multipart_etag([ino.0.to_le_bytes(), size.to_le_bytes(), mtime.0.to_le_bytes()].as_flattened(), 1)
+    }
+
+    pub(crate) fn checksum(&self) -> Option<&Checksum> {
+        self.content.as_ref()?.digest.checksum.as_ref()
+    }
+
+    /// The ranges of the parts that it was uploaded in. Other objects have none.
+    pub(crate) fn parts(&self) -> impl Iterator<Item = Range<u64>> {
+        let runs = self.content.iter().flat_map(|content| &content.parts);
+        runs.flat_map(|&(count, size)| std::iter::repeat_n(size, count.into())).scan(0_u64, |end, size| {
+            let start = std::mem::replace(end, end.checked_add(size)?);
+            Some(start..*end)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Record;
+
+    #[test]
+    fn version_1_is_pinned() {
+        let file = concat!(
+            r#"1{"file":{"size":7,"mtime":-1,"content":{"digest":{"etag":"00-2","checksum":"#,
+            r#"{"algorithm":"CRC64NVME","value":"AA=="}},"upload":"01","parts":[[1,5],[1,2]]},"#,
+            r#""headers":{"content-type":"a/b"}}}"#,
+        );
+        let upload = r#"1{"upload":{"key":"a/b","headers":{},"algorithm":"SHA256","composite":true}}"#;
+        for text in [file, upload, r#"1{"marker":{"headers":{}}}"#, r#"1"prefix""#] {
+            assert_eq!(Record::decode(text.as_bytes()).expect(text).encode(), text.as_bytes());
+        }
+        assert_eq!(Record::decode(br#"2"prefix""#), None);
+    }
+}
