@@ -9,7 +9,7 @@ use std::sync::Arc;
 use leases::{Access, Request};
 use meta_client::{CallError, MetaFuture, MetaService, RunToEnd};
 use namespace::{
-    Answer, Command, Envelope, Expected, FileKind, Query, Reply, SlotRef, SnapshotChange, TargetName, Targets,
+    Answer, Command, Envelope, Expected, FileKind, Query, Reply, SnapshotChange, TargetName, Targets,
 };
 use types::{Ino, SessionId, VolumeId};
 
@@ -34,7 +34,10 @@ impl Server {
                 None
             }
             (command, Some(slot)) if command.targets() != Targets::default() => {
-                return Box::pin(async move { server.change(slot, envelope, send).await });
+                return Box::pin(async move { server.change(slot.volume, envelope, send).await });
+            }
+            (&Command::TwoWay(volume, _), None) => {
+                return Box::pin(async move { server.change(volume, envelope, send).await });
             }
             (Command::CloseSession { volume, session }, _) => Some(Closes::Session(*volume, *session)),
             (Command::RegisterNode { .. }, _) => Some(Closes::AnySession),
@@ -56,9 +59,9 @@ impl Server {
         }))
     }
 
-    async fn change(&self, slot: SlotRef, envelope: Envelope, send: SendBy) -> Result<Reply, CallError> {
-        let volume = self.volume(slot.volume).await?;
-        let admissions = claim(&volume, slot.session, envelope.command.targets()).await?;
+    async fn change(&self, volume: VolumeId, envelope: Envelope, send: SendBy) -> Result<Reply, CallError> {
+        let (volume, session) = (self.volume(volume).await?, envelope.slot.map(|slot| slot.session));
+        let admissions = claim(&volume, session, envelope.command.targets()).await?;
         let reply = send(self.common.service.as_ref(), envelope);
         // The inodes stay marked until the command is applied, even if its caller goes away.
         RunToEnd::new(async move {
@@ -104,12 +107,12 @@ enum Closes {
 /// Waits until no other session has a conflicting lease on anything that a command changes.
 async fn claim(
     volume: &Arc<Volume>,
-    session: SessionId,
+    session: Option<SessionId>,
     targets: Targets<'_>,
 ) -> Result<Vec<Admission>, CallError> {
     let changed = targets.changed.iter().map(|ino| (*ino, Access::Change));
     let inodes = changed.chain(targets.read.map(|ino| (ino, Access::Read))).collect();
-    let (session, names) = (Some(session), targets.names.iter().map(hash).collect());
+    let names = targets.names.iter().map(hash).collect();
     let mut admissions =
         vec![volume.admit(Request { session, inodes, names, is_continuation: false }).await?.1];
 

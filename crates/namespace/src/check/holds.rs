@@ -70,6 +70,7 @@ impl Check<'_> {
                 None => check.problem(key, Fault::NoInode),
             }
         })?;
+        sessions.extend(crate::two_way::is_two_way(self.rows, self.id)?.then_some(crate::two_way::STAGING));
         self.each(kind::PINNED, |check, key, row: Pinned| {
             if row.sessions.is_empty() || row.sessions.iter().any(|id| !sessions.contains(id)) {
                 check.problem(key, Fault::NoSession);

@@ -1,0 +1,255 @@
+//! What two-way replication needs of the state machine: guarded transactions, a ledger, and reads of snapshots.
+//!
+//! The merge itself is in the crate `two-way`. The *ledger* is a table of each volume in which it keeps its state, and which
+//! changes atomically with the files. docs/design/two-way.md explains the design.
+//!
+//! | module | has |
+//! |---|---|
+//! | `change`, `fill` | the command; its step that changes a file's bytes |
+//! | `answer` | the queries |
+//! | `encoding` | both as bytes |
+
+pub(crate) mod answer;
+pub(crate) mod change;
+mod encoding;
+mod fill;
+
+use alloc::vec::Vec;
+use types::{Errno, Ino, Nanos, SessionId, VolumeId};
+
+use crate::command::NewKind;
+use crate::keys::{self, kind};
+use crate::query::{ExtentRow, Query};
+use crate::row::snapshot::Snapshot;
+use crate::rows::{Rows, RowsError};
+use crate::snapshots::{self, SnapshotId, SnapshotInfo, SnapshotQuery};
+use crate::tx::{Outcome, Tx};
+
+/// The ledger's key that makes a volume a two-way volume.
+pub const STATE_KEY: [u8; 1] = [0];
+
+/// Followed by a big-endian inode number, the ledger's key of the time at which that inode lost its last name.
+pub const TOMBSTONES: u8 = 1;
+
+/// The session that pins staged files. It is never open, so they outlive the replicator.
+pub const STAGING: SessionId = SessionId(0);
+
+/// How the names of the merge's snapshots begin.
+pub const SNAPSHOT_PREFIX: &str = "two-way-";
+
+/// A directory entry.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Name {
+    /// Its directory.
+    pub parent: Ino,
+    /// Its name there.
+    pub name: Vec<u8>,
+}
+
+/// The owner, the permissions and the extended attributes of an inode.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Attributes {
+    /// 0o7777.
+    pub mode: u32,
+    /// The owner.
+    pub uid: u32,
+    /// The group.
+    pub gid: u32,
+    /// Names and values, by name.
+    pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+/// An inode with all of its names, but without its content.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Node {
+    /// Its number.
+    pub ino: Ino,
+    /// What it is.
+    pub kind: NewKind,
+    /// Its names, of which only the root has none.
+    pub names: Vec<Name>,
+    /// Its attributes.
+    pub attributes: Attributes,
+    /// Its size in bytes.
+    pub size: u64,
+    /// The last change of its content.
+    pub mtime: Nanos,
+    /// Its last change.
+    pub ctime: Nanos,
+    /// For [`Step::ExpectUnchanged`].
+    pub change: u64,
+    /// For [`Step::ExpectMetadata`].
+    pub digest: u64,
+}
+
+/// A range of a file.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Piece {
+    /// Its first byte.
+    pub start: u64,
+    /// Its length, at least 1.
+    pub len: u64,
+    /// Where its bytes are.
+    pub source: Source,
+}
+
+/// Where the bytes of a [`Piece`] are.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Source {
+    /// Nowhere.
+    Hole,
+    /// Nowhere, but space is set aside.
+    Unwritten,
+    /// In the inline row.
+    Inline(Vec<u8>),
+    /// In an extent, from this offset on.
+    Extent(ExtentRow, u32),
+}
+
+/// A step of a transaction. One that does not find what it expects fails with `EAGAIN`.
+///
+/// No step changes the mtime of a directory by itself, and no limit or quota refuses one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Step {
+    /// Expects a value in the ledger.
+    Expect(Vec<u8>, Option<Vec<u8>>),
+    /// Sets or deletes a value in the ledger.
+    Put(Vec<u8>, Option<Vec<u8>>),
+    /// Expects that the inode has not changed at all.
+    ExpectUnchanged(Ino, u64),
+    /// Expects that the inode's names and attributes have not changed.
+    ExpectMetadata(Ino, u64),
+    /// Creates an inode with a reserved number, for root only.
+    Create(Ino, Name, NewKind),
+    /// Creates a file without a name, with a reserved number.
+    Stage(Ino),
+    /// Deletes a staged file, unless it has got a name.
+    Unstage(Ino),
+    /// Gives a file, which may be staged, another name.
+    Link(Ino, Name),
+    /// Removes a name of the inode.
+    Remove(Ino, Name),
+    /// Replaces a name of the inode by one that is free.
+    Move(Ino, Name, Name),
+    /// Replaces all attributes.
+    SetAttributes(Ino, Attributes),
+    /// Sets the mtime.
+    SetMtime(Ino, Nanos),
+    /// Truncates or extends a file.
+    SetSize(Ino, u64),
+    /// Replaces ascending ranges of a file. A range in the first block drops all inline bytes. Extents are those that the volume
+    /// can read, or new ones of the session.
+    Fill(Ino, Vec<Piece>),
+}
+
+/// A command of two-way replication, from feature level 1 on. With a slot, it is `EPERM` unless the volume is a two-way volume.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TwoWayChange {
+    /// Runs all steps or none. `EBUSY` during an exclusive mount or a rollback.
+    Transaction(Vec<Step>),
+    /// Takes a snapshot unless it exists: its name, which has the [`SNAPSHOT_PREFIX`], and whether the mounts have flushed.
+    Snapshot(Vec<u8>, bool),
+    /// Deletes such a snapshot by its number.
+    DeleteSnapshot(u64),
+    /// Sets this many inode numbers aside, whatever the volume's limit: [`Reply::Reserved`](crate::Reply::Reserved).
+    ReserveInodes(u16),
+}
+
+/// A snapshot's number, or `None` for the present.
+pub type At = Option<u64>;
+
+/// A query about a two-way volume; `EPERM` for any other. A long answer has only its first items, and at least one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TwoWayQuery {
+    /// `Values`: those of these keys in the ledger.
+    Get(Vec<Vec<u8>>),
+    /// `Entries`: at most so many of the ledger, from this key on, with the same first byte.
+    Scan(Vec<u8>, u16),
+    /// `Snapshots`: those of the merge.
+    Snapshots,
+    /// `Nodes`: these inodes, if they have a name.
+    Nodes(At, Vec<Ino>),
+    /// `Pieces`: at most so many of a file, which may be staged, that end after this offset. Holes are left out.
+    Pieces(At, Ino, u64, u16),
+    /// `Changed`: the inodes that differ between two snapshots.
+    Changed {
+        /// The older snapshot, or `None` for all inodes.
+        from: Option<u64>,
+        /// The newer snapshot.
+        to: u64,
+        /// Empty, or from the last answer.
+        cursor: Vec<u8>,
+        /// How many inodes to look at.
+        look: u16,
+    },
+}
+
+impl TwoWayQuery {
+    /// The query for a volume.
+    pub fn about(self, volume: VolumeId) -> Query {
+        Query::Snapshots(SnapshotQuery::TwoWay(volume, self))
+    }
+}
+
+/// The answer to a [`TwoWayQuery`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TwoWayAnswer {
+    /// Values of the ledger.
+    Values(Vec<Option<Vec<u8>>>),
+    /// Keys and values of the ledger.
+    Entries(Vec<(Vec<u8>, Vec<u8>)>),
+    /// Snapshots, oldest first.
+    Snapshots(Vec<SnapshotInfo>),
+    /// Inodes.
+    Nodes(Vec<Option<Node>>),
+    /// Ascending ranges, and whether more may follow.
+    Pieces(Vec<Piece>, bool),
+    /// Inodes, each with the cursor that starts at it, and the cursor of the next page if there is one.
+    Changed(Vec<(Ino, Vec<u8>)>, Option<Vec<u8>>),
+}
+
+fn ledger_key(volume: VolumeId, key: &[u8]) -> Vec<u8> {
+    keys::with(volume, kind::LEDGER, &[key])
+}
+
+pub(crate) fn is_two_way(rows: &dyn Rows, volume: VolumeId) -> Result<bool, RowsError> {
+    Ok(rows.get(&ledger_key(volume, &STATE_KEY))?.is_some())
+}
+
+/// `EMEDIUMTYPE` for a two-way volume.
+pub(crate) fn refuse(rows: &dyn Rows, volume: VolumeId) -> Outcome<()> {
+    if is_two_way(rows, volume)? { Err(Errno::EMEDIUMTYPE.into()) } else { Ok(()) }
+}
+
+fn is_own_snapshot(name: &[u8]) -> bool {
+    name.starts_with(SNAPSHOT_PREFIX.as_bytes())
+}
+
+/// The numbers of the merge's snapshots.
+pub(crate) fn held_snapshots(rows: &dyn Rows, volume: VolumeId) -> Result<Vec<u64>, RowsError> {
+    let all =
+        if is_two_way(rows, volume)? { snapshots::catalog::snapshots(rows, volume)? } else { Vec::new() };
+    Ok(all
+        .into_iter()
+        .filter(|(_, snapshot)| is_own_snapshot(&snapshot.name))
+        .map(|(number, _)| number)
+        .collect())
+}
+
+/// `EMEDIUMTYPE` if only the merge may take or delete a snapshot with this name.
+pub(crate) fn refuse_snapshot(rows: &dyn Rows, volume: VolumeId, name: &[u8]) -> Outcome<()> {
+    if is_own_snapshot(name) { refuse(rows, volume) } else { Ok(()) }
+}
+
+/// Records when an inode of a two-way volume is deleted, unless its number is younger than every snapshot.
+pub(crate) fn record_deletion(tx: &mut Tx<'_, '_>, ino: Ino) -> Result<(), RowsError> {
+    if tx.newest_snapshot == 0 || !is_two_way(tx.over, tx.id)? {
+        return Ok(());
+    }
+    let newest = snapshots::keys::snapshot(SnapshotId { volume: tx.id, number: tx.newest_snapshot });
+    if tx.get::<Snapshot>(&newest)?.is_none_or(|snapshot| ino < snapshot.volume.next_ino) {
+        let key = keys::with(tx.id, kind::LEDGER, &[&[TOMBSTONES], &ino.0.to_be_bytes()]);
+        tx.put(key, &tx.now.0.to_le_bytes().to_vec());
+    }
+    Ok(())
+}
