@@ -82,11 +82,19 @@ pub enum Bug {
     RootBeforeUploads = 36,
     /// A rebuilt cluster forgets the objects that were written after its recovery point.
     RebuildLeaks = 37,
+    /// A two-way merge deletes a file that this site has changed, without keeping it.
+    MergeDropsLoser = 38,
+    /// A two-way merge overwrites a file without checking that it is still as it was compared.
+    MergeWithoutGuard = 39,
+    /// The peer is not told of the changes that a two-way merge has rejected.
+    RejectionNotSent = 40,
+    /// The peer's winning ranges are written over the losing file, not over the common version.
+    MergeMixesBytes = 41,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 37] = [
+    pub const ALL: [Bug; 41] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -124,6 +132,10 @@ impl Bug {
         Bug::CollectIgnoresRoots,
         Bug::RootBeforeUploads,
         Bug::RebuildLeaks,
+        Bug::MergeDropsLoser,
+        Bug::MergeWithoutGuard,
+        Bug::RejectionNotSent,
+        Bug::MergeMixesBytes,
     ];
 
     /// Whether it takes several replicas of a Raft group to show.
@@ -153,7 +165,12 @@ impl Bug {
 
     /// Whether it is in the keeper of the bucket. The crate `bucket-model` catches those.
     pub fn is_in_bucket(self) -> bool {
-        self as u8 >= Bug::CutSparesNothing as u8
+        (Bug::CutSparesNothing as u8..=Bug::RebuildLeaks as u8).contains(&(self as u8))
+    }
+
+    /// Whether it is in two-way replication. The crate `two-way-model` catches those.
+    pub fn is_in_two_way(self) -> bool {
+        (Bug::MergeDropsLoser as u8..=Bug::MergeMixesBytes as u8).contains(&(self as u8))
     }
 }
 

@@ -241,7 +241,10 @@ fn run_shared_mounts(first: u64, seeds: u64) -> bool {
 /// all bugs.
 fn find_bugs(options: &Options, components: &[Component]) -> anyhow::Result<bool> {
     let (mut missed, mut sought) = (0, 0);
-    for bug in Bug::ALL.into_iter().filter(|bug| !bug.is_in_snapshots() && !bug.is_in_bucket()) {
+    for bug in Bug::ALL
+        .into_iter()
+        .filter(|bug| !bug.is_in_snapshots() && !bug.is_in_bucket() && !bug.is_in_two_way())
+    {
         if bug.is_in_placement() {
             let is_asked_for = options.component.is_some() || !clusters::SLOW_BUGS.contains(&bug);
             if options.includes(clusters::FAULTS) && is_asked_for {

@@ -1,0 +1,90 @@
+//! A volume of this cluster, for one turn or one request. Its session and its disks are opened when they are first needed.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use extents::Extents;
+use namespace::two_way::TwoWayChange;
+use namespace::{
+    Answer, ExtentRow, Flushed, LeaseAction, LeaseRequest, LeaseResponse, Query, Reply, VolumeInfo,
+};
+use replication::Site;
+use tokio::sync::OnceCell;
+use two_way_merge::{Error, Io, Limits, Metadata, SiteNames, Storage};
+use types::{SessionId, VolumeId};
+
+use crate::error::unavailable;
+use crate::writer::Writer;
+
+pub(crate) struct Local {
+    site: Site,
+    pub(crate) info: VolumeInfo,
+    reader: OnceCell<Arc<Extents>>,
+    writer: OnceCell<Writer>,
+}
+
+impl Local {
+    pub(crate) async fn open(site: &Site, volume: VolumeId) -> Result<Local, Error> {
+        let Answer::Volume(info) = site.service.read(Query::Volume { volume }).await.map_err(unavailable)?
+        else {
+            return Err(Error::NotReplicated);
+        };
+        Ok(Local { site: site.clone(), info, reader: OnceCell::new(), writer: OnceCell::new() })
+    }
+
+    pub(crate) fn for_merge<'a>(&'a self, names: &'a SiteNames) -> two_way_merge::Site<'a> {
+        two_way_merge::Site { metadata: self, storage: self, names, limits: Limits::default() }
+    }
+
+    async fn writer(&self) -> Result<&Writer, Error> {
+        self.writer.get_or_try_init(|| Writer::open(&self.site, self.info.id)).await
+    }
+
+    pub(crate) async fn close(&self) {
+        if let Some(writer) = self.writer.get() {
+            writer.close().await;
+        }
+    }
+}
+
+impl Metadata for Local {
+    fn volume(&self) -> VolumeId {
+        self.info.id
+    }
+
+    fn read(&self, query: Query) -> Io<'_, Answer> {
+        Box::pin(async { self.site.service.read(query).await.map_err(unavailable) })
+    }
+
+    fn change(&self, change: TwoWayChange) -> Io<'_, Reply> {
+        Box::pin(async { self.writer().await?.change(change).await })
+    }
+}
+
+impl Storage for Local {
+    fn load(&self, extent: ExtentRow, range: Range<u32>) -> Io<'_, Vec<u8>> {
+        Box::pin(async move {
+            let extents = self.reader.get_or_try_init(|| self.site.storage.extents(&self.info, None)).await;
+            self.site.read(extents.map_err(unavailable)?, &extent, range).await.map_err(unavailable)
+        })
+    }
+
+    fn seal<'a>(&'a self, bytes: &'a [u8]) -> Io<'a, Vec<ExtentRow>> {
+        Box::pin(async { self.writer().await?.seal(&self.site, &self.info, bytes).await })
+    }
+
+    fn may_inline(&self) -> bool {
+        !self.info.options.is_encrypted()
+    }
+
+    fn flush_mounts(&self) -> Io<'_, bool> {
+        let (volume, action) = (self.info.id, LeaseAction::FlushMounts);
+        let response =
+            self.site.service.lease(LeaseRequest { volume, session: SessionId(0), generation: 0, action });
+        Box::pin(async { Ok(response.await.map_err(unavailable)? == LeaseResponse::Flushed(Flushed::All)) })
+    }
+
+    fn settle(&self) -> Io<'_, ()> {
+        Box::pin(async { self.writer().await?.settle().await })
+    }
+}
