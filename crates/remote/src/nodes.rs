@@ -568,7 +568,8 @@ async fn watch_over(nodes: Weak<Nodes>) {
         // Both waits are cancel safe: the next iteration reads the state anew.
         tokio::select! {
             () = tokio::time::sleep(beat) => {}
-            _ = nodes.driver.changed(&seen) => {}
+            // The driver of a standalone process answers `false` at once.
+            true = nodes.driver.changed(&seen) => {}
         }
     }
 }
