@@ -47,7 +47,8 @@ impl Site {
             "agent" => "agent --capacity 256MiB",
             _ => "up --mount shared=/mnt/shared --shared",
         };
-        format!("mkdir -p /mnt/shared; exec holdfast {words} --data /var/lib/{role} {flags}")
+        let prepare = if role == "client" { "mkdir -p /mnt/shared; " } else { "" };
+        format!("{prepare}exec holdfast {words} --data /var/lib/{role} {flags}")
     }
 
     fn start(&mut self, node: usize, role: &'static str, flags: &str) -> anyhow::Result<()> {
