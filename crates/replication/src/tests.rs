@@ -3,6 +3,7 @@
 mod cluster;
 mod failover;
 mod files;
+mod format;
 mod histories;
 mod malformed;
 mod rounds;

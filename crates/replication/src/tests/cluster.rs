@@ -108,6 +108,8 @@ impl Metadata {
 pub(super) struct Cluster {
     metadata: Mutex<Metadata>,
     pub(super) disk: Arc<MemoryStore>,
+    /// The disks of erasure-coded volumes.
+    pub(super) shards: [Arc<MemoryStore>; 3],
     /// How many rows the engine's queries have read.
     pub(super) rows_read: AtomicU64,
     slept: Mutex<Duration>,
@@ -128,6 +130,7 @@ impl Cluster {
         Arc::new(Cluster {
             metadata: Mutex::new(metadata),
             disk: Arc::new(MemoryStore::new(1 << 30)),
+            shards: [(); 3].map(|()| Arc::new(MemoryStore::new(1 << 30))),
             rows_read: AtomicU64::new(0),
             slept: Mutex::default(),
             key: [site; 32],
@@ -152,10 +155,24 @@ impl Cluster {
         volume
     }
 
+    /// Adds a group for `ec:2+1`, and one for the two copies that small extents get instead.
+    pub(super) fn add_coded_groups(&self) {
+        let (mut metadata, disks) = (self.metadata(), [[2; 16], [3; 16], [4; 16]]);
+        for disk in disks {
+            metadata.send(None, Command::AddDisk { disk, bytes: 1 << 30 });
+        }
+        for width in [2, 3] {
+            metadata.send(None, Command::AddGroup { disks: disks[..width].to_vec() });
+        }
+    }
+
     pub(super) fn groups(&self) -> Vec<Group> {
-        let Answer::Groups(groups) = self.metadata().ask(Query::Groups) else { panic!("no groups") };
+        let Answer::Groups(mut groups) = self.metadata().ask(Query::Groups) else { panic!("no groups") };
         let mut stores = Stores::new();
-        stores.insert(DiskId([1; 16]), self.disk.clone());
+        for (id, disk) in (1..).zip([&self.disk].into_iter().chain(&self.shards)) {
+            stores.insert(DiskId([id; 16]), disk.clone());
+        }
+        groups.iter_mut().filter(|group| group.slots.len() == 3).for_each(|group| group.needed = 2);
         extents::join(groups, &stores)
     }
 

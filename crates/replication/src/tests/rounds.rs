@@ -6,7 +6,7 @@ use clock::Clock;
 use namespace::replication::Action;
 use namespace::{Answer, Command, ExtentRow, NewKind, Query, Reply, SnapshotChange};
 use random::content;
-use types::{Encryption, Errno, Ino, VolumeOptions};
+use types::{Encryption, Errno, Ino, Redundancy, VolumeOptions};
 
 use super::cluster::{ROOT, SIZE};
 use super::files::Mount;
@@ -122,6 +122,22 @@ async fn corrupt_data_is_not_sent_and_blocks_rounds_only_until_it_is_deleted() {
         cred: ROOT,
     });
     world.round(EAST).await;
+}
+
+#[tokio::test]
+async fn each_site_stores_with_its_own_redundancy() {
+    let coded = VolumeOptions { redundancy: Redundancy::coded(2, 1), ..VolumeOptions::default() };
+    let mut world = World::new(0, 1, [VolumeOptions::default(), coded]);
+    world.clusters[WEST].add_coded_groups();
+    world.create().await;
+    write_large(&world, EAST, "there", 2).await;
+    world.change(EAST, Action::Demote).await.unwrap();
+    world.round(EAST).await;
+    assert_eq!(world.clusters[WEST].shards.each_ref().map(|disk| disk.fragments()), [2; 3]);
+    world.change(WEST, Action::Promote(None)).await.unwrap();
+    write_large(&world, WEST, "back", 1).await;
+    world.clusters[WEST].shards[0].set_broken(true);
+    world.round(WEST).await;
 }
 
 #[tokio::test]
