@@ -257,7 +257,7 @@ impl VolumeAdmin<'_> {
                     Ok(())
                 }
             }
-            Err(refusal) if refusal.kind == Kind::InUse => bail!(
+            Err(refusal) if refusal.kind == Kind::InUse && !self.mounted_on(id).await?.is_empty() => bail!(
                 "cannot delete volume {name} while it is mounted on {}; unmount it first, or use `holdfast session \
                  evict` if that node is gone",
                 self.mounted_on(id).await?.join(", ")
