@@ -47,7 +47,7 @@ pub(crate) async fn page(
         }
     }
     let bytes = transfers.iter().map(|transfer| transfer.span.bytes()).sum();
-    if bytes > 0 {
+    if bytes > 0 || arrivals.values().any(|arrival| arrival.base.is_none()) {
         check_space(content.volume).await?;
     }
     let reads: Vec<_> = batches(&transfers).into_iter().map(|batch| fetch(content, peer, batch)).collect();

@@ -186,7 +186,7 @@ fn traffic(sites: &Sites) -> anyhow::Result<()> {
             "dd if=/dev/urandom of=large bs=1M seek=40 count=2 conv=notrunc; mv large renamed-large",
             2 * MIB,
         ),
-        (east, "mkdir small; head -c 8M /dev/urandom | split -b 4k -a 4 - small/", 8 * MIB),
+        (east, "mkdir small; head -c 2M /dev/urandom | split -b 4k - small/", 2 * MIB),
     ] {
         let before = (from.sent_bytes()?, from.other().sent_bytes()?);
         shell(from, script)?;
