@@ -87,6 +87,11 @@ pub(super) fn advertised(text: &str) -> Result<Advertised, String> {
         .or_else(|why| without_brackets().ok_or(why))
 }
 
+/// An advertised address whose port may differ from that of `--listen`, as a NodePort does.
+pub(super) fn forwarded(text: &str) -> Result<SocketAddr, String> {
+    advertised(text).map(|advertised| advertised.at)
+}
+
 pub(super) fn host_and_port(text: &str) -> Result<String, String> {
     let text = text.trim();
     // The resolver also takes an IPv6 address without brackets, and a zone such as `%eth0`.

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use crate::lock::LockRange;
 
 /// Takes the bytes from `start` to `last` away. Whether any of them were locked.
-pub(crate) fn clear(ranges: &mut Vec<LockRange>, start: u64, last: u64) -> bool {
+pub fn clear(ranges: &mut Vec<LockRange>, start: u64, last: u64) -> bool {
     let mut left = Vec::with_capacity(ranges.len() + 1);
     let mut was_locked = false;
     for range in ranges.drain(..) {
@@ -26,7 +26,7 @@ pub(crate) fn clear(ranges: &mut Vec<LockRange>, start: u64, last: u64) -> bool 
 }
 
 /// Locks a range as it says, whatever was locked there before. There are at most two more then.
-pub(crate) fn set(ranges: &mut Vec<LockRange>, new: LockRange) {
+pub fn set(ranges: &mut Vec<LockRange>, new: LockRange) {
     clear(ranges, new.start, new.last);
     let at = ranges.partition_point(|range| range.start < new.start);
     ranges.insert(at, new);

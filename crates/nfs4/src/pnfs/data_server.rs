@@ -1,0 +1,144 @@
+//! A data server: READ, WRITE and COMMIT of NFS version 3 (RFC 1813), for handles that the gateway has signed.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use gateway::{Caller, Gateway, Stability, Volume};
+use nfs::Status;
+use nfs4_state::{DeviceId, Fence};
+use onc_rpc::{Call, PAYLOAD_MAX, Program, Rejection, ReplyFuture};
+use xdr::Encoder;
+
+use super::{DATA_VERSION, Grant, Key};
+use crate::wire::{Put, Wire};
+
+const READ: u32 = 6;
+const WRITE: u32 = 7;
+const COMMIT: u32 = 21;
+
+/// `NFS3_FHSIZE`.
+const HANDLE_MAX: usize = 64;
+
+const SET_ID_BITS: u32 = 0o6000;
+
+#[derive(Clone, Copy)]
+enum Io<'a> {
+    Read { offset: u64, count: u32 },
+    Write { offset: u64, stability: Stability, data: &'a [u8] },
+    Commit,
+}
+
+/// Serves the data of all files of a gateway's volumes. It serves nobody unless [`DataServer::register`] runs.
+pub struct DataServer {
+    pub(super) gateway: Arc<Gateway>,
+    pub(crate) key: Key,
+    fence: Mutex<Fence>,
+    started: Instant,
+}
+
+impl DataServer {
+    /// Creates a data server on sessions of its own.
+    pub fn new(gateway: Arc<Gateway>) -> Arc<DataServer> {
+        let (key, fence) = (Key::of(&gateway), Mutex::new(Fence::new(DeviceId(gateway.boot()))));
+        Arc::new(DataServer { gateway, key, fence, started: Instant::now() })
+    }
+
+    pub(crate) fn fence(&self) -> MutexGuard<'_, Fence> {
+        self.fence.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    async fn answer(&self, call: &Call) -> Result<Encoder, Rejection> {
+        let start = Instant::now();
+        let (name, handle, io) = decode(call)?;
+        let outcome = self.admit(handle, io).await;
+        let status = outcome.as_ref().err().copied().unwrap_or(Status::OK);
+        self.gateway.metrics().request("nfs-data", name, status.name(), start.elapsed());
+        // Clients get attributes from the gateway, so neither those from before the call nor those from after it are sent.
+        let mut reply = Encoder::new();
+        reply.u32(status.0).bool(false);
+        if !matches!(io, Io::Read { .. }) {
+            reply.bool(false);
+        }
+        reply.append(outcome.unwrap_or_default());
+        Ok(reply)
+    }
+
+    async fn admit(&self, handle: &[u8], io: Io<'_>) -> Result<Encoder, Status> {
+        let refuse = |reason, status| {
+            self.gateway.metrics().refused(reason);
+            status
+        };
+        let grant = Grant::verify(&self.key, handle).ok_or_else(|| refuse("signature", Status::BADHANDLE))?;
+        let volume = self.gateway.volume_by_id(grant.file.volume).ok_or(Status::STALE)?;
+        let admitted = self.fence().admit(grant.device, grant.client, self.now());
+        let admitted = admitted.ok_or_else(|| refuse("layout", Status::ACCES))?;
+        let outcome = execute(volume, &grant, io).await;
+        self.fence().finish(admitted);
+        outcome
+    }
+}
+
+fn decode(call: &Call) -> Result<(&'static str, &[u8], Io<'_>), Rejection> {
+    if !matches!(call.header.procedure, READ | WRITE | COMMIT) {
+        return Err(Rejection::UnknownProcedure);
+    }
+    let mut args = call.args();
+    let (handle, offset, count) =
+        (args.opaque(HANDLE_MAX)?, args.u64()?, args.u32()?.min(PAYLOAD_MAX as u32));
+    Ok(match call.header.procedure {
+        READ => ("READ", handle, Io::Read { offset, count }),
+        WRITE => {
+            let (stability, data) = (Wire::decode(&mut args)?, args.opaque(count as usize)?);
+            ("WRITE", handle, Io::Write { offset, stability, data })
+        }
+        _ => ("COMMIT", handle, Io::Commit),
+    })
+}
+
+/// Runs as root, because the gateway checked the permissions when it signed the grant.
+async fn execute(volume: &Volume, grant: &Grant, io: Io<'_>) -> Result<Encoder, Status> {
+    let (ino, mut out) = (grant.file.ino, Encoder::new());
+    match io {
+        Io::Read { offset, count } => {
+            let data = volume.read(&Caller::ROOT, ino, offset, count).await?;
+            out.length(data.bytes.len()).bool(data.eof).attach(data.bytes);
+        }
+        Io::Write { offset, stability, data } => {
+            // Unlike `getattr`, this also works for a removed file that the gateway keeps open.
+            let mode = volume.read(&Caller::ROOT, ino, 0, 0).await?.attr.mode;
+            // Root's write would keep set-ID bits. The client repeats it through the gateway, which knows the user.
+            if !grant.may_write || mode & SET_ID_BITS != 0 {
+                return Err(Status::ACCES);
+            }
+            let verifier = volume.write_verifier();
+            volume.write(&Caller::ROOT, ino, offset, data.to_vec(), stability).await?;
+            out.length(data.len()).put(&stability).fixed(&verifier);
+        }
+        Io::Commit => {
+            volume.commit(ino).await?;
+            out.fixed(&volume.write_verifier());
+        }
+    }
+    Ok(out)
+}
+
+impl Program for DataServer {
+    fn id(&self) -> (u32, u32) {
+        (nfs::PROGRAM, DATA_VERSION)
+    }
+
+    fn reply_max(&self, call: &Call) -> usize {
+        match decode(call) {
+            Ok((_, _, Io::Read { count, .. })) => onc_rpc::SMALL + count as usize,
+            _ => onc_rpc::SMALL,
+        }
+    }
+
+    fn call<'a>(&'a self, call: &'a Call) -> ReplyFuture<'a> {
+        Box::pin(self.answer(call))
+    }
+}
