@@ -14,6 +14,11 @@ WORKDIR /source
 COPY . .
 RUN cargo xtask image --arch "$TARGETARCH" --files /image
 
+# The optional image of SMB gateways: docker build --target samba --tag holdfast.test/holdfast-samba:0.1.0 .
+FROM docker.io/library/debian:bookworm-slim AS samba
+RUN apt-get update && apt-get install --yes --no-install-recommends samba libnss-wrapper && rm -r /var/lib/apt/lists
+COPY --from=build /image/bin/holdfast /usr/local/bin/holdfast
+
 FROM scratch
 COPY --from=build /image /
 ENV PATH=/bin

@@ -3,6 +3,7 @@
 mod architecture;
 mod archive;
 mod cross;
+mod samba;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -42,6 +43,9 @@ pub struct Args {
     /// Write the image's files to a new directory instead of an archive.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["name", "output"])]
     files: Option<PathBuf>,
+    /// Write the image of SMB gateways, with this machine's Samba, by default to target/holdfast-samba-image.tar.
+    #[arg(long, conflicts_with_all = ["arch", "files"])]
+    samba: bool,
 }
 
 /// Writes the archive, and says which programs take it.
@@ -59,9 +63,18 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         return stripped(&programs(args)?, |programs| product(&default_name(), &programs[0]).fill(folder));
     }
     let programs = programs(args)?;
-    let name = args.name.clone().unwrap_or_else(default_name);
-    let archive = args.output.clone().unwrap_or_else(|| tree::target().join("holdfast-image.tar"));
-    write_products(&archive, &programs, &name)?;
+    let (name, file) = match args.samba {
+        true => (samba_name(&default_name()), "holdfast-samba-image.tar"),
+        false => (default_name(), "holdfast-image.tar"),
+    };
+    let name = args.name.clone().unwrap_or(name);
+    let archive = args.output.clone().unwrap_or_else(|| tree::target().join(file));
+    if args.samba {
+        ensure!(programs.len() == 1, "--samba takes one binary, for this machine's architecture");
+        write_samba(&archive, &programs[0], &name)?;
+    } else {
+        write_products(&archive, &programs, &name)?;
+    }
     let size = fs::metadata(&archive).context("read the size of the archive")?.len() >> 20;
     println!("{name}: {size} MiB in {}", archive.display());
     let architectures: Vec<_> = programs.iter().map(|program| architecture::of(program)).collect();
@@ -112,6 +125,22 @@ pub fn write_product(archive: &Path, program: &Path, name: &str) -> anyhow::Resu
     write_products(archive, &[program.to_owned()], name)
 }
 
+/// The name that the chart derives for the image of SMB gateways from `REPOSITORY:TAG`.
+pub fn samba_name(product: &str) -> String {
+    let (repository, tag) = product.rsplit_once(':').unwrap_or((product, VERSION));
+    format!("{repository}-samba:{tag}")
+}
+
+/// Writes an image with `program` as `holdfast`, and with this machine's Samba, into `archive`.
+pub fn write_samba(archive: &Path, program: &Path, name: &str) -> anyhow::Result<()> {
+    let files = samba::files()?;
+    stripped(&[program.to_owned()], |programs| {
+        let mut image = Image { files, ..product(name, &programs[0]) };
+        image.programs.push(Path::new(samba::SMBD));
+        image.write(archive)
+    })
+}
+
 fn write_products(archive: &Path, programs: &[PathBuf], name: &str) -> anyhow::Result<()> {
     stripped(programs, |programs| {
         let variants: Vec<_> = programs.iter().map(|program| product(name, program)).collect();
@@ -120,7 +149,7 @@ fn write_products(archive: &Path, programs: &[PathBuf], name: &str) -> anyhow::R
 }
 
 fn product<'a>(name: &'a str, program: &'a Path) -> Image<'a> {
-    Image { name, programs: vec![program], shell: true, entrypoint: None }
+    Image { name, programs: vec![program], shell: true, ..Image::default() }
 }
 
 /// Calls `then` with copies of `programs` that have no symbols and are named `holdfast`.

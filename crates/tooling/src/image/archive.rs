@@ -6,7 +6,7 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context;
@@ -29,12 +29,15 @@ const PASSWD: &str = "root:x:0:0:root:/:/bin/sh\nholdfast:x:65532:65532:holdfast
 const GROUP: &str = "root:x:0:\nholdfast:x:65532:\n";
 
 /// What to put into an image.
+#[derive(Default)]
 pub struct Image<'a> {
     /// Its name with its tag.
     pub name: &'a str,
     /// The programs for /bin, all of one architecture. Those of another architecture than this machine's get libraries
     /// only together with `shell`.
     pub programs: Vec<&'a Path>,
+    /// Files of this machine that keep their paths, with the libraries that they need.
+    pub files: Vec<PathBuf>,
     /// Whether it has busybox too, for a shell and all that belongs to one.
     pub shell: bool,
     /// What it runs, with the arguments that are given; without it, they name a program.
@@ -139,6 +142,7 @@ impl Image<'_> {
             }
         }
         self.programs.iter().try_for_each(|program| add(program, sysroot, root))?;
+        self.files.iter().try_for_each(|file| copy(file, root).and_then(|()| copy_libraries(file, root)))?;
         // Whatever this machine's files and its umask say.
         shell::read(Command::new("chmod").args(["--recursive", "u=rwX,go=rX"]).arg(root))?;
         fs::set_permissions(root.join("tmp"), Permissions::from_mode(0o1777))?;
@@ -199,14 +203,20 @@ fn add(program: &Path, sysroot: Option<&Sysroot>, root: &Path) -> anyhow::Result
     if let Some(sysroot) = sysroot {
         return sysroot.copy_libraries(program, root);
     }
+    copy_libraries(program, root)
+}
+
+fn copy_libraries(program: &Path, root: &Path) -> anyhow::Result<()> {
     // It fails for what is linked statically, and then there is nothing to copy.
     let needs = shell::output(Command::new("ldd").arg(program))?;
-    for library in libraries(&String::from_utf8_lossy(&needs.stdout)) {
-        let place = root.join(library.trim_start_matches('/'));
-        fs::create_dir_all(place.parent().context("a library lies in a folder")?)?;
-        fs::copy(library, &place).with_context(|| format!("copy {library}"))?;
-    }
-    Ok(())
+    libraries(&String::from_utf8_lossy(&needs.stdout)).try_for_each(|library| copy(Path::new(library), root))
+}
+
+/// Copies a file to the same path below `root`.
+fn copy(file: &Path, root: &Path) -> anyhow::Result<()> {
+    let place = root.join(file.strip_prefix("/")?);
+    fs::create_dir_all(place.parent().context("a file lies in a directory")?)?;
+    fs::copy(file, &place).map(drop).with_context(|| format!("copy {}", file.display()))
 }
 
 /// The paths that `ldd` prints.
@@ -246,6 +256,7 @@ mod tests {
         let variants = programs.each_ref().map(|program| Image {
             name: "tool:1",
             programs: vec![program],
+            files: Vec::new(),
             shell: false,
             entrypoint: None,
         });
@@ -274,6 +285,7 @@ mod tests {
         let image = Image {
             name: "registry.example.com:5000/a/tool:1.2",
             programs: vec![Path::new("/bin/cat")],
+            files: Vec::new(),
             shell: false,
             entrypoint: Some("/bin/cat"),
         };

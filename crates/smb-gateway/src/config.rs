@@ -1,0 +1,158 @@
+//! The options of the gateway, and the `smb.conf` that is generated from them.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+use ipnet::IpNet;
+
+use crate::users::Users;
+use crate::{SmbError, is_plain};
+
+/// The sections of `smb.conf` that are not ordinary shares.
+const RESERVED: [&str; 4] = ["global", "globals", "homes", "printers"];
+
+/// The longest share name that Windows accepts.
+const NAME_MAX: usize = 80;
+
+/// The subdirectory that only root may enter.
+pub(crate) const PRIVATE: &str = "private";
+
+/// Samba's directories: the parameter, and the name in the data directory.
+pub(crate) const DIRECTORIES: [(&str, &str); 6] = [
+    ("private dir", PRIVATE),
+    ("lock directory", "lock"),
+    ("pid directory", "lock"),
+    ("state directory", "state"),
+    ("cache directory", "state"),
+    ("ncalrpc dir", "rpc"),
+];
+
+/// What to serve, and to whom.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The directory for the generated files and Samba's databases. It must be on a local filesystem.
+    pub data: PathBuf,
+    /// The users file.
+    pub users: PathBuf,
+    /// The exported directories.
+    pub shares: Vec<Share>,
+    /// The networks from which clients may connect.
+    pub networks: Vec<IpNet>,
+    /// An unspecified address stands for all addresses of both families, and port 0 for a free port.
+    pub listen: SocketAddr,
+    /// Whether all changes are refused.
+    pub is_read_only: bool,
+}
+
+/// An exported directory. It is written as `NAME=DIR`.
+#[derive(Clone, Debug)]
+pub struct Share {
+    name: String,
+    pub(crate) dir: PathBuf,
+}
+
+impl FromStr for Share {
+    type Err = SmbError;
+
+    fn from_str(text: &str) -> Result<Share, SmbError> {
+        let invalid = SmbError::Invalid;
+        let (name, dir) = text.split_once('=').ok_or_else(|| invalid("expected NAME=DIR".to_owned()))?;
+        if !is_plain(name) || name.len() > NAME_MAX {
+            return Err(invalid(format!(
+                "a share name has up to {NAME_MAX} letters, digits, '.', '_' and '-'"
+            )));
+        }
+        if RESERVED.contains(&name.to_lowercase().as_str()) {
+            return Err(invalid(format!("Samba reserves the share name {name}; choose another one")));
+        }
+        Ok(Share { name: name.to_owned(), dir: dir.into() })
+    }
+}
+
+impl Config {
+    /// The text of `smb.conf`.
+    pub(crate) fn render(&self, users: &Users) -> Result<String, SmbError> {
+        let data = literal(&self.data)?;
+        let networks: Vec<String> = self.networks.iter().map(|network| network.trunc().to_string()).collect();
+        let mut text = include_str!("global.conf").to_owned();
+        text.extend(DIRECTORIES.map(|(parameter, name)| format!("{parameter} = {data}/{name}\n")));
+        text += &format!("passdb backend = smbpasswd\nsmb passwd file = {data}/{PRIVATE}/smbpasswd\n");
+        text += &format!("log file = {data}/state/log\n");
+        text += &format!("hosts allow = {}\nsmb ports = {}\n", networks.join(" "), self.listen.port());
+        if !self.listen.ip().is_unspecified() {
+            text += &format!("bind interfaces only = yes\ninterfaces = {}\n", IpNet::from(self.listen.ip()));
+        }
+        let mut names = BTreeSet::new();
+        for share in &self.shares {
+            if !names.insert(share.name.to_lowercase()) {
+                return Err(SmbError::Invalid(format!("two shares have the name {}", share.name)));
+            }
+            text += &self.section(share, users)?;
+        }
+        Ok(text)
+    }
+
+    fn section(&self, Share { name, dir }: &Share, users: &Users) -> Result<String, SmbError> {
+        let valid: Vec<&str> = users.of_share(name).map(|user| user.name.as_str()).collect();
+        let writers = users.of_share(name).filter(|user| !user.read_only && !self.is_read_only);
+        let writers: Vec<&str> = writers.map(|user| user.name.as_str()).collect();
+        // To Samba, an empty list of valid users means everybody.
+        let is_available = !valid.is_empty();
+        Ok(format!(
+            "\n[{name}]\npath = {}\navailable = {is_available}\nvalid users = {}\nread only = yes\nwrite list = {}\n",
+            literal(dir)?,
+            valid.join(" "),
+            writers.join(" ")
+        ))
+    }
+}
+
+/// A path as a value in `smb.conf`, which has no way to escape its special characters and collapses spaces.
+fn literal(path: &Path) -> Result<&str, SmbError> {
+    let is_special = |c: char| c.is_control() || "%\\\"".contains(c);
+    let text = path.to_str().filter(|text| !text.contains(is_special) && !text.split(' ').any(str::is_empty));
+    text.ok_or_else(|| {
+        SmbError::Invalid(format!(
+            "Samba cannot use the path {path:?}; avoid %, \\, quotes, control characters, and double or final spaces"
+        ))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Config;
+    use crate::SmbError;
+    use crate::users::tests::users;
+
+    fn render(shares: &[&str], is_read_only: bool) -> Result<String, SmbError> {
+        let config = Config {
+            data: "/data".into(),
+            users: "/users".into(),
+            shares: shares.iter().map(|share| share.parse()).collect::<Result<_, _>>()?,
+            networks: vec!["10.1.2.3/16".parse().expect("a network")],
+            listen: ([0, 0, 0, 0], 445).into(),
+            is_read_only,
+        };
+        config.render(&users("gid", 5.into()).expect("valid"))
+    }
+
+    #[test]
+    fn a_share_admits_only_its_users() {
+        let text = render(&["a=/my files", "b=/b"], false).expect("valid");
+        assert!(text.contains("valid users = alice bob\nread only = yes\nwrite list = alice\n"), "{text}");
+        assert!(text.contains("[b]\npath = /b\navailable = false\n"), "{text}");
+        assert!(text.contains("hosts allow = 10.1.0.0/16\n"), "{text}");
+        assert!(render(&["a=/a"], true).expect("valid").ends_with("write list = \n"));
+    }
+
+    #[test]
+    fn text_that_samba_would_interpret_is_refused() {
+        for share in
+            ["b", "Global=/b", "b]=/b", "b=/b\nguest ok = yes", "b=/%U", "b=/b\\", "b=/b  c", "b=", "A=/b"]
+        {
+            assert!(render(&["a=/a", share], false).is_err(), "{share}");
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Runs `smbd`, and keeps its accounts equal to the users file.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, WaitOptions};
+
+use crate::config::{DIRECTORIES, PRIVATE};
+use crate::users::Users;
+use crate::{Config, SmbError};
+
+/// The library that makes Samba look accounts up in our files instead of the machine's.
+const NSS_WRAPPER: &str = "libnss_wrapper.so";
+
+/// How often `smbd` and the request to stop are checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often the users file is read. nss_wrapper notices a change only if the second of the modification time differs.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long `smbd` may take to listen, or to stop.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Samba creates Unix sockets in the data directory, and their paths have at most 107 bytes.
+const DATA_PATH_MAX: usize = 80;
+
+/// A running `smbd`. It ends with this value or this process, because it exits when its standard input is closed.
+pub struct Samba {
+    config: Config,
+    smbd: Child,
+    /// The content of the users file that is in effect.
+    users: Vec<u8>,
+    _lock: File,
+}
+
+impl Samba {
+    /// Generates the configuration, starts `smbd` and waits until it listens.
+    pub fn start(mut config: Config) -> Result<Samba, SmbError> {
+        if !rustix::process::geteuid().is_root() {
+            return Err(SmbError::Invalid("Samba must run as root to act as its users; use sudo".to_owned()));
+        }
+        for share in &mut config.shares {
+            share.dir = share.dir.join(".").canonicalize().map_err(failed("share", &share.dir))?;
+        }
+        let users = fs::read(&config.users).map_err(failed("read", &config.users))?;
+        let lock = prepare(&mut config.data)?;
+        let free = TcpListener::bind(config.listen).and_then(|listener| listener.local_addr());
+        config.listen = free.map_err(|cause| SmbError::Listen(config.listen, cause))?;
+        generate(&config, &users)?;
+        let samba = Samba { smbd: spawn(&config.data)?, config, users, _lock: lock };
+        let deadline = Instant::now() + TIMEOUT;
+        while TcpStream::connect_timeout(&samba.address(), POLL_INTERVAL).is_err() {
+            if samba.has_ended() || Instant::now() > deadline {
+                return Err(SmbError::Failed);
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(samba)
+    }
+
+    /// The address on which it listens.
+    pub fn address(&self) -> SocketAddr {
+        self.config.listen
+    }
+
+    /// Serves until `stop` is set. It reaps all children of this process.
+    pub fn run(mut self, stop: &AtomicBool) -> Result<(), SmbError> {
+        let (mut reloaded, mut last_error) = (Instant::now(), None);
+        while !stop.load(Ordering::Relaxed) {
+            if self.has_ended() {
+                return Err(SmbError::Failed);
+            }
+            if reloaded.elapsed() >= RELOAD_INTERVAL {
+                let error = self.reload().err().map(|error| error.to_string());
+                if error.is_some() && error != last_error {
+                    tracing::error!(error, "cannot reload the users; the previous ones stay in effect");
+                }
+                (reloaded, last_error) = (Instant::now(), error);
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        self.signal(Signal::TERM);
+        let deadline = Instant::now() + TIMEOUT;
+        while !self.has_ended() && Instant::now() < deadline {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    fn reload(&mut self) -> Result<(), SmbError> {
+        let users = fs::read(&self.config.users).map_err(failed("read", &self.config.users))?;
+        if users != self.users {
+            generate(&self.config, &users)?;
+            self.users = users;
+            self.signal(Signal::HUP);
+            tracing::info!("reloaded the users");
+        }
+        Ok(())
+    }
+
+    fn signal(&self, signal: Signal) {
+        // It can only fail if `smbd` has ended, which the caller notices next.
+        let _ = rustix::process::kill_process(Pid::from_child(&self.smbd), signal);
+    }
+
+    /// Also reaps Samba's helper daemons, which the first process of a container inherits.
+    fn has_ended(&self) -> bool {
+        let mut ended = std::iter::from_fn(|| rustix::process::wait(WaitOptions::NOHANG).ok().flatten());
+        let has_ended = ended.any(|(pid, _)| pid == Pid::from_child(&self.smbd));
+        if has_ended {
+            // A killed `smbd` leaves a process behind for each connection, with its locks.
+            let _ = rustix::process::kill_process_group(Pid::from_child(&self.smbd), Signal::TERM);
+        }
+        has_ended
+    }
+}
+
+/// Creates and locks the data directory, and makes its path absolute.
+fn prepare(data: &mut PathBuf) -> Result<File, SmbError> {
+    *data = std::path::absolute(&*data).map_err(failed("use", data))?;
+    if data.as_os_str().len() > DATA_PATH_MAX {
+        let why = format!("the path of --run must have at most {DATA_PATH_MAX} bytes");
+        return Err(SmbError::Invalid(why));
+    }
+    for (_, name) in DIRECTORIES {
+        let (dir, mode) = (data.join(name), if name == PRIVATE { 0o700 } else { 0o755 });
+        fs::create_dir_all(&dir).and_then(|()| set_mode(&dir, mode)).map_err(failed("create", &dir))?;
+    }
+    let lock = File::open(data.join(PRIVATE)).map_err(failed("open", data))?;
+    let in_use =
+        |_| SmbError::Invalid(format!("another gateway uses {}; choose another --run", data.display()));
+    lock.try_lock().map_err(in_use)?;
+    Ok(lock)
+}
+
+/// Writes all generated files. Each is replaced atomically, and the passwords come last.
+fn generate(config: &Config, users: &[u8]) -> Result<(), SmbError> {
+    let invalid = |why| SmbError::Invalid(format!("invalid users file {}: {why}", config.users.display()));
+    let (users, private) = (Users::parse(users).map_err(invalid)?, config.data.join(PRIVATE));
+    for (path, text, mode) in [
+        (config.data.join("smb-users"), users.passwd(), 0o644),
+        (config.data.join("smb-groups"), users.group(), 0o644),
+        (config.data.join("smb.conf"), config.render(&users)?, 0o644),
+        (private.join("smbpasswd"), users.smbpasswd(), 0o600),
+    ] {
+        let new = private.join("new");
+        let written = fs::write(&new, text).and_then(|()| set_mode(&new, mode));
+        written.and_then(|()| fs::rename(&new, &path)).map_err(failed("write", &path))?;
+    }
+    Ok(())
+}
+
+fn spawn(data: &Path) -> Result<Child, SmbError> {
+    let smbd = || {
+        let mut command = Command::new("smbd");
+        command.env("LD_PRELOAD", NSS_WRAPPER);
+        command
+            .env("NSS_WRAPPER_PASSWD", data.join("smb-users"))
+            .env("NSS_WRAPPER_GROUP", data.join("smb-groups"));
+        command
+    };
+    let not_installed = |error: io::Error| SmbError::NotInstalled(error.to_string());
+    // The dynamic linker only warns about a missing library, and Samba would then use the machine's accounts.
+    let version = smbd().arg("--version").output().map_err(not_installed)?;
+    if String::from_utf8_lossy(&version.stderr).contains(NSS_WRAPPER) {
+        return Err(SmbError::NotInstalled(format!("{NSS_WRAPPER} is missing")));
+    }
+    let mut command = smbd();
+    command.args(["--foreground", "--debug-stdout", "--configfile"]).arg(data.join("smb.conf"));
+    command.arg("--log-basename").arg(data.join("state"));
+    command.stdin(Stdio::piped()).stdout(io::stderr()).spawn().map_err(not_installed)
+}
+
+fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
+    fs::set_permissions(path, Permissions::from_mode(mode))
+}
+
+fn failed(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> SmbError {
+    move |cause| SmbError::File { verb, path: path.to_owned(), cause }
+}

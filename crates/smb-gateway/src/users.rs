@@ -1,0 +1,153 @@
+//! The users file, and the account databases that Samba reads.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+
+use crate::is_plain;
+use crate::nt_hash::nt_hash;
+
+const NAME_MAX: usize = 64;
+const PASSWORD_MIN: usize = 8;
+
+/// Samba derives a 32-bit Windows ID from twice the user or group ID.
+const ID_MAX: u32 = 2_147_483_000;
+
+/// The accounts that Samba itself needs. Nobody can log in with them.
+const BUILT_IN: [(&str, u32); 2] = [("root", 0), ("nobody", 65534)];
+
+/// The content of a valid users file.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Users {
+    users: Vec<User>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct User {
+    pub name: String,
+    password: String,
+    uid: u32,
+    gid: u32,
+    #[serde(default)]
+    groups: Vec<u32>,
+    /// Names of shares, or `*`.
+    shares: Vec<String>,
+    #[serde(default)]
+    pub read_only: bool,
+}
+
+impl Users {
+    /// Parses and validates a users file. The error never contains a password.
+    pub fn parse(text: &[u8]) -> Result<Users, String> {
+        let parsed: Users = serde_json::from_slice(text).map_err(|error| describe(&error))?;
+        let mut names: BTreeSet<String> = BUILT_IN.map(|(name, _)| name.to_owned()).into();
+        let mut uids: BTreeSet<u32> = BUILT_IN.map(|(_, uid)| uid).into();
+        for user in &parsed.users {
+            let problem = if !is_plain(&user.name) || user.name.len() > NAME_MAX {
+                format!("a name has up to {NAME_MAX} letters, digits, '.', '_' and '-'")
+            } else if !names.insert(user.name.to_lowercase()) {
+                "the name is reserved or used twice; names ignore case".to_owned()
+            } else if !uids.insert(user.uid) {
+                "each user needs a different uid, other than 0 and 65534".to_owned()
+            } else if user.groups.iter().chain([&user.uid, &user.gid]).any(|id| *id > ID_MAX) {
+                format!("IDs must be at most {ID_MAX}")
+            } else if user.password.chars().count() < PASSWORD_MIN {
+                format!("the password needs at least {PASSWORD_MIN} characters")
+            } else {
+                continue;
+            };
+            return Err(format!("user {:?}: {problem}", user.name));
+        }
+        Ok(parsed)
+    }
+
+    /// The users who may connect to a share.
+    pub fn of_share<'a>(&'a self, share: &'a str) -> impl Iterator<Item = &'a User> {
+        let matches = move |name: &String| name == "*" || name.eq_ignore_ascii_case(share);
+        self.users.iter().filter(move |user| user.shares.iter().any(matches))
+    }
+
+    /// The accounts in the format of passwd(5).
+    pub fn passwd(&self) -> String {
+        let built_in = BUILT_IN.into_iter().map(|(name, id)| (name, id, id));
+        let all = built_in.chain(self.users.iter().map(|user| (user.name.as_str(), user.uid, user.gid)));
+        all.map(|(name, uid, gid)| format!("{name}:x:{uid}:{gid}:{name}:/:/bin/false\n")).collect()
+    }
+
+    /// The groups in the format of group(5).
+    pub fn group(&self) -> String {
+        let mut groups: BTreeMap<u32, Vec<&str>> = BUILT_IN.map(|(_, gid)| (gid, Vec::new())).into();
+        for user in &self.users {
+            groups.entry(user.gid).or_default();
+            user.groups.iter().for_each(|gid| groups.entry(*gid).or_default().push(&user.name));
+        }
+        groups.iter().map(|(gid, members)| format!("group{gid}:x:{gid}:{}\n", members.join(","))).collect()
+    }
+
+    /// The password hashes in the format of smbpasswd(5): no LAN Manager hash, and passwords that never expire.
+    pub fn smbpasswd(&self) -> String {
+        let no_hash = "X".repeat(32);
+        let line = |User { name, uid, password, .. }: &User| {
+            format!("{name}:{uid}:{no_hash}:{}:[UX         ]:LCT-00000001:\n", nt_hash(password))
+        };
+        self.users.iter().map(line).collect()
+    }
+}
+
+/// The parser quotes a value of the wrong type, which may be a password.
+fn describe(error: &serde_json::Error) -> String {
+    match error.to_string() {
+        text if error.is_data()
+            && !text.starts_with("missing field")
+            && !text.starts_with("unknown field") =>
+        {
+            format!("unexpected value at line {} column {}", error.line(), error.column())
+        }
+        text => text,
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use serde_json::{Value, json};
+
+    use super::Users;
+
+    /// Alice, who may use the share `a`, and Bob, who may read it and has one field changed.
+    pub fn users(field: &str, value: Value) -> Result<Users, String> {
+        let mut file = json!({"users": [
+            {"name": "alice", "password": "Password", "uid": 1, "gid": 5, "groups": [7], "shares": ["A"]},
+            {"name": "bob", "password": "Password", "uid": 2, "gid": 5, "shares": ["a"], "readOnly": true},
+        ]});
+        file["users"][1][field] = value;
+        Users::parse(file.to_string().as_bytes())
+    }
+
+    #[test]
+    fn accounts_have_their_ids_and_groups() {
+        let users = users("groups", json!([7])).expect("valid");
+        assert!(users.passwd().contains("\nbob:x:2:5:"));
+        assert!(users.group().contains("\ngroup5:x:5:\ngroup7:x:7:alice,bob\n"));
+    }
+
+    #[test]
+    fn bad_users_are_refused_without_showing_passwords() {
+        for (field, value, expected) in [
+            ("name", json!("bob\nguest ok = yes"), "a name has"),
+            ("name", json!("@staff"), "a name has"),
+            ("name", json!("ALICE"), "used twice"),
+            ("name", json!("root"), "reserved"),
+            ("uid", json!(0), "different uid"),
+            ("uid", json!(1), "different uid"),
+            ("gid", json!(u32::MAX), "at most"),
+            ("password", json!("98765"), "at least 8"),
+            ("password", json!(987_654_321), "unexpected value"),
+            ("readonly", json!(true), "unknown field"),
+        ] {
+            let error = users(field, value).err().expect(expected);
+            assert!(error.contains(expected) && !error.contains("98765"), "{error}");
+        }
+    }
+}

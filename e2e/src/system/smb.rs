@@ -1,0 +1,187 @@
+//! The SMB gateway with `smbclient` and with Linux's client, beside a second mount that stands for a pod.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use rustix::fs::{FlockOperation, fcntl_lock};
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, kill_process_group};
+use serde_json::{Value, json};
+use tooling::{setup, shell, tree};
+
+use super::{Run, Tally};
+use crate::harness::guest::{Guest, HOST, Network};
+use crate::harness::served::Up;
+use crate::harness::{page, wait};
+
+const STAGE: &str = "smb";
+const MANUAL: &str = "docs/use/smb.md";
+const DEADLINE: Duration = Duration::from_secs(90);
+
+/// Keeps a file open in the guest, and runs one command for each line.
+const CLIENT: &str = r#"exec python3 -uc '
+import fcntl, os, sys
+file = os.open("/mnt/ledger", os.O_RDWR)
+for line in sys.stdin:
+    try:
+        match line.strip():
+            case "lock": fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB, 100)
+            case "unlock": fcntl.lockf(file, fcntl.LOCK_UN, 100)
+            case "write": os.write(file, b"x"); os.fsync(file)
+            case "end": break
+        print("ok")
+    except (PermissionError, BlockingIOError):
+        print("busy")'"#;
+
+/// Runs the tests.
+pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    setup::packages(setup::SAMBA)?;
+    setup::packages(&[("smbclient", &["/usr/bin/smbclient"])])?;
+    let (network, dir) = (Network::enter()?, run.scratch(STAGE)?);
+    let (mut up, pod) = (Up::in_folder(&dir, "512MiB"), dir.join("pod"));
+    fs::create_dir(&pod)?;
+    up.args.push(format!("--mount=default={}", pod.display()));
+    let served = up.start()?;
+    let mut gateway = Gateway::by_manual(&dir, &up.mount)?;
+    tally.test(STAGE, "files have the same bytes and owner as in a pod", || same_files(&gateway, &pod));
+    tally.test(STAGE, "only listed users and networks get in", || access(&gateway, &pod));
+    tally.test(STAGE, "locks exclude a pod, and Linux resumes after a kill", || {
+        with_linux(&Guest::boot(&network, &dir)?, &mut gateway, &pod)
+    });
+    drop(gateway);
+    served.stop()?;
+    up.fsck()
+}
+
+/// A gateway that was started with the commands of the manual.
+struct Gateway {
+    dir: PathBuf,
+    /// The manual's steps: create the users, start the gateway, mount it.
+    steps: Vec<String>,
+    alice: Value,
+    process: Child,
+}
+
+impl Gateway {
+    fn by_manual(dir: &Path, mount: &Path) -> anyhow::Result<Gateway> {
+        let manual =
+            fs::read_to_string(tree::root().join(MANUAL))?.replace("/mnt/data", &mount.to_string_lossy());
+        let steps = page::commands(&manual, "Serve a volume")?;
+        shell::read(Command::new("sh").args(["-ec", &steps[0]]).current_dir(dir))?;
+        let alice = serde_json::from_slice::<Value>(&fs::read(dir.join("users.json"))?)?["users"][0].take();
+        let gateway = Gateway { process: Gateway::spawn(dir, &steps[1])?, dir: dir.to_owned(), steps, alice };
+        wait::until(DEADLINE, "was Samba ready", || {
+            Ok(fs::read_to_string(dir.join("smb.log"))?.contains("ready: "))
+        })?;
+        Ok(gateway)
+    }
+
+    fn spawn(dir: &Path, line: &str) -> anyhow::Result<Child> {
+        let log = File::options().append(true).create(true).open(dir.join("smb.log"))?;
+        let mut command = Command::new(tree::holdfast());
+        command.args(line.split_whitespace().skip(1)).arg("--run=samba").current_dir(dir);
+        Ok(command.stdout(log.try_clone()?).stderr(log).spawn()?)
+    }
+
+    /// Kills the process group of one of Samba's daemons.
+    fn kill(&self, daemon: &str) -> anyhow::Result<()> {
+        let pid = fs::read_to_string(self.dir.join(format!("samba/lock/{daemon}.pid")))?.trim().parse()?;
+        Ok(kill_process_group(Pid::from_raw(pid).context("a process ID")?, Signal::KILL)?)
+    }
+
+    fn password(&self) -> &str {
+        self.alice["password"].as_str().unwrap_or_default()
+    }
+
+    /// Runs commands of `smbclient` on the share. `login` is `USER%PASSWORD`.
+    fn client(&self, host: &str, login: &str, commands: &str) -> anyhow::Result<String> {
+        let mut client = Command::new("smbclient");
+        shell::read(
+            client.args([&format!("//{host}/data"), "-U", login, "-c", commands]).current_dir(&self.dir),
+        )
+    }
+}
+
+impl Drop for Gateway {
+    fn drop(&mut self) {
+        // Either may not be running.
+        let _ = (self.kill("smbd"), self.kill("samba-dcerpcd"), self.process.kill(), self.process.wait());
+    }
+}
+
+fn same_files(gateway: &Gateway, pod: &Path) -> anyhow::Result<()> {
+    let bytes: Vec<u8> = (0..2_000_000_u32).flat_map(u32::to_le_bytes).collect();
+    fs::write(pod.join("from pod"), &bytes)?;
+    gateway.client(
+        HOST,
+        &format!("alice%{}", gateway.password()),
+        r#"get "from pod" copy; put copy "grüße 日本""#,
+    )?;
+    let copy = pod.join("grüße 日本");
+    ensure!(fs::read(&copy)? == bytes && copy.metadata()?.uid() == 1000, "the copy differs");
+    Ok(())
+}
+
+fn access(gateway: &Gateway, pod: &Path) -> anyhow::Result<()> {
+    let user = |name, uid, share| json!({"name": name, "password": "pass wörd", "uid": uid, "gid": 1000, "shares": [share], "readOnly": true});
+    let users = json!({"users": [gateway.alice, user("reader", 1001, "*"), user("stranger", 1002, "other")]});
+    fs::write(gateway.dir.join("users.json"), users.to_string())?;
+    wait::until(DEADLINE, "was the new user known", || {
+        Ok(gateway.client(HOST, "reader%pass wörd", "ls").is_ok())
+    })?;
+    fs::write(gateway.dir.join("outside"), "not shared")?;
+    symlink(gateway.dir.join("outside"), pod.join("link"))?;
+    shell::read(Command::new("sh").args(["-ec", "mkdir -m 777 open; mkdir -m 755 closed"]).current_dir(pod))?;
+    let alice = &format!("alice%{}", gateway.password());
+    for (host, login, commands, expected) in [
+        (HOST, "alice%wrong", "ls", "LOGON_FAILURE"),
+        (HOST, "%", "ls", "ACCESS_DENIED"),
+        (HOST, "stranger%pass wörd", "ls", "ACCESS_DENIED"),
+        (HOST, "reader%pass wörd", "put outside open/new", "ACCESS_DENIED"),
+        (HOST, alice, "put outside closed/new", "ACCESS_DENIED"),
+        (HOST, alice, "get link", "NOT_FOUND"),
+        ("127.0.0.1", alice, "ls", "negotiation"),
+    ] {
+        let outcome = gateway.client(host, login, commands).map_err(|error| format!("{error:#}"));
+        ensure!(
+            outcome.as_ref().is_err_and(|why| why.contains(expected)),
+            "{login}: {commands}: {outcome:?}"
+        );
+    }
+    Ok(())
+}
+
+fn with_linux(guest: &Guest, gateway: &mut Gateway, pod: &Path) -> anyhow::Result<()> {
+    guest.run(&format!("PASSWD={} {}touch /mnt/ledger", gateway.password(), gateway.steps[2]))?;
+    let (file, mut client) = (File::options().write(true).open(pod.join("ledger"))?, guest.spawn(CLIENT)?);
+    let mut expect = |command: &str, expected: &str| {
+        client.send(command)?;
+        let answer = client.line()?;
+        ensure!(answer == expected, "{command} over SMB: {answer}, but expected {expected}");
+        Ok(())
+    };
+    let lock = || fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive);
+    for round in 1..=3 {
+        expect("lock", "ok")?;
+        ensure!(lock() == Err(Errno::AGAIN), "the pod got the lock that the SMB client holds");
+        expect("unlock", "ok")?;
+        lock().context("lock after the SMB client has unlocked")?;
+        expect("lock", "busy")?;
+        fcntl_lock(&file, FlockOperation::Unlock)?;
+
+        let began = Instant::now();
+        gateway.kill("smbd")?;
+        ensure!(!gateway.process.wait()?.success(), "the gateway did not report Samba's death");
+        gateway.process = Gateway::spawn(&gateway.dir, &gateway.steps[1])?;
+        expect("write", "ok")?;
+        println!("{STAGE}: the open file was written {:.1} s after the kill", began.elapsed().as_secs_f64());
+        ensure!(file.metadata()?.len() == round, "a synced write is missing");
+    }
+    client.send("end")?;
+    client.finish()?;
+    guest.run("umount /mnt").map(drop)
+}
