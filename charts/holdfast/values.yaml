@@ -22,6 +22,13 @@ image:
   # `[]` allows all nodes. Use `[amd64, arm64]` for an image that was built for both.
   architectures: [amd64]
 
+# The image with Holdfast and Samba. Only SMB gateways need it.
+sambaImage:
+  # Image name, without the tag. If empty, `image.repository` with the suffix `-samba` is used.
+  repository: ""
+  # Image tag. If empty, the tag of the Holdfast image is used.
+  tag: ""
+
 # The csi-provisioner sidecar, which calls the CSI driver when a claim is created or deleted.
 provisionerImage:
   # Image name, without the tag.
@@ -43,7 +50,7 @@ snapshotterImage:
   # Image tag.
   tag: v8.7.1
 
-# The operator, which reconciles Cluster, Volume and Snapshot resources. The chart's hook Jobs also use these settings.
+# The operator, which reconciles Holdfast's resources. The chart's hook Jobs also use these settings.
 operator:
   # Resource requests and limits of the operator container.
   resources:
@@ -219,6 +226,25 @@ cluster:
       - operator: Exists
     # Priority class of the client pods.
     priorityClassName: system-node-critical
+  # The replicator, which exchanges snapshots with other sites.
+  replicator:
+    # Run the replicator.
+    enabled: false
+    # The Service through which other sites connect.
+    service:
+      # `LoadBalancer`, `NodePort` or `ClusterIP`.
+      type: ClusterIP
+      # Annotations of the Service.
+      annotations: {}
+    # Name of the Secret with the keys of the encrypted volumes that are replicated, in the release namespace.
+    keySecret: ""
+    # Resource requests and limits of the replicator.
+    resources:
+      requests: {cpu: 100m, memory: 512Mi}
+    # Node selector of the replicator pod.
+    nodeSelector: {}
+    # Tolerations of the replicator pod.
+    tolerations: []
   # Set to the Cluster's `status.clusterID` to erase the data of all volumes on all nodes. This cannot be undone.
   erase: ""
 

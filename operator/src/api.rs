@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use k8s_api::{Condition, set_condition};
+use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -13,6 +14,8 @@ use kube::{Resource, ResourceExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
+
+use crate::Operator;
 
 /// The field manager of server-side apply: it owns the fields that the operator sets.
 pub const MANAGER: &str = "holdfast-operator";
@@ -84,6 +87,50 @@ where
     applied.map_err(|cause| ApiError::new::<K>("apply", &name, cause))
 }
 
+/// A kind of object that the operator keeps in its own namespace.
+pub trait Object:
+    Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Serialize + DeserializeOwned + Debug
+{
+}
+
+impl<K> Object for K where
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+        + Clone
+        + Serialize
+        + DeserializeOwned
+        + Debug
+{
+}
+
+/// Applies an object that Kubernetes deletes together with `owner`.
+pub async fn apply_owned<K: Object>(
+    operator: &Operator,
+    owner: &impl Object,
+    object: K,
+) -> Result<K, ApiError> {
+    apply(&operator.api(), &owned_by(owner, object)).await
+}
+
+/// Merges fields into the spec of a resource, on behalf of `kubectl holdfast`.
+pub async fn patch_spec<K: Object>(
+    operator: &Operator,
+    name: &str,
+    spec: serde_json::Value,
+) -> Result<(), ApiError> {
+    let params = PatchParams { field_manager: Some("kubectl-holdfast".to_owned()), ..PatchParams::default() };
+    let patch = Patch::Merge(json!({"spec": spec}));
+    let patched = operator.api::<K>().patch(name, &params, &patch).await;
+    patched.map(drop).map_err(|why| ApiError::new::<K>("edit", name, why))
+}
+
+/// Reads an object, if it exists.
+pub async fn get<K>(api: &Api<K>, name: &str) -> Result<Option<K>, ApiError>
+where
+    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
+{
+    api.get_opt(name).await.map_err(|cause| ApiError::new::<K>("get", name, cause))
+}
+
 /// Deletes an object. Succeeds if the object does not exist.
 pub async fn delete<K>(api: &Api<K>, name: &str) -> Result<(), ApiError>
 where
@@ -146,4 +193,9 @@ pub fn set(conditions: &mut Vec<Condition>, aspect: &str, is_so: bool, reason: S
         last_transition_time: now.as_str().unwrap_or_default().to_owned(),
     };
     set_condition(conditions, condition);
+}
+
+/// Whether the condition of the type `aspect` is true.
+pub fn holds(conditions: &[Condition], aspect: &str) -> bool {
+    conditions.iter().any(|one| one.r#type == aspect && one.status == "True")
 }

@@ -17,6 +17,7 @@ use tokio::task::JoinHandle;
 
 use crate::api::reason;
 use crate::metadata_client::MetadataClient;
+use crate::workload::Kind;
 
 /// The port on which pods enroll for certificates.
 pub const PORT: u16 = 7400;
@@ -211,18 +212,28 @@ fn name_of(
     }
     let user = status.user.as_ref();
     let account = user.and_then(|user| user.username.as_deref()).unwrap_or_default();
-    let role = match account.strip_prefix(accounts) {
-        Some("metadata") => Role::Metadata,
-        Some("agent") => Role::Agent,
-        Some("client") => Role::Client,
-        _ => return Err(format!("{account} is not a ServiceAccount of this Holdfast cluster")),
+    let claim = |name: &str| {
+        let values =
+            user.and_then(|user| user.extra.as_ref()?.get(&format!("authentication.kubernetes.io/{name}")));
+        values.and_then(|values| values.first()).cloned()
     };
-    let node = user
-        .and_then(|user| user.extra.as_ref())
-        .and_then(|extra| extra.get("authentication.kubernetes.io/node-name"))
-        .and_then(|nodes| nodes.first())
+    let node = claim("node-name")
         .ok_or("the token does not include the pod's node name; upgrade to Kubernetes 1.33 or later")?;
-    Ok(Name { cluster, role, node: node.clone() })
+    let identity = match account.strip_prefix(accounts) {
+        Some("metadata") => Some((Role::Metadata, node)),
+        Some("agent") => Some((Role::Agent, node)),
+        Some("client") => Some((Role::Client, node)),
+        _ => workload_of(account, accounts).and_then(|kind| kind.identity(&claim("pod-name")?, &node)),
+    };
+    let (role, node) =
+        identity.ok_or_else(|| format!("{account} is not a ServiceAccount of this Holdfast cluster"))?;
+    Ok(Name { cluster, role, node })
+}
+
+/// The workload of one of the chart's ServiceAccounts, which are in the same namespace as the cluster's `accounts`.
+fn workload_of(account: &str, accounts: &str) -> Option<Kind> {
+    let (namespace, _) = accounts.rsplit_once(':')?;
+    Kind::parse(account.strip_prefix(namespace)?.strip_prefix(":holdfast-")?)
 }
 
 #[cfg(test)]
@@ -244,10 +255,16 @@ mod tests {
             let status: TokenReviewStatus = serde_json::from_value(status).expect("a status");
             name_of(&status, &"us".to_owned(), "system:serviceaccount:storage:hf-", cluster)
         };
-        let node = json!({"authentication.kubernetes.io/node-name": ["node1"]});
+        let node = json!({"authentication.kubernetes.io/node-name": ["node1"], "authentication.kubernetes.io/pod-name": ["a-0"]});
         let name = of("storage:hf-agent", node.clone(), json!(["us"])).expect("a name");
         assert_eq!(name.to_string(), format!("holdfast://{cluster}/agent/node1"));
+        for (account, expected) in [("gateway", "a-0.gateway"), ("pnfs", "a.node1.gateway")] {
+            let name = of(&format!("storage:holdfast-{account}"), node.clone(), json!(["us"]));
+            assert_eq!(name.expect("a name").node, expected);
+        }
         for (account, extra, audiences, why) in [
+            ("storage2:holdfast-gateway", node.clone(), json!(["us"]), "not a ServiceAccount"),
+            ("storage:holdfast-smb", node.clone(), json!(["us"]), "not a ServiceAccount"),
             ("other:hf-agent", node.clone(), json!(["us"]), "not a ServiceAccount of this Holdfast cluster"),
             (
                 "storage:hf-operator",

@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 
 use crate::Operator;
+use crate::gateway::status::ReadyMetric;
 use crate::volume_info::VolumeInfo;
 
 /// The port of these endpoints, the same for every component.
@@ -26,6 +27,8 @@ pub struct Metrics {
     failovers: AtomicU64,
     /// The claims of the volumes.
     pub volume_info: VolumeInfo,
+    /// The readiness of the gateways.
+    pub gateways: ReadyMetric,
 }
 
 impl Metrics {
@@ -90,7 +93,10 @@ fn page(operator: &Operator, request: &Request<Incoming>) -> Response<Full<Bytes
         "/metrics" => (
             StatusCode::OK,
             "application/openmetrics-text; version=1.0.0; charset=utf-8",
-            operator.issuer.metrics() + &operator.metrics.volume_info.text() + &operator.metrics.text(),
+            operator.issuer.metrics()
+                + &operator.metrics.volume_info.text()
+                + &operator.metrics.gateways.text()
+                + &operator.metrics.text(),
         ),
         "/healthz" | "/readyz" => (StatusCode::OK, "text/plain; charset=utf-8", "ok\n".to_owned()),
         _ => (
@@ -115,7 +121,8 @@ mod tests {
         let samples = text.lines().filter(|line| !line.starts_with('#'));
         let samples: Vec<&str> = samples.filter_map(|line| line.split(' ').next()).collect();
         let text = page.lines().filter(|line| line.starts_with("| `holdfast_operator_"));
-        assert_eq!(text.count(), samples.len());
+        assert_eq!(text.count(), samples.len() + 1);
+        assert!(page.contains(&format!("| `{}` | gauge |", super::ReadyMetric::NAME)));
         for sample in samples {
             assert!(
                 page.contains(&format!("| `{sample}` | counter |")),

@@ -1,4 +1,4 @@
-//! The Kubernetes operator: controllers that reconcile the custom resources `Cluster`, `Volume` and `Snapshot`.
+//! The Kubernetes operator: controllers that reconcile Holdfast's custom resources.
 //!
 //! [`run`] starts the controllers and the cluster's certificate authority (CA). Helm hooks and users run the one-off
 //! commands in [`definitions`], [`uninstall_check`] and [`static_pv`].
@@ -8,6 +8,9 @@
 //! | `cluster` | the `Cluster` controller: validation, pods, rollouts, drain protection, status, erasure |
 //! | `volume` | the `Volume` controller: creation, cloning, expansion, settings, rollback, deletion and recovery |
 //! | `snapshot`, `handle` | the `Snapshot` controller; the handles of volumes and snapshots |
+//! | `gateway` | the `Gateway` controller: S3, NFS, pNFS and SMB |
+//! | `replication` | the controller of `Site` and `Replication`, and the replicator |
+//! | `workload`, `claim` | the pods and Services of gateways and the replicator; the consent of the claims that they use |
 //! | `trash` | records of the claims whose volumes are in the trash |
 //! | `redundancy`, `progress` | changes of a volume's redundancy; the progress of jobs |
 //! | `provisioner`, `static_pv` | dynamic provisioning for the CSI driver, as Volume and Snapshot resources; static provisioning |
@@ -18,7 +21,7 @@
 //! | `definitions` | prints and applies the CRDs, and detects outdated ones |
 //! | `failover` | moves pods with Holdfast volumes off failed nodes |
 //! | `leader`, `standby` | leader election; standby operators only sign certificates and serve the API |
-//! | `uninstall_check` | blocks an uninstall while pods use volumes |
+//! | `uninstall_check` | blocks an uninstall while pods or gateways use volumes |
 //! | `connection` | the client for the API server, and its timeouts |
 //! | `api`, `events` | server-side apply, owner references, status conditions; Kubernetes Events |
 //! | `volume_info` | the metric that names the claim of each volume |
@@ -28,12 +31,14 @@ mod admin;
 mod api;
 pub mod bundle;
 mod certificates;
+mod claim;
 mod cluster;
 mod connection;
 pub mod definitions;
 pub mod diagnosis;
 mod events;
 mod failover;
+mod gateway;
 #[cfg(test)]
 mod golden;
 mod handle;
@@ -47,6 +52,7 @@ mod mock_service;
 mod progress;
 pub mod provisioner;
 mod redundancy;
+mod replication;
 mod settings;
 mod snapshot;
 mod standby;
@@ -56,15 +62,20 @@ mod tunnel;
 pub mod uninstall_check;
 mod volume;
 mod volume_info;
+mod workload;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kube::Client;
+use futures_util::Stream;
+use kube::{Api, Client};
+use tokio::sync::watch;
 
 use crate::certificates::Issuer;
+use crate::cluster::Installation;
 use crate::http::Metrics;
 use crate::leader::Candidate;
+use crate::metadata_client::MetadataClient;
 
 pub use crate::connection::connect;
 pub use crate::settings::Settings;
@@ -84,6 +95,8 @@ struct Operator {
     has_definitions: AtomicBool,
     /// The Leases of all nodes.
     nodes: failover::NodeLeases,
+    /// What the Cluster's controller tells the controllers of other workloads.
+    installation: watch::Sender<Option<Installation>>,
 }
 
 impl Operator {
@@ -95,7 +108,29 @@ impl Operator {
             metrics: Metrics::default(),
             has_definitions: AtomicBool::default(),
             nodes: failover::NodeLeases::default(),
+            installation: watch::Sender::default(),
         }
+    }
+
+    /// The objects of one kind in the operator's namespace.
+    fn api<K: api::Object>(&self) -> Api<K> {
+        Api::namespaced(self.client.clone(), &self.settings.namespace)
+    }
+
+    fn publish(&self, installation: Installation) {
+        self.installation.send_if_modified(|known| known.replace(installation) != *known);
+    }
+
+    /// The cluster and its metadata service, once this operator has reconciled the Cluster.
+    fn running_cluster(&self) -> Option<(Installation, Arc<MetadataClient>)> {
+        self.installation.borrow().clone().zip(self.issuer.metadata_client())
+    }
+
+    /// Yields whenever a different [`Installation`] has been published.
+    fn installation_changes(&self) -> impl Stream<Item = ()> + Send + use<> {
+        futures_util::stream::unfold(self.installation.subscribe(), |mut changes| async move {
+            changes.changed().await.ok().map(|()| ((), changes))
+        })
     }
 
     /// The fields that the installed CRDs lack. Helm and `kubectl apply` can leave the CRDs of an earlier release in
@@ -149,10 +184,14 @@ pub async fn run(settings: Settings, end: impl Future) -> anyhow::Result<()> {
 
 /// Runs the leader's control loops. Never returns.
 async fn lead(operator: &Arc<Operator>) {
+    // What an earlier term has published may be out of date.
+    operator.installation.send_replace(None);
     tokio::select! {
         () = cluster::reconcile_all(Arc::clone(operator)) => {}
         () = volume::reconcile_all(Arc::clone(operator)) => {}
         () = snapshot::reconcile_all(Arc::clone(operator)) => {}
+        () = gateway::reconcile_all(Arc::clone(operator)) => {}
+        () = replication::reconcile_all(Arc::clone(operator)) => {}
         () = trash::prune(Arc::clone(operator)) => {}
         () = failover::run(operator) => {}
     }

@@ -58,6 +58,12 @@ impl VolumeService for MockService {
             });
             return Ok(Answer::Snapshots { snapshots: listed.take(*most as usize).cloned().collect() });
         }
+        if let Request::Volume { volume: id } = request {
+            let name = format!("volume-{id}");
+            let volume =
+                serde_json::json!({"id": id, "name": name, "bytes": 1, "used": 0, "free": 1, "inodes": 1});
+            return Ok(Answer::Volume(serde_json::from_value(volume).expect("a volume")));
+        }
         state.changes.push(request.clone());
         match (state.refusal, request) {
             (Some(kind), _) => Err(Refusal::new(kind, "refused").into()),

@@ -9,6 +9,8 @@ pub struct Settings {
     pub namespace: String,
     /// The default image of a Cluster's pods.
     pub image: String,
+    /// The image of SMB gateways.
+    pub samba_image: Option<String>,
     /// The `imagePullPolicy` of these pods.
     pub pull_policy: String,
     /// The names of their `imagePullSecrets`.
@@ -55,6 +57,7 @@ impl Settings {
         Ok(Settings {
             namespace: needed("POD_NAMESPACE")?,
             image: needed("HOLDFAST_IMAGE")?,
+            samba_image: get("HOLDFAST_SAMBA_IMAGE"),
             pull_policy: get("HOLDFAST_IMAGE_PULL_POLICY").unwrap_or_else(|| "IfNotPresent".to_owned()),
             pull_secrets: list("HOLDFAST_PULL_SECRETS"),
             architectures: list("HOLDFAST_ARCHITECTURES"),

@@ -6,14 +6,24 @@ use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Volume};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 
+use crate::workload::Kind;
+use crate::workload::objects::INSTANCE;
+
 /// The maximum number of pods that the error lists by name.
 const NAMED_MAX: usize = 20;
 
-/// Fails if any pod still needs the CSI driver.
+/// Fails if any pod still needs the CSI driver or the operator.
 pub async fn may_uninstall() -> anyhow::Result<()> {
     let client = crate::connect().await?;
     let volumes = Api::<PersistentVolume>::all(client.clone()).list(&ListParams::default()).await?;
     let pods = Api::<Pod>::all(client).list(&ListParams::default()).await?;
+    let gateways = gateways(&pods.items);
+    anyhow::ensure!(
+        gateways.is_empty(),
+        "cannot uninstall: gateways are still serving; run `kubectl delete gateways.holdfast.io {}` in Holdfast's \
+         namespace, then uninstall again",
+        Vec::from_iter(gateways).join(" ")
+    );
     let consumers = consumers(&volumes.items, &pods.items);
     if consumers.is_empty() {
         return Ok(());
@@ -25,6 +35,12 @@ pub async fn may_uninstall() -> anyhow::Result<()> {
         "cannot uninstall: Holdfast volumes are mounted in {named}{more}; delete these pods or \
          scale their workloads to 0, then uninstall again"
     )
+}
+
+/// The gateways that have pods. They could not restart or renew their certificates without the operator.
+fn gateways(pods: &[Pod]) -> BTreeSet<&str> {
+    let serving = pods.iter().filter(|pod| matches!(Kind::of(pod), Some(Kind::Gateway | Kind::Samba)));
+    serving.filter_map(|pod| pod.labels().get(INSTANCE)).map(String::as_str).collect()
 }
 
 /// The name of the claim behind a volume of the pod named `pod`, if there is one.

@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum e7af918b
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 0d5475b9
 ---
 apiVersion: v1
 kind: Namespace
@@ -80,6 +80,51 @@ metadata:
     app.kubernetes.io/component: operator
 automountServiceAccountToken: false
 ---
+# It identifies pods that the operator creates, and has no permissions.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: holdfast-gateway
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: gateway
+automountServiceAccountToken: false
+---
+# It identifies pods that the operator creates, and has no permissions.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: holdfast-pnfs
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: pnfs
+automountServiceAccountToken: false
+---
+# It identifies pods that the operator creates, and has no permissions.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: holdfast-smb
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: smb
+automountServiceAccountToken: false
+---
+# It identifies pods that the operator creates, and has no permissions.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: holdfast-replicator
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: replicator
+automountServiceAccountToken: false
+
+---
 # A StorageClass is immutable, so only the default-class annotation is configurable.
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
@@ -149,7 +194,11 @@ metadata:
 rules:
   - apiGroups: [""]
     resources: [persistentvolumes]
-    verbs: [get, list, create, patch, delete]
+    verbs: [get, list, watch, create, patch, delete]
+  # A claim is exported or replicated only while its label allows that.
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    verbs: [get, watch]
   - apiGroups: [""]
     resources: [nodes]
     verbs: [list, watch]
@@ -258,7 +307,7 @@ rules:
     resources: [pods/portforward]
     verbs: [get, create]
   - apiGroups: [holdfast.io]
-    resources: [clusters, volumes, snapshots]
+    resources: [clusters, volumes, snapshots, gateways, sites, replications]
     verbs: [get, list]
 ---
 # Bind this Role to give people admin access through `kubectl holdfast`.
@@ -283,7 +332,7 @@ rules:
     resources: [pods/portforward]
     verbs: [get, create]
   - apiGroups: [holdfast.io]
-    resources: [clusters, volumes, snapshots]
+    resources: [clusters, volumes, snapshots, gateways, sites, replications]
     verbs: [get, list]
 
 ---
@@ -337,14 +386,20 @@ rules:
     resources: [clusters]
     verbs: [list, watch, patch]
   - apiGroups: [holdfast.io]
-    resources: [volumes, snapshots]
+    resources: [volumes, snapshots, sites]
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [holdfast.io]
-    resources: [clusters/status, volumes/status, snapshots/status]
-    verbs: [patch]
-  # Needed to set owner references to the Cluster if the OwnerReferencesPermissionEnforcement admission plugin is enabled.
+    resources: [replications]
+    verbs: [get, list, watch, patch, delete]
   - apiGroups: [holdfast.io]
-    resources: [clusters/finalizers]
+    resources: [gateways]
+    verbs: [list, watch]
+  - apiGroups: [holdfast.io]
+    resources: [clusters/status, volumes/status, snapshots/status, gateways/status, sites/status, replications/status]
+    verbs: [patch]
+  # Needed to set owner references if the OwnerReferencesPermissionEnforcement admission plugin is enabled.
+  - apiGroups: [holdfast.io]
+    resources: [clusters/finalizers, gateways/finalizers]
     verbs: [update]
   - apiGroups: [apps]
     resources: [statefulsets, daemonsets]
@@ -353,21 +408,29 @@ rules:
   - apiGroups: [""]
     resources: [services, serviceaccounts, configmaps]
     verbs: [create, patch, delete]
+  # The addresses of load balancers.
+  - apiGroups: [""]
+    resources: [services]
+    verbs: [get, list, watch]
+  # Each gateway admits only its networks.
+  - apiGroups: [networking.k8s.io]
+    resources: [networkpolicies]
+    verbs: [create, patch, delete]
   # The records of the volumes in the trash.
   - apiGroups: [""]
     resources: [configmaps]
     verbs: [list]
-  # The Secret that contains the cluster's CA.
+  # The cluster's CA, and the keys of gateways.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get, create, patch, delete]
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
     verbs: [list, create, patch, delete]
-  # The claims of the metadata replicas, which the StatefulSet creates.
+  # The claims of the metadata replicas, which the StatefulSet creates, and of SMB gateways.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
-    verbs: [get, delete]
+    verbs: [create, patch, delete]
   - apiGroups: [""]
     resources: [events]
     verbs: [list, create]
@@ -438,6 +501,8 @@ roleRef:
   name: holdfast-host-access
 subjects:
   - {kind: ServiceAccount, name: holdfast-csi, namespace: "holdfast-system"}
+  # Samba runs as root, to act as its users.
+  - {kind: ServiceAccount, name: holdfast-smb, namespace: "holdfast-system"}
   # The operator creates these accounts and names them after the Cluster.
   - {kind: ServiceAccount, name: holdfast-metadata, namespace: "holdfast-system"}
   - {kind: ServiceAccount, name: holdfast-agent, namespace: "holdfast-system"}
@@ -747,6 +812,7 @@ spec:
             - {name: HOLDFAST_DRAIN_PROTECTION, value: "true"}
             # Settings for the pods that the operator creates.
             - {name: HOLDFAST_IMAGE, value: "holdfast.test/holdfast:0.1.0"}
+            - {name: HOLDFAST_SAMBA_IMAGE, value: "holdfast.test/holdfast-samba:0.1.0"}
             - {name: HOLDFAST_IMAGE_PULL_POLICY, value: IfNotPresent}
             - {name: HOLDFAST_PULL_SECRETS, value: ""}
             - {name: HOLDFAST_ARCHITECTURES, value: "amd64"}
@@ -930,7 +996,7 @@ metadata:
 rules:
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
-    resourceNames: [clusters.holdfast.io, snapshots.holdfast.io, volumes.holdfast.io]
+    resourceNames: [clusters.holdfast.io, gateways.holdfast.io, replications.holdfast.io, sites.holdfast.io, snapshots.holdfast.io, volumes.holdfast.io]
     verbs: [create, patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -279,6 +279,86 @@ spec:
                 nullable: true
                 pattern: (?i)^ *replicas? *[:=-]? *[1-8] *$
                 type: string
+              replicator:
+                description: 'Settings of the replicator, which exchanges snapshots with other sites. Default: none runs.'
+                nullable: true
+                properties:
+                  enabled:
+                    description: Set to true to run the replicator.
+                    type: boolean
+                  keySecret:
+                    description: Name of the Secret with the keys of the encrypted volumes that are replicated, in this namespace.
+                    nullable: true
+                    type: string
+                  nodeSelector:
+                    additionalProperties:
+                      type: string
+                    description: 'Labels of the nodes on which the replicator can run. Default: all nodes.'
+                    type: object
+                  resources:
+                    description: 'Resource requests and limits. Default: requests of 100m CPU and 256Mi of memory.'
+                    properties:
+                      limits:
+                        additionalProperties:
+                          maxLength: 64
+                          x-kubernetes-int-or-string: true
+                        description: Maximum resources that the container can use.
+                        type: object
+                      requests:
+                        additionalProperties:
+                          maxLength: 64
+                          x-kubernetes-int-or-string: true
+                        description: Resources reserved for the container, for example `cpu` and `memory`.
+                        type: object
+                    type: object
+                  service:
+                    description: 'Settings of the Service through which other sites connect. Default: type `ClusterIP`.'
+                    nullable: true
+                    properties:
+                      annotations:
+                        additionalProperties:
+                          type: string
+                        description: Annotations of the Service, for example to choose the load balancer's address.
+                        type: object
+                      type:
+                        default: ClusterIP
+                        description: Type of the Service. Machines outside Kubernetes need `LoadBalancer` or `NodePort`.
+                        enum:
+                        - ClusterIP
+                        - NodePort
+                        - LoadBalancer
+                        type: string
+                    type: object
+                  tolerations:
+                    description: 'Tolerations of the replicator''s pod. Default: none.'
+                    items:
+                      description: A toleration, in the same format as in a pod spec.
+                      properties:
+                        effect:
+                          description: 'Taint effect to match: `NoSchedule`, `PreferNoSchedule` or `NoExecute`. Default: all effects.'
+                          nullable: true
+                          type: string
+                        key:
+                          description: Taint key to match. An empty key with operator `Exists` matches all taints.
+                          nullable: true
+                          type: string
+                        operator:
+                          description: '`Exists` or `Equal`. Default: `Equal`.'
+                          nullable: true
+                          type: string
+                        tolerationSeconds:
+                          description: 'Seconds for which the pod stays on a node with a matching `NoExecute` taint. Default: no limit.'
+                          format: int64
+                          nullable: true
+                          type: integer
+                        value:
+                          description: Taint value to match when the operator is `Equal`.
+                          nullable: true
+                          type: string
+                      type: object
+                    maxItems: 32
+                    type: array
+                type: object
               scrub:
                 description: Settings of the scrub, which reads all data regularly to find and repair bad copies.
                 nullable: true

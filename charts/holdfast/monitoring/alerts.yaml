@@ -285,3 +285,49 @@ groups:
             Missing or damaged blobs: {{ $value }}. Data that exists only in them cannot be read.
             Run `holdfast doctor --data DIR --check bucket`.
           runbook_url: docs/operate/runbooks.md#holdfastbucketdamaged
+
+      - alert: HoldfastGatewayUnavailable
+        expr: |
+          max by (job, gateway) (holdfast_operator_gateway_ready) == 0
+          or min by (job, volume) (holdfast_gateway_volume_available) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A gateway does not serve all its exports.
+          description: >-
+            {{ with $labels.gateway }}Gateway {{ . }} is not ready{{ else }}A gateway cannot open {{ $labels.volume }}{{ end }}.
+            Run `holdfast doctor --data DIR --check pods`.
+          runbook_url: docs/operate/runbooks.md#holdfastgatewayunavailable
+
+      - alert: HoldfastRecoveryPointMissed
+        expr: max by (job, replication, site) (holdfast_replication_rpo_met) == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: A replication misses its recovery point objective.
+          description: >-
+            A failover of {{ $labels.replication }} would lose more than its objective allows.
+            Run `holdfast doctor --data DIR --check replication`.
+          runbook_url: docs/operate/runbooks.md#holdfastrecoverypointmissed
+
+      - alert: HoldfastReplicationConflict
+        expr: max by (job, replication, site) (holdfast_replication_conflicts) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Both sites have changed the same files.
+          description: >-
+            Unresolved conflicts in {{ $labels.replication }}: {{ $value }}. The losing versions are kept.
+            Run `holdfast doctor --data DIR --check replication`.
+          runbook_url: docs/operate/runbooks.md#holdfastreplicationconflict
+
+      - alert: HoldfastSplitBrain
+        expr: max by (job, replication, site) (holdfast_replication_split_brain) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Two sites have diverged.
+          description: >-
+            {{ $labels.replication }} transfers nothing, and applications may be writing at both sites.
+            Run `holdfast doctor --data DIR --check replication`.
+          runbook_url: docs/operate/runbooks.md#holdfastsplitbrain

@@ -14,6 +14,13 @@ app.kubernetes.io/component: {{ .component }}
 {{- printf "%s:%s" $repository (include "holdfast.text" (.image.tag | default .root.Chart.AppVersion)) }}
 {{- end }}
 
+{{/* The image of SMB gateways. It follows the Holdfast image, but not its digest. */}}
+{{- define "holdfast.sambaImage" -}}
+{{- $repository := (.Values.sambaImage).repository | default (printf "%s-samba" .Values.image.repository) }}
+{{- $tag := (.Values.sambaImage).tag | default (include "holdfast.text" (.Values.image.tag | default "") | splitList "@" | first) }}
+{{- include "holdfast.image" (dict "root" . "image" (dict "repository" $repository "tag" $tag)) }}
+{{- end }}
+
 {{/* The names of the image pull secrets, separated by commas. */}}
 {{- define "holdfast.pullSecrets" -}}
 {{- $names := list }}
@@ -101,10 +108,10 @@ resources:
 {{/* The non-empty entries of a map as YAML, with numbers as strings. Renders nothing if all entries are empty. */}}
 {{- define "holdfast.given" -}}
 {{- range $key, $value := . }}
-{{- if eq $key "nodeSelector" }}
+{{- if has $key (list "nodeSelector" "annotations") }}
 {{- /* An empty string is a valid label value. */}}
 {{- with $value }}
-nodeSelector:
+{{ $key }}:
   {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- else if and (eq $key "tolerations") (kindIs "slice" $value) }}
@@ -117,7 +124,7 @@ tolerations:
 {{- end }}
 {{- else if and (eq $key "paused") (kindIs "bool" $value) }}
 paused: {{ $value }}
-{{- else if has $key (list "virtualHosted" "privateCA") }}
+{{- else if has $key (list "virtualHosted" "privateCA" "enabled") }}
 {{- if $value }}
 {{ $key }}: true
 {{- end }}

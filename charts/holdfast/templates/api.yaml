@@ -44,6 +44,6 @@ rules:
     resources: [pods/portforward]
     verbs: [get, create]
   - apiGroups: [holdfast.io]
-    resources: [clusters, volumes, snapshots]
+    resources: [clusters, volumes, snapshots, gateways, sites, replications]
     verbs: [get, list]
 {{- end }}

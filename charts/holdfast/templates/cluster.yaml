@@ -9,7 +9,9 @@ metadata:
   annotations:
     # Keep the Cluster, and the pods that serve its data, when the release is uninstalled.
     helm.sh/resource-policy: keep
-{{- with include "holdfast.given" (omit .Values.cluster "create" "name") | trim }}
+{{- /* An outdated CRD would reject the settings of the replicator. */}}
+{{- $unused := ternary "replicator" "" (empty (.Values.cluster.replicator).enabled) }}
+{{- with include "holdfast.given" (omit .Values.cluster "create" "name" $unused) | trim }}
 spec:
   {{- . | nindent 2 }}
 {{- else }}

@@ -2,10 +2,14 @@
 {{- if (.Values.networkPolicy).create }}
 {{- /* The allowed connections; keep them in sync with docs/operate/security.md. Kubelet can always reach the pods on its node. */}}
 {{- $parts := list
-  (dict "component" "operator" "port" 7400 "from" (list "metadata" "agent" "client"))
-  (dict "component" "metadata" "port" 7400 "from" (list "operator" "metadata" "agent" "client"))
-  (dict "component" "agent" "port" 7401 "from" (list "metadata" "agent" "client"))
+  (dict "component" "operator" "port" 7400 "from" (list "metadata" "agent" "client" "gateway" "pnfs" "replicator"))
+  (dict "component" "metadata" "port" 7400 "from" (list "operator" "metadata" "agent" "client" "gateway" "pnfs" "replicator"))
+  (dict "component" "agent" "port" 7401 "from" (list "metadata" "agent" "client" "gateway" "pnfs" "replicator"))
   (dict "component" "client")
+  (dict "component" "gateway")
+  (dict "component" "pnfs")
+  (dict "component" "smb")
+  (dict "component" "replicator")
   (dict "component" "csi")
   (dict "component" "csi-controller") }}
 {{- range $part := $parts }}
@@ -22,7 +26,7 @@ spec:
     matchLabels:
       {{- include "holdfast.labels" $part | nindent 6 }}
   policyTypes: [Ingress, Egress]
-  {{- if has $part.component (list "csi" "csi-controller") }}
+  {{- if has $part.component (list "smb" "csi" "csi-controller") }}
   ingress: []
   {{- else }}
   ingress:
@@ -31,6 +35,10 @@ spec:
     {{- if eq $part.component "operator" }}
     # So can an Ingress controller. The API needs a token.
     - ports: [{port: 7443, protocol: TCP}]
+    {{- end }}
+    {{- if eq $part.component "replicator" }}
+    # Other sites authenticate with their certificates.
+    - ports: [{port: 7402, protocol: TCP}]
     {{- end }}
     {{- with $part.from }}
     - ports: [{port: {{ $part.port }}, protocol: TCP}]
@@ -41,19 +49,19 @@ spec:
               - {key: app.kubernetes.io/component, operator: In, values: [{{ join ", " . }}]}
     {{- end }}
   {{- end }}
-  {{- if has $part.component (list "operator" "csi-controller") }}
+  {{- if has $part.component (list "operator" "csi-controller" "replicator") }}
   egress:
-    # Allow all egress, because no pod selector can match the API server.
+    # Allow all egress, because no pod selector can match the API server or another site.
     - {}
   {{- else if and ($.Values.cluster.objectStore).bucket (has $part.component (list "metadata" "agent")) }}
   egress:
     # Allow all egress, because no pod selector can match the S3 server.
     - {}
-  {{- else if eq $part.component "csi" }}
+  {{- else if has $part.component (list "smb" "csi") }}
   egress: []
   {{- else }}
   egress:
-    - ports: [{port: 7400, protocol: TCP}, {port: 7401, protocol: TCP}]
+    - ports: [{port: 7400, protocol: TCP}, {port: 7401, protocol: TCP}{{ if eq $part.component "pnfs" }}, {port: 2049, protocol: TCP}{{ end }}]
       to:
         - podSelector:
             matchLabels: {app.kubernetes.io/name: holdfast}

@@ -32,6 +32,8 @@ roleRef:
   name: holdfast-host-access
 subjects:
   - {kind: ServiceAccount, name: holdfast-csi, namespace: {{ .Release.Namespace | quote }}}
+  # Samba runs as root, to act as its users.
+  - {kind: ServiceAccount, name: holdfast-smb, namespace: {{ .Release.Namespace | quote }}}
   # The operator creates these accounts and names them after the Cluster.
   {{- range list "metadata" "agent" "client" }}
   - {kind: ServiceAccount, name: {{ $.Values.cluster.name }}-{{ . }}, namespace: {{ $.Release.Namespace | quote }}}

@@ -25,14 +25,20 @@ rules:
     resources: [clusters]
     verbs: [list, watch, patch]
   - apiGroups: [holdfast.io]
-    resources: [volumes, snapshots]
+    resources: [volumes, snapshots, sites]
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [holdfast.io]
-    resources: [clusters/status, volumes/status, snapshots/status]
-    verbs: [patch]
-  # Needed to set owner references to the Cluster if the OwnerReferencesPermissionEnforcement admission plugin is enabled.
+    resources: [replications]
+    verbs: [get, list, watch, patch, delete]
   - apiGroups: [holdfast.io]
-    resources: [clusters/finalizers]
+    resources: [gateways]
+    verbs: [list, watch]
+  - apiGroups: [holdfast.io]
+    resources: [clusters/status, volumes/status, snapshots/status, gateways/status, sites/status, replications/status]
+    verbs: [patch]
+  # Needed to set owner references if the OwnerReferencesPermissionEnforcement admission plugin is enabled.
+  - apiGroups: [holdfast.io]
+    resources: [clusters/finalizers, gateways/finalizers]
     verbs: [update]
   - apiGroups: [apps]
     resources: [statefulsets, daemonsets]
@@ -41,21 +47,29 @@ rules:
   - apiGroups: [""]
     resources: [services, serviceaccounts, configmaps]
     verbs: [create, patch, delete]
+  # The addresses of load balancers.
+  - apiGroups: [""]
+    resources: [services]
+    verbs: [get, list, watch]
+  # Each gateway admits only its networks.
+  - apiGroups: [networking.k8s.io]
+    resources: [networkpolicies]
+    verbs: [create, patch, delete]
   # The records of the volumes in the trash.
   - apiGroups: [""]
     resources: [configmaps]
     verbs: [list]
-  # The Secret that contains the cluster's CA.
+  # The cluster's CA, and the keys of gateways.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get, create, patch, delete]
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
     verbs: [list, create, patch, delete]
-  # The claims of the metadata replicas, which the StatefulSet creates.
+  # The claims of the metadata replicas, which the StatefulSet creates, and of SMB gateways.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
-    verbs: [get, delete]
+    verbs: [create, patch, delete]
   - apiGroups: [""]
     resources: [events]
     verbs: [list, create]
@@ -107,7 +121,11 @@ metadata:
 rules:
   - apiGroups: [""]
     resources: [persistentvolumes]
-    verbs: [get, list, create, patch, delete]
+    verbs: [get, list, watch, create, patch, delete]
+  # A claim is exported or replicated only while its label allows that.
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    verbs: [get, watch]
   - apiGroups: [""]
     resources: [nodes]
     verbs: [list, watch]
@@ -242,6 +260,7 @@ spec:
             - {name: HOLDFAST_DRAIN_PROTECTION, value: {{ $drainProtection | quote }}}
             # Settings for the pods that the operator creates.
             - {name: HOLDFAST_IMAGE, value: {{ include "holdfast.image" (dict "root" . "image" .Values.image) | quote }}}
+            - {name: HOLDFAST_SAMBA_IMAGE, value: {{ include "holdfast.sambaImage" . | quote }}}
             - {name: HOLDFAST_IMAGE_PULL_POLICY, value: {{ .Values.imagePullPolicy }}}
             - {name: HOLDFAST_PULL_SECRETS, value: {{ include "holdfast.pullSecrets" . | quote }}}
             - {name: HOLDFAST_ARCHITECTURES, value: {{ join "," .Values.image.architectures | quote }}}

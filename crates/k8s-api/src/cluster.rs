@@ -78,6 +78,10 @@ pub struct ClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<Client>,
 
+    /// Settings of the replicator, which exchanges snapshots with other sites. Default: none runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicator: Option<crate::Replicator>,
+
     /// Set to `status.clusterID` to erase all data of this cluster. This cannot be undone. Deleting the
     /// Cluster, the Helm release or the namespace does not erase data.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,21 +1,25 @@
-//! The custom resources of Holdfast on Kubernetes: [`Cluster`], [`Volume`] and [`Snapshot`].
+//! The custom resources of Holdfast on Kubernetes.
 //!
 //! The custom resource definitions (CRDs) in `crds/` are generated from these types ([`definitions`]), descriptions included. A field
 //! exists only if the operator implements it.
 //!
 //! | module | has |
 //! |---|---|
-//! | `cluster`, `volume`, `snapshot` | the resources |
+//! | `cluster`, `volume`, `snapshot`, `gateway`, `site`, `replication` | the resources |
 //! | `backup`, `maintenance`, `object_store` | parts of a `Cluster`: scheduled backups; drains, jobs and the scrub; the bucket |
-//! | `condition`, `resources`, `toleration` | Kubernetes' own types: conditions, quantities and tolerations |
+//! | `condition`, `resources`, `toleration`, `exposure` | Kubernetes' own types: conditions, quantities, tolerations and Services |
 //! | `spelling` | other spellings of redundancies and sizes |
 
 mod backup;
 mod cluster;
 mod condition;
+mod exposure;
+mod gateway;
 mod maintenance;
 mod object_store;
+mod replication;
 mod resources;
+mod site;
 mod snapshot;
 mod spelling;
 mod toleration;
@@ -26,9 +30,15 @@ pub use cluster::{
     Client, Cluster, ClusterPhase, ClusterSpec, ClusterStatus, Directory, Metadata, ReplicaStatus, Storage,
 };
 pub use condition::{Condition, set_condition};
+pub use exposure::{Exposure, ServiceType};
+pub use gateway::{
+    Export, ExportStatus, Gateway, GatewaySpec, GatewayStatus, NfsOptions, Protocol, S3Options,
+};
 pub use maintenance::{DiskDrainStatus, DrainStatus, JobStatus, Scrub};
 pub use object_store::ObjectStore;
+pub use replication::{ReplicatedClaim, Replication, ReplicationSpec, ReplicationStatus, SiteRole};
 pub use resources::{Quantity, Resources};
+pub use site::{Replicator, Site, SiteSpec, SiteStatus};
 pub use snapshot::{Snapshot, SnapshotMember, SnapshotPhase, SnapshotSpec, SnapshotStatus};
 pub use toleration::Toleration;
 pub use volume::{AccessMode, RollbackPhase, RollbackStatus, Volume, VolumePhase, VolumeSpec, VolumeStatus};
@@ -40,16 +50,18 @@ use kube::CustomResourceExt;
 pub const GROUP: &str = "holdfast.io";
 
 /// All CRDs, as an API server accepts them.
-pub fn definitions() -> [CustomResourceDefinition; 3] {
-    [Cluster::crd(), Volume::crd(), Snapshot::crd()].map(|definition| {
-        let mut document = serde_json::json!(definition);
-        join_lines(&mut document);
-        serde_json::from_value(document).expect("only texts have changed")
-    })
+pub fn definitions() -> [CustomResourceDefinition; 6] {
+    [Cluster::crd(), Volume::crd(), Snapshot::crd(), Gateway::crd(), Site::crd(), Replication::crd()].map(
+        |definition| {
+            let mut document = serde_json::json!(definition);
+            join_lines(&mut document);
+            serde_json::from_value(document).expect("only texts have changed")
+        },
+    )
 }
 
 /// The files of `crds/`: their names and their YAML.
-pub fn files() -> [(String, String); 3] {
+pub fn files() -> [(String, String); 6] {
     definitions().map(|definition| {
         let text = serde_yaml::to_string(&definition).expect("a definition is a document");
         (format!("{}.yaml", definition.spec.names.plural), text)

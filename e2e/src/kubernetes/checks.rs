@@ -14,6 +14,7 @@ mod doctor;
 mod drain;
 mod external_storage;
 mod failover;
+mod gateways;
 mod kills;
 mod leader;
 mod loads;
@@ -30,12 +31,14 @@ mod plugin;
 mod policies;
 mod rebuild;
 mod reinstall;
+mod replication;
 mod restore;
 mod rights;
 mod sanity;
 mod secrets;
 mod shared;
 mod snapshots;
+mod steps;
 mod teardown;
 mod upgrade;
 mod values;
@@ -81,6 +84,8 @@ const LONG: &[(&str, Check)] = &[
     ("restore", restore::run),
     ("snapshots", snapshots::run),
     ("policies", policies::run),
+    ("gateways", gateways::run),
+    ("replication", replication::run),
     ("plugin", plugin::run),
     ("rebuild", rebuild::run),
     ("monitoring", monitoring::run),

@@ -31,7 +31,7 @@ pub fn write_all(folder: &Path, tools: &Path) -> anyhow::Result<()> {
     fs::remove_file(&pause).context("clear the program of the image")?;
     // Busybox may lack `flock`, or have one without timeouts.
     let programs = vec![Path::new("/usr/bin/flock"), Path::new("/bin/bash")];
-    let busybox = Image { name: "holdfast.test/busybox:1", programs, shell: true, entrypoint: None };
+    let busybox = Image { name: "holdfast.test/busybox:1", programs, shell: true, ..Image::default() };
     busybox.write(&folder.join("busybox.tar"))?;
     for (name, program) in SIDECARS {
         write_program(folder, tools, name, program)?;
@@ -49,5 +49,5 @@ pub fn write_program(folder: &Path, tools: &Path, name: &str, program: &str) -> 
 
 /// An image with one program, which it runs.
 fn single<'a>(name: &'a str, program: &'a Path, entrypoint: &'a str) -> Image<'a> {
-    Image { name, programs: vec![program], shell: false, entrypoint: Some(entrypoint) }
+    Image { name, programs: vec![program], entrypoint: Some(entrypoint), ..Image::default() }
 }

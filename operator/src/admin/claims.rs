@@ -14,6 +14,7 @@ use status::overview::{Claim, Overview};
 use tokio::sync::Mutex;
 
 use super::{leader, unlisted};
+use crate::gateway::samba::is_alias;
 use crate::uninstall_check::claim_of;
 use crate::{DRIVER, Operator, handle};
 
@@ -44,6 +45,9 @@ pub(crate) struct Binding {
 pub(crate) async fn bindings(operator: &Operator) -> Result<Vec<Binding>, Failure> {
     let cluster = leader(operator)?.cluster().to_string();
     let binding = |pv: PersistentVolume| {
+        if is_alias(&pv) {
+            return None;
+        }
         let (name, spec) = (pv.name_any(), pv.spec?);
         let (volume, _) =
             handle::parse(&cluster, &spec.csi.filter(|csi| csi.driver == DRIVER)?.volume_handle).ok()?;

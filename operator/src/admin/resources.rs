@@ -4,16 +4,13 @@
 //! The leader makes a change first, because it validates it. Then the Volume or the Cluster is edited to match. A change of
 //! something that belongs to a claim, a Snapshot or a Node is refused, with the command that edits that object.
 
-use std::fmt::Debug;
-
 use admin_api::{Call, Failure, parse, routes, shell_word};
 use k8s_api::{Cluster, Quantity, Snapshot, Volume, VolumeSpec};
-use k8s_openapi::NamespaceResourceScope;
-use kube::api::{ListParams, Patch, PatchParams, PostParams};
-use kube::{Api, Resource, ResourceExt};
-use serde::de::DeserializeOwned;
+use kube::ResourceExt;
+use kube::api::{ListParams, PostParams};
 use serde_json::{Value, json};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest, NodeIntent, NodeUpdate};
+use status::replication::ReplicationRequest;
 use status::scrub::ScrubRequest;
 use status::snapshot::SnapshotRequest;
 use status::volume::{VolumeChange, VolumeRequest};
@@ -21,7 +18,8 @@ use status::volume::{VolumeChange, VolumeRequest};
 use super::claims::{Binding, bindings};
 use super::{cluster, leader, unlisted};
 use crate::Operator;
-use crate::api::ApiError;
+use crate::api::{ApiError, patch_spec};
+use crate::replication::commands;
 
 /// What follows a change that the leader has made.
 enum Edit {
@@ -32,25 +30,31 @@ enum Edit {
     Scrub(Value),
     /// Create a Volume for the new volume.
     Adopt,
+    /// Make the Site or the Replication agree.
+    Replication(ReplicationRequest),
 }
 
 pub(super) async fn carry_out(operator: &Operator, mut call: AdminCall) -> Result<AdminAnswer, Failure> {
     let edit = plan(operator, &mut call.request).await?;
-    let answer = parse(leader(operator)?.forward(Call::post(routes::ADMIN, &call)).await?).await?;
-    let edited = match (edit, &answer) {
+    let mut answer = parse(leader(operator)?.forward(Call::post(routes::ADMIN, &call)).await?).await?;
+    let edited = match (edit, &mut answer) {
         (_, AdminAnswer::Refused { .. }) => Ok(()),
-        (Edit::Volume(name, spec), _) => patch::<Volume>(operator, &name, spec).await,
+        (Edit::Volume(name, spec), _) => patch_spec::<Volume>(operator, &name, spec).await,
         (Edit::Scrub(scrub), _) => {
-            patch::<Cluster>(operator, &cluster(operator).await?.name_any(), json!({"scrub": scrub})).await
+            patch_spec::<Cluster>(operator, &cluster(operator).await?.name_any(), json!({"scrub": scrub}))
+                .await
         }
         (Edit::Adopt, AdminAnswer::Volume(volume)) => {
             let capacity = Quantity::Text(quantity(volume.size_bytes));
             let spec = VolumeSpec { capacity, volume_id: Some(volume.id.into()), ..VolumeSpec::default() };
             let created =
-                own(operator).create(&PostParams::default(), &Volume::new(&volume.name, spec)).await;
+                operator.api().create(&PostParams::default(), &Volume::new(&volume.name, spec)).await;
             created.map(drop).map_err(|why| ApiError::new::<Volume>("create", &volume.name, why))
         }
-        (Edit::Nothing | Edit::Adopt, _) => Ok(()),
+        (Edit::Replication(request), AdminAnswer::Sites(report)) => {
+            commands::follow(operator, &cluster(operator).await?, request, report).await
+        }
+        (Edit::Nothing | Edit::Adopt | Edit::Replication(_), _) => Ok(()),
     };
     edited.map(|()| answer).map_err(|error| {
         Failure::unavailable(format!("the change was made, but its resource does not show it: {error}; repeat the command, or edit the resource"))
@@ -94,6 +98,9 @@ async fn plan(operator: &Operator, request: &mut AdminRequest) -> Result<Edit, F
                 fields["periodDays"] = Value::Null;
             }
             Ok(Edit::Scrub(fields))
+        }
+        AdminRequest::Replication(request) => {
+            commands::check(operator, request).await.map(|()| Edit::Replication(request.clone()))
         }
         AdminRequest::UndrainDisk { disk } => {
             let drains = cluster(operator).await?.status.unwrap_or_default().disk_drains;
@@ -182,7 +189,7 @@ async fn check_snapshot(operator: &Operator, volume: &str, number: u64) -> Resul
     };
     let id = id.ok_or_else(|| Failure::refused(format!("volume {volume} does not exist")))?;
     for snapshot in
-        own::<Snapshot>(operator).list(&ListParams::default()).await.map_err(unlisted::<Snapshot>)?
+        operator.api::<Snapshot>().list(&ListParams::default()).await.map_err(unlisted::<Snapshot>)?
     {
         let mut members = snapshot.status.iter().flat_map(|status| &status.members);
         if members.any(|member| member.volume_id == id && member.number as u64 == number) {
@@ -203,7 +210,7 @@ async fn settings(operator: &Operator, volume: &str, spec: Value) -> Result<Edit
 /// The name of a volume's resource, which differs from its own if it was adopted.
 async fn resource_of(operator: &Operator, volume: &str) -> Result<Option<String>, Failure> {
     let Some(volume) = find(operator, volume).await? else { return Ok(None) };
-    let all = own::<Volume>(operator).list(&ListParams::default()).await.map_err(unlisted::<Volume>)?;
+    let all = operator.api::<Volume>().list(&ListParams::default()).await.map_err(unlisted::<Volume>)?;
     Ok(all.items.iter().find(|one| one.number() == Some(volume.id.into())).map(ResourceExt::name_any))
 }
 
@@ -221,17 +228,4 @@ fn given(mut fields: Value) -> Value {
 pub fn quantity(bytes: u64) -> String {
     let unit = (bytes.trailing_zeros() / 10).min(4);
     format!("{}{}", bytes >> (10 * unit), ["", "Ki", "Mi", "Gi", "Ti"][unit as usize])
-}
-
-fn own<K: Resource<DynamicType = (), Scope = NamespaceResourceScope>>(operator: &Operator) -> Api<K> {
-    Api::namespaced(operator.client.clone(), &operator.settings.namespace)
-}
-
-async fn patch<K>(operator: &Operator, name: &str, spec: Value) -> Result<(), ApiError>
-where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
-{
-    let params = PatchParams { field_manager: Some("kubectl-holdfast".to_owned()), ..PatchParams::default() };
-    let patched = own::<K>(operator).patch(name, &params, &Patch::Merge(json!({"spec": spec}))).await;
-    patched.map(drop).map_err(|why| ApiError::new::<K>("edit", name, why))
 }

@@ -10,6 +10,7 @@ use uuid::Uuid;
 use crate::Operator;
 use crate::api::ApiError;
 use crate::cluster::metadata_volumes;
+use crate::gateway::samba::is_alias;
 
 /// Creates the missing resources of volumes that have a PersistentVolume, so that they can be expanded and deleted again. Returns
 /// the names of the other volumes.
@@ -22,7 +23,8 @@ pub async fn claimed(
         return Ok(Vec::new());
     }
     let api: Api<Volume> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
-    let claimed = metadata_volumes::of_cluster(operator, id).await?;
+    let mut claimed = metadata_volumes::of_cluster(operator, id).await?;
+    claimed.retain(|volume| !is_alias(volume));
     let mut others = Vec::new();
     for volume in unmanaged {
         let Some(resource) = claimed.iter().find_map(|of| resource(of, volume.id)) else {

@@ -4,6 +4,7 @@
 
 mod backups;
 mod guards;
+mod installation;
 mod object_store;
 mod pods;
 mod scheduling;
@@ -23,6 +24,8 @@ use crate::api::string_map;
 use crate::settings::Settings;
 
 pub use self::guards::{GUARDS, LATE, guard, guarded_metadata_budget, operator_budget};
+pub use self::installation::Installation;
+pub use self::pods::METRICS_PORT;
 pub use self::scheduling::{is_supported, nodes_with_label, pod_options};
 pub use self::workloads::{daemon_set, erase_daemon_set, stateful_set};
 

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
-use identity::Authority;
+use identity::{Authority, Role};
 use k8s_api::Cluster;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Pod, Secret};
@@ -19,8 +19,10 @@ use serde_json::json;
 use status::admin::{AdminAnswer, AdminRequest};
 use status::ca::{CaMember, CaPhase, CaReport, CaRequest, CaState};
 
-use crate::api::{ApiError, reason};
+use crate::api::{ApiError, MANAGER, reason};
 use crate::cluster::{authority, observe};
+use crate::workload::objects::MANAGED_BY;
+use crate::workload::{COMPONENT, Kind};
 use crate::{Operator, events, standby};
 
 /// On the Secret, this annotation contains the [`Progress`]. On a pod, it only changes.
@@ -53,7 +55,7 @@ pub async fn handle(cluster: &Cluster, operator: &Operator, request: CaRequest) 
 
 async fn answer(cluster: &Cluster, operator: &Operator, request: CaRequest) -> anyhow::Result<AdminAnswer> {
     let mut stored = Stored::read(cluster, operator).await?;
-    let (pods, reported) = (pods(cluster, operator).await?, reported(operator).await?);
+    let (pods, reported) = (pods(operator).await?, reported(operator).await?);
     match (request, stored.progress.state.phase) {
         (CaRequest::Rotate, CaPhase::Idle) => {
             stored.progress.forgotten.clear();
@@ -86,7 +88,7 @@ pub async fn step(cluster: &Cluster, operator: &Operator) -> bool {
 async fn advance(cluster: &Cluster, operator: &Operator) -> anyhow::Result<bool> {
     let mut stored = Stored::read(cluster, operator).await?;
     let Some(next) = stored.progress.state.next() else { return Ok(false) };
-    let pods = pods(cluster, operator).await?;
+    let pods = pods(operator).await?;
     let report = report(&stored.progress, &pods, &reported(operator).await?);
     let is_late = |pod: &Pod| report.unconfirmed().any(|one| !one.is_away() && is_pod_of(one, pod));
     for pod in &pods {
@@ -162,12 +164,10 @@ impl Stored {
 }
 
 /// The pods that have certificates.
-async fn pods(cluster: &Cluster, operator: &Operator) -> Result<Vec<Pod>, ApiError> {
-    let instance = cluster.name_any();
-    let labels = format!(
-        "app.kubernetes.io/instance={instance},app.kubernetes.io/component in (metadata,agent,client)"
-    );
-    observe::pods(operator, &labels).await
+async fn pods(operator: &Operator) -> Result<Vec<Pod>, ApiError> {
+    let mut pods = observe::pods(operator, &format!("{MANAGED_BY}={MANAGER}")).await?;
+    pods.retain(|pod| place(pod).is_some());
+    Ok(pods)
 }
 
 /// The certificates that the processes have reported to the metadata leader.
@@ -179,21 +179,27 @@ async fn reported(operator: &Operator) -> anyhow::Result<Vec<CaMember>> {
     }
 }
 
-/// The node and the role of a pod that has been scheduled.
-fn place(pod: &Pod) -> Option<(&String, &String)> {
-    Some((pod.spec.as_ref()?.node_name.as_ref()?, pod.labels().get("app.kubernetes.io/component")?))
+/// The role and the node name in the certificate of a pod that has been scheduled.
+fn place(pod: &Pod) -> Option<(Role, String)> {
+    let node = pod.spec.as_ref()?.node_name.as_ref()?;
+    match Kind::of(pod) {
+        Some(kind) => kind.identity(&pod.name_any(), node),
+        None => Some((Role::parse(pod.labels().get(COMPONENT)?).ok()?, node.clone())),
+    }
 }
 
 fn is_pod_of(member: &CaMember, pod: &Pod) -> bool {
-    place(pod) == Some((&member.node, &member.role))
+    // The leader lists a gateway under that word instead of its certificate's role. Its name is unique.
+    let is_gateway = member.node.ends_with(identity::GATEWAY_SUFFIX);
+    place(pod).is_some_and(|(role, node)| node == member.node && (is_gateway || role.as_str() == member.role))
 }
 
 fn report(progress: &Progress, pods: &[Pod], reported: &[CaMember]) -> CaReport {
     let member = |pod: &Pod| {
-        let ((node, role), heard) = (place(pod)?, reported.iter().find(|one| is_pod_of(one, pod)));
+        let ((role, node), heard) = (place(pod)?, reported.iter().find(|one| is_pod_of(one, pod)));
         Some(CaMember {
-            node: node.clone(),
-            role: role.clone(),
+            node,
+            role: role.to_string(),
             automatic: true,
             age_seconds: heard.and_then(|heard| heard.age_seconds),
             certificate: heard.and_then(|heard| heard.certificate.clone()),

@@ -31,25 +31,21 @@ mod status;
 mod storage_nodes;
 mod validate;
 
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::StreamExt as _;
 use k8s_api::{Cluster, Volume};
-use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::ListParams;
 use kube::runtime::Controller;
 use kube::runtime::controller::Action;
-use kube::{Api, Resource, ResourceExt};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use kube::{Api, ResourceExt};
 
-use crate::api::{ApiError, apply, owned_by, set_status};
+use crate::api::{ApiError, apply_owned, set_status};
 use crate::cluster::build::{Component, Plan};
 use crate::cluster::drains::Host;
 use crate::cluster::guards::Guards;
@@ -62,9 +58,10 @@ pub use crate::cluster::report::Report;
 use crate::cluster::status::{Blocked, Observed};
 pub use crate::cluster::{
     advice::next_action,
+    build::{Installation, METRICS_PORT, host_and_port},
     daemons::ready_seconds,
     nodes::is_node_ready,
-    observe::{Problem, problem},
+    observe::{Problem, pods, problem},
 };
 use crate::{Operator, connection};
 
@@ -200,6 +197,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
             done => rollouts = done?,
         }
     }
+    operator.publish(Installation::new(&plan, rollouts.iter().all(Rollout::is_updated)));
     let report = match early {
         Some(report) => report,
         None => service.report().await,
@@ -287,19 +285,6 @@ async fn owned_rollouts(
         own.push((part, found));
     }
     Ok(own)
-}
-
-/// Applies an object in the operator's namespace, with the Cluster as its owner.
-async fn apply_owned<K>(operator: &Operator, cluster: &Cluster, object: K) -> Result<K, ApiError>
-where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-        + Clone
-        + Serialize
-        + DeserializeOwned
-        + Debug,
-{
-    let api = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
-    apply(&api, &owned_by(cluster, object)).await
 }
 
 /// The cluster IP of a Service.

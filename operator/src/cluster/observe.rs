@@ -108,7 +108,7 @@ async fn daemon_set(operator: &Operator, name: &str) -> Result<Option<DaemonSet>
     api.get_opt(name).await.map_err(|why| ApiError::new::<DaemonSet>("get", name, why))
 }
 
-pub(super) async fn pods(operator: &Operator, labels: &str) -> Result<Vec<Pod>, ApiError> {
+pub async fn pods(operator: &Operator, labels: &str) -> Result<Vec<Pod>, ApiError> {
     let api: Api<Pod> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
     let pods = api.list(&ListParams::default().labels(labels)).await;
     Ok(pods.map_err(|why| ApiError::new::<Pod>("list", "objects in this namespace", why))?.items)
@@ -226,7 +226,9 @@ pub async fn problems(
     let pods = pods(operator, "app.kubernetes.io/name=holdfast").await?;
     // The status of a pod on a NotReady node is stale, and the node is the real problem.
     let is_current = |pod: &&Pod| daemons::node_of(pod).is_none_or(|node| nodes::is_ready(nodes, node));
-    problems.extend(pods.iter().filter(is_current).filter_map(problem));
+    // Gateways and the replicator report their problems in their own resources.
+    let own = pods.iter().filter(|pod| crate::workload::Kind::of(pod).is_none());
+    problems.extend(own.filter(is_current).filter_map(problem));
     Ok(problems)
 }
 

@@ -4,6 +4,8 @@
 //! A node counts as lost only when two signals agree: its kubelet has stopped renewing its Lease ([`leases`]), and the
 //! metadata service cannot hear its client and has closed its sessions. [`pods`] selects the pods, [`rounds`] deletes
 //! them, and [`taint`] keeps new pods off the node.
+//!
+//! The first signal is enough for S3 and NFS gateways and for the replicator, whose predecessors cannot harm them.
 
 mod leases;
 mod pods;

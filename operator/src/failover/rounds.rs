@@ -12,7 +12,7 @@ use super::pods::{self, SkipReason};
 use super::{INTERVAL, taint};
 use crate::api::{ApiError, with_timeout};
 use crate::metadata_client::{MetadataClient, MetadataError};
-use crate::{Operator, events};
+use crate::{Operator, events, workload};
 
 /// How often to recheck a lost node. A pod that tolerates every taint can be scheduled there again.
 const AGAIN: Duration = Duration::from_secs(5);
@@ -101,6 +101,11 @@ impl Rounds {
         let of_node = ListParams::default().fields(&format!("spec.nodeName={node}"));
         let all = with_timeout(api.list(&of_node)).await;
         let all = all.map_err(|cause| ApiError::new::<Pod>("list", "objects on the lost node", cause))?.items;
+        let is_self_fencing = |pod: &&Pod| {
+            pod.namespace().as_ref() == Some(&operator.settings.namespace)
+                && workload::Kind::of(pod).is_some_and(workload::Kind::fences_itself)
+        };
+        self.evict(all.iter().filter(is_self_fencing).collect(), node, operator).await?;
         if !all.iter().any(pods::has_claims) {
             return Ok(());
         }
@@ -123,6 +128,14 @@ impl Rounds {
             }
         }
         if moved.is_empty() || !self.fence(numbers, node, &service).await? {
+            return Ok(());
+        }
+        self.evict(moved, node, operator).await
+    }
+
+    /// Taints a lost node and deletes these pods from it.
+    async fn evict(&mut self, moved: Vec<&Pod>, node: &str, operator: &Operator) -> Result<(), RoundError> {
+        if moved.is_empty() {
             return Ok(());
         }
         self.tainted.get_or_insert_default().insert(node.to_owned());
@@ -185,10 +198,8 @@ async fn delete(pod: &Pod, node: &str, operator: &Operator) -> Result<(), ApiErr
         deleted => drop(deleted.map_err(|cause| ApiError::new::<Pod>("delete", &name, cause))?),
     }
     operator.metrics.failed_over();
-    let message = format!(
-        "deleted pod {namespace}/{name} so that it can restart on another node: node {node} is \
-         lost and has been fenced from the pod's volumes"
-    );
+    let message =
+        format!("deleted pod {namespace}/{name} so that it can restart on another node: node {node} is lost");
     tracing::warn!(pod = name, namespace, node, "deleted a pod from a lost node");
     if let Some(owner) = pods::controller(pod) {
         events::warn(&operator.client, events::of_owner(owner, pod), "Failover", message.clone()).await;

@@ -45,7 +45,7 @@ pub fn run(cluster: &Cluster, _image: &str) -> anyhow::Result<Outcome> {
     }
     let archive = lab.images().join("sqlite.tar");
     let programs = vec![Path::new(SQLITE), Path::new("/bin/bash")];
-    Image { name: IMAGE, programs, shell: true, entrypoint: None }.write(&archive)?;
+    Image { name: IMAGE, programs, shell: true, ..Image::default() }.write(&archive)?;
     lab.import(&archive)?;
     std::fs::remove_file(&archive).context("clear the archive of the image")?;
 

@@ -106,7 +106,8 @@ fn load_images(lab: &Lab, tools: &Path) -> anyhow::Result<()> {
     ];
     for (name, programs, entrypoint) in images {
         let archive = lab.images().join("test.tar");
-        Image { name: &format!("{REGISTRY}/{name}"), programs, shell: true, entrypoint }.write(&archive)?;
+        Image { name: &format!("{REGISTRY}/{name}"), programs, shell: true, entrypoint, ..Image::default() }
+            .write(&archive)?;
         lab.import(&archive)?;
         fs::remove_file(&archive).context("clear the archive of the image")?;
     }

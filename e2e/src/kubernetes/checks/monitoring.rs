@@ -130,7 +130,12 @@ impl Monitor<'_> {
         let claim = format!("holdfast:volume_claim{{claim='writer', claim_namespace='{namespace}'}}");
         self.wait_for(&format!("rate(holdfast_volume_written_bytes_total[2m]) > 0 and on (volume) {claim}"))?;
         let config_map = rendered(self.cluster, "dashboard")?;
-        let queries = dashboard_queries(config_map["data"]["holdfast.json"].as_str().unwrap_or_default())?;
+        let mut queries =
+            dashboard_queries(config_map["data"]["holdfast.json"].as_str().unwrap_or_default())?;
+        // This lab has no other site and no gateway.
+        queries.retain(|query| {
+            !["_replication_", "_site_", "_gateway_"].iter().any(|part| query.contains(part))
+        });
         for query in &queries {
             let query = query.replace("$job", "holdfast-metrics").replace("$__rate_interval", "2m");
             self.wait_for(&query.replace("$namespace", &namespace))?;

@@ -14,6 +14,8 @@ const TEMPLATE_MAX: Duration = Duration::from_secs(30);
 /// Values as people type them, and what has to stand in Helm's complaint.
 const REFUSED: &[(&str, &[&str])] = &[
     ("kubeletdir: /x", &["kubeletdir"]),
+    ("sambaImage: {name: x}", &["/sambaImage", "'name'"]),
+    ("cluster: {replicator: {service: {type: Ingress}}}", &["/cluster/replicator/service/type"]),
     ("operator: {nodeselector: {a: b}}", &["/operator", "nodeselector"]),
     ("cluster: {storage: {devices: /dev/sdb}}", &["/cluster/storage/devices", "want array"]),
     ("cluster: {storage: {dir: {size: 1Gi}}}", &["/cluster/storage", "'dir'"]),

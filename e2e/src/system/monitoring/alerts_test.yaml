@@ -377,6 +377,58 @@ tests:
       - {expr: *firing, eval_time: 10m, exp_samples: [{labels: '{alertname="HoldfastBucketDamaged"}', value: 1}]}
       - {expr: *firing, eval_time: 15m}
 
+  - name: a gateway does not serve all its exports
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_operator_gateway_ready{job="holdfast", instance="m0", gateway="nfs"}', values: 1x4 0x14 1x5}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m}
+      - expr: *firing
+        eval_time: 11m
+        exp_samples: [{labels: '{alertname="HoldfastGatewayUnavailable"}', value: 1}]
+      - {expr: *firing, eval_time: 21m}
+
+  - name: a replication misses its recovery point objective
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_replication_rpo_met{job="holdfast", instance="m0", replication="db", site="west"}', values: 1x4 0x14 1x5}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 14m}
+      - expr: *firing
+        eval_time: 16m
+        exp_samples: [{labels: '{alertname="HoldfastRecoveryPointMissed"}', value: 1}]
+      - {expr: *firing, eval_time: 21m}
+
+  - name: both sites have changed the same files
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_replication_conflicts{job="holdfast", instance="m0", replication="home", site="west"}', values: 0x4 2x14 0x5}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 5m}
+      - expr: *firing
+        eval_time: 7m
+        exp_samples: [{labels: '{alertname="HoldfastReplicationConflict"}', value: 1}]
+      - {expr: *firing, eval_time: 21m}
+
+  - name: two sites have diverged
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_replication_split_brain{job="holdfast", instance="m0", replication="db", site="west"}', values: 0x4 1x14 0x5}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 5m}
+      - expr: *firing
+        eval_time: 7m
+        exp_samples: [{labels: '{alertname="HoldfastSplitBrain"}', value: 1}]
+      - {expr: *firing, eval_time: 21m}
+
   # m0 leads with release 0.1, and m1 takes over. Then twelve agents restart and catch up, for 48 minutes without a gap.
   - name: a rolling upgrade
     interval: 1m

@@ -25,13 +25,13 @@ const DATA_DIR: &str = "/var/lib/holdfast";
 const RUN_DIR: &str = "/run/holdfast";
 
 /// Where the ServiceAccount token and the trust bundle are mounted.
-const PROOF_DIR: &str = "/var/run/holdfast";
+pub(super) const PROOF_DIR: &str = "/var/run/holdfast";
 
 /// The port of the agents.
 const AGENT_PORT: u16 = 7401;
 
 /// The port of /metrics and /readyz.
-const METRICS_PORT: u16 = 7490;
+pub const METRICS_PORT: u16 = 7490;
 
 /// The lifetime of the token. The kubelet rotates it before it expires.
 const TOKEN_SECONDS: i64 = 3600;
@@ -48,12 +48,7 @@ pub fn pod(plan: &Plan<'_>, component: Component) -> PodSpec {
     let container = Container {
         command: Some(command(plan, component)),
         env: Some(environment(cluster, component)),
-        ports: Some(vec![ContainerPort {
-            name: Some("metrics".into()),
-            container_port: METRICS_PORT.into(),
-            protocol: Some("TCP".into()),
-            ..ContainerPort::default()
-        }]),
+        ports: Some(vec![metrics_port()]),
         resources: Some(resources(pod_options(&cluster.spec, component).resources, component)),
         security_context: Some(match component {
             Component::Metadata => host_writer("RuntimeDefault", plan.settings),
@@ -119,11 +114,7 @@ pub fn guard_pod(cluster: &Cluster, node: &str, settings: &Settings) -> PodSpec 
     let guard = Container {
         command: Some(words("holdfast operator idle")),
         resources: Some(requests("1m", "8Mi")),
-        security_context: Some(SecurityContext {
-            run_as_user: (!settings.openshift).then_some(NONROOT_USER),
-            run_as_non_root: Some(true),
-            ..unprivileged("RuntimeDefault")
-        }),
+        security_context: Some(non_root(settings)),
         ..base_container("guard", cluster, settings)
     };
     // The pod bypasses the scheduler, so only NoExecute taints apply. It must not tolerate more: Karpenter does not wait
@@ -145,7 +136,7 @@ pub fn guard_pod(cluster: &Cluster, node: &str, settings: &Settings) -> PodSpec 
 }
 
 /// The fields that all pods share.
-fn base_pod(settings: &Settings) -> PodSpec {
+pub(super) fn base_pod(settings: &Settings) -> PodSpec {
     let secrets: Vec<_> =
         settings.pull_secrets.iter().map(|name| LocalObjectReference { name: name.clone() }).collect();
     PodSpec {
@@ -157,7 +148,7 @@ fn base_pod(settings: &Settings) -> PodSpec {
 }
 
 /// The fields that all containers share.
-fn base_container(name: &str, cluster: &Cluster, settings: &Settings) -> Container {
+pub(super) fn base_container(name: &str, cluster: &Cluster, settings: &Settings) -> Container {
     Container {
         name: name.into(),
         image: Some(cluster.spec.image.as_ref().unwrap_or(&settings.image).clone()),
@@ -172,7 +163,7 @@ fn volumes(plan: &Plan<'_>, component: Component, has_devices: bool) -> (Vec<Vol
     let certs = format!("{DATA_DIR}/certs/{}", component.as_str());
     let mut volumes = vec![
         host_directory("certs", &certs),
-        proof_volume(plan),
+        proof_volume(plan.cluster, plan.id),
         Volume { name: "tmp".into(), empty_dir: Some(EmptyDirVolumeSource::default()), ..Volume::default() },
     ];
     let mut mounts = vec![
@@ -198,13 +189,13 @@ fn volumes(plan: &Plan<'_>, component: Component, has_devices: bool) -> (Vec<Vol
 }
 
 /// The token and the trust bundle that a pod needs to enroll for a certificate.
-fn proof_volume(plan: &Plan<'_>) -> Volume {
+pub(super) fn proof_volume(cluster: &Cluster, id: Uuid) -> Volume {
     let token = ServiceAccountTokenProjection {
         path: "token".into(),
-        audience: Some(enroll::audience(plan.id)),
+        audience: Some(enroll::audience(id)),
         expiration_seconds: Some(TOKEN_SECONDS),
     };
-    let trust = ConfigMapProjection { name: name(plan.cluster, "trust"), ..ConfigMapProjection::default() };
+    let trust = ConfigMapProjection { name: name(cluster, "trust"), ..ConfigMapProjection::default() };
     let sources = vec![
         VolumeProjection { service_account_token: Some(token), ..VolumeProjection::default() },
         VolumeProjection { config_map: Some(trust), ..VolumeProjection::default() },
@@ -218,7 +209,7 @@ fn host_directory(name: &str, path: &str) -> Volume {
     Volume { name: name.into(), host_path: Some(source), ..Volume::default() }
 }
 
-fn mount(name: &str, path: &str) -> VolumeMount {
+pub(super) fn mount(name: &str, path: &str) -> VolumeMount {
     VolumeMount { name: name.into(), mount_path: path.into(), ..VolumeMount::default() }
 }
 
@@ -246,7 +237,7 @@ fn environment(cluster: &Cluster, component: Component) -> Vec<EnvVar> {
     }
 }
 
-fn words(text: &str) -> Vec<String> {
+pub(super) fn words(text: &str) -> Vec<String> {
     text.split(' ').map(str::to_owned).collect()
 }
 
@@ -294,7 +285,16 @@ fn command(plan: &Plan<'_>, component: Component) -> Vec<String> {
     command
 }
 
-fn readiness_probe() -> Probe {
+pub(super) fn metrics_port() -> ContainerPort {
+    ContainerPort {
+        name: Some("metrics".into()),
+        container_port: METRICS_PORT.into(),
+        protocol: Some("TCP".into()),
+        ..ContainerPort::default()
+    }
+}
+
+pub(super) fn readiness_probe() -> Probe {
     let request = HTTPGetAction {
         path: Some("/readyz".into()),
         port: IntOrString::Int(METRICS_PORT.into()),
@@ -304,7 +304,7 @@ fn readiness_probe() -> Probe {
 }
 
 /// Requests and limits from the spec. The default requests cover an idle component plus some headroom.
-fn resources(specified: Option<&Resources>, component: Component) -> ResourceRequirements {
+pub(super) fn resources(specified: Option<&Resources>, component: Component) -> ResourceRequirements {
     let Some(specified) = specified.filter(|specified| !specified.is_default()) else {
         return requests("100m", if component == Component::Agent { "128Mi" } else { "256Mi" });
     };
@@ -329,6 +329,15 @@ fn requests(cpu: &str, memory: &str) -> ResourceRequirements {
 fn host_writer(seccomp: &str, settings: &Settings) -> SecurityContext {
     let options = |type_| SELinuxOptions { type_: Some(type_), ..SELinuxOptions::default() };
     SecurityContext { se_linux_options: settings.selinux_type.clone().map(options), ..unprivileged(seccomp) }
+}
+
+/// A container that needs no access to the host.
+pub(super) fn non_root(settings: &Settings) -> SecurityContext {
+    SecurityContext {
+        run_as_user: (!settings.openshift).then_some(NONROOT_USER),
+        run_as_non_root: Some(true),
+        ..unprivileged("RuntimeDefault")
+    }
 }
 
 /// Runs as root, which owns the host directories, but without capabilities.

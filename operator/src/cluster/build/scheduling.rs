@@ -128,7 +128,7 @@ fn requirement(key: &str, operator: &str, values: Vec<String>) -> NodeSelectorRe
     NodeSelectorRequirement { key: key.into(), operator: operator.into(), values: Some(values) }
 }
 
-fn toleration(specified: k8s_api::Toleration) -> Toleration {
+pub(super) fn toleration(specified: k8s_api::Toleration) -> Toleration {
     let k8s_api::Toleration { key, operator, value, effect, toleration_seconds } = specified;
     Toleration { key, operator, value, effect, toleration_seconds }
 }

@@ -1,0 +1,85 @@
+# The steps of the check `gateways`.
+
+export AWS_EC2_METADATA_DISABLED=true AWS_DEFAULT_REGION=us-east-1
+
+command_of() { field "hfg/$1" '.status.exports[0].command'; }
+is_gone() { [ -z "$(system get "$@" --ignore-not-found --output name)" ]; }
+gateway() { system apply --filename - <<< "{apiVersion: holdfast.io/v1alpha1, kind: Gateway, metadata: {name: other}, spec: {$1}}"; }
+
+prepare() {
+    # A failed run leaves these.
+    system delete --ignore-not-found --cascade=foreground hfg/{s3,nfs,smb,other} secret/{s3-keys,smb-users}
+    claim data ReadWriteMany
+    pod data
+    seq 500000 > sample
+    in_pod data 'seq 500000 > /tmp/sample; cp /tmp/sample /data/from-pod; touch /data/lock; chmod a+w /data /data/lock'
+    manual "Allow the export"
+}
+
+# The pod must see the sample under this name.
+pod_has() { [ "$(in_pod data "sha256sum < /data/$1")" = "$(sha256sum < sample)" ]; }
+
+refusals() {
+    local exports="exports: [{namespace: $NAMESPACE, claim: data}]"
+    refused "need networks" gateway "protocol: NFS, $exports"
+    refused "CIDR notation" gateway "protocol: NFS, networks: [everybody], $exports"
+    refused "need a secret" gateway "protocol: S3, $exports"
+    gateway "protocol: NFS, networks: [192.0.2.0/24], $exports"
+    await has_reason hfg/other ClaimNotAllowed
+    is_gone statefulset other-gateway
+    system delete hfg other
+}
+
+s3() { . ./credentials; aws --endpoint-url "https://$(field hfg/s3 .status.address)" --ca-bundle ca.crt s3 "$@"; }
+
+serve_s3() {
+    balance s3-gateway 198.51.100.1
+    manual "Serve S3"
+    declare -p AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY > credentials
+    await $(command_of s3)
+    s3 cp s3://data/from-pod - | cmp - sample
+    s3 cp sample s3://data/from-s3
+    pod_has from-s3
+}
+
+serve_nfs() {
+    balance nfs-gateway 198.51.100.2
+    manual "Serve NFS"
+    manual "Add pNFS"
+    await has hfg/nfs .status.dataServers 3/3
+}
+
+serve_smb() {
+    balance smb-gateway 198.51.100.3
+    manual "Serve SMB"
+    echo "$password" > password
+}
+
+# Moves the NFS and SMB pods to a node, from which they are free to move on.
+gather_on() {
+    kubectl taint nodes --selector "kubernetes.io/hostname!=$1" e2e=away:NoSchedule
+    system delete pod nfs-gateway-0 smb-gateway-0
+    for name in nfs smb; do await has "pod/$name-gateway-0" .spec.nodeName "$1"; done
+    kubectl taint nodes --selector "kubernetes.io/hostname!=$1" e2e-
+    system wait pod/{nfs,smb}-gateway-0 --for=condition=Ready --timeout=3m
+}
+
+# Waits in the background for a lock through the pod's mount, and then creates the file `granted`.
+contend() {
+    local path="/proc/$(< /srv/node1/pid)/root/var/lib/kubelet/pods/$(apps get pod data --output 'jsonpath={.metadata.uid}')"
+    start contender python3 -uc 'import fcntl, sys; f = open(sys.argv[1], "r+"); print("waiting"); fcntl.lockf(f, fcntl.LOCK_EX); open("granted", "w")' \
+        "$path"/volumes/kubernetes.io~csi/*/mount/lock
+    await grep waiting contender.log
+}
+
+clean_up() {
+    # A rotation of the CA waits for these reports: two of S3, one of NFS and three of data servers.
+    [ "$(kubectl holdfast cert status | grep -c '\.gateway .* ago')" = 6 ]
+    refused "gateways are still serving" holdfast operator may-uninstall
+    apps label pvc data gateway.holdfast.io/s3-
+    await is_gone statefulset s3-gateway
+    manual "Remove the gateways"
+    await is_gone all,pvc,secrets,networkpolicies --selector 'app.kubernetes.io/instance in (s3,nfs,smb)'
+    await is_gone persistentvolumes --selector holdfast.io/alias
+    pod_has from-smb
+}

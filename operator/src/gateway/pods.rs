@@ -1,0 +1,140 @@
+//! The pods of a gateway, and their command lines.
+
+use std::collections::BTreeMap;
+
+use k8s_api::{Gateway, Protocol};
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{
+    EnvVar, EnvVarSource, Lifecycle, LifecycleHandler, ObjectFieldSelector, PodSpec, SleepAction,
+};
+
+use super::exports::Exported;
+use super::tls::{self, TLS_CERTIFICATE, TLS_KEY};
+use super::{network, samba, server};
+use crate::cluster::Installation;
+use crate::workload::Kind;
+use crate::workload::objects::{add_flags, add_secret};
+use crate::workload::observe::Address;
+
+/// The entry of `spec.secret` for S3.
+const KEYS: &str = "keys.json";
+
+/// The default number of S3 pods. With two, an update or a lost node causes no outage.
+const S3_REPLICAS: i32 = 2;
+
+/// How long a terminating S3 pod still accepts connections, while the Service stops sending them.
+const S3_LINGER_SECONDS: i64 = 3;
+
+/// The Secrets that the user has to provide, with their entries.
+pub fn user_secrets(gateway: &Gateway) -> Vec<(&str, &'static [&'static str])> {
+    let access: &[&str] = if gateway.spec.protocol == Protocol::Smb { &[samba::USERS] } else { &[KEYS] };
+    let tls = gateway.spec.s3.as_ref().and_then(|s3| s3.tls_secret.as_deref());
+    let all = [(gateway.spec.secret.as_deref(), access), (tls, &[TLS_CERTIFICATE, TLS_KEY])];
+    all.into_iter().filter_map(|(secret, entries)| Some((secret?, entries))).collect()
+}
+
+/// The pods that clients connect to.
+pub fn stateful_set(gateway: &Gateway, installation: &Installation, exports: &[Exported]) -> StatefulSet {
+    let spec = &gateway.spec;
+    let (mut pod, replicas) = match spec.protocol {
+        Protocol::S3 => {
+            let replicas = spec.s3.as_ref().and_then(|s3| s3.replicas).unwrap_or(S3_REPLICAS);
+            (s3(gateway, installation, exports), replicas)
+        }
+        Protocol::Nfs => (nfs(gateway, installation, exports), 1),
+        Protocol::Smb => (samba::pod(gateway, installation, exports), 1),
+    };
+    let labels = pod.node_selector.take().into_iter().flatten().chain(spec.node_selector.clone());
+    pod.node_selector = Some(BTreeMap::from_iter(labels)).filter(|labels| !labels.is_empty());
+    server(gateway).stateful_set(pod, replicas)
+}
+
+/// A data server that reports to `server`, and that clients reach at `node_port` of its node.
+pub fn data_server(
+    gateway: &Gateway,
+    installation: &Installation,
+    exports: &[Exported],
+    server: &Address,
+    node_port: u16,
+) -> PodSpec {
+    let mut pod = member(gateway, installation, Kind::DataServer, "nfs-data", exports);
+    installation.on_storage_nodes(&mut pod);
+    let field_ref = Some(ObjectFieldSelector { field_path: "status.hostIP".into(), api_version: None });
+    let value_from = Some(EnvVarSource { field_ref, ..EnvVarSource::default() });
+    pod.containers[0].env = Some(vec![EnvVar { name: "HOST_IP".into(), value: None, value_from }]);
+    add_flags(&mut pod, [format!("--gateway={server}"), format!("--advertise=$(HOST_IP):{node_port}")]);
+    add_nfs_access(&mut pod, gateway);
+    pod
+}
+
+/// A pod that runs `holdfast gateway SUBCOMMAND`, with the flags that all protocols have.
+pub fn base(gateway: &Gateway, installation: &Installation, kind: Kind, subcommand: &str) -> PodSpec {
+    let (spec, subcommand) = (&gateway.spec, format!("gateway {subcommand}"));
+    let mut pod = installation.pod(kind.component(), &subcommand, &spec.resources, &spec.tolerations);
+    add_flags(&mut pod, spec.read_only.then(|| "--read-only".to_owned()));
+    if spec.protocol != Protocol::S3 {
+        add_flags(&mut pod, network::networks(gateway).iter().map(|network| format!("--allow={network}")));
+    }
+    pod
+}
+
+/// A pod that opens the volumes itself.
+fn member(
+    gateway: &Gateway,
+    installation: &Installation,
+    kind: Kind,
+    subcommand: &str,
+    exports: &[Exported],
+) -> PodSpec {
+    let mut pod = base(gateway, installation, kind, subcommand);
+    installation.enroll(&mut pod);
+    // One unusable volume must not stop the others. If there is only one, its error reaches the status.
+    add_flags(&mut pod, (exports.len() > 1).then(|| "--allow-missing-volumes".to_owned()));
+    for Exported { name, bound, key_secret } in exports {
+        add_flags(&mut pod, [format!("--volume={name}={}", bound.volume)]);
+        if let Some(secret) = key_secret {
+            let dir = add_secret(&mut pod, &format!("volume-keys-{}", bound.id), secret, &[]);
+            add_flags(&mut pod, [format!("--key-file={}={dir}", bound.volume)]);
+        }
+    }
+    pod
+}
+
+fn s3(gateway: &Gateway, installation: &Installation, exports: &[Exported]) -> PodSpec {
+    let options = gateway.spec.s3.clone().unwrap_or_default();
+    let mut pod = member(gateway, installation, Kind::Gateway, "s3", exports);
+    let dir = add_secret(&mut pod, "keys", gateway.spec.secret.as_deref().unwrap_or_default(), &[KEYS]);
+    add_flags(&mut pod, [format!("--keys={dir}/{KEYS}")]);
+    add_flags(&mut pod, options.domain.map(|domain| format!("--domain={domain}")));
+    if options.no_tls {
+        add_flags(&mut pod, ["--no-tls".to_owned()]);
+    } else {
+        let secret = options.tls_secret.unwrap_or_else(|| tls::name(gateway));
+        let dir = add_secret(&mut pod, "tls", &secret, &[TLS_CERTIFICATE, TLS_KEY]);
+        add_flags(
+            &mut pod,
+            [format!("--tls-cert={dir}/{TLS_CERTIFICATE}"), format!("--tls-key={dir}/{TLS_KEY}")],
+        );
+    }
+    let linger =
+        LifecycleHandler { sleep: Some(SleepAction { seconds: S3_LINGER_SECONDS }), ..Default::default() };
+    pod.containers[0].lifecycle = Some(Lifecycle { pre_stop: Some(linger), ..Lifecycle::default() });
+    pod
+}
+
+fn nfs(gateway: &Gateway, installation: &Installation, exports: &[Exported]) -> PodSpec {
+    let options = gateway.spec.nfs.clone().unwrap_or_default();
+    let mut pod = member(gateway, installation, Kind::Gateway, "nfs", exports);
+    add_flags(&mut pod, options.pnfs.then(|| "--pnfs".to_owned()));
+    add_flags(&mut pod, options.squash.map(|squash| format!("--squash={squash}")));
+    add_flags(&mut pod, options.anonymous_uid.map(|uid| format!("--anonymous-uid={uid}")));
+    add_flags(&mut pod, options.anonymous_gid.map(|gid| format!("--anonymous-gid={gid}")));
+    add_nfs_access(&mut pod, gateway);
+    pod
+}
+
+/// The flags that an NFS server and its data servers share.
+fn add_nfs_access(pod: &mut PodSpec, gateway: &Gateway) {
+    let options = gateway.spec.nfs.clone().unwrap_or_default();
+    add_flags(pod, options.allow_unprivileged_ports.then(|| "--allow-unprivileged-ports".to_owned()));
+}

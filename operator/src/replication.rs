@@ -1,0 +1,162 @@
+//! The controller of the resources `Site` ([`site`]) and `Replication` ([`group`], [`status`]), and of the [`replicator`].
+//!
+//! The metadata leader reports all of them in one answer and has no watch, so one loop reconciles them together from the
+//! watched resources. [`commands`] keeps the resources in agreement with `kubectl holdfast`.
+
+pub mod commands;
+mod group;
+mod replicator;
+mod site;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ::status::admin::{AdminAnswer, AdminRequest};
+use ::status::replication::{ReplicationChange, ReplicationRequest, SitesReport};
+use futures_util::StreamExt as _;
+use k8s_api::{Replication, Site};
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
+use kube::runtime::reflector::{self, Store};
+use kube::runtime::{WatchStreamExt as _, watcher};
+
+use crate::api::{ApiError, Object};
+use crate::cluster::Installation;
+use crate::metadata_client::{AdminError, MetadataClient};
+use crate::workload::Obstacle;
+use crate::{Operator, connection};
+
+/// How often the cached resources are checked for edits, and the pause between the rounds that follow an edit.
+const TICK: Duration = Duration::from_secs(1);
+
+/// How long after an edit a round runs at every tick, so that the status of a failover is prompt.
+const ATTENTION: Duration = Duration::from_secs(10);
+
+/// The pause between other rounds.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The resources of one round.
+struct Resources {
+    sites: Vec<Arc<Site>>,
+    groups: Vec<Arc<Replication>>,
+}
+
+impl Resources {
+    fn has_site(&self, name: &str) -> bool {
+        self.sites.iter().any(|site| site.name_any() == name)
+    }
+
+    /// A value that changes whenever a resource is created, edited or deleted.
+    fn generations(&self) -> Vec<(Option<String>, Option<i64>)> {
+        let all =
+            self.sites.iter().map(|one| &one.metadata).chain(self.groups.iter().map(|one| &one.metadata));
+        let mut generations: Vec<_> = all.map(|one| (one.uid.clone(), one.generation)).collect();
+        generations.sort();
+        generations
+    }
+}
+
+/// Runs the controller. While the CRDs are missing, it only retries its watches.
+pub async fn reconcile_all(operator: Arc<Operator>) {
+    let ((sites, watch_sites), (groups, watch_groups)) = (watch(&operator), watch(&operator));
+    tokio::join!(watch_sites, watch_groups, run(&operator, sites, groups));
+}
+
+/// A cache of all resources of a kind, and the future that fills it.
+fn watch<K: Object + Send + 'static>(operator: &Operator) -> (Store<K>, impl Future<Output = ()>) {
+    let (store, writer) = reflector::store();
+    let events = watcher(operator.api::<K>(), connection::watch()).default_backoff().reflect(writer);
+    (store, events.for_each(|_| std::future::ready(())))
+}
+
+async fn run(operator: &Operator, sites: Store<Site>, groups: Store<Replication>) {
+    // An incomplete cache would make replications look abandoned.
+    if sites.wait_until_ready().await.is_err() || groups.wait_until_ready().await.is_err() {
+        return;
+    }
+    let (mut seen, mut edited, mut synced) = (None, Instant::now(), Instant::now());
+    let mut claims = group::Claims::default();
+    loop {
+        tokio::time::sleep(TICK).await;
+        let Some((installation, service)) = operator.running_cluster() else { continue };
+        let resources = Resources { sites: sites.state(), groups: groups.state() };
+        if seen.replace((resources.generations(), installation.cluster.spec.replicator.clone())) != seen {
+            edited = Instant::now();
+        }
+        if edited.elapsed() < ATTENTION || synced.elapsed() >= RESYNC_INTERVAL {
+            round(operator, &installation, &service, &resources, &mut claims).await;
+            synced = Instant::now();
+        }
+    }
+}
+
+async fn round(
+    operator: &Operator,
+    installation: &Installation,
+    service: &MetadataClient,
+    resources: &Resources,
+    claims: &mut group::Claims,
+) {
+    let trouble = replicator::sync(operator, installation).await.err();
+    let trouble = trouble.and_then(|error| noted(operator, error.into_obstacle()));
+    if replicator::settings(installation).is_none() && resources.generations().is_empty() {
+        return;
+    }
+    operator.metrics.reconciled();
+    let report = ask(service, ReplicationRequest::Status).await;
+    for site in &resources.sites {
+        noted(operator, site::reconcile(operator, service, site, &report, trouble.as_ref()).await);
+    }
+    for group in &resources.groups {
+        noted(operator, group::reconcile(operator, service, (group, resources), &report, claims).await);
+    }
+    for request in report.iter().flat_map(|report| abandoned(report, resources)) {
+        let error = ask(service, request.clone()).await.err().map(|obstacle| obstacle.message);
+        tracing::warn!(?request, error, "stopping a site or replication whose resource was deleted");
+    }
+}
+
+/// Logs and counts a failure. The next round retries.
+fn noted<T>(operator: &Operator, result: Result<T, ApiError>) -> Option<T> {
+    let note = |error: &ApiError| {
+        operator.metrics.failed();
+        tracing::warn!(%error, "cannot reconcile sites and replications; will retry");
+    };
+    result.inspect_err(note).ok()
+}
+
+/// The requests that stop whatever has no resource.
+///
+/// A replication is only paused: resources also vanish with their namespace, and starting over would take a full transfer.
+fn abandoned(report: &SitesReport, resources: &Resources) -> Vec<ReplicationRequest> {
+    let mut requests = Vec::new();
+    for spec in report.replications.iter().map(|one| &one.spec) {
+        if !spec.paused && resources.groups.iter().all(|one| one.name_any() != spec.name) {
+            let change = ReplicationChange::Set { rpo_seconds: None, paused: Some(true) };
+            requests.push(ReplicationRequest::Change { name: spec.name.clone(), change });
+        }
+    }
+    for name in report.sites.iter().map(|one| &one.spec.name) {
+        if !resources.has_site(name) && report.replications.iter().all(|one| one.spec.site != *name) {
+            requests.push(ReplicationRequest::RemoveSite { name: name.clone() });
+        }
+    }
+    requests
+}
+
+async fn ask(service: &MetadataClient, request: ReplicationRequest) -> Result<SitesReport, Obstacle> {
+    match service.admin(AdminRequest::Replication(request)).await {
+        Ok(AdminAnswer::Sites(report)) => Ok(report),
+        Ok(_) => Err(Obstacle::new("ClusterUnavailable", "the metadata leader sent an unexpected answer")),
+        Err(AdminError::Refused(why)) => Err(Obstacle::new("Refused", why)),
+        Err(error) => Err(Obstacle::new("ClusterUnavailable", error)),
+    }
+}
+
+/// Formats seconds since 1970 as RFC 3339.
+fn timestamp(seconds: u64) -> Option<String> {
+    Some(Timestamp::from_second(seconds.try_into().ok()?).ok()?.to_string())
+}

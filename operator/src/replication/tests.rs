@@ -1,0 +1,99 @@
+use ::status::replication::{
+    ReplicationChange as Change, ReplicationReport, ReplicationRequest, SiteReport, SiteSpec, SitesReport,
+};
+use k8s_api::Replication;
+use serde_json::{Value, json};
+
+use super::group::plan;
+use super::{Resources, abandoned, status};
+use crate::workload::Obstacle;
+
+const PAUSE: Change = Change::Set { rpo_seconds: None, paused: Some(true) };
+
+fn group(mut spec: Value, observed_role: &str) -> Replication {
+    (spec["site"], spec["volumes"]) = (json!("west"), json!([]));
+    let status = json!({"observedRole": observed_role, "epoch": 2});
+    serde_json::from_value(json!({"metadata": {"name": "db"}, "spec": spec, "status": status}))
+        .expect("a resource")
+}
+
+fn actual(role: &str, state: &str) -> ReplicationReport {
+    let report = json!({
+        "name": "db", "site": "west", "volumes": ["v"], "rpo_seconds": 300, "paused": false,
+        "role": role, "epoch": 2, "state": state, "rpo_met": true,
+    });
+    serde_json::from_value(report).expect("a report")
+}
+
+fn request(change: Change) -> ReplicationRequest {
+    ReplicationRequest::Change { name: "db".into(), change }
+}
+
+#[test]
+fn roles_change_after_an_edit_and_by_force_only_in_the_named_epoch() {
+    let promote = |force_epoch| Some(Change::Promote { force_epoch });
+    for (spec, observed, role, state, expected) in [
+        (json!({"role": "Secondary"}), "Primary", "primary", "idle", Some(Change::Demote)),
+        (json!({"role": "Secondary"}), "Secondary", "primary", "idle", None),
+        (json!({"role": "Primary"}), "Secondary", "primary", "demoting", promote(None)),
+        (json!({"role": "Primary", "forceEpoch": 1}), "Secondary", "secondary", "idle", promote(None)),
+        (json!({"role": "Primary", "forceEpoch": 2}), "Secondary", "secondary", "idle", promote(Some(2))),
+        (json!({"role": "Primary", "resyncEpoch": 2}), "Primary", "primary", "split-brain", None),
+        (json!({"role": "Secondary", "resyncEpoch": 1}), "Secondary", "secondary", "split-brain", None),
+        (json!({"role": "Secondary", "resyncEpoch": 2}), "Secondary", "secondary", "idle", None),
+        (
+            json!({"role": "Secondary", "resyncEpoch": 2}),
+            "Primary",
+            "primary",
+            "split-brain",
+            Some(Change::Resync { epoch: 2 }),
+        ),
+    ] {
+        let planned = plan(&group(spec.clone(), observed), Some(&actual(role, state)), Ok(vec!["v".into()]));
+        assert_eq!(
+            planned,
+            (Vec::from_iter(expected.map(request)), None),
+            "{spec} at a {role} that is {state}"
+        );
+    }
+}
+
+#[test]
+fn nothing_flows_without_consent_or_from_other_volumes() {
+    let (group, actual) = (group(json!({"role": "Primary"}), "Primary"), actual("primary", "idle"));
+    for volumes in [Err(Obstacle::new("ClaimNotAllowed", "")), Ok(vec!["other".to_owned()])] {
+        let (requests, obstacle) = plan(&group, Some(&actual), volumes);
+        assert_eq!((requests, obstacle.is_some()), (vec![request(PAUSE)], true));
+    }
+}
+
+#[test]
+fn a_resource_creates_its_replication_only_once() {
+    let mut group = group(json!({"role": "Secondary"}), "Secondary");
+    assert_eq!(plan(&group, None, Ok(Vec::new())).0, []);
+    group.status = None;
+    assert!(matches!(plan(&group, None, Ok(Vec::new())).0[..], [ReplicationRequest::Create { .. }]));
+}
+
+#[test]
+fn deleted_resources_lose_no_state() {
+    let site = |name: &str| SiteReport {
+        spec: SiteSpec { name: name.into(), ..SiteSpec::default() },
+        ..SiteReport::default()
+    };
+    let (sites, replications) = (vec![site("unused"), site("west")], vec![actual("primary", "idle")]);
+    let report = SitesReport { sites, replications, ..SitesReport::default() };
+    let requests = abandoned(&report, &Resources { sites: Vec::new(), groups: Vec::new() });
+    assert_eq!(requests, [request(PAUSE), ReplicationRequest::RemoveSite { name: "unused".into() }]);
+}
+
+#[test]
+fn new_conflicts_raise_one_event() {
+    let mut group = group(json!({"role": "Member"}), "Member");
+    for (conflicts, events) in [(0, 0), (2, 1), (2, 0), (1, 0), (3, 1)] {
+        let new =
+            status::of(&group, Some(&ReplicationReport { conflicts, ..actual("member", "idle") }), None);
+        assert_eq!(status::warnings(&group, &new).len(), events);
+        group.status = Some(new);
+    }
+}
