@@ -24,7 +24,7 @@ pub(super) async fn start(args: &NfsArgs, gateway: Arc<Gateway>, stop: Stop) -> 
     serve(args.listen, exports, programs, stop)
 }
 
-/// Offers RPC programs at an address. A stop closes the connections at once, because clients resend unanswered calls.
+/// Offers RPC programs at an address.
 pub(super) fn serve(
     address: SocketAddr,
     exports: Arc<Exports>,
@@ -35,10 +35,5 @@ pub(super) fn serve(
         .and_then(TcpListener::from_std)
         .with_context(|| format!("cannot listen on {address}; choose another address with --listen"))?;
     let server = onc_rpc::Server::new(programs, exports, Limits::default());
-    Ok(Server::new(listener.local_addr()?, async move {
-        tokio::select! {
-            _ = server.serve(listener) => {}
-            () = stop => {}
-        }
-    }))
+    Ok(Server::new(listener.local_addr()?, server.serve(listener, stop)))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, BufReader};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::sync::mpsc::{self, Receiver, Sender};
@@ -27,6 +27,9 @@ const OUTSIDER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The largest call of such a peer, in bytes.
 const OUTSIDER_RECORD_MAX: usize = 64 << 10;
 
+/// How long a stopping server waits for a client to close its side.
+const LINGER: Duration = Duration::from_secs(1);
+
 type Reply = (Encoder, Reservation);
 
 /// Returns when the connection is closed and all of its calls have ended.
@@ -36,7 +39,11 @@ pub(crate) async fn serve(server: &Arc<Server>, mut stream: TcpStream, peer: Pee
     let ended = async {
         stream.set_nodelay(true)?;
         let (input, output) = stream.split();
-        tokio::try_join!(read_calls(server, input, peer, sender), write_replies(server, output, &mut replies))
+        let reading = server.until_stop(read_calls(server, input, peer, sender));
+        tokio::try_join!(reading, write_replies(server, output, &mut replies))?;
+        // Closing a socket with unread input would reset it, and discard the last replies.
+        stream.shutdown().await?;
+        timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await?
     };
     match ended.await {
         Err(error) if error.kind() == ErrorKind::InvalidData => server.note_refusal(peer, Refusal::Malformed),

@@ -1,12 +1,12 @@
 //! Accepts connections, and decides which clients are served.
 
-use std::convert::Infallible;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
 use crate::connection;
@@ -62,6 +62,7 @@ pub struct Server {
     pub(crate) reply_memory: Budget,
     clients: Semaphore,
     outsiders: Semaphore,
+    is_stopping: watch::Sender<bool>,
     last_warning: Mutex<Option<Instant>>,
 }
 
@@ -80,17 +81,38 @@ impl Server {
             reply_memory: Budget::new(limits.memory),
             clients: Semaphore::new(limits.connections),
             outsiders: Semaphore::new(OUTSIDERS_MAX),
+            is_stopping: watch::Sender::new(false),
             last_warning: Mutex::new(None),
         })
     }
 
-    /// Serves clients. Dropping the future closes all connections; calls that have started still run to completion.
-    pub async fn serve(self: Arc<Self>, listener: TcpListener) -> Infallible {
-        let (mut tasks, mut connection) = (JoinSet::new(), 0);
-        loop {
+    /// Serves clients until `stop` resolves. Then answers the calls that have started, so that none is resent and run twice.
+    ///
+    /// Dropping the future closes all connections at once.
+    pub async fn serve(self: Arc<Self>, listener: TcpListener, stop: impl Future<Output = ()>) {
+        let mut tasks = JoinSet::new();
+        tokio::select! {
+            () = self.accept(listener, &mut tasks) => {}
+            () = stop => {}
+        }
+        self.is_stopping.send_replace(true);
+        tasks.join_all().await;
+    }
+
+    /// Runs `work`, but drops it and succeeds when the server stops.
+    pub(crate) async fn until_stop(&self, work: impl Future<Output = io::Result<()>>) -> io::Result<()> {
+        let mut is_stopping = self.is_stopping.subscribe();
+        tokio::select! {
+            biased;
+            _ = is_stopping.wait_for(|is_stopping| *is_stopping) => Ok(()),
+            outcome = work => outcome,
+        }
+    }
+
+    async fn accept(self: &Arc<Self>, listener: TcpListener, tasks: &mut JoinSet<()>) {
+        for connection in 1.. {
             match listener.accept().await {
                 Ok((stream, from)) => {
-                    connection += 1;
                     let address = SocketAddr::new(from.ip().to_canonical(), from.port());
                     tasks.spawn(self.clone().admit(stream, Peer { address, connection }));
                 }
@@ -112,7 +134,7 @@ impl Server {
         if is_allowed {
             let _guard = self.admission.connected();
             connection::serve(&self, stream, peer).await;
-        } else if let Err(error) = connection::serve_outsider(&self, stream, peer).await {
+        } else if let Err(error) = self.until_stop(connection::serve_outsider(&self, stream, peer)).await {
             tracing::debug!(client = %peer.address, %error, "a connection ended");
         }
     }

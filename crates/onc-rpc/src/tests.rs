@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use xdr::{Encoder, fuzz};
 
 use crate::record::{self, Mark};
@@ -86,6 +86,7 @@ impl Admission for Echo {
 struct Rig {
     echo: Arc<Echo>,
     address: SocketAddr,
+    stop: Arc<Notify>,
     _runtime: Runtime,
 }
 
@@ -94,8 +95,12 @@ impl Rig {
         let (runtime, echo) = (Runtime::new().unwrap(), Arc::new(echo));
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap();
-        runtime.spawn(Server::new(vec![echo.clone()], echo.clone(), limits).serve(listener));
-        Rig { echo, address, _runtime: runtime }
+        let stop = Arc::new(Notify::new());
+        runtime.spawn(
+            Server::new(vec![echo.clone()], echo.clone(), limits)
+                .serve(listener, stop.clone().notified_owned()),
+        );
+        Rig { echo, address, stop, _runtime: runtime }
     }
 
     fn client(&self) -> Client {
@@ -240,6 +245,20 @@ fn a_closed_connection_counts_until_its_calls_have_ended() {
     assert!(is_closed(&mut rig.client()));
     rig.echo.permits.add_permits(1);
     until(|| rig.client().call(ECHO, &data(b"")).is_ok());
+}
+
+#[test]
+fn a_stop_answers_the_running_calls_and_starts_no_others() {
+    let rig = Rig::start(echo(), Limits { calls_per_connection: 1, ..Limits::default() });
+    let (mut busy, mut idle) = (rig.client(), rig.client());
+    let running = busy.send(WAIT, &data(b"")).unwrap();
+    busy.send(ECHO, &data(&[0; 20_000])).unwrap();
+    rig.expect_waiting(1);
+    rig.stop.notify_one();
+    assert!(is_closed(&mut idle));
+    rig.echo.permits.add_permits(1);
+    assert_eq!(busy.receive().unwrap().0, running);
+    assert!(is_closed(&mut busy));
 }
 
 #[tokio::test]
