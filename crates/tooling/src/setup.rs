@@ -19,6 +19,7 @@ const PACKAGES: &[Package] = &[
     ("gcc", &["/usr/bin/cc"]),
     ("git", &["/usr/bin/git"]),
     ("iproute2", &["/usr/sbin/ip", "/sbin/ip"]),
+    ("libnfs-utils", &["/usr/bin/nfs-cp"]),
     ("make", &["/usr/bin/make"]),
     ("procps", &["/usr/bin/pgrep", "/bin/pgrep"]),
     ("rsync", &["/usr/bin/rsync"]),
@@ -54,6 +55,29 @@ const BROWSER: &[Package] = &[("chromium", &["/usr/bin/chromium"])];
 /// What the tests of the alerts need. The package brings `promtool` too.
 pub const PROMETHEUS: &[Package] = &[("prometheus", &["/usr/bin/prometheus"])];
 
+/// What a test with a guest kernel needs.
+pub const GUEST: &[Package] = &[
+    ("busybox-static", &["/usr/share/doc/busybox-static"]),
+    ("kmod", &["/usr/sbin/depmod", "/sbin/depmod"]),
+    ("qemu-system-x86", &["/usr/bin/qemu-system-x86_64"]),
+];
+
+/// What the benchmark of NFS needs: the client library, and the server to compare with.
+pub const NFS_BENCH: &[Package] = &[
+    ("libnfs-dev", &["/usr/include/nfsc/libnfs.h"]),
+    ("nfs-ganesha-vfs", &["/usr/share/doc/nfs-ganesha-vfs"]),
+];
+
+/// The clients that test the S3 gateway, and the tool for its certificate.
+pub const S3_CLIENTS: &[Package] =
+    &[("awscli", &["/usr/bin/aws"]), ("openssl", &["/usr/bin/openssl"]), ("rclone", &["/usr/bin/rclone"])];
+
+/// What the SMB gateway runs.
+pub const SAMBA: &[Package] = &[
+    ("samba", &["/usr/sbin/smbd"]),
+    ("libnss-wrapper", &["/usr/share/doc/libnss-wrapper/copyright"]),
+];
+
 /// Debian packages that the Kubernetes lab needs.
 pub const KUBERNETES: &[Package] = &[
     ("busybox-static", &["/bin/busybox"]),
@@ -76,6 +100,8 @@ const PROGRAMS: &[(&str, &str, &str)] = &[
     ("fsx", "0.3.0", "policies"),
     ("fsx", "0.3.0", "strict"),
     ("fsx", "0.3.0", "cached"),
+    ("fsx", "0.3.0", "nfs"),
+    ("pjdfstest", "0.2.2", "nfs"),
     ("pjdfstest", "0.2.2", "shared"),
     ("pjdfstest", "0.2.2", "strict"),
     ("pjdfstest", "0.2.2", "cached"),
@@ -100,18 +126,23 @@ pub fn program(name: &str) -> PathBuf {
 
 /// A Python that can import DuckDB, which the first call installs from PyPI.
 pub fn python_with_duckdb() -> anyhow::Result<std::process::Command> {
-    let dir = tools().join(format!("duckdb-{DUCKDB}"));
-    if !dir.join("duckdb").exists() {
+    let mut python = shell::program("python3");
+    python.env("PYTHONPATH", python_packages(&[&format!("duckdb=={DUCKDB}")])?);
+    Ok(python)
+}
+
+/// A directory for `PYTHONPATH` with these packages, which the first call installs from PyPI.
+pub fn python_packages(requirements: &[&str]) -> anyhow::Result<PathBuf> {
+    let dir = tools().join(requirements.join("+").replace("==", "-"));
+    if !dir.exists() {
         if shell::read(shell::program("python3").args(["-m", "pip", "--version"])).is_err() {
             packages(&[("python3-pip", &["/usr/bin/pip3"])])?;
         }
         let mut pip = shell::program("python3");
-        pip.args(["-m", "pip", "install", "--only-binary=:all:", &format!("duckdb=={DUCKDB}"), "--target"]);
-        shell::read(pip.arg(&dir)).context("install DuckDB")?;
+        pip.args(["-m", "pip", "install", "--only-binary=:all:", "--target"]).arg(&dir);
+        shell::read(pip.args(requirements)).with_context(|| format!("install {requirements:?}"))?;
     }
-    let mut python = shell::program("python3");
-    python.env("PYTHONPATH", dir);
-    Ok(python)
+    Ok(dir)
 }
 
 /// Checks that this machine can run tests with real mounts.

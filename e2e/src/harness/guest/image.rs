@@ -1,0 +1,52 @@
+//! The files that a guest boots from. They are built once from Debian packages, and kept in `target/tools`.
+
+use std::fs::{self, File};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use tooling::{setup, shell, tree};
+
+const BUILD: &str = include_str!("build.sh");
+const INIT: &str = include_str!("init.sh");
+
+/// A directory with a complete image.
+pub struct Image(PathBuf);
+
+impl Image {
+    /// Builds the image, unless one from the same scripts exists.
+    pub fn prepare() -> anyhow::Result<Image> {
+        ensure!(cfg!(target_arch = "x86_64"), "the guest runs this machine's programs, and needs x86-64");
+        let tools = tree::target().join("tools");
+        fs::create_dir_all(&tools)?;
+        let lock = File::create(tools.join("guest.lock"))?;
+        lock.lock().context("wait for another suite that builds the image")?;
+        setup::packages(setup::GUEST)?;
+
+        let mut hasher = DefaultHasher::new();
+        (BUILD, INIT).hash(&mut hasher);
+        let (complete, partial) =
+            (tools.join(format!("guest-{:016x}", hasher.finish())), tools.join("guest-partial"));
+        if !complete.exists() {
+            println!("== build of the guest's image");
+            let mut build = Command::new("bash");
+            shell::read(build.args(["-c", BUILD, "build.sh"]).arg(&partial).env("INIT", INIT))?;
+            fs::rename(&partial, &complete)?;
+        }
+        Ok(Image(complete))
+    }
+
+    pub fn kernel(&self) -> PathBuf {
+        self.0.join("vmlinuz")
+    }
+
+    pub fn initrd(&self) -> PathBuf {
+        self.0.join("initrd.cpio")
+    }
+
+    /// The unpacked packages, which the guest sees on top of the host's files.
+    pub fn packages(&self) -> PathBuf {
+        self.0.join("packages")
+    }
+}
