@@ -1,8 +1,8 @@
 //! `CompleteMultipartUpload`: joins the parts by sharing their extents.
 
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::future::try_join_all;
 use gateway::File;
-use s3s::{S3Error, S3Request, S3Response, S3Result, dto, s3_error};
+use s3s::{S3Request, S3Response, S3Result, dto, s3_error};
 
 use super::{Api, headers, multipart};
 use crate::bucket::Bucket;
@@ -20,8 +20,8 @@ const PART_MIN: u64 = 5 << 20;
 /// The runs of equal part sizes that fit in a record. An object with more is read as one part.
 const RUNS_MAX: usize = 1000;
 
-/// Parts that are opened ahead of the one that is being joined.
-const OPEN_AHEAD: usize = 8;
+/// Parts that are opened at the same time.
+const OPENED_AT_ONCE: usize = 16;
 
 type Request = S3Request<dto::CompleteMultipartUploadInput>;
 
@@ -81,7 +81,7 @@ async fn complete(
     let content = Content { digest, upload: Some(upload.id), parts: runs(&parts) };
     let conditions = Conditions::on_etag(input.if_match.clone(), input.if_none_match.clone());
     let draft = bucket.draft(key, &conditions).await?;
-    join(bucket, parts, &draft).await?;
+    join(bucket, &parts, &draft).await?;
     bucket.publish(key, &draft, content, upload.record.headers, &conditions).await
 }
 
@@ -145,14 +145,14 @@ fn runs(parts: &[Object]) -> Vec<(u16, u64)> {
     if runs.len() <= RUNS_MAX { runs } else { Vec::new() }
 }
 
-async fn join(bucket: &Bucket, parts: Vec<Object>, draft: &File) -> S3Result {
-    let open = |part: Object| async move {
-        Ok::<_, S3Error>((bucket.open_inode(part.attr.ino).await?.ok_or_else(changed)?, part.attr))
-    };
-    let (mut opened, mut end) = (stream::iter(parts).map(open).buffered(OPEN_AHEAD), 0);
-    while let Some((file, attr)) = opened.try_next().await? {
-        transfer::share(&file, &attr, 0..attr.size, draft, end).await?;
-        end += attr.size;
+async fn join(bucket: &Bucket, parts: &[Object], draft: &File) -> S3Result {
+    let mut end = 0;
+    for batch in parts.chunks(OPENED_AT_ONCE) {
+        let opens: Vec<_> = batch.iter().map(|part| bucket.open_inode(part.attr.ino)).collect();
+        for (file, Object { attr, .. }) in try_join_all(opens).await?.into_iter().zip(batch) {
+            transfer::share(&file.ok_or_else(changed)?, attr, 0..attr.size, draft, end).await?;
+            end += attr.size;
+        }
     }
     Ok(())
 }
