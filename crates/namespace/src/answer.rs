@@ -57,6 +57,9 @@ pub fn query_present(rows: &dyn Rows, query: &Query) -> Result<Answer, RowsError
 fn answer(rows: &dyn Rows, query: &Query) -> Outcome<Answer> {
     match query {
         Query::Lookup { volume, parent, name } => lookup(rows, *volume, *parent, name),
+        Query::LookupMany { volume, parent, names, xattr } => {
+            lookup_many(rows, *volume, *parent, names, xattr)
+        }
         Query::GetAttr { volume, ino } => Ok(Answer::Attr(live(rows, *volume, *ino)?.attr(*ino))),
         Query::Parent { volume, ino } => {
             let inode = live(rows, *volume, *ino)?;
@@ -157,7 +160,7 @@ fn volume_row(rows: &dyn Rows, volume: VolumeId) -> Outcome<Volume> {
 }
 
 /// A row that another row promises.
-fn lost(what: &str, ino: Ino) -> RowsError {
+pub(crate) fn lost(what: &str, ino: Ino) -> RowsError {
     RowsError(alloc::format!("inode {ino} has no {what} row"))
 }
 
@@ -167,6 +170,40 @@ fn lookup(rows: &dyn Rows, volume: VolumeId, parent: Ino, name: &[u8]) -> Outcom
     let (_, dentry) =
         names::find(rows, volume, &volume_row(rows, volume)?, parent, name)?.ok_or(Errno::ENOENT)?;
     Ok(Answer::Attr(named(rows, volume, dentry.ino)?.attr(dentry.ino)))
+}
+
+fn lookup_many(
+    rows: &dyn Rows,
+    volume: VolumeId,
+    parent: Ino,
+    wanted: &[Vec<u8>],
+    xattr: &[u8],
+) -> Outcome<Answer> {
+    /// The bytes of values after which an answer ends, so that it fits a message.
+    const VALUES_MAX: usize = 1 << 20;
+
+    dir(rows, volume, parent)?;
+    xattrs::check(xattr)?;
+    let settings = volume_row(rows, volume)?;
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    for name in wanted {
+        names::check(name)?;
+        let Some((_, Dentry { ino, .. })) = names::find(rows, volume, &settings, parent, name)? else {
+            found.push(None);
+            continue;
+        };
+        let inode = named(rows, volume, ino)?;
+        let row: Option<Xattr> = match inode.xattr_bytes {
+            0 => None,
+            _ => row::get(rows, &keys::xattr(volume, ino, xattr))?,
+        };
+        bytes += row.as_ref().map_or(0, |row| row.value.len());
+        found.push(Some((inode.attr(ino), row.map(|row| row.value))));
+        if bytes > VALUES_MAX {
+            break;
+        }
+    }
+    Ok(Answer::Found(found))
 }
 
 fn named(rows: &dyn Rows, volume: VolumeId, ino: Ino) -> Result<Inode, RowsError> {
@@ -240,7 +277,7 @@ fn file_map(
 }
 
 /// The segments that touch the range; what truncates cut off is not among them.
-fn segments(
+pub(crate) fn segments(
     rows: &dyn Rows,
     volume: VolumeId,
     ino: Ino,

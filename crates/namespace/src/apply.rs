@@ -14,9 +14,9 @@ use crate::snapshots::versions::Versions;
 use crate::snapshots::{self, catalog};
 use crate::tx::{Fail, Outcome, Tx};
 use crate::{
-    attrs, cluster, commit, copy, deletion, fallocate, footprint, groups, intent, journal, keys, lease,
-    locks, names, owners, placement, projects, reclaim, remove, rename, restored, rewrite, row, sessions,
-    slots, time, write, xattrs,
+    attrs, cluster, commit, copy, deletion, fallocate, footprint, gateway, groups, intent, journal, keys,
+    lease, locks, names, owners, placement, projects, reclaim, remove, rename, restored, rewrite, row,
+    sessions, slots, time, write, xattrs,
 };
 
 /// The changes that an entry makes to the rows, and the answer to each of its commands.
@@ -79,6 +79,9 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
             let (limit, hash_key, mode, cred) = (*limit, *hash_key, *mode, *cred);
             let new = NewVolume { name, limit, hash_key, mode, cred, options: options.clone() };
             cluster::create_volume(over, now, new)
+        }
+        Command::TwoWay(volume, change) => {
+            crate::two_way::change::apply(over, now, *volume, envelope.slot, change)
         }
         Command::DropExtents { ids } => reclaim::drop_extents(over, ids),
         Command::Restored { epoch, sessions, keep_until } => {
@@ -165,6 +168,7 @@ pub(crate) fn with_lineage(
     let mut changes = Overlay::once(&present);
     let mut tx = Tx::begin(&mut changes, now, volume)?;
     tx.is_clone = lineage.is_layered();
+    tx.newest_snapshot = lineage.newest;
     let reply = transact(tx, work)?;
     let batch = changes.into_batch();
     Versions::begin(over, volume, lineage)?.store(batch)?;
@@ -245,6 +249,8 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
         }
         Command::UnpinAll { inos } => sessions::unpin_all(tx, inos, slot.session),
         Command::ReserveInodes => lease::reserve_inodes(tx),
+        Command::SetSessionKind(kind) => gateway::set_kind(tx, slot.session, *kind),
+        Command::Publish(publish) => gateway::publish(tx, slot.session, publish),
         Command::ForRequest { command, .. } => mounted(tx, slot, &command.0),
         // Answered by `dispatch`; named so that a new command cannot be forgotten here.
         Command::RegisterNode { .. }
@@ -269,6 +275,7 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
         | Command::Reopen { .. }
         | Command::RecordLeases { .. }
         | Command::Policy(..)
+        | Command::TwoWay(..)
         | Command::CloseSession { .. }
         | Command::Settle { .. }
         | Command::Reclaim { .. }
@@ -290,6 +297,7 @@ fn is_for_readers(tx: &Tx<'_, '_>, command: &Command) -> Result<bool, RowsError>
         | Command::UnpinAll { .. }
         | Command::Lock { .. }
         | Command::Unlock { .. }
+        | Command::SetSessionKind(_)
         | Command::ForRequest { .. } => true,
         _ => false,
     })

@@ -134,6 +134,8 @@ pub enum Command {
     Placement(PlacementChange),
     /// A change of snapshots, clones or the trash.
     Snapshot(SnapshotChange),
+    /// A change by two-way replication. Only the leader sends it without a slot.
+    TwoWay(VolumeId, crate::two_way::TwoWayChange),
     /// A volume is made; if one has the name its id is answered and nothing changes.
     CreateVolume {
         /// 1 to 63 of `a-z 0-9 -`.
@@ -236,6 +238,10 @@ pub enum Command {
     },
     /// Sets inode numbers aside, which a shared mount uses for the files that it creates in its journal.
     ReserveInodes,
+    /// Sets the kind of a gateway's session.
+    SetSessionKind(crate::SessionKind),
+    /// Gives a nameless file a name: `Renamed`, with the file that it has replaced.
+    Publish(crate::Publish),
     /// A mount ended: its slots, pins and leases go.
     CloseSession {
         /// Which volume.

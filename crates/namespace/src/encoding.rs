@@ -49,11 +49,16 @@ pub(crate) const FOR_REQUEST: u8 = 52;
 
 /// The tags of commands that no other command holds: those that hold commands themselves, and those that a release may not know
 /// which knows the one around them.
-pub(crate) const STANDS_ALONE: [u8; 7] = [JOURNAL, FOR_REQUEST, LOCK, UNLOCK, PLACEMENT, SNAPSHOT, POLICY];
+pub(crate) const STANDS_ALONE: [u8; 9] =
+    [JOURNAL, FOR_REQUEST, LOCK, UNLOCK, PUBLISH, SET_SESSION_KIND, PLACEMENT, SNAPSHOT, POLICY];
 
 /// The tags of [`Command::Lock`] and [`Command::Unlock`].
 const LOCK: u8 = 48;
 const UNLOCK: u8 = 49;
+
+/// The tags of [`Command::Publish`] and [`Command::SetSessionKind`].
+const PUBLISH: u8 = 74;
+const SET_SESSION_KIND: u8 = 75;
 
 /// The tag of [`Command::Placement`].
 const PLACEMENT: u8 = 24;
@@ -160,8 +165,9 @@ fn version_of(commands: &[Envelope]) -> u8 {
             WITH_OWNER_QUOTAS
         }
         Command::Policy(..) => WITH_POLICIES,
-        Command::Snapshot(_) => WITH_SNAPSHOTS,
+        Command::Snapshot(_) | Command::TwoWay(..) => WITH_SNAPSHOTS,
         Command::RecordLeases { .. } | Command::ReserveInodes => WITH_LEASES,
+        Command::Publish(_) | Command::SetSessionKind(_) => WITH_LEASES,
         Command::Intent(_) | Command::OpenAdopting { .. } => WITH_INTENTS,
         Command::Journal { ref commands }
             if commands.iter().any(|item| matches!(item.command, Command::Intent(_))) =>
@@ -355,10 +361,13 @@ wire_enum!(Command {
     52 => ForRequest { request, command },
     53 => Intent(intent),
     54 => ReserveInodes,
+    86 => TwoWay(volume, change),
     70 => SetQuota { dir, bytes, inodes },
     71 => RemoveQuota { dir },
     72 => CountQuota { steps },
     73 => OwnerQuota(owner, limits),
+    74 => Publish(publish),
+    75 => SetSessionKind(kind),
     60 => Rewrite { ino, from, extents, to },
 });
 

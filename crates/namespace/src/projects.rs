@@ -125,6 +125,10 @@ pub(crate) fn set(tx: &mut Tx<'_, '_>, dir: Ino, bytes: Option<u64>, inodes: Opt
         tx.volume.quota_inodes = inodes.unwrap_or(tx.volume.quota_inodes);
         return Ok(Reply::Left(0));
     }
+    // The merge must be able to move any file anywhere.
+    if !tx.is_prediction && !tx.answered && crate::two_way::is_two_way(tx.over, tx.id)? {
+        return Err(Errno::EOPNOTSUPP.into());
+    }
     let known = load(tx, dir)?;
     let (limit_bytes, limit_inodes) = (bytes.unwrap_or(UNLIMITED), inodes.unwrap_or(UNLIMITED));
     let project = match known {

@@ -77,6 +77,8 @@ pub(crate) struct Tx<'o, 'r> {
     pub(crate) is_prediction: bool,
     /// The volume inherits rows, so a scan steps over a tombstone for each one that it has deleted.
     pub(crate) is_clone: bool,
+    /// The number of the volume's newest snapshot; 0 without one, and in a prediction.
+    pub(crate) newest_snapshot: u64,
     /// What the command adds to the volume's attribute bytes; see `footprint`.
     pub(crate) attributes_added: u64,
     /// What it removes from them.
@@ -100,6 +102,7 @@ impl<'o, 'r> Tx<'o, 'r> {
             reserved_ino: None,
             is_prediction: false,
             is_clone: false,
+            newest_snapshot: 0,
             attributes_added: 0,
             attributes_removed: 0,
         })
@@ -226,6 +229,7 @@ impl<'o, 'r> Tx<'o, 'r> {
             Some(session) if self.may_be_shared => sessions::keepers(self, session)?,
             other => other.into_iter().collect(),
         };
+        crate::two_way::record_deletion(self, ino)?;
         self.keep_for(ino, sessions)
     }
 

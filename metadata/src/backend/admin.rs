@@ -43,6 +43,13 @@ impl Admin {
                 let service = self.service().await;
                 SnapshotAdmin { service: service.as_ref(), site: &self.site }.handle(&call.by, request).await
             }
+            AdminRequest::Conflict(request) => match self.service.volumes() {
+                Ok(volumes) => {
+                    two_way::conflicts::handle(self.service().await.as_ref(), volumes, &call.by, request)
+                        .await
+                }
+                Err(error) => AdminAnswer::later(format!("cannot list the volumes: {error}")),
+            },
             AdminRequest::Policy { volume } => self.policy(&volume),
             _ => self.driver.admin(call).await,
         }
