@@ -10,6 +10,7 @@ use random::{Random, content};
 use tooling::tree;
 
 use crate::harness::sites::{Options, Site, Sites};
+use crate::harness::wait;
 use crate::system::{Run, Tally};
 
 const MBIT_PER_SECOND: u32 = 100;
@@ -27,12 +28,15 @@ const OVERHEAD_MAX: f64 = 1.2;
 
 const DIRECTORIES: u64 = 500;
 const FILES_PER_DIRECTORY: u64 = 1_000;
+const WRITERS: u64 = 8;
 const CHANGES: u64 = 100;
 
 /// How many times as long as a round rsync must take.
 const RSYNC_RATIO_MIN: f64 = 20.0;
 
 const RPO: Duration = Duration::from_secs(60);
+
+const LONG: Duration = Duration::from_secs(600);
 
 /// Runs the suite.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
@@ -49,10 +53,21 @@ fn start(dir: &Path) -> anyhow::Result<Sites> {
     Ok(sites)
 }
 
+/// Runs a script that may take longer than a step of other tests.
+fn run_long(site: Site<'_>, script: &str) -> anyhow::Result<()> {
+    let mut job = site.machine.spawn(script)?;
+    wait::until(LONG, script, || Ok(!job.is_running()?))?;
+    job.finish().map(drop)
+}
+
+fn replication(site: Site<'_>, verb: &str) -> anyhow::Result<()> {
+    run_long(site, &format!("holdfast replication {verb} shop --data /var/lib/holdfast/metadata"))
+}
+
 /// Runs a round. Returns its seconds, from the flush of the mounts to the release of the old snapshot, and its bytes on the link.
 fn round(primary: Site<'_>) -> anyhow::Result<(f64, f64)> {
     let before = primary.sent_bytes()?;
-    primary.holdfast("replication sync shop")?;
+    replication(primary, "sync")?;
     let millis = primary.replication("shop")?.last_round_millis.context("no round is reported")?;
     Ok((millis as f64 / 1e3, (primary.sent_bytes()? - before) as f64))
 }
@@ -60,7 +75,10 @@ fn round(primary: Site<'_>) -> anyhow::Result<(f64, f64)> {
 fn large_files(sites: &Sites) -> anyhow::Result<()> {
     let (east, mut random) = (sites.east(), Random::new(1));
     let path = east.mount("db", "")?.join("large");
-    east.machine.run(&format!("head -c {LARGE_BYTES} /dev/urandom > /mnt/db/large; sync /mnt/db/large"))?;
+    run_long(
+        east,
+        &format!("dd if=/dev/urandom of=/mnt/db/large bs=1M count={} conv=fsync", LARGE_BYTES >> 20),
+    )?;
     let (seconds, sent) = round(east)?;
     let share = LARGE_BYTES as f64 * 8.0 / seconds / (f64::from(MBIT_PER_SECOND) * 1e6);
     let new = sent / LARGE_BYTES as f64;
@@ -81,7 +99,7 @@ fn large_files(sites: &Sites) -> anyhow::Result<()> {
     let scattered = sent / (OVERWRITTEN_PAGES * PAGE_BYTES) as f64;
     println!("scattered overwrites: {seconds:.1} s, {scattered:.3} times their bytes");
 
-    east.holdfast("replication verify shop")?;
+    replication(east, "verify")?;
     ensure!(share >= LINK_SHARE_MIN, "the transfer did not fill the link");
     ensure!(new.max(scattered) <= OVERHEAD_MAX, "more than {OVERHEAD_MAX} times the changed bytes were sent");
     Ok(())
@@ -106,7 +124,7 @@ fn many_files(sites: &Sites) -> anyhow::Result<()> {
     for pass in passes.by_ref().take(3) {
         change(&root, pass)?;
         let ((seconds, sent), began) = (round(east)?, Instant::now());
-        east.machine.run(&format!("rsync -a --delete /mnt/db/ rsync://{}/copy/", west.machine.address))?;
+        run_long(east, &format!("rsync -a --delete /mnt/db/ rsync://{}/copy/", west.machine.address))?;
         let rsync = began.elapsed().as_secs_f64();
         println!(
             "{CHANGES} changes: a round takes {seconds:.2} s and {sent} bytes; rsync takes {rsync:.1} s"
@@ -127,7 +145,7 @@ fn many_files(sites: &Sites) -> anyhow::Result<()> {
     ratios.sort_by(f64::total_cmp);
     println!("rsync takes {:.0} times as long; the largest lag was {lag} s", ratios[1]);
 
-    east.holdfast("replication verify shop")?;
+    replication(east, "verify")?;
     let began = Instant::now();
     west.holdfast("replication promote shop --force")?;
     println!("a promotion with all files under a quota: {:.1?}", began.elapsed());
@@ -137,7 +155,15 @@ fn many_files(sites: &Sites) -> anyhow::Result<()> {
 }
 
 fn populate(root: &Path) -> anyhow::Result<()> {
-    for dir in 0..DIRECTORIES {
+    std::thread::scope(|scope| {
+        let writers: Vec<_> =
+            (0..WRITERS).map(|first| scope.spawn(move || populate_from(root, first))).collect();
+        writers.into_iter().try_for_each(|writer| writer.join().expect("a writer panicked"))
+    })
+}
+
+fn populate_from(root: &Path, first: u64) -> anyhow::Result<()> {
+    for dir in (first..DIRECTORIES).step_by(WRITERS as usize) {
         fs::create_dir(root.join(format!("run-{dir}")))?;
         for file in 0..FILES_PER_DIRECTORY {
             let len = if file % 50 == 0 { 8 * file } else { 0 };
