@@ -58,7 +58,11 @@ impl Cluster {
         let ca = self.site.settled(MEMBERS)?;
         self.recover_first_replica()?;
         self.start_replicas()?;
-        self.site.stop(2, "client")?;
+        let stopped = self.site.stop(2, "client");
+        ensure!(
+            stopped.is_err_and(|error| format!("{error:#}").contains("the session was fenced")),
+            "the mount has survived the recovery"
+        );
         self.site.start(2, "client", "")?;
         self.site.on(2).run(READ)?;
         ensure!(self.site.settled(MEMBERS)? == ca, "the recovery has changed the CA");
