@@ -6,7 +6,7 @@
 //! - Every change except an [unstable](Stability::Unstable) write is durable when it returns.
 //! - Any inode number may be passed. `ESTALE` means that there is no such inode.
 //! - `EAGAIN` means that the process is about to stop or restart, and that the client should try again.
-//! - Every future may be dropped. Its change may still take effect.
+//! - Every future may be dropped or left unpolled. Its change may still take effect.
 //!
 //! The tests that need a volume are in the crate `gateway-fixture`.
 //!

@@ -68,6 +68,10 @@ impl Volume {
             outcome
         });
         let outcome = changed.await?;
-        self.make_durable().await.map(|()| outcome)
+        // With a key it has bypassed the journal, and must not be reported as failed any more.
+        if ctx.unique == 0 {
+            self.make_durable().await?;
+        }
+        Ok(outcome)
     }
 }

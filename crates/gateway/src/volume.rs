@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Waker};
 
-use meta_client::{RunToEnd, Session};
+use meta_client::Session;
 use namespace::{Answer, Attr, Query};
 use shared_mount::SharedMount;
 use types::{Errno, VolumeId};
@@ -133,14 +134,22 @@ impl Volume {
         work.await.map_err(|error| if self.is_over() { Errno::EAGAIN } else { error })
     }
 
-    /// The same for work on the mount that must finish even if the caller goes away.
-    pub(crate) fn finish<T, F>(&self, work: impl FnOnce(Arc<SharedMount>) -> F) -> RunToEnd<Result<T, Errno>>
+    /// The same for work on the mount. If it has to wait, it gets a task: it may hold the mount's locks, and so must finish even
+    /// if the caller goes away or stops polling.
+    pub(crate) async fn finish<T, F>(&self, work: impl FnOnce(Arc<SharedMount>) -> F) -> Result<T, Errno>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, Errno>> + Send + 'static,
     {
-        let (volume, work) = (self.clone(), Box::pin(work(Arc::clone(&self.0.mount))));
-        RunToEnd::new(async move { volume.guarded(work).await })
+        // Erased, because the compiler otherwise exceeds its recursion limit in the callers.
+        let work: std::pin::Pin<Box<dyn Future<Output = Result<T, Errno>> + Send>> =
+            Box::pin(work(Arc::clone(&self.0.mount)));
+        let volume = self.clone();
+        let mut work = Box::pin(async move { volume.guarded(work).await });
+        if let Poll::Ready(result) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            return result;
+        }
+        tokio::spawn(work).await.unwrap_or(Err(Errno::EIO))
     }
 
     /// Runs an operation whose permissions were checked.

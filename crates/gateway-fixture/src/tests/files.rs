@@ -1,10 +1,11 @@
 //! Data, open files, conditional replacement and bad input.
 
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use gateway::{Access, CreateMode, Errno, Expect, File, Ino, LockRange, NewKind, SetAttr, Stability, Volume};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{ALICE, BOB, ROOT, create, start, volume_of, with_mode};
 
@@ -121,4 +122,13 @@ async fn extreme_arguments_are_errors() {
         assert!(volume.create(&ALICE, Ino::ROOT, name, CreateMode::Unchecked(with_mode(0))).await.is_err());
         assert!(nameless(&volume, vec![1]).await.publish(Ino::ROOT, name, Expect::Anything).await.is_err());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_is_no_longer_polled_holds_up_no_other() {
+    let (_fixture, volume, _) = start().await;
+    let file = volume.open(&ALICE, create(&volume, "f", 0o644).await, Access::WRITE).await.unwrap();
+    let mut parked = Box::pin(file.truncate(1));
+    assert!(parked.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    assert_eq!(timeout(Duration::from_secs(60), file.truncate(2)).await.unwrap().unwrap().size, 2);
 }
