@@ -44,7 +44,10 @@ pub use csi::CsiDriverArgs;
 pub use disk::{DiskArgs, DiskWhat, NodeArgs, NodeWhat};
 pub use doctor::{DoctorArgs, SupportBundleArgs};
 pub use export::ExportArgs;
-pub use gateway::*;
+pub use gateway::{
+    CommonGatewayArgs, ExportArg, Exporting, GatewayArgs, GatewayWhat, KeySource, NfsArgs, NfsClientArgs,
+    NfsDataArgs, S3Args, SmbArgs,
+};
 pub use job::{JobArgs, JobWhat, PolicyArgs, PolicyWhat, Rate, ScrubArgs, ScrubWhat};
 pub use lock::{LockArgs, LockWhat};
 pub use metadata::{BackupArgs, MetadataArgs, MetadataWhat, RestoreArgs, ServeMetadataArgs};

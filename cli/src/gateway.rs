@@ -70,7 +70,13 @@ enum Next {
 pub fn run(what: &GatewayWhat) -> anyhow::Result<ExitCode> {
     match what {
         GatewayWhat::S3(args) => run_with(Protocol { name: "s3", fails_over: false }, args, s3::start),
-        GatewayWhat::Nfs(args) => run_with(Protocol { name: "nfs", fails_over: true }, args, nfs::start),
+        GatewayWhat::Nfs(args) => {
+            // A process that cannot serve must not fence one that does.
+            let at = args.protocol.listen;
+            rpc::listen(at)
+                .with_context(|| format!("cannot listen on {at}; choose another address with --listen"))?;
+            run_with(Protocol { name: "nfs", fails_over: true }, args, nfs::start)
+        }
         GatewayWhat::NfsData(args) => {
             run_with(Protocol { name: "nfs-data", fails_over: false }, args, nfs_data::start)
         }
@@ -137,7 +143,7 @@ async fn serve(
     let closed = timeout(FLUSH_MAX, exports.close()).await;
     match next {
         Next::Restart(why) => restart(why),
-        _ => closed.context(
+        _ => closed.ok().context(
             "cannot flush: the cluster does not respond; clients will resend their uncommitted writes",
         )?,
     }

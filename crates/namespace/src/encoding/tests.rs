@@ -451,7 +451,20 @@ fn version_5_as_it_was_written() {
 fn version_9_as_it_was_written() {
     let record =
         Command::RecordLeases { volume: VolumeId(1), session: SessionId(2), highest: crate::Lease::Write };
-    for (command, bytes) in [(record, "1a 01000000 0200000000000000 03"), (Command::ReserveInodes, "36")] {
+    let publish = crate::Publish {
+        ino: Ino(2),
+        parent: Ino(1),
+        name: b"a".to_vec(),
+        expect: crate::Expect::Version { ino: Ino(3), change: 4 },
+        cred: crate::Cred { uid: 5, gid: 6 },
+    };
+    let published = "4a 0200000000000000 0100000000000000 01000000 61 02 0300000000000000 0400000000000000 05000000 06000000";
+    for (command, bytes) in [
+        (record, "1a 01000000 0200000000000000 03"),
+        (Command::ReserveInodes, "36"),
+        (Command::Publish(publish), published),
+        (Command::SetSessionKind(crate::SessionKind::Locks), "4b 03"),
+    ] {
         let envelope = Envelope { slot: None, command };
         let mut encoded = encode_envelope(&envelope);
         assert_eq!(hex(&encoded), format!("0900{}", bytes.replace(' ', "")));

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use random::content;
@@ -11,8 +12,12 @@ use tooling::{shell, tree};
 use super::client::{Client, FILE};
 use super::{OPEN, STAGE, try_lock};
 use crate::harness::gateway::{Daemon, Gateway, GatewaySite};
+use crate::harness::s3::S3;
 use crate::harness::served::Up;
+use crate::harness::wait;
 use crate::system::{Run, Tally};
+
+const PATIENCE: Duration = Duration::from_secs(90);
 
 const KEY: &str = "0123456789abcdef0123456789abcdef";
 
@@ -20,6 +25,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     tally.test(STAGE, "beside up with an encrypted volume", || beside_up(&run.scratch("up")?));
     if run.full {
         tally.test(STAGE, "exclusive and missing volumes", || unavailable(&run.scratch("site")?));
+        tally.test(STAGE, "a clone whose data is in the bucket", || in_bucket(&run.scratch("bucket")?));
         tally.test(STAGE, "with a join token", || joined(&run.scratch("joined")?));
     }
     Ok(())
@@ -57,6 +63,11 @@ fn beside_up(dir: &Path) -> anyhow::Result<()> {
     client.expect(&first)?;
     client.lock()?;
     client.write(&second)?;
+    refused(
+        self::gateway(dir, &[&data, "--volume=default", &format!("--listen={}", gateway.address())]),
+        "cannot listen",
+    )?;
+    wait_until_idle(served.engine()?.pid)?;
     // The next engine listens on other ports.
     served.engine()?.signal(Signal::KILL);
     ensure!(
@@ -69,6 +80,39 @@ fn beside_up(dir: &Path) -> anyhow::Result<()> {
     // The dead gateway's sessions must not keep the volume from an exclusive mount.
     plain.start()?.stop()?;
     plain.fsck()
+}
+
+/// Fails if a process has a busy loop.
+fn wait_until_idle(pid: u32) -> anyhow::Result<()> {
+    wait::until(PATIENCE, "idle", || {
+        let threads = fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
+        let mut states = threads.filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
+        Ok(states.all(|stat| !stat.contains(") R ")))
+    })
+}
+
+fn in_bucket(dir: &Path) -> anyhow::Result<()> {
+    let (mut up, s3) = (Up::in_folder(dir, "256MiB"), S3::start(&dir.join("s3"), false)?);
+    let (store, key) = s3.flags()?;
+    up.args.extend(store.into_iter().chain([key, "--rpo-seconds=4".into(), "--shared".into()]));
+    let (served, data) = (up.start()?, format!("--data={}", up.data.display()));
+    up.ask("policy set default --tier s3-only --compression zstd")?;
+    fs::write(up.mount.join(FILE), "")?;
+    let (mut writer, bytes) = (gateway(dir, &[&data, "--volume=default"])?, content(1, 500_000));
+    Client::mount(&writer, "default")?.write(&bytes)?;
+    // The snapshot has to flush the gateway.
+    up.ask("volume clone default copy --read-only")?;
+    writer.stop()?;
+    wait::until(PATIENCE, "offloaded", || {
+        let status = served.status()?;
+        Ok(!s3.blobs()?.is_empty() && status["disks"][0]["fragments"] == 0)
+    })?;
+    let mut reader = gateway(dir, &[&data, "--volume=copy"])?;
+    let mut client = Client::mount(&reader, "copy")?;
+    client.expect(&bytes)?;
+    ensure!(client.write(b"no").is_err(), "a read-only clone was changed");
+    reader.stop()?;
+    served.stop().map(drop)
 }
 
 fn unavailable(dir: &Path) -> anyhow::Result<()> {
@@ -108,5 +152,11 @@ fn joined(dir: &Path) -> anyhow::Result<()> {
     gateway(dir, &[&data("gateway"), &join, "--name=office", "--volume=files"])?.stop()?;
     let mut gateway = gateway(dir, &[&data("gateway"), "--volume=files"])?;
     ensure!(ask("session list")?.contains("office.gateway"), "the gateway is not listed");
-    gateway.stop()
+    gateway.kill()?;
+    wait::until(PATIENCE, "forgotten", || Ok(ask("cert forget office.gateway").is_ok()))?;
+    let mut moved = self::gateway(dir, &[&data("elsewhere"), &join, "--name=office", "--volume=files"])?;
+    ask("cert rotate-ca --wait")?;
+    ensure!(ask("cert status")?.matches("office.gateway").count() == 1, "the gateway is not one member");
+    moved.restart()?;
+    moved.stop()
 }

@@ -6,6 +6,7 @@ use enroll::VALID;
 use enroll::join::{CheckIn, Grant, Join, Refusal};
 use identity::{Authority, Name, Role};
 use status::ca::{CaMember, CaPhase, CaState};
+use status::members::MemberRole;
 use status::token::Secret;
 
 use super::records::{MEMBER, MemberRecord, TOKEN, TokenRecord, hash, member_key, name_is_taken};
@@ -124,7 +125,8 @@ impl Issuer {
         let all = self.nodes.members().all().into_iter();
         all.map(|one| CaMember {
             node: one.node,
-            role: one.role.to_string(),
+            // The role in its certificate.
+            role: if one.role == MemberRole::Gateway { MemberRole::Client } else { one.role }.to_string(),
             automatic: false,
             age_seconds: Some(one.age_seconds),
             certificate: one.figures.and_then(|figures| figures.certificate),
