@@ -11,6 +11,7 @@ mod bucket;
 mod commits;
 mod default_shape;
 mod network;
+mod nfs;
 mod policies;
 mod shared;
 mod snapshots;
@@ -77,6 +78,10 @@ pub struct Args {
     #[arg(long, conflicts_with_all = ["commits", "network", "default_shape", "shared", "snapshots", "policies", "only"])]
     pub bucket: bool,
 
+    /// Measure streams through the NFS gateway instead, beside a shared mount and NFS-Ganesha.
+    #[arg(long, conflicts_with_all = ["commits", "network", "default_shape", "shared", "snapshots", "policies", "bucket", "only"])]
+    pub nfs: bool,
+
     /// With --shared, measure only this table. May be repeated.
     #[arg(long, requires = "shared")]
     pub group: Vec<shared::Group>,
@@ -115,6 +120,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     }
     if args.bucket {
         return tell(args, "bucket", &bucket::run(&dir, args.rounds.into(), args.juicefs.as_deref())?);
+    }
+    if args.nfs {
+        return tell(args, "nfs", &nfs::run(&dir, args.rounds.into())?);
     }
     if args.policies {
         return tell(args, "policies", &policies::run(&dir, args.rounds.into())?);

@@ -16,10 +16,10 @@ use crate::harness::s3::{self, ACCESS_KEY, BUCKET, S3, SECRET_KEY, Versitygw};
 use crate::harness::served::{Served, Up, number};
 use crate::harness::wait::until;
 
-const MIB: usize = 1 << 20;
+pub(super) const MIB: usize = 1 << 20;
 
 /// The size of a stream in MiB, and of the objects of plain requests, which is that of a blob.
-const STREAM: usize = 512;
+pub(super) const STREAM: usize = 512;
 const OBJECT: usize = 32;
 
 const SMALL_FILES: usize = 10_000;
@@ -113,7 +113,7 @@ pub fn run(dir: &Path, rounds: usize, juicefs: Option<&Path>) -> anyhow::Result<
 }
 
 /// In MB/s, of something that moves one stream.
-fn rate(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<f64> {
+pub(super) fn rate(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<f64> {
     let began = Instant::now();
     work().map(|()| (STREAM * MIB) as f64 / 1e6 / began.elapsed().as_secs_f64())
 }
@@ -158,13 +158,13 @@ fn plain(server: &Versitygw, file: Option<&Path>) -> anyhow::Result<()> {
     shell::read(&mut curl).map(drop)
 }
 
-fn write_stream(path: &Path) -> anyhow::Result<()> {
+pub(super) fn write_stream(path: &Path) -> anyhow::Result<()> {
     let (mut file, block) = (File::create(path)?, content(2, MIB));
     (0..STREAM).try_for_each(|_| file.write_all(&block))?;
     Ok(file.sync_all()?)
 }
 
-fn read_stream(path: &Path) -> anyhow::Result<()> {
+pub(super) fn read_stream(path: &Path) -> anyhow::Result<()> {
     let (mut file, mut block) = (File::open(path)?, vec![0; MIB]);
     (0..STREAM).try_for_each(|_| file.read_exact(&mut block))?;
     ensure!(block == content(2, MIB), "the stream differs");

@@ -17,20 +17,22 @@ const SKIPPED: u64 = 14;
 /// docs/design/fuse.md
 const NOT_ON_FUSE: &str = "link::link_count_max";
 
-const CONFIG: &str = r#"[features]
-posix_fallocate = {}
-utime_now = {}
-utimensat = {}
-rename_ctime = {}
-stat_st_birthtime = {}
+const FEATURES: [&str; 5] =
+    ["posix_fallocate", "utime_now", "utimensat", "rename_ctime", "stat_st_birthtime"];
 
-[settings]
+const SETTINGS: &str = r#"[settings]
 naptime = 0.01
 allow_remount = false
 
 [dummy_auth]
 entries = [["nobody", "nogroup"], ["daemon", "daemon"]]
 "#;
+
+/// The configuration for a filesystem with these optional features.
+pub fn config(features: &[&str]) -> String {
+    let features: Vec<_> = features.iter().map(|feature| format!("{feature} = {{}}\n")).collect();
+    format!("[features]\n{}\n{SETTINGS}", features.concat())
+}
 
 /// Runs the whole suite in each way in which a mount is served.
 pub fn run(run: &Run, tally: &mut Tally, ways: &[Way]) -> anyhow::Result<()> {
@@ -45,7 +47,7 @@ pub fn run(run: &Run, tally: &mut Tally, ways: &[Way]) -> anyhow::Result<()> {
 /// Runs the whole suite on a mount.
 pub fn suite(scratch: &Path, mount: &Path, tally: &mut Tally) -> anyhow::Result<()> {
     let config = scratch.join("pjdfstest.toml");
-    std::fs::write(&config, CONFIG).context("write its configuration")?;
+    std::fs::write(&config, self::config(&FEATURES)).context("write its configuration")?;
     // Links between filesystems need a second one.
     let elsewhere = tree::scratch()?.join("elsewhere");
     std::fs::create_dir_all(&elsewhere).context("make the other folder")?;
@@ -72,16 +74,17 @@ pub fn suite(scratch: &Path, mount: &Path, tally: &mut Tally) -> anyhow::Result<
 
 /// What pjdfstest prints of its tests.
 #[derive(PartialEq, Eq, Debug)]
-struct Report {
-    passed: u64,
-    skipped: u64,
+pub struct Report {
+    pub passed: u64,
+    pub skipped: u64,
     /// Each failed one with its panic.
-    failed: Vec<(String, String)>,
+    pub failed: Vec<(String, String)>,
     /// Tests that should not have been skipped.
     other_skips: Vec<String>,
 }
 
-fn read(text: &str) -> anyhow::Result<Report> {
+/// Parses the output of pjdfstest.
+pub fn read(text: &str) -> anyhow::Result<Report> {
     let Some(summary) = text.lines().rev().find_map(|line| line.trim().strip_prefix("Summary: ")) else {
         bail!("pjdfstest printed no summary:\n{text}");
     };

@@ -4,14 +4,14 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Instant;
 
 use anyhow::{Context, ensure};
-use rustix::process::Signal;
 use tooling::{shell, tree};
 
 use super::lockers::{self, PATIENCE};
 use crate::harness::gateway::{Gateway, GatewaySite};
-use crate::harness::guest::{Guest, HOST, Network, OTHER_HOSTS, SUBNET};
+use crate::harness::guest::{Guest, HOST, Network, OTHER_HOSTS, SUBNET, TAP};
 use crate::harness::wait;
 use crate::system::{Run, Tally};
 
@@ -47,7 +47,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     tally.test(STAGE, "a revoked layout", || setup.revoke());
     tally.test(STAGE, "a killed data server", || setup.kill_data_server());
     tally.test(STAGE, "layouts across a restart", || setup.restart_gateway());
-    tally.test(STAGE, "a frozen data server", || setup.freeze_data_server());
+    tally.test(STAGE, "a lost data server", || setup.lose_data_server());
     setup.guest.run("umount /mnt")?;
     setup.servers.iter_mut().try_for_each(Gateway::stop)?;
     setup.gateway.stop()
@@ -187,22 +187,38 @@ impl Setup {
         self.write_until_used(killed)
     }
 
-    /// A write waits in the socket of a frozen data server until the client repeats it elsewhere. It must not land later.
-    fn freeze_data_server(&self) -> anyhow::Result<()> {
-        let (mut client, pod) = lockers::open(&self.guest, &self.mount, "frozen")?;
-        let before = self.of_servers(WRITTEN)?;
+    /// A data server's address disappears without a reset. The client must time out and write through the gateway.
+    fn lose_data_server(&self) -> anyhow::Result<()> {
+        let lost = &self.servers[1];
+        let mut number = 0;
+        let (mut client, pod) = wait::until_some(PATIENCE, "a file on the second data server", || {
+            number += 1;
+            let (mut client, pod) = lockers::open(&self.guest, &self.mount, &format!("lost-{number}"))?;
+            let before = lost.metric(WRITTEN)?;
+            client.expect("write", "ok")?;
+            if lost.metric(WRITTEN)? > before {
+                Ok(Some((client, pod)))
+            } else {
+                client.0.finish().map(|_| None)
+            }
+        })?;
+        pod.0.write_all_at(b"pod", 0)?;
+        shell::read(shell::program("ip").args([
+            "address",
+            "delete",
+            &format!("{}/24", DATA_SERVERS[1]),
+            "dev",
+            TAP,
+        ]))?;
+        let (start, before) = (Instant::now(), self.gateway.metric(WRITTEN)?);
         client.expect("write", "ok")?;
-        let busy = self.of_servers(WRITTEN)?.iter().zip(&before).position(|(now, before)| now > before);
-        let server = &self.servers[busy.context("no data server got the write")?];
-        server.signal(Signal::STOP)?;
-        let repeated = client.expect("write", "ok").and_then(|()| Ok(pod.0.write_all_at(b"pod", 0)?));
-        let absent = wait_for_data_servers(&self.gateway, 1);
-        server.signal(Signal::CONT)?;
-        repeated.and(absent)?;
-        wait_for_data_servers(&self.gateway, 2)?;
-        client.0.finish()?;
-        ensure!(fs::read(self.mount.join("frozen"))?.starts_with(b"pod"), "the old write has landed");
-        Ok(())
+        println!("{STAGE}: the client gave up on the data server after {:.1?}", start.elapsed());
+        ensure!(self.gateway.metric(WRITTEN)? > before, "the write did not pass through the gateway");
+        ensure!(
+            fs::read(self.mount.join(format!("lost-{number}")))?.starts_with(b"nfs"),
+            "the write is lost"
+        );
+        client.0.finish().map(drop)
     }
 
     fn restart_gateway(&mut self) -> anyhow::Result<()> {
