@@ -46,7 +46,7 @@ impl LockRange {
     }
 
     /// Whether two owners cannot have both.
-    pub(crate) fn excludes(&self, other: &LockRange) -> bool {
+    pub fn excludes(&self, other: &LockRange) -> bool {
         self.start <= other.last && other.start <= self.last && (self.exclusive || other.exclusive)
     }
 }
