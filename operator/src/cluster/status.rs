@@ -343,7 +343,7 @@ fn assess_serving(
     if !observed.unknown_fields.is_empty() {
         let message = format!(
             "the installed Holdfast CRDs are outdated and lack these fields: {}",
-            observed.unknown_fields.join(", ")
+            ::status::text::listed(&observed.unknown_fields)
         );
         let next = "kubectl apply --server-side --force-conflicts --filename manifests/crds.yaml".to_owned();
         return assessment(ClusterPhase::Degraded, "OldDefinitions", message, Some(next));

@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use k8s_api::{Gateway, Protocol};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
-    EnvVar, EnvVarSource, Lifecycle, LifecycleHandler, ObjectFieldSelector, PodSpec, SleepAction,
+    EnvVar, EnvVarSource, HTTPGetAction, Lifecycle, LifecycleHandler, ObjectFieldSelector, PodSpec, Probe,
+    SleepAction,
 };
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::exports::Exported;
 use super::tls::{self, TLS_CERTIFICATE, TLS_KEY};
 use super::{network, samba, server};
-use crate::cluster::Installation;
+use crate::cluster::{Installation, METRICS_PORT};
 use crate::workload::Kind;
 use crate::workload::objects::{add_flags, add_secret};
 use crate::workload::observe::Address;
@@ -59,12 +61,25 @@ pub fn data_server(
 ) -> PodSpec {
     let mut pod = member(gateway, installation, Kind::DataServer, "nfs-data", exports);
     installation.on_storage_nodes(&mut pod);
+    pod.containers[0].liveness_probe = Some(liveness_probe());
     let field_ref = Some(ObjectFieldSelector { field_path: "status.hostIP".into(), api_version: None });
     let value_from = Some(EnvVarSource { field_ref, ..EnvVarSource::default() });
     pod.containers[0].env = Some(vec![EnvVar { name: "HOST_IP".into(), value: None, value_from }]);
     add_flags(&mut pod, [format!("--gateway={server}"), format!("--advertise=$(HOST_IP):{node_port}")]);
     add_nfs_access(&mut pod, gateway);
     pod
+}
+
+/// Linux waits for a hung data server as long as its connection is open, so the kubelet has to end it.
+fn liveness_probe() -> Probe {
+    let port = IntOrString::Int(METRICS_PORT.into());
+    let request = HTTPGetAction { path: Some("/healthz".into()), port, ..HTTPGetAction::default() };
+    Probe {
+        http_get: Some(request),
+        timeout_seconds: Some(5),
+        termination_grace_period_seconds: Some(1),
+        ..Probe::default()
+    }
 }
 
 /// A pod that runs `holdfast gateway SUBCOMMAND`, with the flags that all protocols have.

@@ -66,9 +66,13 @@ gather_on() {
 
 # Waits in the background for a lock through the pod's mount, and then creates the file `granted`.
 contend() {
-    local path="/proc/$(< /srv/node1/pid)/root/var/lib/kubelet/pods/$(apps get pod data --output 'jsonpath={.metadata.uid}')"
-    start contender python3 -uc 'import fcntl, sys; f = open(sys.argv[1], "r+"); print("waiting"); fcntl.lockf(f, fcntl.LOCK_EX); open("granted", "w")' \
-        "$path"/volumes/kubernetes.io~csi/*/mount/lock
+    local mount="/var/lib/kubelet/pods/$(apps get pod data --output 'jsonpath={.metadata.uid}')/volumes/*csi/*/mount"
+    start contender nsenter --target "$(< /srv/node1/pid)" --mount /usr/bin/python3 -uc "
+import fcntl, glob
+file = open(glob.glob('$mount/lock')[0], 'r+')
+print('waiting')
+fcntl.lockf(file, fcntl.LOCK_EX)
+open('$PWD/granted', 'w')"
     await grep waiting contender.log
 }
 
