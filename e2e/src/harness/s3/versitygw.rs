@@ -23,7 +23,7 @@ pub struct Versitygw {
 
 impl Versitygw {
     /// Builds it if necessary, and serves each directory in `objects` as a bucket.
-    pub(super) fn start(objects: &Path) -> anyhow::Result<Versitygw> {
+    pub fn start(objects: &Path) -> anyhow::Result<Versitygw> {
         let mut command = Command::new(Module::Versitygw.build()?.join("versitygw"));
         let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
         let log = File::create(objects.with_file_name("versitygw.log"))?;

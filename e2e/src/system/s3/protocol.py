@@ -1,0 +1,271 @@
+"""The S3 gateway beside a mount, with valid and invalid requests. Each public function is a test."""
+
+import base64
+import hashlib
+import http.client
+import json
+import os
+import random
+import re
+import signal
+import subprocess
+import zlib
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from client import ENDPOINTS, MIB, SEED, Client, Response, expect, mount, sha256, until
+
+s3, replica = (Client(endpoint=endpoint) for endpoint in ENDPOINTS)
+rng = random.Random(SEED)
+
+
+def objects_are_files():
+    name, data = "docs/ü ber+%&<.txt", rng.randbytes(MIB + 7)
+    s3("PUT", f"data/{name}", data, headers={"x-amz-meta-a": "b"}).ok()
+    file, got = mount() / name, replica("GET", f"data/{name}", headers={"range": "bytes=5-"})
+    expect((file.stat().st_uid, file.read_bytes()), (1000, data))
+    expect((got.status, got.headers["x-amz-meta-a"], got.body), (206, "b", data[5:]))
+    expect(got.headers["etag"], f'"{hashlib.md5(data).hexdigest()}"')
+    expect(s3("GET", name, headers={"host": "data.s3.test:1", "if-none-match": got.headers["etag"]}).status, 304)
+    for bucket in ["data", "other"]:
+        s3("PUT", f"{bucket}/copy", headers={"x-amz-copy-source": s3.sign("GET", f"data/{name}")[0]}).ok()
+        expect((mount(bucket) / "copy").read_bytes(), data)
+    with file.open("ab", buffering=0) as unsynced:
+        unsynced.write(b"more")
+        expect(s3("GET", "data", query={"prefix": "docs"}).all("Size"), [str(len(data) + 4)])
+        expect(s3("GET", f"data/{name}").body, data + b"more")
+    s3("PUT", f"data/{name}", b"", headers={"if-match": got.headers["etag"]}).fails("PreconditionFailed")
+    s3("PUT", "data/docs", b"x").fails("KeyConflict")
+    (mount() / "inbox").mkdir()
+    (mount() / "inbox/file").touch()
+    for key in [name, "inbox/file"]:
+        Client("root")("DELETE", f"data/{key}").ok()
+    expect((s3.keys("docs"), s3.keys("inbox")), ([], ["inbox/"]))
+
+
+def an_upload_spans_gateways():
+    parts, upload = [rng.randbytes(5 * MIB + 1), b"end"], s3.create_upload("data/joined")
+    etags = [client.put_part("data/joined", upload, n + 1, parts[n]) for n, client in enumerate([s3, replica])]
+    expect(s3.keys("."), [])
+    s3.complete("data/joined", upload, etags[::-1]).fails("InvalidPart")
+    with ThreadPoolExecutor() as pool:
+        tags = list(pool.map(lambda c: c.complete("data/joined", upload, etags).ok().all("ETag"), [s3, replica]))
+    expect(tags, 2 * [s3.complete("data/joined", upload, etags).ok().all("ETag")])
+    expect((mount() / "joined").read_bytes(), b"".join(parts))
+    expect(s3("GET", "data/joined", query={"partNumber": 2}).body, b"end")
+    assert not (mount() / ".holdfast-s3").exists()
+
+
+def keys_stay_inside():
+    root, outside = Client("root"), Path("outside").resolve()
+    outside.mkdir()
+    (outside / "secret").write_text("secret")
+    for key in ["../other/x", "a/../../x", "./x", "/x", "a//x", "a/..", "x\0", ".holdfast-s3/x"]:
+        for method in ["GET", "PUT", "DELETE"]:
+            root(method, f"data/{key}").fails("InvalidArgument")
+        expect(root.keys(key), [])
+    root("PUT", "data/x", headers={"x-amz-copy-source": "data/../other/x"}).fails("InvalidArgument")
+    root("PUT", "data/" + "x" * 256).fails("KeyTooLongError")
+    root("DELETE", "data/x", query={"uploadId": ".."}).fails("NoSuchUpload")
+    (mount() / "link-dir").symlink_to(outside)
+    (mount() / "link-file").symlink_to(outside / "secret")
+    for key in ["data/link-dir/secret", "data/link-file"]:
+        root("GET", key).fails("NoSuchKey")
+        root("PUT", "data/x", headers={"x-amz-copy-source": key}).fails("NoSuchKey")
+        root("DELETE", key).ok()
+    expect(root.keys("link") + root.keys("link-dir/"), [])
+    root("PUT", "data/link-dir/secret", b"x").fails("KeyConflict")
+    root("PUT", "data/link-file", b"x").ok()
+    expect((outside / "secret").read_text(), "secret")
+
+
+def access_is_checked():
+    s3("PUT", "other/object", b"x").ok()
+    s3.send("GET", "/other/object", {}).fails("AccessDenied")
+    Client("nobody")("GET", "other/object").fails("InvalidAccessKeyId")
+    Client(secret="wrong")("GET", "other/object").fails("SignatureDoesNotMatch")
+    late = Client()
+    late.date = "20200101T000000Z"
+    late("GET", "other/object").fails("RequestTimeTooSkewed")
+    for method in ["PUT", "DELETE"]:
+        Client("reader")(method, "other/object").fails("AccessDenied")
+    copy = {"x-amz-copy-source": "other/object"}
+    expect(Client("guest")("GET", "").all("Name"), ["data"])
+    Client("guest")("PUT", "data/x", headers=copy).fails("AccessDenied")
+    target, headers = s3.sign("PUT", "data/x")
+    s3.send("PUT", target, headers | copy).fails("AccessDenied")
+    Client("root")("PUT", "other/private/file", b"x").ok()
+    s3("DELETE", "other/private/file").fails("AccessDenied")
+    (mount("other") / "private/file").chmod(0o600)
+    s3("GET", "other/private/file").fails("AccessDenied")
+    expect(s3.keys("private", "other"), ["private/file"])
+    (mount("other") / "private").chmod(0o711)
+    s3("GET", "other", query={"prefix": "private"}).fails("AccessDenied")
+
+
+def a_replacement_keeps_permissions():
+    file = mount() / "shared"
+    file.touch(0o600)
+    os.chown(file, 7, 8)
+    subprocess.run(["setfacl", "-m", "user:1000:rw", file], check=True)
+    before = subprocess.check_output(["getfacl", "-p", file])
+    s3("PUT", "data/shared", b"new").ok()
+    expect((subprocess.check_output(["getfacl", "-p", file]), file.read_bytes()), (before, b"new"))
+    Client("guest")("PUT", "data/shared", b"").ok()
+    expect((file.stat().st_uid, file.stat().st_mode), (1001, 0o100600))
+
+
+def _put_signed_chunks(chunks, length, alter=lambda body: body):
+    headers = {"x-amz-content-sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD", "x-amz-decoded-content-length": length}
+    target, headers = s3.sign("PUT", "data/kept", headers=headers)
+    body, signature = b"", headers["authorization"][-64:]
+    for chunk in chunks:
+        signature = s3.signature("AWS4-HMAC-SHA256-PAYLOAD", signature, sha256(b""), sha256(chunk))
+        body += b"%x;chunk-signature=%b\r\n%b\r\n" % (len(chunk), signature.encode(), chunk)
+    return s3.send("PUT", target, headers, alter(body))
+
+
+def _with_trailer(length):
+    return {
+        "x-amz-content-sha256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER",
+        "x-amz-decoded-content-length": length,
+        "x-amz-trailer": "x-amz-checksum-crc32",
+    }
+
+
+def _trailer(crc):
+    return b"\r\n0\r\nx-amz-checksum-crc32:%b\r\n\r\n" % base64.b64encode(crc.to_bytes(4, "big"))
+
+
+def bad_bodies_change_nothing():
+    s3("PUT", "data/kept", b"3\r\nold" + _trailer(zlib.crc32(b"old")), headers=_with_trailer(3)).ok()
+    _put_signed_chunks([b"ke", b"pt", b""], 4).ok()
+    _put_signed_chunks([b"new"], 6).fails("IncompleteBody")
+    _put_signed_chunks([b"new", b"new", b""], 3).fails("IncompleteBody")
+    _put_signed_chunks([bytes(MIB + 1), b""], MIB + 1).fails("IncompleteBody")
+    _put_signed_chunks([b"new", b""], 3, lambda body: body.replace(b"new", b"wen")).fails("SignatureDoesNotMatch")
+    for end in [_trailer(0), b"\r\n"]:
+        s3("PUT", "data/kept", b"3\r\nnew" + end, headers=_with_trailer(3)).fails("BadDigest")
+    for name, value, code in [
+        ("content-md5", "A" * 22 + "==", "BadDigest"),
+        ("x-amz-content-sha256", sha256(b""), "XAmzContentSHA256Mismatch"),
+        ("content-length", 6 << 30, "EntityTooLarge"),
+        ("x-amz-meta-a", "a" * 9000, "MetadataTooLarge"),
+        ("x-amz-meta-a", "=?=", "InvalidArgument"),
+        ("x-amz-server-side-encryption", "AES256", "NotImplemented"),
+    ]:
+        s3("PUT", "data/kept", b"new", headers={name: value}).fails(code)
+    s3("PUT", "data/kept", b"new", {"encryption": ""}).fails("NotImplemented")
+    s3("POST", "data", bytes(5 * MIB), {"delete": ""}).fails("MaxMessageLengthExceeded")
+    s3.send("POST", "/data", {"content-type": "multipart/form-data; boundary=a"}).fails("NotImplemented")
+    for path in ["data/kept", "data/kept-not/file"]:
+        target, headers = s3.sign("PUT", path, headers={"content-length": 3 * MIB})
+        s3.connection.request("PUT", target, bytes(2 * MIB), headers)
+        s3.cut_off()
+    expect((s3.keys("kept"), (mount() / "kept").read_bytes()), (["kept"], b"kept"))
+
+
+ODD_VALUES = ["", "*", "-1", "0", "1", "9" * 20, "/", "..", "%", '"', "=?=", "bytes=-", "bytes=0-0", "data/odd", "!" * 16]
+ODD_PARAMETERS = """uploads uploadId partNumber delete list-type prefix delimiter marker max-keys continuation-token
+    max-parts max-uploads max-buckets key-marker encoding-type response-expires response-content-type""".split()
+ODD_HEADERS = """range if-match if-none-match if-range if-modified-since content-md5 content-encoding expires x-amz-date
+    x-amz-meta-a x-amz-copy-source x-amz-copy-source-range x-amz-trailer x-amz-decoded-content-length""".split()
+
+
+def odd_requests_get_answers():
+    upload = s3.create_upload("data/odd")
+
+    def some(names):
+        return {name: upload.get(name) or rng.choice(ODD_VALUES) for name in rng.sample(names, rng.randrange(3))}
+
+    for _ in range(int(os.environ["ODD_REQUESTS"])):
+        method, path = rng.choice(["GET", "HEAD", "PUT", "POST", "DELETE"]), rng.choice(["", "data", "data/odd"])
+        target, headers = s3.sign(method, path, some(ODD_PARAMETERS), some(ODD_HEADERS))
+        if rng.random() < 0.2:
+            text, at = headers["authorization"], rng.randrange(120)
+            headers["authorization"] = text[:at] + rng.choice("!/,; é") + text[at + 1 :]
+        body = rng.choice([b"", b"<Delete><Object>", rng.randbytes(9)]) if method in ["PUT", "POST"] else None
+        assert s3.send(method, target, headers, body).status != 500, (method, target, headers)
+    s3("DELETE", "data/odd", query=upload)
+
+
+def keys_are_reloaded():
+    path = Path("keys.json")
+    keys = json.loads(path.read_text())["keys"]
+    path.write_text("{")
+    until(lambda: all("previous content stays in use" in log.read_text() for log in Path().glob("gateway-*.log")))
+    Client("reader")("HEAD", "data").ok()
+    path.write_text(json.dumps({"keys": keys}).replace("reader", "successor"))
+    until(lambda: Client("successor")("HEAD", "data").status == 200)
+    Client("reader")("GET", "data").fails("InvalidAccessKeyId")
+
+
+def a_changed_file_breaks_a_download():
+    (mount() / "changing").write_bytes(bytes(64 * MIB))
+    target, headers = s3.sign("GET", "data/changing")
+    s3.connection.request("GET", target, None, headers)
+    download = s3.connection.getresponse()
+    with (mount() / "changing").open("r+b") as file:
+        file.write(b"x")
+    try:
+        download.read()
+    except (http.client.IncompleteRead, ConnectionError):
+        return
+    raise AssertionError("the download succeeded")
+
+
+def memory_is_bounded():
+    """One chunk of 1 GiB, while 500 other clients stall in their bodies until they are cut off."""
+    stalled = [Client() for _ in range(500)]
+    for client in stalled:
+        target, headers = client.sign("PUT", "data/stalled", headers={"content-length": 1 << 30})
+        client.connection.request("PUT", target, bytes(60_000), headers)
+    body = [b"%x\r\n" % (1 << 30), *[bytes(MIB)] * 1024, _trailer(0)]
+    s3("PUT", "data/stalled", iter(body), headers=_with_trailer(1 << 30)).fails("BadDigest")
+    for client in stalled:
+        Response(client.connection.getresponse()).fails("RequestTimeout")
+    status = Path(f"/proc/{os.environ['GATEWAY_PID']}/status").read_text()
+    peak = int(re.search(r"VmHWM:\s*(\d+)", status)[1]) >> 10
+    print(f"peak memory of the gateway: {peak} MiB")
+    assert peak < 768
+
+
+def directories_come_and_go_under_writers():
+    def churn(number):
+        client, key = Client(endpoint=ENDPOINTS[number % 2]), f"churn/a/b/{number}"
+        for _ in range(40):
+            client("PUT", f"data/{key}", b"x").ok()
+            assert key in client.keys("churn/")
+            client("DELETE", f"data/{key}").ok()
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(churn, range(4)))
+    expect(s3.keys("churn"), [])
+
+
+def a_full_quota_keeps_the_parts():
+    top, joined = mount() / "full", "data/full/a/joined"
+    s3("PUT", "data/full/").ok()
+    subprocess.run([os.environ["HOLDFAST"], "quota", "set", top, "--bytes", "16MiB"], check=True)
+    s3("PUT", "data/full/filler", bytes(10 * MIB)).ok()
+    data, upload = rng.randbytes(10 * MIB), s3.create_upload(joined)
+    etags = [s3.put_part(joined, upload, 1, data)]
+    s3.complete(joined, upload, etags).fails("QuotaExceeded")
+    s3("PUT", "data/full/filler", data).fails("QuotaExceeded")
+    expect((s3.keys("full"), (top / "filler").read_bytes()), (["full/", "full/filler"], bytes(10 * MIB)))
+    s3("DELETE", "data/full/filler").ok()
+    until(lambda: s3.complete(joined, upload, etags).status == 200)
+    expect((top / "a/joined").read_bytes(), data)
+
+
+def a_killed_gateway_loses_nothing():
+    data, cut, upload = rng.randbytes(20_000), Client(), s3.create_upload("data/killed/joined")
+    target, headers = cut.sign("PUT", "data/killed/put", headers={"content-length": 17 * MIB})
+    cut.connection.request("PUT", target, bytes(16 * MIB), headers)
+    etags = [s3.put_part("data/killed/joined", upload, 1, data)]
+    s3("PUT", "data/killed/put", data).ok()
+    os.kill(int(os.environ["GATEWAY_PID"]), signal.SIGKILL)
+    got = replica("GET", "data/killed/put").ok()
+    expect((got.headers["etag"], got.body), (etags[0], data))
+    replica.complete("data/killed/joined", upload, etags).ok()
+    expect((mount() / "killed/joined").read_bytes(), data)
