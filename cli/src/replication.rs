@@ -108,9 +108,6 @@ impl Target<'_> {
 
     async fn promote(&self, force: bool) -> anyhow::Result<String> {
         let before = self.read().await?;
-        if before.role == ReplicationRole::Primary && before.state != ReplicationState::Demoting {
-            return Ok(format!("this site is already the primary of {}", self.name));
-        }
         let after =
             self.find(self.change(Change::Promote { force_epoch: force.then_some(before.epoch) }).await?)?;
         self.wait(|report| report.role == ReplicationRole::Primary).await?;

@@ -69,8 +69,9 @@ test("the sites page shows every state, and another site's message stays text", 
   const { page } = await openConsole(t, DATA);
   await visit(page, "sites");
   await sees(page, "No other sites");
-  const link = { connected: true, last_contact: Date.now() / 1000, sent_bytes: 7e11, received_bytes: 4e9 };
-  const usual = { site: "west", volumes: ["default"], role: "primary", rpo_seconds: 300, rpo_met: true };
+  const quiet = { message: null, bandwidth_limit: null, paused: false, conflicts: 0, transferred_bytes: 0 };
+  const link = { ...quiet, connected: true, last_contact: Date.now() / 1000, sent_bytes: 7e11, received_bytes: 4e9 };
+  const usual = { ...quiet, site: "west", volumes: ["default"], role: "primary", rpo_seconds: 300, rpo_met: true };
   const diverged = { state: "split-brain", rpo_met: false, message: "both sites are primaries" };
   const replication = {
     replicator: "node-1",

@@ -23,6 +23,9 @@ use crate::wire::{self, Half, Hello};
 const HEARTBEAT: Duration = Duration::from_millis(500);
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 
+/// The least time that each address gets for its handshake.
+const CONNECTED_WITHIN: Duration = Duration::from_secs(3);
+
 /// The most rounds with one site at a time, which bounds their memory.
 const ROUNDS_MAX: usize = 16;
 
@@ -96,6 +99,8 @@ impl Peer {
     async fn heartbeat(&self, attempt: usize) -> Result<Contact, String> {
         if !*self.link.connected().borrow() {
             self.resolve(attempt).await?;
+            // `meet` would at once repeat the refusal of the previous address.
+            _ = timeout(CONNECTED_WITHIN, self.link.connected().wait_for(|connected| *connected)).await;
             self.link.meet().await?;
         }
         let sent = wall_time();

@@ -120,7 +120,7 @@ fn combine(
 ) -> ReplicationReport {
     let Requested { syncs, verifications, verification } = requested;
     // A resync may have ended the split brain that the replicator saw before the request.
-    let is_outdated = progress.has_diverged && progress.attempted < syncs.requested;
+    let is_outdated = progress.has_diverged && progress.attempted.max(syncs.finished) < syncs.requested;
     let (state, message) = match (stored.state, progress.problem.filter(|_| !is_outdated)) {
         (ReplicationState::Promoting, _) => (stored.state, None),
         _ if spec.paused => (ReplicationState::Paused, Some("it is paused at this site".into())),
@@ -151,4 +151,29 @@ fn combine(
 
 fn seconds(time: Nanos) -> u64 {
     time.secs().try_into().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use status::replication::{ReplicationState, Requests};
+
+    use super::{Progress, Record, Requested, Stored, combine};
+
+    #[test]
+    fn a_split_brain_is_hidden_only_until_an_open_request_was_tried() {
+        let is_shown = |attempted, finished| {
+            let progress = Progress {
+                problem: Some("why".into()),
+                has_diverged: true,
+                attempted,
+                ..Progress::default()
+            };
+            let requested = Requested { syncs: Requests { requested: 7, finished }, ..Requested::default() };
+            combine(Record::default(), Stored::UNKNOWN, progress, requested).state
+                == ReplicationState::SplitBrain
+        };
+        assert!(!is_shown(6, 6));
+        assert!(is_shown(7, 6));
+        assert!(is_shown(0, 7), "a restarted replicator knows no earlier request");
+    }
 }

@@ -167,7 +167,7 @@ impl<'a> Site<'a> {
 
     /// Starts an administrative command.
     pub fn spawn_holdfast(self, args: &str) -> anyhow::Result<Job> {
-        self.machine.spawn(&format!("holdfast {args} --data {DATA}/metadata"))
+        self.machine.spawn(&format!("exec holdfast {args} --data {DATA}/metadata"))
     }
 
     /// Starts a server and waits until it is ready.

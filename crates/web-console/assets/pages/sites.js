@@ -19,14 +19,14 @@ export function sitesPage({ report }) {
   const troubled = replications.filter((one) => !one.paused && !explained.includes(one.message));
   return [
     heading("Sites", replicator && `The replicator runs on ${replicator}`),
-    [...sites, ...troubled].filter((one) => one.message).map(problem),
+    sites.map((site) => problem("warn", site)),
+    troubled.map((one) => problem(one.state === "split-brain" ? "bad" : "warn", one)),
     card("Replications", null, replicationTable(replications)),
     card("Other sites", null, siteTable(sites)),
   ];
 }
 
-const problem = ({ name, state, message }) =>
-  notice(state === "split-brain" ? "bad" : "warn", h("strong", `${name}: `), prose(message));
+const problem = (tone, { name, message }) => message && notice(tone, h("strong", `${name}: `), prose(message));
 
 const replicationTable = (rows) =>
   table({

@@ -26,25 +26,36 @@ enum Victim {
     Secondary(Process),
 }
 
-const VICTIMS: [Victim; 5] = [
-    Victim::Link,
-    Victim::Primary(Process::Replicator),
-    Victim::Secondary(Process::Replicator),
-    Victim::Primary(Process::Metadata),
-    Victim::Secondary(Process::Metadata),
-];
+/// Fails the link and the replicators.
+pub fn of_transport(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    fail(
+        run,
+        tally,
+        "a round outlives its link and replicators",
+        &[Victim::Link, Victim::Primary(Process::Replicator), Victim::Secondary(Process::Replicator)],
+    )
+}
 
-/// Runs the suite.
-pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+/// Fails the metadata leaders.
+pub fn of_leaders(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    fail(
+        run,
+        tally,
+        "a round outlives its leaders",
+        &[Victim::Primary(Process::Metadata), Victim::Secondary(Process::Metadata)],
+    )
+}
+
+fn fail(run: &Run, tally: &mut Tally, title: &str, victims: &[Victim]) -> anyhow::Result<()> {
     let sites = Sites::start(&run.scratch("sites")?, &tree::holdfast(), Options::default())?;
     super::create_shop(&sites, "")?;
     sites.on_both(|site| {
         site.holdfast(&format!("site set {} --bandwidth-limit {LIMIT}", site.other().name)).map(drop)
     })?;
-    tally.test("sites", "a round resumes after every fault", || {
+    tally.test("sites", title, || {
         let mut test = Test { sites: &sites, primary: sites.east(), clones: 0 };
         test.primary.mount("db", "")?;
-        for victim in VICTIMS {
+        for &victim in victims {
             MOMENTS.into_iter().try_for_each(|percent| test.round(victim, percent))?;
             test.demotion(victim)?;
         }

@@ -41,6 +41,8 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     tally.test("sites", "malformed and oversized calls change nothing", || bad_calls(east, run.seed));
     tally.test("sites", "bad settings are refused", || bad_settings(east));
     tally.test("sites", "either site can pause", || pause(east, west));
+    tally.test("sites", "a demotion can be undone", || undo_demotion(&sites));
+    tally.test("sites", "a standby replicator takes over", || standby(east, west));
     tally.test("sites", "a rotated CA must be added again", || rotation(east, west));
     tally.test("sites", "a site reaches only the volumes that name it", || other_volumes(east, west));
     sites.on_both(Site::fsck)
@@ -122,8 +124,31 @@ fn pause(east: Site<'_>, west: Site<'_>) -> anyhow::Result<()> {
     still_replicates(east)
 }
 
+fn undo_demotion(sites: &Sites) -> anyhow::Result<()> {
+    let east = sites.east();
+    east.unmount("db")?;
+    sites.cut()?;
+    let demotion = east.spawn_holdfast("replication demote shop")?;
+    east.until("shop", "demoting", |report| report.state == ReplicationState::Demoting)?;
+    east.machine.kill(demotion)?;
+    east.holdfast("replication promote shop --force")?;
+    east.mount("db", "")?;
+    sites.heal()?;
+    still_replicates(east)
+}
+
+fn standby(east: Site<'_>, west: Site<'_>) -> anyhow::Result<()> {
+    let address = format!("{}:7403", west.machine.address);
+    let flags = format!("--join /etc/holdfast/token --node standby --listen {address}");
+    west.machine.spawn(&format!("exec holdfast replicator --data standby {flags}"))?.wait_ready()?;
+    west.machine.run("holdfast status --data standby | grep 'standing by'")?;
+    west.kill(Process::Replicator)?;
+    east.holdfast(&format!("site set west --address {address}"))?;
+    still_replicates(east)
+}
+
 fn rotation(east: Site<'_>, west: Site<'_>) -> anyhow::Result<()> {
-    east.holdfast("cert rotate-ca")?;
+    east.holdfast("cert rotate-ca --wait")?;
     poll("warned", || Ok(west.link()?.link.message.filter(|why| why.contains("new CA"))))?;
     east.kill(Process::Replicator).and_then(|()| east.start(Process::Replicator))?;
     stalls(east, "shop", "does not trust this cluster's CA")?;

@@ -304,7 +304,10 @@ fn a_replicator_reaches_only_replicated_volumes_and_changes_no_role() {
         assert_eq!(may(&command, false), expected, "{command:?}");
     }
     assert_eq!([may(&merge(), true), may(&merge(), false)], [IF_ITS_SESSION, NONE]);
-    with_slot().iter().for_each(|command| assert_eq!(may(command, true), NONE, "{command:?}"));
+    for command in with_slot() {
+        let expected = if matches!(command, Command::UnpinAll { .. }) { IF_ITS_SESSION } else { NONE };
+        assert_eq!(may(&command, true), expected, "{command:?}");
+    }
     for (query, [of_client, ..]) in queries() {
         let expected = if of_client == IF_ITS_VOLUME { Ok(Right::OfReplicated(VOLUME)) } else { of_client };
         assert_eq!(told(of_query(&replicator, &query)), expected, "{query:?}");
