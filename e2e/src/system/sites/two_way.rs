@@ -69,7 +69,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
 }
 
 fn shell(site: Site<'_>, script: &str) -> anyhow::Result<String> {
-    site.machine.run(&format!("cd /mnt/work; {script}"))
+    site.machine.run(&format!("cd /mnt/docs; {script}"))
 }
 
 fn conflicts(site: Site<'_>) -> anyhow::Result<Vec<ConflictReport>> {
@@ -88,9 +88,9 @@ fn converge(sites: &Sites) -> anyhow::Result<()> {
 }
 
 fn follow_manual(sites: &Sites) -> anyhow::Result<()> {
-    sites.east().holdfast("volume create work --size 1GiB --consistency cached")?;
-    sites.west().holdfast("volume create work --size 1GiB --consistency cached --encryption aes-256-gcm")?;
-    sites.on_both(|site| site.mount("work", "--shared").map(drop))?;
+    sites.east().holdfast("volume create docs --size 1GiB --consistency cached")?;
+    sites.west().holdfast("volume create docs --size 1GiB --consistency cached --encryption aes-256-gcm")?;
+    sites.on_both(|site| site.mount("docs", "--shared").map(drop))?;
     follow_section(MANUAL, "Set it up", &sites.machines)?;
     follow_section(MANUAL, "Resolve a conflict", &sites.machines)?;
     // From now on, turns are taken only on request.
@@ -160,9 +160,9 @@ fn open_files(sites: &Sites) -> anyhow::Result<()> {
     let (east, west) = (sites.east(), sites.west());
     shell(east, "echo base | tee read written")?;
     converge(sites)?;
-    let (reader, mut text) = (File::open(east.machine.path("/mnt/work/read"))?, [0; 4]);
+    let (reader, mut text) = (File::open(east.machine.path("/mnt/docs/read"))?, [0; 4]);
     reader.read_exact_at(&mut text, 0)?;
-    let mut writer = File::options().append(true).open(east.machine.path("/mnt/work/written"))?;
+    let mut writer = File::options().append(true).open(east.machine.path("/mnt/docs/written"))?;
     writer.write_all(b"east\n")?;
     shell(west, "echo west | tee read written")?;
     converge(sites)?;
@@ -205,7 +205,7 @@ fn kills(sites: &Sites) -> anyhow::Result<()> {
     let (east, west) = (sites.east(), sites.west());
     let load = |site: Site<'_>| {
         site.machine.spawn(&format!(
-            "mkdir -p /mnt/work/busy; cd /mnt/work/busy; n=0
+            "mkdir -p /mnt/docs/busy; cd /mnt/docs/busy; n=0
              until [ -e /run/stop ]; do
                  n=$((n + 1)); echo $n >> {0}.log; seq $n 9000 > {0}.new; mv {0}.new {0}.$((n % 20)); sleep 0.1
              done
@@ -250,13 +250,13 @@ fn ending(sites: &Sites) -> anyhow::Result<()> {
     converge(sites)?;
     ensure!(conflicts(east)?.is_empty(), "false conflicts: {:?}", conflicts(east)?);
     sites.on_both(|site| {
-        site.unmount("work")?;
-        refused(site.mount("work", "").map(|_| String::new()), "--shared")?;
-        refused(site.holdfast("volume delete work --yes"), "replicat")?;
+        site.unmount("docs")?;
+        refused(site.mount("docs", "").map(|_| String::new()), "--shared")?;
+        refused(site.holdfast("volume delete docs --yes"), "replicat")?;
         site.fsck()?;
         site.holdfast("replication delete team --yes")?;
         ensure!(turns(site).is_err(), "snapshots remain");
-        site.mount("work", "").map(drop)
+        site.mount("docs", "").map(drop)
     })?;
     check_equal(sites)
 }
