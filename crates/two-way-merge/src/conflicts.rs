@@ -1,13 +1,13 @@
 //! Lists and resolves conflicts. They are ordinary directories, so both sites have the same ones, and a resolution replicates.
 
-use namespace::two_way::{Name, Step, TwoWayChange};
+use namespace::two_way::{Name, Node, Step, TwoWayChange};
 use namespace::{Answer, Attr, FileKind, Query};
 use types::{Errno, Ino};
 
 use crate::error::{Error, Result};
 use crate::io::Metadata;
 use crate::ledger::View;
-use crate::report::{Change, LOSER, Report, Rule, conflicts_name, printable};
+use crate::report::{Change, Fingerprint, LOSER, Report, Rule, conflicts_name, printable};
 use crate::volume::{self, PAGE, Volume, unexpected};
 
 /// A conflict that has not been resolved.
@@ -27,7 +27,7 @@ pub struct Conflict {
 pub enum Keep {
     /// The loser is deleted.
     Winner,
-    /// The loser replaces the winner.
+    /// The loser replaces the winner, unless that has changed since the conflict.
     Loser,
 }
 
@@ -102,7 +102,7 @@ fn by_hand(path: &[u8], problem: &str) -> Error {
 
 /// The steps that make the losing change take effect.
 async fn restore(volume: &Volume<'_>, conflict: &Conflict) -> Result<Vec<Step>> {
-    let Report { rule, winner, loser } = &conflict.report;
+    let Report { rule, winner, loser, .. } = &conflict.report;
     if matches!(loser.change, Change::Deleted | Change::DeletedParent) {
         return Err(by_hand(&loser.path, "would have to be deleted"));
     }
@@ -110,15 +110,26 @@ async fn restore(volume: &Volume<'_>, conflict: &Conflict) -> Result<Vec<Step>> 
     let kept = Name { parent: conflict.directory, name: LOSER.into() };
     let mut steps = match (rule, conflict.loser, occupant) {
         (Rule::Attributes, Some(lost), Some(ino)) => {
-            return Ok(vec![Step::SetAttributes(ino, volume.existing(lost.ino).await?.attributes)]);
+            let (present, attributes) =
+                (volume.existing(ino).await?, volume.existing(lost.ino).await?.attributes);
+            if present.attributes == attributes {
+                return Ok(Vec::new());
+            }
+            return Ok(vec![
+                expect_winner(&conflict.report, &present)?,
+                Step::SetAttributes(ino, attributes),
+            ]);
         }
         (Rule::Attributes, _, None) => return Err(by_hand(&loser.path, "no longer exists")),
         (Rule::Content, Some(lost), Some(ino)) if lost.kind == FileKind::File && lost.ino != ino => {
             let swap = |name: Name| [Step::Remove(ino, name.clone()), Step::Link(lost.ino, name)];
-            volume.existing(ino).await?.names.into_iter().flat_map(swap).collect()
+            let present = volume.existing(ino).await?;
+            let guard = expect_winner(&conflict.report, &present)?;
+            std::iter::once(guard).chain(present.names.into_iter().flat_map(swap)).collect()
         }
         (Rule::Name, Some(lost), Some(ino)) => {
-            vec![Step::Remove(ino, target.clone()), Step::Move(lost.ino, kept, target.clone())]
+            let guard = expect_winner(&conflict.report, &volume.existing(ino).await?)?;
+            vec![guard, Step::Remove(ino, target.clone()), Step::Move(lost.ino, kept, target.clone())]
         }
         (_, Some(lost), _) => vec![Step::Move(lost.ino, kept, target.clone())],
         (Rule::Rename | Rule::Cycle, None, _) => match locate(volume, &winner.path).await? {
@@ -131,6 +142,21 @@ async fn restore(volume: &Volume<'_>, conflict: &Conflict) -> Result<Vec<Step>> 
     let Answer::Time(now) = answer else { return Err(unexpected(&answer)) };
     steps.push(Step::SetMtime(target.parent, now));
     Ok(steps)
+}
+
+/// Refuses to overwrite anything but the reported winner. The returned guard also catches writes that a mount has buffered.
+fn expect_winner(report: &Report, present: &Node) -> Result<Step> {
+    let (fingerprint, guard) = match report.rule {
+        Rule::Attributes => (
+            Fingerprint::of_attributes(&present.attributes),
+            Step::ExpectMetadata(present.ino, present.digest),
+        ),
+        _ => (Fingerprint::of_node(present), Step::ExpectUnchanged(present.ino, present.change)),
+    };
+    if report.fingerprint != Some(fingerprint) {
+        return Err(by_hand(&report.loser.path, "has changed since the conflict"));
+    }
+    Ok(guard)
 }
 
 /// The name that a path ends in, and what has it. Symbolic links are not followed.

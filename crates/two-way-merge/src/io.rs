@@ -65,7 +65,7 @@ pub struct Limits {
     pub inodes: u16,
     /// Ranges in a page of changes, or of a file's map.
     pub pieces: u16,
-    /// A file with more changed ranges than this is replaced, and not changed in place.
+    /// A file with more changed ranges than this is replaced, and its old inode is kept as a loser.
     pub pieces_in_place: usize,
 }
 

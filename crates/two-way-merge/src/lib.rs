@@ -28,6 +28,8 @@ pub mod protocol;
 mod receive;
 mod report;
 mod send;
+#[cfg(test)]
+mod tests;
 mod turn;
 mod volume;
 

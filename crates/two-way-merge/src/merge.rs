@@ -30,6 +30,7 @@ use crate::content::{Content, Version};
 use crate::error::{Error, Result};
 use crate::ledger::{ARRIVALS, Arrival, Stage, TOMBSTONES, View};
 use crate::protocol::{Entry, Id};
+use crate::report::Fingerprint;
 use crate::volume::Volume;
 
 /// How many independent files are merged at once.
@@ -103,6 +104,12 @@ impl Plan {
 
     fn theirs(&self) -> Result<Entry> {
         self.arrival.theirs.clone().ok_or(Error::Unreadable)
+    }
+
+    fn their_fingerprint(&self) -> Result<Fingerprint> {
+        let Entry { kind, mtime, .. } = self.theirs()?;
+        let size = self.arrival.content.map_or(0, |(_, version)| version.size());
+        Ok(Fingerprint::of_content(&kind, size, mtime))
     }
 
     /// Returns the steps, including the one that stores the arrival.

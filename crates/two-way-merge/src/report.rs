@@ -1,9 +1,12 @@
 //! What is recorded about a conflict: an extended attribute of its directory for programs, and a text file for people.
 
 use std::fmt;
+use std::hash::Hasher;
 
-use namespace::two_way::{Attributes, Name};
-use namespace::{wire_enum, wire_struct};
+use namespace::two_way::{Attributes, Name, Node};
+use namespace::wire::Wire;
+use namespace::{NewKind, wire_enum, wire_struct};
+use siphasher::sip::SipHasher24;
 use types::{Ino, Nanos};
 
 use crate::ledger;
@@ -34,6 +37,35 @@ pub struct Report {
     pub winner: Party,
     /// The other change.
     pub loser: Party,
+    /// The winner as it was, if restoring the loser would overwrite it.
+    pub(crate) fingerprint: Option<Fingerprint>,
+}
+
+/// Recognizes a version at either site, so it cannot use inode numbers, ctimes or change counters.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Fingerprint {
+    hash: u64,
+}
+
+impl Fingerprint {
+    fn of(value: &impl Wire) -> Fingerprint {
+        let mut hasher = SipHasher24::new();
+        hasher.write(&ledger::encode(value));
+        Fingerprint { hash: hasher.finish() }
+    }
+
+    /// Only regular files need a size and an mtime: a link's kind includes its target, and only an empty directory can be replaced.
+    pub(crate) fn of_content(kind: &NewKind, size: u64, mtime: Nanos) -> Fingerprint {
+        Fingerprint::of(&(kind.clone(), (*kind == NewKind::File).then_some((size, mtime))))
+    }
+
+    pub(crate) fn of_node(node: &Node) -> Fingerprint {
+        Fingerprint::of_content(&node.kind, node.size, node.mtime)
+    }
+
+    pub(crate) fn of_attributes(attributes: &Attributes) -> Fingerprint {
+        Fingerprint::of(attributes)
+    }
 }
 
 /// A kind of conflict.
@@ -53,6 +85,8 @@ pub enum Rule {
     Rename,
     /// Their moves would put a directory inside itself.
     Cycle,
+    /// One changed too much of a file for an update in place. Programs at the other may still write to the old inode.
+    Replaced,
 }
 
 /// What one site did.
@@ -83,12 +117,15 @@ pub enum Change {
     Deleted,
     /// It removed the directory that contains it.
     DeletedParent,
+    /// It only had the previous version.
+    Held,
 }
 
-wire_struct!(Report { rule, winner, loser });
+wire_struct!(Report { rule, winner, loser, fingerprint });
+wire_struct!(Fingerprint { hash });
 wire_struct!(Party { site, time, change, path });
-wire_enum!(Rule { 1 => Content, 2 => Attributes, 3 => Deletion, 4 => Directory, 5 => Name, 6 => Rename, 7 => Cycle });
-wire_enum!(Change { 1 => Wrote, 2 => Set(mode, uid, gid, xattrs), 3 => Changed, 4 => Named, 5 => Deleted, 6 => DeletedParent });
+wire_enum!(Rule { 1 => Content, 2 => Attributes, 3 => Deletion, 4 => Directory, 5 => Name, 6 => Rename, 7 => Cycle, 8 => Replaced });
+wire_enum!(Change { 1 => Wrote, 2 => Set(mode, uid, gid, xattrs), 3 => Changed, 4 => Named, 5 => Deleted, 6 => DeletedParent, 7 => Held });
 
 impl Report {
     pub(crate) fn to_xattr(&self) -> (Vec<u8>, Vec<u8>) {
@@ -116,6 +153,7 @@ impl Rule {
             Rule::Name => "name",
             Rule::Rename => "rename",
             Rule::Cycle => "cycle",
+            Rule::Replaced => "replaced",
         }
     }
 
@@ -129,6 +167,7 @@ impl Rule {
             Rule::Name => "the sites gave the same name to different files",
             Rule::Rename => "both sites renamed the same file",
             Rule::Cycle => "the moves of the two sites would put a directory inside itself",
+            Rule::Replaced => "a large change replaced the file; programs may still have the old one open",
         }
     }
 }
@@ -151,6 +190,7 @@ impl fmt::Display for Change {
             Change::Named => f.write_str("added the name"),
             Change::Deleted => f.write_str("deleted"),
             Change::DeletedParent => f.write_str("removed the directory of"),
+            Change::Held => f.write_str("had the previous version of"),
         }
     }
 }

@@ -14,6 +14,9 @@ use crate::protocol::{Cursor, Record, Request, Response, Token};
 use crate::receive;
 use crate::volume::{self, PAGE, Volume};
 
+/// The longest cursor that the peer may send. It becomes part of the state, which every transaction carries.
+const CURSOR_BYTES: usize = 1_024;
+
 /// What a turn has done.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Round {
@@ -140,6 +143,9 @@ async fn changes(
 ) -> Result<Option<(Vec<Record>, Option<Cursor>)>> {
     let Some(cursor) = cursor else { return Ok(None) };
     match peer.ask(Request::Changes(token, cursor.clone())).await? {
+        Response::Changes(_, Some(next)) if next.file.len() > CURSOR_BYTES => {
+            Err(Error::Malformed("a cursor is too long"))
+        }
         Response::Changes(records, next) if next.as_ref() != Some(&cursor) => Ok(Some((records, next))),
         _ => Err(Error::Malformed("a page that does not follow the last one")),
     }

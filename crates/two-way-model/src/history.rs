@@ -113,6 +113,8 @@ impl History<'_> {
 
     /// The other site becomes an exact copy without any conflict, and sends no data back.
     fn one_writer(&mut self) -> anyhow::Result<()> {
+        // Replacing a file is reported as a conflict.
+        self.world.state().limits.pieces_in_place = Limits::default().pieces_in_place;
         let writer = self.random.below(2) as usize;
         for _ in 0..STEPS {
             self.world.state().random_call(writer);

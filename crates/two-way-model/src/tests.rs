@@ -39,6 +39,7 @@ fn long_histories_converge_and_lose_nothing() -> anyhow::Result<()> {
         "directory",
         "name",
         "rename",
+        "replaced",
         "interrupted turns",
         "calls during a turn",
         "resolutions",

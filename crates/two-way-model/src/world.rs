@@ -12,7 +12,9 @@ use namespace::{Answer, Command, ExtentRow, Query, Reply};
 use random::Random;
 use two_way_merge::conflicts::{self, Conflict};
 use two_way_merge::protocol::{Request, Response};
-use two_way_merge::{Error, Io, Limits, Metadata, Peer, Round, Side, Site, SiteNames, Storage, control};
+use two_way_merge::{
+    Error, Io, Limits, Metadata, Peer, Round, Rule, Side, Site, SiteNames, Storage, control,
+};
 use types::{Nanos, VolumeId};
 
 use crate::calls::{self, Versions};
@@ -154,7 +156,13 @@ impl World {
     /// Takes three turns without faults. Both sites must then have the same files, with all versions.
     pub(crate) fn converge(&self) -> anyhow::Result<Tree> {
         self.state().faults = Faults::default();
-        for _ in 0..3 {
+        self.turn()?;
+        self.turn()?;
+        let (site, round) = self.turn()?;
+        // The old inode of a file that the third turn has replaced needs a fourth.
+        if round.conflicts > 0
+            && self.conflicts(site)?.iter().any(|conflict| conflict.report.rule == Rule::Replaced)
+        {
             self.turn()?;
         }
         let (east, west) = (self.tree(0), self.tree(1));

@@ -9,7 +9,7 @@ use super::{Merge, Plan};
 use crate::content::Version;
 use crate::error::{Error, Result};
 use crate::ledger::{View, bind};
-use crate::report::{Change, Rule, conflicts_name};
+use crate::report::{Change, Fingerprint, Rule, conflicts_name};
 
 /// Followed by a number, the name of a file that has made way for another and waits for its own move.
 const PARKED_PREFIX: &str = ".holdfast-moving-";
@@ -43,8 +43,10 @@ impl Merge<'_> {
             }
             None => occupant.ctime,
         };
-        let conflict =
-            Conflict::new(Rule::Name, plan, our_time, name.clone()).with(Change::Named, Change::Named);
+        let arriving = ours.map_or(plan.their_fingerprint()?, Fingerprint::of_node);
+        let conflict = Conflict::new(Rule::Name, plan, our_time, name.clone())
+            .with(Change::Named, Change::Named)
+            .with_fingerprints(Fingerprint::of_node(&occupant), arriving);
         if !conflict.peer_wins || name == conflicts_name() {
             return self.lose(plan, ours, conflict).await;
         }

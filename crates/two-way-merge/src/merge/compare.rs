@@ -12,7 +12,7 @@ use super::{Merge, Plan};
 use crate::content::Version;
 use crate::error::Result;
 use crate::ledger::{ARRIVALS, Arrival, Stage, View, bind};
-use crate::report::{Change, Rule};
+use crate::report::{Change, Fingerprint, Rule};
 
 impl Merge<'_> {
     pub(super) async fn compare(&self, plan: &mut Plan, ours: &Node) -> Result<()> {
@@ -74,7 +74,11 @@ impl Merge<'_> {
             return Ok(theirs);
         }
         let conflict = Conflict::within(Rule::Attributes, plan, ours)
-            .with(Change::of(&our_attributes), Change::of(&theirs));
+            .with(Change::of(&our_attributes), Change::of(&theirs))
+            .with_fingerprints(
+                Fingerprint::of_attributes(&our_attributes),
+                Fingerprint::of_attributes(&theirs),
+            );
         let (winner, loser) =
             if conflict.peer_wins { (theirs, our_attributes) } else { (our_attributes, theirs) };
         let (name, ino) = (self.report(plan, conflict).await?, self.new_inode().await?);
@@ -103,7 +107,10 @@ impl Merge<'_> {
                 return Ok(());
             }
         }
-        self.choose_content(plan, ours, &theirs).await
+        let conflict = Conflict::within(Rule::Content, plan, ours)
+            .with(Change::Wrote, Change::Wrote)
+            .with_fingerprints(Fingerprint::of_node(ours), plan.their_fingerprint()?);
+        self.keep_both(plan, ours, &theirs, conflict).await
     }
 
     /// Only the peer has written.
@@ -111,7 +118,9 @@ impl Merge<'_> {
         let ino = ours.ino;
         let is_patch = theirs.below.is_some_and(|below| below.ino == ino);
         let Some(patch) = self.content.patch(theirs).await?.filter(|_| is_patch) else {
-            return self.replace(plan, ours).await.map(drop);
+            // The old inode may be open, and without a name its later writes would be lost.
+            let conflict = Conflict::within(Rule::Replaced, plan, ours).with(Change::Held, Change::Wrote);
+            return self.keep_both(plan, ours, theirs, conflict.won_there()).await;
         };
         plan.steps.extend([
             Step::SetSize(ino, theirs.size()),
@@ -122,9 +131,14 @@ impl Merge<'_> {
         Ok(())
     }
 
-    /// Both sites have written. If this site loses, its inode becomes the loser, so whatever is still written to it is kept too.
-    async fn choose_content(&self, plan: &mut Plan, ours: &Node, theirs: &Version) -> Result<()> {
-        let conflict = Conflict::within(Rule::Content, plan, ours).with(Change::Wrote, Change::Wrote);
+    /// Keeps both versions. If this site loses, its inode becomes the loser, so whatever is still written to it is kept too.
+    async fn keep_both(
+        &self,
+        plan: &mut Plan,
+        ours: &Node,
+        theirs: &Version,
+        conflict: Conflict,
+    ) -> Result<()> {
         let (peer_wins, kept) = (conflict.peer_wins, self.report(plan, conflict).await?);
         let (id, loser) = if peer_wins {
             if planted_bugs::is(Bug::MergeMixesBytes) {

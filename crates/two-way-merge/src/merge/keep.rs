@@ -8,7 +8,9 @@ use super::{Merge, Plan};
 use crate::error::Result;
 use crate::ledger::{ARRIVALS, View};
 use crate::protocol::Link;
-use crate::report::{CONFLICTS_DIRECTORY, Change, LOSER, Party, REPORT_FILE, Report, Rule, conflicts_name};
+use crate::report::{
+    CONFLICTS_DIRECTORY, Change, Fingerprint, LOSER, Party, REPORT_FILE, Report, Rule, conflicts_name,
+};
 
 /// A longer path is reported without its start, so that a report fits an extended attribute.
 const PATH_BYTES: usize = 16 << 10;
@@ -26,13 +28,15 @@ pub(super) struct Conflict {
     pub(super) peer_wins: bool,
     ours: (Change, Nanos, Place),
     theirs: (Change, Nanos, Place),
+    /// Of this site's version and of the peer's.
+    fingerprints: Option<(Fingerprint, Fingerprint)>,
 }
 
 impl Conflict {
     fn at(rule: Rule, plan: &Plan, our_time: Nanos, ours: Place, theirs: Place) -> Conflict {
         let their_time = plan.arrival.their_time;
         let (ours, theirs) = ((Change::Changed, our_time, ours), (Change::Changed, their_time, theirs));
-        Conflict { rule, peer_wins: their_time > our_time, ours, theirs }
+        Conflict { rule, peer_wins: their_time > our_time, ours, theirs, fingerprints: None }
     }
 
     pub(super) fn new(rule: Rule, plan: &Plan, our_time: Nanos, name: Name) -> Conflict {
@@ -79,6 +83,10 @@ impl Conflict {
         self
     }
 
+    pub(super) fn with_fingerprints(self, ours: Fingerprint, theirs: Fingerprint) -> Conflict {
+        Conflict { fingerprints: Some((ours, theirs)), ..self }
+    }
+
     pub(super) fn won_here(self) -> Conflict {
         Conflict { peer_wins: false, ..self }
     }
@@ -107,7 +115,9 @@ impl Merge<'_> {
             self.party(&sites.theirs, conflict.theirs).await?,
         );
         let (winner, loser) = if conflict.peer_wins { (theirs, ours) } else { (ours, theirs) };
-        let report = Report { rule: conflict.rule, winner, loser };
+        let fingerprint =
+            conflict.fingerprints.map(|(ours, theirs)| if conflict.peer_wins { theirs } else { ours });
+        let report = Report { rule: conflict.rule, winner, loser, fingerprint };
 
         let (parent, dir, file) =
             (self.conflicts_directory().await?, self.new_inode().await?, self.new_inode().await?);

@@ -91,6 +91,53 @@ fn a_resolution_for_the_loser_reaches_both_sites() -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_loser_replaces_the_winner_but_no_later_version() -> anyhow::Result<()> {
+    let (_turn, start) = (with_bug(None), small_tree()?);
+    for (script, later) in [
+        ("east put g 1; west put g 2", "east put g 3"),
+        ("west put g 1; east put g 2", "west mv d/f g"),
+        ("east put n 1; west put n 2", "west put n 3"),
+        ("west put n 1; east mv g n", "west put n 3"),
+        ("west put n 1; east symlink n", "east rm n; east symlink n"),
+        ("east chown g; west chown g", "east chown g"),
+        ("west chown g; east chown g", "east chown g"),
+    ] {
+        let world = start.fork();
+        world.script(script)?;
+        world.converge()?;
+        let id = world.conflicts(0)?[0].id;
+        for site in 0..2 {
+            finish(conflicts::resolve(&world.fork().leader(site), id, Keep::Loser))?;
+        }
+        world.script(later)?;
+        let before = world.converge()?;
+        for site in 0..2 {
+            let error = finish(conflicts::resolve(&world.leader(site), id, Keep::Loser)).expect_err(script);
+            assert!(error.to_string().contains("has changed since the conflict"), "{script}: {error}");
+            assert_eq!(world.tree(site), before, "{script}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn later_writes_to_the_inode_of_a_replaced_file_are_kept() -> anyhow::Result<()> {
+    let (_turn, world) = (with_bug(None), small_tree()?);
+    let open = world.state().sites[1].stat("g").map(|attr| attr.ino);
+    world.state().limits.pieces_in_place = 0;
+    world.script("east put g 1")?;
+    assert_eq!(outcome(&world)?, "d d/f=f e g=1 [replaced east=g]");
+    let conflict = world.conflicts(1)?.remove(0);
+    assert_eq!(conflict.loser.map(|attr| attr.ino), open);
+    finish(conflicts::resolve(&world.leader(1), conflict.id, Keep::Loser)).expect_err("g is newer");
+
+    world.state().limits.pieces_in_place = 1;
+    world.script(&format!("west put {CONFLICTS_DIRECTORY}/{}/loser 2", conflict.id))?;
+    assert_eq!(outcome(&world)?, "d d/f=f e g=1 [replaced east=2]");
+    Ok(())
+}
+
+#[test]
 fn a_site_that_keeps_writing_does_not_lose_in_every_turn_even_if_its_clock_is_behind() -> anyhow::Result<()> {
     let (_turn, world) = (with_bug(None), small_tree()?);
     world.state().sites[1].clock.0 += 3_600 * TICK;
