@@ -23,13 +23,22 @@ pub(crate) struct Hello {
 }
 
 /// One site's half of a replication.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Half {
+    pub(crate) volumes: Vec<String>,
     pub(crate) two_way: bool,
     pub(crate) paused: bool,
     /// Someone there waits for a round.
     pub(crate) is_urgent: bool,
+}
+
+impl Half {
+    /// One of `ours` that the other site lists at another position. Volumes are paired by position, so that is a mistake.
+    pub(crate) fn misplaced<'a>(&self, ours: &'a [String]) -> Option<&'a String> {
+        let mut pairs = ours.iter().zip(&self.volumes);
+        pairs.find(|(ours, theirs)| ours != theirs && self.volumes.contains(ours)).map(|(ours, _)| ours)
+    }
 }
 
 /// A wide-area link has more bytes in flight than one inside a cluster, and stalls for longer.
@@ -56,4 +65,19 @@ pub(crate) fn put_name(request: &mut Vec<u8>, name: &str) {
 pub(crate) fn take_name(request: &mut Vec<u8>) -> Option<String> {
     let len = request.pop()?;
     String::from_utf8(request.split_off(request.len().checked_sub(len.into())?)).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Half;
+
+    #[test]
+    fn volumes_may_differ_in_name_but_not_in_order() {
+        let names = |list: &str| list.split(' ').map(String::from).collect::<Vec<_>>();
+        let half = Half { volumes: names("db logs"), ..Half::default() };
+        let cases = [("db logs", None), ("db-2 logs", None), ("logs db", Some("logs")), ("x db", Some("db"))];
+        for (ours, expected) in cases {
+            assert_eq!(half.misplaced(&names(ours)).map(String::as_str), expected, "{ours}");
+        }
+    }
 }

@@ -53,7 +53,7 @@ pub struct ConflictReport {
     pub volume: String,
     /// Its number in the volume, the same at both sites.
     pub id: u64,
-    /// `content`, `attributes`, `deletion`, `directory`, `name`, `rename` or `cycle`.
+    /// `content`, `attributes`, `deletion`, `directory`, `name`, `rename`, `cycle` or `replaced`.
     pub kind: String,
     /// What happened, in words.
     pub explanation: String,
