@@ -31,6 +31,7 @@ impl Query {
                 (*max as usize, 8_192)
             }
             Query::RowsAt { keys } => (keys.len(), 8_192),
+            Query::LookupMany { names, .. } => (names.len(), 8_192),
             Query::VolumesAfter { max, .. } | Query::Scattered { look: max, .. } => (*max as usize, 16_384),
             Query::Quotas { max, .. } | Query::Pinned { max, .. } => (*max as usize, 65_536),
 Query::Map { max, .. } | Query::DeadExtents { max, .. } => (*max as usize, 32_768),

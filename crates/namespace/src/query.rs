@@ -311,6 +311,17 @@ pub enum Query {
         /// Which.
         name: Vec<u8>,
     },
+    /// `Found`: looks up many names at once, for listings over S3.
+    LookupMany {
+        /// Which volume.
+        volume: VolumeId,
+        /// Which directory.
+        parent: Ino,
+        /// The names.
+        names: Vec<Vec<u8>>,
+        /// The extended attribute to return with each inode.
+        xattr: Vec<u8>,
+    },
     /// `Names`, in order.
     ListXattr {
         /// Which volume.
@@ -498,6 +509,8 @@ pub enum Answer {
     Bytes(Vec<u8>),
     /// Names of extended attributes.
     Names(Vec<Vec<u8>>),
+    /// An item for each name in order, `None` if it does not exist. It ends early if the values are large.
+    Found(Vec<Option<Found>>),
     /// The whole content of a small file; its attributes.
     Inline {
         /// At most 4,096 bytes, exactly `attr.size`.
@@ -561,3 +574,6 @@ pub enum Answer {
         next: Option<(Ino, u64)>,
     },
 }
+
+/// An inode that [`Query::LookupMany`] has found, and the value of its extended attribute.
+pub type Found = (Attr, Option<Vec<u8>>);

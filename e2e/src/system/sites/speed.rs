@@ -115,43 +115,50 @@ fn many_files(sites: &Sites) -> anyhow::Result<()> {
     let (seconds, sent) = round(east)?;
     println!("the first copy: {seconds:.1} s, {:.0} MB", sent / 1e6);
 
+    let lag = largest_lag(sites, &root)?;
+    println!("the largest lag: {lag} s");
+    let ratio = beside_rsync(east, &root)?;
+    let began = Instant::now();
+    west.holdfast("replication promote shop --force")?;
+    println!("a promotion with all files under a quota: {:.1?}", began.elapsed());
+    replication(east, "verify")?;
+    ensure!(ratio >= RSYNC_RATIO_MIN, "a round is not {RSYNC_RATIO_MIN} times as fast as rsync");
+    ensure!(lag <= RPO.as_secs(), "the recovery point was missed");
+    Ok(())
+}
+
+/// Changes files each second for longer than the RPO, and returns the largest lag in seconds.
+fn largest_lag(sites: &Sites, root: &Path) -> anyhow::Result<u64> {
+    let set_rpo = |rpo: &str| {
+        sites.on_both(|site| site.holdfast(&format!("replication set shop --rpo {rpo}")).map(drop))
+    };
+    round(sites.east())?;
+    set_rpo(&format!("{}s", RPO.as_secs()))?;
+    let (began, mut lag) = (Instant::now(), 0);
+    for pass in (1..).take_while(|_| began.elapsed() < RPO * 5 / 4) {
+        change(root, pass)?;
+        lag = lag.max(sites.west().replication("shop")?.lag_seconds.context("no lag is reported")?);
+        std::thread::sleep(Duration::from_secs(1));
+    }
+    set_rpo("7d")?;
+    round(sites.east()).map(|_| lag)
+}
+
+/// Sends the same changes in a round and with rsync. Returns how many times as long rsync takes.
+fn beside_rsync(east: Site<'_>, root: &Path) -> anyhow::Result<f64> {
+    let west = east.other();
     west.holdfast("volume clone db copy")?;
     west.mount("copy", "")?;
     let config = "reverse lookup = no\n[copy]\npath = /mnt/copy\nread only = no\nuid = 0\ngid = 0\n";
     fs::write(west.machine.path("/run/rsyncd.conf"), config)?;
     let daemon = west.machine.spawn("exec rsync --daemon --no-detach --config /run/rsyncd.conf")?;
-    let (mut passes, mut ratios) = (0.., Vec::new());
-    for pass in passes.by_ref().take(3) {
-        change(&root, pass)?;
-        let ((seconds, sent), began) = (round(east)?, Instant::now());
-        run_long(east, &format!("rsync -a --delete /mnt/db/ rsync://{}/copy/", west.machine.address))?;
-        let rsync = began.elapsed().as_secs_f64();
-        println!(
-            "{CHANGES} changes: a round takes {seconds:.2} s and {sent} bytes; rsync takes {rsync:.1} s"
-        );
-        ratios.push(rsync / seconds);
-    }
-    west.machine.kill(daemon)?;
-
-    round(east)?;
-    sites
-        .on_both(|site| site.holdfast(&format!("replication set shop --rpo {}s", RPO.as_secs())).map(drop))?;
-    let (began, mut lag) = (Instant::now(), 0);
-    for pass in passes.take_while(|_| began.elapsed() < 2 * RPO) {
-        change(&root, pass)?;
-        lag = lag.max(west.replication("shop")?.lag_seconds.context("no lag is reported")?);
-        std::thread::sleep(Duration::from_secs(1));
-    }
-    ratios.sort_by(f64::total_cmp);
-    println!("rsync takes {:.0} times as long; the largest lag was {lag} s", ratios[1]);
-
-    replication(east, "verify")?;
-    let began = Instant::now();
-    west.holdfast("replication promote shop --force")?;
-    println!("a promotion with all files under a quota: {:.1?}", began.elapsed());
-    ensure!(ratios[1] >= RSYNC_RATIO_MIN, "a round is not {RSYNC_RATIO_MIN} times as fast as rsync");
-    ensure!(lag <= RPO.as_secs(), "the recovery point was missed");
-    Ok(())
+    change(root, 0)?;
+    let ((seconds, sent), began) = (round(east)?, Instant::now());
+    println!("{CHANGES} changes: a round takes {seconds:.2} s and {sent} bytes");
+    run_long(east, &format!("rsync -a --delete /mnt/db/ rsync://{}/copy/", west.machine.address))?;
+    let rsync = began.elapsed().as_secs_f64();
+    println!("rsync takes {rsync:.1} s");
+    west.machine.kill(daemon).map(|()| rsync / seconds)
 }
 
 fn populate(root: &Path) -> anyhow::Result<()> {

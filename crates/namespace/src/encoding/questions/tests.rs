@@ -119,6 +119,7 @@ impl Parts {
             Query::ReadLink { volume, ino },
             Query::GetXattr { volume, ino, name: name.clone() },
             Query::ListXattr { volume, ino },
+            Query::LookupMany { volume, parent: ino, names: self.list(self.bytes.clone()), xattr: vec![1] },
             Query::Map { volume, ino, start: 1, end: self.n, max },
             Query::Path { volume, ino },
             Query::PathEnd { volume, ino, max },
@@ -174,6 +175,7 @@ impl Parts {
             Answer::Entries([self.list(entry(None)), self.list(entry(Some(attr)))].concat()),
             Answer::Bytes(bytes.clone()),
             Answer::Names(self.list(bytes.clone())),
+            Answer::Found(vec![None, Some((attr, None)), Some((attr, Some(bytes.clone())))]),
             Answer::Inline { bytes: bytes.clone(), attr },
             Answer::Map {
                 prefix: bytes.clone(),
