@@ -118,10 +118,10 @@ fn many_files(sites: &Sites) -> anyhow::Result<()> {
     let lag = largest_lag(sites, &root)?;
     println!("the largest lag: {lag} s");
     let ratio = beside_rsync(east, &root)?;
+    replication(east, "verify")?;
     let began = Instant::now();
     west.holdfast("replication promote shop --force")?;
     println!("a promotion with all files under a quota: {:.1?}", began.elapsed());
-    replication(east, "verify")?;
     ensure!(ratio >= RSYNC_RATIO_MIN, "a round is not {RSYNC_RATIO_MIN} times as fast as rsync");
     ensure!(lag <= RPO.as_secs(), "the recovery point was missed");
     Ok(())
