@@ -89,7 +89,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("join::recovery", Full, system::join::recovery::run),
         suite("join::disasters", Full, system::join::disasters::run),
         suite("gateways::failover", Gate, system::gateways::failover::run),
-        suite("gateways::setups", Gate, system::gateways::setups::run),
+        suite("gateways::setups", Full, system::gateways::setups::run),
         suite("backup", Gate, system::backup::run),
         suite("quota::directories", Gate, system::quota::run),
         suite("quota::owners", Gate, system::quota::owners::run),

@@ -12,6 +12,9 @@ use crate::rows::Rows;
 use crate::tx::{Fail, Outcome, Tx};
 use crate::{ExtentRow, FileKind, Intent, LoggedWrite, commit, intent, keys};
 
+/// The most bytes of intent rows in a volume. A mount logs less than 2 MiB at a time.
+const INTENT_BYTES_MAX: usize = 32 << 20;
+
 /// The extents that contain a page's payload.
 pub(super) struct Payload<'a>(&'a [ExtentRow]);
 
@@ -111,6 +114,16 @@ impl File {
         let writes = writes.iter().zip(last.0 + 1..).map(renumber).collect();
         intent::log(tx, &Intent { ino: self.ino, grant: self.inode.grant, writes }).map(drop)
     }
+}
+
+/// `E2BIG` if the volume has too many intents. They take space in the metadata store, and count toward no other limit.
+pub(super) fn check_intent_bytes(tx: &Tx<'_, '_>) -> Outcome<()> {
+    let (prefix, mut bytes) = (keys::prefix(tx.id, keys::kind::INTENT), 0);
+    tx.over.scan(&prefix, &keys::after(&prefix), false, &mut |key, value| {
+        bytes += key.len() + value.len();
+        bytes <= INTENT_BYTES_MAX
+    })?;
+    if bytes <= INTENT_BYTES_MAX { Ok(()) } else { Err(Errno::E2BIG.into()) }
 }
 
 /// The end of a range, which must not be empty or reach beyond `limit`.

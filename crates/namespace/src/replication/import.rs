@@ -59,6 +59,9 @@ fn apply_page(tx: &mut Tx<'_, '_>, staging: Staging, page: &Import) -> Outcome<(
         }
     }
     payload.check_used(tx)?;
+    if page.records.iter().any(|record| matches!(record, Record::Intent { .. })) {
+        content::check_intent_bytes(tx)?;
+    }
     if page.next.is_none() { staging.delete(tx) } else { Ok(()) }
 }
 

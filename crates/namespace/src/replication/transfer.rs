@@ -21,6 +21,9 @@ pub(super) fn begin(
     state: &mut Replication,
     offer: &Offer,
 ) -> Outcome<Reply> {
+    // A peer that has undone its demotion offers the same point again, and may have newer writes.
+    let known = state.base.iter_mut().chain(state.incoming.iter_mut().map(|incoming| &mut incoming.point));
+    known.filter(|point| point.id == offer.point).for_each(|point| point.is_final &= offer.is_final);
     if state.is_at(offer.point) {
         return Ok(Reply::Done);
     }

@@ -49,6 +49,20 @@ async fn a_split_brain_changes_nothing_and_the_failback_is_incremental() {
 }
 
 #[tokio::test]
+async fn after_an_undone_demotion_the_peer_needs_force() {
+    let mut world = World::simple().await;
+    world.round(EAST).await;
+    write_large(&world, EAST, "last", 4).await;
+    world.change(EAST, Action::Demote).await.unwrap();
+    send_part(&mut world, 1).await;
+    let before = world.state(WEST).await.incoming.unwrap().point;
+    world.change(EAST, Action::Promote(Some(1))).await.unwrap();
+    send_part(&mut world, 1).await;
+    let after = world.state(WEST).await.incoming.unwrap().point;
+    assert_eq!((after.id, before.is_final, after.is_final), (before.id, true, false));
+}
+
+#[tokio::test]
 async fn a_restored_backup_at_either_site_demands_a_resync() {
     for site in [EAST, WEST] {
         let mut world = World::simple().await;

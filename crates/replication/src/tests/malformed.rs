@@ -68,6 +68,22 @@ fn with_checksum(mut frame: Vec<u8>) -> Vec<u8> {
 }
 
 #[tokio::test]
+async fn intents_cannot_fill_the_metadata_store() {
+    let mut world = World::simple().await;
+    world.round(EAST).await;
+    let (ino, data) = (Ino(2), vec![1; 64 << 10]);
+    let write = LoggedWrite { dseq: Dseq(0), offset: 0, time: Nanos(0), kill_priv: false, data };
+    let mut records = vec![inode(ino, NewKind::File, 0, 0)];
+    records.extend(vec![Record::Intent { ino, writes: vec![write] }; 16]);
+    for mebibytes in 1..=32 {
+        let page = Delivery { records: records.clone(), ..begin(&world, 1).await.unwrap() };
+        let response = deliver(&world, &first(page));
+        assert_eq!(matches!(response, Some(Response::Done)), mebibytes < 32, "{mebibytes} MiB: {response:?}");
+    }
+    world.round(EAST).await;
+}
+
+#[tokio::test]
 async fn each_invalid_message_is_refused_and_changes_no_file() {
     let mut world = World::simple().await;
     world.round(EAST).await;
