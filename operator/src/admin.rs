@@ -160,7 +160,7 @@ impl Backend for Kubernetes {
     }
 
     async fn findings(&self, overview: &Overview) -> Vec<Finding> {
-        let facts = self.facts.get(&self.operator.client, &self.operator.settings.namespace).await;
+        let facts = self.facts.get(&self.operator).await;
         let Installation { command, flags, .. } = self.installation();
         doctor::examine(&doctor::Facts {
             overview,

@@ -9,7 +9,7 @@ use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{Api, DeleteParams, Patch, PatchParams, ValidationDirective};
+use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions, ValidationDirective};
 use kube::{Resource, ResourceExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -143,6 +143,15 @@ where
     {
         Err(error) if !error.is_missing() => Err(error),
         _ => Ok(()),
+    }
+}
+
+/// Deletes this very object. Succeeds if it is gone, or if another one has its name by now.
+pub async fn delete_observed<K: Object>(api: &Api<K>, object: &K) -> Result<(), ApiError> {
+    let (name, same) = (object.name_any(), Preconditions { uid: object.uid(), resource_version: None });
+    match api.delete(&name, &DeleteParams::background().preconditions(same)).await {
+        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
+        deleted => deleted.map(drop).map_err(|why| ApiError::new::<K>("delete", &name, why)),
     }
 }
 

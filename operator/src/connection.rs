@@ -35,7 +35,7 @@ pub(crate) fn client(mut config: Config, silence_max: Duration) -> kube::Result<
 
 /// The configuration of every long-running watch.
 pub fn watch() -> watcher::Config {
-    watcher::Config::default().timeout(WATCH_SECONDS)
+    watcher::Config::default().timeout(WATCH_SECONDS).page_size(crate::cache::list::PAGE)
 }
 
 #[cfg(test)]

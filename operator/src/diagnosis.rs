@@ -8,18 +8,22 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use doctor::kubernetes::{FailedMount, Kubernetes};
 use futures_util::future::join_all;
 use k8s_api::Cluster;
 use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::CSINode;
 use kube::api::ListParams;
 use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
+
+use crate::Operator;
+use crate::cache::{self, Cache, Caches, Trim};
 
 /// The label of all objects of the chart and the operator.
 pub(crate) const OURS: &str = "app.kubernetes.io/name=holdfast";
@@ -40,12 +44,12 @@ pub(crate) struct Recent(Mutex<Option<(Instant, Kubernetes)>>);
 
 impl Recent {
     /// Concurrent callers wait for the same gathering.
-    pub async fn get(&self, client: &Client, namespace: &str) -> Kubernetes {
+    pub async fn get(&self, operator: &Operator) -> Kubernetes {
         let mut latest = self.0.lock().await;
         if let Some((_, facts)) = latest.as_ref().filter(|(at, _)| at.elapsed() < KEPT) {
             return facts.clone();
         }
-        let facts = gather(client, namespace).await;
+        let facts = gather_with(&operator.client, &operator.settings.namespace, &operator.caches).await;
         *latest = Some((Instant::now(), facts.clone()));
         facts
     }
@@ -53,6 +57,10 @@ impl Recent {
 
 /// Gathers the facts. What cannot be read is noted in [`Kubernetes::errors`].
 pub async fn gather(client: &Client, namespace: &str) -> Kubernetes {
+    gather_with(client, namespace, &Caches::new(client, namespace)).await
+}
+
+async fn gather_with(client: &Client, namespace: &str, caches: &Caches) -> Kubernetes {
     let mut facts = Kubernetes { namespace: namespace.into(), ..Kubernetes::default() };
     // The API server answers these from its cache.
     let all = || ListParams::default().match_any();
@@ -63,13 +71,13 @@ pub async fn gather(client: &Client, namespace: &str) -> Kubernetes {
         )
     };
     let (pods, clusters, sets, nodes, drivers, volumes, claims, mount_events, claim_events) = tokio::join!(
-        list::<Pod>(Api::namespaced(client.clone(), namespace), all().labels(OURS)),
+        known(&caches.pods),
         list::<Cluster>(Api::namespaced(client.clone(), namespace), all()),
         list::<DaemonSet>(Api::namespaced(client.clone(), namespace), all().labels(OURS)),
-        list::<Node>(Api::all(client.clone()), all()),
-        list::<CSINode>(Api::all(client.clone()), all()),
-        list::<PersistentVolume>(Api::all(client.clone()), all()),
-        list::<PersistentVolumeClaim>(Api::all(client.clone()), all()),
+        known(&caches.nodes),
+        drivers(client),
+        known(&caches.persistent_volumes),
+        pending_claims(client),
         events("FailedMount"),
         events("ProvisioningFailed"),
     );
@@ -78,7 +86,7 @@ pub async fn gather(client: &Client, namespace: &str) -> Kubernetes {
     let mount_events = latest_by_object(noted(mount_events, errors).unwrap_or_default());
     let claim_events = latest_by_object(noted(claim_events, errors).unwrap_or_default());
     let bound: BTreeMap<_, _> =
-        noted(volumes, errors).iter().flatten().filter_map(convert::binding).collect();
+        noted(volumes, errors).iter().flatten().filter_map(|volume| convert::binding(volume)).collect();
 
     if let Some(set) = noted(sets, errors).iter().flatten().find(|set| set.name_any() == "holdfast-csi") {
         facts.release = set.annotations().get("meta.helm.sh/release-name").cloned();
@@ -120,8 +128,38 @@ async fn list<K>(api: Api<K>, params: ListParams) -> Result<Vec<K>, String>
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
 {
-    let listed = answer(Box::pin(api.list(&params))).await;
-    listed.map(|list| list.items).map_err(|why| format!("cannot list {}: {why}", K::plural(&())))
+    listed::<K, _>(api.list(&params)).await.map(|list| list.items)
+}
+
+/// Awaits a list of the kind `K`.
+async fn listed<K: Resource<DynamicType = ()>, T>(
+    request: impl Future<Output = kube::Result<T>>,
+) -> Result<T, String> {
+    answer(Box::pin(request)).await.map_err(|why| format!("cannot list {}: {why}", K::plural(&())))
+}
+
+/// The objects of a cache, or of the API server if the cache is not in sync.
+async fn known<K: Trim>(cache: &Cache<K>) -> Result<Vec<Arc<K>>, String> {
+    match cache.cached() {
+        Some(all) => Ok(all),
+        None => listed::<K, _>(cache.list()).await,
+    }
+}
+
+async fn drivers(client: &Client) -> Result<Vec<CSINode>, String> {
+    listed::<CSINode, _>(cache::list::trimmed(&Api::all(client.clone()), ListParams::default())).await
+}
+
+async fn pending_claims(client: &Client) -> Result<Vec<PersistentVolumeClaim>, String> {
+    let (api, mut pending) = (Api::all(client.clone()), Vec::new());
+    let keep = |mut claim: PersistentVolumeClaim| {
+        if claim.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Pending")) {
+            claim.metadata.managed_fields = None;
+            pending.push(claim);
+        }
+    };
+    listed::<PersistentVolumeClaim, _>(cache::list::for_each(&api, ListParams::default(), keep)).await?;
+    Ok(pending)
 }
 
 fn noted<T>(result: Result<T, String>, errors: &mut Vec<String>) -> Option<T> {

@@ -22,6 +22,8 @@
 //! | `failover` | moves pods with Holdfast volumes off failed nodes |
 //! | `leader`, `standby` | leader election; standby operators only sign certificates and serve the API |
 //! | `uninstall_check` | blocks an uninstall while pods or gateways use volumes |
+//! | `cache` | watch caches of Nodes, PersistentVolumes and other numerous objects; paged lists |
+//! | `idle` | the control loop of Volumes and Snapshots, which leaves settled ones alone |
 //! | `connection` | the client for the API server, and its timeouts |
 //! | `api`, `events` | server-side apply, owner references, status conditions; Kubernetes Events |
 //! | `volume_info` | the metric that names the claim of each volume |
@@ -30,6 +32,7 @@
 mod admin;
 mod api;
 pub mod bundle;
+mod cache;
 mod certificates;
 mod claim;
 mod cluster;
@@ -43,6 +46,7 @@ mod gateway;
 mod golden;
 mod handle;
 mod http;
+mod idle;
 mod leader;
 mod metadata_client;
 #[cfg(test)]
@@ -71,6 +75,7 @@ use futures_util::Stream;
 use kube::{Api, Client};
 use tokio::sync::watch;
 
+use crate::cache::Caches;
 use crate::certificates::Issuer;
 use crate::cluster::Installation;
 use crate::http::Metrics;
@@ -93,6 +98,9 @@ struct Operator {
     metrics: Metrics,
     /// Whether the API server is known to have the CRDs of this release.
     has_definitions: AtomicBool,
+    caches: Caches,
+    previous_nodes: cluster::node_list::Previous,
+    unmanaged: cluster::adopt::Unmanaged,
     /// The Leases of all nodes.
     nodes: failover::NodeLeases,
     /// What the Cluster's controller tells the controllers of other workloads.
@@ -103,6 +111,9 @@ impl Operator {
     fn new(client: Client, settings: Settings) -> Operator {
         Operator {
             issuer: Issuer::new(client.clone(), settings.namespace.clone()),
+            caches: Caches::new(&client, &settings.namespace),
+            previous_nodes: cluster::node_list::Previous::default(),
+            unmanaged: cluster::adopt::Unmanaged::default(),
             client,
             settings,
             metrics: Metrics::default(),
@@ -172,6 +183,7 @@ pub async fn run(settings: Settings, end: impl Future) -> anyhow::Result<()> {
     // Cancellation is safe: reconciling is idempotent, so the next leader repeats any interrupted work.
     tokio::select! {
         () = candidate.run(async || lead(&operator).await, async || standby::run(&operator).await) => {}
+        () = operator.caches.persistent_volumes.keep() => {}
         () = failover::observe(&operator) => {}
         () = cluster::authority::keep(&operator) => {}
         () = volume_info::keep(&operator) => {}
@@ -188,8 +200,8 @@ async fn lead(operator: &Arc<Operator>) {
     operator.installation.send_replace(None);
     tokio::select! {
         () = cluster::reconcile_all(Arc::clone(operator)) => {}
-        () = volume::reconcile_all(Arc::clone(operator)) => {}
-        () = snapshot::reconcile_all(Arc::clone(operator)) => {}
+        () = idle::run(&operator.caches.volumes, operator) => {}
+        () = idle::run(&operator.caches.snapshots, operator) => {}
         () = gateway::reconcile_all(Arc::clone(operator)) => {}
         () = replication::reconcile_all(Arc::clone(operator)) => {}
         () = trash::prune(Arc::clone(operator)) => {}

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Bytes, Incoming};
@@ -28,11 +29,23 @@ pub struct Change {
 struct State {
     replies: BTreeMap<String, (u16, Value)>,
     changes: Vec<Change>,
+    reads: Vec<String>,
+    /// The events that no watch has received yet, by resource.
+    events: BTreeMap<String, String>,
 }
 
 /// The server. Without an entry in the table, a GET returns 404 and any other request returns its own body.
 #[derive(Clone, Default)]
 pub struct MockApi(Arc<Mutex<State>>);
+
+/// Waits until a condition holds.
+pub async fn until(condition: impl Fn() -> bool) {
+    let began = Instant::now();
+    while !condition() {
+        assert!(began.elapsed() < Duration::from_secs(120), "the condition never held");
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
 
 /// The configuration of a client for this listener.
 pub fn config(listener: &TcpListener) -> Config {
@@ -66,9 +79,30 @@ impl MockApi {
         self.0.lock().expect("no panic").replies.insert(what.to_owned(), (200, body));
     }
 
-    /// Sets the objects that a list of this resource returns, whatever its selector.
+    /// Sets the objects that a list of this resource returns, whatever its selector. A watch does not report them.
     pub fn list(&self, resource: &str, items: Value) {
-        self.reply(&format!("GET {resource}"), json!({"metadata": {}, "items": items}));
+        self.reply(&format!("GET {resource}"), json!({"metadata": {"resourceVersion": "1"}, "items": items}));
+    }
+
+    /// Sends an event such as `ADDED` to the watch of this resource. Lists do not change.
+    pub fn event(&self, resource: &str, kind: &str, object: Value) {
+        let line = format!("{}\n", json!({"type": kind, "object": object}));
+        self.0.lock().expect("no panic").events.entry(resource.to_owned()).or_default().push_str(&line);
+    }
+
+    /// The GET requests since the last call, without watches.
+    pub fn reads(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.lock().expect("no panic").reads)
+    }
+
+    /// Answers a watch with the waiting events and ends it. `WATCH resource` in the table can make it fail.
+    async fn watch(&self, resource: &str) -> (u16, String) {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        let mut state = self.0.lock().expect("no panic");
+        match state.replies.get(&format!("WATCH {resource}")).filter(|(code, _)| *code != 200) {
+            Some((code, status)) => (*code, status.to_string()),
+            None => (200, state.events.remove(resource).unwrap_or_default()),
+        }
     }
 
     /// Makes a request fail with 500, Internal Server Error.
@@ -87,11 +121,30 @@ impl MockApi {
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
         let path = head.uri.path();
         let resource = path.split_once("/namespaces/storage/").map(|(_, rest)| rest);
-        let what = format!("{} {}", head.method, resource.or(path.strip_prefix("/api/v1/")).unwrap_or(path));
+        let resource = resource.or(path.strip_prefix("/api/v1/")).unwrap_or(path);
+        let what = format!("{} {resource}", head.method);
+        let parameter = |name: &str| {
+            head.uri.query()?.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+        };
+        if parameter("watch").is_some() {
+            let (code, events) = self.watch(resource).await;
+            return Ok(Response::builder().status(code).body(Full::from(events)).expect("a response"));
+        }
         let mut state = self.0.lock().expect("no panic");
         let default = if head.method == Method::GET { failure(404, "NotFound") } else { (200, body.clone()) };
-        let (code, reply) = state.replies.get(&what).cloned().unwrap_or(default);
-        if head.method != Method::GET && !head.uri.query().is_some_and(|query| query.contains("dryRun")) {
+        let (code, mut reply) = state.replies.get(&what).cloned().unwrap_or(default);
+        let number = |name: &str| parameter(name).and_then(|text| text.parse::<usize>().ok());
+        if let Some(limit) = number("limit")
+            && let Some(items) = reply["items"].as_array().cloned()
+        {
+            let first = number("continue").unwrap_or(0);
+            reply["items"] = items.iter().skip(first).take(limit).cloned().collect();
+            reply["metadata"]["continue"] =
+                json!((first + limit < items.len()).then(|| (first + limit).to_string()));
+        }
+        if head.method == Method::GET {
+            state.reads.push(what);
+        } else if parameter("dryRun").is_none() {
             state.changes.push(Change { what, body });
         }
         let reply = Full::new(Bytes::from(reply.to_string()));

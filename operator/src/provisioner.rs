@@ -4,6 +4,7 @@
 //! process needs no certificate and no connection to the storage cluster, only access to the API server.
 
 mod policy;
+mod references;
 mod snapshots;
 
 use std::fmt::Debug;
@@ -14,7 +15,6 @@ use std::time::Duration;
 
 use anyhow::Context;
 use k8s_api::{AccessMode, Cluster, Condition, Quantity, Volume, VolumeSpec};
-use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::core::NamespaceResourceScope;
 use kube::runtime::wait::await_condition;
@@ -25,6 +25,7 @@ use tokio::runtime::Handle;
 use volume_api::{Answer, Handler, Kind, Refusal, Request, Settings};
 
 use crate::api::reason;
+use crate::cache::list;
 use crate::handle;
 use crate::volume::{NUMBER, settings};
 
@@ -36,6 +37,7 @@ struct Provisioner {
     client: Client,
     namespace: String,
     runtime: Handle,
+    references: references::Shared,
 }
 
 /// A resource that the operator reconciles.
@@ -54,7 +56,8 @@ impl Reconciled for Volume {
 
 /// Serves requests on `socket` until the process exits.
 pub async fn serve(namespace: String, socket: &Path) -> anyhow::Result<()> {
-    let provisioner = Provisioner { client: crate::connect().await?, namespace, runtime: Handle::current() };
+    let (client, references) = (crate::connect().await?, references::Shared::default());
+    let provisioner = Provisioner { client, namespace, runtime: Handle::current(), references };
     let listener =
         volume_api::bind(socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
     volume_api::serve(listener, Arc::new(provisioner)).context("cannot start the provisioner thread")
@@ -250,16 +253,11 @@ impl Provisioner {
     /// Refuses to delete a volume that another PersistentVolume references.
     async fn ensure_unreferenced(&self, number: u32) -> Result<(), Refusal> {
         let handle = handle::format(&self.cluster().await?, number, None);
-        let api: Api<PersistentVolume> = Api::all(self.client.clone());
-        let all = api.list(&ListParams::default()).await.map_err(api_failure)?;
-        match all.items.iter().find(|volume| has_volume(volume, &handle)) {
+        match self.references.find(&self.client, &handle).await.map_err(api_failure)? {
             None => Ok(()),
             Some(other) => Err(Refusal::new(
                 Kind::InUse,
-                format!(
-                    "PersistentVolume {} uses the same volume; delete that PersistentVolume first",
-                    other.name_any()
-                ),
+                format!("PersistentVolume {other} uses the same volume; delete that PersistentVolume first"),
             )),
         }
     }
@@ -283,8 +281,11 @@ impl Provisioner {
     }
 
     async fn list(&self, after: u32, most: u32) -> Result<Answer, Refusal> {
-        let all = self.volumes().list(&ListParams::default().labels(NUMBER)).await.map_err(api_failure)?;
-        let mut volumes: Vec<_> = all.items.iter().filter_map(|one| api_volume(one).ok()).collect();
+        let mut volumes = Vec::new();
+        let keep = |one: Volume| volumes.extend(api_volume(&one).ok());
+        list::for_each(&self.volumes(), ListParams::default().labels(NUMBER), keep)
+            .await
+            .map_err(api_failure)?;
         volumes.retain(|volume| volume.id > after);
         volumes.sort_by_key(|volume| volume.id);
         // The reply must fit in one packet.
@@ -341,15 +342,6 @@ fn new_spec(
 /// Whether the resource was created for this claim.
 fn is_of_claim(volume: &Volume, claim: Option<&str>) -> bool {
     claim.is_some() && volume.spec.claim.as_deref() == claim
-}
-
-/// Whether a PersistentVolume references this volume handle and is not itself being deleted.
-fn has_volume(volume: &PersistentVolume, handle: &str) -> bool {
-    let csi = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
-    let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
-    csi.is_some_and(|csi| csi.driver == crate::DRIVER && csi.volume_handle == handle)
-        && volume.metadata.deletion_timestamp.is_none()
-        && !matches!(phase, Some("Released" | "Failed"))
 }
 
 /// The permanent error in the `Ready` condition, if it refers to the current generation of the spec.
@@ -436,9 +428,8 @@ fn quantity(bytes: u64) -> Quantity {
 
 #[cfg(test)]
 mod tests {
-    use super::{has_volume, is_of_claim, modes, quantity, refused, resource_name};
+    use super::{is_of_claim, modes, quantity, refused, resource_name};
     use k8s_api::{AccessMode, Volume, VolumeSpec};
-    use k8s_openapi::api::core::v1::PersistentVolume;
     use serde_json::json;
     use volume_api::Kind;
 
@@ -467,26 +458,6 @@ mod tests {
             assert!(name.starts_with("v-") && name == resource_name(odd), "{name}");
         }
         assert_ne!(resource_name("a_b"), resource_name("a_c"));
-    }
-
-    #[test]
-    fn a_volume_that_another_persistent_volume_has_is_in_use() {
-        let volume = |driver: &str, handle: &str, phase: &str| -> PersistentVolume {
-            serde_json::from_value(json!({
-                "metadata": {"name": "a"}, "status": {"phase": phase},
-                "spec": {"csi": {"driver": driver, "volumeHandle": handle}},
-            }))
-            .expect("a volume")
-        };
-        for (driver, handle, phase, is_used) in [
-            ("csi.holdfast.io", "v1.c.7", "Bound", true),
-            ("csi.holdfast.io", "v1.c.7", "Available", true),
-            ("csi.holdfast.io", "v1.c.7", "Released", false),
-            ("csi.holdfast.io", "v1.c.17", "Bound", false),
-            ("csi.example.com", "v1.c.7", "Bound", false),
-        ] {
-            assert_eq!(has_volume(&volume(driver, handle, phase), "v1.c.7"), is_used, "{handle} {phase}");
-        }
     }
 
     #[test]

@@ -1,22 +1,20 @@
 //! The `Snapshot` controller. It takes or adopts snapshots, and deletes them when `spec.erase` is set.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use k8s_api::{Snapshot, SnapshotMember, SnapshotPhase, SnapshotStatus};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Patch, PatchParams};
-use kube::runtime::Controller;
-use kube::runtime::controller::{Action, Config};
+use kube::runtime::controller::Action;
 use kube::{Api, ResourceExt};
 use serde_json::json;
 use volume_api::{Kind, Refusal, Request};
 
-use crate::api::{ApiError, delete, set_ready, set_status};
-use crate::metadata_client::{MetadataError, VolumeService};
-use crate::{Operator, connection, handle};
+use crate::api::{ApiError, delete, get, holds, set_ready, set_status};
+use crate::metadata_client::{MetadataClient, MetadataError, VolumeService};
+use crate::{Operator, handle, idle};
 
 /// The requeue delay after a failure that may pass by itself.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -27,9 +25,6 @@ const REFUSED_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the operator checks that the snapshots of a resource still exist.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The number of snapshots that are reconciled concurrently.
-const CONCURRENCY: u16 = 16;
-
 type Members = Vec<volume_api::Snapshot>;
 
 /// The label whose value is the number of this volume's snapshot. The provisioner uses it to find the resource.
@@ -37,20 +32,52 @@ pub fn label(volume: u32) -> String {
     format!("volume.holdfast.io/{volume}")
 }
 
-/// Runs the controller.
-pub async fn reconcile_all(operator: Arc<Operator>) {
-    let api: Api<Snapshot> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
-    Controller::new(api, connection::watch())
-        .with_config(Config::default().concurrency(CONCURRENCY))
-        .run(reconcile, |_, error, operator| on_error(error, &operator), operator)
-        .for_each(|_| std::future::ready(()))
-        .await;
+impl idle::Resource for Snapshot {
+    const SURVEY_INTERVAL: Duration = RESYNC_INTERVAL;
+
+    async fn reconcile(self: Arc<Self>, operator: Arc<Operator>) -> Result<Action, ApiError> {
+        reconcile(self, operator).await
+    }
+
+    /// A group never is: the provisioner reports a deleted member in an annotation, which the status does not acknowledge.
+    fn is_settled(&self) -> bool {
+        !self.spec.erase
+            && self.status.as_ref().is_some_and(|status| {
+                status.observed_generation == self.metadata.generation
+                    && holds(&status.conditions, "Ready")
+                    && status.members.len() == 1
+            })
+    }
+
+    async fn survey(
+        settled: Vec<Arc<Self>>,
+        service: &MetadataClient,
+    ) -> Result<Vec<Arc<Self>>, MetadataError> {
+        incomplete(settled, service).await
+    }
 }
 
-fn on_error(error: &ApiError, operator: &Operator) -> Action {
-    operator.metrics.failed();
-    tracing::warn!(%error, "cannot reconcile a Snapshot; will retry");
-    Action::requeue(RETRY_INTERVAL)
+/// The resources that show a snapshot which no longer exists.
+async fn incomplete(
+    mut resources: Vec<Arc<Snapshot>>,
+    service: &impl VolumeService,
+) -> Result<Vec<Arc<Snapshot>>, MetadataError> {
+    let mut existing = BTreeSet::new();
+    loop {
+        let after = existing.last().copied().unwrap_or_default();
+        let page = service
+            .snapshots(&Request::Snapshots { volume: None, name: None, after, most: u32::MAX })
+            .await?;
+        if page.is_empty() {
+            break;
+        }
+        existing.extend(page.iter().map(|one| (one.volume, one.number)));
+    }
+    resources.retain(|resource| {
+        let mut members = resource.status.iter().flat_map(|status| &status.members);
+        members.any(|member| !existing.contains(&(member.volume_id as u32, member.number as u64)))
+    });
+    Ok(resources)
 }
 
 async fn reconcile(snapshot: Arc<Snapshot>, operator: Arc<Operator>) -> Result<Action, ApiError> {
@@ -60,6 +87,11 @@ async fn reconcile(snapshot: Arc<Snapshot>, operator: Arc<Operator>) -> Result<A
         return Ok(Action::await_change());
     }
     let (name, service) = (snapshot.name_any(), operator.issuer.metadata_client());
+    // The cache may still show a request that was withdrawn, or an earlier resource of this name.
+    let is_same = |now: Snapshot| now.uid() == snapshot.uid() && now.spec.erase;
+    if snapshot.spec.erase && !get(&api, &name).await?.is_some_and(is_same) {
+        return Ok(Action::await_change());
+    }
     let done = match &service {
         None => Err(MetadataError::unavailable("the cluster has not been created yet, or its CA is missing")),
         Some(service) => sync(&snapshot, service.as_ref()).await,
@@ -77,11 +109,12 @@ async fn reconcile(snapshot: Arc<Snapshot>, operator: Arc<Operator>) -> Result<A
     }
     let cluster = service.map(|service| service.cluster_id()).unwrap_or_default();
     set_status(&api, snapshot.as_ref(), &status(&snapshot, &done, &cluster)).await?;
-    Ok(Action::requeue(match &done {
-        Ok(_) => RESYNC_INTERVAL,
-        Err(error) if error.is_temporary() => RETRY_INTERVAL,
-        Err(_) => REFUSED_INTERVAL,
-    }))
+    Ok(match &done {
+        Ok(members) if members.len() == 1 => Action::await_change(),
+        Ok(_) => Action::requeue(RESYNC_INTERVAL),
+        Err(error) if error.is_temporary() => Action::requeue(RETRY_INTERVAL),
+        Err(_) => Action::requeue(REFUSED_INTERVAL),
+    })
 }
 
 /// Takes or erases the snapshots as the spec asks, and returns those that exist.
@@ -169,7 +202,7 @@ mod tests {
     use k8s_api::{Snapshot, SnapshotPhase, SnapshotSpec};
     use volume_api::Request;
 
-    use super::{status, sync};
+    use super::{incomplete, status, sync};
     use crate::mock_service::MockService;
 
     async fn reconcile(snapshot: &mut Snapshot, service: &MockService) -> (SnapshotPhase, Vec<String>) {
@@ -194,6 +227,22 @@ mod tests {
             assert_eq!(reconcile(&mut group, &service).await, (SnapshotPhase::Missing, vec![]));
         }
         assert_eq!(service.changes().len(), 1);
+    }
+
+    #[tokio::test]
+    async fn the_survey_finds_only_resources_whose_snapshot_is_gone() {
+        let (service, mut all) =
+            (MockService::with_snapshots(&[(1, 1, "expired"), (2, 1, "kept")]), Vec::new());
+        for handle in ["s1.c.1.1", "s1.c.2.1"] {
+            let mut one =
+                Snapshot::new("a", SnapshotSpec { handle: Some(handle.into()), ..SnapshotSpec::default() });
+            reconcile(&mut one, &service).await;
+            assert!(crate::idle::Resource::is_settled(&one));
+            all.push(std::sync::Arc::new(one));
+        }
+        assert_eq!(incomplete(all.clone(), &service).await.expect("a survey"), []);
+        service.state().snapshots.remove(0);
+        assert_eq!(incomplete(all.clone(), &service).await.expect("a survey"), all[..1]);
     }
 
     #[tokio::test]

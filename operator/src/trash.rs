@@ -19,6 +19,7 @@ use types::Period;
 
 use crate::Operator;
 use crate::api::{ApiError, delete, string_map};
+use crate::cache::list::trimmed;
 
 /// The label of the records. Its value is the volume's ID.
 const LABEL: &str = "holdfast.io/deleted-volume";
@@ -78,12 +79,12 @@ pub async fn forget(id: u32, operator: &Operator) {
 /// The former claim of each volume in the trash that had one, by the volume's ID.
 pub async fn claims(client: kube::Client, namespace: &str) -> Result<BTreeMap<u32, String>, ApiError> {
     let all =
-        Api::<ConfigMap>::namespaced(client, namespace).list(&ListParams::default().labels(LABEL)).await;
+        trimmed(&Api::<ConfigMap>::namespaced(client, namespace), ListParams::default().labels(LABEL)).await;
     let all = all.map_err(|why| ApiError::new::<ConfigMap>("list", "objects in this namespace", why))?;
     let claim = |mut data: BTreeMap<String, String>| {
         Some((data.get("volumeID")?.parse().ok()?, data.remove("claim").filter(|claim| !claim.is_empty())?))
     };
-    Ok(all.items.into_iter().filter_map(|record| claim(record.data?)).collect())
+    Ok(all.into_iter().filter_map(|record| claim(record.data?)).collect())
 }
 
 /// Removes all records.
@@ -117,9 +118,9 @@ async fn prune_once(operator: &Operator) -> anyhow::Result<()> {
 }
 
 async fn list(operator: &Operator) -> Result<Vec<String>, ApiError> {
-    let all = records(operator).list(&ListParams::default().labels(LABEL)).await;
+    let all = trimmed(&records(operator), ListParams::default().labels(LABEL)).await;
     let all = all.map_err(|why| ApiError::new::<ConfigMap>("list", "objects in this namespace", why))?;
-    Ok(all.items.iter().map(ResourceExt::name_any).collect())
+    Ok(all.iter().map(ResourceExt::name_any).collect())
 }
 
 async fn remove_except(operator: &Operator, names: Vec<String>, kept: &[String]) -> Result<(), ApiError> {

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Volume};
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod, PodSpec, PodStatus, Volume};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 
+use crate::cache::list;
 use crate::workload::Kind;
 use crate::workload::objects::INSTANCE;
 
@@ -15,16 +16,18 @@ const NAMED_MAX: usize = 20;
 /// Fails if any pod still needs the CSI driver or the operator.
 pub async fn may_uninstall() -> anyhow::Result<()> {
     let client = crate::connect().await?;
-    let volumes = Api::<PersistentVolume>::all(client.clone()).list(&ListParams::default()).await?;
-    let pods = Api::<Pod>::all(client).list(&ListParams::default()).await?;
-    let gateways = gateways(&pods.items);
+    let volumes = list::trimmed(&Api::<PersistentVolume>::all(client.clone()), ListParams::default()).await?;
+    let mut pods = Vec::new();
+    let keep = |pod: Pod| pods.extend(essentials(pod));
+    list::for_each(&Api::all(client), ListParams::default(), keep).await?;
+    let gateways = gateways(&pods);
     anyhow::ensure!(
         gateways.is_empty(),
         "cannot uninstall: gateways are still serving; run `kubectl delete gateways.holdfast.io {}` in Holdfast's \
          namespace, then uninstall again",
         Vec::from_iter(gateways).join(" ")
     );
-    let consumers = consumers(&volumes.items, &pods.items);
+    let consumers = consumers(&volumes, &pods);
     if consumers.is_empty() {
         return Ok(());
     }
@@ -35,6 +38,20 @@ pub async fn may_uninstall() -> anyhow::Result<()> {
         "cannot uninstall: Holdfast volumes are mounted in {named}{more}; delete these pods or \
          scale their workloads to 0, then uninstall again"
     )
+}
+
+/// What the check needs of a pod, if it is one of Holdfast's workloads or has claims.
+fn essentials(mut pod: Pod) -> Option<Pod> {
+    let (name, spec) = (pod.name_any(), pod.spec.take()?);
+    let claims: Vec<Volume> =
+        spec.volumes.iter().flatten().filter(|volume| claim_of(&name, volume).is_some()).cloned().collect();
+    if claims.is_empty() && Kind::of(&pod).is_none() {
+        return None;
+    }
+    (pod.metadata.managed_fields, pod.metadata.annotations) = (None, None);
+    pod.spec = Some(PodSpec { node_name: spec.node_name, volumes: Some(claims), ..PodSpec::default() });
+    pod.status = pod.status.map(|status| PodStatus { phase: status.phase, ..PodStatus::default() });
+    Some(pod)
 }
 
 /// The gateways that have pods. They could not restart or renew their certificates without the operator.

@@ -3,55 +3,57 @@
 mod reduction;
 mod rollback;
 pub mod settings;
+mod survey;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use k8s_api::{Cluster, Volume, VolumePhase, VolumeStatus};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{ListParams, Patch, PatchParams};
-use kube::runtime::Controller;
-use kube::runtime::controller::{Action, Config};
+use kube::runtime::controller::Action;
 use kube::{Api, ResourceExt};
 use serde_json::json;
 use types::{ByteSize, Consistency, Redundancy, VolumeOptions, copies};
 use volume_api::{Answer, Kind, Refusal, Request};
 
-use crate::api::{ApiError, delete, reason, set, set_ready, set_status};
+use crate::api::{ApiError, delete, get, reason, set, set_ready, set_status};
 use crate::metadata_client::{MetadataClient, MetadataError, VolumeService};
 use crate::redundancy::{self, Outcome};
-use crate::{Operator, connection, handle, trash};
+use crate::{Operator, handle, idle, trash};
 
 /// The requeue delay for a volume that is not Ready.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The requeue delay for a Ready volume, and so the refresh interval of `status.used`.
+/// The refresh interval of `status.used` and the other figures of a Ready volume.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The requeue delay while the redundancy changes or is unknown.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The number of volumes that are reconciled concurrently.
-const CONCURRENCY: u16 = 16;
+/// The condition that is false if the disks may fill up before the volume does.
+const CAPACITY_OK: &str = "CapacityOK";
 
 /// The label that contains the volume ID. The provisioner uses it to find the Volume resource.
 pub const NUMBER: &str = "holdfast.io/volume";
 
-/// Runs the controller.
-pub async fn reconcile_all(operator: Arc<Operator>) {
-    let api: Api<Volume> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
-    Controller::new(api, connection::watch())
-        .with_config(Config::default().concurrency(CONCURRENCY))
-        .run(reconcile, |_, error, operator| on_error(error, &operator), operator)
-        .for_each(|_| std::future::ready(()))
-        .await;
-}
+impl idle::Resource for Volume {
+    const SURVEY_INTERVAL: Duration = RESYNC_INTERVAL;
 
-fn on_error(error: &ApiError, operator: &Operator) -> Action {
-    operator.metrics.failed();
-    tracing::warn!(%error, "cannot reconcile a Volume; will retry");
-    Action::requeue(RETRY_INTERVAL)
+    async fn reconcile(self: Arc<Self>, operator: Arc<Operator>) -> Result<Action, ApiError> {
+        reconcile(self, operator).await
+    }
+
+    fn is_settled(&self) -> bool {
+        survey::is_settled(self)
+    }
+
+    async fn survey(
+        settled: Vec<Arc<Self>>,
+        service: &MetadataClient,
+    ) -> Result<Vec<Arc<Self>>, MetadataError> {
+        survey::outdated(settled, service).await
+    }
 }
 
 async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Action, ApiError> {
@@ -61,6 +63,11 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
         return Ok(Action::await_change());
     }
     let name = volume.name_any();
+    // The cache may still show a request that was withdrawn, or an earlier resource of this name.
+    let is_same = |now: Volume| now.uid() == volume.uid() && now.spec.erase;
+    if volume.spec.erase && !get(&api, &name).await?.is_some_and(is_same) {
+        return Ok(Action::await_change());
+    }
     let done = match operator.issuer.metadata_client() {
         None => Err(MetadataError::unavailable("the cluster has not been created yet, or its CA is missing")),
         Some(service) if volume.spec.erase => match erase(&volume, &service).await {
@@ -105,12 +112,16 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
         // New progress in the status triggers the next reconcile at once.
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    Ok(Action::requeue(match done {
-        Ok(_) if is_busy => RETRY_INTERVAL,
-        Ok(_) if status.target_redundancy.is_some() || status.redundancy.is_none() => CHANGE_INTERVAL,
-        Ok(_) => RESYNC_INTERVAL,
-        Err(_) => RETRY_INTERVAL,
-    }))
+    let is_changing = status.target_redundancy.is_some() || status.redundancy.is_none();
+    Ok(match done {
+        Ok(_) if is_busy => Action::requeue(RETRY_INTERVAL),
+        Ok(_) if is_changing => Action::requeue(CHANGE_INTERVAL),
+        Ok(_) if survey::is_settled(&Volume { status: Some(status), ..Volume::clone(&volume) }) => {
+            Action::await_change()
+        }
+        Ok(_) => Action::requeue(RESYNC_INTERVAL),
+        Err(_) => Action::requeue(RETRY_INTERVAL),
+    })
 }
 
 /// Creates, recovers or expands the volume to match the spec.
@@ -255,11 +266,10 @@ struct ClusterInfo {
 }
 
 /// Warns if the disks can fill up before the volume does. Volumes are thin-provisioned, so they can overcommit the
-/// disks.
-fn capacity_warning(actual: &volume_api::Volume, redundancy: Option<&str>, free: u64) -> Option<String> {
+/// disks. `left` is the unused part of the volume's capacity.
+fn capacity_warning(left: u64, redundancy: Option<&str>, free: u64) -> Option<String> {
     let redundancy = redundancy.and_then(|text| text.parse().ok()).unwrap_or(Redundancy::copies(1));
     let room = free / redundancy.width() as u64 * redundancy.needed() as u64;
-    let left = actual.bytes.saturating_sub(actual.used);
     (left > room).then(|| {
         format!(
             "the volume can store {} more, but the disks have room for {}; writes will fail when the \
@@ -268,6 +278,11 @@ fn capacity_warning(actual: &volume_api::Volume, redundancy: Option<&str>, free:
             ByteSize(room)
         )
     })
+}
+
+/// Whether data that does not fit on the disks moves to the bucket.
+fn offloads(volume: &Volume) -> bool {
+    volume.spec.options().is_ok_and(|options| options.tier.offloads())
 }
 
 /// Computes the new status. Fields that are currently unknown keep their previous value.
@@ -287,10 +302,10 @@ fn status(
             status.volume_handle = cluster.map(|cluster| handle::format(&cluster.cluster, actual.id, None));
             status.capacity_bytes = i64::try_from(actual.bytes).ok();
             status.used = Some(ByteSize(actual.used).to_string());
-            let offloads = volume.spec.options().is_ok_and(|options| options.tier.offloads());
+            let (offloads, left) = (offloads(volume), actual.bytes.saturating_sub(actual.used));
             let warning = cluster
                 .filter(|_| !offloads)
-                .and_then(|cluster| capacity_warning(actual, status.redundancy.as_deref(), cluster.free));
+                .and_then(|cluster| capacity_warning(left, status.redundancy.as_deref(), cluster.free));
             let (reason, text) = match &warning {
                 None if offloads => {
                     ("Room", "data that does not fit on the disks moves to the bucket".to_owned())
@@ -298,7 +313,7 @@ fn status(
                 None => ("Room", "the disks have room for the volume's full capacity".to_owned()),
                 Some(why) => ("LargerThanDisks", why.clone()),
             };
-            set(&mut status.conditions, "CapacityOK", warning.is_none(), reason.to_owned(), text);
+            set(&mut status.conditions, CAPACITY_OK, warning.is_none(), reason.to_owned(), text);
             status.next_action =
                 warning.as_ref().map(|_| "add nodes or disks, or create a smaller volume".to_owned());
             status.message = warning;

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
 
@@ -12,6 +12,9 @@ use crate::Operator;
 use crate::admin::claims::{Binding, bindings};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How long the names of the volumes are reused while no PersistentVolume changes.
+const NAMES_REUSED_FOR: Duration = Duration::from_secs(3600);
 
 const HEAD: &str = "# HELP holdfast_volume_info Always 1; names the claim that is bound to a volume.\n\
                     # TYPE holdfast_volume_info gauge\n";
@@ -29,20 +32,26 @@ impl VolumeInfo {
 
 /// Keeps the metric current, on standby operators too. Never returns.
 pub async fn keep(operator: &Operator) {
+    let mut last = None;
     loop {
-        if let Err(error) = refresh(operator).await {
+        if let Err(error) = refresh(operator, &mut last).await {
             tracing::debug!(%error, "cannot look up the claims of the volumes; will retry");
         }
         tokio::time::sleep(REFRESH_INTERVAL).await;
     }
 }
 
-async fn refresh(operator: &Operator) -> anyhow::Result<()> {
+/// `last` is the time of the last refresh, and the bindings that it found.
+async fn refresh(operator: &Operator, last: &mut Option<(Instant, Vec<Binding>)>) -> anyhow::Result<()> {
     let Some(service) = operator.issuer.metadata_client() else { return Ok(()) };
-    let names = service.volumes().await?.into_iter().map(|volume| (volume.id, volume.name)).collect();
     let bindings = bindings(operator).await.map_err(|failure| anyhow!(failure.why))?;
+    if last.as_ref().is_some_and(|(at, before)| at.elapsed() < NAMES_REUSED_FOR && *before == bindings) {
+        return Ok(());
+    }
+    let names = service.volumes().await?.into_iter().map(|volume| (volume.id, volume.name)).collect();
     *operator.metrics.volume_info.0.lock().unwrap_or_else(PoisonError::into_inner) =
         samples(&names, &bindings);
+    *last = Some((Instant::now(), bindings));
     Ok(())
 }
 

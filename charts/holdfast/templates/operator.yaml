@@ -65,7 +65,7 @@ rules:
     verbs: [get, create, patch, delete]
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
-    verbs: [list, create, patch, delete]
+    verbs: [list, watch, create, patch, delete]
   # The claims of the metadata replicas, which the StatefulSet creates, and of SMB gateways.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
@@ -76,7 +76,7 @@ rules:
   # The operator updates metadata pods by deleting them one at a time.
   - apiGroups: [""]
     resources: [pods]
-    verbs: [get, list, delete]
+    verbs: [get, list, watch, delete]
   {{- if $drainProtection }}
   # The guard pods, which make drains wait.
   - apiGroups: [""]
@@ -172,7 +172,7 @@ metadata:
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
-    verbs: [list]
+    verbs: [list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

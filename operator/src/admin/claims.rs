@@ -1,28 +1,26 @@
 //! Joins volumes with their claims and pods. PersistentVolumes say which claim has a volume now, even after it was bound again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Debug;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use admin_api::Failure;
 use hyper::StatusCode;
-use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::api::ListParams;
-use kube::{Api, Resource, ResourceExt};
-use serde::de::DeserializeOwned;
+use kube::{Api, ResourceExt};
 use status::overview::{Claim, Overview};
 use tokio::sync::Mutex;
 
 use super::{leader, unlisted};
+use crate::api::get;
+use crate::cache::list;
 use crate::gateway::samba::is_alias;
 use crate::uninstall_check::claim_of;
 use crate::{DRIVER, Operator, handle};
 
 /// How long the list of pods is reused. It is the most expensive one.
 const PODS_REUSED_FOR: Duration = Duration::from_secs(15);
-
-/// Objects in one page of a list, which bounds the operator's memory.
-const PAGE: u32 = 250;
 
 /// A claim's namespace and name.
 pub(crate) type ClaimName = (String, String);
@@ -34,6 +32,7 @@ type PodsByClaim = BTreeMap<ClaimName, BTreeSet<String>>;
 pub(super) struct Pods(Mutex<Option<(Instant, PodsByClaim)>>);
 
 /// A PersistentVolume of this cluster.
+#[derive(PartialEq)]
 pub(crate) struct Binding {
     pub name: String,
     pub volume: u32,
@@ -41,37 +40,55 @@ pub(crate) struct Binding {
     pub claim: Option<ClaimName>,
 }
 
-/// All PersistentVolumes of this cluster, those that are bound last.
+/// All PersistentVolumes of this cluster, those that are bound last. They may come from the cache.
 pub(crate) async fn bindings(operator: &Operator) -> Result<Vec<Binding>, Failure> {
+    among(operator, &operator.caches.persistent_volumes.all().await.map_err(Failure::unavailable)?)
+}
+
+/// Like [`bindings`], but always from the API server.
+pub(super) async fn read_bindings(operator: &Operator) -> Result<Vec<Binding>, Failure> {
+    among(operator, &operator.caches.persistent_volumes.read_all().await.map_err(Failure::unavailable)?)
+}
+
+fn among(operator: &Operator, volumes: &[Arc<PersistentVolume>]) -> Result<Vec<Binding>, Failure> {
     let cluster = leader(operator)?.cluster().to_string();
-    let binding = |pv: PersistentVolume| {
-        if is_alias(&pv) {
-            return None;
-        }
-        let (name, spec) = (pv.name_any(), pv.spec?);
-        let (volume, _) =
-            handle::parse(&cluster, &spec.csi.filter(|csi| csi.driver == DRIVER)?.volume_handle).ok()?;
-        let is_bound = pv.status.is_some_and(|status| status.phase.as_deref() == Some("Bound"));
-        Some(Binding {
-            name,
-            volume,
-            claim: spec.claim_ref.filter(|_| is_bound).and_then(|claim| claim.namespace.zip(claim.name)),
-        })
+    let binding = |pv: &Arc<PersistentVolume>| {
+        let spec = pv.spec.as_ref().filter(|_| !is_alias(pv))?;
+        let csi = spec.csi.as_ref().filter(|csi| csi.driver == DRIVER)?;
+        let (volume, _) = handle::parse(&cluster, &csi.volume_handle).ok()?;
+        let is_bound = pv.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Bound"));
+        let claim = spec.claim_ref.as_ref().filter(|_| is_bound);
+        let claim = claim.and_then(|claim| claim.namespace.clone().zip(claim.name.clone()));
+        Some(Binding { name: pv.name_any(), volume, claim })
     };
-    let mut all = Vec::new();
-    for_each(operator, ListParams::default(), |pv| all.extend(binding(pv))).await?;
-    all.sort_by_key(|one: &Binding| one.claim.is_some());
+    let mut all: Vec<Binding> = volumes.iter().filter_map(binding).collect();
+    all.sort_by_key(|one| one.claim.is_some());
     Ok(all)
 }
 
-/// The name of the volume that a claim is bound to.
+/// The name of the volume that a claim is bound to. It reads from the API server, because a command may change that volume.
 pub(super) async fn volume_of(operator: &Operator, namespace: &str, claim: &str) -> Result<String, Failure> {
     let missing = |why: &str| {
         let why = format!("claim {namespace}/{claim} {why}; `kubectl holdfast volume list` shows the claims");
         Failure::new(StatusCode::NOT_FOUND, why)
     };
+    // The names become part of a URL.
+    let is_name = |name: &str| {
+        name.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '.')
+    };
+    if !is_name(namespace) || !is_name(claim) {
+        return Err(missing("is not bound to a Holdfast volume"));
+    }
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(operator.client.clone(), namespace);
+    let found = get(&claims, claim).await.map_err(Failure::unavailable)?;
+    let volume = match found.and_then(|claim| claim.spec?.volume_name).filter(|name| !name.is_empty()) {
+        Some(name) => operator.caches.persistent_volumes.read(&name).await.map_err(Failure::unavailable)?,
+        None => None,
+    };
     let wanted = Some((namespace.to_owned(), claim.to_owned()));
-    let binding = bindings(operator).await?.into_iter().find(|binding| binding.claim == wanted);
+    let binding =
+        among(operator, volume.map(Arc::new).as_slice())?.pop().filter(|binding| binding.claim == wanted);
     let id = binding.ok_or_else(|| missing("is not bound to a Holdfast volume"))?.volume;
     let volumes = leader(operator)?.volumes().await.map_err(Failure::unavailable)?;
     let found = volumes.into_iter().find(|volume| volume.id == id);
@@ -115,23 +132,7 @@ async fn pods_by_claim(operator: &Operator) -> Result<PodsByClaim, Failure> {
             all.entry((pod.namespace().unwrap_or_default(), claim)).or_default().insert(pod.name_any());
         }
     };
-    for_each(operator, ListParams::default().fields("status.phase!=Succeeded,status.phase!=Failed"), note)
-        .await?;
+    let running = ListParams::default().fields("status.phase!=Succeeded,status.phase!=Failed");
+    list::for_each(&Api::all(operator.client.clone()), running, note).await.map_err(unlisted::<Pod>)?;
     Ok(all)
-}
-
-/// Lists the objects of all namespaces, page by page.
-async fn for_each<K>(operator: &Operator, params: ListParams, mut take: impl FnMut(K)) -> Result<(), Failure>
-where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
-{
-    let (api, mut params) = (Api::<K>::all(operator.client.clone()), params.limit(PAGE));
-    loop {
-        let page = api.list(&params).await.map_err(unlisted::<K>)?;
-        page.items.into_iter().for_each(&mut take);
-        match page.metadata.continue_.filter(|token| !token.is_empty()) {
-            Some(token) => params = params.continue_token(&token),
-            None => return Ok(()),
-        }
-    }
 }

@@ -5,9 +5,9 @@
 //! something that belongs to a claim, a Snapshot or a Node is refused, with the command that edits that object.
 
 use admin_api::{Call, Failure, parse, routes, shell_word};
-use k8s_api::{Cluster, Quantity, Snapshot, Volume, VolumeSpec};
+use k8s_api::{Cluster, Quantity, Volume, VolumeSpec};
 use kube::ResourceExt;
-use kube::api::{ListParams, PostParams};
+use kube::api::PostParams;
 use serde_json::{Value, json};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest, NodeIntent, NodeUpdate};
 use status::replication::ReplicationRequest;
@@ -15,8 +15,8 @@ use status::scrub::ScrubRequest;
 use status::snapshot::SnapshotRequest;
 use status::volume::{VolumeChange, VolumeRequest};
 
-use super::claims::{Binding, bindings};
-use super::{cluster, leader, unlisted};
+use super::claims::{Binding, read_bindings};
+use super::{cluster, leader};
 use crate::Operator;
 use crate::api::{ApiError, patch_spec};
 use crate::replication::commands;
@@ -170,15 +170,19 @@ fn node_command(update: &NodeUpdate) -> Option<String> {
 
 /// Refuses a change of a volume that has a PersistentVolume. `verb` is what kubectl should do instead.
 async fn check_unbound(operator: &Operator, id: u32, verb: &str) -> Result<(), Failure> {
-    Err(Failure::refused(match bindings(operator).await?.into_iter().rfind(|binding| binding.volume == id) {
-        Some(Binding { claim: Some((namespace, claim)), .. }) => {
-            format!("the volume belongs to a claim; run `kubectl -n {namespace} {verb} pvc {claim}` instead")
-        }
-        Some(Binding { name, .. }) => {
-            format!("the volume has the PersistentVolume {name}; delete that first")
-        }
-        None => return Ok(()),
-    }))
+    Err(Failure::refused(
+        match read_bindings(operator).await?.into_iter().rfind(|binding| binding.volume == id) {
+            Some(Binding { claim: Some((namespace, claim)), .. }) => {
+                format!(
+                    "the volume belongs to a claim; run `kubectl -n {namespace} {verb} pvc {claim}` instead"
+                )
+            }
+            Some(Binding { name, .. }) => {
+                format!("the volume has the PersistentVolume {name}; delete that first")
+            }
+            None => return Ok(()),
+        },
+    ))
 }
 
 /// Refuses to delete a snapshot that has a resource.
@@ -188,9 +192,7 @@ async fn check_snapshot(operator: &Operator, volume: &str, number: u64) -> Resul
         None => find(operator, volume).await?.map(|volume| i64::from(volume.id)),
     };
     let id = id.ok_or_else(|| Failure::refused(format!("volume {volume} does not exist")))?;
-    for snapshot in
-        operator.api::<Snapshot>().list(&ListParams::default()).await.map_err(unlisted::<Snapshot>)?
-    {
+    for snapshot in operator.caches.snapshots.read_all().await.map_err(Failure::unavailable)? {
         let mut members = snapshot.status.iter().flat_map(|status| &status.members);
         if members.any(|member| member.volume_id == id && member.number as u64 == number) {
             let name = snapshot.name_any();
@@ -210,8 +212,8 @@ async fn settings(operator: &Operator, volume: &str, spec: Value) -> Result<Edit
 /// The name of a volume's resource, which differs from its own if it was adopted.
 async fn resource_of(operator: &Operator, volume: &str) -> Result<Option<String>, Failure> {
     let Some(volume) = find(operator, volume).await? else { return Ok(None) };
-    let all = operator.api::<Volume>().list(&ListParams::default()).await.map_err(unlisted::<Volume>)?;
-    Ok(all.items.iter().find(|one| one.number() == Some(volume.id.into())).map(ResourceExt::name_any))
+    let all = operator.caches.volumes.read_all().await.map_err(Failure::unavailable)?;
+    Ok(all.iter().find(|one| one.number() == Some(volume.id.into())).map(|one| one.name_any()))
 }
 
 async fn find(operator: &Operator, name: &str) -> Result<Option<volume_api::Volume>, Failure> {

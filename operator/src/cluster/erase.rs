@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use crate::Operator;
 use crate::api::{ApiError, delete};
+use crate::cache::list;
 use crate::cluster::status::Observed;
 use crate::cluster::{ReconcileError, apply_owned, build, guards, metadata_volumes, observe};
 
@@ -19,6 +20,16 @@ const REPLICAS_MAX: usize = 5;
 pub fn confirmed_id(cluster: &Cluster) -> Option<Uuid> {
     let id = cluster.status.as_ref()?.cluster_id.as_ref()?;
     cluster.spec.erase.as_ref().filter(|asked| *asked == id)?.parse().ok()
+}
+
+/// Fails unless the API server still has the request. The controller's cache may show one that was withdrawn.
+pub async fn ensure_still_asked(cluster: &Cluster, operator: &Operator) -> Result<(), ReconcileError> {
+    let all = operator.api::<Cluster>().list(&ListParams::default()).await;
+    let all = all.map_err(|why| ApiError::new::<Cluster>("list", "objects in this namespace", why))?;
+    match all.iter().any(|now| now.uid() == cluster.uid() && confirmed_id(now) == confirmed_id(cluster)) {
+        true => Ok(()),
+        false => Err(anyhow::anyhow!("spec.erase has changed; nothing more is erased").into()),
+    }
 }
 
 /// Advances the erasure: deletes the workloads, erases every node, deletes the volumes, and finally deletes the CA.
@@ -59,9 +70,9 @@ pub async fn reconcile_step(
     // Wait until no pod can write.
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let parts = "app.kubernetes.io/managed-by=holdfast-operator,app.kubernetes.io/component in (metadata,agent,client)";
-    let left = pods.list(&ListParams::default().labels(parts)).await;
+    let left = list::trimmed(&pods, ListParams::default().labels(parts)).await;
     let left = left.map_err(|why| ApiError::new::<Pod>("list", "objects in this namespace", why))?;
-    if !left.items.is_empty() {
+    if !left.is_empty() {
         return Ok(observed(0, 0));
     }
     apply_owned(operator, cluster, build::service_account(cluster, build::Component::Agent)).await?;
@@ -81,10 +92,7 @@ pub async fn reconcile_step(
         delete(&volumes, &volume.name_any()).await?;
     }
     let resources: Api<k8s_api::Volume> = Api::namespaced(client.clone(), namespace);
-    let all_volumes = resources.list(&ListParams::default()).await;
-    for volume in all_volumes
-        .map_err(|why| ApiError::new::<k8s_api::Volume>("list", "objects in this namespace", why))?
-    {
+    for volume in operator.caches.volumes.read_all().await? {
         delete(&resources, &volume.name_any()).await?;
     }
     delete_snapshots(operator).await?;
@@ -98,8 +106,7 @@ pub async fn reconcile_step(
 /// Deletes all Snapshot resources. Their CRD is missing if the CRDs are outdated.
 async fn delete_snapshots(operator: &Operator) -> Result<(), ApiError> {
     let api: Api<Snapshot> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
-    let all = api.list(&ListParams::default()).await;
-    let all = match all.map_err(|why| ApiError::new::<Snapshot>("list", "objects in this namespace", why)) {
+    let all = match operator.caches.snapshots.read_all().await {
         Err(error) if error.is_missing() => return Ok(()),
         all => all?,
     };
@@ -111,7 +118,7 @@ async fn delete_snapshots(operator: &Operator) -> Result<(), ApiError> {
 
 #[cfg(test)]
 mod tests {
-    use super::{confirmed_id, delete_snapshots, reconcile_step};
+    use super::{confirmed_id, delete_snapshots, ensure_still_asked, reconcile_step};
     use crate::mock_api::MockApi;
     use k8s_api::{Cluster, ClusterStatus};
     use serde_json::json;
@@ -138,6 +145,21 @@ mod tests {
         api.reply("DELETE snapshots/a", snapshot);
         delete_snapshots(&operator).await.expect("deleted");
         assert_eq!(api.changes()[0].what, "DELETE snapshots/a");
+    }
+
+    #[tokio::test]
+    async fn a_withdrawn_request_erases_nothing() {
+        let ((api, operator), id) = (MockApi::start().await, Some(Uuid::from_u128(7).to_string()));
+        let mut withdrawn = Cluster::new("hf", k8s_api::ClusterSpec::default());
+        withdrawn.status = Some(ClusterStatus { cluster_id: id.clone(), ..ClusterStatus::default() });
+        let mut asked = withdrawn.clone();
+        asked.spec.erase = id;
+        for (actual, is_confirmed) in
+            [(json!([asked]), true), (json!([withdrawn]), false), (json!([]), false)]
+        {
+            api.list("clusters", actual);
+            assert_eq!(ensure_still_asked(&asked, &operator).await.is_ok(), is_confirmed);
+        }
     }
 
     #[test]

@@ -57,7 +57,7 @@ pub async fn run(
 ) -> Maintenance {
     let Inputs { cluster, nodes, hosts, guards, report, is_rolled_out } = inputs;
     let listing = match report {
-        Some(_) => storage_nodes::sync(service, nodes, operator.settings.drain_protection).await,
+        Some(_) => storage_nodes::sync(service, nodes, operator).await,
         None => Listing::Unavailable,
     };
     // Before the first start of the metadata service there is nothing to lose.

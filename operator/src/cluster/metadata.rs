@@ -18,7 +18,7 @@ use crate::cluster::drains::Host;
 use crate::cluster::metadata_volumes::ReplicaVolumes;
 use crate::cluster::replicas::{self, Group, Member, MemberState, PodState, Replica, Step};
 use crate::cluster::report::Report;
-use crate::cluster::{ReconcileError, apply_owned, nodes};
+use crate::cluster::{ReconcileError, apply_owned, node_list, nodes};
 use crate::metadata_client::MetadataClient;
 
 /// The pod label that identifies the StatefulSet revision.
@@ -174,7 +174,7 @@ impl Topology<'_> {
         })
     }
 
-    /// Executes a step. Every step is idempotent.
+    /// Executes a step. Every step is idempotent. It is skipped if it was chosen from an outdated view of the nodes.
     pub async fn take(
         &mut self,
         step: &Step,
@@ -183,6 +183,10 @@ impl Topology<'_> {
         service: &MetadataClient,
         operator: &Operator,
     ) -> Result<(), ReconcileError> {
+        if !node_list::are_current(self.nodes, &self.pvs.nodes(), operator).await? {
+            tracing::debug!(?step, "postponed, because a replica's node has just changed");
+            return Ok(());
+        }
         tracing::info!(?step, "changing the metadata replicas");
         match step {
             Step::Replace(number) => {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_api::{Cluster, Volume};
+use k8s_api::Cluster;
 use k8s_openapi::api::core::v1::{
     HostPathVolumeSource, Node, ObjectReference, PersistentVolume, PersistentVolumeClaim,
     PersistentVolumeSpec, VolumeNodeAffinity,
@@ -14,17 +14,17 @@ use serde_json::json;
 use uuid::Uuid;
 
 use crate::Operator;
-use crate::api::{ApiError, apply, delete, quantities, string_map};
+use crate::api::{ApiError, apply, delete, get, quantities, string_map};
+use crate::cache::list;
 use crate::cluster::nodes::{self, HOSTNAME};
 use crate::cluster::status::Blocked;
 use crate::cluster::{ReconcileError, build};
-use crate::metadata_client::MetadataClient;
 
 /// The size of a replica's claim. It is not enforced, because the volumes are host paths.
 pub const VOLUME_SIZE: &str = "20Gi";
 
 /// The PV label that contains the cluster ID.
-const CLUSTER: &str = "holdfast.io/cluster";
+pub const CLUSTER: &str = "holdfast.io/cluster";
 
 /// The PV label that contains the ordinal of the replica's pod. A missing label means 0.
 const REPLICA: &str = "holdfast.io/replica";
@@ -69,6 +69,8 @@ pub struct ReplicaVolumes {
     pub initialized: bool,
     /// Whether the single replica is moving. New replicas are then temporary and may share a node.
     pub is_relocating: bool,
+    /// Whether `all` comes from the cache, which may lack a PV that was created a moment ago.
+    is_cached: bool,
 }
 
 /// The IDs of all clusters that have PVs, for metadata or for claims.
@@ -84,9 +86,34 @@ pub async fn of_cluster(operator: &Operator, id: Uuid) -> Result<Vec<PersistentV
     Ok(all)
 }
 
+/// Reads Holdfast's PVs from the API server.
 async fn all_volumes(operator: &Operator) -> Result<Vec<PersistentVolume>, ApiError> {
-    let all = volumes(operator).list(&ListParams::default()).await;
-    Ok(all.map_err(|why| ApiError::new::<PersistentVolume>("list", "objects", why))?.items)
+    select(ListParams::default(), operator).await
+}
+
+/// Reads the PVs of a cluster's replicas from the API server.
+async fn of_replicas(id: Uuid, operator: &Operator) -> Result<Vec<PersistentVolume>, ApiError> {
+    select(ListParams::default().labels(&format!("{CLUSTER}={id}")), operator).await
+}
+
+async fn select(params: ListParams, operator: &Operator) -> Result<Vec<PersistentVolume>, ApiError> {
+    let all = list::trimmed(&volumes(operator), params).await;
+    all.map_err(|why| ApiError::new::<PersistentVolume>("list", "objects", why))
+}
+
+/// The cached PVs of a cluster's replicas, if there are any, none is being deleted, and a direct read of each agrees.
+async fn confirmed(id: Uuid, operator: &Operator) -> Result<Option<Vec<PersistentVolume>>, ApiError> {
+    let (mut found, id) = (Vec::new(), id.to_string());
+    let all = operator.caches.persistent_volumes.cached().unwrap_or_default();
+    for cached in all.iter().filter(|volume| volume.labels().get(CLUSTER) == Some(&id)) {
+        match get(&volumes(operator), &cached.name_any()).await? {
+            Some(now) if now.resource_version() == cached.resource_version() && !is_deleted(&now) => {
+                found.push(now);
+            }
+            _ => return Ok(None),
+        }
+    }
+    Ok(found.iter().any(|volume| ReplicaVolume::of(volume).is_some()).then_some(found))
 }
 
 fn is_deleted(volume: &PersistentVolume) -> bool {
@@ -106,7 +133,25 @@ fn cluster_of(volume: &PersistentVolume) -> Option<Uuid> {
 impl ReplicaVolumes {
     /// Reads the placement from the cluster's PVs.
     pub async fn find(cluster: &Cluster, id: Uuid, operator: &Operator) -> Result<ReplicaVolumes, ApiError> {
-        Ok(ReplicaVolumes::among(&all_volumes(operator).await?, id, cluster.spec.cluster_id.is_some()))
+        let among = |volumes: &[_]| ReplicaVolumes::among(volumes, id, cluster.spec.cluster_id.is_some());
+        if let Some(volumes) = confirmed(id, operator).await? {
+            return Ok(ReplicaVolumes { is_cached: true, ..among(&volumes) });
+        }
+        let found = among(&of_replicas(id, operator).await?);
+        // Without replicas, the PVs of claims show whether the cluster has had metadata.
+        Ok(if found.all.is_empty() { among(&all_volumes(operator).await?) } else { found })
+    }
+
+    /// If any of the first `pods` replicas has no PV, adds those that the cache does not show yet.
+    pub async fn complete(&mut self, pods: usize, operator: &Operator) -> Result<(), ApiError> {
+        if (0..pods).any(|number| !self.all.contains_key(&number)) && std::mem::take(&mut self.is_cached) {
+            for (number, pv) in
+                ReplicaVolumes::among(&of_replicas(self.id, operator).await?, self.id, false).all
+            {
+                self.all.entry(number).or_insert(pv);
+            }
+        }
+        Ok(())
     }
 
     /// `is_adopted` means that `spec.clusterID` names an existing cluster, whose metadata must exist somewhere.
@@ -126,7 +171,7 @@ impl ReplicaVolumes {
             }
         }
         initialized |= all.is_empty() && (is_adopted || has_claims);
-        ReplicaVolumes { id, all, initialized, is_relocating: false }
+        ReplicaVolumes { id, all, initialized, is_relocating: false, is_cached: false }
     }
 
     /// The number of pods that these replicas need; 0 if the cluster has no metadata.
@@ -162,6 +207,7 @@ impl ReplicaVolumes {
         candidates: &[&Node],
         operator: &Operator,
     ) -> Result<(), ReconcileError> {
+        self.complete(pods, operator).await?;
         for number in 0..pods {
             if !self.all.contains_key(&number) {
                 let free = nodes::choose_or_share(candidates, &self.nodes(), self.is_relocating);
@@ -386,15 +432,6 @@ fn no_node() -> Blocked {
          become Ready"
             .to_owned(),
     }
-}
-
-/// The volumes that have no Volume resource. `None` if the metadata service is unavailable.
-pub async fn unmanaged(service: &MetadataClient, resources: &[Volume]) -> Option<Vec<volume_api::Volume>> {
-    let known: BTreeSet<i64> = resources.iter().filter_map(Volume::number).collect();
-    let pending: BTreeSet<String> = resources.iter().map(ResourceExt::name_any).collect();
-    let mut all = service.volumes().await.ok()?;
-    all.retain(|one| !known.contains(&i64::from(one.id)) && !pending.contains(&one.name));
-    Some(all)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use uuid::Uuid;
 
 use super::{ReplicaVolume, ReplicaVolumes, cluster_of};
 use crate::golden::read;
+use crate::mock_api::{MockApi, until};
 
 const ID: Uuid = Uuid::from_u128(7);
 
@@ -19,7 +20,7 @@ fn as_volume(pv: &ReplicaVolume, initialized: bool, number: usize) -> Persistent
 }
 
 fn new(initialized: bool) -> ReplicaVolumes {
-    ReplicaVolumes { id: ID, all: [].into(), initialized, is_relocating: false }
+    ReplicaVolumes { id: ID, all: [].into(), initialized, is_relocating: false, is_cached: false }
 }
 
 #[test]
@@ -30,6 +31,38 @@ fn a_new_operator_recognizes_the_replicas_of_a_relocation() {
     let found = |count: usize| ReplicaVolumes::among(&volumes[..count], ID, false);
     assert_eq!([1, 2, 3].map(|count| found(count).has_temporary()), [false, true, true]);
     assert_eq!([0, 1, 2].map(|number| found(3).shares_node(number)), [false, true, true]);
+}
+
+#[tokio::test]
+async fn a_stalled_watch_hides_no_change_of_the_replicas() {
+    let ((api, operator), cluster) = (MockApi::start().await, k8s_api::Cluster::default());
+    let volume = |number, node: &str, version: &str| {
+        let mut volume = as_volume(&new(true).new_volume(number, node.into(), true), true, number);
+        volume.metadata.resource_version = Some(version.into());
+        json!(volume)
+    };
+    let first = format!("GET persistentvolumes/holdfast-metadata-{ID}");
+    api.list("persistentvolumes", json!([volume(0, "a", "1")]));
+    api.reply(&first, volume(0, "a", "1"));
+    let nodes = async |pods| {
+        let mut pvs = ReplicaVolumes::find(&cluster, ID, &operator).await.expect("replicas");
+        pvs.complete(pods, &operator).await.expect("replicas");
+        pvs.all.into_values().map(|pv| pv.node).collect::<Vec<_>>()
+    };
+    let checks = async {
+        until(|| operator.caches.persistent_volumes.cached().is_some()).await;
+        api.reads();
+        assert_eq!((nodes(1).await, api.reads()), (vec!["a".to_owned()], vec![first.clone()]));
+        api.list("persistentvolumes", json!([volume(0, "a", "1"), volume(1, "b", "2")]));
+        assert_eq!(nodes(2).await, ["a", "b"], "a new replica must not be placed twice");
+        api.list("persistentvolumes", json!([volume(0, "c", "3")]));
+        api.reply(&first, volume(0, "c", "3"));
+        assert_eq!(nodes(1).await, ["c"]);
+    };
+    tokio::select! {
+        () = operator.caches.persistent_volumes.keep() => unreachable!(),
+        () = checks => {}
+    }
 }
 
 #[test]

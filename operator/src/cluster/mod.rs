@@ -3,7 +3,7 @@
 //! ([`status`]). [`maintenance`] makes drains wait for the data ([`drains`], [`guards`]) and passes requests on to the
 //! metadata leader ([`storage_nodes`], [`disk_drains`], [`scrub`]). [`ca_rotation`] replaces the CA.
 
-mod adopt;
+pub mod adopt;
 mod advice;
 pub mod authority;
 mod backup_claim;
@@ -19,6 +19,7 @@ mod guards;
 mod maintenance;
 mod metadata;
 mod metadata_volumes;
+pub mod node_list;
 mod node_watch;
 mod nodes;
 mod observe;
@@ -36,11 +37,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::StreamExt as _;
-use k8s_api::{Cluster, Volume};
+use k8s_api::Cluster;
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::jiff::Timestamp;
-use kube::api::ListParams;
 use kube::runtime::Controller;
 use kube::runtime::controller::Action;
 use kube::{Api, ResourceExt};
@@ -58,8 +58,9 @@ pub use crate::cluster::report::Report;
 use crate::cluster::status::{Blocked, Observed};
 pub use crate::cluster::{
     advice::next_action,
-    build::{Installation, METRICS_PORT, host_and_port},
+    build::{GUARDS, Installation, METRICS_PORT, host_and_port},
     daemons::ready_seconds,
+    metadata_volumes::CLUSTER as CLUSTER_LABEL,
     nodes::is_node_ready,
     observe::{Problem, pods, problem},
 };
@@ -92,13 +93,15 @@ pub enum ReconcileError {
 pub async fn reconcile_all(operator: Arc<Operator>) {
     let (client, namespace) = (operator.client.clone(), operator.settings.namespace.clone());
     let clusters: Api<Cluster> = Api::namespaced(client.clone(), &namespace);
-    Controller::new(clusters, connection::watch())
+    let (watch_nodes, node_changes) = node_watch::changes(&operator.caches.nodes);
+    let reconciling = Controller::new(clusters, connection::watch())
         .owns(Api::<StatefulSet>::namespaced(client.clone(), &namespace), connection::watch())
         .owns(Api::<DaemonSet>::namespaced(client.clone(), &namespace), connection::watch())
-        .reconcile_all_on(node_watch::changes(client))
-        .run(reconcile, |_, error, operator| on_error(error, &operator), operator)
-        .for_each(|_| std::future::ready(()))
-        .await;
+        .reconcile_all_on(node_changes)
+        .run(reconcile, |_, error, operator| on_error(error, &operator), Arc::clone(&operator))
+        .for_each(|_| std::future::ready(()));
+    let caches = &operator.caches;
+    tokio::join!(reconciling, watch_nodes, caches.pods.keep(), caches.guards.keep(), caches.budgets.keep());
 }
 
 fn on_error(error: &ReconcileError, operator: &Operator) -> Action {
@@ -134,20 +137,22 @@ async fn reconcile(cluster: Arc<Cluster>, operator: Arc<Operator>) -> Result<Act
 async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observed, ReconcileError> {
     validate::ensure_single_cluster(cluster, operator).await?;
     if let Some(id) = erase::confirmed_id(cluster) {
+        erase::ensure_still_asked(cluster, operator).await?;
         return erase::reconcile_step(cluster, id, operator).await;
     }
-    let nodes = validate::nodes(operator).await?;
+    let nodes = node_list::all(operator).await?;
     let found = owned_rollouts(cluster, &nodes, operator).await?;
-    let (client, settings) = (&operator.client, &operator.settings);
+    let settings = &operator.settings;
     let authority = authority::find_or_create(cluster, operator.issuer.authority(), operator).await?;
     let (id, certificate) = (authority.cluster(), authority.certificate().to_owned());
     let candidates = nodes::candidates(cluster, &nodes, settings);
-    let (guards, now) = (Guards::find(operator).await?, Timestamp::now());
+    let (guards, now) = (Guards::find(&nodes, operator).await?, Timestamp::now());
     let hosts = nodes.iter().map(|node| Host::of(node, guards.of(&node.name_any()), cluster, settings, now));
     let hosts: Vec<Host> = hosts.collect();
     let mut pvs = ReplicaVolumes::find(cluster, id, operator).await?;
     // Count the PersistentVolumes too: a member is still a voter after someone scales down or deletes the StatefulSet.
     let pods = metadata::pods(cluster, pvs.initialized, operator).await?.max(pvs.pods());
+    pvs.complete(pods, operator).await?;
     let mut topology = Topology { nodes: &nodes, hosts: &hosts, candidates: &candidates, pvs: &mut pvs };
     let wanted = topology.choose_count(cluster, pods);
     let pods = if pods > 0 { pods } else { wanted };
@@ -229,17 +234,8 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     {
         tracing::warn!(%error, "cannot change the metadata replicas; will retry");
     }
-    let volumes: Api<Volume> = Api::namespaced(client.clone(), &settings.namespace);
-    let volumes = volumes.list(&ListParams::default()).await;
-    let volumes = volumes.map_err(|why| ApiError::new::<Volume>("list", "objects in this namespace", why))?;
-    let unmanaged = match &report {
-        Ok(_) => metadata_volumes::unmanaged(&service, &volumes.items).await,
-        Err(_) => None,
-    };
-    let unmanaged = match unmanaged {
-        Some(unmanaged) => Some(adopt::claimed(operator, id, unmanaged).await?),
-        None => None,
-    };
+    let volumes = operator.caches.volumes.all().await?;
+    let unmanaged = adopt::sync(&volumes, report.is_ok().then_some(&service), operator).await?;
     let problems = observe::problems(operator, &rollouts, &nodes).await?;
     Ok(Observed {
         blocked,
@@ -250,7 +246,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         rollouts,
         problems,
         maintenance,
-        has_volumes: !volumes.items.is_empty(),
+        has_volumes: !volumes.is_empty(),
         unmanaged,
         unknown_fields: operator.unknown_fields().await,
         ..Observed::default()

@@ -2,27 +2,32 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::{Stream, StreamExt as _};
+use futures_util::{Stream, StreamExt as _, stream};
 use k8s_openapi::api::core::v1::Node;
-use kube::runtime::WatchStreamExt as _;
-use kube::runtime::watcher::{self, Event};
-use kube::{Api, Client, ResourceExt};
+use kube::ResourceExt;
+use kube::runtime::watcher::Event;
+use tokio::sync::watch;
 
+use crate::cache::Cache;
 use crate::cluster::departure::{self, Departure};
 use crate::cluster::nodes;
-use crate::connection;
 
 /// The last departure, override and readiness of each node. Kubelets update other fields all the time.
 type Seen = BTreeMap<String, (Departure, bool, bool)>;
 
-/// Yields after each relevant change. If the watch fails, the periodic reconcile still finds the change.
-pub fn changes(client: Client) -> impl Stream<Item = ()> + Send + 'static {
-    let mut seen = Seen::new();
-    let events = watcher::watcher(Api::<Node>::all(client), connection::watch()).default_backoff();
-    events.filter_map(move |event| {
-        let is_relevant = event.is_ok_and(|event| note(&mut seen, &event));
-        std::future::ready(is_relevant.then_some(()))
-    })
+/// A future that keeps the cache in sync, and a stream that yields after each relevant change. They are separate because a
+/// controller stops polling its triggers while any of its own watches fails.
+pub fn changes(cache: &Cache<Node>) -> (impl Future<Output = ()>, impl Stream<Item = ()> + Send + use<>) {
+    let ((sender, receiver), mut seen) = (watch::channel(()), Seen::new());
+    let keep = cache.follow().1.for_each(move |event| {
+        if note(&mut seen, &event) {
+            sender.send_replace(());
+        }
+        std::future::ready(())
+    });
+    let next =
+        |mut changes: watch::Receiver<()>| async { changes.changed().await.ok().map(|()| ((), changes)) };
+    (keep, stream::unfold(receiver, next))
 }
 
 /// Records an event, and returns whether it needs a reconcile.

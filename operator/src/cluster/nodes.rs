@@ -39,7 +39,8 @@ pub fn host(nodes: &[Node], hostname: &str, now: Timestamp) -> NodeState {
 
 /// Whether the node of this name is ready.
 pub fn is_ready(nodes: &[Node], name: &str) -> bool {
-    state(nodes.iter().find(|node| node.name_any() == name), Timestamp::UNIX_EPOCH) == NodeState::Ready
+    state(nodes.iter().find(|node| node.metadata.name.as_deref() == Some(name)), Timestamp::UNIX_EPOCH)
+        == NodeState::Ready
 }
 
 /// Whether a node is ready.

@@ -1,6 +1,7 @@
 //! Observes a cluster's workloads: the progress of rollouts, and why pods are not running.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use k8s_api::Cluster;
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
@@ -13,6 +14,7 @@ use serde_json::json;
 
 use crate::Operator;
 use crate::api::ApiError;
+use crate::cache::list;
 use crate::cluster::build::{self, Component};
 use crate::cluster::daemons::{self, Outdated, Survey};
 use crate::cluster::nodes;
@@ -108,10 +110,11 @@ async fn daemon_set(operator: &Operator, name: &str) -> Result<Option<DaemonSet>
     api.get_opt(name).await.map_err(|why| ApiError::new::<DaemonSet>("get", name, why))
 }
 
+/// Reads the pods with these labels from the API server.
 pub async fn pods(operator: &Operator, labels: &str) -> Result<Vec<Pod>, ApiError> {
     let api: Api<Pod> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
-    let pods = api.list(&ListParams::default().labels(labels)).await;
-    Ok(pods.map_err(|why| ApiError::new::<Pod>("list", "objects in this namespace", why))?.items)
+    let pods = list::trimmed(&api, ListParams::default().labels(labels)).await;
+    pods.map_err(|why| ApiError::new::<Pod>("list", "objects in this namespace", why))
 }
 
 /// The rollout of a component.
@@ -197,16 +200,34 @@ async fn daemon_rollout(operator: &Operator, name: String, nodes: &[Node]) -> Re
     if !rollout.is_on_delete && nodes.iter().all(nodes::is_node_ready) {
         return Ok(rollout);
     }
-    let labels = spec.selector.match_labels.iter().flatten().map(|(key, value)| format!("{key}={value}"));
-    let pods = pods(operator, &labels.collect::<Vec<_>>().join(",")).await?;
-    let Survey { away, wanted, there, updated, ready, next } =
-        daemons::survey(&set, &pods, nodes, &operator.settings, Timestamp::now());
+    let labels = spec.selector.match_labels.unwrap_or_default();
+    let Survey { away, wanted, there, updated, ready, next } = survey(&set, &labels, nodes, operator).await?;
     if !rollout.is_on_delete && away.is_empty() {
         return Ok(rollout);
     }
     // Until the controller has seen the new template, it would recreate a pod from the old one.
     let next = next.filter(|_| rollout.is_observed);
     Ok(Rollout { away, wanted, there, updated, ready, next, ..rollout })
+}
+
+/// Surveys the pods of a DaemonSet, which have these labels. Only a direct read may choose a pod to replace: the cache can
+/// still show the pod that was deleted last as ready.
+async fn survey(
+    set: &DaemonSet,
+    labels: &BTreeMap<String, String>,
+    nodes: &[Node],
+    operator: &Operator,
+) -> Result<Survey, ApiError> {
+    let of = |pods: &[Pod]| daemons::survey(set, pods, nodes, &operator.settings, Timestamp::now());
+    let cached = operator.caches.pods.cached().map(|mut all| {
+        all.retain(|pod| labels.iter().all(|(key, value)| pod.labels().get(key) == Some(value)));
+        of(&all.into_iter().map(Arc::unwrap_or_clone).collect::<Vec<_>>())
+    });
+    if let Some(survey) = cached.filter(|survey| survey.next.is_none()) {
+        return Ok(survey);
+    }
+    let selector: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    Ok(of(&pods(operator, &selector.join(",")).await?))
 }
 
 /// Why Holdfast pods are not running: rejected pods first, then pods that cannot be scheduled or started.
@@ -223,11 +244,11 @@ pub async fn problems(
         }
         problems.extend(refused);
     }
-    let pods = pods(operator, "app.kubernetes.io/name=holdfast").await?;
+    let pods = operator.caches.pods.all().await?;
     // The status of a pod on a NotReady node is stale, and the node is the real problem.
     let is_current = |pod: &&Pod| daemons::node_of(pod).is_none_or(|node| nodes::is_ready(nodes, node));
     // Gateways and the replicator report their problems in their own resources.
-    let own = pods.iter().filter(|pod| crate::workload::Kind::of(pod).is_none());
+    let own = pods.iter().map(Arc::as_ref).filter(|pod| crate::workload::Kind::of(pod).is_none());
     problems.extend(own.filter(is_current).filter_map(problem));
     Ok(problems)
 }

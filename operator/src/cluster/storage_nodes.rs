@@ -5,7 +5,9 @@ use kube::ResourceExt;
 use status::access::AccessRequest;
 use status::admin::{AdminAnswer, AdminRequest, NodeIntent, NodeReport, NodeState, NodeUpdate};
 
+use crate::Operator;
 use crate::cluster::departure::Departure;
+use crate::cluster::node_list;
 use crate::cluster::nodes::{self, ZONE};
 use crate::metadata_client::{AdminError, MetadataClient};
 
@@ -21,12 +23,21 @@ pub enum Listing {
     Unavailable,
 }
 
-/// Updates the storage nodes and returns their new states. `nodes` must be a complete and consistent list, because a
-/// node that is missing from it counts as deleted.
-pub async fn sync(service: &MetadataClient, nodes: &[Node], reports_drains: bool) -> Listing {
+/// Updates the storage nodes and returns their new states. A node that is missing from `nodes` counts as deleted, once the
+/// API server has confirmed that.
+pub async fn sync(service: &MetadataClient, nodes: &[Node], operator: &Operator) -> Listing {
     let listing = match send(service, Vec::new()).await {
         Listing::Nodes(known) if !known.is_empty() => {
-            send(service, updates(&known, nodes, reports_drains)).await
+            let members = known.iter().filter(|node| node.state != NodeState::Removed);
+            let names: Vec<&str> = members.map(|node| node.name.as_str()).collect();
+            let nodes = match node_list::overlooked(nodes, &names, operator).await {
+                Ok(overlooked) => [nodes, &overlooked].concat(),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot confirm that a storage node was deleted; will retry");
+                    return Listing::Unavailable;
+                }
+            };
+            send(service, updates(&known, &nodes, operator.settings.drain_protection)).await
         }
         listing => listing,
     };
@@ -54,7 +65,7 @@ fn updates(known: &[NodeReport], nodes: &[Node], reports_drains: bool) -> Vec<No
         return Vec::new();
     }
     let update = |report: &NodeReport| {
-        let node = nodes.iter().find(|node| node.name_any() == report.name);
+        let node = nodes.iter().find(|node| node.metadata.name.as_ref() == Some(&report.name));
         let intent = match node {
             // Its agent still runs. It stops soon, unless the node has joined since the list was read.
             None if report.online => Some(NodeIntent::Drain),

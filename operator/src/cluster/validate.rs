@@ -37,13 +37,6 @@ pub async fn ensure_single_cluster(cluster: &Cluster, operator: &Operator) -> Re
     }
 }
 
-/// All nodes of the Kubernetes cluster.
-pub async fn nodes(operator: &Operator) -> Result<Vec<Node>, ApiError> {
-    let api: Api<Node> = Api::all(operator.client.clone());
-    let all = api.list(&ListParams::default()).await;
-    Ok(all.map_err(|why| ApiError::new::<Node>("list", "objects", why))?.items)
-}
-
 /// Whether a node matches the selector, and can run Holdfast.
 pub fn fits(node: &Node, selector: &BTreeMap<String, String>, settings: &Settings) -> bool {
     let labels = node.labels();

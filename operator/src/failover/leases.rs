@@ -3,6 +3,7 @@
 //! Clocks of nodes are not compared. The age of a renewal is how long this process has observed it, by its own monotonic clock, while the
 //! API server answered.
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -78,7 +79,7 @@ pub struct Nodes {
 
 impl Leases {
     /// Adds an answer of the API server. After a gap, earlier ones count no more.
-    pub fn note(&mut self, asked: Instant, answered: Instant, leases: &[Lease]) {
+    pub fn note(&mut self, asked: Instant, answered: Instant, leases: &[impl Borrow<Lease>]) {
         let last = self.answered.replace(answered);
         let has_gap = last.is_none_or(|last| answered.duration_since(last) > GAP_MAX);
         let mut before = std::mem::take(&mut self.nodes);
@@ -86,6 +87,7 @@ impl Leases {
             before.clear();
         }
         for lease in leases {
+            let lease: &Lease = lease.borrow();
             let (Some(node), renewal) = (&lease.metadata.name, renewal(lease)) else { continue };
             let beat = match before.remove(node) {
                 Some(beat) if beat.renewal == renewal => Heartbeat { until: asked, ..beat },
@@ -93,6 +95,23 @@ impl Leases {
             };
             self.nodes.insert(node.clone(), beat);
         }
+    }
+
+    /// The nodes whose Leases must come from the API server at `now`: those that are overdue and not yet known to be silent.
+    /// If there are none, the longest unchanged one is read, to show that the API server answers.
+    pub fn doubtful(&self, now: Instant) -> BTreeSet<String> {
+        let is_overdue = |beat: &Heartbeat| now.saturating_duration_since(beat.since) > beat.period_max();
+        let overdue = self.nodes.iter().filter(|(_, beat)| is_overdue(beat) && !beat.is_silent());
+        let mut nodes: BTreeSet<String> = overdue.map(|(node, _)| node.clone()).collect();
+        if nodes.is_empty() {
+            nodes.extend(self.nodes.iter().min_by_key(|(_, beat)| beat.since).map(|(node, _)| node.clone()));
+        }
+        nodes
+    }
+
+    /// Whether this Lease shows the renewal that was last observed for the node.
+    pub fn is_unchanged(&self, node: &str, lease: &Lease) -> bool {
+        self.nodes.get(node).is_some_and(|beat| beat.renewal == renewal(lease))
     }
 
     /// Starts anew, after a request that failed. Returns whether anything was known.

@@ -52,9 +52,9 @@ pub fn by_claims(volumes: &[PersistentVolume]) -> Claims<'_> {
     all.collect()
 }
 
-/// Whether a pod has volumes of claims.
-pub fn has_claims(pod: &Pod) -> bool {
-    volumes(pod).any(|volume| claim_of(&pod.name_any(), volume).is_some())
+/// The namespace and the name of each claim that a pod uses.
+pub fn claims(pod: &Pod) -> impl Iterator<Item = (String, String)> {
+    volumes(pod).filter_map(|volume| pod.namespace().zip(claim_of(&pod.name_any(), volume)))
 }
 
 /// The controller that replaces the pod.

@@ -3,19 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::api::{DeleteParams, ListParams, Preconditions};
 use kube::{Api, ResourceExt};
 use volume_api::{Kind, Request};
 
 use super::pods::{self, SkipReason};
-use super::{INTERVAL, taint};
+use super::{INTERVAL, is_still_lost, taint};
 use crate::api::{ApiError, with_timeout};
 use crate::metadata_client::{MetadataClient, MetadataError};
 use crate::{Operator, events, workload};
 
 /// How often to recheck a lost node. A pod that tolerates every taint can be scheduled there again.
 const AGAIN: Duration = Duration::from_secs(5);
+
+/// The number of claims that are looked up concurrently.
+const LOOKUPS: usize = 8;
 
 /// Why a step failed. Each is idempotent.
 #[derive(Debug, thiserror::Error)]
@@ -85,11 +89,11 @@ impl Rounds {
     /// Removes the taint from nodes that are back, also if another operator has set it.
     async fn untaint(&mut self, alive: &BTreeSet<String>, operator: &Operator) -> Result<(), RoundError> {
         if self.tainted.is_none() {
-            self.tainted = Some(taint::tainted(&operator.client).await?);
+            self.tainted = Some(taint::tainted(operator).await?);
         }
         let tainted = self.tainted.get_or_insert_default();
         for node in alive.intersection(&tainted.clone()) {
-            taint::set(&operator.client, node, false).await?;
+            taint::set(operator, node, false).await?;
             tainted.remove(node);
         }
         Ok(())
@@ -106,16 +110,16 @@ impl Rounds {
                 && workload::Kind::of(pod).is_some_and(workload::Kind::fences_itself)
         };
         self.evict(all.iter().filter(is_self_fencing).collect(), node, operator).await?;
-        if !all.iter().any(pods::has_claims) {
+        let wanted: BTreeSet<(String, String)> = all.iter().flat_map(pods::claims).collect();
+        if wanted.is_empty() {
             return Ok(());
         }
         let service = operator.issuer.metadata_client();
         let service = service
             .ok_or_else(|| MetadataError::Unavailable("the cluster has not been created yet".to_owned()))?;
-        let api: Api<PersistentVolume> = Api::all(operator.client.clone());
-        let volumes = with_timeout(api.list(&ListParams::default())).await;
-        let volumes =
-            volumes.map_err(|cause| ApiError::new::<PersistentVolume>("list", "objects", cause))?.items;
+        let lookups = stream::iter(&wanted).map(|(namespace, claim)| volume_of(namespace, claim, operator));
+        let volumes: Vec<_> = lookups.buffer_unordered(LOOKUPS).try_collect().await?;
+        let volumes: Vec<PersistentVolume> = volumes.into_iter().flatten().collect();
         let claims = pods::by_claims(&volumes);
         let (mut moved, mut numbers) = (Vec::new(), BTreeSet::new());
         for pod in &all {
@@ -127,7 +131,10 @@ impl Rounds {
                 Err(why) => self.report(pod, node, &why, operator).await,
             }
         }
-        if moved.is_empty() || !self.fence(numbers, node, &service).await? {
+        if moved.is_empty()
+            || !is_still_lost(node, operator).await?
+            || !self.fence(numbers, node, &service).await?
+        {
             return Ok(());
         }
         self.evict(moved, node, operator).await
@@ -135,11 +142,11 @@ impl Rounds {
 
     /// Taints a lost node and deletes these pods from it.
     async fn evict(&mut self, moved: Vec<&Pod>, node: &str, operator: &Operator) -> Result<(), RoundError> {
-        if moved.is_empty() {
+        if moved.is_empty() || !is_still_lost(node, operator).await? {
             return Ok(());
         }
         self.tainted.get_or_insert_default().insert(node.to_owned());
-        taint::set(&operator.client, node, true).await?;
+        taint::set(operator, node, true).await?;
         for pod in moved {
             // The node may be back by now, or this process may have been frozen.
             if !operator.nodes.now().lost.contains(node) {
@@ -180,6 +187,25 @@ impl Rounds {
             events::warn(&operator.client, events::of_pod(pod), "NoFailover", message).await;
         }
     }
+}
+
+/// Reads the PersistentVolume of a claim from the API server. The cache might name an earlier one, and the pod would then
+/// move without a fence.
+async fn volume_of(
+    namespace: &str,
+    name: &str,
+    operator: &Operator,
+) -> Result<Option<PersistentVolume>, ApiError> {
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(operator.client.clone(), namespace);
+    let claim = with_timeout(claims.get_opt(name)).await;
+    let claim = claim.map_err(|cause| ApiError::new::<PersistentVolumeClaim>("get", name, cause))?;
+    let bound = claim.and_then(|claim| claim.spec?.volume_name).filter(|name| !name.is_empty());
+    let Some(bound) = bound else { return Ok(None) };
+    let volumes: Api<PersistentVolume> = Api::all(operator.client.clone());
+    let volume = with_timeout(volumes.get_opt(&bound)).await;
+    let volume = volume.map_err(|cause| ApiError::new::<PersistentVolume>("get", &bound, cause))?;
+    // Anybody can name any volume in a claim.
+    Ok(volume.filter(|volume| pods::by_claims(std::slice::from_ref(volume)).contains_key(&(namespace, name))))
 }
 
 /// Force-deletes a pod, provided that it has not changed.

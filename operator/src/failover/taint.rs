@@ -3,39 +3,40 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Node, Taint};
-use kube::api::{ListParams, Patch, PatchParams};
-use kube::{Api, Client, ResourceExt};
+use kube::api::{Patch, PatchParams};
+use kube::{Api, ResourceExt};
 use serde_json::json;
 
+use crate::Operator;
 use crate::api::{ApiError, with_timeout};
 
 /// The key. The effect is `NoSchedule`, which does not evict running pods.
 const KEY: &str = "holdfast.io/lost";
 
 /// The nodes that have the taint.
-pub async fn tainted(client: &Client) -> Result<BTreeSet<String>, ApiError> {
-    let nodes = list(client, &ListParams::default()).await?;
-    Ok(nodes.iter().filter(|node| has(node)).map(ResourceExt::name_any).collect())
+pub async fn tainted(operator: &Operator) -> Result<BTreeSet<String>, ApiError> {
+    let cache = &operator.caches.nodes;
+    let nodes = match cache.cached() {
+        Some(nodes) => nodes,
+        None => {
+            with_timeout(cache.list()).await.map_err(|why| ApiError::new::<Node>("list", "objects", why))?
+        }
+    };
+    Ok(nodes.iter().filter(|node| has(node)).map(|node| node.name_any()).collect())
 }
 
 /// Adds or removes the taint, unless that is done already or the node is deleted.
-pub async fn set(client: &Client, name: &str, is_lost: bool) -> Result<(), ApiError> {
-    let nodes = list(client, &ListParams::default().fields(&format!("metadata.name={name}"))).await?;
-    let Some(node) = nodes.first().filter(|node| has(node) != is_lost) else { return Ok(()) };
+pub async fn set(operator: &Operator, name: &str, is_lost: bool) -> Result<(), ApiError> {
+    let node = operator.caches.nodes.read(name).await?;
+    let Some(node) = node.as_ref().filter(|node| has(node) != is_lost) else { return Ok(()) };
     let taints = json!(taints(node, is_lost));
     // Optimistic locking: Kubernetes changes the same list.
     let patch = json!({"metadata": {"resourceVersion": node.resource_version()}, "spec": {"taints": taints}});
-    let api: Api<Node> = Api::all(client.clone());
+    let api: Api<Node> = Api::all(operator.client.clone());
     let patched = with_timeout(api.patch(name, &PatchParams::default(), &Patch::Merge(patch))).await;
     patched.map_err(|cause| ApiError::new::<Node>("update the taints of", name, cause))?;
     tracing::info!(node = name, is_lost, "updated the node's failover taint");
     Ok(())
-}
-
-async fn list(client: &Client, which: &ListParams) -> Result<Vec<Node>, ApiError> {
-    let api: Api<Node> = Api::all(client.clone());
-    let nodes = with_timeout(api.list(which)).await;
-    Ok(nodes.map_err(|cause| ApiError::new::<Node>("list", "objects", cause))?.items)
 }
 
 fn all(node: &Node) -> impl Iterator<Item = &Taint> {

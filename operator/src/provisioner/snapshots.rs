@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use volume_api::{Answer, Kind, Refusal};
 
 use super::{Provisioner, Reconciled, api_failure, refusal_in, resource_name};
+use crate::cache::list;
 use crate::handle;
 use crate::snapshot::label;
 
@@ -142,7 +143,7 @@ impl Provisioner {
     }
 
     async fn select(&self, labels: &str) -> Result<Vec<Snapshot>, Refusal> {
-        Ok(self.snapshots().list(&ListParams::default().labels(labels)).await.map_err(api_failure)?.items)
+        list::trimmed(&self.snapshots(), ListParams::default().labels(labels)).await.map_err(api_failure)
     }
 
     /// Succeeds if a resource of this name exists.
@@ -214,7 +215,8 @@ mod tests {
     async fn a_listing_has_each_snapshot_once_and_in_order() {
         let (api, operator) = MockApi::start().await;
         let (namespace, runtime) = (operator.settings.namespace, tokio::runtime::Handle::current());
-        let provisioner = Provisioner { client: operator.client, namespace, runtime };
+        let provisioner =
+            Provisioner { client: operator.client, namespace, runtime, references: Default::default() };
         let all = [resource("b", &[(1, 2), (2, 1)]), resource("a", &[(1, 1)]), resource("b", &[(2, 1)])];
         api.list("snapshots", json!(all));
         let ids = |answer| match answer {

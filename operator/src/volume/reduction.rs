@@ -16,10 +16,7 @@ pub async fn sync(volume: &Volume, name: &str, service: &MetadataClient, status:
     else {
         return false;
     };
-    let wanted =
-        volume.spec.compression.as_deref().and_then(Compression::parse).map(|method| method.to_string());
-    let compression = wanted.filter(|wanted| *wanted != policy.compression);
-    let dedupe = volume.spec.dedupe.filter(|wanted| *wanted != policy.dedupe);
+    let (compression, dedupe) = changes(volume, &policy);
     let mut is_pending = compression.is_some() || dedupe.is_some();
     if is_pending {
         let set =
@@ -52,7 +49,43 @@ pub async fn sync(volume: &Volume, name: &str, service: &MetadataClient, status:
     is_pending
 }
 
-/// The same for `spec.tier` and `spec.coldRedundancy`.
+/// Whether the volume has what its spec asks for, and its status shows that.
+pub fn is_current(volume: &Volume, status: &VolumeStatus, policy: &Policy) -> bool {
+    let stored = policy.data_size.map(|size| types::ByteSize(size.stored_bytes).to_string());
+    changes(volume, policy) == (None, None)
+        && wanted_tier(volume, policy) == tier_of(policy)
+        && (status.tier.clone(), status.cold_redundancy.clone()) == tier_of(policy)
+        && status.compression.as_ref() == Some(&policy.compression)
+        && status.dedupe == Some(policy.dedupe)
+        && status.encryption.as_ref() == Some(&policy.encryption)
+        && status.key_version == policy.key_version.map(i64::from)
+        && (stored.is_none() || stored == status.stored)
+}
+
+/// The compression and the deduplication of the spec, where the volume differs.
+fn changes(volume: &Volume, policy: &Policy) -> (Option<String>, Option<bool>) {
+    let wanted =
+        volume.spec.compression.as_deref().and_then(Compression::parse).map(|method| method.to_string());
+    let compression = wanted.filter(|wanted| *wanted != policy.compression);
+    (compression, volume.spec.dedupe.filter(|wanted| *wanted != policy.dedupe))
+}
+
+/// The volume's tier and cold redundancy.
+fn tier_of(policy: &Policy) -> (Option<String>, Option<String>) {
+    (Some(policy.tier.clone()).filter(|tier| !tier.is_empty()), policy.cold_redundancy.clone())
+}
+
+/// The tier and the cold redundancy that the volume should have.
+fn wanted_tier(volume: &Volume, policy: &Policy) -> (Option<String>, Option<String>) {
+    let (spec, (tier, cold)) = (&volume.spec, tier_of(policy));
+    let Ok(wanted) = spec.options() else { return (tier, cold) };
+    (
+        spec.tier.as_ref().map_or(tier, |_| Some(wanted.tier.to_string())),
+        spec.cold_redundancy.as_ref().map_or(cold, |_| wanted.get(VolumeOptions::COLD_REDUNDANCY)),
+    )
+}
+
+/// Like [`sync`], for `spec.tier` and `spec.coldRedundancy`.
 async fn sync_tier(
     volume: &Volume,
     name: &str,
@@ -60,15 +93,8 @@ async fn sync_tier(
     policy: &Policy,
     status: &mut VolumeStatus,
 ) -> bool {
-    (status.tier, status.cold_redundancy) =
-        (Some(policy.tier.clone()).filter(|tier| !tier.is_empty()), policy.cold_redundancy.clone());
-    let Ok(wanted) = volume.spec.options() else { return false };
-    let tier = volume.spec.tier.as_ref().map_or(status.tier.clone(), |_| Some(wanted.tier.to_string()));
-    let cold = volume
-        .spec
-        .cold_redundancy
-        .as_ref()
-        .map_or(policy.cold_redundancy.clone(), |_| wanted.get(VolumeOptions::COLD_REDUNDANCY));
+    (status.tier, status.cold_redundancy) = tier_of(policy);
+    let (tier, cold) = wanted_tier(volume, policy);
     if (&tier, &cold) == (&status.tier, &status.cold_redundancy) {
         return false;
     }

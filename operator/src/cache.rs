@@ -1,0 +1,219 @@
+//! Watch caches of the objects whose number grows with the Kubernetes cluster.
+//!
+//! A cache answers only between a complete list and the next failure of its watch. At any other time [`Cache::all`] reads
+//! from the API server, so no caller sees a partial or abandoned cache. A watch can still lag, by up to a minute if its
+//! connection goes silent. Whoever destroys or fences something must therefore confirm the reason with a direct read.
+
+pub mod list;
+#[cfg(test)]
+mod tests;
+mod trim;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt as _};
+use k8s_api::{Snapshot, Volume};
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kube::api::ListParams;
+use kube::runtime::reflector::{Store, store::Writer};
+use kube::runtime::watcher::{self, Event};
+use kube::{Api, Client};
+
+pub use self::trim::Trim;
+use crate::api::{ApiError, with_timeout};
+use crate::cluster::GUARDS;
+use crate::connection;
+use crate::diagnosis::OURS;
+
+/// The namespace of the Leases that kubelets renew.
+const NODE_LEASES: &str = "kube-node-lease";
+
+/// The delay before a failed watch starts again. It doubles up to the maximum while the watch keeps failing.
+const RETRY_MIN: Duration = Duration::from_millis(500);
+const RETRY_MAX: Duration = Duration::from_secs(16);
+
+/// A watch that lasted this long has worked, so its failure resets the delay.
+const STABLE: Duration = Duration::from_secs(60);
+
+/// All caches. Each is filled by the loop that needs it most, and only while that loop runs.
+pub struct Caches {
+    /// All Nodes; on the leader.
+    pub nodes: Cache<Node>,
+    /// The Leases of all Nodes, if pod failover is enabled.
+    pub leases: Cache<Lease>,
+    /// Holdfast's PersistentVolumes.
+    pub persistent_volumes: Cache<PersistentVolume>,
+    /// The Volume resources; on the leader.
+    pub volumes: Cache<Volume>,
+    /// The Snapshot resources; on the leader.
+    pub snapshots: Cache<Snapshot>,
+    /// Holdfast's own pods, apart from the guards; on the leader.
+    pub pods: Cache<Pod>,
+    /// The guard pods; on the leader.
+    pub guards: Cache<Pod>,
+    /// The budgets of the guard pods; on the leader.
+    pub budgets: Cache<PodDisruptionBudget>,
+}
+
+impl Caches {
+    /// Empty caches for Holdfast in `namespace`.
+    pub fn new(client: &Client, namespace: &str) -> Caches {
+        Caches {
+            nodes: Cache::new(Api::all(client.clone()), None),
+            leases: Cache::new(Api::namespaced(client.clone(), NODE_LEASES), None),
+            persistent_volumes: Cache::new(Api::all(client.clone()), None),
+            volumes: Cache::new(Api::namespaced(client.clone(), namespace), None),
+            snapshots: Cache::new(Api::namespaced(client.clone(), namespace), None),
+            pods: Cache::new(Api::namespaced(client.clone(), namespace), Some(OURS)),
+            guards: Cache::new(Api::namespaced(client.clone(), namespace), Some(GUARDS)),
+            budgets: Cache::new(Api::namespaced(client.clone(), namespace), Some(GUARDS)),
+        }
+    }
+}
+
+/// The trimmed objects of one kind.
+pub struct Cache<K: Trim> {
+    api: Api<K>,
+    labels: Option<&'static str>,
+    /// `None` unless the store is complete and its watch has not failed.
+    synced: Mutex<Option<Store<K>>>,
+    removals: AtomicU64,
+}
+
+impl<K: Trim> Cache<K> {
+    fn new(api: Api<K>, labels: Option<&'static str>) -> Cache<K> {
+        Cache { api, labels, synced: Mutex::default(), removals: AtomicU64::default() }
+    }
+
+    fn synced(&self) -> MutexGuard<'_, Option<Store<K>>> {
+        self.synced.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The cached objects, sorted by name. `None` unless the cache is in sync.
+    pub fn cached(&self) -> Option<Vec<Arc<K>>> {
+        let mut all = self.synced().as_ref()?.state();
+        all.sort_unstable_by(|a, b| a.meta().name.cmp(&b.meta().name));
+        Some(all)
+    }
+
+    /// All objects: from the cache if it is in sync, and otherwise from the API server.
+    pub async fn all(&self) -> Result<Vec<Arc<K>>, ApiError> {
+        match self.cached() {
+            Some(all) => Ok(all),
+            None => self.read_all().await,
+        }
+    }
+
+    /// Reads all objects from the API server.
+    pub async fn read_all(&self) -> Result<Vec<Arc<K>>, ApiError> {
+        let all = self.list().await;
+        all.map_err(|why| ApiError::new::<K>("list", "objects", why))
+    }
+
+    /// Like [`Self::read_all`], for callers that describe failures themselves.
+    pub async fn list(&self) -> kube::Result<Vec<Arc<K>>> {
+        let params = ListParams { label_selector: self.labels.map(str::to_owned), ..ListParams::default() };
+        Ok(list::trimmed(&self.api, params).await?.into_iter().map(Arc::new).collect())
+    }
+
+    /// Reads one object from the API server. It selects the object by name, which needs no permission besides `list`.
+    pub async fn read(&self, name: &str) -> Result<Option<K>, ApiError> {
+        let by_name = ListParams::default().fields(&format!("metadata.name={name}"));
+        let found = with_timeout(list::trimmed(&self.api, by_name)).await;
+        let found = found.map_err(|why| ApiError::new::<K>("get", name, why))?;
+        Ok(found.into_iter().find(|one| one.meta().name.as_deref() == Some(name)))
+    }
+
+    /// A number that changes whenever an object may have been deleted.
+    pub fn removals(&self) -> u64 {
+        self.removals.load(Ordering::Relaxed)
+    }
+
+    /// Keeps the cache in sync. Never returns.
+    pub async fn keep(&self) {
+        self.follow().1.for_each(|_| std::future::ready(())).await;
+    }
+
+    /// A stream that keeps the cache in sync while it is polled, and yields each event after it has reached the store.
+    pub fn follow(&self) -> (Store<K>, impl Stream<Item = Event<K>>) {
+        let writer = Writer::default();
+        let store = writer.as_reader();
+        let follower =
+            Follower { cache: self, writer, events: self.watch(), began: Instant::now(), delay: RETRY_MIN };
+        (
+            store,
+            stream::unfold(follower, |mut follower| async move { Some((follower.next().await, follower)) }),
+        )
+    }
+
+    fn watch(&self) -> BoxStream<'static, watcher::Result<Event<K>>> {
+        let config =
+            watcher::Config { label_selector: self.labels.map(str::to_owned), ..connection::watch() };
+        watcher::watcher(self.api.clone(), config).boxed()
+    }
+}
+
+/// Fills a cache. Dropping it empties the cache.
+struct Follower<'a, K: Trim> {
+    cache: &'a Cache<K>,
+    writer: Writer<K>,
+    events: BoxStream<'static, watcher::Result<Event<K>>>,
+    /// When `events` began.
+    began: Instant,
+    delay: Duration,
+}
+
+impl<K: Trim> Follower<'_, K> {
+    async fn next(&mut self) -> Event<K> {
+        loop {
+            let event = match self.events.next().await {
+                Some(Ok(event)) => event.modify(K::trim),
+                failed => {
+                    self.restart(failed.and_then(Result::err)).await;
+                    continue;
+                }
+            };
+            let event = match event {
+                Event::InitApply(object) if !object.is_wanted() => continue,
+                Event::Apply(object) if !object.is_wanted() => Event::Delete(object),
+                event => event,
+            };
+            self.writer.apply_watcher_event(&event);
+            match event {
+                Event::Init => *self.cache.synced() = None,
+                Event::InitDone => *self.cache.synced() = Some(self.writer.as_reader()),
+                _ => {}
+            }
+            if matches!(event, Event::InitDone | Event::Delete(_)) {
+                self.cache.removals.fetch_add(1, Ordering::Relaxed);
+            }
+            return event;
+        }
+    }
+
+    /// Starts again with a list. The watcher could resume by itself, but it does not report when it has caught up.
+    async fn restart(&mut self, error: Option<watcher::Error>) {
+        *self.cache.synced() = None;
+        if self.began.elapsed() >= STABLE {
+            self.delay = RETRY_MIN;
+        }
+        let (kind, error) = (K::plural(&()), error.map(|error| error.to_string()));
+        if self.delay == RETRY_MIN {
+            tracing::warn!(%kind, error, "a watch failed; reading from the API server until it works again");
+        }
+        tokio::time::sleep(self.delay).await;
+        self.delay = RETRY_MAX.min(self.delay * 2);
+        (self.events, self.began) = (self.cache.watch(), Instant::now());
+    }
+}
+
+impl<K: Trim> Drop for Follower<'_, K> {
+    fn drop(&mut self) {
+        *self.cache.synced() = None;
+    }
+}

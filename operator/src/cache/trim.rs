@@ -1,0 +1,120 @@
+//! The fields of each kind that the operator reads. Code that needs another field must add it here.
+
+use std::fmt::Debug;
+
+use k8s_api::{Snapshot, Volume};
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{
+    CSIPersistentVolumeSource, ConfigMap, Container, Node, NodeStatus, PersistentVolume,
+    PersistentVolumeSpec, Pod, PodSpec,
+};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::storage::v1::CSINode;
+use kube::{Resource, ResourceExt};
+use serde::de::DeserializeOwned;
+
+use crate::DRIVER;
+use crate::cluster::CLUSTER_LABEL;
+
+/// The prefix of the annotations that are kept.
+const OWN_ANNOTATIONS: &str = "holdfast.io/";
+
+/// A kind whose objects can be reduced. A trimmed object must never be written back.
+pub trait Trim:
+    Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + Sync + 'static
+{
+    /// Drops the unused parts of the spec and the status.
+    fn trim_body(&mut self) {}
+
+    /// Whether the object concerns Holdfast, where no selector can say so.
+    fn is_wanted(&self) -> bool {
+        true
+    }
+
+    /// Drops all unused fields.
+    fn trim(&mut self) {
+        let metadata = self.meta_mut();
+        (metadata.managed_fields, metadata.finalizers, metadata.owner_references) = (None, None, None);
+        metadata.annotations = metadata.annotations.take().and_then(|mut all| {
+            all.retain(|key, _| key.starts_with(OWN_ANNOTATIONS));
+            (!all.is_empty()).then_some(all)
+        });
+        self.trim_body();
+    }
+}
+
+impl Trim for Node {
+    fn trim_body(&mut self) {
+        self.status = self.status.take().map(|status| NodeStatus {
+            conditions: status.conditions.map(|mut all| {
+                all.retain(|condition| condition.type_ == "Ready");
+                all.shrink_to_fit();
+                all
+            }),
+            node_info: status.node_info,
+            ..NodeStatus::default()
+        });
+    }
+}
+
+impl Trim for PersistentVolume {
+    fn trim_body(&mut self) {
+        self.spec = self.spec.take().map(|spec| PersistentVolumeSpec {
+            capacity: spec.capacity,
+            claim_ref: spec.claim_ref,
+            csi: spec.csi.map(|CSIPersistentVolumeSource { driver, volume_handle, .. }| {
+                CSIPersistentVolumeSource { driver, volume_handle, ..CSIPersistentVolumeSource::default() }
+            }),
+            host_path: spec.host_path,
+            node_affinity: spec.node_affinity,
+            ..PersistentVolumeSpec::default()
+        });
+    }
+
+    fn is_wanted(&self) -> bool {
+        let csi = self.spec.as_ref().and_then(|spec| spec.csi.as_ref());
+        csi.is_some_and(|csi| csi.driver == DRIVER) || self.labels().contains_key(CLUSTER_LABEL)
+    }
+}
+
+/// Holdfast's own pods. The volumes of a pod are not kept.
+impl Trim for Pod {
+    fn trim_body(&mut self) {
+        let image = |one: &Container| Container {
+            name: one.name.clone(),
+            image: one.image.clone(),
+            ..Container::default()
+        };
+        self.spec = self.spec.take().map(|spec| PodSpec {
+            // It names the node of a DaemonSet's pod until that is scheduled.
+            affinity: spec.affinity.filter(|_| spec.node_name.is_none()),
+            node_name: spec.node_name,
+            containers: spec.containers.iter().map(image).collect(),
+            ..PodSpec::default()
+        });
+        let Some(status) = &mut self.status else { return };
+        for all in [&mut status.init_container_statuses, &mut status.container_statuses].into_iter().flatten()
+        {
+            all.shrink_to_fit();
+            for one in all {
+                (one.volume_mounts, one.resources, one.allocated_resources) = (None, None, None);
+            }
+        }
+    }
+}
+
+impl Trim for PodDisruptionBudget {
+    fn trim_body(&mut self) {
+        (self.metadata.labels, self.spec, self.status) = (None, None, None);
+    }
+}
+
+impl Trim for ConfigMap {}
+
+impl Trim for CSINode {}
+
+impl Trim for Lease {}
+
+impl Trim for Snapshot {}
+
+impl Trim for Volume {}

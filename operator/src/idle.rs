@@ -1,0 +1,110 @@
+//! A controller for resources that are many and mostly idle.
+//!
+//! A resource is reconciled when it changes, and again until it has settled. Instead of requeuing each settled resource, one
+//! periodic survey of the metadata service finds those whose status is out of date.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{Stream, StreamExt as _, stream};
+use kube::runtime::applier;
+use kube::runtime::controller::{Action, Config};
+use kube::runtime::reflector::{ObjectRef, Store};
+use kube::runtime::watcher::Event;
+
+use crate::Operator;
+use crate::api::ApiError;
+use crate::cache::{Cache, Trim};
+use crate::metadata_client::{MetadataClient, MetadataError};
+
+/// The number of resources that are reconciled concurrently.
+const CONCURRENCY: u16 = 16;
+
+/// The delay after a failed reconcile, and the first delay after a failed survey.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The time between two refreshes that a survey causes, so that a new claim does not queue behind thousands of them.
+const PACE: Duration = Duration::from_millis(25);
+
+/// A kind of resource that this controller reconciles.
+pub trait Resource: Trim {
+    /// The time between two surveys.
+    const SURVEY_INTERVAL: Duration;
+
+    /// Reconciles the resource. It is requeued only if the action says so.
+    async fn reconcile(self: Arc<Self>, operator: Arc<Operator>) -> Result<Action, ApiError>;
+
+    /// Whether the status shows that nothing is left to do for the current spec.
+    fn is_settled(&self) -> bool;
+
+    /// Those of the `settled` resources whose status is out of date.
+    async fn survey(
+        settled: Vec<Arc<Self>>,
+        service: &MetadataClient,
+    ) -> Result<Vec<Arc<Self>>, MetadataError>;
+}
+
+/// Runs the controller and keeps `cache` in sync. Never returns.
+pub async fn run<K: Resource>(cache: &Cache<K>, operator: &Arc<Operator>) {
+    let (store, events) = cache.follow();
+    let changed = events.flat_map(|event| stream::iter(triggered(&event, &store)));
+    let queue = stream::select(changed, outdated(&store, operator)).map(Ok::<_, Infallible>);
+    let on_error = |_, error: &ApiError, operator: Arc<Operator>| {
+        operator.metrics.failed();
+        tracing::warn!(%error, "cannot reconcile a {}; will retry", K::kind(&()));
+        Action::requeue(RETRY_INTERVAL)
+    };
+    let reconcile = |resource: Arc<K>, operator| Box::pin(resource.reconcile(operator));
+    let config = Config::default().concurrency(CONCURRENCY);
+    applier(reconcile, on_error, Arc::clone(operator), store.clone(), queue, config)
+        .for_each(|_| std::future::ready(()))
+        .await;
+}
+
+/// The resources to reconcile after an event. A new list leaves the settled ones to the survey.
+fn triggered<K: Resource>(event: &Event<K>, store: &Store<K>) -> Vec<ObjectRef<K>> {
+    match event {
+        Event::Apply(resource) => vec![ObjectRef::from_obj(resource)],
+        Event::InitDone => references(&store.state_filter(|one| !one.is_settled())).collect(),
+        Event::Init | Event::InitApply(_) | Event::Delete(_) => Vec::new(),
+    }
+}
+
+fn references<K: Resource>(all: &[Arc<K>]) -> impl Iterator<Item = ObjectRef<K>> {
+    all.iter().map(|one| ObjectRef::from_obj(one.as_ref()))
+}
+
+/// Yields the resources that the surveys find. The first survey begins as soon as the store is filled.
+fn outdated<K: Resource>(store: &Store<K>, operator: &Operator) -> impl Stream<Item = ObjectRef<K>> {
+    stream::unfold((VecDeque::new(), Duration::ZERO), move |(mut found, mut delay)| async move {
+        store.wait_until_ready().await.ok()?;
+        let mut retry = RETRY_INTERVAL;
+        while found.is_empty() {
+            tokio::time::sleep(delay).await;
+            match survey(store, operator).await {
+                Ok(all) => {
+                    found.extend(references(&all));
+                    (delay, retry) = (K::SURVEY_INTERVAL, RETRY_INTERVAL);
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "cannot refresh the status of {}; will retry", K::plural(&()));
+                    (delay, retry) = (retry, K::SURVEY_INTERVAL.min(retry * 2));
+                }
+            }
+        }
+        tokio::time::sleep(PACE).await;
+        Some((found.pop_front()?, (found, delay)))
+    })
+}
+
+async fn survey<K: Resource>(store: &Store<K>, operator: &Operator) -> Result<Vec<Arc<K>>, MetadataError> {
+    let settled = store.state_filter(K::is_settled);
+    if settled.is_empty() {
+        return Ok(settled);
+    }
+    let service = operator.issuer.metadata_client();
+    let service = service.ok_or_else(|| MetadataError::unavailable("the CA is not loaded yet"))?;
+    K::survey(settled, &service).await
+}
