@@ -181,6 +181,7 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::teardown", Full, |_, tally| {
             kubernetes::full(tally, 3, &["host-root", "delete-in-outage"])
         }),
+        exclusive("cluster::scale", Long, |_, tally| kubernetes::full(tally, 1, &["scale"])),
         exclusive("cluster::node-pool", Long, |_, tally| {
             kubernetes::full(tally, 6, &["node-pool", "node-pool-at-once"])
         }),

@@ -35,6 +35,7 @@ mod replication;
 mod restore;
 mod rights;
 mod sanity;
+mod scale;
 mod secrets;
 mod shared;
 mod snapshots;
@@ -107,6 +108,7 @@ const LONG: &[(&str, Check)] = &[
     ("external-storage", external_storage::run),
     ("churn", churn::run),
     ("arenas", arenas::run),
+    ("scale", scale::run),
 ];
 
 /// The tag of a second Holdfast image, to upgrade to.

@@ -17,7 +17,7 @@ await() {
     return 1
 }
 
-# Any edit makes the operator refresh the status, which it otherwise does every 5 minutes.
+# Any edit makes the operator refresh the status, which otherwise takes up to 5 minutes.
 refreshed() { system annotate --overwrite volumes.holdfast.io "$volume" "refresh=$SECONDS" > /dev/null && "$@"; }
 
 # Whether the 64 MiB of large files take so many MiB on the disks, within 5 %.
