@@ -6,7 +6,8 @@ use std::sync::Arc;
 use request_id::RequestId;
 use tokio::sync::oneshot;
 
-use crate::message::{CallError, Message, Refused};
+use crate::message::{CallError, Message, Refused, Repeat};
+use crate::transports::Transport;
 
 /// How a call ends.
 pub(crate) type Answer = Result<Message, CallError>;
@@ -16,16 +17,18 @@ pub(crate) type Answer = Result<Message, CallError>;
 pub(crate) struct Calls {
     last: u64,
     open: BTreeMap<u64, Call>,
-    /// Those of `open` that this connection has not carried yet. The oldest goes first.
-    unsent: BTreeSet<u64>,
+    /// Those of `open` that this connection has not carried yet, by the transport that will. The oldest goes first.
+    unsent: [BTreeSet<u64>; 2],
+    has_rdma: bool,
     ended: bool,
 }
 
 struct Call {
     message: Arc<Message>,
     request_id: RequestId,
-    /// It may be sent again.
-    repeat: bool,
+    repeat: Repeat,
+    /// The transport that has carried it, or will.
+    transport: Transport,
     /// Some connection has carried it, or a part of it.
     sent: bool,
     answer: oneshot::Sender<Answer>,
@@ -37,24 +40,45 @@ impl Calls {
         &mut self,
         message: Arc<Message>,
         request_id: RequestId,
-        repeat: bool,
-    ) -> Result<(u64, oneshot::Receiver<Answer>), CallError> {
+        repeat: Repeat,
+    ) -> Result<(u64, Transport, oneshot::Receiver<Answer>), CallError> {
         if self.ended {
             return Err(CallError::NotSent);
         }
         let (answer, later) = oneshot::channel();
         self.last += 1;
-        self.open.insert(self.last, Call { message, request_id, repeat, sent: false, answer });
-        self.unsent.insert(self.last);
-        Ok((self.last, later))
+        let transport = if self.has_rdma && repeat.allows_rdma() { Transport::Rdma } else { Transport::Tcp };
+        self.open.insert(self.last, Call { message, request_id, repeat, transport, sent: false, answer });
+        self.unsent[transport as usize].insert(self.last);
+        Ok((self.last, transport, later))
     }
 
     /// The next one to send. It counts as sent from now on.
-    pub(crate) fn next(&mut self) -> Option<(u64, RequestId, Arc<Message>)> {
-        let number = self.unsent.pop_first()?;
+    pub(crate) fn next(&mut self, transport: Transport) -> Option<(u64, RequestId, Arc<Message>)> {
+        let number = self.unsent[transport as usize].pop_first()?;
         let call = self.open.get_mut(&number)?;
         call.sent = true;
         Some((number, call.request_id, call.message.clone()))
+    }
+
+    /// Whether a call is waiting for its answer, and would have used RDMA.
+    pub(crate) fn allows_rdma(&self, number: u64) -> bool {
+        self.open.get(&number).is_some_and(|call| call.repeat.allows_rdma())
+    }
+
+    /// New calls use RDMA if they may.
+    pub(crate) fn rdma_connected(&mut self) {
+        self.has_rdma = true;
+    }
+
+    /// The calls that used RDMA are sent again over TCP.
+    pub(crate) fn rdma_lost(&mut self) {
+        self.has_rdma = false;
+        self.unsent[Transport::Rdma as usize].clear();
+        for (number, call) in self.open.iter_mut().filter(|(_, call)| call.transport == Transport::Rdma) {
+            call.transport = Transport::Tcp;
+            self.unsent[Transport::Tcp as usize].insert(*number);
+        }
     }
 
     /// Ends a call by its answer. One without a waiting caller is dropped: it may have gone.
@@ -71,8 +95,7 @@ impl Calls {
 
     /// Its caller waits no more.
     pub(crate) fn forget(&mut self, number: u64) {
-        self.open.remove(&number);
-        self.unsent.remove(&number);
+        self.remove(number);
     }
 
     /// What was sent is sent again over the next connection, or lost.
@@ -80,7 +103,8 @@ impl Calls {
         for number in self.once(true) {
             self.end(number, Err(CallError::Lost));
         }
-        self.unsent = self.open.keys().copied().collect();
+        self.rdma_lost();
+        self.unsent[Transport::Tcp as usize] = self.open.keys().copied().collect();
     }
 
     /// There is no connection now: calls that are sent at most once end.
@@ -93,7 +117,7 @@ impl Calls {
     /// There will be no connection any more.
     pub(crate) fn end_all(&mut self) {
         self.ended = true;
-        self.unsent.clear();
+        self.unsent = Default::default();
         for call in std::mem::take(&mut self.open).into_values() {
             let why = if call.sent { CallError::Lost } else { CallError::NotSent };
             let _ = call.answer.send(Err(why));
@@ -102,13 +126,18 @@ impl Calls {
 
     /// The calls that may be sent once, and were or were not.
     fn once(&self, sent: bool) -> Vec<u64> {
-        let once = self.open.iter().filter(|(_, call)| !call.repeat && call.sent == sent);
+        let once = self.open.iter().filter(|(_, call)| call.repeat == Repeat::Once && call.sent == sent);
         once.map(|(number, _)| *number).collect()
     }
 
+    fn remove(&mut self, number: u64) -> Option<Call> {
+        let call = self.open.remove(&number)?;
+        self.unsent[call.transport as usize].remove(&number);
+        Some(call)
+    }
+
     fn end(&mut self, number: u64, answer: Answer) {
-        self.unsent.remove(&number);
-        if let Some(call) = self.open.remove(&number) {
+        if let Some(call) = self.remove(number) {
             let _ = call.answer.send(answer);
         }
     }
@@ -121,7 +150,9 @@ mod tests {
     use request_id::RequestId;
 
     use super::Calls;
+    use crate::message::Repeat::{Once, UntilAnswered, WhileHeard, Within};
     use crate::message::{CallError, Message};
+    use crate::transports::Transport::{Rdma, Tcp};
 
     fn message() -> Arc<Message> {
         Arc::new(Message::default())
@@ -130,15 +161,15 @@ mod tests {
     #[test]
     fn a_lost_connection_repeats_or_tells() {
         let mut calls = Calls::default();
-        let (again, mut again_later) = calls.add(message(), RequestId::generate(), true).unwrap();
-        let (_, mut once_later) = calls.add(message(), RequestId::generate(), false).unwrap();
-        assert_eq!(calls.next().map(|(number, ..)| number), Some(again));
-        assert!(calls.next().is_some() && calls.next().is_none());
-        let (waits, mut waits_later) = calls.add(message(), RequestId::generate(), false).unwrap();
+        let (again, _, mut again_later) = calls.add(message(), RequestId::generate(), UntilAnswered).unwrap();
+        let (.., mut once_later) = calls.add(message(), RequestId::generate(), Once).unwrap();
+        assert_eq!(calls.next(Tcp).map(|(number, ..)| number), Some(again));
+        assert!(calls.next(Tcp).is_some() && calls.next(Tcp).is_none());
+        let (waits, _, mut waits_later) = calls.add(message(), RequestId::generate(), Once).unwrap();
         calls.connection_lost();
         assert_eq!(once_later.try_recv().unwrap().unwrap_err(), CallError::Lost);
-        assert_eq!(calls.next().map(|(number, ..)| number), Some(again), "the oldest goes first");
-        assert_eq!(calls.next().map(|(number, ..)| number), Some(waits), "it was not sent before");
+        assert_eq!(calls.next(Tcp).map(|(number, ..)| number), Some(again), "the oldest goes first");
+        assert_eq!(calls.next(Tcp).map(|(number, ..)| number), Some(waits), "it was not sent before");
         calls.answered(again, Ok(Message::default()));
         assert!(again_later.try_recv().unwrap().is_ok());
         assert!(waits_later.try_recv().is_err(), "it waits for its answer");
@@ -147,26 +178,50 @@ mod tests {
     #[test]
     fn a_call_that_may_be_sent_once_fails_without_a_connection() {
         let mut calls = Calls::default();
-        let (_, mut once) = calls.add(message(), RequestId::generate(), false).unwrap();
-        let (_, mut again) = calls.add(message(), RequestId::generate(), true).unwrap();
+        let (.., mut once) = calls.add(message(), RequestId::generate(), Once).unwrap();
+        let (.., mut again) = calls.add(message(), RequestId::generate(), UntilAnswered).unwrap();
         calls.unreachable();
         assert_eq!(once.try_recv().unwrap().unwrap_err(), CallError::NotSent);
         assert!(again.try_recv().is_err(), "it waits for a connection");
-        calls.next();
+        calls.next(Tcp);
         calls.connection_lost();
         calls.end_all();
         assert_eq!(again.try_recv().unwrap().unwrap_err(), CallError::Lost, "a connection had carried it");
-        assert_eq!(calls.add(message(), RequestId::generate(), true).unwrap_err(), CallError::NotSent);
+        assert_eq!(
+            calls.add(message(), RequestId::generate(), UntilAnswered).unwrap_err(),
+            CallError::NotSent
+        );
+    }
+
+    #[test]
+    fn only_calls_that_survive_a_fallback_use_rdma_and_only_those_are_sent_again() {
+        let (mut calls, span) = (Calls::default(), std::time::Duration::MAX);
+        let sent = |calls: &mut Calls, transport| -> Vec<u64> {
+            std::iter::from_fn(|| calls.next(transport).map(|(number, ..)| number)).collect()
+        };
+        calls.add(message(), RequestId::generate(), UntilAnswered).unwrap();
+        calls.rdma_connected();
+        for repeat in [UntilAnswered, Once, WhileHeard(span), Within(span)] {
+            calls.add(message(), RequestId::generate(), repeat).unwrap();
+        }
+        assert_eq!((sent(&mut calls, Tcp), sent(&mut calls, Rdma)), (vec![1, 3, 5], vec![2, 4]));
+        calls.add(message(), RequestId::generate(), UntilAnswered).unwrap();
+        calls.rdma_lost();
+        assert_eq!((sent(&mut calls, Tcp), sent(&mut calls, Rdma)), (vec![2, 4, 6], vec![]));
+        calls.rdma_connected();
+        calls.add(message(), RequestId::generate(), UntilAnswered).unwrap();
+        calls.connection_lost();
+        assert_eq!((sent(&mut calls, Tcp), sent(&mut calls, Rdma)), (vec![1, 2, 4, 5, 6, 7], vec![]));
     }
 
     #[test]
     fn nothing_is_left_of_what_is_forgotten() {
         let mut calls = Calls::default();
         for _ in 0..100 {
-            let (number, _later) = calls.add(message(), RequestId::generate(), true).unwrap();
+            let (number, _, _later) = calls.add(message(), RequestId::generate(), UntilAnswered).unwrap();
             calls.forget(number);
         }
-        assert!(calls.open.is_empty() && calls.unsent.is_empty());
+        assert!(calls.open.is_empty() && calls.unsent.iter().all(|unsent| unsent.is_empty()));
         calls.answered(1, Ok(Message::default()));
     }
 }

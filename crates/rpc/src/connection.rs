@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use identity::Name;
+use identity::{Credentials, Name};
 use request_id::RequestId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -14,12 +14,15 @@ use tokio::time::MissedTickBehavior;
 use tokio_rustls::server::TlsStream;
 
 use crate::call_log::CallLog;
+use crate::fabric::Fabric;
 use crate::frame::{SHORT_HEAD_MAX, What, code_to_wire};
 use crate::limits::Limits;
 use crate::liveness::Liveness;
 use crate::message::{Message, Refused, RefusedCode, SMALL_MAX, Serve};
 use crate::rejected::Rejection;
 use crate::room::{Held, Room};
+use crate::transports::{self, Accepted, Transport};
+use crate::upgrade::server::{self, Offers, Requests};
 use crate::wire::{Broken, Reader, Socket, Writer};
 
 /// So many small answers go before a large one that waits.
@@ -31,6 +34,8 @@ pub(crate) struct Shared {
     pub what: Arc<dyn Serve>,
     /// Memory for the messages of all.
     pub room: Room,
+    pub who: Arc<Credentials>,
+    pub fabric: Arc<dyn Fabric>,
 }
 
 /// What the calls of one connection need.
@@ -59,8 +64,38 @@ impl Outgoing {
     }
 }
 
-/// Serves a peer until its connection breaks.
+/// A peer, and what serves it over both transports.
+#[derive(Clone)]
+pub(crate) struct Session {
+    pub shared: Arc<Shared>,
+    pub what: Arc<dyn Serve>,
+    pub peer: Arc<Name>,
+}
+
+/// Serves a peer until its TCP connection breaks, which also ends its RDMA connection.
 pub(crate) async fn run(stream: TlsStream<Socket>, peer: Arc<Name>, shared: Arc<Shared>) -> Broken {
+    let what = shared.what.begins(&peer).unwrap_or_else(|| Arc::clone(&shared.what));
+    let session = Session { shared, what, peer };
+    let local = stream.get_ref().0.get_ref().local_addr().ok().map(|at| at.ip().to_canonical());
+    let (control, upgrades) = server::start(session.clone(), local);
+    tokio::select! {
+        biased;
+        why = serve(stream, session, Some(control)) => why,
+        never = upgrades => match never {},
+    }
+}
+
+/// Serves the calls of one transport. Only TCP has `control`.
+///
+/// Each transport has its own limit of calls: after a fallback, the calls that are sent again must not wait for their
+/// first attempts.
+pub(crate) async fn serve<S: AsyncRead + AsyncWrite>(
+    stream: S,
+    Session { shared, what, peer }: Session,
+    control: Option<(Requests, Offers)>,
+) -> Broken {
+    let _accepted = Accepted::new(Transport::with_control(control.is_some()));
+    let (requests, offers) = control.unzip();
     let (from, to) = tokio::io::split(stream);
     let pulse = Liveness::default();
     pulse.beat();
@@ -70,12 +105,11 @@ pub(crate) async fn run(stream: TlsStream<Socket>, peer: Arc<Name>, shared: Arc<
     // No answer ever waits for a place in them: each has the one of its call.
     let (small, small_answers) = mpsc::channel(calls);
     let (large, large_answers) = mpsc::channel(calls);
-    let what = shared.what.begins(&peer).unwrap_or_else(|| Arc::clone(&shared.what));
     let caller = Arc::new(Caller { shared, what, peer, room: Room::new(bytes), small, large });
     // Dropping any of them is safe: the connection ends with all.
     let Err(why) = tokio::select! {
-        end = take_calls(Reader::new(from, &pulse, silence), &pulse, caller, calls) => end,
-        end = answer(Writer::new(to), small_answers, large_answers, ping_every) => end,
+        end = take_calls(Reader::new(from, &pulse, silence), &pulse, caller, calls, requests) => end,
+        end = answer(Writer::new(to), small_answers, large_answers, ping_every, offers) => end,
         () = pulse.stops(silence) => Err(Broken::Silent),
     };
     why
@@ -86,12 +120,18 @@ async fn take_calls<R: AsyncRead + Unpin>(
     pulse: &Liveness,
     caller: Arc<Caller>,
     calls: usize,
+    requests: Option<Requests>,
 ) -> Result<Infallible, Broken> {
+    let transport = Transport::with_control(requests.is_some());
     let places = Arc::new(Semaphore::new(calls));
     reader.hello().await?;
     loop {
         let begun = reader.begin().await?;
         let header = begun.header;
+        if let Some(requests) = requests.as_ref().filter(|_| header.what == What::RdmaRequest) {
+            requests.send_replace((header.call, reader.finish(begun).await?.kind));
+            continue;
+        }
         if header.what != What::Call {
             return Err(Broken::Unexpected);
         }
@@ -104,6 +144,7 @@ async fn take_calls<R: AsyncRead + Unpin>(
         let held = caller.hold(header.head + header.bulk).await;
         pulse.beat();
         let message = reader.finish(begun).await?;
+        transports::count(transport, 0, header.head + header.bulk);
         tokio::spawn(caller.clone().call(header.call, log, message, held, place));
     }
 }
@@ -162,7 +203,9 @@ async fn answer<W: AsyncWrite + Unpin>(
     mut small: mpsc::Receiver<Outgoing>,
     mut large: mpsc::Receiver<Outgoing>,
     ping_every: Duration,
+    mut offers: Option<Offers>,
 ) -> Result<Infallible, Broken> {
+    let transport = Transport::with_control(offers.is_some());
     let mut ping = tokio::time::interval(ping_every);
     ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut in_a_row = 0;
@@ -187,9 +230,14 @@ async fn answer<W: AsyncWrite + Unpin>(
                 writer.ping().await?;
                 continue;
             }
+            Some((number, offer)) = async { offers.as_mut()?.recv().await } => {
+                writer.message(What::RdmaOffer, number, None, &offer).await?;
+                continue;
+            }
             answer = next => answer,
         };
         in_a_row = if answer.is_small() { in_a_row + 1 } else { 0 };
+        transports::count(transport, answer.bytes, 0);
         writer.message(answer.what, answer.call, None, &answer.message).await?;
     }
 }

@@ -8,6 +8,9 @@ pub(crate) const VERSION: u16 = 1;
 /// A bit in the first byte of a hello's head: the sender accepts request IDs. Release 0.1 sends no head and ignores ours.
 pub(crate) const REQUEST_IDS: u8 = 1;
 
+/// Another bit there: the sender answers requests for RDMA, though maybe with a refusal.
+pub(crate) const RDMA_REQUESTS: u8 = 2;
+
 pub(crate) const HEADER_BYTES: usize = 28;
 
 const MAGIC: [u8; 4] = *b"HFRP";
@@ -29,6 +32,10 @@ pub(crate) enum What {
     Ping,
     /// `call` is the request ID of the next call. Sent only to a server whose hello has [`REQUEST_IDS`].
     RequestId,
+    /// Asks for an RDMA connection with the window `kind`. Sent only to a server whose hello has [`RDMA_REQUESTS`].
+    RdmaRequest,
+    /// The response to the request with the same `call`.
+    RdmaOffer,
 }
 
 /// A header whose lengths are within their limits.
@@ -69,6 +76,8 @@ impl Header {
             What::Refused => 4,
             What::Ping => 5,
             What::RequestId => 6,
+            What::RdmaRequest => 7,
+            What::RdmaOffer => 8,
         };
         bytes[6..8].copy_from_slice(&self.kind.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.call.to_le_bytes());
@@ -88,6 +97,8 @@ impl Header {
             4 => What::Refused,
             5 => What::Ping,
             6 => What::RequestId,
+            7 => What::RdmaRequest,
+            8 => What::RdmaOffer,
             _ => return Err(FrameError::NoFrame),
         };
         if bytes[..4] != MAGIC || bytes[5] != 0 {
@@ -97,8 +108,8 @@ impl Header {
         let (head, bulk) = (u32_at(16), u32_at(20));
         let (head_max, bulk_max) = match what {
             What::Call | What::Answer => (HEAD_MAX, BULK_MAX),
-            What::Hello | What::Refused => (SHORT_HEAD_MAX, 0),
-            What::Ping | What::RequestId => (0, 0),
+            What::Hello | What::Refused | What::RdmaOffer => (SHORT_HEAD_MAX, 0),
+            What::Ping | What::RequestId | What::RdmaRequest => (0, 0),
         };
         if head as usize > head_max || bulk as usize > bulk_max {
             return Err(FrameError::TooLarge { head, bulk });
@@ -214,7 +225,7 @@ mod tests {
             let mut bytes = bytes;
             if magic && bytes.len() > 5 {
                 bytes[..4].copy_from_slice(b"HFRP");
-                bytes[4] = bytes[4] % 6 + 1;
+                bytes[4] = bytes[4] % 8 + 1;
                 bytes[5] = 0;
             }
             prop_assert!(!matches!(read(&bytes), Ok(Some(_))));

@@ -1,32 +1,25 @@
 //! One connection of a link, which reconnects with backoff, and the calls that go over it.
 
 use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use identity::{Credentials, CredentialsError, Role};
+use identity::Role;
+use rdma::Window;
 use request_id::RequestId;
-use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::MissedTickBehavior;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 
 use crate::calls::Calls;
 use crate::frame::{What, code_from_wire};
-use crate::limits::Limits;
 use crate::liveness::Liveness;
 use crate::message::{CallError, Message, Refused, RefusedCode, Repeat};
-use crate::rejected::{explain, note_alert, tls_error};
-use crate::seek::Seek;
-use crate::wire::{Broken, Reader, Socket, Writer, socket};
-
-/// The timeout of an attempt to connect, up to the peer's hello.
-const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+use crate::peer::{CONNECT_WITHIN, ConnectError, Connected, Peer, find};
+use crate::transports::{LaneState, Transport};
+use crate::upgrade::client::{Control, Upgrade};
+use crate::wire::{Broken, Reader, Socket, Writer};
 
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -34,118 +27,27 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The longest pause where the peer is one of several: if it is gone, another one serves soon.
 const SEEK_PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// The keepalive timeout where the peer is one of several: another one serves soon after it has frozen.
-const SEEK_SILENCE: Duration = Duration::from_millis(1_500);
-
-/// The timeout of the first attempt to connect to one of several, doubled with each that fails: a frozen one accepts and
-/// says nothing.
-const SEEK_WITHIN: Duration = Duration::from_secs(1);
-
 /// A connection that lived as long was a good one: the backoff begins anew.
 const GOOD_LIFE: Duration = Duration::from_secs(1);
 
 /// What callers and the connection's task share.
 pub(crate) struct Lane {
     /// The peer's role and address, for logs.
-    role: Role,
-    to: watch::Receiver<Option<SocketAddr>>,
+    pub role: Role,
+    pub to: watch::Receiver<Option<SocketAddr>>,
     calls: Mutex<Calls>,
-    /// There is a call to send.
-    more: Notify,
+    /// There is a call to send, by transport.
+    more: [Notify; 2],
     /// Places for calls in flight.
     places: Semaphore,
-    pulse: Liveness,
+    /// What is heard over TCP. RDMA has its own, so that its failure does not make the peer look silent.
+    pub pulse: Liveness,
+    /// The size of its RDMA buffers.
+    pub window: Window,
+    pub state: LaneState,
     connected: watch::Sender<bool>,
     /// Why one side refuses the other's certificate, since the last attempt to connect.
     mistrust: watch::Sender<Option<String>>,
-}
-
-/// The peer that a lane connects to.
-#[derive(Clone)]
-pub(crate) struct Peer {
-    pub to: watch::Receiver<Option<SocketAddr>>,
-    /// Sets `to`, if the peer is one of several.
-    pub seek: Option<Arc<Seek>>,
-    pub role: Role,
-    pub who: Arc<Credentials>,
-    pub limits: Limits,
-}
-
-impl Peer {
-    /// Whether another process could serve.
-    fn has_others(&self) -> bool {
-        self.seek.as_ref().is_some_and(|seek| seek.has_others())
-    }
-
-    fn silence(&self) -> Duration {
-        let silence = self.limits.silence;
-        if self.has_others() { silence.min(SEEK_SILENCE) } else { silence }
-    }
-
-    fn connects_within(&self) -> Duration {
-        if self.has_others() { SEEK_WITHIN } else { CONNECT_WITHIN }
-    }
-
-    /// No replica serves at `address`; one may at the addresses in `told`.
-    fn not_at(&self, address: SocketAddr, told: &[SocketAddr]) {
-        if let Some(seek) = &self.seek {
-            seek.not_at(address, told);
-        }
-    }
-
-    /// The process at `address` says nothing.
-    fn is_silent(&self, address: SocketAddr) {
-        if let Some(seek) = &self.seek {
-            seek.is_silent(address);
-        }
-    }
-}
-
-/// Resolves the target of a redirect to all of its addresses.
-async fn find(place: &str) -> Vec<SocketAddr> {
-    if place.is_empty() {
-        return Vec::new();
-    }
-    let found = tokio::time::timeout(CONNECT_WITHIN, tokio::net::lookup_host(place)).await;
-    found.ok().and_then(Result::ok).map(Iterator::collect).unwrap_or_default()
-}
-
-/// Why there is no connection.
-#[derive(Debug, thiserror::Error)]
-enum ConnectError {
-    #[error("{}", explain(.0))]
-    Io(#[from] io::Error),
-    #[error(transparent)]
-    Credentials(#[from] CredentialsError),
-    #[error(transparent)]
-    Broken(#[from] Broken),
-    #[error("no response within {} s", .0.as_secs())]
-    Late(Duration),
-}
-
-impl ConnectError {
-    /// The message for this error. If the peer rejected this process's certificate, `who` records that and knows why.
-    fn report(&self, who: &Credentials, peer: SocketAddr) -> String {
-        let rejected = match self {
-            ConnectError::Io(why) | ConnectError::Broken(Broken::Io(why)) => note_alert(who, peer, why),
-            _ => None,
-        };
-        rejected.unwrap_or_else(|| self.to_string())
-    }
-
-    /// Whether one side refuses the other's certificate.
-    fn is_mistrust(&self) -> bool {
-        match self {
-            ConnectError::Io(why) | ConnectError::Broken(Broken::Io(why)) => {
-                matches!(
-                    tls_error(why),
-                    Some(rustls::Error::InvalidCertificate(_) | rustls::Error::AlertReceived(_))
-                )
-            }
-            ConnectError::Credentials(_) => true,
-            ConnectError::Broken(_) | ConnectError::Late(_) => false,
-        }
-    }
 }
 
 /// Forgets its call when dropped.
@@ -181,14 +83,16 @@ impl fmt::Display for Lane {
 }
 
 impl Lane {
-    pub(crate) fn new(peer: &Peer) -> Arc<Lane> {
+    pub(crate) fn new(peer: &Peer, window: Window) -> Arc<Lane> {
         Arc::new(Lane {
             role: peer.role,
             to: peer.to.clone(),
             calls: Mutex::default(),
-            more: Notify::new(),
+            more: Default::default(),
             places: Semaphore::new(peer.limits.calls.clamp(1, Semaphore::MAX_PERMITS)),
             pulse: Liveness::default(),
+            window,
+            state: LaneState::default(),
             connected: watch::Sender::new(false),
             mistrust: watch::Sender::default(),
         })
@@ -214,13 +118,23 @@ impl Lane {
         repeat: Repeat,
     ) -> Result<Message, CallError> {
         let _place = self.places.acquire().await.map_err(|_| CallError::NotSent)?;
-        let (number, answer) = self.calls().add(Arc::new(message), request_id, repeat != Repeat::Once)?;
+        let (number, transport, answer) = self.calls().add(Arc::new(message), request_id, repeat)?;
         let _waiting = Waiting { lane: self, number };
-        self.more.notify_one();
+        self.more[transport as usize].notify_one();
         answer.await.unwrap_or(Err(CallError::Lost))
     }
 
-    fn calls(&self) -> MutexGuard<'_, Calls> {
+    /// Sends the calls that used RDMA again, over TCP.
+    pub(crate) fn fall_back(&self) {
+        self.calls().rdma_lost();
+        self.wake_tcp_sender();
+    }
+
+    pub(crate) fn wake_tcp_sender(&self) {
+        self.more[Transport::Tcp as usize].notify_one();
+    }
+
+    pub(crate) fn calls(&self) -> MutexGuard<'_, Calls> {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -236,13 +150,13 @@ impl Lane {
                 self.calls().unreachable();
                 tokio::select! {
                     () = changed(&mut peer.to) => {}
-                    () = self.more.notified() => {}
+                    () = self.more[Transport::Tcp as usize].notified() => {}
                 }
                 continue;
             };
-            let connecting = connect(address, &peer);
+            let connecting = peer.connect(address);
             match tokio::time::timeout(within, connecting).await.unwrap_or(Err(ConnectError::Late(within))) {
-                Ok((reader, writer)) => {
+                Ok(connection) => {
                     tracing::debug!(%address, role = %peer.role, "connected");
                     told = false;
                     if let Some(seek) = &peer.seek {
@@ -251,8 +165,9 @@ impl Lane {
                     let began = Instant::now();
                     self.mistrust.send_replace(None);
                     self.connected.send_replace(true);
-                    let end = self.carry(reader, writer, address, &mut peer).await;
+                    let end = self.carry(connection, address, &mut peer).await;
                     self.connected.send_replace(false);
+                    self.state.disconnected();
                     self.calls().connection_lost();
                     let mut told = Vec::new();
                     match end {
@@ -303,79 +218,92 @@ impl Lane {
     /// Sends calls and takes answers until the connection breaks, or the peer is at another address.
     async fn carry(
         &self,
-        reader: ReadHalf<TlsStream<Socket>>,
-        writer: Writer<WriteHalf<TlsStream<Socket>>>,
+        connection: Connected<Socket>,
         address: SocketAddr,
         peer: &mut Peer,
     ) -> Result<(), Broken> {
+        let Connected { reader, writer, name, answers_rdma_requests } = connection;
         self.pulse.beat();
-        let silence = peer.silence();
+        self.state.connected(name.as_ref());
+        let (silence, control) = (peer.silence(), Control::default());
+        let upgrade =
+            Upgrade { lane: self, peer: peer.clone(), control: &control, name, answers_rdma_requests };
         // Dropping any of them is safe: the connection ends with all.
         tokio::select! {
             // What has come is read before the peer counts as silent: this process may have been stopped.
             biased;
-            end = self.take_answers(Reader::new(reader, &self.pulse, silence)) => end,
-            end = self.send(writer, peer.limits.ping_every()) => end,
+            end = self.take_answers(Reader::new(reader, &self.pulse, silence), Some(&control)) => end,
+            end = self.send(writer, peer.limits.ping_every(), Some(&control)) => end,
             () = self.pulse.stops(silence) => Err(Broken::Silent),
             () = moved(&mut peer.to, address) => Ok(()),
+            // Last, because a busy RDMA connection uses up the task's turn.
+            why = upgrade.run() => Err(why),
         }
     }
 
-    async fn take_answers<R: AsyncRead + Unpin>(&self, mut reader: Reader<'_, R>) -> Result<(), Broken> {
+    /// Reads the answers of one transport. Only TCP has `control`.
+    pub(crate) async fn take_answers<R: AsyncRead + Unpin>(
+        &self,
+        mut reader: Reader<'_, R>,
+        control: Option<&Control>,
+    ) -> Result<(), Broken> {
+        let transport = Transport::with_control(control.is_some());
         loop {
             let begun = reader.begin().await?;
             let header = begun.header;
             let message = reader.finish(begun).await?;
-            let answer = match header.what {
-                What::Answer => Ok(message),
-                What::Refused if code_from_wire(header.kind) == RefusedCode::Elsewhere => {
+            let answer = match (header.what, control) {
+                (What::Answer, _) => {
+                    self.state.count(transport, 0, header.head + header.bulk);
+                    Ok(message)
+                }
+                (What::Refused, _) if code_from_wire(header.kind) == RefusedCode::Elsewhere => {
                     self.calls().was_not_done(header.call);
                     return Err(Broken::Elsewhere(String::from_utf8_lossy(&message.head).into_owned()));
                 }
-                What::Refused => Err(Refused {
+                (What::Refused, _) => Err(Refused {
                     code: code_from_wire(header.kind),
                     why: String::from_utf8_lossy(&message.head).into_owned(),
                 }),
-                What::Hello | What::Call | What::Ping | What::RequestId => return Err(Broken::Unexpected),
+                (What::RdmaOffer, Some(control)) => {
+                    control.offered(header.call, message);
+                    continue;
+                }
+                _ => return Err(Broken::Unexpected),
             };
-            self.calls().answered(header.call, answer);
+            let mut calls = self.calls();
+            if let Some(control) = control.filter(|_| calls.allows_rdma(header.call)) {
+                control.is_needed.notify_one();
+            }
+            calls.answered(header.call, answer);
         }
     }
 
-    async fn send<W: AsyncWrite + Unpin>(
+    /// Sends the calls of one transport, and pings. Only TCP has `control`.
+    pub(crate) async fn send<W: AsyncWrite + Unpin>(
         &self,
         mut writer: Writer<W>,
         every: Duration,
+        control: Option<&Control>,
     ) -> Result<(), Broken> {
+        let transport = Transport::with_control(control.is_some());
         let mut ping = tokio::time::interval(every);
         ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             loop {
-                let Some((number, request_id, message)) = self.calls().next() else { break };
+                if let Some((number, request)) = control.and_then(Control::take_request) {
+                    writer.message(What::RdmaRequest, number, None, &request).await?;
+                }
+                let Some((number, request_id, message)) = self.calls().next(transport) else { break };
+                self.state.count(transport, message.bytes(), 0);
                 writer.message(What::Call, number, Some(request_id), &message).await?;
             }
             tokio::select! {
-                () = self.more.notified() => {}
+                () = self.more[transport as usize].notified() => {}
                 _ = ping.tick() => writer.ping().await?,
             }
         }
     }
-}
-
-type Connected = (ReadHalf<TlsStream<Socket>>, Writer<WriteHalf<TlsStream<Socket>>>);
-
-/// A connection over which the peer has said hello: only then has it taken our certificate.
-async fn connect(address: SocketAddr, peer: &Peer) -> Result<Connected, ConnectError> {
-    let config = peer.who.client(peer.role)?;
-    let stream = socket(TcpStream::connect(address).await?)?;
-    // TLS needs a server name; the certificate's URI is what is checked.
-    let name = ServerName::try_from("holdfast").map_err(io::Error::other)?;
-    let stream = TlsConnector::from(config).connect(name, stream).await?;
-    let (mut reader, writer) = tokio::io::split(stream);
-    let mut writer = Writer::new(writer);
-    writer.hello().await?;
-    writer.sends_request_ids = Reader::new(&mut reader, &Liveness::default(), CONNECT_WITHIN).hello().await?;
-    Ok((reader, writer))
 }
 
 /// Returns at each change, and never once the sender is gone.

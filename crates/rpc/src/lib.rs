@@ -1,4 +1,4 @@
-//! RPC between the processes of a cluster, over TCP with mutual TLS.
+//! RPC between the processes of a cluster, over TCP or RDMA with mutual TLS.
 //!
 //! A client keeps a [`Link`] to a peer and [`call`](Link::call)s it; the peer [`serve`]s. A request and its response are
 //! each a [`Message`]. Many calls can be in flight, and they complete in any order. docs/FORMATS/rpc.md describes the format.
@@ -6,9 +6,16 @@
 //! A link has two connections, one for small calls and one for large calls, so that a small call never queues behind large
 //! calls that are waiting for server memory. On each connection, small responses are sent first.
 //!
+//! Each connection uses TCP, and adds an RDMA connection if both ends can. The TCP connection stays open, and takes the
+//! calls back when RDMA fails.
+//!
 //! | module | has |
 //! |---|---|
 //! | `link`, `lane` | the client: a link to a peer; its connections, which reconnect with backoff |
+//! | `peer` | the peer of a link: its timeouts, and the handshake with it |
+//! | `upgrade` | RDMA beside a TCP connection: the offer, the fallback and the retries |
+//! | `fabric` | the source of RDMA connections, which tests replace; the process's setting |
+//! | `transports` | which transport each link uses and why; counters |
 //! | `seek` | leader discovery |
 //! | `calls`, `message` | calls in flight, and retries after a lost connection; messages, errors, retry policies |
 //! | `server`, `connection` | the server: admission by certificate (mutual TLS); a connection of a peer |
@@ -22,6 +29,7 @@
 mod call_log;
 mod calls;
 mod connection;
+mod fabric;
 mod frame;
 mod lane;
 mod limits;
@@ -29,12 +37,16 @@ mod link;
 mod listen;
 mod liveness;
 mod message;
+mod peer;
 mod rejected;
 mod room;
 mod seek;
 mod server;
+mod transports;
+mod upgrade;
 mod wire;
 
+pub use fabric::disable_rdma;
 pub use limits::Limits;
 pub use link::Link;
 pub use listen::{all_addresses, listen};
@@ -43,6 +55,7 @@ pub use message::{
 };
 pub use rejected::Rejection;
 pub use server::{ENROLLMENT_PREFACE, serve, serve_with_enrollment};
+pub use transports::{Fallback, LinkState, Reason, Traffic, Transport, Transports, transports};
 
 #[cfg(test)]
 mod tests;

@@ -18,6 +18,8 @@ pub struct Limits {
     /// The keepalive timeout: a peer that was silent for so long is given up, and one of several that could serve after
     /// 1.5 s. Peers send a ping twice a second, or four times in this span if that is more often.
     pub silence: Duration,
+    /// The time that a server gives a peer to authenticate.
+    pub handshake: Duration,
 }
 
 impl Default for Limits {
@@ -28,6 +30,7 @@ impl Default for Limits {
             bytes: 16 << 20,
             bytes_of_all: 256 << 20,
             silence: Duration::from_secs(5),
+            handshake: Duration::from_secs(5),
         }
     }
 }

@@ -5,16 +5,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use identity::{Credentials, Role};
+use rdma::Window;
 use request_id::RequestId;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 
 use crate::call_log::CallLog;
-use crate::lane::{Lane, Peer};
+use crate::fabric;
+use crate::lane::Lane;
 use crate::limits::Limits;
 use crate::message::{CallError, Later, Message, Repeat, SMALL_MAX};
+use crate::peer::Peer;
 use crate::seek::Seek;
+use crate::transports::{self, LinkState, Registration};
 
 /// A link to one peer, whose address may change. It connects by itself, and again after each loss; calls wait
 /// meanwhile.
@@ -24,6 +28,7 @@ pub struct Link {
     to: watch::Receiver<Option<SocketAddr>>,
     runtime: Handle,
     tasks: Vec<AbortHandle>,
+    _registration: Registration,
 }
 
 impl Link {
@@ -36,7 +41,7 @@ impl Link {
         who: Arc<Credentials>,
         limits: Limits,
     ) -> Arc<Link> {
-        Link::begin(Peer { to, seek: None, role, who, limits })
+        Link::begin(Peer { to, seek: None, role, who, limits, fabric: fabric::rdma() })
     }
 
     /// As [`Link::new`], to the one of several processes that serves: it is looked for wherever `among` says that one of them is, and
@@ -48,16 +53,17 @@ impl Link {
         limits: Limits,
     ) -> Arc<Link> {
         let seek = Seek::new(among);
-        Link::begin(Peer { to: seek.place(), seek: Some(seek), role, who, limits })
+        Link::begin(Peer { to: seek.place(), seek: Some(seek), role, who, limits, fabric: fabric::rdma() })
     }
 
-    fn begin(peer: Peer) -> Arc<Link> {
+    pub(crate) fn begin(peer: Peer) -> Arc<Link> {
         let runtime = Handle::current();
-        let (small, large) = (Lane::new(&peer), Lane::new(&peer));
+        let (small, large) = (Lane::new(&peer, Window::Small), Lane::new(&peer, Window::Large));
         let lanes = [&small, &large].map(|lane| runtime.spawn(lane.clone().run(peer.clone())).abort_handle());
         let follows = peer.seek.clone().map(|seek| runtime.spawn(seek.follow()).abort_handle());
         let tasks = lanes.into_iter().chain(follows).collect();
-        Arc::new(Link { small, large, to: peer.to, runtime, tasks })
+        let _registration = Registration::new([small.clone(), large.clone()]);
+        Arc::new(Link { small, large, to: peer.to, runtime, tasks, _registration })
     }
 
     /// Calls the peer. The call begins when the future is first polled, which may be on any thread; dropping it
@@ -136,6 +142,11 @@ impl Link {
                 Err(why.ok().and_then(|why| why.clone()).unwrap_or_else(|| "the link is closed".into()))
             }
         }
+    }
+
+    /// The transport that this link uses, and why.
+    pub fn state(&self) -> LinkState {
+        transports::link_state([&self.small, &self.large])
     }
 
     /// Whether there is a connection now.

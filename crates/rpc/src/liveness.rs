@@ -29,7 +29,12 @@ impl Liveness {
 
     /// Time since the peer was heard; `None` if it never was.
     pub(crate) fn since(&self) -> Option<Duration> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).heard.map(|at| at.elapsed())
+        self.heard().map(|at| at.elapsed())
+    }
+
+    /// When the peer was last heard.
+    pub(crate) fn heard(&self) -> Option<Instant> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).heard
     }
 
     /// Returns once the peer was silent for `silence`, counted from the last beat.

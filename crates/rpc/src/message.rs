@@ -47,6 +47,11 @@ pub struct TooLarge {
 }
 
 impl Message {
+    /// Bytes of head and bulk together.
+    pub(crate) fn bytes(&self) -> usize {
+        self.head.len() + self.bulk.iter().map(|buf| buf.len()).sum::<usize>()
+    }
+
     /// Bytes of head and bulk, each within its limit.
     pub(crate) fn lengths(&self) -> Result<(usize, usize), TooLarge> {
         let (head, bulk) = (self.head.len(), self.bulk.iter().map(|buf| buf.len()).sum());
@@ -110,6 +115,14 @@ pub enum Repeat {
     WhileHeard(Duration),
     /// It is sent once at most. While there is no connection it waits for the end of one attempt to get one.
     Once,
+}
+
+impl Repeat {
+    /// Whether the call may use RDMA. Only a call that survives the loss and the delay of a fallback may, so a failure of
+    /// RDMA never fails a call. Raft messages and heartbeats therefore stay on TCP.
+    pub(crate) fn allows_rdma(self) -> bool {
+        matches!(self, Repeat::UntilAnswered | Repeat::WhileHeard(_))
+    }
 }
 
 /// Why a call has no answer.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use identity::{Credentials, Name, name_of};
+use identity::{Credentials, Name};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
@@ -14,14 +14,13 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::connection::{self, Shared};
+use crate::fabric::{self, Fabric};
 use crate::limits::Limits;
 use crate::message::Serve;
+use crate::peer::proven_name;
 use crate::rejected::{Rejection, note_alert};
 use crate::room::Room;
 use crate::wire::{Socket, socket};
-
-/// The timeout of a TLS handshake.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
 
 /// The most peers without a certificate yet. One more takes the place of the oldest, first of those that never said
 /// anything.
@@ -50,9 +49,21 @@ pub async fn serve_with_enrollment(
     what: Arc<dyn Serve>,
     enrollment: Enrollment,
 ) {
+    serve_over(fabric::rdma(), on, who, limits, what, enrollment).await;
+}
+
+/// Like [`serve_with_enrollment`], with RDMA connections from `fabric`.
+pub(crate) async fn serve_over(
+    fabric: Arc<dyn Fabric>,
+    on: TcpListener,
+    who: Arc<Credentials>,
+    limits: Limits,
+    what: Arc<dyn Serve>,
+    enrollment: Enrollment,
+) {
     let most = limits.connections;
     let room = Room::new(limits.bytes_of_all);
-    let shared = Arc::new(Shared { limits, what, room });
+    let shared = Arc::new(Shared { limits, what, room, who: who.clone(), fabric });
     let mut handshakes = Handshakes { enrollment, ..Handshakes::default() };
     let mut connections = JoinSet::new();
     let mut failing = false;
@@ -62,7 +73,7 @@ pub async fn serve_with_enrollment(
             accepted = on.accept() => match accepted {
                 Ok((stream, _)) => {
                     failing = false;
-                    if handshakes.greet(stream, &who) {
+                    if handshakes.greet(stream, &who, shared.limits.handshake) {
                         shared.what.rejected(Rejection::TooMany);
                     }
                 }
@@ -127,7 +138,7 @@ struct Handshake {
 
 impl Handshakes {
     /// Begins the handshake with a peer. Returns whether another one was ended for it.
-    fn greet(&mut self, stream: TcpStream, who: &Arc<Credentials>) -> bool {
+    fn greet(&mut self, stream: TcpStream, who: &Arc<Credentials>, timeout: Duration) -> bool {
         self.waiting.retain(|handshake| !handshake.task.is_finished());
         let full = self.waiting.len() >= HANDSHAKES_MAX;
         if full {
@@ -137,7 +148,8 @@ impl Handshakes {
             }
         }
         let spoke = Arc::new(AtomicBool::new(false));
-        let task = self.tasks.spawn(meet(stream, who.clone(), spoke.clone(), self.enrollment.clone()));
+        let task =
+            self.tasks.spawn(meet(stream, who.clone(), spoke.clone(), self.enrollment.clone(), timeout));
         self.waiting.push_back(Handshake { task, spoke });
         full
     }
@@ -149,6 +161,7 @@ async fn meet(
     who: Arc<Credentials>,
     spoke: Arc<AtomicBool>,
     enrollment: Enrollment,
+    timeout: Duration,
 ) -> Known {
     let address = stream.peer_addr();
     let handshake = async {
@@ -164,7 +177,7 @@ async fn meet(
         }
         TlsAcceptor::from(who.server()).accept(socket(stream)?).await.map(Some)
     };
-    let met = tokio::time::timeout(HANDSHAKE_WITHIN, handshake).await;
+    let met = tokio::time::timeout(timeout, handshake).await;
     let stream = met.map_err(|_| Some(Rejection::Silent))?.map_err(|why: io::Error| {
         if let Ok(address) = address {
             note_alert(&who, address, &why);
@@ -174,7 +187,6 @@ async fn meet(
         kind
     })?;
     let Some(stream) = stream else { return Err(None) };
-    let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let peer = certificate.and_then(|certificate| name_of(certificate).ok());
+    let peer = proven_name(stream.get_ref().1);
     Ok((stream, Arc::new(peer.ok_or(Some(Rejection::NoCertificate))?)))
 }

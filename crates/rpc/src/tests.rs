@@ -2,7 +2,9 @@
 
 mod calling;
 mod certificates;
+mod fallback;
 mod faults;
+mod over_rdma;
 mod request_ids;
 mod seeking;
 mod strangers;
@@ -22,7 +24,10 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use uuid::Uuid;
 
-use crate::{Later, Limits, Link, Message, Refused, RefusedCode, Rejection, Serve, serve};
+use crate::fabric::{self, Fabric};
+use crate::peer::Peer;
+use crate::server::serve_over;
+use crate::{Later, Limits, Link, Message, Refused, RefusedCode, Rejection, Serve};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -41,15 +46,23 @@ const LARGE: u16 = 4;
 /// Answered with the request ID that the handler sees, as text.
 const REQUEST_ID: u16 = 5;
 
+/// As `ECHO`, and not counted.
+const WARM_UP: u16 = 6;
+
 /// An authority, and folders of certificates that it has issued.
 struct Cluster {
     authority: Authority,
     dir: TempDir,
+    fabric: Arc<dyn Fabric>,
 }
 
 impl Cluster {
     fn new() -> Cluster {
-        Cluster { authority: Authority::new(Uuid::new_v4()).unwrap(), dir: tempfile::tempdir().unwrap() }
+        Cluster {
+            authority: Authority::new(Uuid::new_v4()).unwrap(),
+            dir: tempfile::tempdir().unwrap(),
+            fabric: fabric::rdma(),
+        }
     }
 
     fn name(&self, role: Role) -> Name {
@@ -69,18 +82,21 @@ impl Cluster {
     async fn serve(&self, service: &Arc<Service>, limits: Limits) -> Served {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let task = tokio::spawn(serve(
+        let task = tokio::spawn(serve_over(
+            self.fabric.clone(),
             listener,
             self.credentials(Role::Agent),
             limits,
             Arc::new(Shown(service.clone())),
+            None,
         ));
         Served { address, task }
     }
 
     /// A client of the agent at `address`.
     fn link(&self, address: SocketAddr, limits: Limits) -> Arc<Link> {
-        Link::new(watch::channel(Some(address)).1, Role::Agent, self.credentials(Role::Client), limits)
+        let (to, who) = (watch::channel(Some(address)).1, self.credentials(Role::Client));
+        Link::begin(Peer { to, seek: None, role: Role::Agent, who, limits, fabric: self.fabric.clone() })
     }
 }
 
@@ -136,6 +152,9 @@ struct Shown(Arc<Service>);
 
 impl Serve for Shown {
     fn call(&self, peer: &Arc<Name>, call: Message) -> Later<Result<Message, Refused>> {
+        if call.kind == WARM_UP {
+            return Box::pin(async { Ok(call) });
+        }
         let service = self.0.clone();
         {
             let mut counts = service.counts.lock().unwrap();

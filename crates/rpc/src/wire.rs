@@ -9,7 +9,7 @@ use request_id::RequestId;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use crate::frame::{FrameError, HEADER_BYTES, Header, REQUEST_IDS, VERSION, What};
+use crate::frame::{FrameError, HEADER_BYTES, Header, RDMA_REQUESTS, REQUEST_IDS, VERSION, What};
 use crate::liveness::Liveness;
 use crate::message::{Message, SMALL_MAX};
 use crate::rejected::explain;
@@ -69,15 +69,15 @@ impl<'a, R: AsyncRead + Unpin> Reader<'a, R> {
         Reader { from, pulse, silence }
     }
 
-    /// Reads the peer's first frame, and returns whether the peer accepts request IDs.
-    pub(crate) async fn hello(&mut self) -> Result<bool, Broken> {
+    /// Reads the peer's first frame, and returns its feature bits.
+    pub(crate) async fn hello(&mut self) -> Result<u8, Broken> {
         let begun = self.begin().await?;
         if begun.header.what != What::Hello {
             return Err(Broken::Unexpected);
         }
         let version = begun.header.kind;
         let features = self.finish(begun).await?.head.first().copied().unwrap_or(0);
-        if version == VERSION { Ok(features & REQUEST_IDS != 0) } else { Err(Broken::OtherVersion(version)) }
+        if version == VERSION { Ok(features) } else { Err(Broken::OtherVersion(version)) }
     }
 
     /// Reads the header of the next frame other than a ping or a request ID. Its lengths are checked, but not yet its checksum.
@@ -159,7 +159,7 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
     }
 
     pub(crate) async fn hello(&mut self) -> io::Result<()> {
-        let hello = Message { kind: VERSION, head: vec![REQUEST_IDS], bulk: Vec::new() };
+        let hello = Message { kind: VERSION, head: vec![REQUEST_IDS | RDMA_REQUESTS], bulk: Vec::new() };
         self.message(What::Hello, 0, None, &hello).await
     }
 

@@ -11,6 +11,7 @@ use device::IoBuf;
 use identity::Role;
 use tokio::sync::watch;
 
+use super::over_rdma::plain;
 use super::{Cluster, ECHO, GATED, LARGE, REFUSED, Service, large, message, soon, until};
 use crate::{BULK_MAX, CallError, HEAD_MAX, Limits, Link, Message, Refused, RefusedCode, Repeat, TooLarge};
 
@@ -18,14 +19,14 @@ use crate::{BULK_MAX, CallError, HEAD_MAX, Limits, Link, Message, Refused, Refus
 async fn answers_come_in_any_order() {
     let (cluster, service) = (Cluster::new(), Service::new());
     let served = cluster.serve(&service, Limits::default()).await;
-    let link = cluster.link(served.address, Limits::default());
+    let link = cluster.ready_link(served.address, Limits::default()).await;
     let mut waiting = Vec::new();
     for number in 0..50u8 {
-        waiting.push(tokio::spawn(link.call(message(GATED, &[number]), Repeat::Once)));
+        waiting.push(tokio::spawn(link.call(message(GATED, &[number]), plain())));
     }
     until("all were heard", || service.begun() == 50).await;
     for number in 0..50u8 {
-        let answer = soon(link.call(message(ECHO, &[number]), Repeat::Once)).await.unwrap();
+        let answer = soon(link.call(message(ECHO, &[number]), plain())).await.unwrap();
         assert_eq!(answer.head, [number], "it does not wait for the older ones");
     }
     service.gate.add_permits(50);
@@ -40,7 +41,7 @@ async fn answers_come_in_any_order() {
 async fn the_largest_message_arrives_whole_in_one_aligned_buffer() {
     let (cluster, service) = (Cluster::new(), Service::new());
     let served = cluster.serve(&service, Limits { bytes: 1, bytes_of_all: 1, ..Limits::default() }).await;
-    let link = cluster.link(served.address, Limits::default());
+    let link = cluster.ready_link(served.address, Limits::default()).await;
     let byte = |at: usize| (at * 7 % 251) as u8;
     let head: Vec<u8> = (0..HEAD_MAX).map(byte).collect();
     let bulk: Vec<u8> = (0..BULK_MAX).map(byte).collect();
@@ -50,11 +51,11 @@ async fn the_largest_message_arrives_whole_in_one_aligned_buffer() {
         head: head.clone(),
         bulk: vec![IoBuf::from_bytes(front), IoBuf::from_bytes(back)],
     };
-    let answer = soon(link.call(call, Repeat::Once)).await.unwrap();
+    let answer = soon(link.call(call, plain())).await.unwrap();
     assert!(answer.head == head && answer.bulk.len() == 1 && answer.bulk[0][..] == bulk[..]);
     assert_eq!(answer.bulk[0].as_ptr().addr() % 4096, 0);
 
-    let got = soon(link.call(message(ECHO, &vec![0; HEAD_MAX + 1]), Repeat::Once)).await.unwrap_err();
+    let got = soon(link.call(message(ECHO, &vec![0; HEAD_MAX + 1]), plain())).await.unwrap_err();
     assert_eq!(got, CallError::TooLarge(TooLarge { head: HEAD_MAX + 1, bulk: 0 }));
 }
 
@@ -62,7 +63,7 @@ async fn the_largest_message_arrives_whole_in_one_aligned_buffer() {
 async fn a_refusal_is_told() {
     let (cluster, service) = (Cluster::new(), Service::new());
     let served = cluster.serve(&service, Limits::default()).await;
-    let link = cluster.link(served.address, Limits::default());
+    let link = cluster.ready_link(served.address, Limits::default()).await;
     let got = soon(link.call(message(REFUSED, &[]), Repeat::UntilAnswered)).await.unwrap_err();
     assert_eq!(got, CallError::Refused(Refused { code: RefusedCode::Busy, why: "ask later".into() }));
 }
@@ -72,13 +73,13 @@ async fn a_small_call_passes_large_ones_that_wait() {
     let (cluster, service) = (Cluster::new(), Service::new());
     let limits = Limits { bytes: 8 << 20, bytes_of_all: 8 << 20, ..Limits::default() };
     let served = cluster.serve(&service, limits).await;
-    let link = cluster.link(served.address, Limits::default());
+    let link = cluster.ready_link(served.address, Limits::default()).await;
     let waiting: Vec<_> =
         (0..20).map(|_| tokio::spawn(link.call(large(GATED), Repeat::UntilAnswered))).collect();
     // Six fit into the three quarters that are for large ones.
     until("its memory is full", || service.begun() == 6).await;
     for number in 0..20 {
-        soon(link.call(message(ECHO, &[0; 4096]), Repeat::Once)).await.unwrap();
+        soon(link.call(message(ECHO, &[0; 4096]), plain())).await.unwrap();
         assert_eq!(service.begun(), 6 + number + 1, "no large one was taken meanwhile");
     }
     service.gate.add_permits(20);
@@ -91,9 +92,8 @@ async fn a_small_call_passes_large_ones_that_wait() {
 async fn a_server_takes_no_more_calls_than_its_limit_and_loses_none() {
     let (cluster, service) = (Cluster::new(), Service::new());
     let served = cluster.serve(&service, Limits { calls: 3, ..super::quick() }).await;
-    let link = cluster.link(served.address, super::quick());
-    let waiting: Vec<_> =
-        (0..30).map(|_| tokio::spawn(link.call(message(GATED, &[]), Repeat::Once))).collect();
+    let link = cluster.ready_link(served.address, super::quick()).await;
+    let waiting: Vec<_> = (0..30).map(|_| tokio::spawn(link.call(message(GATED, &[]), plain()))).collect();
     until("three run", || service.begun() == 3).await;
     // Longer than a silence: a server that does not read must not take its peer for dead, nor the peer it.
     let mut connected = link.connected();
@@ -112,11 +112,11 @@ async fn a_server_takes_no_more_calls_than_its_limit_and_loses_none() {
 async fn large_answers_do_not_hold_up_small_ones() {
     let (cluster, service) = (Cluster::new(), Service::new());
     let served = cluster.serve(&service, Limits::default()).await;
-    let link = cluster.link(served.address, Limits::default());
+    let link = cluster.ready_link(served.address, Limits::default()).await;
     let ends = Arc::new(std::sync::Mutex::new(Vec::new()));
     let mut tasks = Vec::new();
     for kind in [vec![LARGE; 100], vec![ECHO; 1]].concat() {
-        let (answer, ends) = (link.call(message(kind, &[]), Repeat::Once), ends.clone());
+        let (answer, ends) = (link.call(message(kind, &[]), plain()), ends.clone());
         tasks.push(tokio::spawn(async move {
             soon(answer).await.unwrap();
             ends.lock().unwrap().push(kind);

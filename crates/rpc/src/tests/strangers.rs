@@ -85,10 +85,8 @@ async fn without_a_certificate() {
 #[tokio::test]
 async fn of_a_foreign_authority() {
     check(Rejection::ForeignAuthority, async |cluster: Arc<Cluster>, address| {
-        let foreign = Cluster {
-            authority: Authority::new(cluster.authority.cluster()).unwrap(),
-            dir: tempfile::tempdir().unwrap(),
-        };
+        let foreign =
+            Cluster { authority: Authority::new(cluster.authority.cluster()).unwrap(), ..Cluster::new() };
         say(showing(&cluster, Some(&foreign.credentials(Role::Client))), address, &hello()).await;
     })
     .await;
@@ -183,22 +181,40 @@ async fn with_a_frame_that_never_ends() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_idle_connections_do_not_block_a_peer() {
     let (cluster, service) = (Cluster::new(), Service::new());
-    let served = cluster.serve(&service, Limits::default()).await;
-    let old = cluster.link(served.address, Limits::default());
+    // No timeout runs out, however slow the machine is. Only the limit of 128 handshakes can make room.
+    let patient = Limits { handshake: DAY, silence: DAY, ..Limits::default() };
+    let served = cluster.serve(&service, patient.clone()).await;
+    let old = cluster.link(served.address, patient.clone());
     soon(old.call(message(ECHO, &[]), Repeat::UntilAnswered)).await.unwrap();
+    soon(old.fetch(message(ECHO, &[]), Repeat::UntilAnswered)).await.unwrap();
+    let mut connected = old.connected();
+    connected.borrow_and_update();
     let mut idle = Vec::new();
     for _ in 0..1000 {
         idle.push(soon(TcpStream::connect(served.address)).await.unwrap());
     }
-    // Most had to go at once, long before their time was over.
-    until("they make room", || service.rejected(Rejection::TooMany) >= 872).await;
-    assert_eq!(service.rejected(Rejection::Silent), 0);
-    let new = cluster.link(served.address, Limits::default());
+    let is_closed = |stream: &&TcpStream| stream.try_read(&mut [0]).is_ok();
+    let closed = || idle.iter().filter(is_closed).count();
+    until("they make room", || closed() >= 872 && service.rejected(Rejection::TooMany) >= 872).await;
+    assert_eq!((closed(), service.rejected(Rejection::TooMany)), (872, 872));
+
+    let new = cluster.link(served.address, patient);
     soon(new.call(message(ECHO, &[]), Repeat::UntilAnswered)).await.unwrap();
+    soon(new.fetch(message(ECHO, &[]), Repeat::UntilAnswered)).await.unwrap();
     soon(old.call(message(ECHO, &[]), Repeat::Once)).await.unwrap();
-    assert!(service.rejected(Rejection::TooMany) <= 874, "a good peer had to go");
-    until("the last ones run out of time", || service.rejected(Rejection::Silent) >= 126).await;
-    drop(idle);
+    assert!(!connected.has_changed().unwrap(), "the old peer lost its connection");
+    until("only idle ones have made room", || closed() == service.rejected(Rejection::TooMany)).await;
+    assert!(closed() > 872, "the new peer took no place");
+}
+
+#[tokio::test]
+async fn that_say_nothing_run_out_of_time() {
+    let (cluster, service) = (Cluster::new(), Service::new());
+    let limits = Limits { handshake: Duration::from_millis(50), ..Limits::default() };
+    let served = cluster.serve(&service, limits).await;
+    let mut stream = TcpStream::connect(served.address).await.unwrap();
+    assert_eq!(soon(stream.read(&mut [0])).await.unwrap(), 0);
+    until("it is counted", || service.rejected(Rejection::Silent) == 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
