@@ -146,9 +146,7 @@ async fn roll_back(server: &Server, snapshot: &SnapshotName, bypass_kubernetes: 
     server.ask(AdminRequest::Snapshot(request)).await?;
     let (name, watch) = (server.volume(&volume).await?, Watch::start());
     watch.line.show(&format!("rolling back {volume}"));
-    let is_busy = async || {
-        Ok(volume::list(server, false).await?.iter().any(|one| one.name == name && one.rolling_back))
-    };
+    let is_busy = async || Ok(volume::find(server, &name).await?.is_some_and(|one| one.rolling_back));
     while watch
         .poll(&is_busy)
         .await

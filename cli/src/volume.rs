@@ -34,6 +34,7 @@ pub fn run(args: &VolumeArgs) -> anyhow::Result<ExitCode> {
                 tier,
                 cold_redundancy,
                 consistency,
+                partition,
                 json,
             } => {
                 let (redundancy, compression, encryption, dedupe) =
@@ -50,8 +51,13 @@ pub fn run(args: &VolumeArgs) -> anyhow::Result<ExitCode> {
                 let options =
                     policy.extensions().into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
                 let consistency = consistency.map(|mode| mode.to_string());
-                let create =
-                    VolumeChange::Create { bytes: size.0, copies: policy.copies(), consistency, options };
+                let create = VolumeChange::Create {
+                    bytes: size.0,
+                    copies: policy.copies(),
+                    consistency,
+                    options,
+                    partition: *partition,
+                };
                 show(change(&server, target, create).await?, *json)
             }
             VolumeWhat::Resize { target, size, json } => {
@@ -105,6 +111,17 @@ pub(crate) async fn list(server: &Server, deleted: bool) -> anyhow::Result<Vec<V
     }
 }
 
+/// The volume with this name, which is `NAME~ID` if it is deleted.
+pub(crate) async fn find(server: &Server, name: &str) -> anyhow::Result<Option<VolumeReport>> {
+    let volumes = match server.ask(AdminRequest::Volume(VolumeRequest::Find { name: name.to_owned() })).await
+    {
+        Ok(AdminAnswer::Volumes { volumes }) => volumes,
+        // An older release can only list all volumes. Any other error happens again.
+        _ => list(server, name.contains('~')).await?,
+    };
+    Ok(volumes.into_iter().find(|volume| volume.name == name))
+}
+
 async fn change(server: &Server, target: &VolumeTarget, change: VolumeChange) -> anyhow::Result<AdminAnswer> {
     let (name, bypass_kubernetes) = (target.name.clone(), target.bypass_kubernetes);
     server.ask(AdminRequest::Volume(VolumeRequest::Change { name, change, bypass_kubernetes })).await
@@ -152,8 +169,14 @@ fn notes(volume: &VolumeReport) -> String {
         (volume.rolling_back, "rolling back"),
     ];
     let flags = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned());
-    let notes: Vec<String> =
-        volume.source.iter().map(|source| format!("clone of {source}")).chain(flags).collect();
+    let partition = (volume.partition > 0).then(|| format!("partition {}", volume.partition));
+    let notes: Vec<String> = volume
+        .source
+        .iter()
+        .map(|source| format!("clone of {source}"))
+        .chain(flags)
+        .chain(partition)
+        .collect();
     if notes.is_empty() { "-".to_owned() } else { notes.join(", ") }
 }
 

@@ -1,6 +1,7 @@
 //! Fencing: the sessions of a node that is gone are closed when they are in the way of others.
 
 mod gateways;
+mod mounted;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,6 +44,7 @@ struct Inner {
     service: Arc<dyn MetaService>,
     silence: Silence,
     gateways: Silences,
+    mounted: tokio::sync::Mutex<mounted::Mounted>,
     fenced: AtomicU64,
 }
 
@@ -63,8 +65,8 @@ impl Fencing {
         service: Arc<dyn MetaService>,
         silence: impl Fn(u64) -> Duration + Send + Sync + 'static,
     ) -> Arc<Fencing> {
-        let (gateways, fenced) = Default::default();
-        Arc::new(Fencing(Arc::new(Inner { service, silence: Arc::new(silence), gateways, fenced })))
+        let (gateways, mounted, fenced) = Default::default();
+        Arc::new(Fencing(Arc::new(Inner { service, silence: Arc::new(silence), gateways, mounted, fenced })))
     }
 
     /// How many sessions were fenced or evicted.
@@ -245,15 +247,6 @@ impl Inner {
                 Reply::Left(left) if left > 0 => {}
                 _ => break,
             }
-        }
-        Ok(())
-    }
-
-    async fn end_lost(&self) -> Result<(), CallError> {
-        let Answer::Volumes(volumes) = self.service.read(Query::Volumes).await? else { return Ok(()) };
-        for volume in volumes.iter().filter(|volume| !volume.is_deleted()) {
-            self.end_abandoned(volume.id).await?;
-            self.end_silent(volume.id, LOST, true).await?;
         }
         Ok(())
     }

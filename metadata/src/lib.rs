@@ -10,7 +10,9 @@
 //! | `server` | the metadata process: startup, its RPC and HTTP handlers, and what runs only on the leader, such as raising the feature level |
 //! | `backend` | the service together with the placement driver, repair, scrub and the keeper of the bucket; their part of the status document |
 //! | `service`, `running` | commands, linearizable reads; the thread of the partition with its background tasks |
+//! | `changed` | which volumes have changed, and the list of all volumes in memory |
 //! | `replica` | one of several replicas: leadership and its transfer |
+//! | `partitions` | the partitions other than 0: their replicas, their leaders, and routing among them |
 //! | `served` | the server for other processes: authorization by role, deduplication of retried commands |
 //! | `fencing` | fencing: releases the volumes, space and locks of a failed node |
 //! | `session_ends` | reports closed sessions, so that agents stop serving their nodes |
@@ -27,6 +29,7 @@
 
 pub mod backend;
 mod backup;
+mod changed;
 mod fencing;
 mod figures;
 mod folder;
@@ -34,6 +37,7 @@ pub mod last_backup;
 mod map;
 mod offline;
 pub mod owner;
+mod partitions;
 mod reclaim;
 mod recover;
 mod replica;

@@ -5,9 +5,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use meta_raft::Space;
-use namespace::{Answer, Command, Envelope, Query, Reply};
+use namespace::{Answer, ChangeMark, Changed, Command, Envelope, Query, Reply};
 use types::VolumeId;
 
+use crate::changed::ChangedVolumes;
 use crate::running::Leading;
 use crate::space::Watch;
 
@@ -19,6 +20,9 @@ const LOOK: Duration = Duration::from_millis(200);
 
 /// Between two commands while there is more: others have their turn, and a million rows take less than a minute.
 const BETWEEN: Duration = Duration::from_millis(20);
+
+/// Volumes that are searched for work before other tasks have their turn.
+const SEARCHED_AT_ONCE: usize = 256;
 
 /// Stands for all volumes: none has this number.
 const EVERY: VolumeId = VolumeId(0);
@@ -96,9 +100,9 @@ fn may_delete(command: &Command) -> bool {
 }
 
 /// Reclaims as long as this replica leads. It begins with every volume: what was deleted before is not known.
-pub(crate) async fn reclaim(leading: Leading, deleted: Deleted, watch: &Watch) {
+pub(crate) async fn reclaim(leading: Leading, deleted: Deleted, changed: &ChangedVolumes, watch: &Watch) {
     deleted.add(EVERY);
-    let mut pause = LOOK;
+    let (mut pause, mut searched) = (LOOK, None);
     while !leading.is_over() {
         meta_raft::sleep(pause).await;
         pause = LOOK;
@@ -106,10 +110,8 @@ pub(crate) async fn reclaim(leading: Leading, deleted: Deleted, watch: &Watch) {
             continue;
         }
         let mut volumes = deleted.take();
-        if volumes.remove(&EVERY)
-            && let Ok(Answer::Volumes(all)) = leading.look(&Query::Volumes)
-        {
-            volumes.extend(all.iter().map(|volume| volume.id));
+        if volumes.remove(&EVERY) {
+            volumes.extend(search(&leading, changed, &mut searched).await);
         }
         for volume in volumes {
             let command = Command::Reclaim { volume, steps: STEPS };
@@ -130,4 +132,27 @@ pub(crate) async fn reclaim(leading: Leading, deleted: Deleted, watch: &Watch) {
             }
         }
     }
+}
+
+/// The volumes that have something to reclaim, of those that have changed since the last search. It writes nothing to the log.
+async fn search(leading: &Leading, changed: &ChangedVolumes, last: &mut Option<ChangeMark>) -> Vec<VolumeId> {
+    let Changed { mark, volumes } = changed.since(last.as_slice());
+    let volumes = match volumes {
+        Some(volumes) => volumes,
+        None => match changed.look(leading, &Query::Volumes) {
+            Ok(Answer::Volumes(all)) => all.iter().map(|volume| volume.id).collect(),
+            _ => return Vec::new(),
+        },
+    };
+    *last = Some(mark);
+    let mut found = Vec::new();
+    for (at, some) in volumes.chunks(SEARCHED_AT_ONCE).enumerate() {
+        if at > 0 {
+            meta_raft::sleep(Duration::from_millis(1)).await;
+        }
+        let rows = leading.partition.view();
+        // If the rows cannot be read, the command reports it.
+        found.extend(some.iter().filter(|volume| namespace::needs_reclaim(&rows, **volume).unwrap_or(true)));
+    }
+    found
 }

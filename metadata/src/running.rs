@@ -8,14 +8,16 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::JoinHandle;
 
 use clock::{Clock, SystemClock};
-use meta_client::MetaFuture;
+use meta_client::{CallError, MetaFuture};
 use meta_raft::{
     Applied, Executor, Group, JournalLog, LsmRows, Namespace, Partition, RowStore, Setup, Stopped, Unanswered,
 };
-use namespace::{Envelope, Reply};
+use namespace::{Answer, Envelope, Query, Reply};
 
+use crate::changed::ChangedVolumes;
 use crate::figures::{Figures, LatencyCounts};
 use crate::folder::{Folder, OpenError, Options};
+use crate::partitions::local::Siblings;
 use crate::reclaim::{Deleted, reclaim};
 use crate::service::{GROUP, unanswered};
 use crate::space::Watch;
@@ -25,9 +27,12 @@ pub(crate) struct Running {
     pub(crate) partition: Partition<LsmRows>,
     pub(crate) rows: Arc<LsmRows>,
     pub(crate) watch: Arc<Watch>,
+    /// In partition 0, the replicas of the other partitions in this process.
+    pub(crate) siblings: Siblings,
     latency: Arc<LatencyCounts>,
     intent_bytes: AtomicU64,
     deleted: Deleted,
+    changed: Arc<ChangedVolumes>,
     clock: SystemClock,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -85,11 +90,11 @@ impl Running {
         let guard = watch.clone();
         rows.before_sync(Box::new(move || guard.make_room()));
         let (watching, deleted) = (watch.clone(), Deleted::default());
-        let kept = rows.clone();
+        let (kept, changed) = (rows.clone(), Arc::new(ChangedVolumes::new(rows.clone())));
         let (opened, ready) = mpsc::channel();
         let thread = std::thread::Builder::new().name("metadata".into());
         let body = {
-            let deleted = deleted.clone();
+            let (deleted, changed) = (deleted.clone(), changed.clone());
             move || {
                 // The group has one log: a call that waits for this thread waits for the log.
                 inline_poll::wait_here();
@@ -149,7 +154,13 @@ impl Running {
                         meta_raft::spawn(watch.clone().run_in_group(partition.clone()));
                     }
                     if options.reclaim {
-                        meta_raft::spawn(reclaim_when_leading(partition.clone(), has_others, deleted, watch));
+                        meta_raft::spawn(reclaim_when_leading(
+                            partition.clone(),
+                            has_others,
+                            deleted,
+                            changed,
+                            watch,
+                        ));
                     }
                     let _ = opened.send(Ok(partition.clone()));
                     partition.wait_stopped().await;
@@ -185,7 +196,9 @@ impl Running {
             latency: Arc::default(),
             intent_bytes: AtomicU64::new(0),
             deleted,
+            changed,
             watch: watching,
+            siblings: Siblings::default(),
             clock: SystemClock::new(),
             thread: Mutex::new(Some(thread)),
         })
@@ -198,6 +211,11 @@ impl Running {
             read_only: self.watch.read_only(),
             intent_bytes: self.intent_bytes.load(Ordering::Relaxed),
         }
+    }
+
+    /// As [`Leading::look`], and it also knows which volumes have changed.
+    pub(crate) fn look(&self, leading: &Leading, query: &Query) -> Result<Answer, CallError> {
+        self.changed.look(leading, query)
     }
 
     /// Logs and applies a command.
@@ -246,6 +264,7 @@ async fn reclaim_when_leading(
     partition: Partition<LsmRows>,
     has_others: bool,
     deleted: Deleted,
+    changed: Arc<ChangedVolumes>,
     watch: Arc<Watch>,
 ) {
     let mut standing = partition.standing();
@@ -258,7 +277,7 @@ async fn reclaim_when_leading(
             },
         };
         let leading = Leading { partition: partition.clone(), term };
-        reclaim(leading, deleted.clone(), &watch).await;
+        reclaim(leading, deleted.clone(), &changed, &watch).await;
     }
 }
 

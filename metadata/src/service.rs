@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use meta_client::{CallError, MetaFuture, MetaService};
-use meta_raft::{RowStore, RowView, Stopped, Unanswered};
-use namespace::{Answer, Envelope, Query, Reply, VolumeInfo};
+use meta_raft::{FrozenRows, RowStore, RowView, Stopped, Unanswered};
+use namespace::{Answer, Envelope, Partitions, Query, Reply, VolumeInfo};
 use types::Nanos;
 
 use crate::backup::{Backup, Head};
@@ -14,7 +14,7 @@ use crate::figures::Figures;
 use crate::folder::{CreateError, Folder, OpenError, Options};
 use crate::running::{Leading, Running};
 
-/// The number of the only partition.
+/// The group number in log records. Each partition has a log of its own, so it is the same in all.
 pub(crate) const GROUP: u32 = 0;
 
 /// The metadata service over the folder `meta/` of a data directory: alone, or as long as its replica leads
@@ -69,12 +69,26 @@ impl Service {
         Service { leading: Leading { partition: running.partition.clone(), term }, running }
     }
 
-    /// All volumes.
+    /// The term in which its replica leads, if it has others.
+    pub(crate) fn term(&self) -> Option<u64> {
+        self.leading.term
+    }
+
+    /// All volumes, by name. Those of other partitions come from this process's replicas, so they may be stale or missing.
     ///
     /// # Errors
     /// If the service has stopped.
     pub fn volumes(&self) -> Result<Vec<VolumeInfo>, CallError> {
-        match self.leading.look(&Query::Volumes)? {
+        let mut all = self.own_volumes()?;
+        for (_, replica) in self.running.siblings.all() {
+            all.extend(replica.unconfirmed().own_volumes().unwrap_or_default());
+        }
+        all.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(all)
+    }
+
+    fn own_volumes(&self) -> Result<Vec<VolumeInfo>, CallError> {
+        match self.running.look(&self.leading, &Query::Volumes)? {
             Answer::Volumes(volumes) => Ok(volumes),
             other => Err(CallError::Stopped(format!("unexpected response to a volume query: {other:?}"))),
         }
@@ -82,9 +96,20 @@ impl Service {
 
     /// The wrapped data key of an encrypted volume.
     pub(crate) fn wrapped_key(&self, volume: types::VolumeId) -> Option<Vec<u8>> {
-        match self.leading.look(&namespace::row_of_key(volume)) {
-            Ok(Answer::Rows(rows)) => namespace::wrapped_key(&rows).ok(),
-            _ => None,
+        let query = namespace::row_of_key(volume);
+        let answer = match self.partitions().ok()?.of(volume) {
+            0 => self.leading.look(&query).ok()?,
+            partition => self.running.siblings.peek(partition, &query)?,
+        };
+        let Answer::Rows(rows) = answer else { return None };
+        namespace::wrapped_key(&rows).ok()
+    }
+
+    fn partitions(&self) -> Result<Partitions, CallError> {
+        let (query, parse) = namespace::lookup_partitions();
+        match self.leading.look(&query)? {
+            Answer::Rows(rows) => parse(&rows).map_err(|error| CallError::Stopped(error.to_string())),
+            other => Err(CallError::Stopped(format!("unexpected response to a query for rows: {other:?}"))),
         }
     }
 
@@ -134,6 +159,27 @@ impl Service {
     /// # Errors
     /// If the service has stopped, or its rows cannot be read, which stops it.
     pub fn backup(&self, cluster: [u8; 16], made: Nanos) -> Result<Backup, CallError> {
+        let freeze = |partition| {
+            let replica = self.running.siblings.filled(partition).ok_or_else(|| {
+                CallError::Lost(format!(
+                    "this replica does not have the rows of metadata partition {partition}"
+                ))
+            })?;
+            Ok(replica.unconfirmed().freeze(cluster, made)?.1)
+        };
+        // Partition 0 comes last, so that it has the placement groups that the others name.
+        let others: Vec<FrozenRows> =
+            (1..self.partitions()?.count).map(freeze).collect::<Result<_, CallError>>()?;
+        let (head, rows) = self.freeze(cluster, made)?;
+        Ok(Backup::of_partitions(head, std::iter::once(rows).chain(others).collect()))
+    }
+
+    /// As [`Service::backup`], with exactly the rows of this partition.
+    pub(crate) fn backup_alone(&self, cluster: [u8; 16], made: Nanos) -> Result<Backup, CallError> {
+        self.freeze(cluster, made).map(|(head, rows)| Backup::of_frozen(head, rows))
+    }
+
+    fn freeze(&self, cluster: [u8; 16], made: Nanos) -> Result<(Head, FrozenRows), CallError> {
         let rows = &self.running.rows;
         // After the freeze: the level never falls, so that of the frozen rows is no higher.
         let frozen = rows.freeze().and_then(|frozen| Ok((frozen, rows.feature_level()?)));
@@ -142,7 +188,7 @@ impl Service {
         }
         match frozen {
             Ok(((applied, rows), level)) => match applied.position {
-                Some(position) => Ok(Backup::of_frozen(Head { cluster, position, made, level }, rows)),
+                Some(position) => Ok((Head { cluster, position, made, level }, rows)),
                 None => Err(CallError::Stopped("the metadata store records no log position".into())),
             },
             Err(error) => {
@@ -184,7 +230,7 @@ impl MetaService for Service {
     }
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
-        let answer = self.leading.look(&query);
+        let answer = self.running.look(&self.leading, &query);
         // After the rows were read: those of a leader that was cut off can be stale.
         match self.leading.is_certain() {
             true => Box::pin(ready(answer)),

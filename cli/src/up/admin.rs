@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use client::{TrafficMeter, quotas};
-use daemon::api::{Managed, Manager};
+use daemon::api::{Claims, Managed, Manager};
 use daemon::figures;
 use daemon::http::Pages;
 use metadata::backend::{Survey, report as about};
@@ -106,8 +106,10 @@ impl Manager for LivePages {
         if self.is_standalone { Platform::Standalone } else { Platform::Cluster }
     }
 
-    fn overview(&self, with_claims: bool) -> Managed<'_, Overview> {
-        Box::pin(async move { self.survey(with_claims).await?.overview(self.platform(), with_claims).await })
+    fn overview(&self, claims: Claims) -> Managed<'_, Overview> {
+        Box::pin(
+            async move { self.survey(claims != Claims::None).await?.overview(self.platform(), claims).await },
+        )
     }
 
     fn lookup(&self, lookup: Lookup) -> Managed<'_, u64> {

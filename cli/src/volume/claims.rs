@@ -9,7 +9,7 @@ use status::admin::AdminAnswer;
 use status::volume::{VolumeChange, VolumeReport};
 use types::ByteSize;
 
-use super::{change, deleted, list, table};
+use super::{change, deleted, find, list, table};
 use crate::args::VolumeTarget;
 use crate::job::Watch;
 use crate::output::print;
@@ -72,10 +72,8 @@ pub(super) async fn resize(
         let (watch, began) = (Watch::start(), Instant::now());
         watch.line.show("waiting for Kubernetes to expand the claim");
         loop {
-            let all = watch.poll(async || list(server, false).await).await?;
-            if let Some(grown) =
-                all.into_iter().find(|one| one.name == found.volume && one.size_bytes >= bytes)
-            {
+            let volume = watch.poll(async || find(server, &found.volume).await).await?;
+            if let Some(grown) = volume.filter(|volume| volume.size_bytes >= bytes) {
                 return Ok(AdminAnswer::Volume(grown));
             }
             ensure!(

@@ -6,7 +6,7 @@ use anyhow::{Context, bail, ensure};
 use status::volume::{VolumeChange, VolumeReport};
 use types::ByteSize;
 
-use super::{change, list, snapshots};
+use super::{change, find, list, snapshots};
 use crate::args::VolumeTarget;
 use crate::output::{print, print_line};
 use crate::server::Server;
@@ -15,7 +15,7 @@ use crate::text::{count, span, time};
 
 pub(super) async fn delete(server: &Server, target: &VolumeTarget, yes: bool) -> anyhow::Result<()> {
     let name = &server.volume(&target.name).await?;
-    let Some(volume) = list(server, false).await?.into_iter().find(|volume| volume.name == *name) else {
+    let Some(volume) = find(server, name).await?.filter(|_| !name.contains('~')) else {
         bail!("volume {name} does not exist; {} shows the volumes", server.command("volume list"));
     };
     if !yes {
@@ -28,7 +28,7 @@ pub(super) async fn delete(server: &Server, target: &VolumeTarget, yes: bool) ->
         confirm(&volume, name, volume.trash_retention_seconds == 0)?;
     }
     change(server, target, VolumeChange::Delete { id: volume.id, purge: false }).await?;
-    let deleted = list(server, true).await?.into_iter().find(|deleted| deleted.id == volume.id);
+    let deleted = find(server, &format!("{name}~{}", volume.id)).await?;
     match deleted.and_then(|deleted| deleted.trash_seconds_left) {
         Some(left) => print_line(format_args!(
             "{name}: moved to the trash for {}; {} recovers it",

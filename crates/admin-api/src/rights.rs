@@ -28,6 +28,7 @@ pub(crate) enum Need {
 pub(crate) fn need_of(request: &AdminRequest) -> Need {
     match request {
         AdminRequest::Jobs
+        | AdminRequest::Partitions { count: None }
         | AdminRequest::Heat { .. }
         | AdminRequest::Policy { .. }
         | AdminRequest::PathPolicies { .. }
@@ -36,7 +37,9 @@ pub(crate) fn need_of(request: &AdminRequest) -> Need {
         | AdminRequest::Token(TokenRequest::List)
         | AdminRequest::Replication(ReplicationRequest::Status)
         | AdminRequest::Scrub(ScrubRequest::Show)
-        | AdminRequest::Volume(VolumeRequest::List | VolumeRequest::ListDeleted)
+        | AdminRequest::Volume(
+            VolumeRequest::List | VolumeRequest::ListDeleted | VolumeRequest::Find { .. },
+        )
         | AdminRequest::Snapshot(SnapshotRequest::List { .. }) => Need::View,
         AdminRequest::UpdateNodes { nodes } if nodes.is_empty() => Need::View,
         AdminRequest::Check { .. } | AdminRequest::Snapshot(SnapshotRequest::Diff { .. }) => Need::Files,

@@ -43,6 +43,9 @@ pub const LEAVE: &str = "/metadata/leave/";
 /// The overview, as the metadata leader or a standalone `holdfast up` knows it.
 pub const OVERVIEW: &str = "/overview";
 
+/// The overview with the claim of one volume only, whose name follows. Older releases lack this route.
+pub const OVERVIEW_OF: &str = "/overview/";
+
 /// The overview without claims, which is cheap enough to sample.
 pub const SUMMARY: &str = "/summary";
 

@@ -1,5 +1,7 @@
 //! The routes under `/api/v1`.
 
+use std::sync::Arc;
+
 use hyper::{Method, StatusCode};
 use status::admin::{AdminAnswer, AdminRequest};
 use status::api::{Eviction, WhoAmI};
@@ -11,7 +13,7 @@ use status::{LockReport, SessionReport};
 use crate::api::{Api, Backend, Caller, Installation, no_route};
 use crate::message::{Call, Failure, Reply, json};
 use crate::paging::{Parameters, decoded};
-use crate::routes::{EVICT, LOCKS, SESSIONS};
+use crate::routes::{EVICT, LOCKS, OVERVIEW_OF, SESSIONS};
 
 impl<B: Backend> Api<B> {
     pub(crate) async fn v1(&self, caller: &Caller, route: &str, call: &Call) -> Result<Reply, Failure> {
@@ -32,7 +34,10 @@ impl<B: Backend> Api<B> {
 
     async fn claim(&self, name: &str) -> Result<Reply, Failure> {
         let volume = self.volume(name).await?;
-        let overview = self.overview(true).await;
+        let overview = match self.overview_of(&volume).await {
+            Some(overview) => Arc::new(overview),
+            None => self.overview(true).await,
+        };
         overview.claim(&volume).map(json).ok_or_else(|| match overview.errors.first() {
             Some(why) => Failure::unavailable(why),
             None => Failure::new(
@@ -40,6 +45,16 @@ impl<B: Backend> Api<B> {
                 format!("volume {name} does not exist; `holdfast volume list` shows the volumes"),
             ),
         })
+    }
+
+    /// The overview with only this volume's claim; `None` if the server does not return it.
+    async fn overview_of(&self, volume: &str) -> Option<Overview> {
+        if !volume.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+            return None;
+        }
+        let mut overview = self.fetch(&format!("{OVERVIEW_OF}{volume}")).await.ok()?;
+        self.backend().complete(&mut overview).await;
+        Some(overview)
     }
 
     async fn read(&self, caller: &Caller, route: &str, call: &Call) -> Result<Reply, Failure> {

@@ -13,7 +13,7 @@ use status::finding::Finding;
 use status::overview::{Overview, Platform};
 
 use crate::http::{self, NO_METADATA, Pages};
-use crate::routes::{BACKUP_FILE, BACKUPS, LOOKUP, OVERVIEW, SUMMARY};
+use crate::routes::{BACKUP_FILE, BACKUPS, LOOKUP, OVERVIEW, OVERVIEW_OF, SUMMARY};
 use crate::stream::Streamed;
 
 /// The result of a [`Manager`]'s method.
@@ -21,13 +21,24 @@ pub type Managed<'a, T> = Pin<Box<dyn Future<Output = anyhow::Result<T>> + Send 
 
 const NO_SCHEDULE: &str = "only the metadata replicas of a cluster write scheduled backups";
 
+/// The claims that an overview lists.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Claims {
+    /// No claims.
+    None,
+    /// The claim of the volume with this name.
+    Of(String),
+    /// The claims of all volumes.
+    All,
+}
+
 /// A metadata replica or a `holdfast up`.
 pub trait Manager: Send + Sync {
     /// The kind of installation.
     fn platform(&self) -> Platform;
 
-    /// The overview. Without claims, it reads no rows of volumes.
-    fn overview(&self, with_claims: bool) -> Managed<'_, Overview>;
+    /// The overview. It reads the rows of only those volumes whose claims it lists.
+    fn overview(&self, claims: Claims) -> Managed<'_, Overview>;
 
     /// The inode number of a directory.
     fn lookup(&self, lookup: Lookup) -> Managed<'_, u64>;
@@ -52,8 +63,11 @@ pub trait Manager: Send + Sync {
 pub(crate) async fn manage(pages: &dyn Pages, call: &Call) -> Result<Option<Reply>, Failure> {
     let manager = || pages.manager().ok_or_else(|| Failure::refused(NO_METADATA));
     let reply = match (&call.method, call.path.as_str()) {
-        (&Method::GET, OVERVIEW | SUMMARY) => {
-            manager()?.overview(call.path == OVERVIEW).await.map(|overview| json(&overview))
+        (&Method::GET, OVERVIEW) => manager()?.overview(Claims::All).await.map(|overview| json(&overview)),
+        (&Method::GET, SUMMARY) => manager()?.overview(Claims::None).await.map(|overview| json(&overview)),
+        (&Method::GET, path) if path.starts_with(OVERVIEW_OF) => {
+            let claims = Claims::Of(path[OVERVIEW_OF.len()..].to_owned());
+            manager()?.overview(claims).await.map(|overview| json(&overview))
         }
         (&Method::POST, LOOKUP) => manager()?.lookup(call.document()?).await.map(|ino| json(&ino)),
         (&Method::GET, BACKUPS) => manager()?.backups().await.map(|backups| json(&backups)),

@@ -16,6 +16,7 @@
 //! | `session`, `slots` | sessions, exclusive and shared; idempotence: a command slot applies each command once |
 //! | `service`, `protocol`, `remote` | the interface of the metadata service; its messages; the client for a service in another process |
 //! | `retry`, `run_to_end` | retries with backoff; calls that finish even if their caller is cancelled |
+//! | `watch` | the volumes that have changed, for background tasks |
 //! | `memory` | a metadata service in memory, for tests |
 
 mod exclusive;
@@ -28,11 +29,13 @@ mod run_to_end;
 mod service;
 mod session;
 mod slots;
+mod watch;
 
 pub use exclusive::{LogPosition, Precondition, ResumeError, WriteBackClient, WriteBackOptions};
 pub use leasing::{Leases, Polled, Returning};
 pub use remote::{Remote, Wire, WireError, WireFuture};
 pub use run_to_end::RunToEnd;
-pub use service::{CallError, MetaFuture, MetaService};
+pub use service::{Affinity, CallError, MetaFuture, MetaService};
 pub use session::shared::SharedSession;
 pub use session::{OpenSessionError, Session, SessionError};
+pub use watch::VolumeWatch;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use namespace::{Answer, Command, Cred, Entry, Envelope, MemoryRows, Query, Reply, RowsError};
+use namespace::{Answer, ChangeLog, Command, Cred, Entry, Envelope, MemoryRows, Query, Reply, RowsError};
 use types::{Nanos, VolumeId};
 
 use crate::{CallError, MetaFuture, MetaService};
@@ -30,8 +30,10 @@ pub struct MemoryService {
 #[derive(Debug, Default)]
 struct State {
     rows: MemoryRows,
+    changes: ChangeLog,
     now: i64,
     faults: VecDeque<Fault>,
+    reads: u64,
     /// Reads whose answer will be lost.
     lost_reads: u32,
     stopped: bool,
@@ -59,6 +61,11 @@ impl MemoryService {
         }
     }
 
+    /// How many queries it has got.
+    pub fn reads(&self) -> u64 {
+        self.state().reads
+    }
+
     /// The next calls meet these, one each.
     pub fn fail_next(&self, faults: impl IntoIterator<Item = Fault>) {
         self.state().faults.extend(faults);
@@ -71,7 +78,9 @@ impl MemoryService {
 
     /// Starts again after it has stopped, with all that it had applied.
     pub fn start(&self) {
-        self.state().stopped = false;
+        let mut state = self.state();
+        state.stopped = false;
+        state.changes.forget();
     }
 
     /// Refuses changes that were not promised, or takes them again.
@@ -90,6 +99,7 @@ impl State {
         let entry = Entry { time: Nanos(self.now), commands: vec![envelope] };
         let (batch, mut replies) = namespace::apply(&self.rows, &entry).map_err(stopped)?;
         self.rows.commit(&batch);
+        self.changes.note(ChangeLog::volumes_in(&batch));
         Ok(replies.pop().expect("one command has one reply"))
     }
 
@@ -136,9 +146,10 @@ impl MetaService for MemoryService {
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
         let mut state = self.state();
+        state.reads += 1;
         let answer = match (state.stopped, state.lost_reads) {
             (true, _) => Err(CallError::Stopped("stopped".into())),
-            (false, 0) => namespace::query(&state.rows, &query).map_err(stopped),
+            (false, 0) => state.changes.query(&state.rows, &query).map_err(stopped),
             (false, lost) => {
                 state.lost_reads = lost - 1;
                 Err(CallError::Lost("the answer".into()))

@@ -17,9 +17,9 @@ mod staged;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
-use namespace::{Batch, Rows, RowsError};
+use namespace::{Batch, ChangeLog, Rows, RowsError};
 
 use crate::record::Position;
 use crate::rows::{Applied, RowStore, SyncError};
@@ -49,6 +49,7 @@ pub struct LsmRows {
     room: OnceLock<MakeRoom>,
     level_guard: OnceLock<LevelGuard>,
     observer: RwLock<Option<Observer>>,
+    changes: Mutex<ChangeLog>,
 }
 
 /// Sees each batch before it becomes visible, on the thread that applies it.
@@ -79,12 +80,18 @@ impl LsmRows {
             room: OnceLock::new(),
             level_guard: OnceLock::new(),
             observer: RwLock::default(),
+            changes: Mutex::default(),
         })
     }
 
     /// Shows `observer` all batches from now on, instead of an earlier one. It does not see a snapshot that is installed.
     pub fn observe(&self, observer: Observer) {
         *self.observer.write().unwrap_or_else(PoisonError::into_inner) = Some(observer);
+    }
+
+    /// The volumes that batches have changed since the rows were opened.
+    pub fn changes(&self) -> MutexGuard<'_, ChangeLog> {
+        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Has `make_room` called at the start of each sync from now on. Only the first call counts.
@@ -145,7 +152,10 @@ impl RowStore for LsmRows {
             .unwrap_or_else(PoisonError::into_inner)
             .iter()
             .for_each(|observer| observer(&batch));
-        self.now().commit(batch, applied)
+        let volumes = ChangeLog::volumes_in(&batch);
+        self.now().commit(batch, applied)?;
+        self.changes().note(volumes);
+        Ok(())
     }
 
     fn sync(&self) -> Result<Applied, SyncError> {
@@ -171,6 +181,7 @@ impl RowStore for LsmRows {
         let mut now = self.now.write().unwrap_or_else(PoisonError::into_inner);
         let old = std::mem::replace(&mut *now, new);
         drop(now);
+        self.changes().forget();
         old.is_replaced();
         Ok(())
     }

@@ -28,6 +28,8 @@
 //! | [`two_way`] | transactions, the ledger and the queries of two-way replication |
 //! | [`replication`] | one-way replication: roles, the stream of a snapshot diff, and its import |
 //! | `cluster`, `groups` | nodes and volumes; disks and placement groups |
+//! | `changed` | which volumes have changed since a mark |
+//! | `partitions` | which partition has a volume; the rows of all partitions as one namespace |
 //! | `level`, `placement` | the feature level; closed groups, slot moves, relocation of extents and the placement driver's records |
 //! | `journal` | commands that an exclusive mount runs locally, on both the client and the service |
 //! | `query`, `cluster_rows`, `answer`, `bounds`, `limits`, `files` | reads; limits of queries; limits of files and names; which files use which extents |
@@ -44,6 +46,7 @@ mod apply;
 mod attrs;
 mod bounds;
 mod bucket;
+mod changed;
 mod check;
 mod cluster;
 mod cluster_rows;
@@ -79,6 +82,7 @@ mod opened;
 mod orphans;
 mod overlay;
 mod owners;
+mod partitions;
 mod path_policies;
 mod placement;
 mod policy;
@@ -122,6 +126,7 @@ pub use bucket::{
     BucketCounters, Lookup, ObjectRow, ObjectState, RowChange, bucket_counters, covered_volumes,
     objects_from, stored_extents,
 };
+pub use changed::{ChangeLog, ChangeMark, Changed, VolumeChanges};
 pub use check::{Fault, PROBLEMS_MAX, Problem, check, extents};
 pub use cluster::{VOLUME_NAME_MAX, is_volume_name};
 pub use command::{
@@ -170,6 +175,10 @@ pub use owners::rows::{
     rows_of_quota_owners,
 };
 pub use owners::{Owner, OwnerKind, OwnerLimits};
+pub use partitions::combined::{Combined, combine_row, forget_partitions};
+pub use partitions::{
+    PARTITIONS_MAX, PartitionChange, Partitions, lookup_nodes, lookup_partitions, lookup_time, partitions,
+};
 pub use path_policies::{PATH_POLICIES_MAX, PathPolicies, Relabel, path_policies, row_of_path_policies};
 pub use placement::{
     FilePart, PlacementAnswer, PlacementChange, PlacementQuery, PlacementState, RECORD_KEY_MAX,
@@ -180,6 +189,7 @@ pub use query::{
     Answer, Attr, DirEntry, DiskRow, ExtentRow, FileKind, Found, GroupRow, GroupSlot, MapSegment, Query,
     QuotaInfo, QuotaState, Scattered, SessionInfo, SlotState, VolumeInfo,
 };
+pub use reclaim::needs_reclaim;
 pub use row::account::{Account, Headroom, Usage};
 pub use rows::{Batch, Rows, RowsError, Write};
 pub use skipped::{epoch_by_clock, generation, skip_used_numbers};

@@ -10,6 +10,7 @@ mod encoding;
 use alloc::vec::Vec;
 use types::{Compression, Epoch, ExtentId, GroupId, Ino, LayoutId, Redundancy, VolumeId};
 
+use crate::changed::{ChangeMark, VolumeChanges};
 use crate::query::{DiskRow, ExtentRow, GroupRow};
 
 /// The longest key of a record, in bytes.
@@ -135,6 +136,8 @@ pub enum PlacementChange {
     },
     /// Records what happens in the bucket.
     Bucket(crate::BucketChange),
+    /// Adds metadata partitions.
+    Partitions(crate::PartitionChange),
 }
 
 impl PlacementChange {
@@ -183,6 +186,11 @@ pub enum PlacementQuery {
         /// The number of rows to read.
         look: u32,
     },
+    /// [`PlacementAnswer::ChangedVolumes`], from all partitions. The rows alone know no mark; see [`ChangeLog`](crate::ChangeLog).
+    ChangedVolumes {
+        /// The marks of earlier answers.
+        since: Vec<ChangeMark>,
+    },
 }
 
 /// The answer to a [`PlacementQuery`].
@@ -208,6 +216,8 @@ pub enum PlacementAnswer {
         /// The cursor, unless this is the end.
         next: Option<(Ino, u64)>,
     },
+    /// An item for each partition that has answered.
+    ChangedVolumes(Vec<VolumeChanges>),
 }
 
 /// The groups and disks of a cluster at one moment.

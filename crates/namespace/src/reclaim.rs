@@ -2,7 +2,7 @@
 
 use alloc::format;
 use alloc::vec::Vec;
-use types::{Dseq, ExtentId, Grant, Ino, SessionId};
+use types::{Dseq, ExtentId, Grant, Ino, SessionId, VolumeId};
 
 use crate::command::Reply;
 use crate::deletion;
@@ -15,11 +15,15 @@ use crate::overlay::Overlay;
 use crate::query::FileKind;
 use crate::row;
 use crate::row::data::{Extent, Map};
+use crate::row::deletion::{Deletion, DeletionPhase};
 use crate::row::inode;
 use crate::row::names::Xattr;
 use crate::row::reclaim::{DeadSession, SessionPhase, Tail};
 use crate::row::session::{Pinned, Slot, Writer};
+use crate::row::snapshot::Inheritance;
 use crate::rows::{Rows, RowsError};
+use crate::snapshots::catalog;
+use crate::snapshots::layered::Layered;
 use crate::tx::{Outcome, Tx};
 use crate::wire::Wire;
 use crate::xattrs;
@@ -48,6 +52,34 @@ pub(crate) fn reclaim(tx: &mut Tx<'_, '_>, steps: u32) -> Outcome<Reply> {
         }
     }
     Ok(Reply::Left(items(tx, class::INODE, STEPS_MAX)?.len() as u32))
+}
+
+/// Whether [`Command::Reclaim`](crate::Command::Reclaim) may have work in a volume. It has none if this is `false`.
+///
+/// # Errors
+/// The rows cannot be read.
+pub fn needs_reclaim(rows: &dyn Rows, volume: VolumeId) -> Result<bool, RowsError> {
+    let lineage = catalog::lineage(rows, volume)?;
+    if let Some(lineage) = &lineage {
+        let is_flattening = matches!(lineage.inheritance, Inheritance::Copying(_) | Inheritance::Sweeping(_));
+        if is_flattening || lineage.rollback.is_some() || catalog::pruning(rows, volume)?.is_some() {
+            return Ok(true);
+        }
+    }
+    if let Some(deletion) = row::get::<Deletion>(rows, &keys::deletion(volume))? {
+        // Once its files are gone, a deleted volume waits for its snapshots, which may stay for years.
+        let are_files_gone =
+            deletion.phase == DeletionPhase::Files && deletion.cursor == keys::prefix(volume, u8::MAX);
+        return Ok(!are_files_gone || lineage.is_none_or(|lineage| lineage.newest == 0));
+    }
+    let (from, to) =
+        (keys::reclaim_class(volume, class::INODE), keys::reclaim_class(volume, class::DEAD_EXTENT));
+    let mut has_items = false;
+    Layered::present(rows, volume)?.scan(&from, &to, false, &mut |_, _| {
+        has_items = true;
+        false
+    })?;
+    Ok(has_items)
 }
 
 /// The first items from a class on, dead extents apart.

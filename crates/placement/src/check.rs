@@ -45,15 +45,17 @@ enum Health {
 
 /// Checks the next files.
 pub(crate) async fn page(driver: &Driver, cursor: Cursor) -> Result<CheckPage, DriverError> {
-    let mut volumes = driver.volumes().await?.into_iter().filter(|volume| volume.id.0 >= cursor.volume);
-    let Some(volume) = volumes.next() else { return Ok(CheckPage::default()) };
+    let volume = driver.volume_after(VolumeId(cursor.volume.saturating_sub(1))).await?;
+    let Some(volume) = volume else { return Ok(CheckPage::default()) };
     let from = if volume.id.0 == cursor.volume { (Ino(cursor.ino), cursor.offset) } else { (Ino(0), 0) };
     let query = PlacementQuery::Parts { volume: volume.id, from, look: LOOK };
     let PlacementAnswer::Parts { parts, next } = driver.ask(query).await? else {
         return Err(DriverError::Protocol);
     };
-    let next = next.map(|next| Cursor::text(volume.id, next));
-    let next = next.or_else(|| volumes.next().map(|volume| Cursor::text(volume.id, (Ino(0), 0))));
+    let next = match next {
+        Some(next) => Some(Cursor::text(volume.id, next)),
+        None => driver.volume_after(volume.id).await?.map(|volume| Cursor::text(volume.id, (Ino(0), 0))),
+    };
     let mut health = of_extents(driver, parts.iter().map(|part| part.extent).collect()).await;
     // An extent may have been deleted or moved since its row was read.
     let doubtful: Vec<ExtentId> =

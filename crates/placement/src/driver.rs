@@ -8,6 +8,7 @@ mod changes;
 mod error;
 mod hints;
 mod jobs;
+mod options;
 mod publish;
 mod rows;
 
@@ -28,9 +29,10 @@ use types::{Redundancy, VolumeId};
 pub use error::DriverError;
 use hints::Hints;
 pub(crate) use jobs::{BY_CLUSTER, Progress};
+pub(crate) use options::TierMap;
 
 use crate::plan::{self, Step};
-use crate::presence::{AbsenceTimeouts, Presence};
+use crate::presence::{AbsenceTimeouts, FragmentsStamp, Presence};
 use crate::records::Records;
 use crate::view::{Sources, View};
 
@@ -76,6 +78,8 @@ pub(crate) struct Schemes {
     pub(crate) volumes: BTreeMap<VolumeId, types::VolumeOptions>,
     /// See [`Driver::mirrored`].
     pub(crate) mirrored: BTreeSet<VolumeId>,
+    pub(crate) tiers: options::Tiers,
+    followed: options::Followed,
 }
 
 pub(crate) fn locked<T>(lock: &Lock<T>) -> MutexGuard<'_, T> {
@@ -236,8 +240,20 @@ impl Driver {
 
     /// A disk cannot be reached any more. What follows depends on how long, see [`AbsenceTimeouts`].
     pub fn left(&self, disk: DiskId) {
-        self.presence().left(disk, self.elapsed());
-        self.publish();
+        self.left_all(&[disk]);
+    }
+
+    /// As [`Driver::left`], for any number of disks.
+    pub fn left_all(&self, disks: &[DiskId]) {
+        if !disks.is_empty() {
+            self.presence().left(disks, self.elapsed());
+            self.publish();
+        }
+    }
+
+    /// Notes the stamp in a heartbeat. A disk is not asked for its usage while its stamp stays the same.
+    pub fn note_fragments(&self, disk: DiskId, stamp: Option<FragmentsStamp>) {
+        self.presence().set_stamp(disk, stamp, self.elapsed());
     }
 
     /// The disk was removed from its node, which is alive. A blank disk of that node takes its place at once.
@@ -297,19 +313,20 @@ impl Driver {
         planned.and(self.keep_books().await)
     }
 
-    /// Asks every working disk how much space each group takes on it.
+    /// Asks the working disks whose fragments may have changed how much space each group takes on them.
     pub(crate) async fn measure(&self) {
-        let disks: Vec<DiskId> = self.stores().into_keys().collect();
+        let disks = self.presence().to_measure();
         join_all(disks.into_iter().map(|disk| self.measure_disk(disk))).await;
     }
 
     /// The groups that have fragments on a disk, or `None` if it cannot tell.
     pub(crate) async fn measure_disk(&self, disk: DiskId) -> Option<crate::presence::Usage> {
         let store = self.presence().store(disk).filter(|store| !store.has_failed())?;
+        let asked = self.elapsed();
         let usage = store.usage().await.ok();
         let usage =
             usage.map(|usage| Arc::new(usage.iter().map(|usage| (usage.group, usage.bytes)).collect()));
-        self.presence().set_usage(disk, usage.clone());
+        self.presence().set_usage(disk, usage.clone(), asked);
         usage
     }
 

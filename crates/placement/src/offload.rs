@@ -9,7 +9,7 @@ use extents::{Group, Placement, checksummed, read_from_bucket};
 use futures_util::future::join_all;
 use namespace::{BucketChange, ExtentRow, PlacementChange};
 use store::{BucketError, Checksummed, DiskId, Gateway, Origin, Put, PutError, Reader};
-use types::{ExtentId, FragmentKind, LayoutId, ObjectId, Redundancy, Tier, VolumeId};
+use types::{ExtentId, FragmentKind, LayoutId, ObjectId, VolumeId};
 
 use crate::copies;
 use crate::driver::{Driver, DriverError, locked};
@@ -86,19 +86,6 @@ impl Driver {
     /// The volumes all of whose extents belong in the bucket: those that ask for it, and those whose data such clones share.
     pub fn mirrored(&self) -> BTreeSet<VolumeId> {
         self.schemes().mirrored.clone()
-    }
-
-    /// The tier and the cold redundancy of each volume, as they apply to the extents that it has written.
-    pub(crate) fn tiers(&self) -> BTreeMap<VolumeId, (Tier, Option<Redundancy>)> {
-        let schemes = self.schemes();
-        let tier = |volume, own| {
-            if own == Tier::Local && schemes.mirrored.contains(volume) { Tier::Mirror } else { own }
-        };
-        schemes
-            .volumes
-            .iter()
-            .map(|(volume, options)| (*volume, (tier(volume, options.tier), options.cold_redundancy)))
-            .collect()
     }
 
     /// The volumes with data that stays on the disks because uploads fail.

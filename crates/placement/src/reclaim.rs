@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
-use meta_client::{CallError, MetaService};
+use meta_client::{CallError, MetaService, VolumeWatch};
 use namespace::{Answer, Command, Envelope, ExtentRow, Query, Reply};
 use store::DeleteError;
+use tokio::sync::Mutex;
 use types::{Errno, ExtentId, GroupId, VolumeId};
 
 use crate::driver::Driver;
@@ -42,49 +43,70 @@ pub struct Reclaim {
     driver: Arc<Driver>,
     service: Arc<dyn MetaService>,
     figures: Arc<Figures>,
+    /// The volumes that may have dead extents.
+    watch: Mutex<VolumeWatch>,
+}
+
+/// The extents of one step.
+#[derive(Default)]
+struct Tally {
+    freed: u64,
+    out_of_reach: u64,
+    failure: Option<ReclaimError>,
 }
 
 impl Reclaim {
     /// For the groups of `driver`.
     pub fn new(driver: Arc<Driver>, service: Arc<dyn MetaService>, figures: Arc<Figures>) -> Reclaim {
-        Reclaim { driver, service, figures }
+        Reclaim { driver, service, figures, watch: Mutex::default() }
     }
 
-    /// Reclaims at most 512 dead extents of each volume. Returns how many; 0 when there is nothing to do. A disk that fails
-    /// holds up only its own extents, and is reported if nothing else could be done.
+    /// Reclaims at most 512 dead extents of each volume. Returns how many; 0 when there is nothing to do. A disk or a volume that
+    /// fails holds up only its own extents, and is reported if nothing else could be done.
     pub async fn step(&self) -> Result<u64, ReclaimError> {
-        let volumes = match self.service.read(Query::Volumes).await? {
-            Answer::Volumes(volumes) => volumes,
-            _ => return Err(ReclaimError::Protocol),
-        };
-        let (mut freed, mut out_of_reach, mut failure) = (0, 0, None);
-        for volume in volumes {
-            let mut groups: BTreeMap<GroupId, Vec<ExtentRow>> = BTreeMap::new();
-            let mut dead = self.dead(volume.id).await?;
-            // Only now: a recovery point that is begun later does not have these extents.
-            let is_needed = self.driver.offload().is_needed.clone();
-            dead.retain(|row| is_needed.as_ref().is_none_or(|is_needed| !is_needed(row.id)));
-            // Extents on a disk that keeps failing would fill every batch. The sweep deletes their fragments later.
-            let is_blocking = dead.len() == BATCH as usize;
-            dead.into_iter().for_each(|row| groups.entry(row.group).or_default().push(row));
-            let deleted = join_all(groups.iter().map(|(group, rows)| self.delete(*group, rows))).await;
-            let mut ids = Vec::new();
-            for (rows, deleted) in groups.values().zip(deleted) {
-                match deleted {
-                    Ok(true) => ids.extend(rows.iter().map(|row| row.id)),
-                    Ok(false) => out_of_reach += rows.len() as u64,
-                    Err(_) if is_blocking => ids.extend(rows.iter().map(|row| row.id)),
-                    Err(error) => failure = Some(error),
+        let (mut watch, mut tally) = (self.watch.lock().await, Tally::default());
+        for (volume, _) in watch.changed(self.service.as_ref()).await? {
+            let outcome = match self.dead(volume).await {
+                Ok(dead) if dead.is_empty() => {
+                    watch.done(volume);
+                    continue;
                 }
-            }
-            freed += ids.len() as u64;
-            if !ids.is_empty() {
-                self.drop_rows(ids).await?;
-            }
+                Ok(dead) => self.reclaim(dead, &mut tally).await,
+                Err(error) => Err(error),
+            };
+            tally.failure = outcome.err().or(tally.failure);
         }
+        let Tally { freed, out_of_reach, failure } = tally;
         self.figures.out_of_reach.store(out_of_reach, Ordering::Relaxed);
         add(&self.figures.dead_extents, freed);
-        failure.filter(|_| freed == 0).map_or(Ok(freed), |error| Err(error.into()))
+        failure.filter(|_| freed == 0).map_or(Ok(freed), Err)
+    }
+
+    /// Reclaims dead extents of one volume.
+    async fn reclaim(&self, mut dead: Vec<ExtentRow>, tally: &mut Tally) -> Result<(), ReclaimError> {
+        // Only now: a recovery point that is begun later does not have these extents.
+        let is_needed = self.driver.offload().is_needed.clone();
+        dead.retain(|row| is_needed.as_ref().is_none_or(|is_needed| !is_needed(row.id)));
+        // Extents on a disk that keeps failing would fill every batch. The sweep deletes their fragments later.
+        let is_blocking = dead.len() == BATCH as usize;
+        let mut groups: BTreeMap<GroupId, Vec<ExtentRow>> = BTreeMap::new();
+        dead.into_iter().for_each(|row| groups.entry(row.group).or_default().push(row));
+        let deleted = join_all(groups.iter().map(|(group, rows)| self.delete(*group, rows))).await;
+        let mut ids = Vec::new();
+        for (rows, deleted) in groups.values().zip(deleted) {
+            match deleted {
+                Ok(true) => ids.extend(rows.iter().map(|row| row.id)),
+                Ok(false) => tally.out_of_reach += rows.len() as u64,
+                Err(_) if is_blocking => ids.extend(rows.iter().map(|row| row.id)),
+                Err(error) => tally.failure = Some(error.into()),
+            }
+        }
+        if !ids.is_empty() {
+            let count = ids.len() as u64;
+            self.drop_rows(ids).await?;
+            tally.freed += count;
+        }
+        Ok(())
     }
 
     /// Deletes the fragments of dead extents of a group. `false` if one of its disks is worth waiting for.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, bail, ensure};
 use namespace::{
     Answer, Command, Entry, Envelope, MemoryRows, PlacementChange, PlacementQuery, Query, Reply, SlotRef,
-    SnapshotChange, SnapshotQuery,
+    SnapshotChange, SnapshotQuery, Write,
 };
 use types::{ExtentId, Ino, Nanos, VolumeId};
 
@@ -122,12 +122,28 @@ impl Service {
             self.ask(Query::Volume { volume })?;
             self.ask(Query::Snapshots(SnapshotQuery::Catalog(volume)))?;
             self.ask(Query::Placement(PlacementQuery::Parts { volume, from: (Ino(0), 0), look: 100 }))?;
+            self.check_needs_reclaim(volume)?;
         }
         for volume in self.volumes()?.into_iter().chain([VolumeId(0)]) {
             if let Some(problem) = namespace::check(&self.rows, volume, &mut |_| {})?.first() {
                 bail!("fsck: {problem}");
             }
         }
+        Ok(())
+    }
+
+    /// A new leader skips the volumes that need no reclaim, so that command must change nothing in them.
+    fn check_needs_reclaim(&self, volume: VolumeId) -> anyhow::Result<()> {
+        if namespace::needs_reclaim(&self.rows, volume)? {
+            return Ok(());
+        }
+        let commands = vec![Envelope { slot: None, command: Command::Reclaim { volume, steps: 200 } }];
+        let (batch, replies) = namespace::apply(&self.rows, &Entry { time: Nanos(self.time), commands })?;
+        let is_unchanged = batch.iter().all(|(key, write)| match write {
+            Write::Put(value) => self.rows.0.get(key) == Some(value),
+            Write::Delete => !self.rows.0.contains_key(key),
+        });
+        ensure!(is_unchanged && replies == [Reply::Left(0)], "volume {volume} needs reclaim: {replies:?}");
         Ok(())
     }
 }

@@ -10,6 +10,11 @@ pub enum VolumeRequest {
     List,
     /// Lists the deleted volumes that still hold data.
     ListDeleted,
+    /// Lists one volume, or none if there is no such volume. Older releases refuse this request.
+    Find {
+        /// Its name, which is `NAME~ID` if it is deleted.
+        name: String,
+    },
     /// Changes a volume.
     Change {
         /// The volume's name.
@@ -36,6 +41,9 @@ pub enum VolumeChange {
         /// Its other options, by name. An erasure code is among them.
         #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
         options: std::collections::BTreeMap<String, String>,
+        /// Its metadata partition, or `None` for any.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        partition: Option<u8>,
     },
     /// Sets its size.
     Resize {
@@ -88,6 +96,9 @@ pub struct VolumeReport {
     pub name: String,
     /// Its ID, which is never reused.
     pub id: u32,
+    /// Its metadata partition.
+    #[serde(default)]
+    pub partition: u8,
     /// Its size.
     pub size_bytes: u64,
     /// The limit on its file data: its size, or its quota if that is smaller.

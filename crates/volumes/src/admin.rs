@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, bail, ensure};
-use meta_client::{CallError, MetaService};
+use meta_client::{Affinity, CallError, MetaService};
 use namespace::{VOLUME_NAME_MAX, VolumeInfo, is_volume_name};
 use status::admin::AdminAnswer;
 use status::volume::{VolumeChange, VolumeReport, VolumeRequest};
@@ -52,6 +52,7 @@ impl VolumeAdmin<'_> {
         let answer = match request {
             VolumeRequest::List => self.list(false).await,
             VolumeRequest::ListDeleted => self.list(true).await,
+            VolumeRequest::Find { name } => self.list_named(&name).await,
             VolumeRequest::Change { bypass_kubernetes: false, .. } if self.site.is_kubernetes => {
                 return AdminAnswer::refused(MANAGED);
             }
@@ -69,10 +70,22 @@ impl VolumeAdmin<'_> {
     }
 
     async fn list(&self, deleted: bool) -> anyhow::Result<AdminAnswer> {
+        let mut entries = Entry::all(self.service).await?;
+        entries.retain(|entry| entry.volume.is_deleted() == deleted);
+        self.listing(&entries).await
+    }
+
+    async fn list_named(&self, name: &str) -> anyhow::Result<AdminAnswer> {
+        let entry = match volume_named(self.service, name).await?.filter(VolumeInfo::holds_data) {
+            Some(volume) => Entry::of(self.service, volume).await?,
+            None => None,
+        };
+        self.listing(entry.as_slice()).await
+    }
+
+    async fn listing(&self, entries: &[Entry]) -> anyhow::Result<AdminAnswer> {
         let mut volumes = Vec::new();
-        for entry in
-            Entry::all(self.service).await?.iter().filter(|entry| entry.volume.is_deleted() == deleted)
-        {
+        for entry in entries {
             volumes.push(VolumeReport {
                 held_bytes: entry.held(self.service).await?.total,
                 ..self.describe(entry).await?
@@ -90,13 +103,13 @@ impl VolumeAdmin<'_> {
             "invalid volume name {name:?}; use 1 to {VOLUME_NAME_MAX} lowercase letters, digits and hyphens"
         );
         match change {
-            VolumeChange::Create { bytes, copies, consistency, options } => {
+            VolumeChange::Create { bytes, copies, consistency, options, partition } => {
                 let consistency = consistency.map(|mode| mode.parse()).transpose()?;
                 let mut wanted = VolumeOptions { consistency, ..VolumeOptions::with_copies(copies) };
                 options.iter().try_for_each(|(name, value)| wanted.set(name, value))?;
                 ensure!(!wanted.is_read_only, "only a clone can be read-only");
                 ensure!(wanted.paths.generation == 0, "a new volume has no path policies");
-                self.create(name, bytes, wanted).await?;
+                self.create(name, bytes, wanted, partition).await?;
             }
             VolumeChange::Resize { bytes } => self.resize(name, bytes).await?,
             VolumeChange::Delete { .. } => unreachable!("it was handled above"),
@@ -141,7 +154,13 @@ impl VolumeAdmin<'_> {
         Ok(AdminAnswer::Volume(self.report(&self.find(name).await?).await?))
     }
 
-    async fn create(&self, name: &str, bytes: Option<u64>, wanted: VolumeOptions) -> anyhow::Result<()> {
+    async fn create(
+        &self,
+        name: &str,
+        bytes: Option<u64>,
+        wanted: VolumeOptions,
+        partition: Option<u8>,
+    ) -> anyhow::Result<()> {
         let bytes = bytes.map(in_blocks).transpose()?;
         if volume_named(self.service, name).await?.is_none() {
             if wanted.cold_redundancy.is_some() {
@@ -149,11 +168,22 @@ impl VolumeAdmin<'_> {
             }
             let options = VolumeOptions { redundancy: self.redundancy(wanted.redundancy)?, ..wanted.clone() };
             let size = self.size(bytes, &options).await?;
-            make_volume(self.service, name, size, options).await?;
+            make_volume(
+                self.service,
+                name,
+                size,
+                options,
+                partition.map_or(Affinity::Any, Affinity::Partition),
+            )
+            .await?;
         }
         // This also catches a volume that another caller has created in the meantime.
         let volume = self.find(name).await?;
-        let VolumeReport { size_bytes, redundancy, .. } = self.report(&volume).await?;
+        let VolumeReport { size_bytes, redundancy, partition: home, .. } = self.report(&volume).await?;
+        ensure!(
+            partition.is_none_or(|wanted| wanted == home),
+            "volume {name} already exists in metadata partition {home}, and cannot move"
+        );
         ensure!(
             bytes.is_none_or(|bytes| bytes == size_bytes),
             "volume {name} already exists with size {}; change it with `holdfast volume resize`",
@@ -313,6 +343,7 @@ impl VolumeAdmin<'_> {
             trash_seconds_left: catalog.trashed.map(|trashed| trashed.seconds_left),
             name: String::from_utf8_lossy(&volume.name).into_owned(),
             id: volume.id.0,
+            partition: self.service.partition_of(volume.id),
             size_bytes: size_of(self.service, volume.id).await?.unwrap_or(volume.limit),
             limit_bytes: volume.limit,
             used_bytes: volume.used,

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use anyhow::anyhow;
-use meta_client::MetaService;
+use meta_client::{Affinity, MetaService};
 use namespace::{Query, SnapshotId, VolumeInfo, is_volume_name};
 use placement::Driver;
 use types::{ByteSize, Errno, VolumeId, VolumeOptions};
-use volume_api::{Answer, Kind, Refusal, Request, Volume};
+use volume_api::{Answer, Kind, PartitionChoice, Refusal, Request, Volume};
 
 use crate::calls::disk_rows;
 use crate::create::{UpgradePending, make_volume};
@@ -40,23 +40,13 @@ impl Volumes<'_> {
         let service = self.service;
         Ok(Some(match request {
             Request::Cluster => Answer::Cluster { id: self.cluster.clone() },
-            Request::Create { name, bytes, options, .. } => self.create(name, size(*bytes)?, options).await?,
+            Request::Create { name, bytes, options, partition, .. } => {
+                self.create(name, size(*bytes)?, options, affinity(partition.as_ref())).await?
+            }
             Request::Grow { volume, bytes } => self.grow(VolumeId(*volume), size(*bytes)?).await?,
             Request::Volume { volume } => self.describe(VolumeId(*volume)).await?,
             Request::Volumes { after, most } => {
-                let most = (*most).clamp(1, LISTED_MAX) as usize;
-                let mut all = match self.service.read(Query::Volumes).await.map_err(failed)? {
-                    namespace::Answer::Volumes(all) => all,
-                    other => {
-                        return Err(failed(anyhow!(
-                            "cannot list the volumes: unexpected response from the metadata service: {other:?}"
-                        )));
-                    }
-                };
-                all.sort_by_key(|volume| volume.id); // they come by name
-                let later =
-                    all.iter().filter(|volume| !volume.is_deleted() && volume.id.0 > *after).take(most);
-                Answer::Volumes { volumes: later.map(|volume| self.tell(volume)).collect() }
+                self.list(VolumeId(*after), (*most).clamp(1, LISTED_MAX)).await?
             }
             Request::Delete { volume } => self.delete(VolumeId(*volume)).await?,
             Request::Undelete { volume, name } => {
@@ -100,7 +90,41 @@ impl Volumes<'_> {
         }))
     }
 
-    async fn create(&self, name: &str, bytes: u64, options: &VolumeOptions) -> Result<Answer, Refusal> {
+    /// The next `most` volumes that are not deleted, in the order of their IDs.
+    async fn list(&self, mut after: VolumeId, most: u32) -> Result<Answer, Refusal> {
+        let mut volumes = Vec::new();
+        loop {
+            let page = match self
+                .service
+                .read(Query::VolumesAfter { after, max: LISTED_MAX })
+                .await
+                .map_err(failed)?
+            {
+                namespace::Answer::Volumes(page) => page,
+                other => {
+                    return Err(failed(anyhow!(
+                        "cannot list the volumes: unexpected response from the metadata service: {other:?}"
+                    )));
+                }
+            };
+            volumes.extend(page.iter().filter(|volume| !volume.is_deleted()).map(|volume| self.tell(volume)));
+            volumes.truncate(most as usize);
+            match page.last() {
+                Some(last) if page.len() == LISTED_MAX as usize && volumes.len() < most as usize => {
+                    after = last.id
+                }
+                _ => return Ok(Answer::Volumes { volumes }),
+            }
+        }
+    }
+
+    async fn create(
+        &self,
+        name: &str,
+        bytes: u64,
+        options: &VolumeOptions,
+        affinity: Affinity,
+    ) -> Result<Answer, Refusal> {
         if options.is_read_only {
             return Err(Refusal::new(
                 Kind::Invalid,
@@ -120,7 +144,7 @@ impl Volumes<'_> {
             );
             return Err(Refusal::new(Kind::Full, why));
         }
-        let volume = make_volume(self.service, name, bytes, options.clone()).await;
+        let volume = make_volume(self.service, name, bytes, options.clone(), affinity).await;
         let volume = volume.map_err(|error| match error.is::<UpgradePending>() {
             true => Refusal::new(Kind::Later, error),
             false => failed(error),
@@ -206,6 +230,14 @@ impl Volumes<'_> {
             is_fenced: false,
             consistency: volume.options.get(VolumeOptions::CONSISTENCY),
         }
+    }
+}
+
+fn affinity(choice: Option<&PartitionChoice>) -> Affinity {
+    match choice {
+        Some(PartitionChoice::Beside(volume)) => Affinity::Beside(VolumeId(*volume)),
+        Some(PartitionChoice::Key(key)) => Affinity::Key(key.clone()),
+        Some(PartitionChoice::Spread) | None => Affinity::Any,
     }
 }
 

@@ -1,14 +1,14 @@
 //! Measures the disk space that each volume takes after erasure coding, compression and deduplication.
 //!
 //! No counter follows it, since jobs and snapshots change it without the volume's knowledge. The leader reads the extent rows
-//! instead, in a small share of its time.
+//! of the volumes that have changed instead, in a small share of its time.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use meta_client::MetaService;
-use namespace::{Answer, ExtentRow, PlacementAnswer, PlacementQuery, Query};
+use meta_client::{MetaService, VolumeWatch};
+use namespace::{Answer, ExtentRow, PlacementAnswer, PlacementQuery, Query, VolumeInfo};
 use status::volume::DataSize;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -33,10 +33,13 @@ impl Meter {
     pub fn start(self: &Arc<Self>, service: Arc<dyn MetaService>) {
         let meter = Arc::downgrade(self);
         let run = async move {
+            let mut watch = VolumeWatch::default();
             loop {
                 let began = Instant::now();
-                if let (Some(sizes), Some(meter)) = (measure(service.as_ref()).await, meter.upgrade()) {
-                    *meter.sizes() = Some(sizes);
+                if let (Some(measured), Some(meter)) =
+                    (measure(service.as_ref(), &mut watch).await, meter.upgrade())
+                {
+                    meter.record(measured);
                 }
                 sleep(PAUSE.max(began.elapsed() * IDLE_FACTOR)).await;
             }
@@ -64,6 +67,17 @@ impl Meter {
         })
     }
 
+    fn record(&self, measured: Measured) {
+        let mut sizes = self.sizes();
+        let sizes = sizes.get_or_insert_default();
+        for (volume, size) in measured {
+            match size {
+                Some(size) => sizes.insert(volume, size),
+                None => sizes.remove(&volume),
+            };
+        }
+    }
+
     fn sizes(&self) -> MutexGuard<'_, Option<HashMap<VolumeId, DataSize>>> {
         self.sizes.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -75,30 +89,47 @@ impl Drop for Meter {
     }
 }
 
-/// One pass; `None` if the service does not answer.
-async fn measure(service: &dyn MetaService) -> Option<HashMap<VolumeId, DataSize>> {
-    let Answer::Volumes(volumes) = service.read(Query::Volumes).await.ok()? else { return None };
+/// The new figures of some volumes; `None` for one that holds no data any more.
+type Measured = Vec<(VolumeId, Option<DataSize>)>;
+
+/// One pass over the volumes that have changed; `None` if the service does not answer. A volume that fails is left for the next.
+async fn measure(service: &dyn MetaService, watch: &mut VolumeWatch) -> Option<Measured> {
+    let (changed, mut measured) = (watch.changed(service).await.ok()?, Vec::new());
+    if changed.is_empty() {
+        return Some(measured);
+    }
     let PlacementAnswer::State(state) = ask(service, PlacementQuery::State).await? else { return None };
     let schemes: HashMap<GroupId, Redundancy> =
         state.groups.iter().map(|group| (group.id, group.redundancy())).collect();
-    let mut sizes = HashMap::new();
-    for volume in volumes.iter().filter(|volume| volume.holds_data()) {
-        let (mut stored_bytes, mut after) = (0, None);
-        loop {
-            let query = PlacementQuery::Extents { volume: volume.id, after, look: LOOK };
-            let PlacementAnswer::Extents { rows, next } = ask(service, query).await? else { return None };
-            // An extent in a group that is newer than this pass is counted by the next one.
-            stored_bytes +=
-                rows.iter().filter_map(|row| Some(footprint(row, *schemes.get(&row.group)?))).sum::<u64>();
-            tokio::task::yield_now().await;
-            after = next;
-            if after.is_none() {
-                break;
-            }
+    for (id, volume) in changed {
+        let mut size = None;
+        if let Some(volume) = volume.filter(VolumeInfo::holds_data) {
+            let Some(stored_bytes) = stored_bytes(service, id, &schemes).await else { continue };
+            size = Some(DataSize { logical_bytes: volume.used, stored_bytes });
         }
-        sizes.insert(volume.id, DataSize { logical_bytes: volume.used, stored_bytes });
+        measured.push((id, size));
+        watch.done(id);
     }
-    Some(sizes)
+    Some(measured)
+}
+
+async fn stored_bytes(
+    service: &dyn MetaService,
+    volume: VolumeId,
+    schemes: &HashMap<GroupId, Redundancy>,
+) -> Option<u64> {
+    let (mut bytes, mut after) = (0, None);
+    loop {
+        let query = PlacementQuery::Extents { volume, after, look: LOOK };
+        let PlacementAnswer::Extents { rows, next } = ask(service, query).await? else { return None };
+        // An extent in a group that is newer than this pass is counted by the next one.
+        bytes += rows.iter().filter_map(|row| Some(footprint(row, *schemes.get(&row.group)?))).sum::<u64>();
+        tokio::task::yield_now().await;
+        after = next;
+        if after.is_none() {
+            return Some(bytes);
+        }
+    }
 }
 
 async fn ask(service: &dyn MetaService, query: PlacementQuery) -> Option<PlacementAnswer> {

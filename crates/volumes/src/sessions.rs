@@ -11,6 +11,7 @@ use status::SessionReport;
 use types::{SessionId, VolumeId};
 
 use crate::calls::done;
+use crate::create::volume_named;
 
 /// What is known of a session's node.
 pub struct NodeState {
@@ -67,7 +68,7 @@ pub(crate) async fn volumes(service: &dyn MetaService) -> anyhow::Result<Vec<Vol
 pub async fn find(service: &dyn MetaService, id: &str) -> anyhow::Result<(VolumeId, SessionId)> {
     let unknown = || anyhow!("session {id} not found");
     let (name, number) = id.split_once('/').with_context(unknown)?;
-    let volume = volumes(service).await?.into_iter().find(|volume| volume.name == name.as_bytes());
+    let volume = volume_named(service, name).await?;
     let (volume, session) =
         (volume.with_context(unknown)?.id, SessionId(number.parse().with_context(unknown)?));
     match service.read(Query::Sessions { volume }).await.context("cannot list the sessions")? {

@@ -5,7 +5,7 @@
 //! | `catalog` | reading volumes, their snapshots and the space that those hold |
 //! | `taking`, `clones`, `trash` | the operations, with the reasons for which they are refused |
 //! | `admin`, `requests` | the requests of `holdfast snapshot`, and those of the volume API |
-//! | `keeper`, `schedule` | what the leader does by itself |
+//! | `keeper`, `schedule`, `tended` | what the leader does by itself, and for which volumes |
 
 pub(crate) mod admin;
 pub(crate) mod catalog;
@@ -14,6 +14,7 @@ pub(crate) mod keeper;
 pub(crate) mod requests;
 mod schedule;
 pub(crate) mod taking;
+mod tended;
 #[cfg(test)]
 mod tests;
 pub(crate) mod trash;

@@ -8,6 +8,7 @@ mod tests;
 use std::collections::HashMap;
 
 use anyhow::bail;
+use daemon::api::Claims;
 use extents::{Group, Slot};
 use namespace::SlotState;
 use status::admin::AdminAnswer;
@@ -59,8 +60,12 @@ impl Survey {
     }
 
     /// The overview. Without claims, its totals have only what the history needs.
-    pub async fn overview(self, platform: Platform, with_claims: bool) -> anyhow::Result<Overview> {
-        let claims = if with_claims { self.claims().await? } else { Vec::new() };
+    pub async fn overview(self, platform: Platform, claims: Claims) -> anyhow::Result<Overview> {
+        let claims = match claims {
+            Claims::None => Vec::new(),
+            Claims::Of(name) => self.claims(VolumeRequest::Find { name }).await?,
+            Claims::All => self.claims(VolumeRequest::List).await?,
+        };
         let Survey { admin, report, members, groups } = self;
         let working =
             || report.disks.iter().filter(|disk| matches!(disk.state, DiskState::Ok | DiskState::Filling));
@@ -93,8 +98,8 @@ impl Survey {
         })
     }
 
-    async fn claims(&self) -> anyhow::Result<Vec<Claim>> {
-        let listed = match self.admin.volume("", VolumeRequest::List).await {
+    async fn claims(&self, request: VolumeRequest) -> anyhow::Result<Vec<Claim>> {
+        let listed = match self.admin.volume("", request).await {
             AdminAnswer::Volumes { volumes } => volumes,
             AdminAnswer::Refused { why, .. } => bail!(why),
             _ => bail!("cannot list the volumes: unexpected answer"),

@@ -188,3 +188,20 @@ async fn a_silent_gateway_keeps_its_locks_for_a_failover_and_loses_its_other_ses
     fencing.0.end_lost().await.expect("another look");
     assert_eq!((alive.settle(2).await, pod.settle(1).await), (Err(SessionError::Fenced), Ok(())));
 }
+
+#[tokio::test]
+async fn the_search_for_lost_nodes_reads_no_idle_volume() {
+    let memory = Arc::new(MemoryService::new());
+    memory.run(Command::RegisterNode { node: 1, incarnation: 1 });
+    for number in 0..20 {
+        let volume = memory.create_volume(&format!("v{number}"), 1 << 30);
+        if number % 2 == 0 {
+            memory.run(Command::OpenSession { volume, node: 1, incarnation: 1 });
+        }
+    }
+    let fencing = Fencing::new(memory.clone(), |_| Duration::ZERO);
+    fencing.0.end_lost().await.expect("a first look");
+    let before = memory.reads();
+    fencing.0.end_lost().await.expect("another look");
+    assert_eq!(memory.reads() - before, 1);
+}

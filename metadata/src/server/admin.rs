@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use daemon::api::{Managed, Manager};
+use daemon::api::{Claims, Managed, Manager};
 use daemon::figures;
 use daemon::http::Pages;
 use daemon::stream::Streamed;
@@ -34,7 +34,7 @@ impl MetadataPages {
     async fn led(&self) -> anyhow::Result<(Arc<dyn MetaService>, Arc<Nodes>)> {
         let leading = self.leading.read().await;
         let leading = leading.as_ref().with_context(|| self.elsewhere())?;
-        Ok((leading.fencing.clone(), Arc::clone(&leading.nodes)))
+        Ok((Arc::clone(&leading.service), Arc::clone(&leading.nodes)))
     }
 
     /// Handles a request about sites or replications.
@@ -130,7 +130,7 @@ impl Manager for MetadataPages {
         Platform::Cluster
     }
 
-    fn overview(&self, with_claims: bool) -> Managed<'_, Overview> {
+    fn overview(&self, claims: Claims) -> Managed<'_, Overview> {
         Box::pin(async move {
             // First, so that the report is not that of a follower.
             let (_, nodes) = self.led().await?;
@@ -143,7 +143,7 @@ impl Manager for MetadataPages {
                     nodes.members().all(),
                 )
             });
-            survey.with_context(|| self.elsewhere())?.overview(self.platform(), with_claims).await
+            survey.with_context(|| self.elsewhere())?.overview(self.platform(), claims).await
         })
     }
 

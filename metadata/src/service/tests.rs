@@ -360,3 +360,65 @@ async fn a_deleted_volume_goes_by_itself_after_a_restart_and_after_a_restore() {
     crate::Restored::build(folder.path(), &small(), read, &mut |_| {}).unwrap().install().unwrap();
     goes();
 }
+
+fn create_volume(name: &str) -> Envelope {
+    free(Command::CreateVolume {
+        name: name.into(),
+        limit: 1 << 30,
+        hash_key: [1; 16],
+        mode: 0o755,
+        cred: CRED,
+    })
+}
+
+#[tokio::test]
+async fn neither_a_new_leader_nor_a_new_client_logs_anything_for_idle_volumes() {
+    let folder = tempfile::tempdir().unwrap();
+    Service::create(folder.path(), &small()).unwrap();
+    let service = Service::open(folder.path(), Options { reclaim: false, ..small() }).unwrap();
+    futures_util::future::try_join_all((0..30).map(|n| service.call(create_volume(&format!("v{n}")))))
+        .await
+        .unwrap();
+    // It has the highest ID, so its turn comes last.
+    let SessionInfo { volume, session, .. } = mount(&service).await;
+    service.call(free(Command::CloseSession { volume, session })).await.unwrap();
+    service.close().await;
+    drop(service);
+
+    let service = Service::open(folder.path(), small()).unwrap();
+    let commands_when_reclaimed = async || {
+        while namespace::needs_reclaim(&service.leading.partition.view(), volume).unwrap() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        service.figures().partition.commands
+    };
+    let first = commands_when_reclaimed().await;
+    service.call(free(Command::OpenSession { volume, node: 1, incarnation: 1 })).await.unwrap();
+    service.call(free(Command::RegisterNode { node: 1, incarnation: 2 })).await.unwrap();
+    let second = commands_when_reclaimed().await;
+    // Those two and two of reclaim, which may run once more if it overtakes the registration.
+    assert!(first <= 1 && (2..=5).contains(&second), "{first} and {second} commands");
+}
+
+#[tokio::test]
+async fn the_list_of_volumes_in_memory_equals_the_rows() {
+    let folder = tempfile::tempdir().unwrap();
+    Service::create(folder.path(), &small()).unwrap();
+    let service = Service::open(folder.path(), Options { reclaim: false, ..small() }).unwrap();
+    let (a, b) = (VolumeId(1), VolumeId(2));
+    let steps = [
+        vec![create_volume("z"), create_volume("b")],
+        vec![free(Command::SetLimit { volume: b, limit: 4096 })],
+        vec![free(Command::DeleteVolume { volume: a }), create_volume("z")],
+        vec![free(Command::Reclaim { volume: a, steps: 100 })],
+    ];
+    for step in steps {
+        let before = service.volumes().unwrap();
+        for envelope in step {
+            service.call(envelope).await.unwrap();
+        }
+        let listed = service.volumes().unwrap();
+        assert_ne!(listed, before);
+        assert_eq!(Ok(Answer::Volumes(listed)), service.leading.look(&Query::Volumes));
+    }
+}

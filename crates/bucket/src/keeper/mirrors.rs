@@ -20,14 +20,29 @@ const FOLLOW_EVERY: Duration = Duration::from_millis(500);
 
 impl Shared {
     pub(super) async fn follow_mirrors(&self) -> Result<Infallible, String> {
+        let mut is_current = false;
         loop {
-            let pause = match self.judge(Task::Mirror, self.mirror_step().await)? {
+            let stepped = match is_current && self.is_all_covered() {
+                true => Some(false),
+                false => self.judge(Task::Mirror, self.mirror_step().await)?,
+            };
+            is_current = stepped == Some(false);
+            let pause = match stepped {
                 Some(true) => IDLE / 20,
                 Some(false) => FOLLOW_EVERY,
                 None => RETRY,
             };
             self.sleep(pause).await;
         }
+    }
+
+    /// Whether exactly the mirrored volumes were covered at the last step, and none has to be searched again.
+    fn is_all_covered(&self) -> bool {
+        let mirrored = self.parts.driver.mirrored();
+        let (covered, feed) = (locked(&self.covered), self.feed());
+        covered.as_ref() == Some(&mirrored)
+            && feed.mirrored.keys().eq(&mirrored)
+            && feed.mirrored.values().all(|search| *search == Search::Done)
     }
 
     /// Returns whether a search has more to do.

@@ -25,6 +25,9 @@ pub(crate) fn answer(rows: &dyn Rows, query: &PlacementQuery) -> Result<Placemen
         }
         PlacementQuery::Extents { volume, after, look } => extents(rows, *volume, *after, *look as usize),
         PlacementQuery::Parts { volume, from, look } => parts(rows, *volume, *from, *look as usize),
+        PlacementQuery::ChangedVolumes { .. } => {
+            Ok(PlacementAnswer::ChangedVolumes(Vec::from([crate::VolumeChanges::default()])))
+        }
     }
 }
 

@@ -27,6 +27,7 @@ wire_enum!(PlacementChange {
     15 => SetPathPolicies { volume, policies },
     16 => Relabel { extents },
     17 => Bucket(change),
+    18 => Partitions(change),
 });
 
 wire_enum!(PlacementQuery {
@@ -35,6 +36,7 @@ wire_enum!(PlacementQuery {
     3 => Records,
     4 => Extents { volume, after, look },
     5 => Parts { volume, from, look },
+    6 => ChangedVolumes { since },
 });
 
 wire_enum!(PlacementAnswer {
@@ -43,4 +45,5 @@ wire_enum!(PlacementAnswer {
     3 => Records(records),
     4 => Extents { rows, next },
     5 => Parts { parts, next },
+    6 => ChangedVolumes(partitions),
 });

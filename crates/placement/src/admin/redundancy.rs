@@ -13,7 +13,7 @@ use crate::records::Goal;
 
 impl Driver {
     pub(super) async fn volume_named(&self, name: &str) -> Result<VolumeInfo, Refusal> {
-        let volume = self.volumes().await?.into_iter().find(|volume| volume.name == name.as_bytes());
+        let volume = self.volume_by_name(name).await?;
         volume.ok_or_else(|| Refusal::Invalid(format!("volume {name:?} does not exist")))
     }
 

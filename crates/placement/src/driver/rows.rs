@@ -1,7 +1,6 @@
 //! The driver's access to the metadata: its rows, its records and the feature level.
 
 use std::collections::BTreeMap;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use meta_client::MetaService;
@@ -13,10 +12,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use status::admin::NodeState;
 use store::DiskId;
-use types::{Errno, LayoutId, Redundancy};
+use types::{Errno, LayoutId, VolumeId};
 
 use super::{Driver, DriverError, locked};
-use crate::records::{Goal, Records};
+use crate::records::Records;
 
 /// Marks the records in memory as stale when it is dropped: a write that fails or is canceled may still take effect.
 struct Unsure<'a>(&'a Driver);
@@ -124,58 +123,6 @@ impl Driver {
         Ok(())
     }
 
-    /// Reads the redundancies of the volumes, for which there have to be groups. The caller holds `changing`.
-    pub(crate) async fn learn_schemes(&self) -> Result<(), DriverError> {
-        let (mut volumes, default) = (self.volumes().await?, Redundancy::copies(self.default_copies()));
-        if self.patience.is_none() && self.level() > 0 {
-            // Without a number of its own, a volume would write to the groups of any volume with more copies.
-            for volume in volumes.iter_mut().filter(|volume| volume.options.redundancy.is_none()) {
-                match self.change(PlacementChange::set_redundancy(volume.id, default)).await {
-                    Err(DriverError::Refused(Errno::ENOENT)) => {}
-                    done => done.map(|()| volume.options.redundancy = Some(default))?,
-                }
-            }
-        }
-        let mut wanted: BTreeSet<Redundancy> = volumes
-            .iter()
-            .flat_map(|volume| volume.options.redundancies())
-            .map(|one| one.unwrap_or(default))
-            .collect();
-        if self.patience.is_none() && (self.level() == 0 || wanted.is_empty()) {
-            wanted.insert(Redundancy::of_group(self.copies, 1));
-        }
-        // Mounts write with the old redundancy until they notice a change.
-        for job in self.records().active_jobs() {
-            if let Goal::Redundancy { from, to, .. } = job.goal {
-                wanted.extend([from, to]);
-            }
-        }
-        let mut mirrored = BTreeSet::new();
-        for volume in volumes.iter().filter(|volume| volume.options.tier.uploads_all()) {
-            mirrored.extend(self.ancestors(volume.id).await?.into_iter().chain([volume.id]));
-        }
-        // Shared extents keep their label for as long as a path of a clone asks for it.
-        for at in 0..volumes.len() {
-            let asked = volumes[at].options.paths.schemes.clone();
-            if asked.is_empty() {
-                continue;
-            }
-            let ancestors = self.ancestors(volumes[at].id).await?;
-            for ancestor in volumes.iter_mut().filter(|volume| ancestors.contains(&volume.id)) {
-                let schemes = &mut ancestor.options.paths.schemes;
-                schemes.extend(&asked);
-                schemes.sort();
-                schemes.dedup();
-            }
-        }
-        let mut schemes = locked(&self.redundancy);
-        schemes.mirrored = mirrored;
-        schemes.wanted =
-            wanted.into_iter().flat_map(|redundancy| [redundancy, redundancy.as_copies()]).collect();
-        schemes.volumes = volumes.into_iter().map(|volume| (volume.id, volume.options)).collect();
-        Ok(())
-    }
-
     /// The volumes whose data may still be read, in the order of their IDs.
     pub(crate) async fn volumes(&self) -> Result<Vec<VolumeInfo>, DriverError> {
         let Answer::Volumes(mut volumes) = self.service.read(Query::Volumes).await? else {
@@ -186,11 +133,30 @@ impl Driver {
         Ok(volumes)
     }
 
+    /// The first of [`Driver::volumes`] with a larger ID.
+    pub(crate) async fn volume_after(&self, mut after: VolumeId) -> Result<Option<VolumeInfo>, DriverError> {
+        loop {
+            let Answer::Volumes(mut next) = self.service.read(Query::VolumesAfter { after, max: 1 }).await?
+            else {
+                return Err(DriverError::Protocol);
+            };
+            match next.pop() {
+                Some(volume) if !volume.holds_data() => after = volume.id,
+                next => return Ok(next),
+            }
+        }
+    }
+
+    /// The one of [`Driver::volumes`] with this name.
+    pub(crate) async fn volume_by_name(&self, name: &str) -> Result<Option<VolumeInfo>, DriverError> {
+        Ok(match self.service.read(Query::VolumeByName { name: name.into() }).await? {
+            Answer::Volume(volume) => Some(volume).filter(VolumeInfo::holds_data),
+            _ => None,
+        })
+    }
+
     /// The volumes whose extents a clone may share.
-    pub(crate) async fn ancestors(
-        &self,
-        volume: types::VolumeId,
-    ) -> Result<Vec<types::VolumeId>, DriverError> {
+    pub(crate) async fn ancestors(&self, volume: VolumeId) -> Result<Vec<VolumeId>, DriverError> {
         Ok(match self.service.read(Query::Snapshots(SnapshotQuery::Catalog(volume))).await? {
             Answer::Snapshots(SnapshotAnswer::Catalog(catalog)) => catalog.ancestors,
             _ => Vec::new(),
@@ -209,6 +175,11 @@ impl Driver {
     pub(crate) async fn close_layout(&self, layout: LayoutId) -> Result<LayoutId, DriverError> {
         let layout = LayoutId(layout.0.checked_add(1).ok_or(DriverError::Refused(Errno::ENOSPC))?);
         self.change(PlacementChange::OpenLayout { layout }).await.map(|()| layout)
+    }
+
+    /// The metadata service that it was started with.
+    pub fn shared_service(&self) -> Arc<dyn MetaService> {
+        Arc::clone(&self.service)
     }
 
     pub(crate) fn service(&self) -> &dyn MetaService {

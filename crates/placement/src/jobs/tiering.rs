@@ -4,6 +4,7 @@
 //! in the bucket, need not wait for it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -13,7 +14,7 @@ use store::BucketError;
 use types::{ExtentId, ObjectId, Redundancy, Tier, VolumeId};
 
 use super::{Jobs, JobsStep, STEP_BYTES};
-use crate::driver::DriverError;
+use crate::driver::{DriverError, TierMap};
 use crate::offload::Ownership;
 use crate::plan::targets::best_group;
 use crate::plan::tiers::{Move, Place, decide};
@@ -40,8 +41,14 @@ const PRESSED: u64 = 70;
 const RELIEVED: u64 = 60;
 const FULL: u64 = 95;
 
-/// What a pass depends on. A change begins a new one.
-type Inputs = (BTreeMap<VolumeId, (Tier, Option<Redundancy>)>, BTreeSet<ObjectId>, bool);
+/// What a pass depends on.
+type Inputs = (Arc<TierMap>, BTreeSet<ObjectId>, bool);
+
+/// Whether a change needs a pass. Volumes that are gone, and new ones that keep all data on the disks, need none.
+fn needs_pass(old: &Inputs, new: &Inputs) -> bool {
+    let differs = |(volume, tier)| old.0.get(volume).unwrap_or(&(Tier::Local, None)) != tier;
+    (&old.1, old.2) != (&new.1, new.2) || !Arc::ptr_eq(&old.0, &new.0) && new.0.iter().any(differs)
+}
 
 /// The state of the passes.
 #[derive(Default)]
@@ -77,8 +84,8 @@ impl Jobs {
             (offload.is_configured, offload.ownership == Ownership::Owned, offload.damaged.clone())
         };
         // With a bucket, any volume may have data in it from an earlier tier.
-        let mut volumes = self.driver.tiers();
-        volumes.retain(|_, (_, cold)| is_configured || cold.is_some());
+        let tiers = self.driver.schemes().tiers.clone();
+        let volumes = if is_configured { tiers.all } else { tiers.cold };
         if volumes.is_empty() {
             return Ok(JobsStep::Idle);
         }
@@ -86,9 +93,11 @@ impl Jobs {
         let excess = self.measure_pressure(inputs.0.values().any(|(tier, _)| *tier == Tier::Tier));
         let has_urgent = self.settle_urgent(view).await?;
         let state = &mut self.tiering;
-        if state.cursor.is_none() && (now >= state.next_pass || inputs != state.inputs) {
+        if state.cursor.is_none() && (now >= state.next_pass || needs_pass(&state.inputs, &inputs)) {
             state.cursor = inputs.0.keys().next().map(|volume| (*volume, None));
             (state.inputs, state.is_unfinished, state.excess) = (inputs, false, excess);
+        } else if state.cursor.is_none() {
+            state.inputs = inputs;
         }
         let Some((volume, after)) = state.cursor.filter(|_| !self.driver.is_throttled()) else {
             return Ok(if has_urgent { JobsStep::More } else { JobsStep::Idle });
@@ -100,7 +109,7 @@ impl Jobs {
         let next = self.settle(view, rows, Occasion::Pass).await?.or(next);
 
         let state = &mut self.tiering;
-        let later = state.inputs.0.keys().find(|other| **other > volume);
+        let later = state.inputs.0.range(volume..).map(|(other, _)| other).find(|other| **other > volume);
         state.cursor = next.map(|next| (volume, Some(next))).or(later.map(|volume| (*volume, None)));
         if state.cursor.is_none() {
             if state.excess > 0 {
@@ -169,7 +178,7 @@ impl Jobs {
         rows: Vec<ExtentRow>,
         occasion: Occasion,
     ) -> Result<Option<ExtentId>, DriverError> {
-        let (tiers, mirrored) = (self.driver.tiers(), self.driver.mirrored());
+        let tiers = Arc::clone(&self.driver.schemes().tiers.all);
         let in_both =
             |row: &&ExtentRow| occasion == Occasion::Pass && row.blob.is_some() && !row.is_offloaded();
         let in_both = rows.iter().filter(in_both).copied().collect();
@@ -214,7 +223,9 @@ impl Jobs {
                 Some(Move::Evict) if occasion == Occasion::Uploaded => work.evict.push(row),
                 Some(Move::Evict) => work.verify.push((row, true)),
                 _ if is_suspect => work.verify.push((row, false)),
-                Some(Move::Upload) if !mirrored.contains(&row.id.volume) => work.upload.push(row),
+                Some(Move::Upload) if !self.driver.schemes().mirrored.contains(&row.id.volume) => {
+                    work.upload.push(row)
+                }
                 Some(Move::Recall) if self.tiering.is_full => self.tiering.is_unfinished = true,
                 Some(step @ (Move::Recall | Move::Cool | Move::Reheat)) => {
                     work.relocate_to(row, self.scheme_after(step, &row, cold));

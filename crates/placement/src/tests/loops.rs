@@ -208,3 +208,25 @@ async fn a_deleted_volume_gives_all_of_its_space_back() {
     sweep.round().await.expect("a round");
     assert_eq!((cluster.fragments(), space()), (0, before));
 }
+
+#[tokio::test]
+async fn idle_volumes_cost_no_queries() {
+    let mut reads = Vec::new();
+    for volumes in [0, 50] {
+        let cluster = Cluster::new().await;
+        (0..volumes).for_each(|volume| _ = cluster.service.create_volume(&format!("v{volume}"), 1 << 30));
+        let driver = cluster.driver(1).await.0;
+        driver.raise_level(1).await.expect("raised");
+        let reclaim = Reclaim::new(Arc::clone(&driver), cluster.service(), Arc::default());
+        let round = async || {
+            let before = cluster.service.reads();
+            driver.reconcile().await.expect("reconciled");
+            assert_eq!(reclaim.step().await, Ok(0));
+            cluster.service.reads() - before
+        };
+        assert!(round().await > volumes, "the first round reads every volume");
+        round().await;
+        reads.push(round().await);
+    }
+    assert_eq!(reads[0], reads[1]);
+}

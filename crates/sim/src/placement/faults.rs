@@ -152,6 +152,7 @@ pub(super) async fn restore(world: Arc<World>) {
         let now = state.now();
         state.model.restore(files, now);
         (state.rows, state.is_harmed) = (rows, true);
+        state.changes.forget();
         state.restores += 1;
         state.writers.drain(..).for_each(|writer| writer.abort());
         state.nodes.iter_mut().for_each(|node| node.life += 1);

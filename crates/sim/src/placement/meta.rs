@@ -17,6 +17,7 @@ impl State {
         let entry = Entry { time: self.time_of_day(), commands: vec![envelope] };
         let (batch, mut replies) = namespace::apply(&self.rows, &entry).expect("rows in memory are readable");
         self.rows.commit(&batch);
+        self.changes.note(namespace::ChangeLog::volumes_in(&batch));
         self.trace(batch.len() as u64);
         replies.pop().expect("one command has one reply")
     }
@@ -27,7 +28,7 @@ impl State {
     }
 
     pub(super) fn query(&self, query: &Query) -> Answer {
-        namespace::query(&self.rows, query).expect("rows in memory are readable")
+        self.changes.query(&self.rows, query).expect("rows in memory are readable")
     }
 
     pub(super) fn placement(&self) -> PlacementState {

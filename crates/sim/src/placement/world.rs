@@ -72,6 +72,7 @@ pub(super) struct State {
     pub(super) nodes: Vec<Node>,
     pub(super) disks: Vec<Disk>,
     pub(super) rows: MemoryRows,
+    pub(super) changes: namespace::ChangeLog,
     pub(super) volumes: Vec<(VolumeId, String)>,
     pub(super) model: Model,
     /// The term of the current leader, or of the next one while there is none.
@@ -110,6 +111,7 @@ impl World {
             nodes: Vec::new(),
             disks: Vec::new(),
             rows: MemoryRows::default(),
+            changes: namespace::ChangeLog::default(),
             volumes: Vec::new(),
             model: Model::default(),
             term: 0,

@@ -61,7 +61,7 @@ impl Bench {
 }
 
 fn create(bytes: Option<u64>, copies: Option<u8>) -> VolumeChange {
-    Create { bytes, copies, consistency: None, options: [].into() }
+    Create { bytes, copies, consistency: None, options: [].into(), partition: None }
 }
 
 #[tokio::test]
@@ -70,6 +70,12 @@ async fn a_volume_is_created_once_and_other_settings_are_refused() {
     let made = bench.volume("v", create(None, None)).await;
     assert_eq!((made.size_bytes, made.redundancy.as_str()), (256 * MIB, "replica:2"));
     assert_eq!(bench.volume("v", create(Some(256 * MIB), Some(2))).await, made);
+    for (name, volumes) in [("v", vec![made]), ("w", vec![])] {
+        assert_eq!(
+            bench.ask(VolumeRequest::Find { name: name.into() }).await,
+            AdminAnswer::Volumes { volumes }
+        );
+    }
     bench.refuses("v", create(Some(MIB), None), "volume resize").await;
     bench.refuses("v", create(None, Some(1)), "policy set").await;
     bench.refuses("w", create(None, Some(3)), "needs 3 storage nodes").await;
@@ -133,6 +139,7 @@ async fn on_one_machine_only_a_chosen_size_does_not_follow_the_disks() {
 async fn a_consistency_waits_for_the_upgrade_and_cannot_be_changed() {
     let bench = Bench::new(None);
     let create = |mode: &str| Create {
+        partition: None,
         bytes: None,
         copies: None,
         consistency: Some(mode.to_owned()),
@@ -155,7 +162,14 @@ async fn the_volume_api_waits_for_the_upgrade_and_compares_the_consistency() {
         Volumes { service: &service, node: 1, cluster: String::new(), dir_of: &|_| None, driver: None };
     let create = async |consistency| {
         let (name, options) = ("v".to_owned(), VolumeOptions { consistency, ..VolumeOptions::default() });
-        let request = Request::Create { name, bytes: MIB, options, claim: None, access_modes: Vec::new() };
+        let request = Request::Create {
+            name,
+            bytes: MIB,
+            options,
+            claim: None,
+            access_modes: Vec::new(),
+            partition: None,
+        };
         match volumes.handle(&request).await.map_err(|refusal| refusal.kind)? {
             Some(Answer::Volume(volume)) => Ok(volume.consistency),
             other => panic!("{other:?}"),

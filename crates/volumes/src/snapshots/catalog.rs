@@ -13,6 +13,7 @@ use super::{Done, text, unavailable, unexpected};
 const LOOK: u32 = 1024;
 
 /// A volume with its catalog.
+#[derive(Clone)]
 pub(crate) struct Entry {
     pub(crate) volume: VolumeInfo,
     pub(crate) catalog: Catalog,
@@ -120,7 +121,7 @@ impl Entry {
 }
 
 /// The volumes whose data may still be read, by name.
-pub(super) async fn volumes(service: &dyn MetaService) -> Done<Vec<VolumeInfo>> {
+async fn volumes(service: &dyn MetaService) -> Done<Vec<VolumeInfo>> {
     match service.read(Query::Volumes).await.map_err(unavailable)? {
         Answer::Volumes(volumes) => Ok(volumes.into_iter().filter(VolumeInfo::holds_data).collect()),
         other => Err(unexpected(other)),

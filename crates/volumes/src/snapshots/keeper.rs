@@ -15,11 +15,12 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use types::{Tier, VolumeId};
 
-use super::catalog::{self, Entry};
+use super::catalog::Entry;
 use super::clones::{self, TEMPORARY, TEMPORARY_MAX};
+use super::tended::Tended;
 use super::{Done, run, schedule, taking};
 
-/// The pause between two looks at all volumes, and how many times longer than a look it is at least.
+/// The pause between two looks at the volumes, and how many times longer than a look it is at least.
 const PASS: Duration = Duration::from_secs(2);
 const IDLE_FACTOR: u32 = 50;
 
@@ -128,6 +129,7 @@ struct Timers {
 
 async fn keep(service: &dyn MetaService, figures: &Figures) {
     let (mut timers, mut running, mut next) = (Timers::default(), HashSet::new(), Instant::now());
+    let mut tended = Tended::default();
     let mut schedules = FuturesUnordered::<BoxFuture<'_, (VolumeId, String, Done<()>)>>::new();
     loop {
         tokio::select! {
@@ -139,18 +141,18 @@ async fn keep(service: &dyn MetaService, figures: &Figures) {
             () = tokio::time::sleep_until(next) => {}
         }
         let began = Instant::now();
-        let entries = Entry::all(service).await;
+        let refreshed = tended.refresh(service).await;
         next = Instant::now() + PASS.max(began.elapsed() * IDLE_FACTOR);
-        let (Ok(entries), Some(now)) = (entries, wall_clock()) else { continue };
+        let (Ok(_), Some(now)) = (refreshed, wall_clock()) else { continue };
+        let entries: Vec<&Entry> = tended.entries.values().collect();
         count(figures, &entries);
-        if let Err(error) = timers.run(service, &entries).await {
-            tracing::debug!(%error, "cannot maintain the trash and the clones; retrying");
-        }
+        timers.run(service, &entries).await;
         for entry in entries.into_iter().filter(|entry| schedule::has_work(entry, now)) {
             let (volume, name) = (entry.volume.id, entry.name());
             if running.len() >= SCHEDULES_MAX {
                 next = Instant::now() + SPACE_CHECK;
             } else if running.insert(volume) {
+                let entry = entry.clone();
                 schedules
                     .push(Box::pin(async move { (volume, name, schedule::run(service, entry, now).await) }));
             }
@@ -174,7 +176,7 @@ fn note_schedule(figures: &Figures, volume: VolumeId, name: &str, result: Done<(
     }
 }
 
-fn count(figures: &Figures, entries: &[Entry]) {
+fn count(figures: &Figures, entries: &[&Entry]) {
     let State { summary, failures, .. } = &mut *figures.state();
     let trashed = || entries.iter().filter(|entry| entry.catalog.trashed.is_some());
     summary.snapshots = entries.iter().map(|entry| entry.snapshots().count() as u64).sum();
@@ -191,7 +193,7 @@ fn count(figures: &Figures, entries: &[Entry]) {
 
 impl Timers {
     /// Purges what has expired in the trash, and lets go of the snapshots that are kept for nothing.
-    async fn run(&mut self, service: &dyn MetaService, entries: &[Entry]) -> Done<()> {
+    async fn run(&mut self, service: &dyn MetaService, entries: &[&Entry]) {
         let (now, last) = (Instant::now(), std::mem::take(self));
         for entry in entries {
             if let Some(trashed) = entry.catalog.trashed {
@@ -211,48 +213,66 @@ impl Timers {
                 }
             }
         }
+        for entry in entries {
+            if let Err(error) = self.tend(service, entry, now).await {
+                tracing::debug!(volume = entry.name(), %error, "cannot maintain the trash and the clones; retrying");
+            }
+        }
+    }
+
+    async fn tend(&self, service: &dyn MetaService, entry: &Entry, now: Instant) -> Done<()> {
         let has_waited =
             |id: SnapshotId, time| self.waiting.get(&id).is_some_and(|since| now - *since >= time);
-        for entry in entries {
-            let volume = entry.volume.id;
-            if let Some(trashed) = entry.catalog.trashed {
-                let seconds_left =
-                    self.trash[&(volume, trashed.since)].saturating_duration_since(now).as_secs();
-                if seconds_left == 0 {
-                    tracing::info!(volume = entry.name(), "purging a volume whose time in the trash is over");
-                    _ = run(service, SnapshotChange::Purge(volume)).await?;
-                } else if seconds_left + RECORD_EVERY <= trashed.seconds_left {
-                    _ = run(service, SnapshotChange::AgeTrash { volume, seconds_left }).await?;
-                }
+        let volume = entry.volume.id;
+        if let Some(trashed) = entry.catalog.trashed {
+            let seconds_left = self.trash[&(volume, trashed.since)].saturating_duration_since(now).as_secs();
+            if seconds_left == 0 && is_still_trashed(service, entry).await? {
+                tracing::info!(volume = entry.name(), "purging a volume whose time in the trash is over");
+                _ = run(service, SnapshotChange::Purge(volume)).await?;
+            } else if seconds_left + RECORD_EVERY <= trashed.seconds_left
+                && is_still_trashed(service, entry).await?
+            {
+                _ = run(service, SnapshotChange::AgeTrash { volume, seconds_left }).await?;
             }
-            let is_alone = entry.catalog.source.is_some_and(|source| has_waited(source, FLATTEN_AFTER));
-            if is_alone && !entry.catalog.is_flattening && !entry.volume.is_deleted() {
-                clones::flatten(service, entry).await?;
-            }
-            let ids = entry.snapshots().map(|snapshot| SnapshotId { volume, number: snapshot.number });
-            for id in ids.filter(|id| has_waited(*id, TEMPORARY_MAX)).collect::<Vec<_>>() {
-                taking::delete(service, id).await?;
-            }
+        }
+        let is_alone = entry.catalog.source.is_some_and(|source| has_waited(source, FLATTEN_AFTER));
+        if is_alone && !entry.catalog.is_flattening && !entry.volume.is_deleted() {
+            clones::flatten(service, entry).await?;
+        }
+        let ids = entry.snapshots().map(|snapshot| SnapshotId { volume, number: snapshot.number });
+        for id in ids.filter(|id| has_waited(*id, TEMPORARY_MAX)).collect::<Vec<_>>() {
+            taking::delete(service, id).await?;
         }
         Ok(())
     }
 }
 
-/// Measures what snapshots hold, in a small share of the time.
+/// Whether a volume is in the trash since the time that its entry has. An entry is old while its partition does not answer.
+async fn is_still_trashed(service: &dyn MetaService, entry: &Entry) -> Done<bool> {
+    let since = |entry: &Entry| entry.catalog.trashed.map(|trashed| trashed.since);
+    Ok(Entry::get(service, entry.volume.id).await?.is_some_and(|now| since(&now) == since(entry)))
+}
+
+/// Measures what snapshots hold when their volume changes, in a small share of the time.
 async fn measure(service: &dyn MetaService, figures: &Figures) {
+    let (mut tended, mut measured) = (Tended::default(), HashMap::new());
     loop {
-        let (began, mut held) = (Instant::now(), HashMap::new());
-        if figures.state().summary != SnapshotSummary::default() {
-            for entry in Entry::all(service)
-                .await
-                .unwrap_or_default()
-                .iter()
-                .filter(|entry| !entry.catalog.snapshots.is_empty())
+        let began = Instant::now();
+        if let Ok(changed) = tended.refresh(service).await {
+            let (last, mut held) = (std::mem::take(&mut measured), HashMap::new());
+            for (id, entry) in tended.entries.iter().filter(|(_, entry)| !entry.catalog.snapshots.is_empty())
             {
-                held.insert(entry.volume.id, entry.held(service).await.map_or(0, |held| held.total));
+                // The references to a shared extent are counted in the ancestor that wrote it.
+                let is_idle = !entry.catalog.ancestors.iter().chain([id]).any(|id| changed.contains(id));
+                let bytes = match last.get(id) {
+                    Some(bytes) if is_idle => Some(*bytes),
+                    _ => entry.held(service).await.ok().map(|held| held.total),
+                };
+                measured.extend(bytes.map(|bytes| (*id, bytes)));
+                held.insert(*id, bytes.unwrap_or(0));
             }
+            figures.state().held = held;
         }
-        figures.state().held = held;
         sleep(PASS.max(began.elapsed() * IDLE_FACTOR)).await;
     }
 }
@@ -260,6 +280,7 @@ async fn measure(service: &dyn MetaService, figures: &Figures) {
 /// Purges the oldest volumes in the trash while space is short, so that no write fails for their sake.
 async fn make_room(service: &dyn MetaService, figures: &Figures, space: impl Fn() -> DiskSpace) {
     let (mut checks, mut purged) = (interval(SPACE_CHECK), Vec::<(Instant, u64)>::new());
+    let mut tended = Tended::default();
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         checks.tick().await;
@@ -275,7 +296,8 @@ async fn make_room(service: &dyn MetaService, figures: &Figures, space: impl Fn(
         let coming: u64 =
             purged.iter().filter(|(at, _)| at.elapsed() < patience).map(|(_, bytes)| bytes).sum();
         if free + coming < wanted
-            && let Ok(Some(oldest)) = oldest_in_trash(service, &stalled).await
+            && tended.refresh(service).await.is_ok()
+            && let Some(oldest) = oldest_in_trash(&tended, &stalled)
             && let Ok(Ok(_)) = run(service, SnapshotChange::Purge(oldest.volume.id)).await
         {
             tracing::warn!(
@@ -289,13 +311,10 @@ async fn make_room(service: &dyn MetaService, figures: &Figures, space: impl Fn(
     }
 }
 
-async fn oldest_in_trash(service: &dyn MetaService, stalled: &BTreeSet<VolumeId>) -> Done<Option<Entry>> {
-    let mut trashed = Vec::new();
-    for volume in catalog::volumes(service).await? {
+fn oldest_in_trash<'a>(tended: &'a Tended, stalled: &BTreeSet<VolumeId>) -> Option<&'a Entry> {
+    let trashed = tended.entries.values().filter(|Entry { volume, catalog }| {
         let takes_space = volume.options.tier != Tier::S3Only || stalled.contains(&volume.id);
-        if volume.is_deleted() && volume.used > 0 && takes_space {
-            trashed.extend(Entry::of(service, volume).await?.filter(|entry| entry.catalog.trashed.is_some()));
-        }
-    }
-    Ok(trashed.into_iter().min_by_key(|entry| entry.catalog.trashed.map(|trashed| trashed.since)))
+        catalog.trashed.is_some() && volume.used > 0 && takes_space
+    });
+    trashed.min_by_key(|entry| entry.catalog.trashed.map(|trashed| trashed.since))
 }

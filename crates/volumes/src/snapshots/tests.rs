@@ -328,3 +328,49 @@ async fn the_only_clone_of_a_deleted_snapshot_is_flattened_after_an_hour() {
         assert_eq!(world.entry(made.id).await.map(|entry| entry.catalog.is_flattening), Some(is_flattening));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn idle_volumes_cost_the_keeper_and_the_meter_no_queries() {
+    let mut reads = Vec::new();
+    for volumes in [1, 30] {
+        let (world, meter) = (World::new(), Arc::new(crate::Meter::default()));
+        for number in 0..volumes {
+            let [with_snapshot, trashed, _] =
+                ["a", "b", "c"].map(|name| world.volume(&format!("{name}{number}")));
+            assert_eq!(world.take(&format!("s{number}"), &[with_snapshot]).await, Ok(true));
+            assert_eq!(world.ask(Request::Delete { volume: trashed }).await, Ok(Answer::Done));
+        }
+        // Space is short, so it also searches the trash.
+        let keeper = world.keeper(&Arc::new(AtomicU64::new(0)));
+        meter.start(Arc::clone(&world.service));
+        sleep(Duration::from_millis(10_050)).await;
+        let before = world.rows.reads();
+        sleep(Duration::from_secs(60)).await;
+        reads.push(world.rows.reads() - before);
+
+        let used = world.used_volume("used").await;
+        assert_eq!(world.take("last", &[used]).await, Ok(true));
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!((keeper.summary().snapshots, keeper.summary().trashed_volumes), (volumes + 1, volumes));
+        assert!(keeper.has_any(VolumeId(used)));
+        assert_eq!(meter.total().map(|size| size.logical_bytes), Some(MIB));
+    }
+    assert_eq!(reads[0], reads[1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn volumes_are_listed_in_pages_past_deleted_ones() {
+    let world = World::new();
+    let all: Vec<u32> = (0..140).map(|number| world.volume(&format!("v{number}"))).collect();
+    for volume in &all[1..135] {
+        world.rows.run(Command::DeleteVolume { volume: VolumeId(*volume) });
+    }
+    for (after, most, expected) in
+        [(0, 3, vec![1, 136, 137]), (137, 100, vec![138, 139, 140]), (140, 1, vec![])]
+    {
+        let Ok(Answer::Volumes { volumes }) = world.ask(Request::Volumes { after, most }).await else {
+            panic!("no list")
+        };
+        assert_eq!(Vec::from_iter(volumes.iter().map(|volume| volume.id)), expected);
+    }
+}
