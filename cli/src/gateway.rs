@@ -22,7 +22,6 @@ use daemon::signals::Signals;
 use daemon::stdout::notify;
 use futures_util::FutureExt;
 use gateway::{Ended, Gateway};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -91,9 +90,6 @@ fn run_with<P: clap::Args>(
 ) -> anyhow::Result<ExitCode> {
     exports::check_distinct(&args.common.volumes)?;
     let source = Source::prepare(&args.common, protocol)?;
-    // Each client needs a descriptor. The servers have limits of their own.
-    let limit = getrlimit(Resource::Nofile);
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
     let start = async |gateway, stop| start(&args.protocol, gateway, stop).await;
     daemon::startup::run(serve(protocol, &args.common, &source, start)).map(|()| ExitCode::SUCCESS)
 }

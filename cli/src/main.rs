@@ -12,6 +12,7 @@ fn main() -> ExitCode {
     if cfg!(panic = "unwind") {
         abort_on_panic();
     }
+    process::raise_open_files_limit();
     cli::run()
 }
 

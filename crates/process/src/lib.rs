@@ -1,4 +1,4 @@
-//! Process settings that neither std nor rustix provides: signals, exec, scheduling, write throttling, core dumps.
+//! Process settings that std does not provide: signals, exec, scheduling, write throttling, core dumps, open files.
 //!
 //! A process that serves a mount needs these. It must not block on itself, wait for a CPU, or keep a file on its own
 //! mount open.
@@ -6,11 +6,13 @@
 mod core_dumps;
 mod dirty_throttling;
 mod exec;
+mod open_files;
 mod signals;
 mod time_slice;
 
 pub use core_dumps::forbid_core_dumps;
 pub use dirty_throttling::exempt_from_dirty_throttling;
 pub use exec::{close_files_on_exec, exec};
+pub use open_files::raise_open_files_limit;
 pub use signals::{block_signals, unblock_signals};
 pub use time_slice::ask_for_short_time_slices;
