@@ -56,7 +56,7 @@ pub use driver::{Driver, DriverError};
 pub use figures::{Counts, Figures};
 pub use fill::{Fill, FillError, FillStep};
 pub use offload::{IsNeeded, Offload, Ownership, Readable};
-pub use presence::AbsenceTimeouts;
+pub use presence::{AbsenceTimeouts, FragmentsStamp};
 pub use providing::Providing;
 pub use reclaim::{Reclaim, ReclaimError};
 pub use repair::{Repair, RepairError, Repaired};

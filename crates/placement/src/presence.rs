@@ -11,6 +11,20 @@ use types::GroupId;
 /// How long a disk that has refused a copy for lack of space is assigned no more.
 const FULL_FOR: Duration = Duration::from_secs(30);
 
+/// After its fragments last changed, a disk is still measured for this long, so that the gaps between heartbeats delay nothing.
+const MEASURED_FOR: Duration = Duration::from_secs(3);
+
+/// Figures in an agent's heartbeat of which at least one changes whenever the fragments on a disk do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FragmentsStamp {
+    /// Identifies the agent's process.
+    pub life: u64,
+    /// The calls that have stored or deleted fragments.
+    pub writes: u64,
+    /// The disk's free bytes.
+    pub free: u64,
+}
+
 /// The space that each group takes on a disk.
 pub(crate) type Usage = Arc<BTreeMap<GroupId, u64>>;
 
@@ -74,6 +88,10 @@ struct Seen {
     is_retired: bool,
     /// As last reported.
     usage: Option<Usage>,
+    /// When the request for `usage` was sent.
+    measured: Duration,
+    /// Its last stamp, and since when it has had it. `None` if its changes are not reported.
+    stamp: Option<(FragmentsStamp, Duration)>,
     /// Until when it counts as full, whatever its free space.
     full_until: Duration,
 }
@@ -112,6 +130,8 @@ impl Presence {
             is_unclean: true,
             is_retired: false,
             usage: None,
+            measured: Duration::ZERO,
+            stamp: None,
             full_until: Duration::ZERO,
         };
         self.disks.insert(disk, seen);
@@ -119,16 +139,18 @@ impl Presence {
         true
     }
 
-    pub(crate) fn left(&mut self, disk: DiskId, now: Duration) {
+    pub(crate) fn left(&mut self, disks: &[DiskId], now: Duration) {
         self.note(now);
-        if let Some(seen) = self.disks.get_mut(&disk) {
-            seen.store = None;
+        for disk in disks {
+            if let Some(seen) = self.disks.get_mut(disk) {
+                seen.store = None;
+            }
         }
     }
 
     /// The disk was removed from its node, which is alive.
     pub(crate) fn gone(&mut self, disk: DiskId, now: Duration) {
-        self.left(disk, now);
+        self.left(&[disk], now);
         if let Some(seen) = self.disks.get_mut(&disk) {
             seen.is_gone = true;
         }
@@ -147,10 +169,28 @@ impl Presence {
         self.missed.remove(&disk);
     }
 
-    pub(crate) fn set_usage(&mut self, disk: DiskId, usage: Option<Usage>) {
+    /// Notes the answer to a request that was sent at `asked`.
+    pub(crate) fn set_usage(&mut self, disk: DiskId, usage: Option<Usage>, asked: Duration) {
         if let Some(seen) = self.disks.get_mut(&disk) {
-            seen.usage = usage;
+            (seen.usage, seen.measured) = (usage, asked);
         }
+    }
+
+    pub(crate) fn set_stamp(&mut self, disk: DiskId, stamp: Option<FragmentsStamp>, now: Duration) {
+        if let Some(seen) = self.disks.get_mut(&disk)
+            && seen.stamp.map(|(known, _)| known) != stamp
+        {
+            seen.stamp = stamp.map(|stamp| (stamp, now));
+        }
+    }
+
+    /// The disks that can be reached and whose usage may have changed.
+    pub(crate) fn to_measure(&self) -> Vec<DiskId> {
+        let is_current = |seen: &Seen| {
+            seen.usage.is_some() && seen.stamp.is_some_and(|(_, since)| seen.measured >= since + MEASURED_FOR)
+        };
+        let due = self.disks.iter().filter(|(_, seen)| seen.store.is_some() && !is_current(seen));
+        due.map(|(disk, _)| *disk).collect()
     }
 
     pub(crate) fn usage(&self, disk: DiskId) -> Option<Usage> {
@@ -282,5 +322,38 @@ impl Presence {
 
     pub(crate) fn away_for(&self, disk: DiskId, now: Duration) -> Duration {
         now.saturating_sub(self.disks.get(&disk).map_or(self.started, |seen| seen.useful))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use extents::memory::MemoryStore;
+    use store::DiskId;
+
+    use super::{AbsenceTimeouts, FragmentsStamp, MEASURED_FOR, Presence, Usage};
+
+    #[test]
+    fn a_disk_is_measured_unless_its_agent_reports_that_nothing_has_changed() {
+        let (disk, mut now) = (DiskId([1; 16]), Duration::ZERO);
+        let mut presence = Presence::new(Some(AbsenceTimeouts::default()), now);
+        presence.arrived(disk, "a", Arc::new(MemoryStore::new(1 << 20)), now);
+        let stamp = |writes| Some(FragmentsStamp { life: 1, writes, free: 0 });
+        for (stamp, answers, is_due) in [
+            (None, true, true),
+            (stamp(0), true, true),
+            (stamp(0), false, true),
+            (stamp(0), true, false),
+            (stamp(1), true, true),
+            (stamp(1), true, false),
+            (None, true, true),
+        ] {
+            now += MEASURED_FOR;
+            presence.set_stamp(disk, stamp, now);
+            presence.set_usage(disk, answers.then(Usage::default), now);
+            assert_eq!(presence.to_measure() == [disk], is_due, "at {now:?}");
+        }
     }
 }

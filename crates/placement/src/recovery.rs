@@ -49,11 +49,14 @@ impl Recovery {
             return Ok(());
         }
         self.start_restore().await?;
-        if !self.driver.view().is_settled {
+        let (view, jobs) = (self.driver.view(), self.driver.active_jobs());
+        let has_work = view.groups.iter().any(|group| group.is_closed || view.is_stranded(group));
+        if !view.is_settled || (jobs.is_empty() && !has_work) {
             return Ok(());
         }
+        drop(view);
         let mut outcome = Ok(());
-        for job in self.driver.active_jobs().iter().filter(|job| job.is_running()) {
+        for job in jobs.iter().filter(|job| job.is_running()) {
             let done = match job.goal {
                 Goal::Restore => self.restore(job).await,
                 Goal::Fail { disk, accept_data_loss } => {

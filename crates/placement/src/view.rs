@@ -211,6 +211,19 @@ impl View {
         self.disks.binary_search_by_key(&id, |disk| disk.id).ok()
     }
 
+    pub(crate) fn find_node(&self, name: &str) -> Option<usize> {
+        self.nodes.binary_search_by(|node| node.name.as_str().cmp(name)).ok()
+    }
+
+    /// The disks of each node, by its index.
+    pub(crate) fn disks_by_node(&self) -> Vec<Vec<&DiskView>> {
+        let mut all = vec![Vec::new(); self.nodes.len()];
+        for disk in &self.disks {
+            disk.node.iter().for_each(|node| all[*node].push(disk));
+        }
+        all
+    }
+
     pub(crate) fn find_group(&self, id: GroupId) -> Option<&GroupView> {
         self.groups.binary_search_by_key(&id, |group| group.id).ok().map(|at| &self.groups[at])
     }

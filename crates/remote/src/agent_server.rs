@@ -35,6 +35,7 @@ pub struct AgentServer {
     others: PeerAgents,
     gateway: OnceLock<Arc<dyn Gateway>>,
     served: AtomicU64,
+    writes: Arc<AtomicU64>,
     status: AgentStatus,
     grants: Grants,
     trusts_callers: AtomicBool,
@@ -60,6 +61,7 @@ impl AgentServer {
             others: PeerAgents::new(who, limits),
             gateway: OnceLock::new(),
             served: AtomicU64::new(0),
+            writes: Arc::default(),
             status: AgentStatus::default(),
             rejected: Box::new(rejected),
         })
@@ -101,6 +103,11 @@ impl AgentServer {
         self.served.load(Ordering::Relaxed)
     }
 
+    /// The number of completed calls that may have changed fragments.
+    pub(crate) fn writes(&self) -> u64 {
+        self.writes.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn grants(&self) -> &Grants {
         &self.grants
     }
@@ -136,7 +143,7 @@ impl AgentServer {
                     (me.rejected)(Rejection::RemovedNode);
                     away()
                 }
-                None => away(),
+                Some(Verdict::Unknown) | None => away(),
             }
         })
     }
@@ -346,8 +353,14 @@ impl Serve for AgentServer {
             self.served.fetch_add(1, Ordering::Relaxed);
         }
         let doing = self.begin_checked(peer, call);
+        let is_write = matches!(kind, kind::PUT | kind::REPLACE | kind::FETCH | kind::RECODE | kind::DELETE);
+        let writes = is_write.then(|| Arc::clone(&self.writes));
         Box::pin(async move {
-            Ok(match doing.await? {
+            let done = doing.await?;
+            if let Some(writes) = writes {
+                writes.fetch_add(1, Ordering::Relaxed);
+            }
+            Ok(match done {
                 Ok((head, bulk)) => Message { kind, head, bulk },
                 Err(failure) => {
                     let request_id = RequestId::current_or_new();

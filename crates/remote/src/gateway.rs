@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use device::{IoBuf, IoVec};
 use prost::Message;
-use rpc::{Later, Link, Repeat};
+use rpc::Later;
 use store::{
     BucketError, Checksummed, Gateway, GatewayReport, Origin, Reader, STORED_MAX, Source, StoreAddress,
     StoreFuture,
 };
 use types::{BlobRef, ExtentId, ObjectId};
 
+use crate::agent_link::AgentLink;
 use crate::kind;
 use crate::messages::{Malformed, address, decode, disk_id, fragment_id};
 use crate::others::PeerAgents;
 use crate::recode::SourceHead;
-use crate::remote_store::SILENCE;
 
 /// The pause before a call fails that no bucket has delayed.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -206,13 +206,12 @@ pub(crate) fn serve(
 }
 
 /// The agent at the other end of a link.
-pub(crate) struct RemoteGateway(pub(crate) Arc<Link>);
+pub(crate) struct RemoteGateway(pub(crate) Arc<AgentLink>);
 
 impl RemoteGateway {
     fn ask(&self, kind: u16, head: Vec<u8>) -> StoreFuture<Result<(Done, IoVec), BucketError>> {
         // Slow answers must not hold up the small calls to the agent's disks.
-        let asked =
-            self.0.fetch(rpc::Message { kind, head, bulk: IoVec::new() }, Repeat::WhileHeard(SILENCE));
+        let asked = self.0.call(rpc::Message { kind, head, bulk: IoVec::new() }, true);
         Box::pin(async move {
             let answer = asked.await.ok().filter(|answer| answer.kind == kind);
             match answer.and_then(|answer| Some((decode::<Done>(&answer.head).ok()?, answer.bulk))) {

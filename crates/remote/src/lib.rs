@@ -12,17 +12,20 @@
 //! | `redirect`, `metadata_server` | the RPC server of the metadata service: redirects to the leader; calls from clients, agents and operators, authorized by role |
 //! | `access` | authorization that follows the node: an agent's check that a client has the volume open; removed nodes |
 //! | `map`, `free_space` | the cluster map on a client, by long polling: placement groups and disks; what a client knows of free space and of other writers |
+//! | `map_log`, `map_delta` | the leader's versions of the map; the deltas between them |
+//! | `agent_link` | a link to an agent that connects on demand and closes when idle |
 //! | `uplink`, `members`, `relay` | the figures that a process sends with its polls; the leader's record of them; the leader's requests to a client |
 //! | `discard` | the deletion of extents that clients have stored and will never commit |
 //! | `agent_server`, `others` | the RPC server of an agent's disks; its connections to other agents, for re-replication and repair |
 //! | `remote_store`, `failure` | a disk on another node, with its timeout; store errors on the wire |
 //! | `gateway` | an agent as a way to the bucket |
 //! | `replicas` | the transport of Raft messages |
-//! | `wire` | a mount's client for the metadata service |
+//! | `wire`, `partition_calls` | a mount's client for the metadata service; calls to the partitions other than 0 |
 //! | `places` | DNS resolution |
 //! | `messages`, `recode` | the protobuf fields of RPC messages; their numbers are in the crate `message-kinds` |
 
 mod access;
+mod agent_link;
 mod agent_server;
 mod agent_status;
 mod announce;
@@ -31,11 +34,14 @@ mod failure;
 mod free_space;
 mod gateway;
 mod map;
+mod map_delta;
+mod map_log;
 mod members;
 mod messages;
 mod metadata_server;
 mod nodes;
 mod others;
+mod partition_calls;
 mod places;
 mod recode;
 mod redirect;
@@ -57,7 +63,9 @@ pub use announce::announce;
 pub use map::Map;
 pub use members::Members;
 pub use metadata_server::{Metadata, MetadataServer};
+pub use nodes::standings::Standings;
 pub use nodes::{NodeStatus, Nodes};
+pub use partition_calls::{Channel, PartitionCall, PartitionLinks};
 pub use places::{changing_places, places};
 pub use redirect::{Redirect, Replica};
 pub use relay::Relay;

@@ -1,25 +1,24 @@
 //! The cluster map on a client: placement groups and disks, kept current by long polling.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+pub(crate) mod known;
+
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use device::IoVec;
 use extents::{BadCopy, Discarded, Group, MetadataFeatures, Placement, Sharing, Slot};
-use identity::{Credentials, Role};
-use namespace::{FEATURE_LEVEL, SlotState};
+use identity::Credentials;
+use namespace::FEATURE_LEVEL;
 use prost::Message as _;
 use rpc::{CallError, Limits, Link, Message, Repeat};
 use store::{DiskId, FragmentStore, StoreFuture};
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
-use types::{Epoch, GroupId};
 
 use crate::free_space::Activity;
-use crate::messages::{
-    BadCopyCall, GroupHead, LostCall, Malformed, MapCall, MapDone, address, decode, disk_id,
-};
-use crate::remote_store::{RemoteStore, Said};
+use crate::map::known::{Applied, Known};
+use crate::map_delta::MapVersion;
+use crate::messages::{BadCopyCall, LostCall, Malformed, MapCall, MapDone, decode};
 use crate::{Uplink, discard, kind};
 
 /// The queue of bad copies to report. One that does not fit is found again by the next read.
@@ -28,30 +27,12 @@ const BAD_COPIES: usize = 256;
 /// The backoff after a request that failed.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The connection to a node that is in the map.
-struct Node {
-    to: watch::Sender<Option<SocketAddr>>,
-    link: Arc<Link>,
-}
-
-#[derive(Default)]
-struct Known {
-    life: u64,
-    number: u64,
-    nodes: BTreeMap<String, Node>,
-    stores: BTreeMap<DiskId, Arc<RemoteStore>>,
-    /// Those of them that only the map of an earlier leader had.
-    kept: BTreeSet<DiskId>,
-    features: MetadataFeatures,
-    is_offloading: bool,
-}
-
 /// The cluster map, as the metadata service publishes it.
 pub struct Map {
     me: Weak<Map>,
     metadata: Arc<Link>,
-    who: Arc<Credentials>,
-    limits: Limits,
+    /// Runs the links to agents. Answers are also applied on threads without a runtime.
+    runtime: Handle,
     known: Mutex<Known>,
     activity: Mutex<Activity>,
     uplink: Arc<Uplink>,
@@ -74,9 +55,8 @@ impl Map {
         let map = Arc::new_cyclic(|me| Map {
             me: Weak::clone(me),
             metadata: Arc::clone(&metadata),
-            who,
-            limits,
-            known: Mutex::default(),
+            runtime: Handle::current(),
+            known: Mutex::new(Known::new(who, limits)),
             activity: Mutex::default(),
             uplink: Arc::default(),
             groups: watch::Sender::new(Arc::default()),
@@ -118,11 +98,22 @@ impl Map {
         self.activity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn open_links(&self) -> usize {
+        self.known().stores.values().filter(|store| store.link().is_open()).count()
+    }
+
     /// The request for a map other than this one.
-    fn call(&self, life: u64, number: u64) -> MapCall {
+    fn call(&self, MapVersion { life, number }: MapVersion) -> MapCall {
+        let known = self.known().base();
         MapCall {
             life,
             number,
+            known,
             level: FEATURE_LEVEL,
             is_idle: self.activity().report_idle(Instant::now()),
             uplink: None,
@@ -131,11 +122,8 @@ impl Map {
 
     /// Long poll for a newer map; returns after about a second if there is none.
     async fn ask(&self) -> Result<(), CallError> {
-        let call = {
-            let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-            self.call(known.life, known.number)
-        };
-        let call = MapCall { uplink: Some(self.uplink.take_call()), ..call };
+        let seen = self.known().version;
+        let call = MapCall { uplink: Some(self.uplink.take_call()), ..self.call(seen) };
         let call = Message { kind: kind::MAP, head: call.encode_to_vec(), bulk: IoVec::new() };
         let answer = self.metadata.call(call, Repeat::UntilAnswered).await?;
         self.take(&answer.head);
@@ -151,108 +139,43 @@ impl Map {
             return;
         }
         let began = Instant::now();
-        // No leader has life 0, so its map counts as new and is sent at once.
-        let head = self.call(0, 0).encode_to_vec();
-        match self
-            .metadata
-            .call(Message { kind: kind::MAP, head, bulk: IoVec::new() }, Repeat::UntilAnswered)
-            .await
-        {
-            Ok(answer) => {
-                self.take(&answer.head);
-                *refreshed = Some(began);
+        loop {
+            // No leader has life 0, so its map counts as new and is sent at once.
+            let head = self.call(MapVersion::default()).encode_to_vec();
+            let call = Message { kind: kind::MAP, head, bulk: IoVec::new() };
+            match self.metadata.call(call, Repeat::UntilAnswered).await {
+                Ok(answer) if self.take(&answer.head) => break *refreshed = Some(began),
+                Ok(_) => {}
+                Err(error) => break tracing::error!(%error, "cannot fetch the cluster map"),
             }
-            Err(error) => tracing::error!(%error, "cannot fetch the cluster map"),
         }
     }
 
-    fn take(&self, head: &[u8]) {
-        if let Err(error) = decode(head).and_then(|map| self.apply(map)) {
+    /// Applies an answer. `false` if it has deltas to a map that was replaced meanwhile, so that asking again helps.
+    fn take(&self, head: &[u8]) -> bool {
+        decode(head).and_then(|map| self.apply(map)).unwrap_or_else(|error| {
             tracing::error!(%error, "cannot decode the cluster map");
-        }
+            true
+        })
     }
 
-    fn apply(&self, mut map: MapDone) -> Result<(), Malformed> {
-        map.groups.append(&mut map.coded_groups);
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        // A late answer has an older map.
-        if map.life == known.life && map.number <= known.number {
-            return Ok(());
-        }
-        let is_other_leader = map.life != known.life;
-        let Known { nodes, stores, kept, .. } = &mut *known;
-        for node in &map.nodes {
-            let at = address(&node.at)?;
-            let there = nodes.entry(node.name.clone()).or_insert_with(|| {
-                let (to, now) = watch::channel(Some(at));
-                Node { to, link: Link::new(now, Role::Agent, Arc::clone(&self.who), self.limits.clone()) }
-            });
-            there.to.send_if_modified(|now| now.replace(at) != Some(at));
-        }
-        let mut here = BTreeMap::new();
-        for disk in &map.disks {
-            let id = disk_id(&disk.disk)?;
-            let node = map.nodes.get(disk.node as usize).and_then(|node| nodes.get(&node.name));
-            let node = node.ok_or_else(|| Malformed(format!("disk {id} is on an unknown node")))?;
-            let said = Said { space: disk.space(), grown: disk.grown_space(), failed: disk.failed, level: 0 };
-            let store = match stores.get(&id).filter(|store| Arc::ptr_eq(store.link(), &node.link)) {
-                Some(store) => Arc::clone(store),
-                None => RemoteStore::for_client(id, Arc::clone(&node.link), said),
-            };
-            store.says(said);
-            here.insert(id, store);
-        }
-        // A new leader has not heard of all disks yet. Those that a slot needs stay: they are written as before, and one that is gone
-        // fails a put, which tells the leader sooner than its silence would.
-        let needed = map
-            .groups
-            .iter()
-            .flat_map(|group| &group.slots)
-            .filter(|slot| slot.state == SlotState::In as u32);
-        let needed = needed.map(|slot| disk_id(&slot.disk)).collect::<Result<BTreeSet<_>, _>>()?;
-        kept.retain(|disk| needed.contains(disk));
-        if is_other_leader {
-            kept.extend(&needed);
-        }
-        kept.retain(|disk| !here.contains_key(disk) && stores.contains_key(disk));
-        here.extend(kept.iter().map(|disk| (*disk, Arc::clone(&stores[disk]))));
-        let mut groups: Vec<Group> =
-            map.groups.iter().map(|one| group(one, &here)).collect::<Result<_, _>>()?;
-        groups.sort_by_key(|group| group.id);
-        let is_used = |node: &Node| here.values().any(|store| Arc::ptr_eq(store.link(), &node.link));
-        nodes.retain(|name, node| map.nodes.iter().any(|node| node.name == *name) || is_used(node));
-        (known.life, known.number, known.stores) = (map.life, map.number, here);
-        known.features = MetadataFeatures { level: map.level, intents: map.intents };
-        known.is_offloading = map.is_offloading;
-        self.activity().note_map(map.clients, map.idle_clients);
-        // Waiters are notified of changed groups only, not of the free space of disks.
-        self.groups.send_if_modified(|now| {
-            let is_new = !are_same(now, &groups);
-            if is_new {
-                *now = Arc::new(groups);
+    fn apply(&self, map: MapDone) -> Result<bool, Malformed> {
+        let (clients, idle_clients) = (map.clients, map.idle_clients);
+        let (_entered, mut known) = (self.runtime.enter(), self.known());
+        match known.apply(map)? {
+            Applied::Nothing => return Ok(true),
+            Applied::Unusable => return Ok(false),
+            Applied::Figures => {}
+            // Waiters are notified of changed groups only, not of the free space of disks.
+            Applied::Layout(groups) => {
+                if !are_same(&self.groups(), &groups) {
+                    self.groups.send_replace(Arc::new(groups));
+                }
             }
-            is_new
-        });
-        Ok(())
+        }
+        self.activity().note_map(clients, idle_clients);
+        Ok(true)
     }
-}
-
-fn group(head: &GroupHead, stores: &BTreeMap<DiskId, Arc<RemoteStore>>) -> Result<Group, Malformed> {
-    let mut slots = Vec::new();
-    for slot in &head.slots {
-        let disk = disk_id(&slot.disk)?;
-        let state = [SlotState::In, SlotState::Filling, SlotState::Absent];
-        let state = state.into_iter().find(|state| *state as u32 == slot.state);
-        let state = state.ok_or_else(|| Malformed(format!("unknown slot state {}", slot.state)))?;
-        let store = stores.get(&disk).map(|store| Arc::clone(store) as Arc<dyn FragmentStore>);
-        slots.push(Slot { disk, state, store });
-    }
-    let is_code = |needed: &u8| {
-        *needed == 1 || (usize::from(*needed) < slots.len() && slots.len() <= types::SHARDS_MAX.into())
-    };
-    let needed = u8::try_from(head.data_shards.max(1)).ok().filter(is_code);
-    let needed = needed.ok_or_else(|| Malformed(format!("group {} has an invalid erasure code", head.id)))?;
-    Ok(Group { id: GroupId(head.id), epoch: Epoch(head.epoch), slots, needed })
 }
 
 fn are_same(one: &[Group], other: &[Group]) -> bool {
@@ -291,13 +214,20 @@ impl Placement for Map {
     }
 
     fn lost(&self, disks: Vec<DiskId>) -> StoreFuture<()> {
-        let call = LostCall { disks: disks.into_iter().map(|disk| disk.0.to_vec()).collect() };
+        let call = LostCall {
+            disks: disks.into_iter().map(|disk| disk.0.to_vec()).collect(),
+            known: self.known().base(),
+        };
         let call = Message { kind: kind::LOST, head: call.encode_to_vec(), bulk: IoVec::new() };
         let (asked, me) = (self.metadata.call(call, Repeat::UntilAnswered), Weak::clone(&self.me));
         Box::pin(async move {
             match (asked.await, me.upgrade()) {
                 // The answer has the map after the decision.
-                (Ok(answer), Some(map)) => map.take(&answer.head),
+                (Ok(answer), Some(map)) => {
+                    if !map.take(&answer.head) {
+                        map.fetch(Instant::now()).await;
+                    }
+                }
                 (Err(error), _) => {
                     tracing::error!(%error, "cannot report a failed disk to the metadata service")
                 }
@@ -323,17 +253,17 @@ impl Placement for Map {
     }
 
     fn metadata_features(&self) -> MetadataFeatures {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).features
+        self.known().features
     }
 
     fn gateways(&self) -> Option<Vec<(DiskId, Arc<dyn store::Gateway>)>> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known();
         let available = known.stores.iter().filter(|(_, store)| !store.has_failed());
         Some(available.filter_map(|(disk, store)| Some((*disk, Arc::clone(store).gateway()?))).collect())
     }
 
     fn is_offloading(&self) -> bool {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).is_offloading
+        self.known().is_offloading
     }
 
     fn sharing(&self) -> Sharing {

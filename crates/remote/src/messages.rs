@@ -8,6 +8,7 @@ use types::{Epoch, FragmentId, GroupId};
 
 use crate::access::messages::Position;
 use crate::failure::Failure;
+use crate::map_delta::{MapDelta, MapVersion};
 
 /// A message that cannot be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -378,6 +379,9 @@ pub(crate) struct HereCall {
     /// The position in the answer to its last heartbeat.
     #[prost(message, optional, tag = "7")]
     pub position: Option<Position>,
+    /// Calls that may have changed the fragments on its disks, since its start. Release 0.1 does not count them.
+    #[prost(uint64, optional, tag = "8")]
+    pub writes: Option<u64>,
 }
 
 /// The answer to a heartbeat.
@@ -410,6 +414,9 @@ pub(crate) struct MapCall {
     /// The client has not written recently.
     #[prost(bool, tag = "4")]
     pub is_idle: bool,
+    /// The version to which the client can apply deltas. Without it, the answer is the whole map.
+    #[prost(message, optional, tag = "5")]
+    pub known: Option<MapVersion>,
     /// Its figures, and its part of the leader's requests. Only the long poll has them.
     #[prost(message, optional, tag = "20")]
     pub uplink: Option<crate::uplink::UplinkCall>,
@@ -477,6 +484,11 @@ pub(crate) struct MapDone {
     /// Whether uploads to the bucket will make room on the disks.
     #[prost(bool, tag = "11")]
     pub is_offloading: bool,
+    /// The groups, nodes and disks are left out; `deltas` lead to them from the version that the client knows.
+    #[prost(bool, tag = "12")]
+    pub is_delta: bool,
+    #[prost(message, repeated, tag = "13")]
+    pub deltas: Vec<MapDelta>,
 }
 
 /// The answer to HEAT.
@@ -491,6 +503,9 @@ pub(crate) struct HeatDone {
 pub(crate) struct LostCall {
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub disks: Vec<Vec<u8>>,
+    /// As in [`MapCall`].
+    #[prost(message, optional, tag = "2")]
+    pub known: Option<MapVersion>,
 }
 
 #[derive(Clone, PartialEq, Message)]

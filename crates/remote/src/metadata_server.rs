@@ -12,6 +12,7 @@ use rpc::{Later, Message, Refused, RefusedCode, Rejection, Serve};
 use types::{ExtentId, GroupId, LayoutId, VolumeId};
 
 use crate::agent_server::unknown;
+use crate::map_delta::MapVersion;
 use crate::messages::{
     BadCopyCall, HereCall, HereDone, LostCall, Malformed, MapCall, NodeNameCall, NodeNameDone, decode,
     disk_id,
@@ -53,8 +54,8 @@ pub trait Metadata: Send + Sync + 'static {
     fn garbage(&self, extents: Vec<ExtentId>) -> Later<Vec<ExtentId>>;
 
     /// Whether each node, by its number, may use the volume in this way.
-    /// The answer is linearizable; `None` if there is none now.
-    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, access::Use)>) -> Later<Option<Vec<bool>>>;
+    /// The answer is linearizable; `None` if there is none now, for all nodes or for one.
+    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, access::Use)>) -> Later<Option<Vec<Option<bool>>>>;
 
     /// Counts a connection or call that was refused.
     fn rejected(&self, why: Rejection);
@@ -116,22 +117,19 @@ impl MetadataServer {
                     call.uplink.as_ref().map_or(&[], |uplink| &uplink.figures),
                 );
                 call.uplink.iter().for_each(|uplink| nodes.members().relay().note(&peer.node, uplink));
-                let (mut maps, peer) = (nodes.maps(), Arc::clone(peer));
+                if call.life == 0 {
+                    // A refresh must see every change that the placement driver has made.
+                    nodes.publish_groups();
+                }
+                let (seen, peer) = (MapVersion { life: call.life, number: call.number }, Arc::clone(peer));
                 Box::pin(async move {
-                    let is_new = |map: &Arc<crate::messages::MapDone>| {
-                        map.number > 0 && (map.life, map.number) != (call.life, call.number)
-                    };
-                    // Both waits are cancel safe. Without a new map, the same one is sent.
+                    // Both waits are cancel safe.
                     let request = tokio::select! {
                         biased;
                         request = nodes.members().relay().next(&peer.node, call.uplink.as_ref()) => Some(request),
-                        _ = tokio::time::timeout(POLL, maps.wait_for(is_new)) => None,
+                        _ = tokio::time::timeout(POLL, nodes.map_other_than(seen)) => None,
                     };
-                    // After a start there is no map yet.
-                    let map = maps.wait_for(|map| map.number > 0).await.map(|map| Arc::clone(&map));
-                    let ends =
-                        |_| Refused { code: RefusedCode::Busy, why: "the service is shutting down".into() };
-                    Ok([map.map_err(ends)?.encode_to_vec(), UplinkDone { request }.encode_to_vec()].concat())
+                    Ok([nodes.map_for(call.known).await, UplinkDone { request }.encode_to_vec()].concat())
                 })
             }
             kind::LOST => {
@@ -139,7 +137,8 @@ impl MetadataServer {
                 let disks = call.disks.iter().map(|disk| disk_id(disk)).collect::<Result<_, _>>()?;
                 Box::pin(async move {
                     nodes.lost(disks).await;
-                    Ok(nodes.map_now().await.encode_to_vec())
+                    nodes.publish();
+                    Ok(nodes.map_for(call.known).await)
                 })
             }
             kind::BAD_COPY => {

@@ -1,7 +1,9 @@
 //! Membership: the live nodes, as the metadata service knows them by heartbeats. It is in memory only.
 
 mod own_disks;
+mod publishing;
 mod restarts;
+pub(crate) mod standings;
 mod twins;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,24 +11,23 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use extents::{BadCopy, Group, Placement};
-use identity::{Credentials, Name, Role};
-use namespace::{FEATURE_LEVEL, SlotState};
-use placement::Driver;
-use rpc::{Limits, Link};
+use extents::{BadCopy, Placement};
+use identity::{Credentials, Name};
+use namespace::FEATURE_LEVEL;
+use placement::{Driver, FragmentsStamp};
+use rpc::Limits;
 use status::access::AccessRequest;
 use status::admin::AdminAnswer;
 use store::DiskId;
-use tokio::sync::watch;
 
 use crate::access::changes::AccessChanges;
 use crate::access::removed::RemovedNodes;
+use crate::agent_link::AgentLink;
 use crate::agent_status::DiskCounters;
 use crate::members::Members;
-use crate::messages::{
-    DiskHead, GroupHead, HereCall, Malformed, MapDone, NodeHead, SlotHead, address, disk_id,
-};
+use crate::messages::{HereCall, Malformed, address, disk_id};
 use crate::nodes::own_disks::OwnDisks;
+use crate::nodes::publishing::Published;
 use crate::nodes::restarts::Process;
 use crate::nodes::twins::Twins;
 use crate::remote_store::{RemoteStore, Said};
@@ -34,6 +35,9 @@ use crate::wire::node_number;
 
 /// A node without a heartbeat for this long is reported to the placement driver as absent; that has timeouts of its own.
 const SILENT: Duration = Duration::from_secs(3);
+
+/// The same once a client has reported one of its disks. The client's own timeout ends no earlier than this after a heartbeat.
+const SILENT_IF_REPORTED: Duration = Duration::from_secs(2);
 
 /// A client that was heard within this time is live, and may write.
 const WRITES: Duration = Duration::from_secs(15);
@@ -70,8 +74,7 @@ struct Agent {
     is_here: bool,
     /// As of its last heartbeat.
     process: Process,
-    at: watch::Sender<Option<SocketAddr>>,
-    link: Arc<Link>,
+    link: Arc<AgentLink>,
     disks: BTreeMap<DiskId, Arc<RemoteStore>>,
     /// Why it does not use other disks, in a sentence each.
     refused: Vec<String>,
@@ -125,7 +128,7 @@ pub struct Nodes {
     clients: Mutex<BTreeMap<u64, Client>>,
     /// When any node was last heard.
     contact: Mutex<Instant>,
-    map: watch::Sender<Arc<MapDone>>,
+    map: Published,
     access_changes: Arc<AccessChanges>,
     removed: RemovedNodes,
     members: Members,
@@ -145,8 +148,8 @@ impl Nodes {
     ) -> Result<Arc<Nodes>, getrandom::Error> {
         let mut life = [0; 8];
         getrandom::fill(&mut life)?;
-        let map = MapDone { life: u64::from_le_bytes(life) | 1, ..MapDone::default() };
-        let access_changes = Arc::new(AccessChanges::new(map.life));
+        let life = u64::from_le_bytes(life) | 1;
+        let access_changes = Arc::new(AccessChanges::new(life));
         let nodes = Arc::new(Nodes {
             removed: RemovedNodes::load(Arc::clone(&driver), Arc::clone(&access_changes)),
             access_changes,
@@ -159,7 +162,7 @@ impl Nodes {
             agents: Mutex::default(),
             clients: Mutex::default(),
             contact: Mutex::new(Instant::now()),
-            map: watch::Sender::new(Arc::new(map)),
+            map: Published::new(life),
         });
         nodes.publish();
         tokio::spawn(watch_over(Arc::downgrade(&nodes)));
@@ -211,6 +214,10 @@ impl Nodes {
         if has_served {
             self.driver.serves_elsewhere();
         }
+        for (disk, store) in &arrived {
+            let stamp = |writes| FragmentsStamp { life: call.life, writes, free: store.said().space.free };
+            self.driver.note_fragments(*disk, call.writes.map(stamp));
+        }
         let arrived = arrived.into_iter().map(|(disk, store)| (disk, store as Arc<dyn store::FragmentStore>));
         // The driver retries at its next reconcile.
         if let Err(error) = self.driver.arrived_all(&peer.node, arrived.collect()).await {
@@ -225,15 +232,13 @@ impl Nodes {
         let mut agents = locked(&self.agents);
         let is_new = !agents.contains_key(node);
         if is_new {
-            let (to, now) = watch::channel(Some(at));
-            let link = Link::new(now, Role::Agent, Arc::clone(&self.who), self.limits.clone());
+            let link = AgentLink::new(at, Arc::clone(&self.who), self.limits.clone());
             tracing::info!(node, %at, disks = said.len(), "a storage node has joined");
             let (heard, disks) = (Instant::now(), BTreeMap::new());
             let agent = Agent {
                 heard,
                 is_here: false,
                 process,
-                at: to,
                 link,
                 disks,
                 refused: Vec::new(),
@@ -245,8 +250,10 @@ impl Nodes {
         // A disk that was moved to another node is accepted there once its old node has no heartbeat or no longer has it:
         // a disk is never taken from a node that serves it.
         let (mut taken, mut restarted) = (BTreeMap::new(), BTreeSet::new());
-        for (other, agent) in agents.iter_mut().filter(|(name, _)| *name != node) {
-            for (disk, _) in said {
+        // Only one node has a disk, so a usual heartbeat need not look at the others.
+        let new: Vec<_> = said.iter().filter(|(disk, _)| !agents[node].disks.contains_key(disk)).collect();
+        for (disk, _) in new {
+            for (other, agent) in agents.iter_mut() {
                 if !agent.disks.contains_key(disk) {
                     continue;
                 }
@@ -267,7 +274,7 @@ impl Nodes {
             said.iter().filter(|(disk, _)| !taken.contains_key(disk)).copied().collect();
         let agent = agents.get_mut(node).expect("it was put there");
         agent.heard = Instant::now();
-        agent.at.send_if_modified(|now| now.replace(at) != Some(at));
+        agent.link.set_address(at);
         let was_here = std::mem::replace(&mut agent.is_here, true);
         let before = std::mem::replace(&mut agent.process, process);
         if !is_new && process.may_have_replaced(&before, !was_here) {
@@ -391,7 +398,7 @@ impl Nodes {
                 agent.disks.iter().filter(|_| agent.is_here).map(|(disk, store)| (*disk, store.said()));
             NodeStatus {
                 name: name.clone(),
-                at: *agent.at.borrow(),
+                at: agent.link.address(),
                 silent: agent.heard.elapsed(),
                 level: agent.process.level,
                 disks: agent.disks.keys().copied().collect(),
@@ -404,6 +411,11 @@ impl Nodes {
             }
         };
         locked(&self.agents).iter().map(status).collect()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn has_link_to(&self, node: &str) -> bool {
+        locked(&self.agents)[node].link.is_open()
     }
 
     /// What each process reports about itself.
@@ -439,22 +451,14 @@ impl Nodes {
         self.removed.handle(by, request, is_seen).await
     }
 
-    /// Subscribes to the map.
-    pub(crate) fn maps(&self) -> watch::Receiver<Arc<MapDone>> {
-        self.map.subscribe()
-    }
-
-    /// Publishes, and returns the current map; after a start it waits for the first one.
-    pub(crate) async fn map_now(&self) -> Arc<MapDone> {
-        self.publish();
-        let mut maps = self.maps();
-        // The sender lives as long as this does.
-        let _ = maps.wait_for(|map| map.number > 0).await;
-        Arc::clone(&self.map.borrow())
-    }
-
     /// A client reports disks that failed a put.
     pub(crate) async fn lost(&self, disks: Vec<DiskId>) {
+        // The driver probes them. Over a new link, that would take a whole timeout more.
+        self.expire(|agent| {
+            agent.heard.elapsed() > SILENT_IF_REPORTED
+                && !agent.link.was_heard()
+                && disks.iter().any(|disk| agent.disks.contains_key(disk))
+        });
         self.driver.lost(disks).await;
     }
 
@@ -463,71 +467,21 @@ impl Nodes {
         self.driver.bad_copy(copy);
     }
 
-    /// Publishes a new version of the map if anything has changed.
-    fn publish(&self) {
-        let groups = self.driver.for_writers();
-        let mut slots = groups.iter().flat_map(|group| &group.slots);
-        let lacks_one = slots.any(|slot| slot.state == SlotState::In && slot.store.is_none());
-        if lacks_one && self.map.borrow().number == 0 && self.began.elapsed() < FIRST_MAP_WITHIN {
-            return;
-        }
-        let (nodes, disks) = self.nodes_and_disks();
-        // A process with disks of its own has mounts too.
-        let (mut clients, mut idle_clients) = (u32::from(self.own_disks.get().is_some()), 0);
-        for client in locked(&self.clients).values().filter(|client| client.heard.elapsed() < WRITES) {
-            clients += 1;
-            idle_clients += u32::from(client.is_idle);
-        }
-        let extents::MetadataFeatures { level, intents } = self.driver.metadata_features();
-        let is_offloading = self.driver.is_offloading();
-        self.map.send_if_modified(|now| {
-            let (groups, coded_groups) = groups.iter().map(group).partition(|head| head.data_shards == 0);
-            let new = MapDone {
-                life: now.life,
-                number: now.number,
-                groups,
-                coded_groups,
-                nodes,
-                disks,
-                clients,
-                idle_clients,
-                level,
-                intents,
-                is_offloading,
-            };
-            if new == **now && now.number > 0 {
-                return false;
-            }
-            *now = Arc::new(MapDone { number: now.number + 1, ..new });
-            true
-        });
-    }
-
-    fn nodes_and_disks(&self) -> (Vec<NodeHead>, Vec<DiskHead>) {
-        let (mut nodes, mut disks) = self.own_disks.get().map(OwnDisks::heads).unwrap_or_default();
-        for (name, agent) in locked(&self.agents).iter().filter(|(_, agent)| agent.is_here) {
-            let at = agent.at.borrow().map(|at| at.to_string()).unwrap_or_default();
-            for (disk, store) in &agent.disks {
-                let Said { space, grown, failed, .. } = store.said();
-                let (total, free, node) = (space.total, space.free, nodes.len() as u32);
-                let (disk, grown_free) = (disk.0.to_vec(), grown.free);
-                disks.push(DiskHead { disk, total, free, failed, node, grown_free });
-            }
-            nodes.push(NodeHead { name: name.clone(), at });
-        }
-        (nodes, disks)
-    }
-
-    /// Agents whose heartbeat has timed out since the last call.
-    fn silent_now(&self) -> Vec<(String, Vec<DiskId>)> {
-        let mut silent = Vec::new();
-        for (name, agent) in locked(&self.agents).iter_mut() {
-            if agent.is_here && agent.heard.elapsed() > SILENT {
+    /// Reports the disks of the live agents that are silent to the placement driver as absent.
+    fn expire(&self, is_silent: impl Fn(&Agent) -> bool) {
+        let mut left = Vec::new();
+        for (node, agent) in locked(&self.agents).iter_mut() {
+            if agent.is_here && is_silent(agent) {
+                tracing::warn!(
+                    node,
+                    disks = agent.disks.len(),
+                    "a storage node has stopped sending heartbeats"
+                );
                 agent.is_here = false;
-                silent.push((name.clone(), agent.disks.keys().copied().collect()));
+                left.extend(agent.disks.keys().copied());
             }
         }
-        silent
+        self.driver.left_all(&left);
     }
 }
 
@@ -539,37 +493,21 @@ fn old_clients(clients: &BTreeMap<u64, Client>) -> Vec<String> {
     names.into_iter().cloned().collect()
 }
 
-fn group(group: &Group) -> GroupHead {
-    let slot = |slot: &extents::Slot| SlotHead { disk: slot.disk.0.to_vec(), state: slot.state as u32 };
-    let data_shards = if group.needed > 1 { group.needed.into() } else { 0 };
-    GroupHead {
-        id: group.id.0,
-        epoch: group.epoch.0,
-        slots: group.slots.iter().map(slot).collect(),
-        data_shards,
-    }
-}
-
 async fn watch_over(nodes: Weak<Nodes>) {
     loop {
         let Some(nodes) = nodes.upgrade() else { return };
-        for (node, disks) in nodes.silent_now() {
-            tracing::warn!(node, disks = disks.len(), "a storage node has stopped sending heartbeats");
-            for disk in disks {
-                nodes.driver.left(disk);
-            }
-        }
+        nodes.expire(|agent| agent.heard.elapsed() > SILENT);
         nodes.forget();
         nodes.removed.note_ended_drains();
         nodes.report_old_clients();
-        nodes.publish();
         let seen = nodes.driver.for_writers();
-        let beat = if nodes.map.borrow().number == 0 { FIRST_MAP_WITHIN / 8 } else { BEAT };
+        nodes.publish();
+        let beat = if nodes.map.has_first() { BEAT } else { FIRST_MAP_WITHIN / 8 };
         // Both waits are cancel safe: the next iteration reads the state anew.
         tokio::select! {
             () = tokio::time::sleep(beat) => {}
             // The driver of a standalone process answers `false` at once.
-            true = nodes.driver.changed(&seen) => {}
+            true = nodes.driver.changed(&seen) => tokio::time::sleep(nodes.gathering_time().min(BEAT)).await,
         }
     }
 }

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use identity::{Credentials, Role};
-use rpc::{Limits, Link};
+use identity::Credentials;
+use rpc::Limits;
 use store::{FragmentStore, StoreAddress};
-use tokio::sync::watch;
 
+use crate::agent_link::AgentLink;
 use crate::remote_store::{RemoteStore, Said};
 
 /// The capacity of the LRU cache of connections.
@@ -18,7 +18,7 @@ pub(crate) struct PeerAgents {
     who: Arc<Credentials>,
     limits: Limits,
     /// Least recently used first.
-    links: Mutex<Vec<(SocketAddr, Arc<Link>)>>,
+    links: Mutex<Vec<(SocketAddr, Arc<AgentLink>)>>,
 }
 
 impl PeerAgents {
@@ -32,13 +32,11 @@ impl PeerAgents {
         RemoteStore::new(disk, self.link(at), Said::default())
     }
 
-    fn link(&self, at: SocketAddr) -> Arc<Link> {
+    fn link(&self, at: SocketAddr) -> Arc<AgentLink> {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         let known = links.iter().position(|(known, _)| *known == at).map(|known| links.remove(known));
-        let (_, link) = known.unwrap_or_else(|| {
-            let (_, to) = watch::channel(Some(at));
-            (at, Link::new(to, Role::Agent, Arc::clone(&self.who), self.limits.clone()))
-        });
+        let new = || AgentLink::new(at, Arc::clone(&self.who), self.limits.clone());
+        let link = known.map_or_else(new, |(_, link)| link);
         if links.len() >= KEPT {
             links.remove(0);
         }

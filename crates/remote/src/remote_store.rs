@@ -8,7 +8,7 @@ use device::{IoError, IoVec};
 use heat::Temperature;
 use prost::Message as Head;
 use request_id::{RequestId, warn_limited};
-use rpc::{CallError, Link, Message, Repeat};
+use rpc::{CallError, Message};
 use store::{
     Checked, DeleteError, DiskId, Fetch, FetchError, FragmentInfo, FragmentStore, GroupUsage, ListError, Put,
     PutAck, PutError, ReadError, Recode, Source, Space, StoreAddress, StoreFuture, Verified, recode_through,
@@ -16,6 +16,7 @@ use store::{
 };
 use types::{Epoch, FragmentId, GroupId};
 
+use crate::agent_link::AgentLink;
 use crate::failure::Failure;
 use crate::free_space::Observed;
 use crate::gateway::RemoteGateway;
@@ -50,7 +51,7 @@ pub(crate) struct Said {
 /// The client of a disk on another node.
 pub(crate) struct RemoteStore {
     disk: DiskId,
-    link: Arc<Link>,
+    link: Arc<AgentLink>,
     said: Arc<Mutex<Said>>,
     /// Only a client uses it.
     observed: Arc<Mutex<Observed>>,
@@ -66,16 +67,16 @@ enum Wrong {
 }
 
 impl RemoteStore {
-    pub(crate) fn new(disk: DiskId, link: Arc<Link>, said: Said) -> Arc<RemoteStore> {
+    pub(crate) fn new(disk: DiskId, link: Arc<AgentLink>, said: Said) -> Arc<RemoteStore> {
         Arc::new(RemoteStore::with(disk, link, said, false))
     }
 
     /// For a client: while the disk's node is out of reach, other disks are preferred, and copies on it do not count as bad.
-    pub(crate) fn for_client(disk: DiskId, link: Arc<Link>, said: Said) -> Arc<RemoteStore> {
+    pub(crate) fn for_client(disk: DiskId, link: Arc<AgentLink>, said: Said) -> Arc<RemoteStore> {
         Arc::new(RemoteStore::with(disk, link, said, true))
     }
 
-    fn with(disk: DiskId, link: Arc<Link>, said: Said, is_for_client: bool) -> RemoteStore {
+    fn with(disk: DiskId, link: Arc<AgentLink>, said: Said, is_for_client: bool) -> RemoteStore {
         RemoteStore { disk, link, said: Arc::new(Mutex::new(said)), observed: Arc::default(), is_for_client }
     }
 
@@ -106,7 +107,7 @@ impl RemoteStore {
     }
 
     /// The connection to its node.
-    pub(crate) fn link(&self) -> &Arc<Link> {
+    pub(crate) fn link(&self) -> &Arc<AgentLink> {
         &self.link
     }
 
@@ -137,10 +138,7 @@ impl RemoteStore {
         is_large: bool,
     ) -> impl Future<Output = Result<(T, IoVec), Wrong>> + Send + use<T> {
         let (disk, call, request_id) = (self.disk, kind::name(message.kind), RequestId::current_or_new());
-        let asked = request_id.during(|| match is_large {
-            true => self.link.fetch(message, Repeat::WhileHeard(SILENCE)),
-            false => self.link.call(message, Repeat::WhileHeard(SILENCE)),
-        });
+        let asked = request_id.during(|| self.link.call(message, is_large));
         async move {
             let answer = match asked.await {
                 Ok(answer) => answer,
@@ -274,8 +272,7 @@ impl FragmentStore for RemoteStore {
     }
 
     fn has_failed(&self) -> bool {
-        let is_silent = || self.link.heard().is_some_and(|silent| silent > SILENCE);
-        self.said().failed || self.is_for_client && is_silent()
+        self.said().failed || self.is_for_client && self.link.is_silent()
     }
 
     fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {

@@ -4,6 +4,7 @@ mod access;
 mod clones;
 mod fetch;
 mod levels;
+mod on_demand;
 mod refused;
 mod request_ids;
 mod space;
@@ -26,6 +27,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use types::{Epoch, ExtentId, FragmentId, FragmentKind, GroupId, LayoutId, SessionId, VolumeId};
 
+use crate::agent_link::AgentLink;
 use crate::remote_store::RemoteStore;
 use crate::{AgentServer, Map, Metadata, MetadataServer, Nodes, announce};
 
@@ -50,6 +52,10 @@ impl Cluster {
     fn link(&self, to: SocketAddr, of: Role, as_role: Role) -> Arc<Link> {
         let (_, to) = watch::channel(Some(to));
         Link::new(to, of, self.credentials(as_role, "other"), Limits::default())
+    }
+
+    fn agent_link(&self, to: SocketAddr, as_role: Role) -> Arc<AgentLink> {
+        AgentLink::new(to, self.credentials(as_role, "other"), Limits::default())
     }
 }
 
@@ -106,10 +112,10 @@ impl Metadata for Counts {
         Box::pin(std::future::ready(extents))
     }
 
-    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, crate::Use)>) -> Later<Option<Vec<bool>>> {
+    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, crate::Use)>) -> Later<Option<Vec<Option<bool>>>> {
         let closed = self.closed.lock().expect("volumes");
         Box::pin(std::future::ready(Some(
-            nodes.iter().map(|(volume, ..)| !closed.contains(volume)).collect(),
+            nodes.iter().map(|(volume, ..)| Some(!closed.contains(volume))).collect(),
         )))
     }
 
@@ -248,8 +254,8 @@ async fn clients_write_and_read_and_delete_nothing() {
     let (listener, at) = listener().await;
     let (_nodes, leader) = metadata(&cluster).await;
     tokio::spawn(announce(cluster.link(leader, Role::Metadata, Role::Agent), at, stores.clone(), Vec::new()));
-    tokio::spawn(rpc::serve(listener, who, Limits::default(), stores));
-    let remote = |role| RemoteStore::new(disk, cluster.link(at, Role::Agent, role), Default::default());
+    tokio::spawn(rpc::serve(listener, who, Limits::default(), stores.clone()));
+    let remote = |role| RemoteStore::new(disk, cluster.agent_link(at, role), Default::default());
     let (client, metadata) = (remote(Role::Client), remote(Role::Metadata));
     let data = IoBuf::from_bytes(&[5; 4096]);
     let block_crcs = checksum::block_crcs(&data);
@@ -275,6 +281,7 @@ async fn clients_write_and_read_and_delete_nothing() {
     assert_eq!(metadata.have(vec![id]).await, Ok(vec![true]));
     metadata.delete_strays(GroupId(1), Epoch(5), vec![id]).await.expect("the metadata process may");
     assert_eq!(metadata.have(vec![id]).await, Ok(vec![false]));
+    assert_eq!(stores.writes(), 4, "two puts and two deletes, but no read and no refused call");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,6 @@
 //! The metadata, redundancy and disk sections of the status document.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clock::{Clock, SystemClock};
@@ -32,9 +33,10 @@ pub async fn placed(
     let (all, placement) = (backend.driver.for_writers(), backend.driver.report());
     let demand = Demand::of(backend, &placement.jobs);
     // No agent reports a disk that is away.
+    let nodes = placement.nodes.iter().flat_map(|node| node.disks.iter().map(move |disk| (disk, &node.name)));
+    let nodes: BTreeMap<&Uuid, &String> = nodes.collect();
     for disk in disks.iter_mut().filter(|disk| disk.node.is_none()) {
-        disk.node =
-            placement.nodes.iter().find(|node| node.disks.contains(&disk.uuid)).map(|node| node.name.clone());
+        disk.node = nodes.get(&disk.uuid).map(|name| (*name).clone());
     }
     let groups = demand.relevant(&all, &disks);
     let copies = demand
@@ -88,9 +90,14 @@ async fn disks(
         Ok(Answer::Disks(rows)) => rows,
         _ => Vec::new(),
     };
+    let mut slots: BTreeMap<DiskId, Vec<&Slot>> = BTreeMap::new();
+    for slot in groups.iter().flat_map(|group| &group.slots) {
+        slots.entry(slot.disk).or_default().push(slot);
+    }
     let one = |row: &DiskRow| {
         let id = DiskId(row.disk);
-        let mut known = disk(&groups, row, local.iter().find(|disk| *disk.uuid.as_bytes() == row.disk));
+        let slots = slots.get(&id).map_or(&[][..], Vec::as_slice);
+        let mut known = disk(slots, row, local.iter().find(|disk| *disk.uuid.as_bytes() == row.disk));
         let record = dir.identity().disks.iter().find(|record| record.uuid == known.uuid);
         let path = match known.path.as_os_str().is_empty() {
             true => record.map(|record| dir.disk_path(record)).unwrap_or_default(),
@@ -100,10 +107,9 @@ async fn disks(
         if let Some(DiskCounters { fragments, withheld, checkpoints, .. }) = counters {
             (known.fragments, known.withheld_bytes, known.checkpoints) = (fragments, withheld, checkpoints);
         }
-        let is_in_group = groups.iter().flat_map(|group| &group.slots).any(|slot| slot.disk == id);
         match free {
             // Only its node knows it yet.
-            Some(free_bytes) if !is_in_group => {
+            Some(free_bytes) if slots.is_empty() => {
                 DiskReport { path, node, state: DiskState::Ok, free_bytes, ..known }
             }
             _ => DiskReport { path, node, ..known },
@@ -112,10 +118,9 @@ async fn disks(
     rows.iter().filter(|row| !row.retired).map(one).collect()
 }
 
-/// A disk of the rows: open in this process, or reached on another node through its groups.
-fn disk(groups: &[Group], row: &DiskRow, open: Option<&DiskReport>) -> DiskReport {
-    let slots = || groups.iter().flat_map(|group| &group.slots).filter(|slot| slot.disk.0 == row.disk);
-    let store = slots().find_map(|slot: &Slot| slot.store.as_ref());
+/// A disk of the rows: open in this process, or reached on another node through its slots.
+fn disk(slots: &[&Slot], row: &DiskRow, open: Option<&DiskReport>) -> DiskReport {
+    let store = slots.iter().find_map(|slot| slot.store.as_ref());
     let has_failed = match open {
         Some(disk) => disk.state == DiskState::Failed,
         None => store.is_some_and(|store| store.has_failed()),
@@ -123,8 +128,8 @@ fn disk(groups: &[Group], row: &DiskRow, open: Option<&DiskReport>) -> DiskRepor
     let state = match open.is_some() || store.is_some() {
         false => DiskState::Away,
         true if has_failed => DiskState::Failed,
-        true if slots().any(|slot| slot.state == SlotState::Absent) => DiskState::Away,
-        true if slots().any(|slot| slot.state == SlotState::Filling) => DiskState::Filling,
+        true if slots.iter().any(|slot| slot.state == SlotState::Absent) => DiskState::Away,
+        true if slots.iter().any(|slot| slot.state == SlotState::Filling) => DiskState::Filling,
         true => DiskState::Ok,
     };
     let uuid = Uuid::from_bytes(row.disk);
@@ -208,6 +213,7 @@ pub fn metadata(dir: &DataDir, figures: &Figures, replica: Option<&Replica>) -> 
         feature_level: figures.feature_level,
         supported_level: namespace::FEATURE_LEVEL,
         level_blockers: Vec::new(),
+        partitions: None,
     }
 }
 

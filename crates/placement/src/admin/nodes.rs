@@ -34,14 +34,14 @@ impl Driver {
         }
         let _changing = self.lock_changes().await;
         let view = self.view();
+        let disks = view.disks_by_node();
         for update in updates {
-            let Some(at) = view.nodes.iter().position(|node| node.name == update.name) else { continue };
+            let Some(at) = view.find_node(&update.name) else { continue };
             let known = &view.nodes[at].record;
             if let Some(zone) = update.zone.clone().filter(|zone| *zone != known.zone) {
                 self.put_record(&node_key(&update.name), &NodeRecord { zone, ..known.clone() }).await?;
             }
-            let is_down =
-                view.is_settled && !view.disks.iter().any(|disk| disk.node == Some(at) && disk.works);
+            let is_down = view.is_settled && !disks[at].iter().any(|disk| disk.works);
             let state = match (update.intent, known.state) {
                 (Some(NodeIntent::Stay), _) => NodeState::Active,
                 (Some(NodeIntent::Remove), _) if is_down => NodeState::Removed,

@@ -32,9 +32,9 @@ impl Driver {
     }
 
     pub(super) fn node_reports(&self, view: &View) -> Vec<NodeReport> {
-        let waiting_for = self.hints().waiting_for.clone();
+        let (waiting_for, disks) = (self.hints().waiting_for.clone(), view.disks_by_node());
         let nodes = view.nodes.iter().enumerate().filter(|_| view.is_cluster).map(|(at, node)| {
-            let disks = || view.disks.iter().filter(|disk| disk.node == Some(at) && !disk.is_retired);
+            let disks = || disks[at].iter().filter(|disk| !disk.is_retired);
             NodeReport {
                 name: node.name.clone(),
                 zone: node.record.zone.clone(),

@@ -28,7 +28,7 @@ impl Driver {
                 self.set_node_state(&node.name, NodeState::Active, None).await?;
             }
         }
-        let is_known = |name: &&String| view.nodes.iter().any(|node| node.name == **name);
+        let is_known = |name: &&String| view.find_node(name).is_some();
         let stale: Vec<String> =
             self.records().nodes.keys().filter(|name| !is_known(name)).cloned().collect();
         for name in stale {
@@ -73,6 +73,10 @@ impl Driver {
     /// Declares draining nodes drained, one at a time, as far as the data survives their loss. The caller holds `changing`.
     pub(crate) async fn grant_drains(&self) -> Result<(), DriverError> {
         loop {
+            if !self.records().nodes.values().any(|node| node.state == NodeState::Draining) {
+                self.hints().waiting_for.clear();
+                return Ok(());
+            }
             let view = self.view();
             let mut draining: Vec<usize> = (0..view.nodes.len()).collect();
             draining.retain(|node| view.nodes[*node].record.state == NodeState::Draining);

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use super::Nodes;
 use crate::agent_server::AgentServer;
-use crate::messages::{DiskHead, NodeHead};
+use crate::map_delta::NodeDisks;
 
 /// Disks that the placement driver uses directly, and the address at which other processes reach them.
 pub(super) struct OwnDisks(SocketAddr, Arc<AgentServer>);
 
 impl OwnDisks {
-    pub(super) fn heads(&self) -> (Vec<NodeHead>, Vec<DiskHead>) {
-        (vec![NodeHead { name: "localhost".into(), at: self.0.to_string() }], self.1.disk_heads())
+    pub(super) fn node(&self) -> NodeDisks {
+        NodeDisks { name: "localhost".into(), at: self.0.to_string(), disks: self.1.disk_heads() }
     }
 }
 

@@ -68,7 +68,7 @@ async fn agent(
 
 /// The agent's disk as a process of the node "other" sees it.
 fn disk(cluster: &Cluster, agent: SocketAddr, role: Role) -> Arc<RemoteStore> {
-    RemoteStore::new(DISK, cluster.link(agent, Role::Agent, role), Default::default())
+    RemoteStore::new(DISK, cluster.agent_link(agent, role), Default::default())
 }
 
 async fn request(nodes: &Nodes, request: AccessRequest) -> Vec<String> {

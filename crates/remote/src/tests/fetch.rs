@@ -39,7 +39,7 @@ impl Agent {
 
     /// Its disk, for a process of this role.
     fn seen_by(&self, cluster: &Cluster, role: Role) -> Arc<dyn FragmentStore> {
-        RemoteStore::new(DISK, cluster.link(self.at, Role::Agent, role), Said::default())
+        RemoteStore::new(DISK, cluster.agent_link(self.at, role), Said::default())
     }
 }
 

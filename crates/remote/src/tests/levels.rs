@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use types::{Consistency, Errno, SessionId, VolumeId, VolumeOptions};
 
 use super::{Cluster, agent, listener, metadata, until};
-use crate::messages::{HereCall, MapCall};
+use crate::messages::{HereCall, MapCall, MapDone, decode};
 use crate::remote_store::{RemoteStore, Said};
 use crate::{AgentServer, Map, kind};
 
@@ -111,7 +111,7 @@ async fn an_old_agent_is_not_asked_for_its_usage_and_usage_is_no_foreground_io()
     tokio::spawn(rpc::serve(listener, who, Limits::default(), stores.clone()));
     // As under a leader that checks no callers.
     stores.grants().note(&Default::default());
-    let store = RemoteStore::new(disk, cluster.link(at, Role::Agent, Role::Operator), Said::default());
+    let store = RemoteStore::new(disk, cluster.agent_link(at, Role::Operator), Said::default());
     assert!(store.usage().await.is_err(), "this agent would have answered");
     assert!(!store.has_failed());
     store.says(Said { level: 1, ..Said::default() });
@@ -136,8 +136,13 @@ async fn a_silent_agent_is_forgotten_only_without_disks_in_use() {
     nodes.forget_agents(Duration::ZERO).await;
     assert_eq!(names(), ["a", "other"], "both are alive");
     tasks.iter().for_each(JoinHandle::abort);
-    until("both silent", || nodes.maps().borrow().nodes.is_empty() && nodes.agents()[0].free.is_empty())
-        .await;
+    until("the disk gone", || nodes.agents()[0].free.is_empty()).await;
+    let both_silent = async {
+        while !decode::<MapDone>(&nodes.map_for(None).await).expect("a map").nodes.is_empty() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), both_silent).await.expect("both leave the map");
     nodes.forget_agents(Duration::from_secs(600)).await;
     assert_eq!(names(), ["a", "other"], "they have not been silent for long");
     nodes.forget_agents(Duration::ZERO).await;

@@ -1,6 +1,6 @@
 //! The health of each node, and whether it can be turned off now.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use status::admin::{NodeReport, NodeState};
 use status::members::Member;
@@ -21,10 +21,18 @@ pub(super) fn all(report: &Report, members: &[Member], groups: &[Copies], claims
     names.extend(report.disks.iter().flat_map(|disk| &disk.node));
     // A gateway that has closed its sessions was stopped on purpose.
     names.retain(|name| !name.ends_with(identity::GATEWAY_SUFFIX) || mounting.contains(name));
+    let members_of = index(members.iter().map(|member| (member.node.as_str(), member)));
+    let disks_of =
+        index(report.disks.iter().map(|disk| (disk.node.as_deref().unwrap_or(Survey::THIS_MACHINE), disk)));
+    let storage_of: BTreeMap<&String, &NodeReport> = storage.iter().map(|node| (&node.name, node)).collect();
+    let groups_of = index(groups.iter().flat_map(|group| group.disks.iter().map(move |disk| (*disk, group))));
+    let drained = storage.iter().filter(|node| node.state == NodeState::Drained);
+    let drained: BTreeSet<&Uuid> = drained.flat_map(|node| &node.disks).collect();
+    let has_unknown_replica = live(replicas).any(|replica| !runs(members, replica));
     let nodes = names.into_iter().map(|name| {
-        let own: Vec<Member> = members.iter().filter(|member| member.node == *name).cloned().collect();
-        let is_here = |disk: &&DiskReport| disk.node.as_deref().unwrap_or(Survey::THIS_MACHINE) == name;
-        let disks: Vec<DiskReport> = report.disks.iter().filter(is_here).cloned().collect();
+        let own: Vec<Member> = all_of(&members_of, &name.as_str()).cloned().collect();
+        let disks: Vec<DiskReport> = all_of(&disks_of, &name.as_str()).cloned().collect();
+        let groups: Vec<&Copies> = disks.iter().flat_map(|disk| all_of(&groups_of, &disk.uuid)).collect();
         let (health, why) = verdict(problems(&own, &disks));
         let node = Node {
             name: name.clone(),
@@ -34,17 +42,36 @@ pub(super) fn all(report: &Report, members: &[Member], groups: &[Copies], claims
             turn_off_note: mounting
                 .contains(name)
                 .then(|| "stop the applications that use its mounts first".to_owned()),
-            storage: storage.iter().find(|node| node.name == *name).cloned(),
+            storage: storage_of.get(name).map(|node| (*node).clone()),
             disks,
             replica: replicas.iter().find(|replica| runs(&own, replica)).cloned(),
             members: own,
         };
-        match data_obstacle(&node, storage, groups).or_else(|| quorum_obstacle(&node, replicas, members)) {
+        match data_obstacle(&node, &drained, &groups)
+            .or_else(|| quorum_obstacle(&node, replicas, has_unknown_replica))
+        {
             Some(why) => Node { can_turn_off: false, turn_off_note: Some(why.to_owned()), ..node },
             None => node,
         }
     });
     nodes.collect()
+}
+
+fn index<K: Ord, V>(pairs: impl Iterator<Item = (K, V)>) -> BTreeMap<K, Vec<V>> {
+    let mut all: BTreeMap<K, Vec<V>> = BTreeMap::new();
+    pairs.for_each(|(key, value)| all.entry(key).or_default().push(value));
+    all
+}
+
+fn all_of<'a, 'v, K: Ord, V>(
+    index: &'a BTreeMap<K, Vec<&'v V>>,
+    key: &K,
+) -> impl Iterator<Item = &'v V> + use<'a, 'v, K, V> {
+    index.get(key).into_iter().flatten().copied()
+}
+
+fn live(replicas: &[ReplicaReport]) -> impl Iterator<Item = &ReplicaReport> {
+    replicas.iter().filter(|replica| matches!(replica.state, ReplicaState::Leads | ReplicaState::Follows))
 }
 
 fn runs(members: &[Member], replica: &ReplicaReport) -> bool {
@@ -73,22 +100,16 @@ fn problems(members: &[Member], disks: &[DiskReport]) -> Vec<(Health, String)> {
 }
 
 /// The rule of a drain: without the node and those that are drained, each of its groups is readable and lacks at most one slot.
-fn data_obstacle(node: &Node, storage: &[NodeReport], groups: &[Copies]) -> Option<&'static str> {
+fn data_obstacle(node: &Node, drained: &BTreeSet<&Uuid>, groups: &[&Copies]) -> Option<&'static str> {
     if node.name == Survey::THIS_MACHINE {
         return Some("it is the only machine, so all volumes are unavailable while it is off");
     }
     let is_here = |disk: &Uuid| node.disks.iter().any(|own| own.uuid == *disk);
-    let drained: BTreeSet<&Uuid> = storage
-        .iter()
-        .filter(|other| other.state == NodeState::Drained)
-        .flat_map(|other| &other.disks)
-        .collect();
     let left =
         |group: &Copies| group.disks.iter().filter(|disk| !is_here(disk) && !drained.contains(disk)).count();
-    let own = || groups.iter().filter(|group| group.disks.iter().any(is_here));
-    if own().any(|group| left(group) < group.redundancy.needed()) {
+    if groups.iter().any(|group| left(group) < group.redundancy.needed()) {
         Some("some data would be unavailable; drain the node first")
-    } else if own().any(|group| left(group) + 1 < group.redundancy.width()) {
+    } else if groups.iter().any(|group| left(group) + 1 < group.redundancy.width()) {
         Some(
             "other copies of its data are missing, or on a drained node; wait for the rebuild, or bring that node back",
         )
@@ -100,18 +121,18 @@ fn data_obstacle(node: &Node, storage: &[NodeReport], groups: &[Copies]) -> Opti
     }
 }
 
-fn quorum_obstacle(node: &Node, replicas: &[ReplicaReport], members: &[Member]) -> Option<&'static str> {
+fn quorum_obstacle(
+    node: &Node,
+    replicas: &[ReplicaReport],
+    has_unknown_replica: bool,
+) -> Option<&'static str> {
     let voters = replicas.iter().filter(|replica| replica.state != ReplicaState::Learns).count();
-    let live = || {
-        replicas.iter().filter(|replica| matches!(replica.state, ReplicaState::Leads | ReplicaState::Follows))
-    };
-    if live().count().saturating_sub(1) > voters / 2 {
+    if live(replicas).count().saturating_sub(1) > voters / 2 {
         None
-    } else if live().any(|replica| runs(&node.members, replica)) {
+    } else if live(replicas).any(|replica| runs(&node.members, replica)) {
         Some("the metadata would lose its quorum; bring back or add other replicas first")
     } else {
-        live()
-            .any(|replica| !runs(members, replica))
+        has_unknown_replica
             .then_some("the metadata has no replica to spare, and not all have reported their nodes")
     }
 }

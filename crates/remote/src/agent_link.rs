@@ -1,0 +1,139 @@
+//! A link to an agent that connects at the first call and closes when it is idle, so that sockets and pings follow use.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use identity::{Credentials, Role};
+use rpc::{CallError, Later, Limits, Link, Message, Repeat};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use crate::remote_store::SILENCE;
+
+/// A link closes after one whole period of this length without a call.
+const IDLE: Duration = Duration::from_secs(20);
+
+/// The way to one agent.
+pub(crate) struct AgentLink {
+    me: Weak<AgentLink>,
+    to: watch::Sender<Option<SocketAddr>>,
+    who: Arc<Credentials>,
+    limits: Limits,
+    /// Calls come from threads without a runtime too.
+    runtime: Handle,
+    idle: Duration,
+    open: Mutex<Option<Open>>,
+}
+
+struct Open {
+    /// Each call in flight holds a clone.
+    link: Arc<Link>,
+    since: Instant,
+    /// Whether there was a call in the current period.
+    is_used: bool,
+}
+
+impl Open {
+    fn is_silent(&self) -> bool {
+        self.link.heard().unwrap_or_else(|| self.since.elapsed()) > SILENCE
+    }
+}
+
+impl AgentLink {
+    /// A closed link to the agent at `at`. Call it in the tokio runtime that is to run its connections.
+    pub(crate) fn new(at: SocketAddr, who: Arc<Credentials>, limits: Limits) -> Arc<AgentLink> {
+        AgentLink::closing_after(IDLE, at, who, limits)
+    }
+
+    /// As [`AgentLink::new`], with another idle period.
+    pub(crate) fn closing_after(
+        idle: Duration,
+        at: SocketAddr,
+        who: Arc<Credentials>,
+        limits: Limits,
+    ) -> Arc<AgentLink> {
+        Arc::new_cyclic(|me| AgentLink {
+            me: Weak::clone(me),
+            to: watch::Sender::new(Some(at)),
+            who,
+            limits,
+            runtime: Handle::current(),
+            idle,
+            open: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        *self.to.borrow()
+    }
+
+    pub(crate) fn set_address(&self, at: SocketAddr) {
+        self.to.send_if_modified(|now| now.replace(at) != Some(at));
+    }
+
+    /// Whether the agent was called and has not been heard for [`SILENCE`]. Such a link stays open and keeps reconnecting, so
+    /// that only the first call waits for a dead agent, and its return is noticed.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.open().as_ref().is_some_and(Open::is_silent)
+    }
+
+    /// Whether it is open and has reached the agent, so that its pings show since when the agent has been silent.
+    pub(crate) fn was_heard(&self) -> bool {
+        self.open().as_ref().is_some_and(|open| open.link.heard().is_some())
+    }
+
+    /// Sends an idempotent call, and repeats it for as long as the agent is heard. `is_large`: whether a large answer is expected.
+    pub(crate) fn call(&self, call: Message, is_large: bool) -> Later<Result<Message, CallError>> {
+        let Some(link) = self.connect() else {
+            return Box::pin(std::future::ready(Err(CallError::TimedOut)));
+        };
+        let repeat = Repeat::WhileHeard(SILENCE);
+        let answer = if is_large { link.fetch(call, repeat) } else { link.call(call, repeat) };
+        Box::pin(async move {
+            let _in_flight = link;
+            answer.await
+        })
+    }
+
+    /// The open link; `None` while the agent is silent.
+    fn connect(&self) -> Option<Arc<Link>> {
+        let mut open = self.open();
+        let open = open.get_or_insert_with(|| {
+            let _entered = self.runtime.enter();
+            tokio::spawn(close_when_idle(Weak::clone(&self.me), self.idle));
+            let link =
+                Link::new(self.to.subscribe(), Role::Agent, Arc::clone(&self.who), self.limits.clone());
+            Open { link, since: Instant::now(), is_used: true }
+        });
+        open.is_used = true;
+        (!open.is_silent()).then(|| Arc::clone(&open.link))
+    }
+
+    /// Ends a period, and returns whether that has closed the link.
+    fn end_period(&self) -> bool {
+        let is_idle = |open: &mut Open| {
+            let is_busy = Arc::strong_count(&open.link) > 1;
+            !std::mem::replace(&mut open.is_used, is_busy) && !is_busy && !open.is_silent()
+        };
+        self.open().take_if(is_idle).is_some()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn is_open(&self) -> bool {
+        self.open().is_some()
+    }
+
+    fn open(&self) -> MutexGuard<'_, Option<Open>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn close_when_idle(link: Weak<AgentLink>, period: Duration) {
+    loop {
+        tokio::time::sleep(period).await;
+        if link.upgrade().is_none_or(|link| link.end_period()) {
+            return;
+        }
+    }
+}
