@@ -11,12 +11,13 @@
 //! | `gateway` | `holdfast gateway`: its volumes, its stop and restart, and the wiring of each protocol |
 //! | `cert`, `operator`, `status`, `top`, `volume`, `snapshot`, `locks`, `quota`, `session`, `sync`, `bench` | the commands of these names |
 //! | `disk`, `node`, `job`, `policy`, `scrub` | the commands that move and verify data |
+//! | `links` | the table of links in `holdfast status` |
 //! | `server` | requests to an admin socket, or through the kubeconfig to the operator |
 //! | `console` | `holdfast console`; the pages are in the crate `web-console` |
 //! | `site`, `replication`, `conflict` | the commands that connect sites and replicate volumes between them |
 //! | `token`, `join` | `holdfast token`; the flags `--init` and `--join` |
 //! | `commits`, `upgrade` | `holdfast bench-commits`; `holdfast client upgrade` |
-//! | `backup`, `restore`, `export`, `replicas` | `holdfast metadata`: backup, restore, export; listing, removal and recovery of replicas |
+//! | `backup`, `restore`, `export`, `replicas`, `partitions` | `holdfast metadata`: backup, restore, export; listing, removal and recovery of replicas; partitions |
 //! | `bucket`, `heat`, `rebuild` | the commands of these names; the flags of a bucket as options |
 //! | `fsck`, `dump`, `damage` | offline checks, stored formats as text, lost files by name |
 //! | `doctor`, `support_bundle` | the commands that diagnose an installation |
@@ -45,11 +46,13 @@ mod gateway;
 pub mod heat;
 pub mod job;
 mod join;
+mod links;
 pub mod locks;
 pub mod logging;
 pub mod node;
 pub mod operator;
 pub mod output;
+mod partitions;
 pub mod policy;
 pub mod progress;
 pub mod quota;
@@ -85,7 +88,7 @@ use crate::args::{Args, Command, CsiDriverArgs, MetadataWhat};
 pub fn run() -> ExitCode {
     let args = Args::parse();
     logging::start();
-    let done = match args.command {
+    let done = daemon::network::configure().and_then(|()| match args.command {
         Command::Up(args) => up::run(&args),
         Command::Holder(args) => up::hold(&args),
         Command::Engine(args) => up::serve(&args),
@@ -132,13 +135,14 @@ pub fn run() -> ExitCode {
             MetadataWhat::Verify { file } => backup::describe(&file),
             MetadataWhat::Serve(args) => serve::metadata(*args),
             MetadataWhat::Replicas { server, json } => replicas::list(&server, json),
+            MetadataWhat::Partitions { server, count, json } => partitions::run(&server, count, json),
             MetadataWhat::Remove { server, replicas } => replicas::remove(&server, &replicas),
             MetadataWhat::Recover { data, .. } => replicas::recover(&data),
         },
         Command::Bench(args) => bench::run(args),
         Command::BenchFloor(args) => bench::serve_floor(&args),
         Command::BenchCommits(args) => commits::run(&args),
-    };
+    });
     match done {
         Ok(code) => code,
         Err(error) => {

@@ -15,6 +15,7 @@ use types::ByteSize;
 
 use crate::args::StatusArgs;
 use crate::job::job_table;
+use crate::links::link_table;
 use crate::node::node_table;
 use crate::output::{print, print_line};
 use crate::server::Server;
@@ -312,6 +313,7 @@ fn for_people(report: &Report) -> String {
         ]);
     }
     let replicas = report.metadata.as_ref().map_or(&[][..], |service| &service.replicas);
+    let network = report.network.clone().unwrap_or_default();
     let mut refused = Table::new(&["REFUSED", "TIMES"]);
     for (why, times) in &report.refused {
         refused.row([why.clone(), times.to_string()]);
@@ -333,10 +335,14 @@ fn for_people(report: &Report) -> String {
         (report.scrub.is_some(), space),
         (report.metadata.is_some(), metadata),
         (!replicas.is_empty(), replica_table(replicas)),
+        (!network.links.is_empty(), link_table(&network)),
         (!report.refused.is_empty(), refused),
     ];
     for (_, table) in parts.into_iter().filter(|(is_there, _)| *is_there) {
         text.push_str(&format!("\n{table}"));
+    }
+    if let Some(partitions) = report.metadata.as_ref().and_then(|metadata| metadata.partitions.as_ref()) {
+        text.push_str(&format!("\n{}", crate::partitions::table(partitions)));
     }
     if let Some(sites) = report.replication.as_ref().filter(|sites| !sites.replications.is_empty()) {
         text.push_str(&format!("\n{}", crate::replication::listing(&sites.replications)));

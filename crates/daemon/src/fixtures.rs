@@ -52,6 +52,7 @@ pub fn blank_report() -> Report {
         feature_level: 0,
         supported_level: 1,
         level_blockers: Vec::new(),
+        partitions: None,
     };
     Report {
         version: "1".into(),
@@ -78,6 +79,7 @@ pub fn blank_report() -> Report {
             ca_expires: Some(9),
             ..CertificateReport::default()
         }),
+        network: None,
         refused: [("no certificate".to_string(), 4)].into(),
     }
 }

@@ -24,6 +24,7 @@ use tokio::task::JoinHandle;
 
 use crate::api::{Local, Manager, manage};
 use crate::metrics;
+use crate::network::with_network;
 use crate::routes::{
     ADMIN, BACKUP, CHECKPOINT, EVICT, FAIL_DISK, HEALTHZ, LEAVE, LOCKS, METRICS, QUOTA, READYZ, SESSIONS,
     STATUS, V1,
@@ -253,12 +254,12 @@ pub async fn answer(call: Call, pages: &dyn Pages, admin: bool) -> Reply {
             Some(live) => (
                 StatusCode::OK,
                 OPEN_METRICS,
-                metrics::text(&live.report, live.operations, &pages.usage().await),
+                metrics::text(&with_network(live.report), live.operations, &pages.usage().await),
             ),
         },
         (&Method::GET, STATUS) if admin => match pages.gather().await {
             None => stopping,
-            Some(live) => match serde_json::to_string(&live.report) {
+            Some(live) => match serde_json::to_string(&with_network(live.report)) {
                 Ok(body) => (StatusCode::OK, "application/json", body),
                 Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, text, format!("{error}\n")),
             },

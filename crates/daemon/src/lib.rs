@@ -7,7 +7,7 @@
 //! | `data_dir` | the layout of a data directory, and its lock |
 //! | `member`, `registration` | cluster membership: the certificate, the metadata connection, the node's incarnation |
 //! | `local_access` | how a gateway reaches a standalone `holdfast up` |
-//! | `certificate` | the certificate's part of the status document |
+//! | `certificate`, `network` | the parts of the status document about the certificate and the connections |
 //! | `http`, `api` | the HTTP server of the metrics port and the admin socket; the JSON API on that socket |
 //! | `figures` | what a process reports about itself to the metadata leader |
 //! | `admin`, `admin_client` | administrative requests on the server; the client of the admin socket |
@@ -29,6 +29,7 @@ pub mod http;
 pub mod local_access;
 pub mod member;
 pub mod metrics;
+pub mod network;
 pub mod registration;
 pub mod rejections;
 pub mod runtime;

@@ -6,6 +6,7 @@ mod bucket;
 mod data_size;
 mod health;
 mod leases;
+mod network;
 mod owner_quotas;
 mod placement;
 mod replication;
@@ -376,6 +377,7 @@ fn registry(report: &Report) -> Registry {
 /// Registers the counters. Most also exist as gauges under another name, for older dashboards.
 fn counters(registry: &mut Registry, report: &Report) {
     leases::register(registry, report);
+    report.network.iter().for_each(|report| network::register(registry, report));
     snapshots::register(registry, report);
     data_size::register(registry, report);
     report.bucket.iter().for_each(|report| bucket::register(registry, report));

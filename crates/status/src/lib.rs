@@ -10,8 +10,10 @@
 //! | `api`, `finding` | the envelopes of the JSON API; the findings of `holdfast doctor` |
 //! | `bucket` | the state of the bucket, and the temperature of data |
 //! | `certificate` | the state of a process's certificate |
+//! | `network` | the connections of a process, and their transports |
 //! | `sessions`, `locks` | entries of the session and lock listings |
 //! | `leases` | the leases of shared mounts, and the files that are contended |
+//! | `partitions` | the partitions of the metadata |
 //! | `quota` | the quota request and its response |
 //! | `admin` | requests that move data, jobs and storage nodes |
 //! | `volume` | requests to list, create, resize and delete volumes |
@@ -38,7 +40,9 @@ pub mod finding;
 mod leases;
 mod locks;
 pub mod members;
+pub mod network;
 pub mod overview;
+pub mod partitions;
 pub mod quota;
 pub mod replication;
 mod report;

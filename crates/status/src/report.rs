@@ -104,6 +104,9 @@ pub struct Report {
     /// Its certificate, in a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<CertificateReport>,
+    /// Its connections, in a cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<crate::network::NetworkReport>,
     /// Connections, calls and requests of other nodes that were refused since the start, by reason.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub refused: BTreeMap<String, u64>,
@@ -410,6 +413,9 @@ pub struct MetadataReport {
     /// What keeps the feature level below the supported one, in a sentence each. Only a cluster's leader knows it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub level_blockers: Vec<String>,
+    /// The partitions, if there is more than one; only the leader knows them. The log figures above are those of partition 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partitions: Option<crate::partitions::PartitionsReport>,
 }
 
 /// A replica of the metadata.
@@ -451,6 +457,7 @@ impl Report {
             metadata: None,
             memory: None,
             certificate: None,
+            network: None,
             refused: BTreeMap::new(),
         }
     }

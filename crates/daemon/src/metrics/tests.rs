@@ -33,6 +33,17 @@ fn sites() -> status::replication::SitesReport {
     .expect("a valid report")
 }
 
+fn network() -> status::network::NetworkReport {
+    serde_json::from_value(serde_json::json!({
+        "links": [{
+            "role": "agent", "node": "b", "transport": "tcp", "reason": "lost", "tcp_bytes": 1, "rdma_bytes": 2,
+        }],
+        "rdma": {"sent_bytes": 2},
+        "rdma_fallbacks": 1,
+    }))
+    .expect("a valid report")
+}
+
 /// A report with one of everything.
 fn full() -> Report {
     let quota = QuotaReport {
@@ -128,12 +139,26 @@ fn full() -> Report {
         behind: Some(12),
         short_of_space: false,
     };
+    let partition = status::partitions::PartitionReport {
+        number: 1,
+        state: status::partitions::PartitionState::Unavailable,
+        leader: None,
+        volumes: 5,
+        applied: 9,
+        replicas: Vec::new(),
+        problem: None,
+    };
+    let partitions =
+        Some(status::partitions::PartitionsReport { count: 2, wanted: 2, partitions: vec![partition] });
     Report {
-        metadata: blank_report()
-            .metadata
-            .map(|rest| status::MetadataReport { replicas: vec![replica], ..rest }),
+        metadata: blank_report().metadata.map(|rest| status::MetadataReport {
+            replicas: vec![replica],
+            partitions,
+            ..rest
+        }),
         bucket,
         replication: Some(sites()),
+        network: Some(network()),
         mounts: vec![mount],
         disks: vec![disk],
         placement: Some(placement),
@@ -205,6 +230,7 @@ fn only_the_leader_exports_the_state_of_replicas_and_disks() {
         "holdfast_raft_leader{partition=\"0\"} 1",
         "holdfast_raft_replica_up{address=\"b:1\",id=\"7\"} 0",
         "holdfast_raft_replica_lag_entries{address=\"b:1\",id=\"7\"} 12",
+        "holdfast_metadata_partition_up{partition=\"1\"} 0",
         "state=\"ok\"} 1",
         "state=\"away\"} 0",
     ] {
@@ -229,6 +255,9 @@ fn a_scrape_has_figures_and_histograms() {
         "holdfast_jobs{kind=\"drain\",state=\"running\"} 0",
         "holdfast_job_done_bytes{id=\"5\",kind=\"drain\"} 3",
         "holdfast_disk_drains{state=\"draining\"} 1",
+        "holdfast_rpc_links{peer_role=\"agent\",peer=\"b\",transport=\"tcp\",reason=\"lost\"} 1",
+        "holdfast_rpc_sent_bytes_total{transport=\"rdma\"} 2",
+        "holdfast_rdma_fallbacks_total 1",
         "holdfast_ready 1",
         "holdfast_starts_total 3",
         "holdfast_fuse_op_errors_total{op=\"read\",volume=\"default\",result=\"EIO\"} 1",
