@@ -5,7 +5,7 @@
 FROM --platform=$BUILDPLATFORM docker.io/library/rust:1-bookworm AS build
 ARG BUILDARCH
 ARG TARGETARCH
-RUN apt-get update && apt-get install --yes --no-install-recommends busybox-static
+RUN apt-get update && apt-get install --yes --no-install-recommends busybox-static ibverbs-providers librdmacm1
 RUN if [ "$TARGETARCH" != "$BUILDARCH" ]; then \
         apt-get install --yes --no-install-recommends "crossbuild-essential-$TARGETARCH" && \
         rustup target add x86_64-unknown-linux-gnu aarch64-unknown-linux-gnu; \

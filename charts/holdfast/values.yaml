@@ -143,6 +143,9 @@ cluster:
     # Number of replicas, each on a different node. Three replicas tolerate one node failure, and five tolerate two.
     # If empty, 3 when three nodes are eligible, otherwise 1.
     replicas: ""
+    # Number of partitions, from 1 to 16. Each is a Raft group on the same replicas, and the claims of a namespace share one.
+    # It can only grow. If empty, 1, or the number that the cluster already has.
+    partitions: ""
     # Resource requests and limits of each replica. If empty, it requests 100m CPU and 256Mi of memory.
     resources: {}
     # Nodes on which new replicas can be placed. If empty, all nodes are eligible.
@@ -226,6 +229,14 @@ cluster:
       - operator: Exists
     # Priority class of the client pods.
     priorityClassName: system-node-critical
+  # The RDMA devices to request for the pods.
+  rdma:
+    # The resource of an RDMA device plugin, for example `rdma/hca_shared_devices_a`. Pods stay pending on nodes that lack it.
+    resource: ""
+    # The NetworkAttachmentDefinition that gives each pod an IP address on the device, as `NAME` or `NAMESPACE/NAME`.
+    network: ""
+    # The pods that get the device: `metadata`, `agent` or `client`. Empty means all three.
+    components: []
   # The replicator, which exchanges snapshots with other sites.
   replicator:
     # Run the replicator.

@@ -78,6 +78,10 @@ pub struct ClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<Client>,
 
+    /// The RDMA devices to request for the pods. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rdma: Option<crate::Rdma>,
+
     /// Settings of the replicator, which exchanges snapshots with other sites. Default: none runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicator: Option<crate::Replicator>,
@@ -96,6 +100,11 @@ pub struct Metadata {
     /// tolerate two. Default: 3 if three nodes are eligible, otherwise 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<i64>,
+    /// Number of partitions, from 1 to 16. Each is a Raft group on the same replicas, and the claims of a namespace share
+    /// one. It can only grow, and existing volumes do not move. Default: 1, or the number that the cluster already has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 16))]
+    pub partitions: Option<i64>,
     /// Labels of the nodes on which new replicas can be placed. Default: all nodes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,
@@ -214,6 +223,9 @@ pub struct ClusterStatus {
     /// Node of the metadata leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata_node: Option<String>,
+    /// Number of metadata partitions in use.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metadata_partitions: Option<i64>,
     /// Working and desired storage nodes, for example `3/3`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<String>,

@@ -6,7 +6,7 @@
 //! | module | has |
 //! |---|---|
 //! | `cluster`, `volume`, `snapshot`, `gateway`, `site`, `replication` | the resources |
-//! | `backup`, `maintenance`, `object_store` | parts of a `Cluster`: scheduled backups; drains, jobs and the scrub; the bucket |
+//! | `backup`, `maintenance`, `object_store`, `rdma` | parts of a `Cluster`: scheduled backups; drains, jobs and the scrub; the bucket; RDMA devices |
 //! | `condition`, `resources`, `toleration`, `exposure` | Kubernetes' own types: conditions, quantities, tolerations and Services |
 //! | `spelling` | other spellings of redundancies and sizes |
 
@@ -17,6 +17,7 @@ mod exposure;
 mod gateway;
 mod maintenance;
 mod object_store;
+mod rdma;
 mod replication;
 mod resources;
 mod site;
@@ -36,6 +37,7 @@ pub use gateway::{
 };
 pub use maintenance::{DiskDrainStatus, DrainStatus, JobStatus, Scrub};
 pub use object_store::ObjectStore;
+pub use rdma::Rdma;
 pub use replication::{ReplicatedClaim, Replication, ReplicationSpec, ReplicationStatus, SiteRole};
 pub use resources::{Quantity, Resources};
 pub use site::{Replicator, Site, SiteSpec, SiteStatus};

@@ -3,6 +3,7 @@
 mod architecture;
 mod archive;
 mod cross;
+mod rdma;
 mod samba;
 
 use std::fs;
@@ -149,7 +150,7 @@ fn write_products(archive: &Path, programs: &[PathBuf], name: &str) -> anyhow::R
 }
 
 fn product<'a>(name: &'a str, program: &'a Path) -> Image<'a> {
-    Image { name, programs: vec![program], shell: true, ..Image::default() }
+    Image { name, programs: vec![program], shell: true, rdma: true, ..Image::default() }
 }
 
 /// Calls `then` with copies of `programs` that have no symbols and are named `holdfast`.

@@ -7,6 +7,7 @@ mod guards;
 mod installation;
 mod object_store;
 mod pods;
+mod rdma;
 mod scheduling;
 mod workloads;
 

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::architecture::{self, Architecture};
 use super::cross::Sysroot;
+use super::rdma;
 use crate::shell;
 
 /// Where Debian puts it.
@@ -40,6 +41,8 @@ pub struct Image<'a> {
     pub files: Vec<PathBuf>,
     /// Whether it has busybox too, for a shell and all that belongs to one.
     pub shell: bool,
+    /// Whether it has rdma-core too, if that is installed here or can be downloaded for another architecture.
+    pub rdma: bool,
     /// What it runs, with the arguments that are given; without it, they name a program.
     pub entrypoint: Option<&'a str>,
 }
@@ -143,6 +146,9 @@ impl Image<'_> {
         }
         self.programs.iter().try_for_each(|program| add(program, sysroot, root))?;
         self.files.iter().try_for_each(|file| copy(file, root).and_then(|()| copy_libraries(file, root)))?;
+        if self.rdma {
+            add_rdma(sysroot, root)?;
+        }
         // Whatever this machine's files and its umask say.
         shell::read(Command::new("chmod").args(["--recursive", "u=rwX,go=rX"]).arg(root))?;
         fs::set_permissions(root.join("tmp"), Permissions::from_mode(0o1777))?;
@@ -206,6 +212,20 @@ fn add(program: &Path, sysroot: Option<&Sysroot>, root: &Path) -> anyhow::Result
     copy_libraries(program, root)
 }
 
+/// Copies rdma-core below `root`. An image without it works, over TCP.
+fn add_rdma(sysroot: Option<&Sysroot>, root: &Path) -> anyhow::Result<()> {
+    if let Some(sysroot) = sysroot {
+        return sysroot.copy_rdma(root);
+    }
+    let files = rdma::files(Path::new("/"), &format!("{}-linux-gnu", std::env::consts::ARCH));
+    if files.is_empty() {
+        println!(
+            "the image will use only TCP; for RDMA, first run `apt-get install ibverbs-providers rdmacm-utils`"
+        );
+    }
+    files.iter().try_for_each(|file| copy(file, root).and_then(|()| copy_libraries(file, root)))
+}
+
 fn copy_libraries(program: &Path, root: &Path) -> anyhow::Result<()> {
     // It fails for what is linked statically, and then there is nothing to copy.
     let needs = shell::output(Command::new("ldd").arg(program))?;
@@ -258,6 +278,7 @@ mod tests {
             programs: vec![program],
             files: Vec::new(),
             shell: false,
+            rdma: false,
             entrypoint: None,
         });
         let archive = folder.path().join("both.tar");
@@ -287,6 +308,7 @@ mod tests {
             programs: vec![Path::new("/bin/cat")],
             files: Vec::new(),
             shell: false,
+            rdma: false,
             entrypoint: Some("/bin/cat"),
         };
         let [one, two] = ["one.tar", "two.tar"].map(|name| folder.path().join(name));

@@ -8,6 +8,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 
 use super::architecture::Architecture;
+use super::rdma;
 use crate::{shell, tree};
 
 /// The Debian packages that contain the shell and the libraries.
@@ -70,6 +71,10 @@ impl Sysroot {
         apt(&["update"]).and_then(|_| apt(&[&["download"][..], &PACKAGES].concat())).with_context(|| {
             format!("cannot download {} for {name}; build on Debian, or with Docker", PACKAGES.join(", "))
         })?;
+        for package in rdma::PACKAGES {
+            // No release has all of these names. `copy_rdma` reports it if one that is needed is missing.
+            let _ = apt(&["download", package]);
+        }
         for entry in fs::read_dir(dir)? {
             let file = entry?.path();
             if file.extension().is_some_and(|extension| extension == "deb") {
@@ -85,6 +90,26 @@ impl Sysroot {
             ["root", "root/usr"].map(|prefix| self.dir.join(prefix).join(path.trim_start_matches('/')));
         let found = places.into_iter().find(|place| place.is_file());
         found.with_context(|| format!("the image needs {path}, which is not in {}", PACKAGES.join(", ")))
+    }
+
+    /// Copies rdma-core and the libraries that it needs into the image's directory `root`.
+    pub fn copy_rdma(&self, root: &Path) -> anyhow::Result<()> {
+        let files = rdma::files(&self.dir.join("root"), self.architecture.triplet());
+        if files.is_empty() {
+            println!(
+                "the image for {} will use only TCP: cannot download rdma-core",
+                self.architecture.name()
+            );
+        }
+        for file in files {
+            let place = root.join(file.strip_prefix("/")?);
+            fs::create_dir_all(place.parent().context("a file has no directory")?)?;
+            fs::copy(self.find(&file.to_string_lossy())?, &place)?;
+            if file.starts_with("/usr/lib") {
+                self.copy_libraries(&place, root)?;
+            }
+        }
+        Ok(())
     }
 
     /// Copies the dynamic loader and all libraries that `program` needs into the image's directory `root`.

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::settings::Settings;
 
-fn with_plan(spec: ClusterSpec, see: impl Fn(&Plan<'_>)) {
+pub(super) fn with_plan<T>(spec: ClusterSpec, see: impl Fn(&Plan<'_>) -> T) -> T {
     let metadata = ObjectMeta { name: Some("hf".into()), ..ObjectMeta::default() };
     let cluster = Cluster { metadata, spec, status: None };
     let settings = Settings {
@@ -31,7 +31,7 @@ fn with_plan(spec: ClusterSpec, see: impl Fn(&Plan<'_>)) {
         initialized: false,
         replicas: &["10.0.0.2:7400", "10.0.0.3:7400", "10.0.0.4:7400"].map(str::to_owned),
         pods: 1,
-    });
+    })
 }
 
 fn workload(plan: &Plan<'_>, component: Component) -> Value {

@@ -78,7 +78,9 @@ fn template(plan: &Plan<'_>, component: Component) -> PodTemplateSpec {
         annotations: Some(string_map([("kubectl.kubernetes.io/default-container", component.as_str())])),
         ..ObjectMeta::default()
     };
-    PodTemplateSpec { metadata: Some(metadata), spec: Some(pod(plan, component)) }
+    let mut template = PodTemplateSpec { metadata: Some(metadata), spec: Some(pod(plan, component)) };
+    super::rdma::add(&mut template, plan.cluster, component);
+    template
 }
 
 /// The claim template of a metadata replica. It binds to a PersistentVolume that the operator creates.
