@@ -49,7 +49,9 @@ async fn measure(args: &BenchCommitsArgs) -> anyhow::Result<Vec<Duration>> {
     let member = Member::load(&cluster_options(&args.cluster)).await?;
     member.meet().await?;
     let service = member.service();
-    let volume = make_volume(service.as_ref(), "bench-commits", 1 << 30, VolumeOptions::default()).await?;
+    let volume =
+        make_volume(service.as_ref(), "bench-commits", 1 << 30, VolumeOptions::default(), Default::default())
+            .await?;
     let (node, since) = (member.node(), SystemTime::now().duration_since(UNIX_EPOCH));
     let incarnation = since.context("cannot read the clock")?.as_millis() as u64;
     let register = Envelope { slot: None, command: Command::RegisterNode { node, incarnation } };

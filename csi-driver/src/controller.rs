@@ -263,7 +263,9 @@ fn create(engine: &Engine, request: CreateVolumeRequest) -> Result<Volume, Statu
     let access_modes = modes.iter().map(|mode| name_of(*mode).to_owned()).collect();
     let wanted = options.consistency.unwrap_or_default();
     let volume = engine.ask_volume(&match source {
-        None => VolumeRequest::Create { name, bytes: size.bytes, options, claim, access_modes },
+        None => {
+            VolumeRequest::Create { name, bytes: size.bytes, options, claim, access_modes, partition: None }
+        }
         Some(source) => {
             let bytes = source.clone_size(request.capacity_range.map(|_| size))?;
             let Source { volume: source, snapshot, .. } = source;

@@ -63,8 +63,14 @@ impl Fake {
     /// Creates a volume, and returns its handle.
     pub fn volume(&self, name: &str, bytes: u64) -> String {
         let (name, access_modes) = (name.to_string(), Vec::new());
-        let request =
-            Request::Create { name, bytes, options: VolumeOptions::default(), claim: None, access_modes };
+        let request = Request::Create {
+            name,
+            bytes,
+            options: VolumeOptions::default(),
+            claim: None,
+            access_modes,
+            partition: None,
+        };
         let made = self.handle(request, None).expect("made");
         self.state().requests.clear();
         let Answer::Volume(volume) = made else { panic!("{made:?}") };

@@ -27,10 +27,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use volumes::{Keeper, Meter, Site};
 
+use crate::partitions::{Access, Coordinator};
 use crate::{Backup, OnFailure, Options, Service};
 
 pub use admin::Admin;
 pub(crate) use admin::to_its_end;
+pub(crate) use leases::lease_report;
 pub use overview::Survey;
 
 /// The metadata service, and what looks after the disks.
@@ -52,6 +54,8 @@ pub struct Backend {
     leases: OnceLock<Arc<LeaseServer>>,
     /// One backup at a time: each keeps tables of its moment on the disk.
     backups: Arc<Semaphore>,
+    /// The other partitions, on a cluster's leader.
+    partitions: Option<Arc<Coordinator>>,
 }
 
 impl Backend {
@@ -64,10 +68,11 @@ impl Backend {
         scrub_days: u16,
         tuning: &Tuning,
     ) -> Backend {
+        let routed = driver.shared_service();
         let background =
-            Background::start(driver.clone(), bad_copies, service.clone(), clock.clone(), Pace::default());
+            Background::start(driver.clone(), bad_copies, routed.clone(), clock.clone(), Pace::default());
         let path = dir.path().join("scrub.json");
-        let scrub = Scrubbing::start(driver.clone(), service.clone(), clock.clone(), path, scrub_days);
+        let scrub = Scrubbing::start(driver.clone(), routed, clock.clone(), path, scrub_days);
         let window = tuning.rollback_ms.map_or(level::ROLLBACK_WINDOW, Duration::from_millis);
         tokio::spawn(level::watch(Arc::downgrade(&service), Arc::downgrade(&driver), clock.clone(), window));
         let rate = tuning.intent_rate.unwrap_or(admission::RATE);
@@ -82,7 +87,26 @@ impl Backend {
             bucket: None,
             leases: OnceLock::new(),
             backups: Arc::new(Semaphore::new(1)),
+            partitions: None,
         }
+    }
+
+    /// Extends its tasks and answers to the volumes of all partitions.
+    pub(crate) fn with_partitions(self, partitions: Arc<Coordinator>) -> Backend {
+        Backend { partitions: Some(partitions), ..self }
+    }
+
+    /// `main`, which answers for partition 0, together with any other partitions.
+    fn route(&self, main: Arc<dyn MetaService>, access: Access) -> Arc<dyn MetaService> {
+        match &self.partitions {
+            Some(partitions) => partitions.route(main, access),
+            None => main,
+        }
+    }
+
+    /// The service for listings, which takes no part in leases.
+    pub(crate) fn inspected(&self) -> Arc<dyn MetaService> {
+        self.route(self.service.clone(), Access::Inspection)
     }
 
     /// The metadata service as mounts and drivers ask it: a volume that wants copies of its own gets groups for them.
@@ -113,7 +137,7 @@ impl Backend {
         Admin {
             service,
             driver,
-            leases: self.leases.get().cloned(),
+            leases: self.leases.get().map(|leases| self.route(leases.clone(), Access::Inspection)),
             scrub: self.scrub.control(),
             meter: self.meter.clone(),
             site,

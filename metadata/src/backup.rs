@@ -1,6 +1,7 @@
 //! Backups: all rows of one moment in one file.
 
 mod format;
+mod merge;
 mod read;
 #[cfg(test)]
 mod tests;
@@ -43,6 +44,11 @@ impl Backup {
             Ok(())
         };
         Backup { head, visit: Box::new(visit) }
+    }
+
+    /// Of the frozen rows of all partitions, by number. It is the backup of a cluster with one partition.
+    pub(crate) fn of_partitions(head: Head, partitions: Vec<meta_raft::FrozenRows>) -> Backup {
+        Backup { head, visit: Box::new(|each| merge::visit(partitions, each)) }
     }
 
     /// Of a service that does not run, as its next start would find it; `None` if it never held anything.

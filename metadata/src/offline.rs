@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 
 use device::Backend;
 use meta_raft::{Executor, FormatError, JournalLog, LsmRows, Payload, Position, Record, Recovered, RowStore};
-use namespace::{Merged, Rows, RowsError, Write};
+use namespace::{Combined, Merged, Rows, RowsError, Write};
 
 use crate::folder::{Folder, OpenError};
+use crate::partitions::local;
 
 /// Why a folder cannot be looked at.
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +27,9 @@ pub enum OfflineError {
         /// How.
         source: io::Error,
     },
+    /// The rows cannot be read, or are not those of their partition.
+    #[error(transparent)]
+    Rows(#[from] RowsError),
     /// An entry of the log cannot be applied.
     #[error("cannot apply log entry {index}: {source}")]
     Apply {
@@ -58,8 +62,11 @@ pub struct LogReport {
     pub replayed: u64,
 }
 
-/// A service's rows as its next start would have them: the durable ones, and over them what the log adds.
-pub struct Offline {
+/// The rows of all partitions of a service, as its next start would have them.
+pub struct Offline(Combined<Replayed>);
+
+/// The rows of one partition: the durable ones, and over them what the log adds.
+pub(crate) struct Replayed {
     base: LsmRows,
     over: BTreeMap<Vec<u8>, Write>,
     report: LogReport,
@@ -72,6 +79,29 @@ impl Offline {
     /// # Errors
     /// As opening the service itself; also if it is running.
     pub fn open(data: &Path) -> Result<Offline, OfflineError> {
+        let other = |partition| Replayed::open(&local::directory(data, partition));
+        Combined::open(Replayed::open(data)?, other).map(Offline)
+    }
+
+    /// What was found in the log of partition 0.
+    pub fn report(&self) -> &LogReport {
+        &self.0.main().report
+    }
+
+    /// Every record of the log of partition 0, in order. The rows are not looked at.
+    ///
+    /// # Errors
+    /// As opening the service's log; also if it is running.
+    pub fn log(data: &Path) -> Result<impl Iterator<Item = LogRecord> + use<>, OpenError> {
+        let (_, records) = read_log(&Folder::of(data))?;
+        Ok(records
+            .into_iter()
+            .map(|found| LogRecord { lsn: found.lsn, record: Record::decode(found.kind, &found.body) }))
+    }
+}
+
+impl Replayed {
+    pub(crate) fn open(data: &Path) -> Result<Replayed, OfflineError> {
         let folder = Folder::of(data);
         let (uuid, records) = read_log(&folder)?;
         let (scratch, rows) = linked(&folder.rows_now().map_err(OpenError::from)?)?;
@@ -85,32 +115,16 @@ impl Offline {
             last: entries.last().map(|(position, _)| *position).or(base.applied().position),
             replayed: entries.len() as u64,
         };
-        let mut offline = Offline { base, over: BTreeMap::new(), report, _scratch: scratch };
+        let mut replayed = Replayed { base, over: BTreeMap::new(), report, _scratch: scratch };
         for (position, payload) in entries {
             let Payload::Commands(bytes) = payload else { continue };
             let apply = |source| OfflineError::Apply { index: position.index, source };
             let entry =
                 namespace::decode_entry(&bytes).map_err(|error| apply(RowsError(error.to_string())))?;
-            let (batch, _) = namespace::apply(&offline, &entry).map_err(apply)?;
-            offline.over.extend(batch);
+            let (batch, _) = namespace::apply(&replayed, &entry).map_err(apply)?;
+            replayed.over.extend(batch);
         }
-        Ok(offline)
-    }
-
-    /// What was found in the log.
-    pub fn report(&self) -> &LogReport {
-        &self.report
-    }
-
-    /// Every record of the log, in order. The rows are not looked at.
-    ///
-    /// # Errors
-    /// As opening the service's log; also if it is running.
-    pub fn log(data: &Path) -> Result<impl Iterator<Item = LogRecord> + use<>, OpenError> {
-        let (_, records) = read_log(&Folder::of(data))?;
-        Ok(records
-            .into_iter()
-            .map(|found| LogRecord { lsn: found.lsn, record: Record::decode(found.kind, &found.body) }))
+        Ok(replayed)
     }
 }
 
@@ -151,6 +165,22 @@ fn linked(rows: &Path) -> Result<(tempfile::TempDir, PathBuf), OfflineError> {
 }
 
 impl Rows for Offline {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
+        self.0.get(key)
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        backward: bool,
+        each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), RowsError> {
+        self.0.scan(from, to, backward, each)
+    }
+}
+
+impl Rows for Replayed {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
         Merged { stored: &self.base.view(), changes: &self.over }.get(key)
     }

@@ -12,7 +12,9 @@ use namespace::{Command, Entry, Envelope};
 use types::{Epoch, Nanos};
 
 use crate::folder::{CreateError, Folder, Header, OpenError, draw_id};
-use crate::service::GROUP;
+use crate::offline::{Offline, OfflineError, Replayed};
+use crate::partitions::local;
+use crate::service::{GROUP, Service};
 
 /// So long what only the others knew stays on the disks: one of them may be found again, with a longer log.
 const KEEP: Duration = Duration::from_secs(24 * 3600);
@@ -23,6 +25,9 @@ pub enum RecoverError {
     /// It cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
+    /// It lacks the rows of a partition, or they cannot be read.
+    #[error(transparent)]
+    Rows(#[from] OfflineError),
     /// There are no random numbers for it.
     #[error(transparent)]
     Random(#[from] CreateError),
@@ -63,8 +68,8 @@ pub enum RecoverError {
     },
 }
 
-/// Makes the stopped replica in a data directory the only one of its group, with all that its log has; answers the
-/// last entry. Durable on return. What others had committed without it is lost.
+/// Makes the stopped replica in a data directory the only one of its group in every partition, with all that its logs have; answers
+/// the last entry of partition 0. Durable on return. What others had committed without it is lost.
 ///
 /// It gets another number: should one of the others come back all the same, it finds none that it knows. The numbers that
 /// it gives out go on above those that the others can have given out without it: disks know these, and refuse them from
@@ -76,6 +81,21 @@ pub enum RecoverError {
 /// # Errors
 /// As opening the service; also if it is running.
 pub fn recover(data: &Path) -> Result<Position, RecoverError> {
+    // Nothing is changed unless this directory has the rows of every partition that is in use.
+    let partitions = namespace::partitions(&Replayed::open(data)?).map_err(OfflineError::from)?;
+    if partitions.count > 1 {
+        Offline::open(data)?;
+    }
+    for path in (1..partitions.wanted).map(|partition| local::directory(data, partition)) {
+        match Service::exists(&path).then(|| recover_partition(&path)) {
+            None | Some(Ok(_) | Err(RecoverError::Blank { .. })) => {}
+            Some(Err(error)) => return Err(error),
+        }
+    }
+    recover_partition(data)
+}
+
+fn recover_partition(data: &Path) -> Result<Position, RecoverError> {
     let folder = Folder::of(data);
     let (disk, shape, _) = folder.open_log(Backend::Threads)?;
     let installed = LsmRows::open(&folder.rows(), shape.uuid).map_err(OpenError::from)?.installed();

@@ -12,6 +12,7 @@ use types::{Epoch, Nanos};
 use crate::backup::Backup;
 use crate::figures::Figures;
 use crate::folder::{CreateError, Folder, OpenError, Options};
+use crate::partitions::local::Siblings;
 use crate::running::Running;
 use crate::service::Service;
 
@@ -115,7 +116,35 @@ impl Replica {
 
     /// Its rows as they are now, whether or not it leads. See [`Service::backup`].
     pub(crate) fn backup(&self, cluster: [u8; 16], made: Nanos) -> Result<Backup, CallError> {
-        Service::of(Arc::clone(&self.0), None).backup(cluster, made)
+        self.unconfirmed().backup(cluster, made)
+    }
+
+    /// A service that reads this replica's rows without asking whether they are current.
+    pub(crate) fn unconfirmed(&self) -> Service {
+        Service::of(Arc::clone(&self.0), None)
+    }
+
+    /// In partition 0, the replicas of the other partitions in this process.
+    pub(crate) fn siblings(&self) -> &Siblings {
+        &self.0.siblings
+    }
+
+    /// The index of the last entry that it has applied.
+    pub(crate) fn applied(&self) -> u64 {
+        self.0.partition.figures().applied.map_or(0, |position| position.index)
+    }
+
+    /// Why it has stopped, if it has.
+    pub(crate) fn failure(&self) -> Option<Stopped> {
+        self.0.partition.stopped()
+    }
+
+    /// As [`Replica::hand_over`], but only to the replica at `address`.
+    pub(crate) async fn hand_over_to(&self, address: &str) {
+        let members = self.replicas().1.into_iter();
+        let ids: Vec<u64> =
+            members.filter(|member| member.address == address).map(|member| member.id).collect();
+        self.0.partition.hand_over_to(&ids).await;
     }
 
     /// Answers a query from this replica's own rows, which may be stale. `None` if they cannot be read now.
@@ -134,6 +163,9 @@ impl Replica {
     /// # Errors
     /// If it has stopped.
     pub async fn sync(&self) -> Result<(), Stopped> {
+        for (_, sibling) in self.siblings().all() {
+            sibling.0.partition.sync().await?;
+        }
         self.0.partition.sync().await
     }
 

@@ -180,6 +180,8 @@ impl Restored {
             progress(backup.totals().bytes);
         }
         amend(&mut rows)?;
+        // A recovery point in the bucket has the rows of partition 0 alone.
+        rows.write(namespace::forget_partitions())?;
         let NewRows(rows) = rows;
         let skipped = match skip_to {
             Some(now) => namespace::skip_used_numbers(&rows.view(), now)?.ok_or(RestoreError::Clock)?,

@@ -115,8 +115,15 @@ impl ScheduledBackups {
     }
 }
 
-/// Whether the replica is a voter that has a leader. Backups of a replica that is cut off would push out newer ones.
+/// Whether the replica is a voter that has a leader, in every partition. Backups of a replica that is cut off would push out newer
+/// ones.
 fn is_current(replica: &Replica) -> bool {
+    let is_sibling_current =
+        |partition| replica.siblings().filled(partition).is_some_and(|one| has_leader(&one));
+    has_leader(replica) && (1..replica.partitions().map_or(1, |row| row.count)).all(is_sibling_current)
+}
+
+fn has_leader(replica: &Replica) -> bool {
     let standing = replica.standing().borrow().clone();
     let has_rows = replica.figures().partition.applied.is_some();
     has_rows

@@ -43,9 +43,12 @@ pub struct Served(Arc<Inner>);
 
 type Readers = Mutex<HashMap<(VolumeId, u64), SessionInfo>>;
 
+type Redirect = Box<dyn Fn(&Request) -> Option<Response> + Send + Sync>;
+
 struct Inner {
     service: Arc<dyn MetaService>,
     out_of_room: Box<dyn Fn() -> Option<String> + Send + Sync>,
+    redirect: Redirect,
     reads: Arc<Semaphore>,
     /// The nodes of sessions. Numbers of sessions are never used again, so what is here stays true.
     owners: Mutex<HashMap<(VolumeId, SessionId), u64>>,
@@ -66,12 +69,22 @@ impl Served {
         service: Arc<dyn MetaService>,
         out_of_room: impl Fn() -> Option<String> + Send + Sync + 'static,
     ) -> Served {
-        let out_of_room = Box::new(out_of_room);
+        Served::of_partition(service, out_of_room, |_| None)
+    }
+
+    /// The same for one of several partitions. `redirect` returns the response to a client's request that is not to be run here.
+    pub(crate) fn of_partition(
+        service: Arc<dyn MetaService>,
+        out_of_room: impl Fn() -> Option<String> + Send + Sync + 'static,
+        redirect: impl Fn(&Request) -> Option<Response> + Send + Sync + 'static,
+    ) -> Served {
+        let (out_of_room, redirect) = (Box::new(out_of_room), Box::new(redirect));
         let (reads, refused) = (Arc::new(Semaphore::new(READS_MAX)), Default::default());
         let (owners, readers, clone_readers, late, polls, flush_polls) = Default::default();
         Served(Arc::new(Inner {
             service,
             out_of_room,
+            redirect,
             reads,
             owners,
             readers,
@@ -91,6 +104,10 @@ impl Served {
         let (inner, caller) = (Arc::clone(&self.0), *caller);
         let request = Request::from_bytes(request);
         async move {
+            let of_client = request.as_ref().ok().filter(|_| caller.role != Role::Leader);
+            if let Some(response) = of_client.and_then(&inner.redirect) {
+                return response.to_bytes();
+            }
             let response = match request {
                 Ok(Request::Room) => Ok(Response::ReadOnly(inner.service.read_only()).to_bytes()),
                 Ok(Request::Reserve) => Ok(Response::ReadOnly((inner.out_of_room)()).to_bytes()),
@@ -106,11 +123,11 @@ impl Served {
         }
     }
 
-    /// Whether each node may use the volume in this way; `None` if the service cannot be read now.
+    /// Whether each node may use the volume in this way; `None`, for all nodes or for one, if that cannot be read now.
     pub fn has_sessions(
         &self,
         nodes: Vec<(VolumeId, u64, Use)>,
-    ) -> impl Future<Output = Option<Vec<bool>>> + Send + use<> {
+    ) -> impl Future<Output = Option<Vec<Option<bool>>>> + Send + use<> {
         let inner = Arc::clone(&self.0);
         async move {
             let permit = Arc::clone(&inner.reads).acquire_owned().await.ok()?;
@@ -123,7 +140,7 @@ impl Served {
                 };
                 nodes.into_iter().map(has).collect()
             });
-            read.await.ok()?
+            read.await.ok()
         }
     }
 

@@ -44,12 +44,13 @@ use volumes::sessions::{self, NodeState};
 
 use crate::backend::to_its_end;
 use crate::backend::{replicas, report as about};
+use crate::partitions::Host;
 use crate::scheduled::ScheduledBackups;
 use crate::server::handlers::{VolumeHandler, serve_socket};
 use crate::server::leader::{Common, Leading};
 use crate::server::peers::Places;
 use crate::server::superseded::Guard;
-use crate::{BackupSchedule, Member, Replica, Service, owner};
+use crate::{BackupSchedule, Member, Options, Replica, Service, owner};
 
 /// The options of the metadata process.
 #[derive(Clone, Debug)]
@@ -107,8 +108,11 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let guard = Guard::new(&dir, &places, &who, Arc::clone(&replica));
     let backups = ScheduledBackups::start(options.backups.clone(), &dir, &replica);
     let refusals = Arc::new(Refusals::default());
-    let redirect =
-        Redirect::new(Arc::new(peers::Asked { replica: replica.clone(), refusals: Arc::clone(&refusals) }));
+    let tuned = Options::tuned(&tuning, clock.clone())?;
+    let host = Host::start(replica.clone(), dir.path(), places.own.clone(), tuned, who.clone()).await;
+    let asked =
+        peers::Asked { replica: replica.clone(), host: host.clone(), refusals: Arc::clone(&refusals) };
+    let redirect = Redirect::new(Arc::new(asked));
     let (enrollment, enrolling) = tokio::sync::mpsc::channel(1);
     let serving = tokio::spawn(rpc::serve_with_enrollment(
         listener,
@@ -124,6 +128,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         clock,
         tuning,
         address: places.own.clone(),
+        loopback: peers::loopback(at),
         ca_files: options.membership.as_ref().map(|membership| membership.certs().to_owned()),
         scrub_days: options.scrub_days,
         bucket: options.bucket.clone(),
@@ -178,6 +183,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     redirect.set_server(None);
     servers.iter().for_each(tokio::task::JoinHandle::abort);
     let led = pages.step_aside().await;
+    host.close().await;
     let stopped = pages.replica.close().await;
     serving.abort();
     // The socket may not exist.
@@ -297,7 +303,8 @@ impl Pages for MetadataPages {
             let process = Report::of_process(identity.cluster, identity.starts, self.since);
             let metadata = about::metadata(&dir, &self.replica.figures(), Some(&self.replica));
             let metadata = self.backups.report(metadata);
-            let Some(Leading { backend, nodes, answers, fencing, level, issuer, .. }) = &*leading else {
+            let Some(led @ Leading { backend, nodes, answers, partitions, level, issuer, .. }) = &*leading
+            else {
                 let (state, why) = replicas::state_of_follower(&self.replica);
                 let (data, warning) = about::seen_by_follower(&self.replica);
                 let why = why.into_iter().chain(warning).reduce(|all, one| format!("{all}; {one}"));
@@ -325,16 +332,21 @@ impl Pages for MetadataPages {
             });
             let lacking = replicas::lacking(&metadata.replicas);
             let lacking = lacking.into_iter().chain(self.backups.warning()).chain(issuer.notice());
-            let why = placed.why.clone().into_iter().chain(lacking).chain(refused);
+            let metadata = MetadataReport {
+                fenced_sessions: led.fenced(),
+                level_blockers: level.blockers(),
+                ..metadata
+            };
+            let metadata = partitions.complete(about::with_volumes(metadata, backend));
+            let problems = metadata
+                .partitions
+                .iter()
+                .flat_map(|all| &all.partitions)
+                .flat_map(|one| one.problem.clone());
+            let why = placed.why.clone().into_iter().chain(lacking).chain(problems).chain(refused);
             let report = Report {
                 why: why.reduce(|all, one| format!("{all}; {one}")),
-                metadata: Some(MetadataReport {
-                    level_blockers: level.blockers(),
-                    ..about::with_volumes(
-                        MetadataReport { fenced_sessions: fencing.fenced(), ..metadata },
-                        backend,
-                    )
-                }),
+                metadata: Some(metadata),
                 refused: answers.refused(),
                 replication: Some(answers.sites.report().await).filter(|report| !report.sites.is_empty()),
                 ..placed
@@ -372,7 +384,7 @@ impl Pages for MetadataPages {
             let volumes = backend.service.volumes().map_err(|error| error.to_string())?;
             let there = volumes.into_iter().filter(|volume| !volume.is_deleted());
             let named = there.map(|volume| (String::from_utf8_lossy(&volume.name).into_owned(), volume.id));
-            locks::of_volumes(backend.service.as_ref(), named, |node| nodes.name_of(node))
+            locks::of_volumes(backend.inspected().as_ref(), named, |node| nodes.name_of(node))
                 .await
                 .map_err(|error| format!("{error:#}"))
         })
@@ -383,14 +395,21 @@ impl Pages for MetadataPages {
             if matches!(call.request, AdminRequest::Token(_) | AdminRequest::Ca(_)) {
                 return self.ask_issuer(call).await;
             }
-            let parts = |leading: &Leading| (leading.admin(self.is_kubernetes), Arc::clone(&leading.nodes));
+            let parts = |leading: &Leading| {
+                (leading.admin(self.is_kubernetes), leading.nodes.clone(), leading.partitions.clone())
+            };
             let leading = self.leading.read().await.as_ref().map(parts);
-            let Some((admin, nodes)) = leading else { return AdminAnswer::later(self.elsewhere()) };
+            let Some((admin, nodes, partitions)) = leading else {
+                return AdminAnswer::later(self.elsewhere());
+            };
             match call.request {
                 AdminRequest::Access(request) => {
                     to_its_end(async move { nodes.handle_access(&call.by, request).await }).await
                 }
                 AdminRequest::Replication(request) => self.replication(call.by, request).await,
+                AdminRequest::Partitions { count } => {
+                    to_its_end(async move { partitions.handle(&call.by, count).await }).await
+                }
                 _ => admin.call(call).await,
             }
         })
@@ -402,6 +421,9 @@ impl Pages for MetadataPages {
 
     fn backup(&self) -> Pin<Box<dyn Future<Output = Result<Streamed, String>> + Send + '_>> {
         Box::pin(async move {
+            let partitions =
+                self.leading.read().await.as_ref().map(|leading| Arc::clone(&leading.partitions));
+            partitions.ok_or_else(|| self.elsewhere())?.catch_up().await?;
             let (dir, leading) = (self.dir.read().await, self.leading.read().await);
             let Some(Leading { backend, .. }) = &*leading else { return Err(self.elsewhere()) };
             backend.backup(&dir, backend.take_turn()?)
@@ -411,11 +433,13 @@ impl Pages for MetadataPages {
     fn sessions(&self) -> Pin<Box<dyn Future<Output = Result<Vec<SessionReport>, String>> + Send + '_>> {
         Box::pin(async move {
             let leading = self.leading.read().await;
-            let Some(Leading { backend, nodes, fencing, .. }) = &*leading else {
+            let Some(Leading { backend, nodes, .. }) = &*leading else {
                 return Err(self.elsewhere());
             };
             let state = |node| NodeState { name: nodes.name_of(node), silent: Some(nodes.silent(node)) };
-            let listed = sessions::list(&**fencing, &state).await.map_err(|error| format!("{error:#}"))?;
+            let listed = sessions::list(backend.inspected().as_ref(), &state)
+                .await
+                .map_err(|error| format!("{error:#}"))?;
             Ok(backend.with_leases(listed).await)
         })
     }
@@ -423,10 +447,10 @@ impl Pages for MetadataPages {
     fn evict(&self, id: String) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
         Box::pin(async move {
             let leading = self.leading.read().await;
-            let Some(Leading { fencing, .. }) = &*leading else { return Err(self.elsewhere()) };
-            let found = sessions::find(&**fencing, &id).await;
+            let Some(Leading { service, evicting, .. }) = &*leading else { return Err(self.elsewhere()) };
+            let found = sessions::find(service.as_ref(), &id).await;
             let (volume, session) = found.map_err(|error| format!("{error:#}"))?;
-            fencing.evict(volume, session).await.map_err(|error| error.to_string())
+            evicting.evict(volume, session).await.map_err(|error| error.to_string())
         })
     }
 
@@ -441,6 +465,13 @@ impl Pages for MetadataPages {
                 })
             };
             let ids = gone.iter().map(find).collect::<Result<Vec<u64>, String>>()?;
+            let (leaving, staying): (Vec<Member>, Vec<Member>) =
+                all.into_iter().partition(|one| ids.contains(&one.id));
+            let is_vacated = |address: &String| staying.iter().all(|one| one.address != *address);
+            let vacated: Vec<String> =
+                leaving.into_iter().map(|one| one.address).filter(is_vacated).collect();
+            // Partition 0 comes last, so that the command can be repeated after a failure.
+            self.replica.leave_partitions(&vacated).await?;
             self.replica.leave(ids).await.map_err(|error| error.to_string())
         })
     }

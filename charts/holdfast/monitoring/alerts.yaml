@@ -38,6 +38,17 @@ groups:
             Run `holdfast doctor --data DIR --check quorum`.
           runbook_url: docs/operate/runbooks.md#holdfastnoleader
 
+      - alert: HoldfastPartitionUnavailable
+        expr: min by (job, partition) (holdfast_metadata_partition_up) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: A metadata partition has no leader.
+          description: >-
+            File operations on the volumes of partition {{ $labels.partition }} wait.
+            Run `holdfast doctor --data DIR --check quorum`.
+          runbook_url: docs/operate/runbooks.md#holdfastpartitionunavailable
+
       - alert: HoldfastQuorumAtRisk
         expr: min by (job, address) (holdfast_raft_replica_up) == 0
         for: 5m

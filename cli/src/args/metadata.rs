@@ -54,6 +54,23 @@ pub enum MetadataWhat {
         #[arg(long)]
         json: bool,
     },
+    /// List the metadata partitions, or add more.
+    ///
+    /// Each partition is a Raft group with some of the volumes, and their leaders are spread over the replicas.
+    /// Existing volumes stay where they are.
+    Partitions {
+        /// The server.
+        #[command(flatten)]
+        server: super::ServerArg,
+
+        /// Grow to this many partitions, and wait until they serve. The number cannot be reduced later.
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
+        count: Option<u8>,
+
+        /// Print JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+    },
     /// Permanently remove metadata replicas from the cluster.
     ///
     /// 1, 3 or 5 replicas must remain. You do not need this command to replace a lost replica: start a new

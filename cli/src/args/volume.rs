@@ -92,6 +92,12 @@ pub enum VolumeWhat {
         #[arg(long, value_name = "MODE")]
         consistency: Option<Consistency>,
 
+        /// Metadata partition of the volume [default: the partitions take turns].
+        ///
+        /// It cannot be changed later. Volumes that are snapshotted or replicated together must share a partition.
+        #[arg(long, value_name = "N")]
+        partition: Option<u8>,
+
         /// Print JSON instead of a table.
         #[arg(long)]
         json: bool,

@@ -9,7 +9,7 @@ use enroll::Enrollment;
 use enroll::join::Membership;
 use identity::{Credentials, Name, Role};
 use meta_client::{MetaService, Remote};
-use remote::{Map, MetadataWire, changing_places, node_number, places};
+use remote::{Map, MetadataWire, PartitionLinks, changing_places, node_number, places};
 use rpc::{Limits, Link};
 
 use crate::data_dir::DataDir;
@@ -44,6 +44,7 @@ pub struct EnrollOptions {
 pub struct Member {
     who: Arc<Credentials>,
     metadata: Arc<Link>,
+    partitions: Arc<PartitionLinks>,
     /// The operator has signed its certificate, for the name that Kubernetes has for this node.
     is_enrolled: bool,
     /// It has joined with a token.
@@ -68,8 +69,9 @@ impl Member {
         };
         let is_enrolled = matches!(options, ClusterOptions::Given { enroll: Some(_), .. });
         let has_joined = matches!(options, ClusterOptions::Joined(_));
+        let partitions = PartitionLinks::new(replicas.clone(), Arc::clone(&who));
         let metadata = Link::among(replicas, Role::Metadata, Arc::clone(&who), Limits::default());
-        Ok(Member { who, metadata, is_enrolled, has_joined })
+        Ok(Member { who, metadata, partitions, is_enrolled, has_joined })
     }
 
     /// The same for a gateway beside the standalone `holdfast up` that serves `data`.
@@ -77,8 +79,9 @@ impl Member {
         let access = LocalAccess::of(data);
         let addresses = access.addresses()?;
         let who = access.credentials(Role::Client, node).context("cannot issue the gateway's certificate")?;
+        let partitions = PartitionLinks::new(addresses.clone(), Arc::clone(&who));
         let metadata = Link::among(addresses, Role::Metadata, Arc::clone(&who), Limits::default());
-        Ok(Member { who, metadata, is_enrolled: false, has_joined: false })
+        Ok(Member { who, metadata, partitions, is_enrolled: false, has_joined: false })
     }
 
     /// The identity in its certificate.
@@ -134,7 +137,7 @@ impl Member {
 
     /// The metadata service. Calls wait while it is unavailable.
     pub fn service(&self) -> Arc<dyn MetaService> {
-        let wire = Arc::new(MetadataWire(Arc::clone(&self.metadata)));
+        let wire = Arc::new(MetadataWire(Arc::clone(&self.metadata), Arc::clone(&self.partitions)));
         Arc::new(Remote::new(wire, Arc::new(SystemClock::new())))
     }
 

@@ -30,6 +30,9 @@ pub const DISCARD: u16 = 12;
 /// An agent asks whether its callers are members and have sessions.
 pub const ACCESS: u16 = 13;
 
+/// To a replica of a metadata partition other than 0.
+pub const PARTITION: u16 = 14;
+
 /// An operator forwards a call of the JSON API, or fetches the next part of its reply.
 pub const FORWARD: u16 = 20;
 /// A metadata replica reports its figures to the leader.
@@ -93,6 +96,7 @@ pub fn name(kind: u16) -> &'static str {
         ADMIN => "admin",
         DISCARD => "discard",
         ACCESS => "access",
+        PARTITION => "partition",
         FORWARD => "forward",
         MEMBER => "member",
         REPLICATOR => "replicator",

@@ -40,7 +40,7 @@ use arena::CommandJournal;
 use budget::Budget;
 use clock::Clock;
 use inline_poll::Helped;
-use namespace::{Answer, Batch, Command, Expected, Journaled, Query, Reply, RowsError, SessionInfo, SlotRef};
+use namespace::{Answer, Batch, Command, Expected, Journaled, Reply, RowsError, SessionInfo, SlotRef};
 use tokio::sync::{Mutex, MutexGuard, oneshot};
 use tokio::task::JoinHandle;
 use types::{ExtentId, Ino, Nanos};
@@ -508,8 +508,9 @@ fn look<T>(view: View<'_>, found: Result<T, RowsError>) -> Result<Look<T>, Sessi
 
 /// The time up to which the service has changed rows.
 async fn applied_time(session: &Session) -> Result<Nanos, SessionError> {
-    match session.read(Query::Time).await? {
-        Answer::Time(last) => Ok(last),
+    let (query, parse) = namespace::lookup_time(session.info().volume);
+    match session.read(query).await? {
+        Answer::Rows(rows) => Ok(parse(&rows).map_err(|error| CallError::Stopped(error.to_string()))?),
         other => Err(wrong_answer(&other)),
     }
 }

@@ -1,7 +1,8 @@
 //! The messages between a [`Remote`](crate::Remote) and the metadata service, as bytes; drawn in
 //! docs/FORMATS/metadata-protocol.md. The connection under it carries whole messages.
 
-use namespace::{Answer, DecodeError, Envelope, LeaseRequest, LeaseResponse, Query, Reply};
+use namespace::{Answer, DecodeError, Envelope, LeaseRequest, LeaseResponse, Partitions, Query, Reply};
+use types::VolumeId;
 
 /// The version that this release speaks.
 const VERSION: u8 = 1;
@@ -49,6 +50,8 @@ pub enum Response {
     ReadOnly(Option<String>),
     /// The response to a lease request.
     Lease(LeaseResponse),
+    /// The request is about a volume of another partition, and was not run. Send it where these partitions say.
+    Elsewhere(Partitions),
     /// No answer now; the same request is to be sent again.
     Later(String),
     /// No answer ever.
@@ -103,6 +106,16 @@ pub enum ProtocolError {
 }
 
 impl Request {
+    /// The volume that it is about, which determines its partition.
+    pub fn volume(&self) -> Option<VolumeId> {
+        match self {
+            Request::Read(query) => query.volume(),
+            Request::Call(envelope) | Request::Numbered(_, envelope) => envelope.volume(),
+            Request::Lease(request) => Some(request.volume),
+            Request::Room | Request::Reserve => None,
+        }
+    }
+
     /// Its bytes.
     pub fn to_bytes(&self) -> Vec<u8> {
         match self {
@@ -159,6 +172,9 @@ impl Response {
             Response::ReadOnly(Some(why)) => message(5, &[why.as_bytes()]),
             Response::Later(why) => message(6, &[why.as_bytes()]),
             Response::Lease(response) => message(8, &[&namespace::encode_lease_response(response)]),
+            Response::Elsewhere(Partitions { count, first, .. }) => {
+                message(9, &[&[*count], &first.0.to_le_bytes()])
+            }
             Response::Refused(refusal, why) => message(7, &[&[*refusal as u8], why.as_bytes()]),
         }
     }
@@ -181,6 +197,10 @@ impl Response {
             (5, why) => Ok(Response::ReadOnly(Some(text(why)?))),
             (6, why) => Ok(Response::Later(text(why)?)),
             (8, body) => Ok(Response::Lease(namespace::decode_lease_response(body)?)),
+            (9, &[count, a, b, c, d]) if (1..=namespace::PARTITIONS_MAX).contains(&count) => {
+                let first = VolumeId(u32::from_le_bytes([a, b, c, d]));
+                Ok(Response::Elsewhere(Partitions { own: 0, count, wanted: count, first }))
+            }
             (7, [code, why @ ..]) => {
                 let refusal = Refusal::ALL.into_iter().find(|refusal| *refusal as u8 == *code);
                 Ok(Response::Refused(refusal.ok_or(ProtocolError::Head)?, text(why)?))

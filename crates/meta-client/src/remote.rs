@@ -3,13 +3,17 @@
 //! Whatever happens to connections and to the service, a call ends with its reply: until then it is a pause. So a
 //! request may be run more than once, and each has to be idempotent. A command with a slot applies once. One without
 //! a slot does too while the service lives ([`Ticket`]), and comes to the same when it is repeated to the next one.
+//!
+//! A client assumes that there is one partition until a response says otherwise.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use clock::Clock;
-use namespace::{Answer, Envelope, LeaseRequest, LeaseResponse, Query, Reply, VolumeInfo};
+use namespace::{
+    Answer, Envelope, LeaseRequest, LeaseResponse, PARTITIONS_MAX, Partitions, Query, Reply, VolumeInfo,
+};
 use request_id::{RequestId, warn_limited};
 use tokio::sync::Mutex as Turns;
 use types::{Ino, VolumeId};
@@ -43,6 +47,12 @@ pub trait Wire: Send + Sync + 'static {
     /// Sends `request` again and again until it is answered, however long that takes. It may arrive several times, and
     /// copies of it after the response.
     fn ask(&self, request: Vec<u8>) -> WireFuture;
+
+    /// As [`Wire::ask`], to the leader of a partition other than 0.
+    fn ask_partition(&self, partition: u8, _request: Vec<u8>) -> WireFuture {
+        let why = format!("this connection does not reach metadata partition {partition}");
+        Box::pin(std::future::ready(Err(WireError::Refused(why))))
+    }
 }
 
 /// The metadata service over a [`Wire`].
@@ -53,17 +63,20 @@ struct Inner {
     clock: Arc<dyn Clock>,
     /// The random id of this client.
     client: u64,
-    /// The number of the last command without a slot; held while it is waited for.
-    last: Turns<u64>,
-    /// Why the service refuses changes, by its last response.
-    read_only: Mutex<Option<String>>,
+    /// The partitions, by the last response that has named them.
+    partitions: Mutex<Partitions>,
+    /// For each partition, the number of the last command without a slot; held while it is waited for.
+    last: [Turns<u64>; PARTITIONS_MAX as usize],
+    /// A partition that refuses changes, and why, by its last response.
+    read_only: Mutex<Option<(u8, String)>>,
 }
 
 impl Remote {
     /// The service at the other end of `wire`. `clock` times the backoff while it starts.
     pub fn new(wire: Arc<dyn Wire>, clock: Arc<dyn Clock>) -> Remote {
-        let (last, read_only) = (Turns::new(0), Mutex::default());
-        Remote(Arc::new(Inner { wire, clock, client: draw(), last, read_only }))
+        let (last, read_only) = Default::default();
+        let partitions = Mutex::new(Partitions::ONE);
+        Remote(Arc::new(Inner { wire, clock, client: draw(), partitions, last, read_only }))
     }
 }
 
@@ -90,13 +103,13 @@ impl MetaService for Remote {
     }
 
     fn read_only(&self) -> Option<String> {
-        self.0.last_told().clone()
+        self.0.last_told().clone().map(|(_, why)| why)
     }
 
     fn lease(&self, request: LeaseRequest) -> MetaFuture<LeaseResponse> {
         let inner = Arc::clone(&self.0);
         Box::pin(async move {
-            match inner.ask(&Request::Lease(request)).await? {
+            match inner.ask(Request::Lease(request)).await?.1 {
                 Response::Lease(response) => Ok(response),
                 other => Err(wrong(&other)),
             }
@@ -119,53 +132,45 @@ impl MetaService for Remote {
 impl Inner {
     /// A refusal for want of room has to come before the command is sent: of what was sent, a copy may be applied later.
     async fn check_room(&self) -> Result<(), CallError> {
-        if self.last_told().is_none() {
-            return Ok(());
-        }
-        match self.ask(&Request::Room).await? {
-            Response::ReadOnly(why) => {
-                self.last_told().clone_from(&why);
-                why.map_or(Ok(()), |why| Err(CallError::ReadOnly(why)))
-            }
-            other => Err(wrong(&other)),
-        }
+        let Some(partition) = self.read_only_partition() else { return Ok(()) };
+        let why = match self.ask_in(partition, &Request::Room).await? {
+            Response::ReadOnly(why) => why,
+            // The partition no longer exists.
+            Response::Elsewhere(_) => None,
+            other => return Err(wrong(&other)),
+        };
+        self.note_read_only(partition, why.clone());
+        why.map_or(Ok(()), |why| Err(CallError::ReadOnly(why)))
     }
 
     /// As [`Inner::check_room`], for a command that may use the reserve of a read-only service.
     async fn check_reserve(&self) -> Result<(), CallError> {
-        if self.last_told().is_none() {
-            return Ok(());
-        }
-        match self.ask(&Request::Reserve).await {
+        let Some(partition) = self.read_only_partition() else { return Ok(()) };
+        match self.ask_in(partition, &Request::Reserve).await {
             Ok(Response::ReadOnly(why)) => why.map_or(Ok(()), |why| Err(CallError::ReadOnly(why))),
-            Ok(other) => Err(wrong(&other)),
             // Release 0.1 cannot tell whether any of its reserve is left.
-            Err(CallError::Refused(_)) => self.check_room().await,
+            Ok(Response::Elsewhere(_)) | Err(CallError::Refused(_)) => self.check_room().await,
+            Ok(other) => Err(wrong(&other)),
             Err(error) => Err(error),
         }
     }
 
     async fn call(&self, envelope: Envelope) -> Result<Reply, CallError> {
-        let response = match envelope.slot {
-            Some(_) => self.ask(&Request::Call(envelope)).await?,
-            None => {
-                let mut last = self.last.lock().await;
-                *last += 1;
-                let ticket = Ticket { client: self.client, number: *last };
-                self.ask(&Request::Numbered(ticket, envelope)).await?
-            }
+        let request = match envelope.slot {
+            Some(_) => Request::Call(envelope),
+            None => Request::Numbered(Ticket { client: self.client, number: 0 }, envelope),
         };
-        match response {
-            Response::Reply { reply, read_only } => {
-                *self.last_told() = read_only;
+        match self.ask(request).await? {
+            (partition, Response::Reply { reply, read_only }) => {
+                self.note_read_only(partition, read_only);
                 Ok(reply)
             }
-            other => Err(wrong(&other)),
+            (_, other) => Err(wrong(&other)),
         }
     }
 
     async fn read(&self, query: Query) -> Result<Answer, CallError> {
-        match self.ask(&Request::Read(query)).await? {
+        match self.ask(Request::Read(query)).await?.1 {
             Response::Answer(answer) => Ok(answer),
             other => Err(wrong(&other)),
         }
@@ -207,12 +212,39 @@ impl Inner {
         }
     }
 
-    /// Sends a request again and again until there is a response with an answer.
-    async fn ask(&self, request: &Request) -> Result<Response, CallError> {
+    /// Sends a request to the partition of its volume, and returns that with its response. A ticket gets its number here.
+    async fn ask(&self, mut request: Request) -> Result<(u8, Response), CallError> {
+        let (volume, mut backoff) = (request.volume(), None::<Backoff>);
+        loop {
+            let partition = volume.map_or(0, |volume| locked(&self.partitions).of(volume));
+            let mut turn = None;
+            if let Request::Numbered(ticket, _) = &mut request {
+                let last = turn.insert(self.last[usize::from(partition)].lock().await);
+                **last += 1;
+                ticket.number = **last;
+            }
+            match self.ask_in(partition, &request).await? {
+                Response::Elsewhere(partitions) => *locked(&self.partitions) = partitions,
+                response => return Ok((partition, response)),
+            }
+            drop(turn);
+            match &mut backoff {
+                Some(backoff) => backoff.next(self.clock.as_ref()).await,
+                None => backoff = Some(Backoff::new()),
+            }
+        }
+    }
+
+    /// Sends a request to a partition again and again until there is a response with an answer.
+    async fn ask_in(&self, partition: u8, request: &Request) -> Result<Response, CallError> {
         let (request, mut backoff) = (request.to_bytes(), Backoff::new());
         let request_id = RequestId::current_or_new();
         loop {
-            let response = match request_id.during(|| self.wire.ask(request.clone())).await {
+            let send = || match partition {
+                0 => self.wire.ask(request.clone()),
+                _ => self.wire.ask_partition(partition, request.clone()),
+            };
+            let response = match request_id.during(send).await {
                 Ok(response) => response,
                 Err(error @ WireError::Refused(_)) => return Err(CallError::Refused(error.to_string())),
                 Err(error @ WireError::Stopping) => return Err(CallError::Stopped(error.to_string())),
@@ -232,9 +264,25 @@ impl Inner {
         }
     }
 
-    fn last_told(&self) -> MutexGuard<'_, Option<String>> {
-        self.read_only.lock().unwrap_or_else(PoisonError::into_inner)
+    fn last_told(&self) -> MutexGuard<'_, Option<(u8, String)>> {
+        locked(&self.read_only)
     }
+
+    fn read_only_partition(&self) -> Option<u8> {
+        self.last_told().as_ref().map(|(partition, _)| *partition)
+    }
+
+    fn note_read_only(&self, partition: u8, why: Option<String>) {
+        let mut told = self.last_told();
+        match why {
+            Some(why) => *told = Some((partition, why)),
+            None => drop(told.take_if(|(full, _)| *full == partition)),
+        }
+    }
+}
+
+fn locked<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
+    lock.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn wrong(response: &Response) -> CallError {

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 use namespace::{Answer, Envelope, LeaseRequest, LeaseResponse, Query, Reply};
+use types::VolumeId;
 
 /// An answer of the service that will come. Dropping it does not undo the command: it may still be applied.
 pub type MetaFuture<T> = Pin<Box<dyn Future<Output = Result<T, CallError>> + Send>>;
@@ -24,6 +25,20 @@ pub enum CallError {
     /// The service does not do this for this client, and never will. Nothing was applied.
     #[error("the metadata service refused the request: {0}")]
     Refused(String),
+}
+
+/// Where a new volume goes, if the metadata has several partitions.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum Affinity {
+    /// Any partition; they take turns.
+    #[default]
+    Any,
+    /// The partition of this volume.
+    Beside(VolumeId),
+    /// The partition that all volumes with this key get, until more partitions are added.
+    Key(String),
+    /// This partition.
+    Partition(u8),
 }
 
 /// The metadata service of a partition, in this process or on another node.
@@ -54,5 +69,24 @@ pub trait MetaService: Send + Sync + 'static {
     /// Answers a shared mount's request about its leases.
     fn lease(&self, _request: LeaseRequest) -> MetaFuture<LeaseResponse> {
         Box::pin(std::future::ready(Ok(LeaseResponse::Unsupported)))
+    }
+
+    /// As [`MetaService::call`], for a command that creates a volume. `EXDEV` if it cannot be in the partition that `affinity` demands.
+    fn create_volume(&self, envelope: Envelope, affinity: Affinity) -> MetaFuture<Reply> {
+        match affinity {
+            Affinity::Partition(1..) => Box::pin(std::future::ready(Ok(Reply::Failed(types::Errno::EXDEV)))),
+            _ => self.call(envelope),
+        }
+    }
+
+    /// The partition of a volume. Only the service of a cluster's leader knows it; all others return 0.
+    fn partition_of(&self, _volume: VolumeId) -> u8 {
+        0
+    }
+
+    /// `false` while the volume's partition has no leader, and requests about the volume fail at once. Background work skips such
+    /// volumes, so that they do not hold up the others.
+    fn is_reachable(&self, _volume: VolumeId) -> bool {
+        true
     }
 }

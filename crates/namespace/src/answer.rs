@@ -473,8 +473,9 @@ fn dead_extents(rows: &dyn Rows, volume: VolumeId, max: usize) -> Outcome<Answer
 fn garbage(rows: &dyn Rows, ids: &[ExtentId]) -> Outcome<Answer> {
     let restored = restored::row(rows)?;
     let next_volume = row::get::<Counters>(rows, &keys::counters())?.map_or(VolumeId(0), |next| next.volume);
-    let mut garbage = Vec::new();
-    for id in ids {
+    let (partitions, mut garbage) = (crate::partitions(rows)?, Vec::new());
+    // The extents of other partitions have no rows here either.
+    for id in ids.iter().filter(|id| partitions.owns(id.volume)) {
         let spent = match row::get::<Volume>(rows, &keys::volume(id.volume))? {
             Some(volume) => match row::get::<Session>(rows, &keys::session(id.volume, id.session))? {
                 Some(session) => id.counter < session.settled,

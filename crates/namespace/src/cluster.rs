@@ -137,7 +137,7 @@ pub(crate) fn check_new(name: &[u8], options: &VolumeOptions) -> Outcome<()> {
 /// Stores a volume's own rows under the next ID.
 pub(crate) fn add_volume(over: &mut Overlay<'_>, volume: &Volume) -> Outcome<VolumeId> {
     let mut counters = counters(over)?;
-    let id = counters.volume;
+    let id = crate::partitions(over)?.next_id(counters.volume).ok_or(Errno::ENOSPC)?;
     counters.volume = VolumeId(id.0.checked_add(1).ok_or(Errno::ENOSPC)?);
     over.put(keys::counters(), row::value(&counters));
     over.put(keys::volume_name(&volume.name), row::value(&VolumeName { volume: id }));

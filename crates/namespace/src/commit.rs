@@ -2,7 +2,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use types::{EXTENT_MAX, Errno, ExtentId, FILE_SIZE_MAX, Ino, SessionId};
+use types::{EXTENT_MAX, Errno, ExtentId, FILE_SIZE_MAX, GroupId, Ino, SessionId};
 
 use crate::attrs;
 use crate::command::{Commit, Content, Reply, Segment};
@@ -171,7 +171,7 @@ pub(crate) fn bring_in(
         }
         let long = new.plain_len == 0 || u64::from(new.plain_len) > EXTENT_MAX || new.stored_len == 0;
         let key = keys::extent(id);
-        if long || tx.get::<Group>(&keys::group(new.group))?.is_none() || tx.get::<Extent>(&key)?.is_some() {
+        if long || lacks_group(tx, new.group)? || tx.get::<Extent>(&key)?.is_some() {
             return Err(Errno::EINVAL.into());
         }
         let row = Extent {
@@ -189,6 +189,13 @@ pub(crate) fn bring_in(
         known.insert(id, (new.plain_len, false));
     }
     Ok(known)
+}
+
+/// Whether a placement group is known not to exist. Only partition 0 has the groups; for the others, `fsck` checks them.
+fn lacks_group(tx: &Tx<'_, '_>, group: GroupId) -> Outcome<bool> {
+    // A mount reads the row from partition 0.
+    Ok(tx.get::<Group>(&keys::group(group))?.is_none()
+        && (tx.is_prediction || crate::partitions(tx.over)?.own == 0))
 }
 
 /// Every segment lies in an extent that is new or alive, and every new extent is named.

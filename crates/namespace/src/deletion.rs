@@ -84,7 +84,8 @@ pub(crate) fn name_after_deletion(volume: &Volume, id: VolumeId, separator: u8) 
 pub(crate) fn delete(over: &mut Overlay<'_>, id: VolumeId) -> Outcome<Reply> {
     let Some(mut volume) = row::get::<Volume>(over, &keys::volume(id))? else {
         // Numbers are given out once, in order.
-        let was_there = id != keys::CLUSTER && id < cluster::counters(over)?.volume;
+        let was_there =
+            id != keys::CLUSTER && id < cluster::counters(over)?.volume && crate::partitions(over)?.owns(id);
         return if was_there { Ok(Reply::Gone) } else { Err(Errno::ENOENT.into()) };
     };
     if over.get(&keys::deletion(id))?.is_some() {

@@ -33,6 +33,7 @@ pub(crate) mod kind {
     pub(crate) const OBJECT: u8 = b'o';
     pub(crate) const COVERED: u8 = b'w';
     pub(crate) const REPLICATION: u8 = b'p';
+    pub(crate) const PARTITIONS: u8 = b'x';
 
     pub(crate) const VOLUME: u8 = b'V';
     pub(crate) const INODE: u8 = b'I';

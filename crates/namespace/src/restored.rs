@@ -45,7 +45,8 @@ pub(crate) fn restored(
         first_sessions.push((id, volume(over, id, last)?));
     }
     let newest = seen.iter().map(|(volume, _)| volume.0).max().unwrap_or(0);
-    let next = counters.volume.0.max(newest.saturating_add(1)).checked_add(VOLUMES);
+    let margin = VOLUMES * crate::partitions(over)?.step();
+    let next = counters.volume.0.max(newest.saturating_add(1)).checked_add(margin);
     counters.volume = VolumeId(next.ok_or(Errno::ENOSPC)?);
     over.put(keys::counters(), row::value(&counters));
 

@@ -9,6 +9,7 @@ mod locks;
 mod model;
 mod namespace;
 mod owners;
+mod partitions;
 mod placement;
 pub(crate) mod projects;
 mod reference;

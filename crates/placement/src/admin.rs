@@ -92,6 +92,9 @@ impl Driver {
             }
             // A cluster's leader handles it before it gets here.
             AdminRequest::Access(_) => Err(Refusal::Invalid("there are no nodes on one machine".into())),
+            AdminRequest::Partitions { .. } => {
+                Err(Refusal::Invalid("only a cluster has metadata partitions; one machine needs none".into()))
+            }
             AdminRequest::Replication(_) => Err(Refusal::Invalid(
                 "replication needs a cluster; `holdfast metadata serve --init` starts one, even on one machine".into(),
             )),

@@ -97,6 +97,8 @@ pub(crate) struct Examined {
     pub(crate) last: Option<FragmentId>,
     /// Whether strays had to stay.
     pub(crate) has_left_some: bool,
+    /// The fragments that were not examined, because their metadata partition has no leader.
+    pub(crate) skipped: usize,
 }
 
 /// The fragments of one group on one disk.
@@ -112,7 +114,7 @@ impl Cleanup<'_> {
     /// Deals with the next fragments. An interrupted step leaves nothing to undo.
     pub(crate) async fn step(&self, after: Option<FragmentId>) -> Result<Examined, SweepError> {
         let store = self.driver.presence().store(self.disk).filter(|store| !store.has_failed());
-        let Some(store) = store else { return Ok(Examined { last: None, has_left_some: false }) };
+        let Some(store) = store else { return Ok(Examined { last: None, has_left_some: false, skipped: 0 }) };
         // Read before the successor: setting that raises the epoch, which then makes the deletion fail.
         let group = self.driver.group(self.group);
         let own_slot = self.own_slot(group.as_ref());
@@ -122,8 +124,14 @@ impl Cleanup<'_> {
             Scope::OtherSlots => listed.retain(|fragment| Some(fragment.id.index) != own_slot),
             _ => add(&self.figures.listed, listed.len() as u64),
         }
+        // A search for lost data must see every fragment, so it waits for a partition without a leader.
+        let count = listed.len();
+        if !matches!(self.scope, Scope::Gather(_)) {
+            listed.retain(|fragment| self.driver.service().is_reachable(fragment.id.extent.volume));
+        }
+        let skipped = count - listed.len();
         if listed.is_empty() {
-            return Ok(Examined { last, has_left_some: false });
+            return Ok(Examined { last, has_left_some: skipped > 0, skipped });
         }
         // Read before the rows: no row moves to a layout that is closed by now.
         let open = self.driver.open_layout().await?;
@@ -179,9 +187,9 @@ impl Cleanup<'_> {
             add(&self.figures.orphan_bytes, orphans.iter().map(|orphan| u64::from(orphan.stored_len)).sum());
             tracing::debug!(group = %self.group, disk = %self.disk, fragments = orphans.len(), "deleted unneeded fragments");
         }
-        let has_left_some =
-            live.iter().any(|(fragment, row)| !is_home(fragment.id, row) && !orphans.contains(fragment));
-        Ok(Examined { last, has_left_some })
+        let has_left_some = skipped > 0
+            || live.iter().any(|(fragment, row)| !is_home(fragment.id, row) && !orphans.contains(fragment));
+        Ok(Examined { last, has_left_some, skipped })
     }
 
     /// The index of the slot that the disk has, or is the successor of.

@@ -29,7 +29,12 @@ impl Providing {
         for redundancy in schemes {
             provide(&driver, redundancy).await;
         }
-        Arc::new(Providing { service, driver })
+        Arc::new(Providing::new(service, driver))
+    }
+
+    /// Wraps a service whose existing volumes have their groups.
+    pub fn new(service: Arc<dyn MetaService>, driver: Arc<Driver>) -> Providing {
+        Providing { service, driver }
     }
 
     /// Whether the command would create a volume with a tier, although there is no bucket.

@@ -24,12 +24,14 @@ pub struct Sweep {
     /// The cursor in the first of these.
     after: Option<FragmentId>,
     saved: Duration,
+    /// The fragments of unavailable metadata partitions that this round has passed.
+    skipped: usize,
 }
 
 impl Sweep {
     /// A sweep that resumes the round of the previous leader.
     pub fn new(driver: Arc<Driver>, figures: Arc<Figures>) -> Sweep {
-        Sweep { saved: driver.elapsed(), driver, figures, left: None, after: None }
+        Sweep { saved: driver.elapsed(), driver, figures, left: None, after: None, skipped: 0 }
     }
 
     /// Checks the next fragments. `true` at the end of a round; the next step begins a new one.
@@ -58,6 +60,12 @@ impl Sweep {
                 self.driver.write_record(SWEEP, None).await?;
             }
             self.left = None;
+            if let fragments @ 1.. = std::mem::take(&mut self.skipped) {
+                tracing::info!(
+                    fragments,
+                    "the sweep has left the fragments of an unavailable metadata partition"
+                );
+            }
             add(&self.figures.sweeps, 1);
             return Ok(true);
         };
@@ -71,6 +79,7 @@ impl Sweep {
         if let Err(error @ (SweepError::Ask(_) | SweepError::Driver(_))) = examined {
             return Err(error);
         }
+        self.skipped += examined.as_ref().map_or(0, |examined| examined.skipped);
         self.after = examined.as_ref().ok().and_then(|examined| examined.last);
         if let (None, Some(left)) = (self.after, &mut self.left) {
             left.pop_first();

@@ -63,6 +63,8 @@ pub(crate) enum Verdict {
     NoSession = 2,
     /// The node may be admitted again.
     Removed = 3,
+    /// The volume's partition has no leader. The agent asks again.
+    Unknown = 4,
 }
 
 /// Answers the question of `agent`, on the leader. `None` if the sessions cannot be read now.
@@ -81,11 +83,12 @@ pub(crate) async fn judge(
     let Some(are_open) = metadata.has_sessions(sessions.collect()).await else { return Ok(None) };
     let mut are_open = are_open.into_iter();
     let verdict = |claim: &Claim| {
-        let is_open = claim.volume.is_none() || are_open.next() == Some(true);
-        match nodes.removed().refusal(&claim.peer) {
-            Some(_) => Verdict::Removed,
-            None if is_open => Verdict::Allowed,
-            None => Verdict::NoSession,
+        let is_open = claim.volume.map_or(Some(true), |_| are_open.next().flatten());
+        match (nodes.removed().refusal(&claim.peer), is_open) {
+            (Some(_), _) => Verdict::Removed,
+            (None, Some(true)) => Verdict::Allowed,
+            (None, Some(false)) => Verdict::NoSession,
+            (None, None) => Verdict::Unknown,
         }
     };
     Ok(Some(AccessDone::new(claims.iter().map(verdict))))

@@ -1,6 +1,7 @@
 //! The RPC entry of a metadata replica: the leader serves clients, agents and operators; followers redirect them to the leader.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Instant;
 
 use device::IoVec;
 use identity::{Name, Role};
@@ -9,11 +10,20 @@ use rpc::{Later, Message, Refused, RefusedCode, Rejection, Serve};
 use crate::agent_server::unknown;
 use crate::kind;
 use crate::metadata_server::MetadataServer;
+use crate::partition_calls::PartitionCall;
 
 /// The replica behind the entry.
 pub trait Replica: Send + Sync + 'static {
     /// Answers a Raft message of another replica; `None` once this one has stopped.
     fn answer(&self, request: Vec<u8>) -> Later<Option<Vec<u8>>>;
+
+    /// Answers a call to another partition, which came over a connection that began at `connected`.
+    fn partition(
+        &self,
+        peer: &Arc<Name>,
+        connected: Instant,
+        call: PartitionCall,
+    ) -> Later<Result<Vec<u8>, Refused>>;
 
     /// The address of the leader as `HOST:PORT`, if it is known.
     fn leader(&self) -> Option<String>;
@@ -65,7 +75,7 @@ impl Serve for Redirect {
     fn begins(&self, peer: &Arc<Name>) -> Option<Arc<dyn Serve>> {
         let redirect = self.me.upgrade()?;
         let server = if peer.role == Role::Metadata { None } else { self.server() };
-        Some(Arc::new(Connection { redirect, server }))
+        Some(Arc::new(Connection { redirect, server, began: Instant::now() }))
     }
 
     fn call(&self, _: &Arc<Name>, _: Message) -> Later<Result<Message, Refused>> {
@@ -84,10 +94,30 @@ impl Serve for Redirect {
 struct Connection {
     redirect: Arc<Redirect>,
     server: Option<Arc<MetadataServer>>,
+    began: Instant,
+}
+
+impl Connection {
+    fn partition(&self, peer: &Arc<Name>, head: Vec<u8>) -> Result<Later<Result<Message, Refused>>, Refused> {
+        let call = PartitionCall::parse(head)?;
+        if !call.is_allowed(peer.role) {
+            let why = format!("{peer} is not authorized to send this call to a metadata partition");
+            return Err(Refused { code: RefusedCode::NotAllowed, why });
+        }
+        let answer = self.redirect.replica.partition(peer, self.began, call);
+        Ok(Box::pin(
+            async move { Ok(Message { kind: kind::PARTITION, head: answer.await?, bulk: IoVec::new() }) },
+        ))
+    }
 }
 
 impl Serve for Connection {
     fn call(&self, peer: &Arc<Name>, call: Message) -> Later<Result<Message, Refused>> {
+        if call.kind == kind::PARTITION {
+            return self
+                .partition(peer, call.head)
+                .unwrap_or_else(|refused| Box::pin(std::future::ready(Err(refused))));
+        }
         if peer.role == Role::Metadata {
             return match call.kind {
                 kind::REPLICA => self.redirect.replica(call),

@@ -13,6 +13,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::kind;
+use crate::partition_calls::{Channel, PartitionCall};
 use crate::places::places;
 use crate::uplink::stamped;
 
@@ -21,13 +22,19 @@ pub struct Replicas {
     who: Arc<Credentials>,
     limits: Limits,
     runtime: Handle,
+    partition: u8,
     links: Mutex<BTreeMap<String, Arc<Link>>>,
 }
 
 impl Replicas {
     /// With the certificate of this process. In a tokio runtime, which runs the calls.
     pub fn new(who: Arc<Credentials>, limits: Limits) -> Replicas {
-        Replicas { who, limits, runtime: Handle::current(), links: Mutex::default() }
+        Replicas { who, limits, runtime: Handle::current(), partition: 0, links: Mutex::default() }
+    }
+
+    /// The same for the Raft messages of another partition.
+    pub fn of_partition(self, partition: u8) -> Replicas {
+        Replicas { partition, ..self }
     }
 
     /// Sends this replica's figures to the leader at `address`, which must support feature level 1.
@@ -60,7 +67,10 @@ impl Replicas {
 
 impl Peers for Replicas {
     fn call(&self, address: &str, request: Vec<u8>) -> PeerFuture {
-        let call = Message { kind: kind::REPLICA, head: request, bulk: IoVec::new() };
+        let call = match self.partition {
+            0 => Message { kind: kind::REPLICA, head: request, bulk: IoVec::new() },
+            partition => PartitionCall { partition, channel: Channel::Raft, body: request }.into_message(),
+        };
         // Raft itself decides what to repeat.
         let asked = self.link(address).call(call, Repeat::Once);
         Box::pin(async move {

@@ -13,6 +13,7 @@ use siphasher::sip::SipHasher24;
 
 use crate::kind;
 use crate::messages::{NodeNameCall, NodeNameDone, decode};
+use crate::partition_calls::{Channel, PartitionCall, PartitionLinks};
 
 /// The timeout of a question for a node's name, which only makes a message better.
 const NAMED_WITHIN: Duration = Duration::from_secs(2);
@@ -20,21 +21,28 @@ const NAMED_WITHIN: Duration = Duration::from_secs(2);
 const _: () = assert!(namespace::MESSAGE_MAX <= rpc::HEAD_MAX, "a query or an answer fits one message");
 const _: () = assert!(store::STORED_MAX as usize <= rpc::BULK_MAX, "a fragment fits one message");
 
-/// The metadata service at the other end of a link.
-pub struct MetadataWire(pub Arc<Link>);
+/// The metadata service: the link to the leader of partition 0, and those to the leaders of the others.
+pub struct MetadataWire(pub Arc<Link>, pub Arc<PartitionLinks>);
 
 impl Wire for MetadataWire {
     fn ask(&self, request: Vec<u8>) -> WireFuture {
-        let call = Message { kind: kind::METADATA, head: request, bulk: IoVec::new() };
-        let asked = self.0.call(call, Repeat::UntilAnswered);
-        Box::pin(async move {
-            match asked.await {
-                Ok(answer) => Ok(answer.head),
-                Err(CallError::Refused(refused)) => Err(WireError::Refused(refused.why)),
-                Err(error) => Err(WireError::Refused(error.to_string())),
-            }
-        })
+        until_answered(&self.0, Message { kind: kind::METADATA, head: request, bulk: IoVec::new() })
     }
+
+    fn ask_partition(&self, partition: u8, body: Vec<u8>) -> WireFuture {
+        self.1.ask(PartitionCall { partition, channel: Channel::Client, body })
+    }
+}
+
+pub(crate) fn until_answered(link: &Link, call: Message) -> WireFuture {
+    let asked = link.call(call, Repeat::UntilAnswered);
+    Box::pin(async move {
+        match asked.await {
+            Ok(answer) => Ok(answer.head),
+            Err(CallError::Refused(refused)) => Err(WireError::Refused(refused.why)),
+            Err(error) => Err(WireError::Refused(error.to_string())),
+        }
+    })
 }
 
 /// The name of the node with this number. `None` if the metadata service has not heard of a client there, or is of an older release.

@@ -24,6 +24,9 @@ pub async fn create(
     group::send(service, name, volumes, Action::Create(role)).await?.map(drop).map_err(|errno| match errno {
         Errno::EEXIST => refused("the name is taken, or a volume is already replicated or is given twice"),
         Errno::EBUSY => refused(MOUNTED),
+        Errno::EXDEV => refused(
+            "the volumes of one replication must be in one metadata partition; create a replication for each partition",
+        ),
         Errno::EROFS => refused("a read-only clone cannot be replicated; use a writable clone"),
         Errno::EINVAL => refused(format!(
             "a replication needs 1 to {GROUP_VOLUMES_MAX} volumes, and a name of up to {VOLUME_NAME_MAX} lowercase \

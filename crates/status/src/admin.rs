@@ -148,6 +148,11 @@ pub enum AdminRequest {
     Replication(crate::replication::ReplicationRequest),
     /// Lists or resolves conflicts of two-way replication: [`AdminAnswer::Conflicts`].
     Conflict(crate::conflict::ConflictRequest),
+    /// Lists the partitions of the metadata, or begins to add some: [`AdminAnswer::Partitions`].
+    Partitions {
+        /// The number of partitions to grow to, or `None` to only list them.
+        count: Option<u8>,
+    },
 }
 
 /// The answer to an [`AdminRequest`].
@@ -186,6 +191,8 @@ pub enum AdminAnswer {
     Sites(crate::replication::SitesReport),
     /// Conflicts of two-way replication.
     Conflicts(crate::conflict::ConflictPage),
+    /// The partitions of the metadata.
+    Partitions(crate::partitions::PartitionsReport),
     /// A page of a check.
     Checked(CheckPage),
     /// The storage policy of a volume.

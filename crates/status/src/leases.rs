@@ -24,6 +24,20 @@ pub struct LeaseReport {
     pub expired: u64,
 }
 
+impl LeaseReport {
+    /// Adds the figures of another metadata partition.
+    pub fn add(&mut self, other: &LeaseReport) {
+        self.read += other.read;
+        self.write += other.write;
+        self.read_grants += other.read_grants;
+        self.write_grants += other.write_grants;
+        self.recalls += other.recalls;
+        self.waits += other.waits;
+        self.wait_microseconds += other.wait_microseconds;
+        self.expired += other.expired;
+    }
+}
+
 /// A file or directory whose leases were recalled repeatedly in the last seconds.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ContendedReport {

@@ -42,6 +42,7 @@ mod tests {
             options: VolumeOptions::with_copies(copies),
             claim: claim.map(str::to_owned),
             access_modes: modes.iter().map(ToString::to_string).collect(),
+            partition: None,
         }
     }
 

@@ -35,6 +35,9 @@ pub enum Request {
         /// The access modes of that claim, as Kubernetes calls them.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         access_modes: Vec<String>,
+        /// Which metadata partition it gets, or `None` for any.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        partition: Option<PartitionChoice>,
     },
     /// Moves a volume to the trash, unless its retention is 0. [`Kind::InUse`] while it is mounted.
     Delete {
@@ -189,6 +192,18 @@ pub enum Request {
         /// The node's name.
         node: String,
     },
+}
+
+/// Which metadata partition a new volume gets. A volume that uses the bucket is always in partition 0.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[serde(rename_all = "kebab-case")]
+pub enum PartitionChoice {
+    /// That of the volume with this ID.
+    Beside(u32),
+    /// The same as other volumes with this key, until more partitions are added.
+    Key(String),
+    /// Any; they take turns.
+    Spread,
 }
 
 /// The response to a request.

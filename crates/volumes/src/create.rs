@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use meta_client::MetaService;
+use meta_client::{Affinity, MetaService};
 use namespace::{Answer, Command, Cred, Envelope, Query, Reply, VolumeInfo};
 use types::{Errno, VolumeId, VolumeOptions};
 
@@ -77,7 +77,7 @@ pub async fn open_volume(
         tokio::time::sleep(LOOK).await;
         limit = capacity_for(service, redundancy).await?;
     }
-    make_volume(service, name, limit, options).await
+    make_volume(service, name, limit, options, Affinity::Any).await
 }
 
 /// Returns the named volume, creating it with `limit` bytes if it does not exist.
@@ -86,6 +86,7 @@ pub async fn make_volume(
     name: &str,
     limit: u64,
     options: VolumeOptions,
+    affinity: Affinity,
 ) -> anyhow::Result<VolumeId> {
     let mut hash_key = [0; 16];
     getrandom::fill(&mut hash_key).context("cannot generate a random key")?;
@@ -96,10 +97,18 @@ pub async fn make_volume(
         true => Command::CreateVolume { name, limit, hash_key, mode, cred },
         false => Command::CreateWithOptions { options, name, limit, hash_key, mode, cred },
     };
-    match service.call(Envelope { slot: None, command }).await.context("cannot create the volume")? {
+    match service
+        .create_volume(Envelope { slot: None, command }, affinity)
+        .await
+        .context("cannot create the volume")?
+    {
         Reply::Volume(volume) => Ok(volume),
         Reply::Failed(Errno::EOPNOTSUPP) => Err(UpgradePending.into()),
         Reply::Failed(Errno::ENODEV) => bail!("cannot create the volume: {}", types::Tier::NO_BUCKET),
+        Reply::Failed(Errno::EXDEV) => bail!(
+            "cannot create the volume in that metadata partition: it must be one that `holdfast metadata partitions` shows \
+             as serving, and 0 for a volume that uses the bucket"
+        ),
         Reply::Failed(errno) => bail!("cannot create the volume: {errno}"),
         other => bail!("cannot create the volume: unexpected response from the metadata service: {other:?}"),
     }

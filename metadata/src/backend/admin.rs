@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use lease_server::LeaseServer;
-use meta_client::MetaService;
+use meta_client::{CallError, MetaService};
+use namespace::{Answer, Query, VolumeInfo};
 use placement::{Driver, Providing, ScrubControl};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::volume::VolumeRequest;
@@ -17,7 +17,7 @@ pub struct Admin {
     pub(super) service: Arc<Service>,
     pub(super) driver: Arc<Driver>,
     /// The service as mounts use it, once they are served.
-    pub(super) leases: Option<Arc<LeaseServer>>,
+    pub(super) leases: Option<Arc<dyn MetaService>>,
     pub(super) scrub: ScrubControl,
     pub(super) meter: Arc<volumes::Meter>,
     pub(super) site: Site,
@@ -43,14 +43,14 @@ impl Admin {
                 let service = self.service().await;
                 SnapshotAdmin { service: service.as_ref(), site: &self.site }.handle(&call.by, request).await
             }
-            AdminRequest::Conflict(request) => match self.service.volumes() {
+            AdminRequest::Conflict(request) => match self.volumes().await {
                 Ok(volumes) => {
                     two_way::conflicts::handle(self.service().await.as_ref(), volumes, &call.by, request)
                         .await
                 }
                 Err(error) => AdminAnswer::later(format!("cannot list the volumes: {error}")),
             },
-            AdminRequest::Policy { volume } => self.policy(&volume),
+            AdminRequest::Policy { volume } => self.policy(&volume).await,
             _ => self.driver.admin(call).await,
         }
     }
@@ -74,7 +74,7 @@ impl Admin {
             .await
     }
 
-    pub(super) fn policy_of(&self, volume: &namespace::VolumeInfo) -> status::admin::Policy {
+    pub(super) fn policy_of(&self, volume: &VolumeInfo) -> status::admin::Policy {
         let options = &volume.options;
         let redundancy =
             options.redundancy.unwrap_or(types::Redundancy::copies(self.driver.default_copies()));
@@ -91,8 +91,15 @@ impl Admin {
         }
     }
 
-    fn policy(&self, name: &str) -> AdminAnswer {
-        let volumes = match self.service.volumes() {
+    async fn volumes(&self) -> Result<Vec<VolumeInfo>, CallError> {
+        match self.service().await.read(Query::Volumes).await? {
+            Answer::Volumes(volumes) => Ok(volumes),
+            other => Err(CallError::Stopped(format!("unexpected response to a volume query: {other:?}"))),
+        }
+    }
+
+    async fn policy(&self, name: &str) -> AdminAnswer {
+        let volumes = match self.volumes().await {
             Ok(volumes) => volumes,
             Err(error) => return AdminAnswer::later(format!("cannot list the volumes: {error}")),
         };

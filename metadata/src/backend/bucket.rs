@@ -31,7 +31,7 @@ impl MetadataSource for Source {
 
     fn backup(&self) -> mpsc::Receiver<Vec<u8>> {
         let (sender, parts) = mpsc::channel(2);
-        let Ok(backup) = self.service.backup(self.cluster, self.clock.now()) else { return parts };
+        let Ok(backup) = self.service.backup_alone(self.cluster, self.clock.now()) else { return parts };
         tokio::task::spawn_blocking(move || {
             let send =
                 |part| sender.blocking_send(part).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe));

@@ -2,47 +2,52 @@
 
 use std::sync::Arc;
 
-use lease_server::{Contended, LeaseServer};
+use lease_server::{Contended, LeaseFigures, LeaseServer};
 use meta_client::MetaService;
 use namespace::{Answer, Query};
 use status::{ContendedReport, LeaseReport, SessionReport};
 use types::VolumeId;
 
 use super::Backend;
+use crate::partitions::Access;
 
 /// The most contended files that are listed for a volume.
 const CONTENDED_MAX: usize = 10;
+
+/// The figures of leases, and the number of sessions that were fenced because of one.
+pub(crate) fn lease_report(figures: LeaseFigures) -> (LeaseReport, u64) {
+    let report = LeaseReport {
+        read: figures.read_leases,
+        write: figures.write_leases,
+        read_grants: figures.read_grants,
+        write_grants: figures.write_grants,
+        recalls: figures.recalls,
+        waits: figures.waits,
+        wait_microseconds: figures.waited.as_micros() as u64,
+        expired: figures.expired,
+    };
+    (report, figures.fenced)
+}
 
 impl Backend {
     /// Puts the lease server in front of `service`. All mounts must use the result. Scheduled snapshots begin, since they need it too.
     pub fn lease_to_mounts(&self, service: Arc<dyn MetaService>) -> Arc<dyn MetaService> {
         let start = || {
-            self.meter.start(Arc::clone(&service));
+            self.meter.start(self.route(Arc::clone(&service), Access::Background));
             let (server, driver) = (LeaseServer::start(service), Arc::clone(&self.driver));
             let space = move || {
                 let (available, has_all_disks) = driver.usable_space();
                 volumes::DiskSpace { available, has_all_disks, stalled: driver.stalled_volumes() }
             };
-            self.snapshots.start(server.clone(), space);
+            self.snapshots.start(self.route(server.clone(), Access::Background), space);
             server
         };
         self.leases.get_or_init(start).clone()
     }
 
-    /// The figures of leases, and the number of sessions that were fenced because of one.
+    /// [`lease_report`] of partition 0.
     pub(super) fn lease_report(&self) -> (LeaseReport, u64) {
-        let figures = self.leases.get().map(|leases| leases.figures()).unwrap_or_default();
-        let report = LeaseReport {
-            read: figures.read_leases,
-            write: figures.write_leases,
-            read_grants: figures.read_grants,
-            write_grants: figures.write_grants,
-            recalls: figures.recalls,
-            waits: figures.waits,
-            wait_microseconds: figures.waited.as_micros() as u64,
-            expired: figures.expired,
-        };
-        (report, figures.fenced)
+        lease_report(self.leases.get().map(|leases| leases.figures()).unwrap_or_default())
     }
 
     /// Adds to each session its leases and the contended files of its volume.

@@ -13,6 +13,10 @@ impl Inner {
         caller: Caller,
         mut request: LeaseRequest,
     ) -> Result<Vec<u8>, Refused> {
+        if caller.role == Role::Leader {
+            let response = self.service.lease(request).await;
+            return response.map_or_else(answer_none, |response| bounded(&Response::Lease(response)));
+        }
         if caller.role == Role::Replicator && matches!(request.action, LeaseAction::FlushMounts) {
             if let Some(refusal) = self.unless_replicated(request.volume).await {
                 return refusal;

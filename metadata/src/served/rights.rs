@@ -21,6 +21,20 @@ pub enum Role {
     Operator,
     /// Transfers replicated volumes.
     Replicator,
+    /// The leader of partition 0, in another partition. It may do all that the service itself may.
+    Leader,
+}
+
+impl Role {
+    /// The role of a process that connects with a certificate of this kind.
+    pub(crate) fn of(role: identity::Role) -> Role {
+        match role {
+            identity::Role::Operator => Role::Operator,
+            identity::Role::Client => Role::Client,
+            identity::Role::Replicator => Role::Replicator,
+            identity::Role::Agent | identity::Role::Metadata => Role::Agent,
+        }
+    }
 }
 
 /// The sender of a request, as the connection has authenticated it.
@@ -136,6 +150,7 @@ pub(super) fn of_command(caller: &Caller, envelope: &Envelope) -> Result<Right, 
         return Err(Refused(Refusal::TooMuch, why));
     }
     match (owner_of(&envelope.command), envelope.slot, caller.role) {
+        (.., Role::Leader) => Ok(Right::Granted),
         (.., Role::Replicator) => replicator::of_command(caller, envelope),
         _ if matches!(envelope.command, Command::TwoWay(..)) => {
             not_allowed("only a replicator may merge another site's changes")
@@ -256,6 +271,9 @@ fn about(query: &Query) -> About {
 
 /// What `caller` needs for a query.
 pub(super) fn of_query(caller: &Caller, query: &Query) -> Result<Right, Refused> {
+    if caller.role == Role::Leader {
+        return Ok(Right::Granted);
+    }
     query.check_size().map_err(|error| Refused(Refusal::TooMuch, error.to_string()))?;
     match (about(query), caller.role) {
         (_, Role::Replicator) => replicator::of_query(caller, query),

@@ -11,7 +11,7 @@ use anyhow::Context;
 use daemon::data_dir::reachable;
 use daemon::http::Pages;
 use daemon::rejections::Refusals;
-use identity::{Name, Role};
+use identity::Name;
 use meta_client::MetaService;
 use placement::Driver;
 use remote::{Metadata, node_number};
@@ -21,7 +21,7 @@ use types::{ExtentId, VolumeId};
 use volume_api::{Answer, Handler, Kind, Refusal, Request};
 use volumes::{Busy, SOCKET, Volumes, failed};
 
-use crate::{Caller, FenceError, Fencing, Served};
+use crate::{Caller, FenceError, Fencing, Role, Served};
 
 /// Makes volumes for the driver that finds the socket in `run`, for as long as the process lives.
 pub fn serve_socket(run: &Path, volume_handler: Arc<VolumeHandler>) -> anyhow::Result<()> {
@@ -122,13 +122,7 @@ impl Asked {
 
 impl Metadata for Asked {
     fn answer(&self, peer: &Arc<Name>, request: Vec<u8>) -> Later<Vec<u8>> {
-        let role = match peer.role {
-            Role::Operator => crate::Role::Operator,
-            Role::Client => crate::Role::Client,
-            Role::Replicator => crate::Role::Replicator,
-            Role::Agent | Role::Metadata => crate::Role::Agent,
-        };
-        Box::pin(self.served.answer(&Caller { role, node: node_number(peer) }, &request))
+        Box::pin(self.served.answer(&Caller { role: Role::of(peer.role), node: node_number(peer) }, &request))
     }
 
     fn volume_request(&self, document: Vec<u8>) -> Later<Vec<u8>> {
@@ -200,7 +194,7 @@ impl Metadata for Asked {
         })
     }
 
-    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, remote::Use)>) -> Later<Option<Vec<bool>>> {
+    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, remote::Use)>) -> Later<Option<Vec<Option<bool>>>> {
         Box::pin(self.served.has_sessions(nodes))
     }
 

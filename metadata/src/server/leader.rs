@@ -1,5 +1,6 @@
 //! What runs on the leading replica only: the placement of data, the nodes of the cluster, and the way in for them.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,7 @@ use daemon::rejections::Refusals;
 use daemon::tuning::Tuning;
 use identity::{Credentials, Name};
 use meta_client::MetaService;
+use meta_client::protocol::{Request, Response};
 use placement::Driver;
 use remote::{MetadataServer, Nodes, node_number};
 use rpc::Limits;
@@ -19,6 +21,7 @@ use tokio::task::JoinHandle;
 use volumes::Site;
 
 use crate::backend::{Admin, Backend};
+use crate::partitions::{Access, Coordinator, Surroundings};
 use crate::server::handlers::{Asked, Led, VolumeHandler};
 use crate::server::issuer::Issuer;
 use crate::server::level::LevelRaiser;
@@ -35,8 +38,14 @@ pub struct Leading {
     pub answers: Arc<Asked>,
     /// Their way in.
     pub server: Arc<MetadataServer>,
-    /// Ends the sessions of nodes that are gone.
-    pub fencing: Arc<Fencing>,
+    /// All partitions, with fencing.
+    pub service: Arc<dyn MetaService>,
+    /// The partitions other than 0.
+    pub partitions: Arc<Coordinator>,
+    /// Ends the sessions of nodes that are gone, in partition 0.
+    fencing: Arc<Fencing>,
+    /// Ends sessions on request, in any partition.
+    pub evicting: Arc<Fencing>,
     /// Raises the feature level.
     pub level: LevelRaiser,
     /// Admits members and rotates the CA.
@@ -51,6 +60,8 @@ pub struct Common {
     pub who: Arc<Credentials>,
     /// Where other processes reach it.
     pub address: String,
+    /// Where it reaches itself.
+    pub loopback: SocketAddr,
     /// The directory of the CA's files, if this replica has them.
     pub ca_files: Option<std::path::PathBuf>,
     /// Its clock.
@@ -89,11 +100,19 @@ impl Leading {
         // leader is gone, its disks may be gone with it, and writers wait until they are given up.
         patience.cold =
             if is_failover { Duration::ZERO } else { patience.cold.saturating_sub(since.elapsed()) };
-        let driver = Driver::without_disks(service.clone(), clock.clone(), patience, copies).await;
+        let routes = Coordinator::prepare(&replica, &service, who, common.loopback).await;
+        let routes = routes.context("cannot read the partitions")?;
+        let driver =
+            Driver::without_disks(routes.for_driver(service.clone()), clock.clone(), patience, copies).await;
         let driver = driver.context("cannot read the placement groups")?;
         let nodes = Nodes::start(driver.0.clone(), Arc::clone(who), Limits::default());
         let nodes = nodes.context("cannot generate a random number")?;
         let issuer = Issuer::new(common, Arc::clone(&replica), Arc::clone(&service), Arc::clone(&nodes));
+        let partitions = routes.start(Surroundings {
+            replica: replica.clone(),
+            service: service.clone(),
+            nodes: nodes.clone(),
+        });
         let level = LevelRaiser::start(replica, Arc::clone(&nodes)).await;
         let store = Arc::clone(&service);
         let backend = Backend::start(dir, service, driver, clock, *scrub_days, tuning).with_bucket(
@@ -103,20 +122,33 @@ impl Leading {
             clock,
             tuning,
         );
-        let (silent, asked) = (Arc::clone(&nodes), backend.service_for_mounts().await?);
+        let backend = backend.with_partitions(Arc::clone(&partitions));
+        let asked = match backend.service_for_mounts().await {
+            Ok(asked) => asked,
+            Err(error) => {
+                partitions.stop().await;
+                return Err(error);
+            }
+        };
         let changes = Arc::clone(nodes.access_changes());
         let asked = SessionEnds::new(asked, move |volume| changes.note(volume));
         let asked = backend.lease_to_mounts(asked);
-        let fencing = Fencing::new(asked, move |node| silent.silent(node));
+        let fence = |service| {
+            let nodes = Arc::clone(&nodes);
+            Fencing::new(service, move |node| nodes.silent(node))
+        };
+        let (fencing, evicting) = (fence(asked.clone()), fence(partitions.route(asked, Access::Background)));
         let (watched, clock) = (Arc::clone(&fencing), clock.clone());
         let watching = tokio::spawn(async move { watched.watch(clock).await });
-        let served = Served::new(fencing.clone(), move || store.out_of_room());
-        let service: Arc<dyn MetaService> = fencing.clone();
-        volume_handler.serve(Some(Led { service, driver: backend.driver.clone(), fencing: fencing.clone() }));
+        let (service, routes) = (partitions.route(fencing.clone(), Access::Fenced), Arc::clone(&partitions));
+        let redirect = move |request: &Request| routes.elsewhere(request.volume()?).map(Response::Elsewhere);
+        let served = Served::of_partition(service.clone(), move || store.out_of_room(), redirect);
+        let (driver, led) = (backend.driver.clone(), service.clone());
+        volume_handler.serve(Some(Led { service: led, driver, fencing: evicting.clone() }));
         let (volume_handler, pages, refusals) =
             (Arc::clone(volume_handler), Arc::clone(pages), Arc::clone(refusals));
         let sites = sites::Registry::new(
-            fencing.clone(),
+            service.clone(),
             backend.driver.clone(),
             Arc::clone(who),
             common.clock.clone(),
@@ -125,7 +157,25 @@ impl Leading {
             Arc::new(Asked { served, sites, forwarded: Arc::default(), volume_handler, pages, refusals });
         let server = MetadataServer::new(answers.clone(), Arc::clone(&nodes));
         let rotating = tokio::spawn(Arc::clone(&issuer).run());
-        Ok(Leading { backend, nodes, answers, server, fencing, level, issuer, rotating, watching })
+        Ok(Leading {
+            backend,
+            nodes,
+            answers,
+            server,
+            service,
+            partitions,
+            fencing,
+            evicting,
+            level,
+            issuer,
+            rotating,
+            watching,
+        })
+    }
+
+    /// How many sessions this process has fenced or evicted.
+    pub fn fenced(&self) -> u64 {
+        self.fencing.fenced() + self.evicting.fenced()
     }
 
     /// The handler of administrative requests.
@@ -141,6 +191,7 @@ impl Leading {
         self.watching.abort();
         self.rotating.abort();
         drop(self.level);
+        self.partitions.stop().await;
         self.backend.stop().await
     }
 }

@@ -1,17 +1,19 @@
 //! This process as a replica of the metadata service: how it is opened, and what others ask of it.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
 use clock::Clock;
 use daemon::data_dir::{DataDir, SetupState};
 use daemon::rejections::Refusals;
 use daemon::tuning::Tuning;
-use identity::Credentials;
-use remote::Replicas;
-use rpc::{Later, Limits, Rejection};
+use identity::{Credentials, Name};
+use remote::{PartitionCall, Replicas};
+use rpc::{Later, Limits, Refused, Rejection};
 
+use crate::partitions::Host;
 use crate::server::{ServerOptions, superseded};
 use crate::{Group, OnFailure, Options, Replica, Service};
 
@@ -50,6 +52,15 @@ impl Places {
             if own.is_empty() { "its address is unknown" } else { &own }
         );
         Ok(Places { own, others })
+    }
+}
+
+/// The address at which a process that listens at `at` reaches itself.
+pub fn loopback(at: SocketAddr) -> SocketAddr {
+    match at {
+        _ if !at.ip().is_unspecified() => at,
+        SocketAddr::V4(_) => (Ipv4Addr::LOCALHOST, at.port()).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::LOCALHOST, at.port()).into(),
     }
 }
 
@@ -121,6 +132,8 @@ pub async fn open(
 pub struct Asked {
     /// It.
     pub replica: Arc<Replica>,
+    /// The replicas of the other partitions.
+    pub host: Arc<Host>,
     /// Counts the callers that are turned away.
     pub refusals: Arc<Refusals>,
 }
@@ -132,6 +145,15 @@ impl remote::Replica for Asked {
         }
         let replica = Arc::clone(&self.replica);
         Box::pin(async move { replica.answer(request).await.ok() })
+    }
+
+    fn partition(
+        &self,
+        peer: &Arc<Name>,
+        connected: Instant,
+        call: PartitionCall,
+    ) -> Later<Result<Vec<u8>, Refused>> {
+        self.host.answer(peer, connected, call)
     }
 
     fn leader(&self) -> Option<String> {

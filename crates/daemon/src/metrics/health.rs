@@ -1,6 +1,7 @@
 //! Metrics that the alerts read: leadership, replicas, the states of disks, and the intervals of backups and scrubs.
 
 use prometheus_client::registry::Unit;
+use status::partitions::{PartitionReport, PartitionState};
 use status::{DiskState, ReplicaReport, ReplicaState, Report};
 
 use super::Gauges;
@@ -33,6 +34,7 @@ pub(super) fn register(gauges: &mut Gauges<'_>, report: &Report) {
     single("scrub_period", "Intended time between two scrub passes", Some(Unit::Seconds), "node", period);
     if is_leader {
         replicas(gauges, &metadata.replicas);
+        partitions(gauges, metadata.partitions.as_ref().map_or(&[], |all| &all.partitions));
         disks(gauges, report);
     }
 }
@@ -52,6 +54,21 @@ fn replicas(gauges: &mut Gauges<'_>, replicas: &[ReplicaReport]) {
     gauge("raft_replica_lag_entries", "Log entries that the replica lacks", |one| one.behind);
     gauge("raft_replica_short_of_space", "1 if the filesystem of the replica is nearly full", |one| {
         Some(one.short_of_space.into())
+    });
+}
+
+fn partitions(gauges: &mut Gauges<'_>, partitions: &[PartitionReport]) {
+    let mut gauge = |name: &str, help: &str, value: fn(&PartitionReport) -> u64| {
+        gauges.each_labelled(name, help, None, partitions, |one| {
+            (vec![("partition".to_string(), one.number.to_string())], value(one))
+        });
+    };
+    gauge("metadata_partition_up", "0 while a partition that is in use has no leader", |one| {
+        (one.state != PartitionState::Unavailable).into()
+    });
+    gauge("metadata_partition_volumes", "Volumes in the partition", |one| one.volumes);
+    gauge("metadata_partition_applied_entries", "Log entries that the partition has applied", |one| {
+        one.applied
     });
 }
 

@@ -1,6 +1,7 @@
 //! Checks of the metadata service: whether it has answered, its quorum, its backups, and snapshot schedules.
 
 use status::finding::Severity::{Failure, Warning};
+use status::partitions::{PartitionReport, PartitionState};
 use status::text::{listed, shell_word, span};
 use status::{ReplicaReport, ReplicaState, UpState};
 
@@ -82,6 +83,29 @@ pub(super) fn quorum(facts: &Facts<'_>, found: &mut Vec<Problem>) {
         let cause = format!("the replica on {} does not answer the leader", node.unwrap_or(&replica.address));
         found.push(missing_votes(facts, voters - away().count(), voters, cause, command));
     }
+    // A replica that is away is missing from every partition.
+    let is_explained = |one: &&PartitionReport| one.state == PartitionState::Serving && away().count() > 0;
+    let partitions = metadata.partitions.iter().flat_map(|all| &all.partitions);
+    found.extend(partitions.filter(|one| !is_explained(one)).filter_map(|one| of_partition(facts, one)));
+}
+
+fn of_partition(facts: &Facts<'_>, partition: &PartitionReport) -> Option<Problem> {
+    let is_down = partition.state == PartitionState::Unavailable;
+    let effect = match partition.state {
+        PartitionState::Unavailable => "is unavailable; file operations on its volumes wait",
+        PartitionState::Starting => "cannot be added yet",
+        _ => "lacks a replica",
+    };
+    Some(Problem {
+        severity: failure_if(is_down),
+        summary: format!("metadata partition {} {effect}", partition.number),
+        cause: partition.problem.clone()?,
+        advice: "the log of each replica says why it cannot run the partition; see \
+                 docs/operate/partitions.md#when-a-partition-fails"
+            .into(),
+        command: facts.holdfast("metadata partitions"),
+        claims: Vec::new(),
+    })
 }
 
 fn missing_votes(facts: &Facts<'_>, up: usize, voters: usize, cause: String, command: String) -> Problem {

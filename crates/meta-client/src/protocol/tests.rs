@@ -35,6 +35,7 @@ fn responses() -> Vec<Response> {
         Response::ReadOnly(None),
         Response::ReadOnly(full()),
         Response::Later("it starts".into()),
+        Response::Elsewhere(namespace::Partitions { own: 0, count: 4, wanted: 4, first: types::VolumeId(9) }),
     ];
     responses.extend(Refusal::ALL.map(|refusal| Response::Refused(refusal, refusal.name().into())));
     responses

@@ -15,7 +15,7 @@ use crate::row::placement::{Closed, OpenLayout, Record};
 use crate::row::volume::Volume;
 use crate::tx::Outcome;
 use crate::wire::Last;
-use crate::{level, path_policies, row};
+use crate::{level, partitions, path_policies, row};
 
 pub(crate) fn apply(over: &mut Overlay<'_>, change: &PlacementChange) -> Outcome<Reply> {
     match change {
@@ -62,6 +62,7 @@ pub(crate) fn apply(over: &mut Overlay<'_>, change: &PlacementChange) -> Outcome
         PlacementChange::SetPathPolicies { volume, policies } => path_policies::set(over, *volume, policies)?,
         PlacementChange::Relabel { extents } => path_policies::relabel(over, extents)?,
         PlacementChange::Bucket(change) => crate::bucket::change::apply(over, change)?,
+        PlacementChange::Partitions(change) => partitions::apply(over, *change)?,
         PlacementChange::AddCodedGroup { disks, needed } => return groups::add_group(over, disks, *needed),
     }
     Ok(Reply::Done)
@@ -168,7 +169,10 @@ fn relocate(
     epoch: Epoch,
     extents: &[ExtentRow],
 ) -> Outcome<()> {
-    at_epoch(over, group, epoch)?;
+    // Only partition 0 has the groups. The leader sends the command there first.
+    if partitions::partitions(over)?.own == 0 {
+        at_epoch(over, group, epoch)?;
+    }
     if layout != open_layout(over)? || closed(over, group)?.is_some() {
         return Err(Errno::ESTALE.into());
     }

@@ -34,6 +34,12 @@ impl Driver {
         if new.tier != volume.options.tier && !self.offload().is_configured && new.tier != Tier::Local {
             return Err(Refusal::Invalid(format!("cannot change volume {name}: {}", Tier::NO_BUCKET)));
         }
+        if new.tier != Tier::Local && self.service().partition_of(volume.id) != 0 {
+            return Err(Refusal::Invalid(format!(
+                "cannot change volume {name}: only volumes in metadata partition 0 can use the bucket; create a volume with \
+                 this tier, and copy the files to it"
+            )));
+        }
         if let Some(cold) = new.cold_redundancy.filter(|cold| volume.options.cold_redundancy != Some(*cold)) {
             let usual = self.redundancy_or_default(&volume);
             self.check_relatives(&volume, usual, cold).await?;

@@ -58,7 +58,9 @@ impl Driver {
             let mut now = None;
             if let Some(VolumeInfo { options, .. }) = volume.filter(VolumeInfo::holds_data) {
                 let is_inherited = options.tier.uploads_all() || !options.paths.schemes.is_empty();
-                now = Some((options, if is_inherited { self.ancestors(id).await? } else { Vec::new() }));
+                // A volume whose partition is down is listed again when that returns.
+                let needs_ancestors = is_inherited && self.service().is_reachable(id);
+                now = Some((options, if needs_ancestors { self.ancestors(id).await? } else { Vec::new() }));
             }
             followed.is_ahead |= followed.volumes.get(&id) != now.as_ref();
             match now.as_ref().is_some_and(|(options, _)| options.redundancy.is_none()) {
@@ -84,7 +86,7 @@ impl Driver {
     /// Without a number of its own, a volume would write to the groups of any volume with more copies.
     async fn set_defaults(&self, followed: &mut Followed) -> Result<(), DriverError> {
         let default = Redundancy::copies(self.default_copies());
-        while let Some(id) = followed.unset.first().copied() {
+        for id in followed.unset.clone().into_iter().filter(|id| self.service().is_reachable(*id)) {
             match self.change(PlacementChange::set_redundancy(id, default)).await {
                 Err(DriverError::Refused(Errno::ENOENT)) => {}
                 done => {

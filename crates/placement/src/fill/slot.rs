@@ -135,8 +135,11 @@ impl SlotFill<'_> {
         to: &Arc<dyn FragmentStore>,
         fragments: &[FragmentInfo],
     ) -> Result<(), FillError> {
+        // The fragments of a partition without a leader are copied like those whose commit may still arrive.
+        let known =
+            || fragments.iter().filter(|fragment| self.service.is_reachable(fragment.id.extent.volume));
         let rows = match self.group.redundancy().is_coded() && !fragments.is_empty() {
-            true => copies::live_rows(self.service, fragments.iter().map(|fragment| fragment.id.extent))
+            true => copies::live_rows(self.service, known().map(|fragment| fragment.id.extent))
                 .await
                 .map_err(SweepError::from)?,
             false => BTreeMap::new(),
@@ -158,8 +161,7 @@ impl SlotFill<'_> {
         // Checked after the copies were written: those of extents that have died meanwhile are deleted again.
         let made =
             |fragment: &FragmentInfo| FragmentInfo { id: self.name(fragment, self.index), ..*fragment };
-        let orphans =
-            cleanup::sort(self.service, &fragments.iter().map(made).collect::<Vec<_>>()).await?.orphans;
+        let orphans = cleanup::sort(self.service, &known().map(made).collect::<Vec<_>>()).await?.orphans;
         if !orphans.is_empty() {
             to.delete(orphans.into_iter().map(|orphan| orphan.id).collect())
                 .await

@@ -111,12 +111,10 @@ impl Grants {
                 Leader::Old => Some(vec![Verdict::Allowed; count]),
                 Leader::Unknown | Leader::At(_) => self.send(metadata, &question).await,
             };
-            match verdicts {
-                Some(verdicts) => self.state().answered(question, &verdicts),
-                None => {
-                    self.state().unanswered(question);
-                    tokio::time::sleep(PAUSE).await;
-                }
+            let verdicts = verdicts.unwrap_or_else(|| vec![Verdict::Unknown; count]);
+            self.state().answered(question, &verdicts);
+            if verdicts.contains(&Verdict::Unknown) {
+                tokio::time::sleep(PAUSE).await;
             }
         }
     }
@@ -174,7 +172,12 @@ impl State {
     }
 
     fn answered(&mut self, question: Question, verdicts: &[Verdict]) {
+        let mut open = Question { claims: Vec::new(), changes: question.changes };
         for ((claim, waiters), verdict) in question.claims.into_iter().zip(verdicts) {
+            if *verdict == Verdict::Unknown {
+                open.claims.push((claim, waiters));
+                continue;
+            }
             for waiter in waiters {
                 // The call may have timed out.
                 let _ = waiter.send(*verdict);
@@ -189,6 +192,7 @@ impl State {
             }
             self.granted.insert(claim);
         }
+        self.unanswered(open);
     }
 
     fn unanswered(&mut self, question: Question) {
@@ -243,6 +247,18 @@ mod tests {
         assert_eq!(claims(&question), [claim(1)]);
         state.answered(question, &[Verdict::NoSession]);
         assert!(state.granted.is_empty());
+    }
+
+    #[test]
+    fn a_claim_without_a_verdict_is_asked_again_and_holds_up_no_other() {
+        let mut state = State::default();
+        let (mut first, mut second) = (state.wait_for(claim(1)), state.wait_for(claim(2)));
+        let question = state.next_question();
+        let verdict = |asked: &Claim| if *asked == claim(1) { Verdict::Unknown } else { Verdict::Allowed };
+        let verdicts: Vec<Verdict> = claims(&question).iter().map(verdict).collect();
+        state.answered(question, &verdicts);
+        assert_eq!((first.try_recv().ok(), second.try_recv().ok()), (None, Some(Verdict::Allowed)));
+        assert_eq!(claims(&state.next_question()), [claim(1)]);
     }
 
     #[test]

@@ -65,7 +65,9 @@ impl AccessDone {
     /// The verdicts, if there are `count`. One of a later release reads as the refusal that makes callers wait.
     pub(crate) fn read(&self, count: usize) -> Option<Vec<Verdict>> {
         let read = |number: &u32| {
-            let known = [Verdict::Allowed, Verdict::NoSession].into_iter().find(|one| *one as u32 == *number);
+            let known = [Verdict::Allowed, Verdict::NoSession, Verdict::Unknown]
+                .into_iter()
+                .find(|one| *one as u32 == *number);
             known.unwrap_or(Verdict::Removed)
         };
         (self.verdicts.len() == count).then(|| self.verdicts.iter().map(read).collect())

@@ -80,6 +80,16 @@ impl RemovedNodes {
         }
     }
 
+    /// The nodes whose clients are refused.
+    pub(crate) fn refused_clients(&self) -> Vec<String> {
+        let members = locked(&self.members);
+        members
+            .iter()
+            .filter(|(_, member)| **member != Member::Listed)
+            .map(|(node, _)| node.clone())
+            .collect()
+    }
+
     /// Makes agents check their callers again once the drain of a deleted node has ended. Call it periodically.
     pub(crate) fn note_ended_drains(&self) {
         let mut draining = locked(&self.draining);

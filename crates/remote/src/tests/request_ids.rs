@@ -36,7 +36,9 @@ async fn the_puts_and_the_commit_of_a_request_are_logged_with_its_id_on_both_sid
     let id = RequestId::generate();
     id.scope(Box::pin(async {
         extents.seal(&[7; 300_000]).await.expect("two copies");
-        MetadataWire(Arc::clone(&link)).ask(b"commit".to_vec()).await.expect("an answer");
+        let nowhere = tokio::sync::watch::channel(Vec::new()).1;
+        let partitions = crate::PartitionLinks::new(nowhere, cluster.credentials(Role::Operator, "other"));
+        MetadataWire(Arc::clone(&link), partitions).ask(b"commit".to_vec()).await.expect("an answer");
         let malformed = Message { kind: kind::LOST, head: vec![0xff], bulk: Vec::new() };
         link.call(malformed, Repeat::UntilAnswered).await.expect_err("a refusal");
     }))

@@ -133,6 +133,11 @@ async fn from_snapshot(
         Ok(Reply::Volume(id)) => Ok(id),
         Ok(other) => Err(unexpected(other)),
         Err(Errno::EEXIST) => Err(exists(name)),
+        Err(Errno::EXDEV) => Err(Refusal::new(
+            Kind::Invalid,
+            "a clone is in the metadata partition of its source, and only volumes in partition 0 can use the bucket; copy \
+             the files to a new volume instead",
+        )),
         Err(Errno::ENODEV) => Err(Refusal::new(Kind::Invalid, types::Tier::NO_BUCKET)),
         Err(Errno::EAGAIN) => Err(Refusal::new(
             Kind::Later,

@@ -38,6 +38,16 @@ pub(crate) async fn take(service: &dyn MetaService, name: &str, volumes: &[Entry
     if let Some((_, twice)) = volumes.iter().enumerate().find(is_repeated) {
         return invalid(format!("volume {} is given twice", twice.name()));
     }
+    let partition = |entry: &Entry| service.partition_of(entry.volume.id);
+    if let Some(other) = volumes.iter().find(|entry| partition(entry) != partition(&volumes[0])) {
+        let why = format!(
+            "cannot snapshot volumes {} and {} at the same instant: they are in different metadata partitions; snapshot \
+             them one by one, or copy one to a volume in the partition of the other",
+            volumes[0].name(),
+            other.name()
+        );
+        return Err(Refusal::new(Kind::InUse, why));
+    }
     let existing: Vec<String> =
         volumes.iter().filter(|entry| entry.snapshot_named(name).is_ok()).map(Entry::name).collect();
     let exists = |on: &str| {

@@ -40,6 +40,17 @@ tests:
       - {expr: *firing, eval_time: 7m, exp_samples: [{labels: '{alertname="HoldfastNoLeader"}', value: 1}]}
       - {expr: *firing, eval_time: 10m}
 
+  - name: a partition has no leader
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_metadata_partition_up{job="holdfast", instance="m0", partition="2"}', values: 1x4 0x4 1}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 6m}
+      - {expr: *firing, eval_time: 7m, exp_samples: [{labels: '{alertname="HoldfastPartitionUnavailable"}', value: 1}]}
+      - {expr: *firing, eval_time: 10m}
+
   - name: a replica is away while the leader changes
     interval: 1m
     input_series:

@@ -1,0 +1,165 @@
+//! Partitions: several Raft groups, each with the rows of some volumes. docs/design/partitions.md explains the design.
+//!
+//! Partition 0 also has the rows of disks, placement groups and the bucket. No state machine reads the rows of another.
+//!
+//! | module | has |
+//! |---|---|
+//! | `routing` | the volume that a command or query is about |
+//! | `combined` | the rows of all partitions as one namespace, for backups and `fsck` |
+
+pub(crate) mod combined;
+mod routing;
+
+use alloc::vec;
+use alloc::vec::Vec;
+use types::{Errno, Nanos, VolumeId};
+
+use crate::bucket::Lookup;
+use crate::keys::{self, kind};
+use crate::overlay::Overlay;
+use crate::query::Query;
+use crate::row::cluster::{Clock, Counters, Node};
+use crate::rows::{Rows, RowsError};
+use crate::tx::Outcome;
+use crate::wire::{wire_enum, wire_struct};
+use crate::{cluster, row};
+
+/// The most partitions of a cluster. It is also the step between the volume IDs of one partition.
+pub const PARTITIONS_MAX: u8 = 16;
+
+const STEP: u32 = PARTITIONS_MAX as u32;
+
+/// `x`: how volumes are divided among partitions. A cluster that never had more than one has no such row.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Partitions {
+    /// The partition that these rows belong to.
+    pub own: u8,
+    /// The number of partitions that can have volumes. Only partition 0 knows it; the others store 1.
+    pub count: u8,
+    /// The number that was requested. The partitions from `count` on are being set up.
+    pub wanted: u8,
+    /// Volumes with a lower ID are in partition 0. From this ID on, the remainder of a division by 16 is the partition.
+    pub first: VolumeId,
+}
+wire_struct!(Partitions { own, count, wanted, first });
+
+impl Partitions {
+    /// Those of a cluster without the row.
+    pub const ONE: Partitions = Partitions { own: 0, count: 1, wanted: 1, first: VolumeId(u32::MAX) };
+
+    /// The partition to ask about a volume. Partition 0 answers for IDs that no partition has given out.
+    pub fn of(&self, volume: VolumeId) -> u8 {
+        Some(self.home(volume)).filter(|home| *home < self.count).unwrap_or(0)
+    }
+
+    /// Whether the ID is one that this partition gives out.
+    pub fn owns(&self, volume: VolumeId) -> bool {
+        self.home(volume) == self.own
+    }
+
+    fn home(&self, volume: VolumeId) -> u8 {
+        if volume < self.first { 0 } else { (volume.0 % STEP) as u8 }
+    }
+
+    /// The first ID from `next` on that this partition gives out.
+    pub(crate) fn next_id(&self, next: VolumeId) -> Option<VolumeId> {
+        (next.0..=u32::MAX).map(VolumeId).find(|id| self.owns(*id))
+    }
+
+    /// The difference between two consecutive volume IDs of this partition.
+    pub(crate) fn step(&self) -> u32 {
+        if *self == Partitions::ONE { 1 } else { STEP }
+    }
+}
+
+/// A step of the growth to more partitions. All are idempotent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PartitionChange {
+    /// In partition 0: requests this many partitions, unless as many or more were requested before.
+    Request(u8),
+    /// In a new partition: sets its number. `EEXIST` if it has volumes under another one.
+    Begin {
+        /// Its number.
+        own: u8,
+        /// [`Partitions::first`] of partition 0.
+        first: VolumeId,
+    },
+    /// In partition 0: this many partitions have begun, and can have volumes.
+    Use(u8),
+}
+wire_enum!(PartitionChange {
+    1 => Request(count),
+    2 => Begin { own, first },
+    3 => Use(count),
+});
+
+pub(crate) fn key() -> Vec<u8> {
+    keys::prefix(keys::CLUSTER, kind::PARTITIONS)
+}
+
+/// The partitions as these rows know them.
+///
+/// # Errors
+/// The row cannot be read.
+pub fn partitions(rows: &dyn Rows) -> Result<Partitions, RowsError> {
+    Ok(row::get(rows, &key())?.unwrap_or(Partitions::ONE))
+}
+
+/// Looks up the partitions.
+pub fn lookup_partitions() -> Lookup<Partitions> {
+    (Query::RowsAt { keys: vec![key()] }, |rows| {
+        rows.first().map_or(Ok(Partitions::ONE), |(key, value)| row::parse(key, value))
+    })
+}
+
+/// Looks up at most `max` nodes from `first` on, each with its registered incarnation.
+pub fn lookup_nodes(first: u64, max: u32) -> Lookup<Vec<(u64, u64)>> {
+    let to = keys::after(&keys::prefix(keys::CLUSTER, kind::NODE));
+    (Query::Rows { from: keys::node(first), to, max }, |rows| {
+        let node = |(key, value): &(Vec<u8>, Vec<u8>)| {
+            Ok((keys::last_u64(key), row::parse::<Node>(key, value)?.incarnation))
+        };
+        rows.iter().map(node).collect()
+    })
+}
+
+/// Looks up what [`Query::Time`] answers, in the partition of a volume.
+pub fn lookup_time(volume: VolumeId) -> Lookup<Nanos> {
+    // The key of the volume's row directs the query.
+    (Query::RowsAt { keys: vec![keys::clock(), keys::volume(volume)] }, |rows| {
+        match rows.iter().find(|(key, _)| *key == keys::clock()) {
+            Some((key, value)) => Ok(row::parse::<Clock>(key, value)?.last),
+            None => Ok(Nanos(i64::MIN)),
+        }
+    })
+}
+
+pub(crate) fn apply(over: &mut Overlay<'_>, change: PartitionChange) -> Outcome<()> {
+    let (known, counters) = (partitions(over)?, cluster::counters(over)?);
+    let changed = match change {
+        PartitionChange::Request(wanted) if known.own == 0 && wanted <= PARTITIONS_MAX => {
+            if wanted <= known.wanted {
+                return Ok(());
+            }
+            let first = if known == Partitions::ONE { counters.volume } else { known.first };
+            Partitions { wanted, first, ..known }
+        }
+        PartitionChange::Use(count) if known.own == 0 && (2..=known.wanted).contains(&count) => {
+            Partitions { count: count.max(known.count), ..known }
+        }
+        PartitionChange::Begin { own, first } if (1..PARTITIONS_MAX).contains(&own) => {
+            let begun = Partitions { own, first, ..Partitions::ONE };
+            if known == begun {
+                return Ok(());
+            }
+            if !cluster::volumes(over)?.is_empty() {
+                return Err(Errno::EEXIST.into());
+            }
+            over.put(keys::counters(), row::value(&Counters { volume: first, ..counters }));
+            begun
+        }
+        _ => return Err(Errno::EINVAL.into()),
+    };
+    over.put(key(), row::value(&changed));
+    Ok(())
+}

@@ -1,0 +1,119 @@
+//! The volume that a command or query is about, which determines its partition.
+
+use types::VolumeId;
+
+use crate::keys::volume_of_range;
+use crate::replication::ReplicationQuery;
+use crate::{
+    BucketChange, Command, Envelope, PlacementChange, PlacementQuery, Query, SnapshotChange, SnapshotQuery,
+};
+
+impl Envelope {
+    /// The volume that the command is about; the first one, if it needs several in one partition. `None` if it is about the cluster,
+    /// creates a volume, or lists extents of any volumes.
+    pub fn volume(&self) -> Option<VolumeId> {
+        if let Some(slot) = self.slot {
+            return Some(slot.volume);
+        }
+        match &self.command {
+            Command::SetLimit { volume, .. }
+            | Command::OpenSession { volume, .. }
+            | Command::OpenNumbered { volume, .. }
+            | Command::OpenAdopting { volume, .. }
+            | Command::OpenShared { volume, .. }
+            | Command::Reopen { volume, .. }
+            | Command::Policy(volume, ..)
+            | Command::RecordLeases { volume, .. }
+            | Command::CloseSession { volume, .. }
+            | Command::Settle { volume, .. }
+            | Command::Reclaim { volume, .. }
+            | Command::DeleteVolume { volume }
+            | Command::TwoWay(volume, _)
+            | Command::Placement(
+                PlacementChange::SetCopies { volume, .. }
+                | PlacementChange::SetCode { volume, .. }
+                | PlacementChange::SetReduction { volume, .. }
+                | PlacementChange::SetPathPolicies { volume, .. }
+                | PlacementChange::Bucket(BucketChange::SetTier { volume, .. }),
+            ) => Some(*volume),
+            Command::Snapshot(change) => change.volumes().first().copied(),
+            _ => None,
+        }
+    }
+}
+
+impl SnapshotChange {
+    /// The existing volumes that it is about. They must be in one partition.
+    pub fn volumes(&self) -> alloc::vec::Vec<VolumeId> {
+        match self {
+            SnapshotChange::Create { volumes, .. } => volumes.iter().map(|(volume, _)| *volume).collect(),
+            SnapshotChange::Replication(change) => change.volumes.clone(),
+            SnapshotChange::Delete(id)
+            | SnapshotChange::Clone { source: id, .. }
+            | SnapshotChange::Rollback { to: id, .. } => alloc::vec![id.volume],
+            SnapshotChange::Flatten(volume)
+            | SnapshotChange::SetRetention { volume, .. }
+            | SnapshotChange::Trash { volume, .. }
+            | SnapshotChange::AgeTrash { volume, .. }
+            | SnapshotChange::Untrash { volume, .. }
+            | SnapshotChange::Purge(volume) => alloc::vec![*volume],
+        }
+    }
+}
+
+impl Query {
+    /// The volume that the query is about. `None` if it is about the cluster, a name, or any number of volumes.
+    pub fn volume(&self) -> Option<VolumeId> {
+        match self {
+            Query::Lookup { volume, .. }
+            | Query::GetAttr { volume, .. }
+            | Query::Parent { volume, .. }
+            | Query::ReadDir { volume, .. }
+            | Query::ReadLink { volume, .. }
+            | Query::GetXattr { volume, .. }
+            | Query::LookupMany { volume, .. }
+            | Query::ListXattr { volume, .. }
+            | Query::Map { volume, .. }
+            | Query::Volume { volume }
+            | Query::Quotas { volume, .. }
+            | Query::QuotasOf { volume, .. }
+            | Query::Path { volume, .. }
+            | Query::PathEnd { volume, .. }
+            | Query::Sessions { volume }
+            | Query::NextSession { volume }
+            | Query::Pinned { volume, .. }
+            | Query::TestLock { volume, .. }
+            | Query::Locks { volume, .. }
+            | Query::DeadExtents { volume, .. }
+            | Query::Scattered { volume, .. }
+            | Query::Placement(
+                PlacementQuery::Extents { volume, .. } | PlacementQuery::Parts { volume, .. },
+            )
+            | Query::Snapshots(
+                SnapshotQuery::Catalog(volume)
+                | SnapshotQuery::Held { volume, .. }
+                | SnapshotQuery::TwoWay(volume, _)
+                | SnapshotQuery::CloneSession { volume, .. }
+                | SnapshotQuery::Replication(
+                    ReplicationQuery::Export { volume, .. }
+                    | ReplicationQuery::IsReadable(volume)
+                    | ReplicationQuery::LastComplete(volume),
+                ),
+            ) => Some(*volume),
+            Query::Snapshots(SnapshotQuery::Changes { from, .. }) => Some(from.volume),
+            Query::Rows { from, .. } => volume_of_range(from, from),
+            Query::RowsAt { keys } => keys.iter().find_map(|key| volume_of_range(key, key)),
+            Query::VolumeByName { .. }
+            | Query::Volumes
+            | Query::VolumesAfter { .. }
+            | Query::Groups
+            | Query::Disks
+            | Query::Garbage { .. }
+            | Query::ExtentRows { .. }
+            | Query::Time
+            | Query::Placement(PlacementQuery::State | PlacementQuery::Layout | PlacementQuery::Records)
+            | Query::Placement(PlacementQuery::ChangedVolumes { .. })
+            | Query::Snapshots(SnapshotQuery::Replication(ReplicationQuery::State(_))) => None,
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! The partitions of the metadata.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ReplicaReport;
+
+/// The partitions of the metadata, as the leader of partition 0 knows them.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct PartitionsReport {
+    /// The number of partitions that are in use.
+    pub count: u8,
+    /// The number that was requested. It is higher while partitions are being added.
+    pub wanted: u8,
+    /// All requested partitions, by number.
+    pub partitions: Vec<PartitionReport>,
+}
+
+/// One partition: a Raft group with some of the volumes.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct PartitionReport {
+    /// Its number.
+    pub number: u8,
+    /// What it does.
+    pub state: PartitionState,
+    /// The address of its leader, if it has one.
+    pub leader: Option<String>,
+    /// Its volumes that are not deleted.
+    pub volumes: u64,
+    /// The log index of its last applied entry.
+    pub applied: u64,
+    /// Its replicas, as its leader knows them; empty without a leader.
+    pub replicas: Vec<ReplicaReport>,
+    /// What is wrong with it and what to do, if anything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}
+
+states! {
+    /// What a partition does.
+    PartitionState {
+        /// It is being set up, and has no volumes yet.
+        Starting = "starting",
+        /// It has a leader.
+        Serving = "serving",
+        /// It has no leader, so the applications that use its volumes wait.
+        Unavailable = "unavailable",
+    }
+}

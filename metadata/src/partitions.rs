@@ -1,0 +1,56 @@
+//! Metadata partitions: further Raft groups in the same processes, each with some of the volumes. docs/design/partitions.md has
+//! the design.
+//!
+//! The *main leader* is the leader of partition 0. It alone hears from nodes, places data and answers administrators.
+//!
+//! | module | runs on | has |
+//! |---|---|---|
+//! | `local` | every replica | this process's replicas of the partitions other than 0 |
+//! | `host` | every replica | creates and opens those replicas, and dispatches calls to them |
+//! | `leader` | a partition's leader | leases, fencing and the server for clients |
+//! | `exchange` | both leaders | what they tell each other twice a second |
+//! | `link` | the main leader | its calls to one partition, and whether that partition is up |
+//! | `coordinator`, `contact` | the main leader | growth and the balance of leaders; the task that keeps in touch with one partition |
+//! | `router` | the main leader | all partitions as one metadata service |
+//! | `report` | the main leader | the partitions in the status document |
+
+mod contact;
+mod coordinator;
+mod exchange;
+mod host;
+mod leader;
+mod link;
+pub(crate) mod local;
+mod report;
+mod router;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use meta_client::CallError;
+use namespace::{Answer, Lookup};
+
+pub(crate) use coordinator::{Coordinator, Surroundings};
+pub(crate) use host::Host;
+pub(crate) use router::Access;
+
+fn locked<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
+    lock.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn unexpected(response: &dyn std::fmt::Debug) -> CallError {
+    CallError::Refused(format!("unexpected response from a metadata partition: {response:?}"))
+}
+
+/// Runs a lookup with `read`.
+async fn look_up<T, F>(
+    (query, parse): Lookup<T>,
+    read: impl FnOnce(namespace::Query) -> F,
+) -> Result<T, CallError>
+where
+    F: Future<Output = Result<Answer, CallError>>,
+{
+    match read(query).await? {
+        Answer::Rows(rows) => parse(&rows).map_err(|error| CallError::Stopped(error.to_string())),
+        other => Err(unexpected(&other)),
+    }
+}

@@ -1,0 +1,305 @@
+//! The main leader's part in running the other partitions: it adds them, and spreads their leaders over the replicas.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use clock::SystemClock;
+use identity::Credentials;
+use meta_client::{CallError, MetaService, Remote, Wire, WireFuture};
+use namespace::{Command, PARTITIONS_MAX, PartitionChange, PlacementChange};
+use placement::Driver;
+use remote::{Channel, Nodes, PartitionCall, PartitionLinks};
+use status::admin::AdminAnswer;
+use status::{ReplicaReport, ReplicaState};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::contact::{self, INTERVAL};
+use super::link::{Link, Phase};
+use super::router::{Access, Router, Routes};
+use super::{locked, look_up};
+use crate::{Replica, Service};
+
+/// The least time between two transfers of leadership.
+const BALANCE_INTERVAL: Duration = Duration::from_secs(3);
+
+/// A replica that lacks more entries than this does not take over a partition.
+const LAG_MAX: u64 = 1_000;
+
+/// How long a backup waits for this process's replicas to catch up.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The parts of the main leader that the coordinator uses.
+pub(crate) struct Surroundings {
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) service: Arc<Service>,
+    pub(crate) nodes: Arc<Nodes>,
+}
+
+/// The other partitions, for one leadership of partition 0.
+pub(crate) struct Coordinator {
+    pub(super) around: Surroundings,
+    pub(super) routes: Arc<Routes>,
+    pub(super) wire: Arc<PartitionLinks>,
+    pub(super) term: u64,
+    /// A partition, and the address of the replica that should lead it.
+    transfer: Mutex<Option<(u8, String)>>,
+    tasks: Mutex<JoinSet<()>>,
+}
+
+/// The routes before the coordinator runs. The placement driver needs them to start.
+pub(crate) struct Prepared {
+    routes: Arc<Routes>,
+    wire: Arc<PartitionLinks>,
+    addresses: watch::Sender<Vec<String>>,
+    own: SocketAddr,
+    term: u64,
+}
+
+/// The main leader's way to one partition.
+struct LeaderWire {
+    wire: Arc<PartitionLinks>,
+    partition: u8,
+    channel: Channel,
+}
+
+impl Wire for LeaderWire {
+    fn ask(&self, body: Vec<u8>) -> WireFuture {
+        self.wire.ask(PartitionCall { partition: self.partition, channel: self.channel, body })
+    }
+}
+
+/// Where the replicas are. One that has no address is this process, at `own`.
+fn addresses(replica: &Replica, own: SocketAddr) -> Vec<String> {
+    let all = replica.replicas().1.into_iter().map(|member| member.address);
+    all.map(|address| if address.is_empty() { own.to_string() } else { address }).collect()
+}
+
+impl Prepared {
+    /// Partition 0 and the others, as the placement driver uses them.
+    pub(crate) fn for_driver(&self, main: Arc<Service>) -> Arc<dyn MetaService> {
+        Router::new(main, &self.routes, Access::Driver, None)
+    }
+
+    /// Starts the coordinator's tasks.
+    pub(crate) fn start(self, around: Surroundings) -> Arc<Coordinator> {
+        let Prepared { routes, wire, addresses: known, own, term } = self;
+        let (transfer, tasks) = Default::default();
+        let coordinator = Arc::new(Coordinator { around, routes, wire, term, transfer, tasks });
+        let running = Arc::clone(&coordinator);
+        locked(&coordinator.tasks).spawn(async move { running.run(known, own).await });
+        coordinator
+    }
+}
+
+impl Coordinator {
+    /// Reads the partitions. `own` is an address at which this process reaches itself.
+    pub(crate) async fn prepare(
+        replica: &Arc<Replica>,
+        service: &Service,
+        who: &Arc<Credentials>,
+        own: SocketAddr,
+    ) -> Result<Prepared, CallError> {
+        let division = look_up(namespace::lookup_partitions(), |query| service.read(query)).await?;
+        let (term, addresses) = (service.term().unwrap_or(0), watch::Sender::new(addresses(replica, own)));
+        let wire = PartitionLinks::new(remote::changing_places(addresses.subscribe()), Arc::clone(who));
+        let link = |partition| {
+            Link::new(partition, |fences| {
+                let wire = LeaderWire {
+                    wire: Arc::clone(&wire),
+                    partition,
+                    channel: Channel::Leader { term, fences },
+                };
+                Arc::new(Remote::new(Arc::new(wire), Arc::new(SystemClock::new())))
+            })
+        };
+        let replica = Arc::clone(replica);
+        let peek = move |partition, query: &_| replica.siblings().peek(partition, query);
+        let routes = Routes::new(division, (1..PARTITIONS_MAX).map(link).collect(), peek);
+        Ok(Prepared { routes, wire, addresses, own, term })
+    }
+
+    /// All partitions as one service. `main` answers for partition 0.
+    pub(crate) fn route(&self, main: Arc<dyn MetaService>, access: Access) -> Arc<dyn MetaService> {
+        Router::new(main, &self.routes, access, Some(self.driver()))
+    }
+
+    /// The partitions, if this volume is not in partition 0.
+    pub(crate) fn elsewhere(&self, volume: types::VolumeId) -> Option<namespace::Partitions> {
+        Some(self.routes.division()).filter(|division| division.of(volume) != 0)
+    }
+
+    /// Ends the tasks, and fails the calls that are under way.
+    pub(crate) async fn stop(&self) {
+        let mut tasks = std::mem::take(&mut *locked(&self.tasks));
+        tasks.shutdown().await;
+        self.routes.links().iter().for_each(|link| link.set_phase(Phase::Down));
+    }
+
+    /// Answers `holdfast metadata partitions`.
+    pub(crate) async fn handle(&self, by: &str, count: Option<u8>) -> AdminAnswer {
+        let wanted = self.routes.division().wanted;
+        match count {
+            Some(count) if !(1..=PARTITIONS_MAX).contains(&count) => AdminAnswer::refused(format!(
+                "the number of metadata partitions must be 1 to {PARTITIONS_MAX}"
+            )),
+            Some(count) if count < wanted => AdminAnswer::refused(format!(
+                "the cluster has {wanted} metadata partitions, and their number cannot be reduced"
+            )),
+            Some(count) if count > wanted => match self.request(count).await {
+                Ok(()) => {
+                    tracing::info!(by, count, "adding metadata partitions");
+                    AdminAnswer::Partitions(self.report())
+                }
+                Err(why) => AdminAnswer::later(format!("cannot add metadata partitions yet: {why}")),
+            },
+            _ => AdminAnswer::Partitions(self.report()),
+        }
+    }
+
+    async fn request(&self, count: u8) -> Result<(), String> {
+        self.driver().require_level().await.map_err(|error| error.to_string())?;
+        let old = self.around.nodes.old_clients();
+        if !old.is_empty() {
+            return Err(format!("the clients on {} run an older release", old.join(", ")));
+        }
+        if let Some(why) = self.around.service.read_only() {
+            return Err(why);
+        }
+        self.change(PartitionChange::Request(count)).await.map_err(|error| error.to_string())
+    }
+
+    async fn change(&self, change: PartitionChange) -> Result<(), CallError> {
+        let service = self.around.service.as_ref();
+        contact::run(service, Command::Placement(PlacementChange::Partitions(change))).await?;
+        self.routes.learn(look_up(namespace::lookup_partitions(), |query| service.read(query)).await?);
+        Ok(())
+    }
+
+    /// Waits until this process's replicas have all that was acknowledged before the call.
+    pub(crate) async fn catch_up(&self) -> Result<(), String> {
+        let began = Instant::now();
+        for link in self.routes.in_use() {
+            let caught_up = async {
+                let mut contact = link.contact.subscribe();
+                let is_new =
+                    |now: &super::link::Contact| now.standing.as_ref().is_some_and(|(at, _)| *at > began);
+                let applied = contact.wait_for(is_new).await.ok()?.standing.as_ref()?.1.applied;
+                let siblings = self.around.replica.siblings();
+                while siblings.filled(link.number).is_none_or(|replica| replica.applied() < applied) {
+                    tokio::time::sleep(INTERVAL / 10).await;
+                }
+                Some(())
+            };
+            tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await.ok().flatten().ok_or_else(|| {
+                format!(
+                    "the leader's replica of metadata partition {} is not up to date; see `holdfast metadata partitions`",
+                    link.number
+                )
+            })?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn take_successor(&self, partition: u8) -> Option<String> {
+        locked(&self.transfer).take_if(|(which, _)| *which == partition).map(|(_, address)| address)
+    }
+
+    fn driver(&self) -> &Arc<Driver> {
+        self.around.nodes.driver()
+    }
+
+    async fn run(self: Arc<Self>, known: watch::Sender<Vec<String>>, own: SocketAddr) {
+        let (mut contacts, mut balanced) = (JoinSet::new(), Instant::now());
+        loop {
+            let now = addresses(&self.around.replica, own);
+            known.send_if_modified(|known| std::mem::replace(known, now.clone()) != now);
+            let (division, links) = (self.routes.division(), self.routes.wanted());
+            for link in links.iter().skip(contacts.len()) {
+                let (coordinator, link) = (Arc::clone(&self), Arc::clone(link));
+                contacts.spawn(async move { contact::keep(&coordinator, &link).await });
+            }
+            if division.count < division.wanted && links.iter().all(|link| link.is_up()) {
+                match self.change(PartitionChange::Use(division.wanted)).await {
+                    Ok(()) => {
+                        tracing::info!(count = division.wanted, "the new metadata partitions are in use")
+                    }
+                    Err(error) => tracing::debug!(%error, "cannot use the new metadata partitions yet"),
+                }
+            }
+            if balanced.elapsed() >= BALANCE_INTERVAL && !links.is_empty() {
+                let groups = self.report().partitions.into_iter().map(|one| (one.number, one.replicas));
+                *locked(&self.transfer) = next_transfer(&groups.collect::<Vec<_>>());
+                balanced = Instant::now();
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+}
+
+/// The partition whose leadership should move, and where to, if that evens out the load. Partition 0 never moves for this.
+fn next_transfer(groups: &[(u8, Vec<ReplicaReport>)]) -> Option<(u8, String)> {
+    fn leader(replicas: &[ReplicaReport]) -> Option<&str> {
+        replicas.iter().find(|one| one.state == ReplicaState::Leads).map(|one| one.address.as_str())
+    }
+
+    let mut loads = BTreeMap::<&str, usize>::new();
+    groups
+        .iter()
+        .filter_map(|(_, replicas)| leader(replicas))
+        .for_each(|at| *loads.entry(at).or_default() += 1);
+    let load = |at: &str| loads.get(at).copied().unwrap_or(0);
+    let can_lead = |one: &&ReplicaReport| {
+        one.state == ReplicaState::Follows
+            && !one.short_of_space
+            && one.behind.is_some_and(|lag| lag <= LAG_MAX)
+    };
+    let moves = groups.iter().filter(|(number, _)| *number != 0).filter_map(|(number, replicas)| {
+        let to = replicas.iter().filter(can_lead).min_by_key(|one| load(&one.address))?;
+        Some((load(leader(replicas)?).saturating_sub(load(&to.address)), *number, &to.address))
+    });
+    moves.max().filter(|(gain, ..)| *gain >= 2).map(|(_, number, address)| (number, address.clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    use status::{ReplicaReport, ReplicaState};
+
+    use super::next_transfer;
+
+    /// The leaders of the partitions after all transfers, on the replicas `a`, `b` and `c`.
+    fn balanced(leaders: &str, away: char) -> String {
+        let mut leaders: Vec<char> = leaders.chars().collect();
+        for _ in 0..=leaders.len() {
+            let replica = |at: char, leader: char| ReplicaReport {
+                id: String::new(),
+                address: at.into(),
+                state: match at {
+                    _ if at == leader => ReplicaState::Leads,
+                    _ if at == away => ReplicaState::Away,
+                    _ => ReplicaState::Follows,
+                },
+                behind: Some(0),
+                short_of_space: false,
+            };
+            let group = |leader: &char| "abc".chars().map(|at| replica(at, *leader)).collect();
+            match next_transfer(&(0..).zip(leaders.iter().map(group)).collect::<Vec<_>>()) {
+                Some((number, to)) => leaders[usize::from(number)] = to.parse().expect("one letter"),
+                None => return leaders.into_iter().collect(),
+            }
+        }
+        panic!("the transfers do not end");
+    }
+
+    #[test]
+    fn leaders_spread_over_the_working_replicas_and_then_stay() {
+        assert_eq!(balanced("aaaa", '-'), "aacb");
+        assert_eq!(balanced("aaaa", 'b'), "aacc");
+        assert_eq!(balanced("abcc", '-'), "abcc");
+        assert_eq!(balanced("a", '-'), "a");
+        let many = balanced(&"b".repeat(16), '-');
+        assert_eq!(['a', 'b', 'c'].map(|at| many.matches(at).count()), [5, 6, 5]);
+    }
+}

@@ -1,0 +1,50 @@
+//! What the main leader and the leader of another partition tell each other. Both messages are JSON.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use status::{LeaseReport, ReplicaReport};
+
+/// From the main leader.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Briefing {
+    /// The generation of the main leader's own replica of the partition. A lower one is from before a recovery.
+    pub(super) generation: u32,
+    /// Whether the partition has its number and knows all nodes, so that it may serve clients.
+    pub(super) is_ready: bool,
+    /// For how many milliseconds each node has been silent.
+    pub(super) silences: BTreeMap<u64, u64>,
+    /// The same for the nodes that are not listed.
+    pub(super) other_silence: u64,
+    /// The names of removed nodes.
+    pub(super) refused: BTreeSet<String>,
+    /// The address of the replica that should lead the partition.
+    pub(super) successor: Option<String>,
+}
+
+/// From the partition's leader.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Standing {
+    /// Its Raft term.
+    pub(super) term: u64,
+    /// Counts the answers in this term. After a gap, sessions on any volume may have ended.
+    pub(super) serial: u64,
+    /// The volumes on which sessions have ended since the last answer; `None` stands for any volume.
+    pub(super) ended: BTreeSet<Option<u32>>,
+    /// The index of the last applied entry.
+    pub(super) applied: u64,
+    pub(super) replicas: Vec<ReplicaReport>,
+    pub(super) leases: LeaseReport,
+    /// The sessions that it has fenced.
+    pub(super) fenced: u64,
+}
+
+impl Standing {
+    /// The address of the partition's leader.
+    pub(super) fn leader(&self) -> Option<&str> {
+        let leader = self.replicas.iter().find(|replica| replica.state == status::ReplicaState::Leads);
+        leader.map(|replica| replica.address.as_str())
+    }
+}

@@ -1,0 +1,219 @@
+//! Runs this process's replicas of the partitions other than 0, and dispatches calls to them.
+//!
+//! A replica that cannot be opened, or that fails, does not stop the process: the other partitions go on, and it is opened again.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use futures_util::future::join_all;
+use identity::{Credentials, Name};
+use meta_client::protocol::Response;
+use namespace::Partitions;
+use remote::{Channel, PartitionCall, Replicas};
+use rpc::{Later, Limits, Refused, RefusedCode};
+use tokio::task::JoinHandle;
+
+use super::leader::PartitionLeader;
+use super::{local, locked};
+use crate::{Group, Options, Replica, Service};
+
+/// How often the rows of partition 0 are checked for new partitions.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// The pause before a replica is opened again after a failure.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// The replicas of the other partitions in one metadata process.
+pub(crate) struct Host {
+    main: Arc<Replica>,
+    data: PathBuf,
+    address: String,
+    options: Options,
+    who: Arc<Credentials>,
+    /// `None` once the process is stopping.
+    hosted: tokio::sync::Mutex<Option<BTreeMap<u8, Hosted>>>,
+    leaders: Arc<Mutex<BTreeMap<u8, Arc<PartitionLeader>>>>,
+}
+
+enum Hosted {
+    Open { founding: Founding, leading: JoinHandle<()> },
+    Failed(Instant),
+}
+
+/// How a blank replica finds its group.
+#[derive(Clone, PartialEq, Eq)]
+struct Founding {
+    others: Vec<String>,
+    may_begin: bool,
+}
+
+impl Host {
+    /// Opens the replicas that `main` knows of, and from then on those that are added. `address` is this process's own.
+    pub(crate) async fn start(
+        main: Arc<Replica>,
+        data: &Path,
+        address: String,
+        options: Options,
+        who: Arc<Credentials>,
+    ) -> Arc<Host> {
+        let (data, hosted) = (data.to_owned(), tokio::sync::Mutex::new(Some(BTreeMap::new())));
+        let options = Options { used: true, ..options };
+        let host = Arc::new(Host { main, data, address, options, who, hosted, leaders: Arc::default() });
+        host.adjust().await;
+        tokio::spawn(keep_adjusting(Arc::downgrade(&host)));
+        host
+    }
+
+    /// Transfers all leaderships and closes the replicas.
+    pub(crate) async fn close(&self) {
+        let hosted = self.hosted.lock().await.take();
+        join_all(hosted.into_iter().flatten().map(|(partition, hosted)| self.stop(partition, hosted))).await;
+    }
+
+    /// Answers a call that came over a connection that began at `connected`.
+    pub(crate) fn answer(
+        &self,
+        peer: &Arc<Name>,
+        connected: Instant,
+        call: PartitionCall,
+    ) -> Later<Result<Vec<u8>, Refused>> {
+        let replica = self.main.siblings().get(call.partition);
+        if call.channel == Channel::Raft {
+            return Box::pin(async move {
+                let busy = || Refused { code: RefusedCode::Busy, why: "the replica is not open".into() };
+                replica.ok_or_else(busy)?.answer(call.body).await.map_err(|_| busy())
+            });
+        }
+        // Duplicates of commands that were sent to an earlier leader come over earlier connections.
+        let leader = locked(&self.leaders).get(&call.partition).cloned();
+        if let Some(leader) = leader.filter(|leader| leader.began() <= connected) {
+            return leader.answer(peer, call);
+        }
+        let elsewhere = |standing: crate::Standing| Refused {
+            code: RefusedCode::Elsewhere,
+            why: standing.leader.unwrap_or_default(),
+        };
+        let main = self.main.standing().borrow().clone();
+        let answer = match (replica, self.main.partitions()) {
+            (Some(replica), _) => Err(elsewhere(replica.standing().borrow().clone())),
+            // The partition does not exist, as after a restore. Only the main leader can be sure of that.
+            (None, Some(row)) if call.channel == Channel::Client && call.partition >= row.wanted => {
+                if main.leads.is_some() {
+                    Ok(Response::Elsewhere(row).to_bytes())
+                } else {
+                    Err(elsewhere(main))
+                }
+            }
+            (None, _) => Err(elsewhere(crate::Standing::default())),
+        };
+        Box::pin(std::future::ready(answer))
+    }
+
+    async fn adjust(&self) {
+        let mut hosted = self.hosted.lock().await;
+        let (Some(hosted), Some(row)) = (hosted.as_mut(), self.main.partitions()) else { return };
+        for partition in 1..row.wanted {
+            let founding = self.founding(partition, row);
+            let replica = self.main.siblings().get(partition);
+            let failure = replica.as_ref().and_then(|replica| replica.failure());
+            let is_blank = replica.is_some_and(|replica| replica.replicas().0.configs.is_empty());
+            let is_due = match hosted.get(&partition) {
+                Some(Hosted::Open { founding: used, .. }) => {
+                    failure.is_some() || is_blank && *used != founding
+                }
+                Some(Hosted::Failed(at)) => at.elapsed() >= RETRY,
+                None => true,
+            };
+            if !is_due {
+                continue;
+            }
+            if let Some(old) = hosted.remove(&partition) {
+                self.stop(partition, old).await;
+            }
+            let opened = match failure {
+                Some(stopped) => Err(anyhow::Error::new(stopped)),
+                None => self.open(partition, founding).await,
+            };
+            let failed = |error: anyhow::Error| {
+                let error = format!("{error:#}");
+                request_id::warn_limited!(
+                    partition,
+                    error,
+                    "cannot run this replica of a metadata partition"
+                );
+                Hosted::Failed(Instant::now())
+            };
+            hosted.insert(partition, opened.unwrap_or_else(failed));
+        }
+    }
+
+    /// Only the main leader begins a group, so that there cannot be two, and only for a partition that has no volumes yet.
+    fn founding(&self, partition: u8, row: Partitions) -> Founding {
+        let members = self.main.replicas().1.into_iter();
+        let others = members.filter(|member| member.votes && member.id != self.main.id());
+        Founding {
+            others: others.map(|member| member.address).collect(),
+            may_begin: partition >= row.count && self.main.standing().borrow().leads.is_some(),
+        }
+    }
+
+    async fn open(&self, partition: u8, founding: Founding) -> anyhow::Result<Hosted> {
+        let peers = Arc::new(Replicas::new(Arc::clone(&self.who), Limits::default()).of_partition(partition));
+        let Founding { others, may_begin } = founding.clone();
+        let group = Group { peers, address: self.address.clone(), others, may_begin };
+        let (path, options) = (local::directory(&self.data, partition), self.options.clone());
+        let open = move || {
+            if !Service::exists(&path) {
+                create(&path, &options).with_context(|| format!("cannot create {}", path.display()))?;
+            }
+            anyhow::Ok(Arc::new(Replica::open(&path, options, group)?))
+        };
+        let replica = tokio::task::spawn_blocking(open).await??;
+        self.main.siblings().insert(partition, Arc::clone(&replica));
+        let (leaders, clock) = (Arc::clone(&self.leaders), Arc::clone(&self.options.clock));
+        let leading = tokio::spawn(async move {
+            while let Some(service) = replica.leads().await {
+                tracing::info!(partition, "this replica now leads a metadata partition");
+                let deposed = service.deposed();
+                let leader = PartitionLeader::begin(Arc::clone(&replica), service, Arc::clone(&clock));
+                locked(&leaders).insert(partition, leader);
+                deposed.await;
+                locked(&leaders).remove(&partition);
+                tracing::info!(partition, "this replica no longer leads a metadata partition");
+            }
+        });
+        Ok(Hosted::Open { founding, leading })
+    }
+
+    async fn stop(&self, partition: u8, hosted: Hosted) {
+        let Hosted::Open { leading, .. } = hosted else { return };
+        if let Some(replica) = self.main.siblings().get(partition) {
+            // It stays registered meanwhile, because the transfer of leadership needs Raft messages.
+            replica.close().await;
+        }
+        // It ends with its replica.
+        let _ = leading.await;
+        self.main.siblings().remove(partition);
+    }
+}
+
+/// Creates a replica and the directories above it, durably.
+fn create(path: &Path, options: &Options) -> anyhow::Result<()> {
+    fs::create_dir_all(path)?;
+    for parent in path.ancestors().skip(1).take(2) {
+        File::open(parent)?.sync_all()?;
+    }
+    Ok(Replica::create(path, options)?)
+}
+
+async fn keep_adjusting(host: Weak<Host>) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let Some(host) = host.upgrade() else { return };
+        host.adjust().await;
+    }
+}

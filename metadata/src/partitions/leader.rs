@@ -1,0 +1,235 @@
+//! What runs on the leader of a partition other than 0: leases, fencing, and the server for clients and the main leader.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use clock::Clock;
+use identity::Name;
+use lease_server::LeaseServer;
+use meta_client::MetaService;
+use meta_client::protocol::{Request, Response};
+use namespace::Partitions;
+use remote::{Channel, PartitionCall, node_number};
+use rpc::{Later, Refused, RefusedCode};
+use tokio::task::JoinHandle;
+
+use super::exchange::{Briefing, Standing};
+use super::{locked, look_up};
+use crate::backend::{lease_report, replicas};
+use crate::session_ends::SessionEnds;
+use crate::{Caller, Fencing, Replica, Role, Served, Service};
+
+/// No node is fenced on the basis of a briefing that is older than this.
+const BRIEFING_VALID: Duration = Duration::from_secs(2);
+
+/// The delay before a removed node is sent away. It bounds the rate at which its mounts reconnect.
+const REMOVED_PAUSE: Duration = Duration::from_secs(1);
+
+/// One leadership of a partition.
+pub(super) struct PartitionLeader {
+    replica: Arc<Replica>,
+    service: Arc<Service>,
+    leases: Arc<LeaseServer>,
+    fencing: Arc<Fencing>,
+    fenced: Served,
+    /// For the main leader's background tasks, which must not close sessions.
+    unfenced: Served,
+    known: Arc<Mutex<Known>>,
+    began: Instant,
+    watching: JoinHandle<()>,
+}
+
+#[derive(Default)]
+struct Known {
+    /// The highest term of a main leader that has sent a briefing.
+    main_term: Option<u64>,
+    briefing: Option<(Instant, Briefing)>,
+    /// The partition's row, once it may serve clients.
+    row: Option<Partitions>,
+    ended: BTreeSet<Option<u32>>,
+    serial: u64,
+}
+
+impl Known {
+    fn silence(&self, node: u64) -> Duration {
+        let briefing = self.briefing.as_ref().filter(|(at, _)| at.elapsed() < BRIEFING_VALID);
+        let silence = briefing.map(|(_, told)| *told.silences.get(&node).unwrap_or(&told.other_silence));
+        Duration::from_millis(silence.unwrap_or(0))
+    }
+
+    /// The response that sends a client on, if its request is not for this partition.
+    fn redirect(&self, request: &Request) -> Option<Response> {
+        let Some(row) = self.row else {
+            return Some(Response::Later("this partition has not heard from partition 0 yet".into()));
+        };
+        let is_own = matches!(request, Request::Room | Request::Reserve)
+            || request.volume().is_some_and(|volume| row.owns(volume));
+        (!is_own).then_some(Response::Elsewhere(Partitions::ONE))
+    }
+}
+
+/// Makes the caller look for the leader at another replica.
+fn not_here() -> Refused {
+    Refused { code: RefusedCode::Elsewhere, why: String::new() }
+}
+
+fn deposed_main_leader() -> Refused {
+    Refused { code: RefusedCode::NotAllowed, why: "partition 0 has a newer leader".into() }
+}
+
+impl PartitionLeader {
+    pub(super) fn begin(
+        replica: Arc<Replica>,
+        service: Service,
+        clock: Arc<dyn Clock>,
+    ) -> Arc<PartitionLeader> {
+        let (service, known) = (Arc::new(service), Arc::<Mutex<Known>>::default());
+        let (noted, asked) = (Arc::clone(&known), Arc::clone(&known));
+        let leases = LeaseServer::start(SessionEnds::new(service.clone(), move |volume| {
+            locked(&noted).ended.insert(volume.map(|volume| volume.0));
+        }));
+        let fencing = Fencing::new(leases.clone(), move |node| locked(&asked).silence(node));
+        let watched = Arc::clone(&fencing);
+        let serve = |front: Arc<dyn MetaService>| {
+            let (store, known) = (Arc::clone(&service), Arc::clone(&known));
+            Served::of_partition(
+                front,
+                move || store.out_of_room(),
+                move |request| locked(&known).redirect(request),
+            )
+        };
+        let (fenced, unfenced) = (serve(fencing.clone()), serve(leases.clone()));
+        let watching = tokio::spawn(async move { watched.watch(clock).await });
+        let began = Instant::now();
+        Arc::new(PartitionLeader {
+            replica,
+            service,
+            leases,
+            fencing,
+            fenced,
+            unfenced,
+            known,
+            began,
+            watching,
+        })
+    }
+
+    pub(super) fn began(&self) -> Instant {
+        self.began
+    }
+
+    pub(super) fn answer(
+        self: Arc<Self>,
+        peer: &Name,
+        call: PartitionCall,
+    ) -> Later<Result<Vec<u8>, Refused>> {
+        let (served, role) = match call.channel {
+            Channel::Exchange { term } => {
+                return Box::pin(async move { self.exchange(term, &call.body).await });
+            }
+            Channel::Leader { term, fences } => match locked(&self.known).main_term {
+                Some(known) if term < known => {
+                    return Box::pin(std::future::ready(Err(deposed_main_leader())));
+                }
+                Some(known) if term == known => {
+                    (if fences { &self.fenced } else { &self.unfenced }, Role::Leader)
+                }
+                _ => {
+                    let later = Response::Later("this partition has not heard from partition 0 yet".into());
+                    return Box::pin(std::future::ready(Ok(later.to_bytes())));
+                }
+            },
+            Channel::Client | Channel::Raft if self.is_refused(peer) => {
+                return Box::pin(async {
+                    tokio::time::sleep(REMOVED_PAUSE).await;
+                    Err(not_here())
+                });
+            }
+            Channel::Client | Channel::Raft => (&self.fenced, Role::of(peer.role)),
+        };
+        let response = served.answer(&Caller { role, node: node_number(peer) }, &call.body);
+        Box::pin(async move { Ok(response.await) })
+    }
+
+    fn is_refused(&self, peer: &Name) -> bool {
+        locked(&self.known).briefing.as_ref().is_some_and(|(_, told)| told.refused.contains(&peer.node))
+    }
+
+    async fn exchange(&self, term: u64, body: &[u8]) -> Result<Vec<u8>, Refused> {
+        let received = Instant::now();
+        let briefing: Briefing = serde_json::from_slice(body)
+            .map_err(|error| Refused { code: RefusedCode::Malformed, why: error.to_string() })?;
+        // The read also confirms that this replica still leads.
+        let row = look_up(namespace::lookup_partitions(), |query| self.service.read(query));
+        let row = row.await.map_err(|_| not_here())?;
+        if !self.replica.generation().is_ok_and(|own| own.0 >= briefing.generation) {
+            return Err(not_here());
+        }
+        let successor = briefing.successor.clone();
+        let (serial, ended) = {
+            let mut known = locked(&self.known);
+            if known.main_term > Some(term) {
+                return Err(deposed_main_leader());
+            }
+            known.row = known.row.or(briefing.is_ready.then_some(row));
+            (known.main_term, known.briefing) = (Some(term), Some((received, briefing)));
+            known.serial += 1;
+            (known.serial, std::mem::take(&mut known.ended))
+        };
+        if let Some(address) = successor {
+            let replica = Arc::clone(&self.replica);
+            tokio::spawn(async move { replica.hand_over_to(&address).await });
+        }
+        let (leases, fenced) = lease_report(self.leases.figures());
+        let standing = Standing {
+            term: self.service.term().unwrap_or(0),
+            serial,
+            ended,
+            applied: self.replica.applied(),
+            replicas: replicas::all(&self.replica),
+            leases,
+            fenced: fenced + self.fencing.fenced(),
+        };
+        Ok(serde_json::to_vec(&standing).expect("a standing serializes to JSON"))
+    }
+}
+
+impl Drop for PartitionLeader {
+    fn drop(&mut self) {
+        self.watching.abort();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use meta_client::protocol::{Request, Response};
+    use namespace::{Partitions, Query};
+    use types::VolumeId;
+
+    use super::{BRIEFING_VALID, Briefing, Known};
+
+    #[test]
+    fn only_a_recent_briefing_makes_a_node_silent() {
+        let briefing = Briefing { silences: [(7, 20)].into(), other_silence: 30_000, ..Briefing::default() };
+        let known = |at| Known { briefing: Some((at, briefing.clone())), ..Known::default() };
+        let recent = known(Instant::now() + Duration::from_secs(3600));
+        assert_eq!([7, 8].map(|node| recent.silence(node).as_millis()), [20, 30_000]);
+        assert_eq!(known(Instant::now() - BRIEFING_VALID).silence(8), Duration::ZERO);
+        assert_eq!(Known::default().silence(8), Duration::ZERO);
+    }
+
+    #[test]
+    fn clients_are_served_only_for_its_own_volumes_and_after_a_briefing() {
+        let about = |id| Request::Read(Query::Volume { volume: VolumeId(id) });
+        assert!(matches!(Known::default().redirect(&about(18)), Some(Response::Later(_))));
+        let row = Partitions { own: 2, first: VolumeId(5), ..Partitions::ONE };
+        let known = Known { row: Some(row), ..Known::default() };
+        assert_eq!((known.redirect(&about(18)), known.redirect(&Request::Room)), (None, None));
+        for request in [about(2), about(19), Request::Read(Query::Disks)] {
+            assert_eq!(known.redirect(&request), Some(Response::Elsewhere(Partitions::ONE)), "{request:?}");
+        }
+    }
+}

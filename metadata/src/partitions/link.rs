@@ -1,0 +1,144 @@
+//! The main leader's calls to one other partition. They wait through an election, and fail at once while the partition is down.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::Instant;
+
+use meta_client::{CallError, MetaFuture, MetaService};
+use namespace::{Answer, Command, Envelope, LeaseRequest, LeaseResponse, PlacementChange, Query, Reply};
+use tokio::sync::watch;
+use types::{LayoutId, VolumeId};
+
+use super::exchange::Standing;
+use super::unexpected;
+
+/// A client sends one command without a slot at a time, so a link spreads the volumes over this many clients.
+const CLIENTS: usize = 8;
+
+/// Whether a partition can be used.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum Phase {
+    /// The main leader has only just begun to look for its leader.
+    #[default]
+    Unknown,
+    Up,
+    Down,
+}
+
+/// What the main leader knows of a partition.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Contact {
+    pub(super) phase: Phase,
+    /// How often it has come up.
+    pub(super) returns: u64,
+    /// The last answer of its leader, and when that was asked for.
+    pub(super) standing: Option<(Instant, Standing)>,
+    /// Why it cannot be used although it has a leader.
+    pub(super) problem: Option<String>,
+}
+
+pub(super) struct Link {
+    pub(super) number: u8,
+    pub(super) contact: watch::Sender<Contact>,
+    /// It may lack the last registration of a node.
+    pub(super) lacks_nodes: AtomicBool,
+    /// Its open layout is at least this one.
+    layout: AtomicU32,
+    /// Without and with fencing.
+    clients: [[Arc<dyn MetaService>; CLIENTS]; 2],
+}
+
+impl Link {
+    /// `connect` returns a new client of the partition, with fencing or without.
+    pub(super) fn new(number: u8, connect: impl Fn(bool) -> Arc<dyn MetaService>) -> Arc<Link> {
+        Arc::new(Link {
+            number,
+            contact: watch::Sender::default(),
+            lacks_nodes: AtomicBool::new(true),
+            layout: AtomicU32::new(0),
+            clients: [false, true].map(|fences| std::array::from_fn(|_| connect(fences))),
+        })
+    }
+
+    pub(super) fn is_up(&self) -> bool {
+        self.contact.borrow().phase == Phase::Up
+    }
+
+    pub(super) fn set_phase(&self, phase: Phase) {
+        self.contact.send_if_modified(|contact| {
+            let is_new = std::mem::replace(&mut contact.phase, phase) != phase;
+            contact.returns += u64::from(is_new && phase == Phase::Up);
+            is_new
+        });
+    }
+
+    /// The partition as a metadata service.
+    pub(super) fn service(self: &Arc<Link>, fences: bool) -> Arc<dyn MetaService> {
+        Arc::new(Guarded { link: Arc::clone(self), fences })
+    }
+
+    /// A client that waits however long the partition is down.
+    pub(super) fn client(&self, fences: bool, volume: Option<VolumeId>) -> &Arc<dyn MetaService> {
+        let spread = volume.map_or(0, |volume| volume.0 / u32::from(namespace::PARTITIONS_MAX));
+        &self.clients[usize::from(fences)][spread as usize % CLIENTS]
+    }
+
+    /// Closes the layouts below this one in the partition too, unless that is done.
+    pub(super) async fn open_layout(self: &Arc<Link>, layout: LayoutId) -> Result<(), CallError> {
+        if self.layout.load(Ordering::Acquire) < layout.0 {
+            let command = Command::Placement(PlacementChange::OpenLayout { layout });
+            match self.service(false).call_promised(Envelope { slot: None, command }).await? {
+                Reply::Done => self.layout.fetch_max(layout.0, Ordering::AcqRel),
+                other => return Err(unexpected(&other)),
+            };
+        }
+        Ok(())
+    }
+
+    pub(super) fn unavailable(&self) -> CallError {
+        CallError::Lost(format!("metadata partition {} has no leader", self.number))
+    }
+}
+
+struct Guarded {
+    link: Arc<Link>,
+    fences: bool,
+}
+
+impl Guarded {
+    fn send<T: Send + 'static>(
+        &self,
+        volume: Option<VolumeId>,
+        send: impl FnOnce(&dyn MetaService) -> MetaFuture<T> + Send + 'static,
+    ) -> MetaFuture<T> {
+        let (link, fences) = (Arc::clone(&self.link), self.fences);
+        Box::pin(async move {
+            let mut contact = link.contact.subscribe();
+            if contact.wait_for(|now| now.phase != Phase::Unknown).await.is_err() || !link.is_up() {
+                return Err(link.unavailable());
+            }
+            tokio::select! {
+                answer = send(link.client(fences, volume).as_ref()) => answer,
+                _ = contact.wait_for(|now| now.phase == Phase::Down) => Err(link.unavailable()),
+            }
+        })
+    }
+}
+
+impl MetaService for Guarded {
+    fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
+        self.send(envelope.volume(), |client| client.call(envelope))
+    }
+
+    fn call_promised(&self, envelope: Envelope) -> MetaFuture<Reply> {
+        self.send(envelope.volume(), |client| client.call_promised(envelope))
+    }
+
+    fn read(&self, query: Query) -> MetaFuture<Answer> {
+        self.send(None, |client| client.read(query))
+    }
+
+    fn lease(&self, request: LeaseRequest) -> MetaFuture<LeaseResponse> {
+        self.send(None, |client| client.lease(request))
+    }
+}

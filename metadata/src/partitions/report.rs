@@ -1,0 +1,104 @@
+//! The partitions in the status document.
+
+use status::partitions::{PartitionReport, PartitionState, PartitionsReport};
+use status::{MetadataReport, ReplicaReport, ReplicaState};
+
+use super::coordinator::Coordinator;
+use super::exchange::Standing;
+use super::link::{Link, Phase};
+use crate::backend::replicas;
+
+impl Coordinator {
+    /// All partitions that were requested.
+    pub(crate) fn report(&self) -> PartitionsReport {
+        let (division, main) = (self.routes.division(), replicas::all(&self.around.replica));
+        let first = PartitionReport {
+            number: 0,
+            state: PartitionState::Serving,
+            leader: main.iter().find(|one| one.state == ReplicaState::Leads).map(|one| one.address.clone()),
+            volumes: 0,
+            applied: self.around.replica.applied(),
+            replicas: main.clone(),
+            problem: None,
+        };
+        let others =
+            self.routes.wanted().iter().map(|link| describe(link, link.number < division.count, &main));
+        let mut partitions: Vec<PartitionReport> = std::iter::once(first).chain(others).collect();
+        for volume in self.around.service.volumes().iter().flatten().filter(|volume| !volume.is_deleted()) {
+            if let Some(partition) = partitions.get_mut(usize::from(division.of(volume.id))) {
+                partition.volumes += 1;
+            }
+        }
+        PartitionsReport { count: division.count, wanted: division.wanted, partitions }
+    }
+
+    /// Adds the other partitions to the status of partition 0.
+    pub(crate) fn complete(&self, mut report: MetadataReport) -> MetadataReport {
+        if self.routes.wanted().is_empty() {
+            return report;
+        }
+        for standing in self.routes.wanted().iter().filter_map(|link| standing(link)) {
+            report.leases.add(&standing.leases);
+            report.fenced_sessions += standing.fenced;
+            // The operator restarts a replica only while the others are up to date, which must hold in every partition.
+            for replica in &mut report.replicas {
+                let lag = counterpart(replica, &standing.replicas).and_then(|other| other.behind);
+                replica.behind = replica.behind.zip(lag).map(|(own, other)| own.max(other));
+            }
+        }
+        MetadataReport { partitions: Some(self.report()), ..report }
+    }
+}
+
+fn standing(link: &Link) -> Option<Standing> {
+    let contact = link.contact.borrow();
+    contact.standing.as_ref().filter(|_| contact.phase == Phase::Up).map(|(_, standing)| standing.clone())
+}
+
+/// The working replica of another partition in the process of `main`.
+fn counterpart<'a>(main: &ReplicaReport, others: &'a [ReplicaReport]) -> Option<&'a ReplicaReport> {
+    let at_address = || others.iter().filter(|other| other.address == main.address);
+    let votes = |other: &&ReplicaReport| matches!(other.state, ReplicaState::Leads | ReplicaState::Follows);
+    let learns = |other: &&ReplicaReport| other.state == ReplicaState::Learns && main.state == other.state;
+    at_address().find(votes).or_else(|| at_address().find(learns))
+}
+
+fn describe(link: &Link, is_in_use: bool, main: &[ReplicaReport]) -> PartitionReport {
+    let (number, standing) = (link.number, standing(link));
+    let (phase, problem) = (link.contact.borrow().phase, link.contact.borrow().problem.clone());
+    let state = match (is_in_use, phase) {
+        (false, _) => PartitionState::Starting,
+        (true, Phase::Up) => PartitionState::Serving,
+        (true, _) => PartitionState::Unavailable,
+    };
+    let problem = match (&standing, problem) {
+        (_, Some(problem)) => Some(format!("metadata partition {number} cannot be used: {problem}")),
+        (Some(standing), None) if is_in_use => {
+            let is_working =
+                |one: &&ReplicaReport| matches!(one.state, ReplicaState::Leads | ReplicaState::Follows);
+            let missing =
+                main.iter().filter(is_working).filter(|one| counterpart(one, &standing.replicas).is_none());
+            missing.map(|one| one.address.clone()).reduce(|all, one| format!("{all} and {one}")).map(|at| {
+                format!(
+                    "metadata partition {number} has no working replica at {at}; if that lasts, see that replica's log"
+                )
+            })
+        }
+        (None, None) if phase == Phase::Down && is_in_use => Some(format!(
+            "metadata partition {number} has no leader, so its volumes wait; see the logs of the metadata replicas"
+        )),
+        (None, None) if phase == Phase::Down => Some(format!(
+            "metadata partition {number} is not set up yet; all metadata replicas must be running, with room for it"
+        )),
+        _ => None,
+    };
+    PartitionReport {
+        number,
+        state,
+        leader: standing.as_ref().and_then(Standing::leader).map(str::to_owned),
+        volumes: 0,
+        applied: link.contact.borrow().standing.as_ref().map_or(0, |(_, last)| last.applied),
+        replicas: standing.map(|standing| standing.replicas).unwrap_or_default(),
+        problem,
+    }
+}

@@ -1,0 +1,180 @@
+//! Queries about several partitions.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::sync::atomic::Ordering;
+
+use futures_util::future::{select_all, try_join_all};
+use meta_client::{CallError, MetaFuture};
+use namespace::replication::ReplicationQuery;
+use namespace::{Answer, ChangeMark, PlacementAnswer, PlacementQuery, Query, SnapshotQuery, VolumeChanges};
+use types::{Errno, ExtentId, LayoutId};
+
+use super::{Access, Router};
+use crate::partitions::unexpected;
+
+impl Router {
+    pub(super) fn query(&self, query: Query) -> MetaFuture<Answer> {
+        let (division, router) = (self.routes.division(), self.clone());
+        if let Query::Placement(PlacementQuery::Layout) = query {
+            return Box::pin(async move { router.layout().await });
+        }
+        if division.count == 1 {
+            return self.of(0).read(query);
+        }
+        if let Some(volume) = query.volume() {
+            return self.read_in(division.of(volume), query);
+        }
+        match query {
+            Query::VolumeByName { .. }
+            | Query::Snapshots(SnapshotQuery::Replication(ReplicationQuery::State(_))) => {
+                Box::pin(async move {
+                    Ok(router.find(&query).await?.map_or(Answer::Failed(Errno::ENOENT), |(_, answer)| answer))
+                })
+            }
+            Query::Volumes | Query::VolumesAfter { .. } => Box::pin(async move { router.list(query).await }),
+            Query::Placement(PlacementQuery::ChangedVolumes { since }) => {
+                Box::pin(async move { router.changed(since).await })
+            }
+            Query::Garbage { ids } => Box::pin(async move { router.garbage(ids).await }),
+            Query::ExtentRows { ids } => Box::pin(async move { router.extent_rows(ids).await }),
+            query => self.of(0).read(query),
+        }
+    }
+
+    fn read_in(&self, partition: u8, query: Query) -> MetaFuture<Answer> {
+        if self.access == Access::Inspection
+            && !self.routes.is_up(partition)
+            && let Some(answer) = (self.routes.peek)(partition, &query)
+        {
+            return Box::pin(ready(Ok(answer)));
+        }
+        self.of(partition).read(query)
+    }
+
+    fn partitions(&self) -> std::ops::Range<u8> {
+        0..self.routes.division().count
+    }
+
+    async fn layout(&self) -> Result<Answer, CallError> {
+        let answer = self.of(0).read(Query::Placement(PlacementQuery::Layout)).await?;
+        if let Answer::Placement(PlacementAnswer::Layout(layout)) = answer {
+            self.routes.layout.fetch_max(layout.0, Ordering::AcqRel);
+        }
+        Ok(answer)
+    }
+
+    /// The partition that has a name, with its answer. That none has it is known only if all partitions answer.
+    pub(super) async fn find(&self, query: &Query) -> Result<Option<(u8, Answer)>, CallError> {
+        let (mut failure, mut pending) = (None, Vec::new());
+        for partition in self.partitions() {
+            let answer = self.read_in(partition, query.clone());
+            pending.push(Box::pin(async move { (partition, answer.await) }));
+        }
+        while !pending.is_empty() {
+            let (first, _, others) = select_all(pending).await;
+            match first {
+                (_, Ok(Answer::Failed(Errno::ENOENT))) => {}
+                (partition, Ok(answer)) => return Ok(Some((partition, answer))),
+                (_, Err(error)) => failure = Some(error),
+            }
+            pending = others;
+        }
+        failure.map_or(Ok(None), Err)
+    }
+
+    /// A list of volumes. Those of a partition that is down come from this process's replica.
+    async fn list(&self, query: Query) -> Result<Answer, CallError> {
+        let (query, may_omit) = (&query, self.access == Access::Driver && query == Query::Volumes);
+        let lists = try_join_all(self.partitions().map(|partition| async move {
+            let instead =
+                || (self.routes.peek)(partition, query).or(may_omit.then(|| Answer::Volumes(Vec::new())));
+            if !self.routes.is_up(partition)
+                && let Some(answer) = instead()
+            {
+                return Ok(answer);
+            }
+            match self.of(partition).read(query.clone()).await {
+                Err(error) if !self.routes.is_up(partition) => instead().ok_or(error),
+                answer => answer,
+            }
+        }));
+        let mut all = Vec::new();
+        for list in lists.await? {
+            let Answer::Volumes(some) = list else { return Ok(list) };
+            all.extend(some);
+        }
+        if let Query::VolumesAfter { max, .. } = query {
+            all.sort_by_key(|volume| volume.id);
+            all.truncate(*max as usize);
+        } else {
+            all.sort_by(|one, other| one.name.cmp(&other.name));
+        }
+        Ok(Answer::Volumes(all))
+    }
+
+    /// The changes of the partitions that are up.
+    async fn changed(&self, since: Vec<ChangeMark>) -> Result<Answer, CallError> {
+        let since = &since;
+        let lists = try_join_all(self.partitions().map(|partition| async move {
+            // The caller may have listed stale rows while the partition was down, so its return makes earlier marks unknown.
+            let returns = self.routes.link(partition).map_or(0, |link| link.contact.borrow().returns);
+            let translate = |mark: ChangeMark| ChangeMark { log: mark.log ^ returns, ..mark };
+            if !self.routes.is_up(partition) {
+                return Ok(Vec::new());
+            }
+            let since = since.iter().copied().map(translate).collect();
+            match self.of(partition).read(Query::Placement(PlacementQuery::ChangedVolumes { since })).await {
+                Ok(Answer::Placement(PlacementAnswer::ChangedVolumes(list))) => Ok(list
+                    .into_iter()
+                    .map(|one| VolumeChanges { mark: translate(one.mark), ..one })
+                    .collect()),
+                Ok(other) => Err(unexpected(&other)),
+                Err(_) if !self.routes.is_up(partition) => Ok(Vec::new()),
+                Err(error) => Err(error),
+            }
+        }));
+        Ok(Answer::Placement(PlacementAnswer::ChangedVolumes(lists.await?.concat())))
+    }
+
+    /// Asks each partition about its own extents. Stale rows are never used: the answers decide what is deleted.
+    async fn about_extents(
+        &self,
+        ids: &[ExtentId],
+        query: fn(Vec<ExtentId>) -> Query,
+    ) -> Result<Vec<Answer>, CallError> {
+        let layout = LayoutId(self.routes.layout.load(Ordering::Acquire));
+        let parts = self.routes.split(ids.iter().copied(), |id| id.volume);
+        try_join_all(parts.into_iter().map(|(partition, ids)| async move {
+            // The caller relies on no row moving to a layout that partition 0 has called closed.
+            if let Some(link) = self.routes.link(partition) {
+                link.open_layout(layout).await?;
+            }
+            self.of(partition).read(query(ids)).await
+        }))
+        .await
+    }
+
+    async fn garbage(&self, ids: Vec<ExtentId>) -> Result<Answer, CallError> {
+        let mut found = BTreeMap::new();
+        for answer in self.about_extents(&ids, |ids| Query::Garbage { ids }).await? {
+            let Answer::Garbage(some) = answer else { return Ok(answer) };
+            found.extend(some.into_iter().map(|id| (id, id)));
+        }
+        Ok(Answer::Garbage(in_order(&ids, &found)))
+    }
+
+    async fn extent_rows(&self, ids: Vec<ExtentId>) -> Result<Answer, CallError> {
+        let mut found = BTreeMap::new();
+        for answer in self.about_extents(&ids, |ids| Query::ExtentRows { ids }).await? {
+            let Answer::Extents(some) = answer else { return Ok(answer) };
+            found.extend(some.into_iter().map(|row| (row.id, row)));
+        }
+        Ok(Answer::Extents(in_order(&ids, &found)))
+    }
+}
+
+/// What was found, in the order in which it was asked for.
+fn in_order<T: Copy>(ids: &[ExtentId], found: &BTreeMap<ExtentId, T>) -> Vec<T> {
+    ids.iter().filter_map(|id| found.get(id).copied()).collect()
+}
