@@ -68,7 +68,7 @@ impl Handler for Provisioner {
         self.runtime.block_on(async {
             match request {
                 Request::Cluster => Ok(Answer::Cluster { id: self.cluster().await? }),
-                Request::Create { name, bytes, options, claim, access_modes } => {
+                Request::Create { name, bytes, options, claim, access_modes, .. } => {
                     self.create(&name, bytes, new_spec(bytes, &options, claim, &access_modes)?).await
                 }
                 Request::Clone { source, snapshot, name, bytes, options, claim, access_modes } => {

@@ -1,5 +1,6 @@
 //! The `Volume` controller. It creates, clones, recovers and expands volumes, and deletes a volume when `spec.erase` is set.
 
+mod partition;
 mod reduction;
 mod rollback;
 pub mod settings;
@@ -144,7 +145,7 @@ async fn provision(
             settings::wanted(&volume.spec).check().map_err(|error| invalid(error.to_string()))?;
             let options = volume.spec.options().map_err(|error| invalid(error.to_string()))?;
             match &volume.spec.source {
-                None => create(volume.name_any(), bytes, options, service, operator).await?,
+                None => create(volume, bytes, options, service, operator).await?,
                 Some(source) => {
                     let (source, snapshot) = handle::parse(&service.cluster_id(), source)?;
                     let (name, claim, access_modes) = (volume.name_any(), None, Vec::new());
@@ -163,7 +164,7 @@ async fn provision(
 
 /// Creates an empty volume.
 async fn create(
-    name: String,
+    volume: &Volume,
     bytes: u64,
     mut options: VolumeOptions,
     service: &MetadataClient,
@@ -175,9 +176,10 @@ async fn create(
     if !options.extensions().is_empty() {
         require_level(service.feature_level().await?)?;
     }
+    let (name, partition) = (volume.name_any(), partition::choose(volume, operator).await?);
     // Only the resource stores the claim and the access modes.
     let (claim, access_modes) = (None, Vec::new());
-    let request = Request::Create { name: name.clone(), bytes, options, claim, access_modes };
+    let request = Request::Create { name: name.clone(), bytes, options, claim, access_modes, partition };
     match service.send(&request).await {
         // A volume with this name outlived its resource, so adopt it.
         Err(MetadataError::Refused(refusal)) if refusal.kind == Kind::Exists => {

@@ -1,4 +1,4 @@
-//! The part of a reconcile that deals with node drains, disk drains and the scrub, and its entries in the status.
+//! The part of a reconcile that deals with node drains, disk drains, the scrub and partitions, and its entries in the status.
 
 use k8s_api::{Cluster, DiskDrainStatus, DrainStatus, JobStatus};
 use k8s_openapi::api::core::v1::Node;
@@ -13,7 +13,7 @@ use crate::cluster::replicas::Group;
 use crate::cluster::report::Report;
 use crate::cluster::status::Blocked;
 use crate::cluster::storage_nodes::{self, Listing};
-use crate::cluster::{apply_owned, build, disk_drains, scrub};
+use crate::cluster::{apply_owned, build, disk_drains, partitions, scrub};
 use crate::metadata_client::MetadataClient;
 use crate::{Operator, events, progress};
 
@@ -108,6 +108,8 @@ pub async fn run(
     if let Some(wanted) = &cluster.spec.scrub {
         outcome.problem = outcome.problem.or(scrub::sync(wanted, service).await);
     }
+    outcome.problem =
+        outcome.problem.or(partitions::sync(cluster, report, group, is_rolled_out, service).await);
     outcome
 }
 

@@ -18,7 +18,7 @@ use crate::cluster::drains::Host;
 use crate::cluster::metadata_volumes::ReplicaVolumes;
 use crate::cluster::replicas::{self, Group, Member, MemberState, PodState, Replica, Step};
 use crate::cluster::report::Report;
-use crate::cluster::{ReconcileError, apply_owned, node_list, nodes};
+use crate::cluster::{ReconcileError, apply_owned, node_list, nodes, partitions};
 use crate::metadata_client::MetadataClient;
 
 /// The pod label that identifies the StatefulSet revision.
@@ -171,6 +171,8 @@ impl Topology<'_> {
             has_other_node: nodes::has_other(plan.cluster, self.nodes, &self.pvs.nodes(), plan.settings),
             is_relocating: self.pvs.is_relocating,
             clients_find_leader: false,
+            has_leaderless_partition: report.is_some_and(partitions::lack_a_leader),
+            has_former_members: report.is_some_and(partitions::have_former_members),
         })
     }
 
@@ -257,7 +259,7 @@ fn members(report: Option<&Report>, addresses: &[String]) -> Vec<Member> {
         // The only replica of an earlier release has no address yet.
         number: addresses.iter().position(|at| *at == one.address).or(one.address.is_empty().then_some(0)),
         state: one.state.into(),
-        behind: one.behind,
+        behind: report.and_then(|report| partitions::lag(report, one)),
     };
     all.into_iter().flatten().map(member).collect()
 }

@@ -1,7 +1,7 @@
 //! The `Cluster` controller. It validates the spec ([`validate`]), places the metadata replicas ([`metadata_volumes`]),
 //! applies the desired objects ([`build`], [`rollout`]), observes the actual state ([`observe`]) and updates the status
 //! ([`status`]). [`maintenance`] makes drains wait for the data ([`drains`], [`guards`]) and passes requests on to the
-//! metadata leader ([`storage_nodes`], [`disk_drains`], [`scrub`]). [`ca_rotation`] replaces the CA.
+//! metadata leader ([`storage_nodes`], [`disk_drains`], [`scrub`], [`partitions`]). [`ca_rotation`] replaces the CA.
 
 pub mod adopt;
 mod advice;
@@ -23,6 +23,7 @@ pub mod node_list;
 mod node_watch;
 mod nodes;
 mod observe;
+mod partitions;
 mod quorum;
 mod replicas;
 mod report;

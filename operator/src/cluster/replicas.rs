@@ -165,6 +165,10 @@ pub struct Group {
     pub is_relocating: bool,
     /// Whether all agents and clients support leader discovery. Those of a single-replica release do not.
     pub clients_find_leader: bool,
+    /// Whether a partition other than 0 has no leader. `members` describes partition 0.
+    pub has_leaderless_partition: bool,
+    /// Whether a replica that is not in `members` is still a member of another partition.
+    pub has_former_members: bool,
 }
 
 /// A change of the replicas.
@@ -275,6 +279,10 @@ impl Group {
         if self.replicas.iter().any(|replica| replica.has_old_claim) {
             return None;
         }
+        // A partition without a leader may need the data of the lost replica.
+        if self.has_leaderless_partition {
+            return None;
+        }
         let is_lost = |replica: &&Replica| match self.is_initialized {
             _ if replica.is_volume_deleted => self.has_quorum_without(replica),
             true => {
@@ -344,7 +352,9 @@ impl Group {
         let surplus: Vec<String> =
             self.members.iter().filter(is_surplus).map(|member| member.id.clone()).collect();
         match pods > self.wanted {
-            true if surplus.is_empty() => Some(Step::Shrink(self.wanted)),
+            // Stopping a pod that is still a member of any partition could cost that partition its quorum.
+            true if surplus.is_empty() => (!self.has_former_members && !self.has_leaderless_partition)
+                .then_some(Step::Shrink(self.wanted)),
             // The remaining replicas must be caught up first, and not about to vanish.
             true => {
                 let can_remain = |replica: &Replica| replica.is_healthy() && !replica.is_released;

@@ -28,6 +28,8 @@ pub fn healthy(pods: usize) -> Group {
         has_other_node: true,
         is_relocating: false,
         clients_find_leader: true,
+        has_leaderless_partition: false,
+        has_former_members: false,
     }
 }
 
@@ -163,6 +165,16 @@ fn members_leave_before_their_pods() {
     let mut group = healthy(5);
     (group.wanted, group.members) = (3, healthy(3).members);
     assert_eq!(group.next(), Some(Step::Shrink(3)));
+    assert_eq!(Group { has_former_members: true, ..group.clone() }.next(), None);
+    assert_eq!(Group { has_leaderless_partition: true, ..group }.next(), None);
+}
+
+#[test]
+fn no_replica_is_replaced_while_a_partition_has_no_leader() {
+    let mut group = healthy(3);
+    lose(&mut group, 2, NodeState::Deleted);
+    assert_eq!(group.next(), Some(Step::Replace(2)));
+    assert_eq!(Group { has_leaderless_partition: true, ..group }.next(), None);
 }
 
 #[test]

@@ -6,6 +6,7 @@
 
 use serde::Deserialize;
 use status::admin::JobReport;
+use status::partitions::PartitionsReport;
 use status::{DiskState, ReplicaReport, UpState};
 use uuid::Uuid;
 
@@ -57,6 +58,9 @@ pub struct Metadata {
     /// The committed feature level. Release 0.1 reports none, which means 0.
     #[serde(default)]
     pub feature_level: u32,
+    /// The partitions, if there is more than one. `replicas` describes partition 0.
+    #[serde(default)]
+    pub partitions: Option<PartitionsReport>,
 }
 
 /// A subset of [`status::DataReport`].

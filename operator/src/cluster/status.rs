@@ -13,7 +13,7 @@ use crate::cluster::maintenance::{self, Maintenance};
 use crate::cluster::observe::{Problem, Rollout};
 use crate::cluster::replicas::Group;
 use crate::cluster::report::{Disk, Report};
-use crate::cluster::{authority, quorum};
+use crate::cluster::{authority, partitions, quorum};
 
 /// The largest default redundancy.
 const COPIES_DEFAULT_MAX: usize = 3;
@@ -138,6 +138,11 @@ pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
             replicas => replicas,
         },
         metadata_node: quorum::leader(&observed.group).or(before.metadata_node),
+        metadata_partitions: observed
+            .report
+            .as_ref()
+            .map(|report| i64::from(partitions::count(report)))
+            .or(before.metadata_partitions),
         nodes: (all > 0).then(|| format!("{here}/{all}")),
         capacity: sum(|disk| disk.data_bytes),
         used: sum(|disk| disk.data_bytes.saturating_sub(disk.free_bytes)),
@@ -251,6 +256,9 @@ fn assess(cluster: &Cluster, observed: &Observed) -> Assessment {
         );
         return assessment(phase, "MetadataAway", message, next);
     };
+    if let Some(unavailable) = partitions::unavailable(report) {
+        return unavailable;
+    }
     if report.state == UpState::Failed {
         let why = report.why.as_deref().unwrap_or("the cluster has failed");
         let cause = problem.map(|problem| format!("; {}", text(problem))).unwrap_or_default();
@@ -350,6 +358,9 @@ fn assess_serving(
     }
     if let Some(Blocked { reason, message, next }) = observed.maintenance.problem.clone() {
         return assessment(ClusterPhase::Degraded, reason, message, Some(next));
+    }
+    if let Some(growing) = partitions::growing(cluster, report) {
+        return growing;
     }
     if let Some(asked) = cluster.spec.erase.as_ref().filter(|asked| !asked.is_empty()) {
         let message = format!(

@@ -96,6 +96,23 @@ fn a_cluster_that_serves_says_what_it_has_and_what_it_lacks() {
 }
 
 #[test]
+fn the_status_shows_the_partitions_in_use() {
+    let mut cluster = cluster();
+    let with = |cluster: &Cluster, count, wanted| {
+        let mut observed = serving();
+        let metadata = crate::cluster::partitions::tests::report(count, wanted, &[]).metadata;
+        observed.report.as_mut().expect("a report").metadata = metadata;
+        let status = of(cluster, &observed);
+        (status.phase, status.conditions[0].reason.clone(), status.metadata_partitions)
+    };
+    assert_eq!(with(&cluster, 1, 1), (ClusterPhase::Ready, "Serving".to_owned(), Some(1)));
+    assert_eq!(with(&cluster, 1, 2), (ClusterPhase::Updating, "AddingPartitions".to_owned(), Some(1)));
+    assert_eq!(with(&cluster, 2, 2), (ClusterPhase::Degraded, "PartitionAway".to_owned(), Some(2)));
+    cluster.spec.metadata = Some(Metadata { partitions: Some(4), ..Metadata::default() });
+    assert_eq!(with(&cluster, 1, 1), (ClusterPhase::Updating, "AddingPartitions".to_owned(), Some(1)));
+}
+
+#[test]
 fn a_not_ready_node_degrades_the_cluster_only_if_it_holds_data() {
     let with = |node: &str, ready: i32| {
         let mut observed = serving();
