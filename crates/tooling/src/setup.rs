@@ -62,6 +62,12 @@ pub const GUEST: &[Package] = &[
     ("qemu-system-x86", &["/usr/bin/qemu-system-x86_64"]),
 ];
 
+/// What the tests of RDMA need: rdma-core with its headers, and its provider for Soft-RoCE.
+pub const RDMA: &[Package] = &[
+    ("librdmacm-dev", &["/usr/include/rdma/rdma_cma.h"]),
+    ("ibverbs-providers", &["/etc/libibverbs.d/rxe.driver"]),
+];
+
 /// What the benchmark of NFS needs: the client library, and the server to compare with.
 pub const NFS_BENCH: &[Package] = &[
     ("libnfs-dev", &["/usr/include/nfsc/libnfs.h"]),
@@ -99,6 +105,7 @@ const PROGRAMS: &[(&str, &str, &str)] = &[
     ("fsx", "0.3.0", "strict"),
     ("fsx", "0.3.0", "cached"),
     ("fsx", "0.3.0", "nfs"),
+    ("fsx", "0.3.0", "rdma"),
     ("pjdfstest", "0.2.2", "nfs"),
     ("pjdfstest", "0.2.2", "shared"),
     ("pjdfstest", "0.2.2", "strict"),

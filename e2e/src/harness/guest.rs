@@ -77,7 +77,8 @@ impl Guest {
         // The guest must not outlive a test that is killed.
         let mut qemu = Command::new("setpriv");
         qemu.args(["--pdeathsig=KILL", "qemu-system-x86_64"]).args(accelerator.flags.split(' '));
-        qemu.args("-m 1024 -nodefaults -display none -no-reboot -serial stdio".split(' '));
+        // Enough for a cluster with its disks in memory. QEMU allocates only what the guest touches.
+        qemu.args("-m 3072 -nodefaults -display none -no-reboot -serial stdio".split(' '));
         qemu.arg("-nic")
             .arg(format!("tap,model=virtio-net-pci,ifname={},script=no,downscript=no", network::TAP));
         qemu.arg("-kernel").arg(image.kernel()).arg("-initrd").arg(image.initrd());
