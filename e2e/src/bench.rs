@@ -15,6 +15,7 @@ mod nfs;
 mod policies;
 mod shared;
 mod snapshots;
+mod sockets;
 
 /// Where the last recorded table stands.
 const PAGE: &str = "docs/reference/benchmarks.md";
@@ -82,6 +83,10 @@ pub struct Args {
     #[arg(long, conflicts_with_all = ["commits", "network", "default_shape", "shared", "snapshots", "policies", "bucket", "only"])]
     pub nfs: bool,
 
+    /// Compare io_uring with epoll on loopback sockets instead, beside a whole RPC call.
+    #[arg(long, conflicts_with_all = ["commits", "network", "default_shape", "shared", "snapshots", "policies", "bucket", "nfs", "only", "record"])]
+    pub sockets: bool,
+
     /// With --shared, measure only this table. May be repeated.
     #[arg(long, requires = "shared")]
     pub group: Vec<shared::Group>,
@@ -107,6 +112,10 @@ impl Args {
 
 /// Builds, measures, prints, records.
 pub fn run(args: &Args) -> anyhow::Result<()> {
+    if args.sockets {
+        println!("{}", sockets::run(args.rounds.into())?);
+        return Ok(());
+    }
     tooling::build::release()?;
     let dir = match &args.dir {
         Some(dir) => dir.clone(),

@@ -48,7 +48,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("nodes::partitions", Full, nodes::partitions::run),
         suite("nodes::revoked", Full, nodes::revoked::run),
         suite("nodes::metadata-space", Full, nodes::metadata_space::run),
-        exclusive("nodes::scale", Full, nodes::scale::run),
+        measuring("nodes::scale", nodes::scale::run),
         exclusive("nodes::cycles", Full, nodes::cycles::run),
         exclusive("nodes::away", Long, nodes::away::run),
         exclusive("nodes::missed", Long, nodes::missed::run),
