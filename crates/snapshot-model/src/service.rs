@@ -138,11 +138,14 @@ impl Service {
             return Ok(());
         }
         let commands = vec![Envelope { slot: None, command: Command::Reclaim { volume, steps: 200 } }];
-        let (batch, replies) = namespace::apply(&self.rows, &Entry { time: Nanos(self.time), commands })?;
-        let is_unchanged = batch.iter().all(|(key, write)| match write {
-            Write::Put(value) => self.rows.0.get(key) == Some(value),
-            Write::Delete => !self.rows.0.contains_key(key),
+        let entry = Entry { time: Nanos(self.time), commands };
+        let (mut batch, replies) = namespace::apply(&self.rows, &entry)?;
+        batch.retain(|(key, write)| match write {
+            Write::Put(value) => self.rows.0.get(key) != Some(value),
+            Write::Delete => self.rows.0.contains_key(key),
         });
+        // Every entry advances the cluster's clock.
+        let is_unchanged = namespace::ChangeLog::volumes_in(&batch).is_empty();
         ensure!(is_unchanged && replies == [Reply::Left(0)], "volume {volume} needs reclaim: {replies:?}");
         Ok(())
     }
