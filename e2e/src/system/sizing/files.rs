@@ -22,7 +22,7 @@ const FILES: [usize; 2] = [200_000, 2_000_000];
 /// The files of each directory other than the wide one.
 const PER_DIRECTORY: usize = 400;
 
-/// Each operation has a directory of its own in each round, so that it finds nothing cached.
+/// A cold operation has a directory of its own in each round.
 const ROUNDS: usize = 70;
 
 /// The fixed budget of `holdfast up`.
@@ -50,7 +50,7 @@ const OPERATIONS: [(&str, Operation); 6] = [
 
 /// Fills both volumes, restarts their servers, and compares each operation.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let ups = [run.scratch("small")?, run.scratch("large")?].map(|dir| Up::in_folder(&dir, "16GiB"));
+    let ups = [run.scratch("small")?, run.scratch("large")?].map(|dir| Up::in_folder(&dir, "2GiB"));
     let peak = fill(&ups[0], FILES[0])?;
     if let Some(data) = std::env::var_os("HOLDFAST_SIZING_DATA") {
         shell::read(Command::new("cp").args(["-a", "--sparse=always"]).arg(data).arg(&ups[1].data))?;
@@ -78,8 +78,15 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
             let number = (round * OPERATIONS.len() + at) * (FILES[side] / FILES[0]);
             directory(&ups[side].mount, number)
         };
+        // The larger volume has more parent directories, whose lookups are not part of the operation.
+        for dir in (0..ROUNDS).flat_map(|round| [dir(0, round), dir(1, round)]) {
+            fs::metadata(dir)?;
+        }
         compare(tally, &format!("cold {name}"), ROUNDS, |side, round| operation(&dir(side, round), 0));
-        compare(tally, &format!("warm {name}"), ROUNDS, |side, round| operation(&dir(side, round), 100));
+        // One directory, which the first rounds cache.
+        compare(tally, &format!("warm {name}"), ROUNDS, |side, round| {
+            operation(&dir(side, ROUNDS), 4 * round)
+        });
     }
     for (at, (name, operation)) in OPERATIONS.into_iter().enumerate() {
         compare(tally, &format!("{name} in the wide directory"), ROUNDS, |side, round| {
