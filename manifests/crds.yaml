@@ -169,6 +169,13 @@ spec:
                       type: string
                     description: 'Labels of the nodes on which new replicas can be placed. Default: all nodes.'
                     type: object
+                  partitions:
+                    description: 'Number of partitions, from 1 to 16. Each is a Raft group on the same replicas, and the claims of a namespace share one. It can only grow, and existing volumes do not move. Default: 1, or the number that the cluster already has.'
+                    format: int64
+                    maximum: 16.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
                   priorityClassName:
                     description: 'Priority class of the metadata pods. Default: `system-cluster-critical`.'
                     nullable: true
@@ -274,6 +281,31 @@ spec:
                 required:
                 - bucket
                 - secretName
+                type: object
+              rdma:
+                description: 'The RDMA devices to request for the pods. Default: none.'
+                nullable: true
+                properties:
+                  components:
+                    description: 'The pods that get the device: `metadata`, `agent` or `client`. Default: all three.'
+                    items:
+                      pattern: ^(metadata|agent|client)$
+                      type: string
+                    maxItems: 3
+                    type: array
+                  network:
+                    description: 'The NetworkAttachmentDefinition, as `NAME` or `NAMESPACE/NAME`, that gives each pod an IP address on the device. Default: none, which works only if the primary network of the pods is on the device.'
+                    maxLength: 317
+                    nullable: true
+                    pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                    type: string
+                  resource:
+                    description: The resource of an RDMA device plugin, for example `rdma/hca_shared_devices_a`. Each pod requests one and gets the capability `IPC_LOCK`. A pod stays pending on a node that lacks the resource.
+                    maxLength: 317
+                    pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?/[A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?$
+                    type: string
+                required:
+                - resource
                 type: object
               redundancy:
                 description: 'Number of data copies, each on a different node, for volumes that set none: `replica:1` to `replica:8`. Default: one copy per storage node, up to 3, fixed when the first volume is created.'
@@ -612,6 +644,11 @@ spec:
                 description: Node of the metadata leader.
                 nullable: true
                 type: string
+              metadataPartitions:
+                description: Number of metadata partitions in use.
+                format: int64
+                nullable: true
+                type: integer
               metadataReplicas:
                 description: State of each metadata replica.
                 items:

@@ -1,4 +1,4 @@
-# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 0eddf607
+# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 32041936
 ---
 apiVersion: v1
 kind: Namespace
@@ -408,7 +408,7 @@ rules:
     verbs: [get, create, patch, delete]
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
-    verbs: [list, create, patch, delete]
+    verbs: [list, watch, create, patch, delete]
   # The claims of the metadata replicas, which the StatefulSet creates, and of SMB gateways.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
@@ -419,7 +419,7 @@ rules:
   # The operator updates metadata pods by deleting them one at a time.
   - apiGroups: [""]
     resources: [pods]
-    verbs: [get, list, delete]
+    verbs: [get, list, watch, delete]
   # The guard pods, which make drains wait.
   - apiGroups: [""]
     resources: [pods]
@@ -449,7 +449,7 @@ metadata:
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
-    verbs: [list]
+    verbs: [list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

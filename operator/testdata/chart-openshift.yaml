@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 0d5475b9
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 6f26c213
 ---
 apiVersion: v1
 kind: Namespace
@@ -426,7 +426,7 @@ rules:
     verbs: [get, create, patch, delete]
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
-    verbs: [list, create, patch, delete]
+    verbs: [list, watch, create, patch, delete]
   # The claims of the metadata replicas, which the StatefulSet creates, and of SMB gateways.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
@@ -437,7 +437,7 @@ rules:
   # The operator updates metadata pods by deleting them one at a time.
   - apiGroups: [""]
     resources: [pods]
-    verbs: [get, list, delete]
+    verbs: [get, list, watch, delete]
   # The guard pods, which make drains wait.
   - apiGroups: [""]
     resources: [pods]
@@ -467,7 +467,7 @@ metadata:
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
-    verbs: [list]
+    verbs: [list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
