@@ -210,7 +210,7 @@ async fn the_last_one_of_three_goes_on_alone_with_all_that_was_answered() {
     let has = applied(last).unwrap();
 
     let data = folder.path().join("c");
-    assert!(matches!(recover(&data), Err(RecoverError::Open(_))), "it is running");
+    assert!(matches!(recover(&data), Err(RecoverError::Rows(crate::OfflineError::Open(_)))), "it is running");
     for (name, one) in names_of_all.iter().zip(&all) {
         one.close().await;
         drop(wire.stop(name));
