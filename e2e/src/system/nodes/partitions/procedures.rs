@@ -32,10 +32,10 @@ pub(super) fn features(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     ensure!(write_set(&cloned, "fenced").is_err(), "a fenced mount can still write");
     let sessions = lab.sessions()?;
     let session = sessions.iter().find(|one| one["volume"] == "clone").context("the clone has no session")?;
-    lab.ask_leader(&["session", "evict", session["id"].as_str().context("a session has an ID")?])?;
+    lab.ask_leader(&["session", "evict", session["id"].as_str().context("a session has an ID")?, "--yes"])?;
     ensure!(write_set(&lab.mount(9), "evicted").is_err(), "an evicted mount can still write");
     [8, 9].into_iter().try_for_each(|number| lab.remove_client(number))?;
-    lab.ask_leader(&["volume", "delete", "clone"])?;
+    lab.ask_leader(&["volume", "delete", "clone", "--yes"])?;
 
     // This moves extents to other placement groups, which only partition 0 knows.
     lab.ask_leader(&["policy", "set", &volume(1), "--redundancy", "replica:3"])?;
