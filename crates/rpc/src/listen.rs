@@ -8,7 +8,7 @@ use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 
 /// The length of the accept queue. The kernel caps it at `net.core.somaxconn`.
-const BACKLOG: i32 = 1024;
+const BACKLOG: i32 = 4096;
 
 /// The address for [`listen`] that accepts both IPv4 and IPv6 connections to `port`.
 pub fn all_addresses(port: u16) -> SocketAddr {

@@ -22,9 +22,17 @@ use crate::rejected::{Rejection, note_alert};
 use crate::room::Room;
 use crate::wire::{Socket, socket};
 
-/// The most peers without a certificate yet. One more takes the place of the oldest, first of those that never said
-/// anything.
+/// The most peers without a certificate yet. One more waits in the listen queue until a handshake ends or is overdue.
 const HANDSHAKES_MAX: usize = 128;
+
+/// A handshake is overdue after this long if its peer has sent nothing.
+const SILENT_GRACE: Duration = Duration::from_millis(100);
+
+/// Any handshake is overdue after this long. Without it, peers that connect all at once would displace each other for good.
+const GRACE: Duration = Duration::from_secs(1);
+
+/// How often overdue handshakes are looked for while there is no room.
+const ROOM_POLL: Duration = Duration::from_millis(20);
 
 /// How long to wait when the system has no more connections to give.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -68,9 +76,11 @@ pub(crate) async fn serve_over(
     let mut connections = JoinSet::new();
     let mut failing = false;
     loop {
+        let has_room = handshakes.has_room();
         // Dropping any of them is safe: none has taken anything then.
         tokio::select! {
-            accepted = on.accept() => match accepted {
+            () = tokio::time::sleep(ROOM_POLL), if !has_room => {}
+            accepted = on.accept(), if has_room => match accepted {
                 Ok((stream, _)) => {
                     failing = false;
                     if handshakes.greet(stream, &who, shared.limits.handshake) {
@@ -134,23 +144,36 @@ struct Handshakes {
 struct Handshake {
     task: AbortHandle,
     spoke: Arc<AtomicBool>,
+    began: tokio::time::Instant,
 }
 
 impl Handshakes {
+    /// Whether another handshake can begin, if need be in the place of an overdue one.
+    fn has_room(&mut self) -> bool {
+        self.waiting.retain(|handshake| !handshake.task.is_finished());
+        self.waiting.len() < HANDSHAKES_MAX
+            || self.silent().is_some()
+            || self.waiting.front().is_some_and(|oldest| oldest.began.elapsed() >= GRACE)
+    }
+
+    /// The position of the oldest handshake that is overdue because its peer has sent nothing.
+    fn silent(&self) -> Option<usize> {
+        let is_overdue =
+            |one: &Handshake| !one.spoke.load(Ordering::Relaxed) && one.began.elapsed() >= SILENT_GRACE;
+        self.waiting.iter().position(is_overdue)
+    }
+
     /// Begins the handshake with a peer. Returns whether another one was ended for it.
     fn greet(&mut self, stream: TcpStream, who: &Arc<Credentials>, timeout: Duration) -> bool {
         self.waiting.retain(|handshake| !handshake.task.is_finished());
         let full = self.waiting.len() >= HANDSHAKES_MAX;
-        if full {
-            let silent = self.waiting.iter().position(|handshake| !handshake.spoke.load(Ordering::Relaxed));
-            if let Some(handshake) = self.waiting.remove(silent.unwrap_or(0)) {
-                handshake.task.abort();
-            }
+        if full && let Some(handshake) = self.waiting.remove(self.silent().unwrap_or(0)) {
+            handshake.task.abort();
         }
         let spoke = Arc::new(AtomicBool::new(false));
         let task =
             self.tasks.spawn(meet(stream, who.clone(), spoke.clone(), self.enrollment.clone(), timeout));
-        self.waiting.push_back(Handshake { task, spoke });
+        self.waiting.push_back(Handshake { task, spoke, began: tokio::time::Instant::now() });
         full
     }
 }

@@ -80,7 +80,7 @@ impl Cluster {
 
     /// An agent that serves `service`.
     async fn serve(&self, service: &Arc<Service>, limits: Limits) -> Served {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = TcpListener::from_std(crate::listen(([127, 0, 0, 1], 0).into()).unwrap()).unwrap();
         let address = listener.local_addr().unwrap();
         let task = tokio::spawn(serve_over(
             self.fabric.clone(),

@@ -207,6 +207,22 @@ async fn a_thousand_idle_connections_do_not_block_a_peer() {
     assert!(closed() > 872, "the new peer took no place");
 }
 
+/// The lower bound on the time holds on any machine: a displacement that comes earlier is wrong.
+#[tokio::test]
+async fn a_new_peer_waits_instead_of_displacing_a_handshake_at_once() {
+    let (cluster, service) = (Cluster::new(), Service::new());
+    let served = cluster.serve(&service, Limits { handshake: DAY, ..Limits::default() }).await;
+    let (began, mut peers) = (std::time::Instant::now(), Vec::new());
+    for _ in 0..129 {
+        // Without yielding, so that the server never sees one of them silent.
+        let mut stream = std::net::TcpStream::connect(served.address).unwrap();
+        std::io::Write::write_all(&mut stream, &[0x16, 3, 1]).unwrap();
+        peers.push(stream);
+    }
+    until("the last one takes a place", || service.rejected(Rejection::TooMany) == 1).await;
+    assert!(began.elapsed() >= Duration::from_millis(100), "after {:?}", began.elapsed());
+}
+
 #[tokio::test]
 async fn that_say_nothing_run_out_of_time() {
     let (cluster, service) = (Cluster::new(), Service::new());
