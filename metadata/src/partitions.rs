@@ -3,16 +3,16 @@
 //!
 //! The *main leader* is the leader of partition 0. It alone hears from nodes, places data and answers administrators.
 //!
-//! | module | runs on | has |
-//! |---|---|---|
-//! | `local` | every replica | this process's replicas of the partitions other than 0 |
-//! | `host` | every replica | creates and opens those replicas, and dispatches calls to them |
-//! | `leader` | a partition's leader | leases, fencing and the server for clients |
-//! | `exchange` | both leaders | what they tell each other twice a second |
-//! | `link` | the main leader | its calls to one partition, and whether that partition is up |
-//! | `coordinator`, `contact` | the main leader | growth and the balance of leaders; the task that keeps in touch with one partition |
-//! | `router` | the main leader | all partitions as one metadata service |
-//! | `report` | the main leader | the partitions in the status document |
+//! | module | has |
+//! |---|---|
+//! | `local` | on every replica: this process's replicas of the partitions other than 0 |
+//! | `host` | on every replica: creates and opens those replicas, and dispatches calls to them |
+//! | `leader` | on a partition's leader: leases, fencing and the server for clients |
+//! | `exchange` | on both leaders: what they tell each other twice a second |
+//! | `link` | on the main leader: its calls to one partition, and whether that partition is up |
+//! | `coordinator`, `contact` | on the main leader: growth and the balance of leaders; the task that keeps in touch with one partition |
+//! | `router` | on the main leader: all partitions as one metadata service |
+//! | `report` | on the main leader: the partitions in the status document |
 
 mod contact;
 mod coordinator;

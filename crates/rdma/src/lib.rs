@@ -30,8 +30,6 @@ mod setup;
 mod stream;
 #[allow(unsafe_code)]
 mod sys;
-#[cfg(test)]
-mod tests;
 
 use std::io;
 

@@ -34,6 +34,7 @@ const PACKAGES: &[Package] = &[
     ("time", &["/usr/bin/time"]),
     ("python3", &["/usr/bin/python3"]),
     ("libacl1-dev", &["/usr/include/sys/acl.h"]),
+    ("librdmacm-dev", &["/usr/include/rdma/rdma_cma.h"]),
 ];
 
 /// What the stage `postgres` needs.

@@ -1,4 +1,4 @@
-//! Compares the declarations with the C headers, by compiling static assertions.
+//! Compares the declarations with the C headers, by compiling static assertions. It needs the package librdmacm-dev.
 
 use std::mem::offset_of;
 use std::process::Command;
@@ -23,7 +23,6 @@ macro_rules! constants {
 }
 
 #[test]
-#[ignore = "needs libibverbs-dev and librdmacm-dev; the suite rdma::rpc runs it"]
 fn the_declarations_match_the_headers() {
     let mut facts = fields! {
         EventChannel "rdma_event_channel" { fd }

@@ -1,6 +1,4 @@
-//! The unit tests of the crates `rdma` and `rpc`, over a real device.
-
-use std::process::Command;
+//! The streams of `rdma` and the unit tests of `rpc`, over a real device.
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
@@ -17,13 +15,11 @@ const OVER_RDMA: &str = "tests::calling tests::request_ids";
 const OVER_RDMA_MIN: u64 = 10;
 
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let [rdma, rpc] = build()?;
-    tally.test(STAGE, "declarations", || {
-        passed(&shell::read(Command::new(&rdma).args(["--ignored", "sys::layout"]))?, 1)
-    });
+    let streams = build("build -p rdma --example streams", "streams")?;
+    let rpc = build("test -p rpc --no-run", "rpc")?;
     let network = Network::enter()?;
     let guest = boot(run, &network)?;
-    tally.test(STAGE, "streams", || passed(&guest.run(&format!("'{rdma}' --ignored tests::streams"))?, 1));
+    tally.test(STAGE, "streams", || guest.run(&format!("'{streams}'")).map(drop));
     tally.test(STAGE, "calls", || {
         passed(&guest.run(&format!("HOLDFAST_TEST_RDMA=1 '{rpc}' {OVER_RDMA}"))?, OVER_RDMA_MIN)
     });
@@ -34,17 +30,15 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Builds the test programs of `rdma` and `rpc`, and returns their paths.
-fn build() -> anyhow::Result<[String; 2]> {
-    let arguments = "test -p rdma -p rpc -p feature-set --no-run --message-format=json";
-    let messages = shell::read(shell::cargo().args(arguments.split(' ')))?;
-    let messages: Vec<Value> = messages.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
-    let program = |name: &str| {
-        let mut own = messages.iter().filter(|message| message["target"]["name"] == name);
-        let path = own.find_map(|message| message["executable"].as_str());
-        path.map(str::to_owned).with_context(|| format!("cargo built no tests of {name}"))
-    };
-    Ok([program("rdma")?, program("rpc")?])
+/// Runs cargo, and returns the path of the program that it has built for the target `name`.
+fn build(arguments: &str, name: &str) -> anyhow::Result<String> {
+    let mut cargo = shell::cargo();
+    cargo.args(arguments.split(' ')).args(["-p", "feature-set", "--message-format=json"]);
+    let messages = shell::read(&mut cargo)?;
+    let messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let mut own = messages.filter(|message| message["target"]["name"] == name);
+    let path = own.find_map(|message| message["executable"].as_str().map(str::to_owned));
+    path.with_context(|| format!("cargo built no program {name}"))
 }
 
 /// Checks that a test program which succeeded has run enough tests.

@@ -1,10 +1,10 @@
-//! Streams over a real device. The suite `rdma::rpc` runs these tests over Soft-RoCE.
+//! Checks that streams over a real device carry both directions and release everything. It counts the descriptors of its process,
+//! and the suite `rdma::rpc` runs it over Soft-RoCE.
 
 use std::time::Duration;
 
+use rdma::{Listener, Offer, Stream, Window, connect, locked_bytes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-use crate::{Listener, Offer, Stream, Window, connect, locked_bytes};
 
 async fn pair(window: Window) -> (Stream, Stream) {
     let listener = Listener::new(window, None).await.unwrap();
@@ -26,9 +26,8 @@ async fn until_released() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs an RDMA device, and a process of its own"]
-async fn streams_carry_both_directions_and_release_everything() {
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
+async fn main() {
     let mut open = Vec::new();
     for window in [Window::Small, Window::Large, Window::Small] {
         let (client, server) = pair(window).await;
