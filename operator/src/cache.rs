@@ -2,8 +2,10 @@
 //!
 //! A cache answers only between a complete list and the next failure of its watch. At any other time [`Cache::all`] reads
 //! from the API server, so no caller sees a partial or abandoned cache. A watch can still lag, by up to a minute if its
-//! connection goes silent. Whoever destroys or fences something must therefore confirm the reason with a direct read.
+//! connection goes silent. Whoever destroys or fences something must therefore confirm the reason with a direct read,
+//! or use a [`barrier`].
 
+pub mod barrier;
 pub mod list;
 #[cfg(test)]
 mod tests;
@@ -22,7 +24,8 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::ListParams;
 use kube::runtime::reflector::{Store, store::Writer};
 use kube::runtime::watcher::{self, Event};
-use kube::{Api, Client};
+use kube::{Api, Client, ResourceExt};
+use tokio::sync::broadcast;
 
 pub use self::trim::Trim;
 use crate::api::{ApiError, with_timeout};
@@ -83,11 +86,15 @@ pub struct Cache<K: Trim> {
     /// `None` unless the store is complete and its watch has not failed.
     synced: Mutex<Option<Store<K>>>,
     removals: AtomicU64,
+    /// Announces each barrier once it has reached the store.
+    barriers: broadcast::Sender<String>,
 }
 
 impl<K: Trim> Cache<K> {
-    fn new(api: Api<K>, labels: Option<&'static str>) -> Cache<K> {
-        Cache { api, labels, synced: Mutex::default(), removals: AtomicU64::default() }
+    /// An empty cache of the objects that match the selector `labels`.
+    pub fn new(api: Api<K>, labels: Option<&'static str>) -> Cache<K> {
+        let (barriers, _) = broadcast::channel(barrier::BACKLOG);
+        Cache { api, labels, synced: Mutex::default(), removals: AtomicU64::default(), barriers }
     }
 
     fn synced(&self) -> MutexGuard<'_, Option<Store<K>>> {
@@ -191,6 +198,12 @@ impl<K: Trim> Follower<'_, K> {
             }
             if matches!(event, Event::InitDone | Event::Delete(_)) {
                 self.cache.removals.fetch_add(1, Ordering::Relaxed);
+            }
+            if let Event::Apply(object) = &event
+                && let Some(token) = object.annotations().get(barrier::ANNOTATION)
+            {
+                // This fails if nobody waits, as for the barrier of another process.
+                let _ = self.cache.barriers.send(token.clone());
             }
             return event;
         }

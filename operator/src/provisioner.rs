@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use k8s_api::{AccessMode, Cluster, Condition, Quantity, Volume, VolumeSpec};
+use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::core::NamespaceResourceScope;
 use kube::runtime::wait::await_condition;
@@ -25,7 +26,7 @@ use tokio::runtime::Handle;
 use volume_api::{Answer, Handler, Kind, Refusal, Request, Settings};
 
 use crate::api::reason;
-use crate::cache::list;
+use crate::cache::{Cache, list};
 use crate::handle;
 use crate::volume::{NUMBER, settings};
 
@@ -37,6 +38,7 @@ struct Provisioner {
     client: Client,
     namespace: String,
     runtime: Handle,
+    persistent_volumes: Cache<PersistentVolume>,
     references: references::Shared,
 }
 
@@ -56,11 +58,12 @@ impl Reconciled for Volume {
 
 /// Serves requests on `socket` until the process exits.
 pub async fn serve(namespace: String, socket: &Path) -> anyhow::Result<()> {
-    let (client, references) = (crate::connect().await?, references::Shared::default());
-    let provisioner = Provisioner { client, namespace, runtime: Handle::current(), references };
+    let provisioner = Arc::new(Provisioner::new(crate::connect().await?, namespace));
+    let watching = Arc::clone(&provisioner);
+    tokio::spawn(async move { watching.persistent_volumes.keep().await });
     let listener =
         volume_api::bind(socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
-    volume_api::serve(listener, Arc::new(provisioner)).context("cannot start the provisioner thread")
+    volume_api::serve(listener, provisioner).context("cannot start the provisioner thread")
 }
 
 impl Handler for Provisioner {
@@ -111,6 +114,12 @@ Request::TakeSnapshot { name, volumes } => self.take_snapshot(&name, &volumes).a
 }
 
 impl Provisioner {
+    fn new(client: Client, namespace: String) -> Provisioner {
+        let persistent_volumes = Cache::new(Api::all(client.clone()), None);
+        let (runtime, references) = (Handle::current(), references::Shared::default());
+        Provisioner { client, namespace, runtime, persistent_volumes, references }
+    }
+
     fn volumes(&self) -> Api<Volume> {
         Api::namespaced(self.client.clone(), &self.namespace)
     }
@@ -253,7 +262,7 @@ impl Provisioner {
     /// Refuses to delete a volume that another PersistentVolume references.
     async fn ensure_unreferenced(&self, number: u32) -> Result<(), Refusal> {
         let handle = handle::format(&self.cluster().await?, number, None);
-        match self.references.find(&self.client, &handle).await.map_err(api_failure)? {
+        match self.references.find(&self.persistent_volumes, &handle).await.map_err(unavailable)? {
             None => Ok(()),
             Some(other) => Err(Refusal::new(
                 Kind::InUse,
@@ -295,6 +304,13 @@ impl Provisioner {
 
     /// Finds the Volume resource by its volume ID label.
     async fn find(&self, number: u32) -> Result<Option<Volume>, Refusal> {
+        // Labels have no index, so a selector makes the API server scan all Volumes.
+        if let Some(name) = references::likely_name(&self.persistent_volumes, number)
+            && let Some(volume) = self.volumes().get_opt(&name).await.map_err(api_failure)?
+            && volume.labels().get(NUMBER) == Some(&number.to_string())
+        {
+            return Ok(Some(volume));
+        }
         let by_number = ListParams::default().labels(&format!("{NUMBER}={number}"));
         Ok(self.volumes().list(&by_number).await.map_err(api_failure)?.items.into_iter().next())
     }

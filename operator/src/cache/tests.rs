@@ -1,10 +1,12 @@
 //! Caches against a mock API server.
 
+use std::time::Duration;
+
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
-use super::{Cache, Trim, list::PAGE};
+use super::{Cache, Trim, barrier, list::PAGE};
 use crate::DRIVER;
 use crate::mock_api::{MockApi, until};
 
@@ -67,6 +69,71 @@ async fn lists_are_paged_and_other_drivers_are_left_out() {
     kept(cache, async {
         until(|| cache.cached().is_some()).await;
         assert_eq!((names(cache).await, api.reads().len()), (expected, 2));
+    })
+    .await;
+}
+
+fn replica_pv(token: &Value) -> Value {
+    json!({"metadata": {
+        "name": "replica", "resourceVersion": "1",
+        "labels": {"holdfast.io/cluster": "c"}, "annotations": {(barrier::ANNOTATION): token},
+    }})
+}
+
+fn claim_pv(name: &str) -> Value {
+    json!({"metadata": {"name": name, "resourceVersion": "1"}, "spec": {"csi": {"driver": DRIVER, "volumeHandle": "h"}}})
+}
+
+#[tokio::test]
+async fn a_barrier_waits_for_a_lagging_watch_and_lists_nothing() {
+    let (api, operator) = MockApi::start().await;
+    let cache = &operator.caches.persistent_volumes;
+    api.list("persistentvolumes", json!([claim_pv("a"), replica_pv(&json!("old"))]));
+    let deliver = async {
+        let patch = loop {
+            match api.changes().pop() {
+                Some(change) => break change,
+                None => tokio::time::sleep(Duration::from_millis(2)).await,
+            }
+        };
+        assert_eq!(patch.what, "PATCH persistentvolumes/replica");
+        // Other processes write barriers before and after this one.
+        api.event("persistentvolumes", "MODIFIED", replica_pv(&json!("earlier")));
+        api.event("persistentvolumes", "ADDED", claim_pv("b"));
+        until(|| cache.cached().is_some_and(|all| all.len() == 3)).await;
+        api.event("persistentvolumes", "ADDED", claim_pv("c"));
+        let token = &patch.body["metadata"]["annotations"][barrier::ANNOTATION];
+        api.event("persistentvolumes", "MODIFIED", replica_pv(token));
+        api.event("persistentvolumes", "MODIFIED", replica_pv(&json!("later")));
+        std::future::pending::<()>().await;
+    };
+    kept(cache, async {
+        until(|| cache.cached().is_some()).await;
+        api.reads();
+        let all = tokio::select! {
+            all = cache.current_within(Duration::from_secs(120)) => all.expect("objects"),
+            () = deliver => unreachable!(),
+        };
+        assert_eq!(all.len(), 4);
+        assert!(api.reads().is_empty());
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn without_its_barrier_the_cache_is_not_trusted() {
+    let (api, operator) = MockApi::start().await;
+    let (cache, replica) = (&operator.caches.persistent_volumes, replica_pv(&json!("old")));
+    api.list("persistentvolumes", json!([replica]));
+    kept(cache, async {
+        until(|| cache.cached().is_some()).await;
+        api.list("persistentvolumes", json!([claim_pv("unseen"), replica]));
+        let stalled = cache.current_within(Duration::from_millis(100)).await;
+        assert_eq!(stalled.expect("a list").len(), 2);
+        api.fail("PATCH persistentvolumes/replica");
+        assert_eq!(cache.current().await.expect("a list").len(), 2);
+        api.fail("GET persistentvolumes");
+        cache.current().await.expect_err("only the stale cache is left");
     })
     .await;
 }

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use crate::Operator;
 use crate::api::{ApiError, apply, delete, get, quantities, string_map};
-use crate::cache::list;
+use crate::cache::{barrier, list};
 use crate::cluster::nodes::{self, HOSTNAME};
 use crate::cluster::status::Blocked;
 use crate::cluster::{ReconcileError, build};
@@ -107,7 +107,7 @@ async fn confirmed(id: Uuid, operator: &Operator) -> Result<Option<Vec<Persisten
     let all = operator.caches.persistent_volumes.cached().unwrap_or_default();
     for cached in all.iter().filter(|volume| volume.labels().get(CLUSTER) == Some(&id)) {
         match get(&volumes(operator), &cached.name_any()).await? {
-            Some(now) if now.resource_version() == cached.resource_version() && !is_deleted(&now) => {
+            Some(now) if barrier::is_unchanged(cached, &now) && !is_deleted(&now) => {
                 found.push(now);
             }
             _ => return Ok(None),

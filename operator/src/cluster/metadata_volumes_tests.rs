@@ -53,6 +53,11 @@ async fn a_stalled_watch_hides_no_change_of_the_replicas() {
         until(|| operator.caches.persistent_volumes.cached().is_some()).await;
         api.reads();
         assert_eq!((nodes(1).await, api.reads()), (vec!["a".to_owned()], vec![first.clone()]));
+        let mut marked = volume(0, "a", "2");
+        marked["metadata"]["annotations"]["holdfast.io/watch-barrier"] = json!("token");
+        api.reply(&first, marked);
+        nodes(1).await;
+        assert_eq!(api.reads(), [first.as_str()], "a barrier causes no list");
         api.list("persistentvolumes", json!([volume(0, "a", "1"), volume(1, "b", "2")]));
         assert_eq!(nodes(2).await, ["a", "b"], "a new replica must not be placed twice");
         api.list("persistentvolumes", json!([volume(0, "c", "3")]));

@@ -1,37 +1,47 @@
 //! Finds a PersistentVolume that still uses a volume which is about to be deleted.
 //!
-//! No cache and no read of a single object can prove that there is none, so each deletion needs a list that began after it
-//! was requested. Concurrent deletions share that list.
+//! A stale cache cannot prove that there is none, so each deletion needs a view of all PersistentVolumes from after it was
+//! requested. Concurrent deletions share that view.
 
 use std::collections::HashMap;
 use std::time::Instant;
 
 use k8s_openapi::api::core::v1::PersistentVolume;
-use kube::api::ListParams;
-use kube::{Api, Client, ResourceExt};
+use kube::ResourceExt;
 use tokio::sync::Mutex;
 
-use crate::cache::list;
+use crate::api::ApiError;
+use crate::cache::Cache;
 
-/// When the last list began, and the name of a PersistentVolume for each volume handle in it.
+/// When the last view was requested, and the name of a PersistentVolume for each volume handle in it.
 #[derive(Default)]
 pub struct Shared(Mutex<Option<(Instant, HashMap<String, String>)>>);
 
 impl Shared {
     /// The name of a PersistentVolume that uses this volume handle.
-    pub async fn find(&self, client: &Client, handle: &str) -> kube::Result<Option<String>> {
+    pub async fn find(
+        &self,
+        cache: &Cache<PersistentVolume>,
+        handle: &str,
+    ) -> Result<Option<String>, ApiError> {
         let asked = Instant::now();
         let mut last = self.0.lock().await;
         if last.as_ref().is_none_or(|(began, _)| *began <= asked) {
-            let (began, mut names) = (Instant::now(), HashMap::new());
-            let note = |volume: PersistentVolume| {
-                names.extend(used_handle(&volume).map(|handle| (handle.to_owned(), volume.name_any())));
-            };
-            list::for_each(&Api::all(client.clone()), ListParams::default(), note).await?;
-            *last = Some((began, names));
+            let began = Instant::now();
+            let all = cache.current().await?;
+            let names = all.iter().filter_map(|pv| Some((used_handle(pv)?.to_owned(), pv.name_any())));
+            *last = Some((began, names.collect()));
         }
         Ok(last.as_ref().and_then(|(_, names)| names.get(handle).cloned()))
     }
+}
+
+/// The likely name of a volume's resource: that of a cached PersistentVolume with its ID.
+pub fn likely_name(cache: &Cache<PersistentVolume>, number: u32) -> Option<String> {
+    let (all, suffix) = (cache.cached()?, format!(".{number}"));
+    all.iter().find_map(|pv| {
+        pv.spec.as_ref()?.csi.as_ref()?.volume_handle.ends_with(&suffix).then(|| pv.name_any())
+    })
 }
 
 /// The Holdfast volume that a PersistentVolume references, unless it is released or being deleted.
@@ -49,7 +59,8 @@ mod tests {
     use serde_json::json;
 
     use super::Shared;
-    use crate::mock_api::MockApi;
+    use crate::mock_api::{MockApi, until};
+    use crate::provisioner::Provisioner;
 
     #[tokio::test]
     async fn a_volume_that_another_persistent_volume_has_is_in_use() {
@@ -66,8 +77,38 @@ mod tests {
                 "persistentvolumes",
                 json!([{"metadata": {"name": "a"}, "spec": spec, "status": {"phase": phase}}]),
             );
-            let found = shared.find(&operator.client, "v1.c.7").await.expect("a list");
+            let found = shared.find(&operator.caches.persistent_volumes, "v1.c.7").await.expect("a list");
             assert_eq!(found.as_deref(), is_used.then_some("a"), "{handle} {phase}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_provisioner_checks_what_its_cache_says() {
+        let (api, operator) = MockApi::start().await;
+        let provisioner = Provisioner::new(operator.client, operator.settings.namespace);
+        let cache = &provisioner.persistent_volumes;
+        let pv = |name: &str, phase: &str| {
+            let spec = json!({"csi": {"driver": crate::DRIVER, "volumeHandle": "v1.c.7"}});
+            json!({"metadata": {"name": name}, "spec": spec, "status": {"phase": phase}})
+        };
+        api.list("persistentvolumes", json!([pv("a", "Released")]));
+        api.list("volumes", json!([]));
+        let checks = async {
+            until(|| cache.cached().is_some()).await;
+            api.reads();
+            for (label, is_found, reads) in [("7", true, 1), ("8", false, 2)] {
+                let metadata = json!({"name": "a", "labels": {"holdfast.io/volume": label}});
+                api.reply("GET volumes/a", json!({"metadata": metadata, "spec": {"capacity": "1Gi"}}));
+                let found = provisioner.find(7).await.expect("a reply");
+                assert_eq!((found.is_some(), api.reads().len()), (is_found, reads));
+            }
+            api.list("persistentvolumes", json!([pv("a", "Released"), pv("unseen", "Bound")]));
+            let other = provisioner.references.find(cache, "v1.c.7").await.expect("a list");
+            assert_eq!(other.as_deref(), Some("unseen"));
+        };
+        tokio::select! {
+            () = cache.keep() => unreachable!(),
+            () = checks => {}
         }
     }
 
@@ -75,7 +116,7 @@ mod tests {
     async fn deletions_that_wait_for_a_list_share_the_next_one() {
         let ((api, operator), shared) = (MockApi::start().await, Shared::default());
         api.list("persistentvolumes", json!([]));
-        let all = join_all((0..16).map(|_| shared.find(&operator.client, "v1.c.7"))).await;
+        let all = join_all((0..16).map(|_| shared.find(&operator.caches.persistent_volumes, "v1.c.7"))).await;
         assert!(all.iter().all(Result::is_ok));
         assert_eq!(api.reads().len(), 2);
     }

@@ -214,9 +214,7 @@ mod tests {
     #[tokio::test]
     async fn a_listing_has_each_snapshot_once_and_in_order() {
         let (api, operator) = MockApi::start().await;
-        let (namespace, runtime) = (operator.settings.namespace, tokio::runtime::Handle::current());
-        let provisioner =
-            Provisioner { client: operator.client, namespace, runtime, references: Default::default() };
+        let provisioner = Provisioner::new(operator.client, operator.settings.namespace);
         let all = [resource("b", &[(1, 2), (2, 1)]), resource("a", &[(1, 1)]), resource("b", &[(2, 1)])];
         api.list("snapshots", json!(all));
         let ids = |answer| match answer {
