@@ -45,9 +45,9 @@ pub(crate) async fn bindings(operator: &Operator) -> Result<Vec<Binding>, Failur
     among(operator, &operator.caches.persistent_volumes.all().await.map_err(Failure::unavailable)?)
 }
 
-/// Like [`bindings`], but always from the API server.
+/// Like [`bindings`], but never older than the call.
 pub(super) async fn read_bindings(operator: &Operator) -> Result<Vec<Binding>, Failure> {
-    among(operator, &operator.caches.persistent_volumes.read_all().await.map_err(Failure::unavailable)?)
+    among(operator, &operator.caches.persistent_volumes.current().await.map_err(Failure::unavailable)?)
 }
 
 fn among(operator: &Operator, volumes: &[Arc<PersistentVolume>]) -> Result<Vec<Binding>, Failure> {

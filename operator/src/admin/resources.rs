@@ -5,9 +5,9 @@
 //! something that belongs to a claim, a Snapshot or a Node is refused, with the command that edits that object.
 
 use admin_api::{Call, Failure, parse, routes, shell_word};
-use k8s_api::{Cluster, Quantity, Volume, VolumeSpec};
+use k8s_api::{Cluster, Quantity, Snapshot, Volume, VolumeSpec};
 use kube::ResourceExt;
-use kube::api::PostParams;
+use kube::api::{ListParams, PostParams};
 use serde_json::{Value, json};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest, NodeIntent, NodeUpdate};
 use status::replication::ReplicationRequest;
@@ -16,10 +16,13 @@ use status::snapshot::SnapshotRequest;
 use status::volume::{VolumeChange, VolumeRequest};
 
 use super::claims::{Binding, read_bindings};
-use super::{cluster, leader};
+use super::{cluster, leader, unlisted};
 use crate::Operator;
 use crate::api::{ApiError, patch_spec};
+use crate::cache::list;
 use crate::replication::commands;
+use crate::snapshot::label;
+use crate::volume::NUMBER;
 
 /// What follows a change that the leader has made.
 enum Edit {
@@ -188,13 +191,16 @@ async fn check_unbound(operator: &Operator, id: u32, verb: &str) -> Result<(), F
 /// Refuses to delete a snapshot that has a resource.
 async fn check_snapshot(operator: &Operator, volume: &str, number: u64) -> Result<(), Failure> {
     let id = match volume.split_once('~') {
-        Some((_, id)) => id.parse().ok(),
-        None => find(operator, volume).await?.map(|volume| i64::from(volume.id)),
+        Some((_, id)) => id.parse::<u32>().ok(),
+        None => find(operator, volume).await?.map(|volume| volume.id),
     };
     let id = id.ok_or_else(|| Failure::refused(format!("volume {volume} does not exist")))?;
-    for snapshot in operator.caches.snapshots.read_all().await.map_err(Failure::unavailable)? {
+    // A Snapshot gets its labels before its status.
+    let owners = ListParams::default().labels(&format!("{}={number}", label(id)));
+    let owners = list::trimmed(&operator.api::<Snapshot>(), owners).await.map_err(unlisted::<Snapshot>)?;
+    for snapshot in owners {
         let mut members = snapshot.status.iter().flat_map(|status| &status.members);
-        if members.any(|member| member.volume_id == id && member.number as u64 == number) {
+        if members.any(|member| member.volume_id == i64::from(id) && member.number as u64 == number) {
             let name = snapshot.name_any();
             return Err(Failure::refused(format!(
                 "the snapshot belongs to the Snapshot {name}; delete its VolumeSnapshot, or set its spec.erase"
@@ -212,6 +218,12 @@ async fn settings(operator: &Operator, volume: &str, spec: Value) -> Result<Edit
 /// The name of a volume's resource, which differs from its own if it was adopted.
 async fn resource_of(operator: &Operator, volume: &str) -> Result<Option<String>, Failure> {
     let Some(volume) = find(operator, volume).await? else { return Ok(None) };
+    let by_number = ListParams::default().labels(&format!("{NUMBER}={}", volume.id));
+    let labelled = list::trimmed(&operator.api::<Volume>(), by_number).await.map_err(unlisted::<Volume>)?;
+    if let Some(found) = labelled.iter().find(|one| one.number() == Some(volume.id.into())) {
+        return Ok(Some(found.name_any()));
+    }
+    // A resource has no label until it is reconciled.
     let all = operator.caches.volumes.read_all().await.map_err(Failure::unavailable)?;
     Ok(all.iter().find(|one| one.number() == Some(volume.id.into())).map(|one| one.name_any()))
 }

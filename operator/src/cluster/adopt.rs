@@ -55,6 +55,9 @@ pub async fn sync(
     };
     listing.volumes = without_resource(listing.volumes, resources);
     if !listing.volumes.is_empty() {
+        // A claim that was provisioned during the listing is not in `resources`, and needs no adoption.
+        listing.volumes =
+            without_resource(listing.volumes, &operator.caches.volumes.cached().unwrap_or_default());
         let cached = operator.caches.persistent_volumes.all().await?;
         let claimed = by_volume(&cached, &service.cluster().to_string());
         if listing.volumes.iter().any(|volume| claimed.contains_key(&volume.id)) {
