@@ -1,8 +1,10 @@
-//! The operator with 500 more Nodes and 5,000 volumes: its memory, its requests while idle, and the time to bind a claim.
+//! The operator with 500 more Nodes and 5,000 volumes: its memory, its requests while idle, and the cost of binding and
+//! deleting claims.
 //!
 //! The objects stay, because removing them takes longer than starting another lab.
 
 mod audit;
+mod deletion;
 mod objects;
 
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
@@ -95,7 +97,11 @@ fn measure(cluster: &Cluster, audit: Audit) -> anyhow::Result<()> {
     ensure!(reconciles < VOLUMES as u64 / 10, "idle Volumes are reconciled");
     ensure!(grown.max(restarted) <= MEMORY_MAX_MIB, "the operator needs more than {MEMORY_MAX_MIB} MiB");
     ensure!(times[CLAIMS / 2] <= BIND_MAX, "a claim takes more than {BIND_MAX:?} to bind");
-    Ok(())
+
+    // While the Leases are still renewed. Afterwards, Kubernetes is busy with 500 failed nodes and their pods.
+    let namespace = namespace_of("scale");
+    deletion::check(cluster, &audit, &namespace)?;
+    cluster.wait(STEP_MAX, &["delete", "namespace", &namespace])
 }
 
 fn create(cluster: &Cluster, objects: impl Iterator<Item = Value>) -> anyhow::Result<()> {

@@ -43,13 +43,18 @@ impl Audit {
 
     /// Waits, and returns the requests that ended meanwhile.
     pub fn during(&self, time: Duration) -> anyhow::Result<Vec<Request>> {
+        self.around(|| std::thread::sleep(time)).map(|((), requests)| requests)
+    }
+
+    /// Runs `work`, and returns its result with the requests that ended meanwhile.
+    pub fn around<T>(&self, work: impl FnOnce() -> T) -> anyhow::Result<(T, Vec<Request>)> {
         let mut file = File::open(&self.0).context("open the audit log")?;
         file.seek(SeekFrom::End(0))?;
-        std::thread::sleep(time);
+        let result = work();
         let lines = BufReader::new(file).lines().collect::<Result<Vec<_>, _>>()?;
         // The first and the last line may be incomplete.
         let requests = lines.iter().filter_map(|line| serde_json::from_str::<Request>(line).ok());
-        Ok(requests.filter(|request| request.stage == "ResponseComplete").collect())
+        Ok((result, requests.filter(|request| request.stage == "ResponseComplete").collect()))
     }
 }
 
@@ -63,12 +68,13 @@ impl Request {
         self.verb != "watch" && self.object_ref.resource == "volumes"
     }
 
-    /// Whether it lists anything outside Holdfast's namespace, or objects that exist for each node.
+    /// Whether it lists anything outside Holdfast's namespace, objects that exist for each node, or all Volumes.
     pub fn is_large_list(&self) -> bool {
         let Target { resource, namespace, name } = &self.object_ref;
         let is_per_node = resource == "poddisruptionbudgets"
             || resource == "pods" && !self.uri.contains("component%3Dmetadata");
-        self.verb == "list" && name.is_empty() && (namespace != NAMESPACE || is_per_node)
+        let is_all_volumes = resource == "volumes" && !self.uri.contains("volume%3D");
+        self.verb == "list" && name.is_empty() && (namespace != NAMESPACE || is_per_node || is_all_volumes)
     }
 }
 
