@@ -259,7 +259,8 @@ fn members(report: Option<&Report>, addresses: &[String]) -> Vec<Member> {
         // The only replica of an earlier release has no address yet.
         number: addresses.iter().position(|at| *at == one.address).or(one.address.is_empty().then_some(0)),
         state: one.state.into(),
-        behind: report.and_then(|report| partitions::lag(report, one)),
+        // The leader reports the largest lag in the partitions that have a leader. In any other, the lag is unknown.
+        behind: one.behind.filter(|_| !report.is_some_and(partitions::lack_a_leader)),
     };
     all.into_iter().flatten().map(member).collect()
 }
@@ -318,6 +319,13 @@ mod tests {
             ]
         );
         assert!(members(None, &addresses).is_empty());
+    }
+
+    #[test]
+    fn no_member_has_caught_up_while_a_partition_in_use_has_no_leader() {
+        let lag =
+            |count| members(Some(&crate::cluster::partitions::tests::report(count, 2, &[])), &[])[1].behind;
+        assert_eq!((lag(1), lag(2)), (Some(3), None));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use k8s_api::{Cluster, ClusterPhase};
 use status::admin::AdminRequest;
 use status::partitions::{PartitionReport, PartitionState, PartitionsReport};
-use status::{ReplicaReport, ReplicaState, UpState};
+use status::{ReplicaReport, UpState};
 
 use crate::cluster::replicas::{Group, Replica};
 use crate::cluster::report::Report;
@@ -83,21 +83,6 @@ fn to_request(
     Ok((requested > accepted && is_healthy && is_rolled_out).then_some(requested))
 }
 
-/// The largest lag in any partition of a member of partition 0. `None` unless it votes in all partitions, so that no other
-/// replica is restarted or moved until it does.
-pub fn lag(report: &Report, member: &ReplicaReport) -> Option<u64> {
-    let mut largest = member.behind?;
-    for partition in others_in_use(report) {
-        let there = partition.replicas.iter().find(|one| one.id == member.id);
-        let there = there.or_else(|| partition.replicas.iter().find(|one| one.address == member.address))?;
-        if !matches!(there.state, ReplicaState::Leads | ReplicaState::Follows) {
-            return None;
-        }
-        largest = largest.max(there.behind?);
-    }
-    Some(largest)
-}
-
 /// A partition in use that has no leader.
 fn leaderless(report: &Report) -> Option<&PartitionReport> {
     others_in_use(report).find(|one| one.state != PartitionState::Serving)
@@ -148,7 +133,7 @@ pub mod tests {
     use k8s_api::{Cluster, Metadata};
     use serde_json::{Value, json};
 
-    use super::{have_former_members, lack_a_leader, lag, to_request};
+    use super::{have_former_members, lack_a_leader, to_request};
     use crate::cluster::nodes::NodeState;
     use crate::cluster::replicas::Group;
     use crate::cluster::replicas::tests::{healthy, lose};
@@ -203,20 +188,6 @@ pub mod tests {
         let mut group = healthy(3);
         lose(&mut group, 2, NodeState::NotReady(5));
         assert_eq!(request(Some(4), 1, &group, true), Ok(None));
-    }
-
-    #[test]
-    fn a_replica_has_caught_up_only_if_it_has_in_every_partition() {
-        let of_b = |count, replicas: &[Value]| {
-            let report = report(count, 2, replicas);
-            lag(&report, &report.metadata.as_ref().expect("metadata").replicas[1])
-        };
-        assert_eq!(of_b(2, &[replica("b", "leads", 0)]), Some(3));
-        assert_eq!(of_b(2, &[replica("b", "follows", 5_000)]), Some(5_000));
-        for other in [replica("b", "learns", 0), replica("b", "away", 0), replica("a", "leads", 0)] {
-            assert_eq!(of_b(2, &[other]), None);
-        }
-        assert_eq!((of_b(2, &[]), of_b(1, &[])), (None, Some(3)), "a starting partition has no volumes");
     }
 
     #[test]
