@@ -144,7 +144,7 @@ cluster:
     # If empty, 3 when three nodes are eligible, otherwise 1.
     replicas: ""
     # Number of partitions, from 1 to 16. Each is a Raft group on the same replicas, and the claims of a namespace share one.
-    # It can only grow. If empty, 1, or the number that the cluster already has.
+    # It cannot be lower than the number in use. If empty, 1, or the number that the cluster already has.
     partitions: ""
     # Resource requests and limits of each replica. If empty, it requests 100m CPU and 256Mi of memory.
     resources: {}

@@ -101,7 +101,8 @@ pub struct Metadata {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<i64>,
     /// Number of partitions, from 1 to 16. Each is a Raft group on the same replicas, and the claims of a namespace share
-    /// one. It can only grow, and existing volumes do not move. Default: 1, or the number that the cluster already has.
+    /// one. It cannot be lower than the number in use, and existing volumes do not move. Default: 1, or the number that
+    /// the cluster already has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 16))]
     pub partitions: Option<i64>,

@@ -36,7 +36,7 @@ fn others_in_use(report: &Report) -> impl Iterator<Item = &PartitionReport> {
     listed(report).into_iter().flat_map(|all| &all.partitions).filter(move |one| in_use.contains(&one.number))
 }
 
-/// Asks the leader for more partitions if the spec has more. Returns a problem if the spec cannot be applied.
+/// Asks the leader for the number of partitions in the spec. Returns a problem if the spec cannot be applied.
 pub async fn sync(
     cluster: &Cluster,
     report: &Report,
@@ -49,7 +49,7 @@ pub async fn sync(
         Err(problem) => return Some(problem),
     };
     let Err(why) = service.admin(AdminRequest::Partitions { count: Some(count) }).await else {
-        tracing::info!(count, "adding metadata partitions");
+        tracing::info!(count, "changed the requested number of metadata partitions");
         return None;
     };
     Some(Blocked {
@@ -67,15 +67,20 @@ fn to_request(
     is_rolled_out: bool,
 ) -> Result<Option<u8>, Blocked> {
     let (Some(requested), accepted) = (requested(cluster), accepted(report)) else { return Ok(None) };
-    if requested < accepted {
+    let in_use = count(report);
+    if requested < in_use {
         return Err(Blocked {
             reason: "PartitionsCannotShrink",
             message: format!(
-                "spec.metadata.partitions is {requested}, but the cluster has {accepted} metadata partitions, and \
-                 partitions cannot be removed"
+                "spec.metadata.partitions is {requested}, but {in_use} metadata partitions are in use, and a \
+                 partition in use cannot be removed"
             ),
-            next: format!("set spec.metadata.partitions to {accepted} or more"),
+            next: format!("set spec.metadata.partitions to {in_use} or more"),
         });
+    }
+    // A withdrawal does not wait for healthy replicas: the request may be what keeps them unhealthy.
+    if requested < accepted {
+        return Ok(Some(requested));
     }
     let is_healthy = report.state == UpState::Ready
         && group.replicas.len() == group.wanted
@@ -167,7 +172,7 @@ pub mod tests {
     }
 
     #[test]
-    fn partitions_only_grow() {
+    fn the_number_in_the_spec_is_requested_once() {
         for (spec, accepted, expected) in [
             (None, 1, Ok(None)),
             (None, 4, Ok(None)),
@@ -175,10 +180,24 @@ pub mod tests {
             (Some(4), 1, Ok(Some(4))),
             (Some(4), 2, Ok(Some(4))),
             (Some(4), 4, Ok(None)),
-            (Some(2), 4, Err("PartitionsCannotShrink")),
+            (Some(2), 4, Ok(Some(2))),
+            (Some(1), 4, Ok(Some(1))),
         ] {
             assert_eq!(request(spec, accepted, &healthy(3), true), expected, "from {accepted} to {spec:?}");
         }
+    }
+
+    #[test]
+    fn a_request_can_be_withdrawn_down_to_the_partitions_in_use_at_any_time() {
+        let mut group = healthy(3);
+        lose(&mut group, 2, NodeState::NotReady(5));
+        let lower = |spec| {
+            let mut cluster = Cluster::default();
+            cluster.spec.metadata = Some(Metadata { partitions: Some(spec), ..Metadata::default() });
+            to_request(&cluster, &report(2, 8, &[]), &group, false).map_err(|problem| problem.next)
+        };
+        assert_eq!(lower(2), Ok(Some(2)));
+        assert_eq!(lower(1), Err("set spec.metadata.partitions to 2 or more".to_owned()));
     }
 
     #[test]
