@@ -26,6 +26,7 @@ mod nodes;
 mod other_ways;
 mod ours;
 mod outages;
+mod partitions;
 mod platforms;
 mod plugin;
 mod policies;
@@ -108,6 +109,7 @@ const LONG: &[(&str, Check)] = &[
     ("external-storage", external_storage::run),
     ("churn", churn::run),
     ("arenas", arenas::run),
+    ("partitions", partitions::run),
     ("scale", scale::run),
 ];
 
