@@ -61,6 +61,11 @@ impl Calls {
         Some((number, call.request_id, call.message.clone()))
     }
 
+    /// The number of the last call, unless a call is in flight.
+    pub(crate) fn idle_after(&self) -> Option<u64> {
+        self.open.is_empty().then_some(self.last)
+    }
+
     /// Whether a call is waiting for its answer, and would have used RDMA.
     pub(crate) fn allows_rdma(&self, number: u64) -> bool {
         self.open.get(&number).is_some_and(|call| call.repeat.allows_rdma())

@@ -145,6 +145,9 @@ impl Lane {
         let mut within = peer.connects_within();
         let mut told = false;
         loop {
+            while self.is_on_demand() && self.calls().idle_after().is_some() {
+                self.more[Transport::Tcp as usize].notified().await;
+            }
             let address = *peer.to.borrow_and_update();
             let Some(address) = address else {
                 self.calls().unreachable();
@@ -169,8 +172,12 @@ impl Lane {
                     self.connected.send_replace(false);
                     self.state.disconnected();
                     self.calls().connection_lost();
+                    if began.elapsed() >= GOOD_LIFE {
+                        (pause, within) = (PAUSE_MIN, peer.connects_within());
+                    }
                     let mut told = Vec::new();
                     match end {
+                        Err(Broken::Idle) => continue,
                         Err(Broken::Elsewhere(place)) => {
                             tracing::debug!(%address, role = %peer.role, place, "redirected to another server");
                             told = find(&place).await;
@@ -184,9 +191,6 @@ impl Lane {
                         Ok(()) => {}
                     }
                     peer.not_at(address, &told);
-                    if began.elapsed() >= GOOD_LIFE {
-                        (pause, within) = (PAUSE_MIN, peer.connects_within());
-                    }
                 }
                 Err(why) => {
                     if matches!(why, ConnectError::Late(_)) {
@@ -236,8 +240,25 @@ impl Lane {
             end = self.send(writer, peer.limits.ping_every(), Some(&control)) => end,
             () = self.pulse.stops(silence) => Err(Broken::Silent),
             () = moved(&mut peer.to, address) => Ok(()),
+            () = self.becomes_idle(peer.limits.idle), if self.is_on_demand() => Err(Broken::Idle),
             // Last, because a busy RDMA connection uses up the task's turn.
             why = upgrade.run() => Err(why),
+        }
+    }
+
+    /// Whether it has a connection only while it has calls. The small lane always has one, whose pings show that the peer is alive.
+    fn is_on_demand(&self) -> bool {
+        matches!(self.window, Window::Large)
+    }
+
+    /// Returns after one whole period without a call in flight.
+    async fn becomes_idle(&self, period: Duration) {
+        loop {
+            let before = self.calls().idle_after();
+            tokio::time::sleep(period).await;
+            if before.is_some() && self.calls().idle_after() == before {
+                return;
+            }
         }
     }
 

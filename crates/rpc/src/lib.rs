@@ -4,7 +4,8 @@
 //! each a [`Message`]. Many calls can be in flight, and they complete in any order. docs/FORMATS/rpc.md describes the format.
 //!
 //! A link has two connections, one for small calls and one for large calls, so that a small call never queues behind large
-//! calls that are waiting for server memory. On each connection, small responses are sent first.
+//! calls that are waiting for server memory. The second is open only while it is in use. On each connection, small responses
+//! are sent first.
 //!
 //! Each connection uses TCP, and adds an RDMA connection if both ends can. The TCP connection stays open, and takes the
 //! calls back when RDMA fails.

@@ -6,7 +6,7 @@ use std::time::Duration;
 /// wait (backpressure).
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// The most connections that a server has; each link needs two.
+    /// The most connections that a server has; each link needs one, and another while it makes large calls.
     pub connections: usize,
     /// The most calls in flight on one connection. Those that wait for something long count too.
     pub calls: usize,
@@ -20,6 +20,8 @@ pub struct Limits {
     pub silence: Duration,
     /// The time that a server gives a peer to authenticate.
     pub handshake: Duration,
+    /// A link closes its connection for large calls after one whole period of this length without any.
+    pub idle: Duration,
 }
 
 impl Default for Limits {
@@ -31,6 +33,7 @@ impl Default for Limits {
             bytes_of_all: 256 << 20,
             silence: Duration::from_secs(5),
             handshake: Duration::from_secs(5),
+            idle: Duration::from_secs(30),
         }
     }
 }

@@ -120,7 +120,7 @@ impl Rejection {
     /// What the end of a connection was; none if the peer just left.
     pub(crate) fn of_connection(why: &Broken) -> Option<Rejection> {
         match why {
-            Broken::Closed | Broken::Elsewhere(_) => None,
+            Broken::Closed | Broken::Idle | Broken::Elsewhere(_) => None,
             Broken::Io(why) => Rejection::of_handshake(why),
             Broken::Frame(FrameError::TooLarge { .. }) => Some(Rejection::Oversized),
             Broken::Frame(_) | Broken::Unexpected => Some(Rejection::Garbage),

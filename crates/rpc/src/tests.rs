@@ -4,6 +4,7 @@ mod calling;
 mod certificates;
 mod fallback;
 mod faults;
+mod on_demand;
 mod over_rdma;
 mod request_ids;
 mod seeking;

@@ -45,6 +45,8 @@ pub(crate) enum Broken {
     Silent,
     #[error("timed out waiting for the rest of a frame")]
     Unfinished,
+    #[error("the connection is not in use")]
+    Idle,
     #[error("redirected to '{0}'")]
     Elsewhere(String),
 }

@@ -85,7 +85,7 @@ async fn a_frozen_peer_is_given_up_on_both_sides() {
     assert!(link.heard().unwrap() < quick().silence);
 
     let once = tokio::spawn(link.call(message(GATED, &[]), Repeat::Once));
-    let again = tokio::spawn(link.call(message(GATED, &[]), Repeat::UntilAnswered));
+    let again = tokio::spawn(link.fetch(message(GATED, &[]), Repeat::UntilAnswered));
     let mut heard = tokio::spawn(link.call(message(GATED, &[]), Repeat::WhileHeard(quick().silence / 2)));
     until("all were heard", || service.begun() == 4).await;
     assert!(tokio::time::timeout(quick().silence * 2, &mut heard).await.is_err(), "it is slow, and speaks");

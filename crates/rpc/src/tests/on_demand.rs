@@ -1,0 +1,49 @@
+//! The connection for large calls exists only while it is in use.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use identity::Role;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+
+use super::{Cluster, ECHO, GATED, Service, large, message, soon, until};
+use crate::{Limits, Link, Repeat};
+
+#[tokio::test]
+async fn the_large_connection_opens_for_a_call_outlasts_it_and_closes_alone() {
+    let (cluster, service) = (Cluster::new(), Service::new());
+    let served = cluster.serve(&service, Limits::default()).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (relay, server) = (listener.local_addr().unwrap(), served.address);
+    let counts = Arc::new([AtomicUsize::new(0), AtomicUsize::new(0)]);
+    let counted = Arc::clone(&counts);
+    tokio::spawn(async move {
+        loop {
+            let (mut client, counted) = (listener.accept().await.unwrap().0, Arc::clone(&counted));
+            counted[0].fetch_add(1, Ordering::Relaxed);
+            tokio::spawn(async move {
+                let mut server = TcpStream::connect(server).await.unwrap();
+                let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
+                counted[1].fetch_add(1, Ordering::Relaxed);
+            });
+        }
+    });
+    let opened_and_closed = || counts.each_ref().map(|count| count.load(Ordering::Relaxed));
+
+    let limits = Limits { idle: Duration::from_millis(20), ..Limits::default() };
+    let (_addresses, among) = watch::channel(vec![relay]);
+    let link = Link::among(among, Role::Agent, cluster.credentials(Role::Client), limits.clone());
+    soon(link.call(message(ECHO, &[]), Repeat::Once)).await.unwrap();
+    assert_eq!(opened_and_closed(), [1, 0]);
+    for round in 1..=2 {
+        let call = tokio::spawn(link.call(large(GATED), Repeat::Once));
+        until("the call has arrived", || service.begun() == 1 + round).await;
+        tokio::time::sleep(limits.idle * 5).await;
+        service.gate.add_permits(1);
+        soon(call).await.unwrap().expect("a slow call keeps its connection");
+        until("it is closed", || opened_and_closed() == [1 + round, round]).await;
+    }
+    assert!(*link.connected().borrow());
+}
