@@ -222,7 +222,7 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
                     Err(why) => Response::Refused(why),
                 }
             }
-            Request::Leave { ids } => done(membership::leave(&self.raft, &self.leads, self.id, ids).await),
+            Request::Leave { ids } => done(self.leave_here(ids).await),
         })
     }
 
@@ -346,7 +346,7 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
                 "no quorum: a majority of the replicas did not respond".into(),
             ));
         };
-        if matches!(left, Err(membership::Refusal::Later(_))) && ids.contains(&self.id) {
+        if matches!(&left, Err(membership::Refusal::Later(why)) if why == membership::LEADS) {
             // The next leader removes this one.
             self.hand_over(&ids).await;
         }
@@ -370,6 +370,11 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
                     let request = Request::Leave { ids: ids.clone() };
                     match self.client.ask(to, &at, &request, CHANGED_WITHIN).await {
                         Ok(Response::Taken) => Ok(()),
+                        Ok(Response::Refused(why))
+                            if why == membership::LEADS || why == membership::NO_MAJORITY =>
+                        {
+                            Err(membership::Refusal::Later(why))
+                        }
                         Ok(Response::Refused(why)) => Err(membership::Refusal::Never(why)),
                         Ok(_) => {
                             Err(membership::Refusal::Later("the leader sent an unexpected response".into()))

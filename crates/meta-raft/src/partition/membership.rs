@@ -32,6 +32,13 @@ const SILENT_LOOKS: u32 = 40;
 /// The most voters. More make every write slower, and none of it safer.
 const VOTERS_MAX: usize = 5;
 
+/// The refusal of a leader to remove itself. The caller then asks its successor.
+pub(super) const LEADS: &str = "the replica is the leader and must transfer leadership first";
+
+/// The refusal to leave a group without a quorum. A leader that was just elected may not have heard everyone yet.
+pub(super) const NO_MAJORITY: &str =
+    "the remaining replicas would have no quorum; start or replace those that do not respond";
+
 /// Why members are not changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Refusal {
@@ -191,8 +198,14 @@ pub(super) async fn leave<R: RowStore, M: StateMachine>(
         );
         return Err(Refusal::Never(why));
     }
+    // Such a change would never commit, and neither would anything after it.
+    let heard = heard(&raft.metrics().borrow_watched());
+    let alive = voters.iter().filter(|id| **id == me || heard.contains(id)).count();
+    if voters.len() != before && alive <= voters.len() / 2 {
+        return Err(Refusal::Later(NO_MAJORITY.into()));
+    }
     if ids.contains(&me) {
-        return Err(Refusal::Later("the replica is the leader and must transfer leadership first".into()));
+        return Err(Refusal::Later(LEADS.into()));
     }
     let gone = ChangeMembers::RemoveNodes(ids.into_iter().collect());
     if voters.len() != before {

@@ -268,6 +268,23 @@ fn one_grows_to_three_and_a_replica_that_was_away_for_long_gets_all_rows() {
 }
 
 #[test]
+fn a_follower_can_remove_the_leader_unless_no_quorum_would_remain() {
+    simulate(1, async {
+        let wire = Wire::default();
+        let (mut machines, parts) = three(&wire).await;
+        let (leads, _) = leader(&parts.iter().collect::<Vec<_>>()).await;
+        let (asked, dead) = ((leads + 1) % 3, (leads + 2) % 3);
+        machines[dead].crash(&wire);
+        crate::sleep(std::time::Duration::from_secs(3)).await;
+        let refused = parts[asked].leave(vec![parts[leads].id(), parts[asked].id()]).await.unwrap_err();
+        assert!(refused.to_string().contains("would have no quorum"), "{refused}");
+        parts[asked].leave(vec![parts[leads].id(), parts[dead].id()]).await.unwrap();
+        until("one", || parts[asked].replicas().0.nodes.len() == 1).await;
+        assert!(matches!(write(&[&parts[asked]], 0, 1).await, Reply::Left(_)));
+    });
+}
+
+#[test]
 fn a_replica_that_was_let_in_by_a_lost_entry_joins_again() {
     simulate(1, async {
         let wire = Wire::default();
