@@ -216,7 +216,7 @@ impl Driver {
         if self.presence().has_waited(self.elapsed()) {
             self.encode_after(|group| group.slots.iter().any(|slot| disks.contains(&slot.disk)));
         }
-        if self.can_defer_plan(&disks) { Ok(()) } else { self.apply_steps(plan::ALL).await }
+        if self.can_defer_plan(&disks) { Ok(()) } else { self.plan_arrival().await }
     }
 
     /// Whether these disks are as the rows expect them, while others have yet to report to a new leader. Planning for each of

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use device::IoError;
 use futures_util::future::join_all;
 use meta_client::MetaService;
+use namespace::{Command, PlacementChange};
 use store::{DiskId, ListError, PutError};
 use types::GroupId;
 
@@ -113,15 +114,25 @@ impl Fill {
             };
             fill.step(self.cursors.get(&task.key).copied())
         });
-        let outcomes = join_all(steps).await;
-        let (mut best, mut failure) = (FillStep::Nothing, None);
-        for (task, outcome) in chosen.iter().zip(outcomes) {
+        let (mut outcomes, mut complete) = (Vec::new(), Vec::new());
+        for (task, outcome) in chosen.iter().zip(join_all(steps).await) {
             self.cursors.remove(&task.key);
             match outcome {
-                Ok(cursor) => {
+                Ok(Some(cursor)) => {
+                    self.cursors.insert(task.key, cursor);
+                    outcomes.push((task, Ok(FillStep::More)));
+                }
+                Ok(None) => complete.push(task),
+                Err(error) => outcomes.push((task, Err(error))),
+            }
+        }
+        let finished = self.finish(&complete).await?;
+        let (mut best, mut failure) = (FillStep::Nothing, None);
+        for (task, outcome) in outcomes.into_iter().chain(complete.into_iter().zip(finished)) {
+            match outcome {
+                Ok(step) => {
                     self.failed.remove(&task.key);
-                    self.cursors.extend(cursor.map(|cursor| (task.key, cursor)));
-                    best = best.max(if cursor.is_some() { FillStep::More } else { FillStep::Filled });
+                    best = best.max(step);
                 }
                 Err(error) => {
                     if let FillError::Put { disk, source: PutError::NoSpace(_) } = error {
@@ -135,6 +146,34 @@ impl Fill {
             }
         }
         failure.filter(|_| best == FillStep::Nothing).map_or(Ok(best), Err)
+    }
+
+    /// Marks these slots as complete, except in groups that have changed. Doing so one by one would read all groups for each.
+    async fn finish(&self, tasks: &[&Task<'_>]) -> Result<Vec<Result<FillStep, FillError>>, DriverError> {
+        if tasks.is_empty() {
+            return Ok(Vec::new());
+        }
+        let commands = tasks.iter().map(|task| {
+            let ((group, disk), epoch) = (task.key, task.group.epoch);
+            match task.moves {
+                Some(_) => Command::Placement(PlacementChange::CompleteMove { group, epoch }),
+                None => Command::SlotFilled { group, disk: disk.0, epoch },
+            }
+        });
+        // A disk that returns may have fragments that the others lack. Requested first, so that no drain is granted before.
+        let request_audits =
+            || tasks.iter().for_each(|task| self.driver.hints().request_audit(task.group.id));
+        request_audits();
+        let outcomes = self.driver.try_changes(commands.collect()).await?;
+        request_audits();
+        let mut filled = BTreeSet::new();
+        for (task, _) in tasks.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == Ok(true)) {
+            tracing::info!(group = %task.key.0, disk = %task.key.1, "re-replication of a slot is complete");
+            filled.insert(task.group.id);
+        }
+        self.driver.encode_after(|group| filled.contains(&group.id));
+        let step = |is_done| if is_done { FillStep::Filled } else { FillStep::More };
+        Ok(outcomes.into_iter().map(|outcome| Ok(step(outcome?))).collect())
     }
 
     /// The tasks of this step.

@@ -19,6 +19,22 @@ impl Driver {
         self.take(steps).await
     }
 
+    /// Runs the whole plan for disks that have just arrived. Those that arrive while it runs share the next run.
+    pub(super) async fn plan_arrival(&self) -> Result<(), DriverError> {
+        let arrival = {
+            let mut hints = self.hints();
+            hints.arrivals += 1;
+            hints.arrivals
+        };
+        let _changing = self.changing.lock().await;
+        if self.hints().planned_arrivals < arrival {
+            let arrivals = self.hints().arrivals;
+            self.take(plan::ALL).await?;
+            self.hints().planned_arrivals = arrivals;
+        }
+        Ok(())
+    }
+
     /// Runs steps of the plan; the caller holds `changing`. A refused command does not stop the others.
     pub(super) async fn take(&self, steps: &[Step]) -> Result<(), DriverError> {
         self.refresh().await?;
@@ -88,21 +104,25 @@ impl Driver {
 
     /// Runs one command about groups and publishes the result. `false` if the group has changed since the caller saw it.
     pub(crate) async fn try_change(&self, command: Command) -> Result<bool, DriverError> {
-        self.try_changes(vec![command]).await
+        self.try_changes(vec![command]).await?.remove(0)
     }
 
-    /// As [`Driver::try_change`], for several commands. `false` if any of them came too late.
-    pub(crate) async fn try_changes(&self, commands: Vec<Command>) -> Result<bool, DriverError> {
+    /// As [`Driver::try_change`], with an outcome for each command. The groups are read and published once.
+    pub(crate) async fn try_changes(
+        &self,
+        commands: Vec<Command>,
+    ) -> Result<Vec<Result<bool, DriverError>>, DriverError> {
         let _changing = self.changing.lock().await;
-        let mut are_done = true;
+        let mut outcomes = Vec::new();
         for command in commands {
-            match self.run(command).await {
-                Err(DriverError::Refused(Errno::ESTALE | Errno::ENOENT)) => are_done = false,
-                done => done?,
-            }
+            outcomes.push(match self.run(command).await {
+                Err(DriverError::Refused(Errno::ESTALE | Errno::ENOENT)) => Ok(false),
+                Err(refused @ DriverError::Refused(_)) => Err(refused),
+                done => Ok(done.map(|()| true)?),
+            });
         }
         self.refresh().await?;
-        Ok(are_done)
+        Ok(outcomes)
     }
 
     /// Has a complete slot filled again, because its disk turned out to lack fragments. Does nothing if the group has changed.

@@ -28,6 +28,9 @@ pub(crate) struct Hints {
     /// Groups whose complete slots have to be compared, each with the number of its latest request.
     pub(crate) unaudited: BTreeMap<GroupId, u64>,
     audit_requests: u64,
+    /// How often arriving disks have needed a plan, and how many of those arrivals have had one.
+    pub(super) arrivals: u64,
+    pub(super) planned_arrivals: u64,
     /// The highest layout that is to be closed, because it may have fragments that no row will name.
     pub(crate) unsettled_layout: Option<LayoutId>,
     /// Volumes with extents in groups of another redundancy than they ask for.
@@ -114,15 +117,17 @@ impl Driver {
     /// so its volumes are checked for those.
     pub(crate) fn encode_after(&self, was_away: impl Fn(&Group) -> bool) {
         let groups = self.for_writers();
-        let open = || groups.iter().filter(|group| !group.is_closed());
+        let open = || groups.iter().filter(|group| !group.is_closed() && group.redundancy().is_coded());
         let mut codes: BTreeSet<_> = open().filter(|group| was_away(group)).map(Group::redundancy).collect();
         for group in open().filter(|group| !was_away(group) && group.held() == group.redundancy().width()) {
             codes.remove(&group.redundancy());
         }
+        if codes.is_empty() {
+            return;
+        }
         let volumes = locked(&self.redundancy).volumes.clone().into_iter();
-        let suspects = volumes.filter(|(_, options)| {
-            options.redundancies().flatten().any(|wanted| wanted.is_coded() && codes.contains(&wanted))
-        });
+        let suspects = volumes
+            .filter(|(_, options)| options.redundancies().flatten().any(|wanted| codes.contains(&wanted)));
         self.hints().wrong_redundancy.extend(suspects.map(|(volume, _)| volume));
     }
 

@@ -12,7 +12,7 @@ use device::IoError;
 use extents::{Group, Slot};
 use futures_util::future::join_all;
 use meta_client::MetaService;
-use namespace::{Command, ExtentRow, PlacementChange, SlotState};
+use namespace::{ExtentRow, SlotState};
 use store::{Fetch, FetchError, FragmentInfo, FragmentStore, ListError, ReadError, Recode};
 use types::{Epoch, ExtentId, FragmentId};
 
@@ -56,7 +56,7 @@ pub(super) struct SlotFill<'a> {
 }
 
 impl SlotFill<'_> {
-    /// Copies about 4 MiB. Returns `None` once the slot is complete.
+    /// Copies about 4 MiB. Returns `None` once the slot has everything.
     pub(super) async fn step(self, cursor: Option<Cursor>) -> Result<Option<Cursor>, FillError> {
         let to = self.target.store.as_ref().ok_or(IoError::Gone)?;
         let mut cursor = match cursor.filter(|cursor| cursor.epoch == self.group.epoch) {
@@ -64,7 +64,7 @@ impl SlotFill<'_> {
             None => self.begin(to.as_ref()).await?,
         };
         let Some((source, from)) = self.sources().find(|(index, _)| *index >= cursor.source) else {
-            return Ok((!self.finish().await?).then_some(cursor));
+            return Ok(None);
         };
         let listed = self.list(from, cursor.after.filter(|_| source == cursor.source)).await?;
         let Some(last) = listed.last() else {
@@ -110,24 +110,6 @@ impl SlotFill<'_> {
         }
         tracing::info!(group = %group.id, disk = %self.target.id, bytes = left, "re-replication of a slot begins");
         Ok(Cursor { epoch: group.epoch, source: 0, after: None, left })
-    }
-
-    /// Marks the slot as complete; `false` if the group has changed.
-    async fn finish(&self) -> Result<bool, FillError> {
-        let (group, epoch, disk) = (self.group.id, self.group.epoch, self.target.id);
-        let command = match self.moves {
-            Some(_) => Command::Placement(PlacementChange::CompleteMove { group, epoch }),
-            None => Command::SlotFilled { group, disk: disk.0, epoch },
-        };
-        // A disk that returns may have fragments that the others lack. Requested first, so that no drain is granted before.
-        self.driver.hints().request_audit(group);
-        let is_done = self.driver.try_change(command).await?;
-        self.driver.hints().request_audit(group);
-        if is_done {
-            tracing::info!(%group, %disk, "re-replication of a slot is complete");
-            self.driver.encode_after(|other| other.id == group);
-        }
-        Ok(is_done)
     }
 
     async fn copy_all(
@@ -254,6 +236,10 @@ impl SlotFill<'_> {
             (Some((_, slot)), _) => return Err(FillError::Away(slot.disk)),
             (None, FetchError::Read(ReadError::Io(error @ IoError::Gone))) => return Err(error.into()),
             (None, _) => {}
+        }
+        // What follows only reports, which must not make the rebuild wait for a partition without a leader.
+        if !self.service.is_reachable(id.extent.volume) {
+            return Ok(());
         }
         // Otherwise its write was never acknowledged, or it was reclaimed or relocated since it was listed.
         let now = copies::live_rows(self.service, [id.extent].into_iter()).await.map_err(SweepError::from)?;

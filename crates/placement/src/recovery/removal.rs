@@ -63,7 +63,9 @@ impl Recovery {
         let empty = empty.into_iter().filter(|(group, _)| !named.contains(group));
         let commands =
             empty.map(|(group, epoch)| Command::Placement(PlacementChange::RemoveGroup { group, epoch }));
-        self.driver.try_changes(commands.collect()).await?;
+        for outcome in self.driver.try_changes(commands.collect()).await? {
+            outcome?;
+        }
         Ok(())
     }
 

@@ -521,3 +521,23 @@ async fn a_slot_that_cannot_be_filled_holds_up_no_other() {
     assert!(failures > 0, "the disk has no room");
     assert_eq!(nodes.state(30), [In, In]);
 }
+
+#[tokio::test]
+async fn disks_that_return_together_share_their_plan_and_the_end_of_their_fills() {
+    let all: Vec<u8> = (1..=24).map(|node| node * 10).collect();
+    let (nodes, away) = (Nodes::new(3, &all).await, &all[..12]);
+    nodes.driver.left_all(&away.iter().copied().map(id).collect::<Vec<_>>());
+    nodes.pass(6 * SECOND).await;
+    let absent = nodes.groups().iter().flatten().filter(|(_, state)| *state == Absent).count() as u64;
+    assert!(away.iter().all(|disk| nodes.state(*disk).contains(&Absent)));
+
+    let (busy, reads) = (nodes.driver.lock_changes().await, || nodes.cluster.service.reads());
+    let (before, arrivals) =
+        (reads(), futures_util::future::join_all(away.iter().map(|disk| nodes.arrive(*disk))));
+    tokio::join!(biased; arrivals, async { drop(busy) });
+    assert!(reads() - before < away.len() as u64, "{} reads", reads() - before);
+    let before = reads();
+    nodes.fill().await;
+    assert!(nodes.is_whole());
+    assert!(reads() - before < absent / 2, "{} reads for {absent} slots", reads() - before);
+}
