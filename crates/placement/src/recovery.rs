@@ -11,7 +11,7 @@ use std::time::Duration;
 use namespace::{ExtentRow, PlacementAnswer, PlacementQuery, SlotState};
 use status::admin::JobState;
 use store::DiskId;
-use types::{ByteSize, GroupId};
+use types::{ByteSize, GroupId, VolumeId};
 
 use crate::cleanup::SweepError;
 use crate::driver::{BY_CLUSTER, Driver, DriverError, Progress};
@@ -222,7 +222,10 @@ async fn each_extent_in<F: Future<Output = Result<(), SweepError>>>(
     groups: &BTreeSet<GroupId>,
     mut visit: impl FnMut(Vec<ExtentRow>) -> F,
 ) -> Result<(), SweepError> {
-    for volume in driver.volumes().await? {
+    // The callers give up what is not found, so this must fail if a metadata partition cannot answer.
+    let mut last = VolumeId(0);
+    while let Some(volume) = driver.volume_after(last).await? {
+        last = volume.id;
         let mut after = None;
         loop {
             let query = PlacementQuery::Extents { volume: volume.id, after, look: LOOK };

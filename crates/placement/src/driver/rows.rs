@@ -123,7 +123,8 @@ impl Driver {
         Ok(())
     }
 
-    /// The volumes whose data may still be read, in the order of their IDs.
+    /// The volumes whose data may still be read, in the order of their IDs. Those of a metadata partition without a leader may be
+    /// stale or missing.
     pub(crate) async fn volumes(&self) -> Result<Vec<VolumeInfo>, DriverError> {
         let Answer::Volumes(mut volumes) = self.service.read(Query::Volumes).await? else {
             return Err(DriverError::Protocol);
@@ -133,7 +134,7 @@ impl Driver {
         Ok(volumes)
     }
 
-    /// The first of [`Driver::volumes`] with a larger ID.
+    /// The first of [`Driver::volumes`] with a larger ID. Fails unless every metadata partition answers.
     pub(crate) async fn volume_after(&self, mut after: VolumeId) -> Result<Option<VolumeInfo>, DriverError> {
         loop {
             let Answer::Volumes(mut next) = self.service.read(Query::VolumesAfter { after, max: 1 }).await?

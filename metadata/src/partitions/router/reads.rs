@@ -83,12 +83,16 @@ impl Router {
         failure.map_or(Ok(None), Err)
     }
 
-    /// A list of volumes. Those of a partition that is down come from this process's replica.
+    /// A list of volumes. Those of a partition that is down come from this process's replica, except as [`Access::Driver`] says.
     async fn list(&self, query: Query) -> Result<Answer, CallError> {
-        let (query, may_omit) = (&query, self.access == Access::Driver && query == Query::Volumes);
+        let query = &query;
         let lists = try_join_all(self.partitions().map(|partition| async move {
-            let instead =
-                || (self.routes.peek)(partition, query).or(may_omit.then(|| Answer::Volumes(Vec::new())));
+            let stale = || (self.routes.peek)(partition, query);
+            let instead = || match (self.access, query) {
+                (Access::Driver, Query::Volumes) => stale().or(Some(Answer::Volumes(Vec::new()))),
+                (Access::Driver, _) => None,
+                _ => stale(),
+            };
             if !self.routes.is_up(partition)
                 && let Some(answer) = instead()
             {
