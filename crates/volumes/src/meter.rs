@@ -35,9 +35,11 @@ impl Meter {
         let run = async move {
             let mut watch = VolumeWatch::default();
             loop {
-                let began = Instant::now();
-                if let (Some(measured), Some(meter)) =
-                    (measure(service.as_ref(), &mut watch).await, meter.upgrade())
+                // This query is not timed, because it may wait for an election.
+                let (changed, began) = (watch.changed(service.as_ref()).await, Instant::now());
+                if let Ok(changed) = changed
+                    && let Some(measured) = measure(service.as_ref(), &mut watch, changed).await
+                    && let Some(meter) = meter.upgrade()
                 {
                     meter.record(measured);
                 }
@@ -93,8 +95,12 @@ impl Drop for Meter {
 type Measured = Vec<(VolumeId, Option<DataSize>)>;
 
 /// One pass over the volumes that have changed; `None` if the service does not answer. A volume that fails is left for the next.
-async fn measure(service: &dyn MetaService, watch: &mut VolumeWatch) -> Option<Measured> {
-    let (changed, mut measured) = (watch.changed(service).await.ok()?, Vec::new());
+async fn measure(
+    service: &dyn MetaService,
+    watch: &mut VolumeWatch,
+    changed: Vec<(VolumeId, Option<VolumeInfo>)>,
+) -> Option<Measured> {
+    let mut measured = Vec::new();
     if changed.is_empty() {
         return Some(measured);
     }

@@ -57,7 +57,8 @@ pub(crate) async fn of_volume(
     }
 }
 
-pub(crate) async fn volumes(service: &dyn MetaService) -> anyhow::Result<Vec<VolumeInfo>> {
+/// The volumes that are not deleted, by name.
+pub async fn volumes(service: &dyn MetaService) -> anyhow::Result<Vec<VolumeInfo>> {
     match service.read(Query::Volumes).await.context("cannot list the volumes")? {
         Answer::Volumes(all) => Ok(all.into_iter().filter(|volume| !volume.is_deleted()).collect()),
         other => bail!("cannot list the volumes: unexpected response from the metadata service: {other:?}"),

@@ -24,6 +24,9 @@ use super::{Done, run, schedule, taking};
 const PASS: Duration = Duration::from_secs(2);
 const IDLE_FACTOR: u32 = 50;
 
+/// The longest pause of the schedules. A look can also be slow because it has waited for an election.
+const PASS_MAX: Duration = Duration::from_secs(10);
+
 /// How often the free space is checked, and how often while the trash was empty at the last look.
 const SPACE_CHECK: Duration = Duration::from_millis(200);
 const IDLE_SPACE_CHECK: Duration = Duration::from_millis(500);
@@ -142,7 +145,7 @@ async fn keep(service: &dyn MetaService, figures: &Figures) {
         }
         let began = Instant::now();
         let refreshed = tended.refresh(service).await;
-        next = Instant::now() + PASS.max(began.elapsed() * IDLE_FACTOR);
+        next = Instant::now() + (began.elapsed() * IDLE_FACTOR).clamp(PASS, PASS_MAX);
         let (Ok(_), Some(now)) = (refreshed, wall_clock()) else { continue };
         let entries: Vec<&Entry> = tended.entries.values().collect();
         count(figures, &entries);
@@ -257,8 +260,9 @@ async fn is_still_trashed(service: &dyn MetaService, entry: &Entry) -> Done<bool
 async fn measure(service: &dyn MetaService, figures: &Figures) {
     let (mut tended, mut measured) = (Tended::default(), HashMap::new());
     loop {
-        let began = Instant::now();
-        if let Ok(changed) = tended.refresh(service).await {
+        // The refresh is not timed, because it may wait for an election.
+        let (changed, began) = (tended.refresh(service).await, Instant::now());
+        if let Ok(changed) = changed {
             let (last, mut held) = (std::mem::take(&mut measured), HashMap::new());
             for (id, entry) in tended.entries.iter().filter(|(_, entry)| !entry.catalog.snapshots.is_empty())
             {
@@ -297,7 +301,7 @@ async fn make_room(service: &dyn MetaService, figures: &Figures, space: impl Fn(
             purged.iter().filter(|(at, _)| at.elapsed() < patience).map(|(_, bytes)| bytes).sum();
         if free + coming < wanted
             && tended.refresh(service).await.is_ok()
-            && let Some(oldest) = oldest_in_trash(&tended, &stalled)
+            && let Some(oldest) = oldest_in_trash(service, &tended, &stalled)
             && let Ok(Ok(_)) = run(service, SnapshotChange::Purge(oldest.volume.id)).await
         {
             tracing::warn!(
@@ -311,10 +315,14 @@ async fn make_room(service: &dyn MetaService, figures: &Figures, space: impl Fn(
     }
 }
 
-fn oldest_in_trash<'a>(tended: &'a Tended, stalled: &BTreeSet<VolumeId>) -> Option<&'a Entry> {
+fn oldest_in_trash<'a>(
+    service: &dyn MetaService,
+    tended: &'a Tended,
+    stalled: &BTreeSet<VolumeId>,
+) -> Option<&'a Entry> {
     let trashed = tended.entries.values().filter(|Entry { volume, catalog }| {
         let takes_space = volume.options.tier != Tier::S3Only || stalled.contains(&volume.id);
-        catalog.trashed.is_some() && volume.used > 0 && takes_space
+        catalog.trashed.is_some() && volume.used > 0 && takes_space && service.is_reachable(volume.id)
     });
     trashed.min_by_key(|entry| entry.catalog.trashed.map(|trashed| trashed.since))
 }
