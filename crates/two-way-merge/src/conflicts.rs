@@ -1,7 +1,7 @@
 //! Lists and resolves conflicts. They are ordinary directories, so both sites have the same ones, and a resolution replicates.
 
 use namespace::two_way::{Name, Node, Step, TwoWayChange};
-use namespace::{Answer, Attr, FileKind, Query};
+use namespace::{Answer, Attr, FileKind};
 use types::{Errno, Ino};
 
 use crate::error::{Error, Result};
@@ -138,8 +138,10 @@ async fn restore(volume: &Volume<'_>, conflict: &Conflict) -> Result<Vec<Step>> 
         },
         _ => return Err(by_hand(&loser.path, "has no kept version")),
     };
-    let answer = volume.metadata.read(Query::Time).await?;
-    let Answer::Time(now) = answer else { return Err(unexpected(&answer)) };
+    let (query, parse) = namespace::lookup_time(volume.metadata.volume());
+    let answer = volume.metadata.read(query).await?;
+    let Answer::Rows(rows) = answer else { return Err(unexpected(&answer)) };
+    let now = parse(&rows).map_err(|error| Error::Unavailable(error.to_string()))?;
     steps.push(Step::SetMtime(target.parent, now));
     Ok(steps)
 }
