@@ -69,7 +69,8 @@ impl Watch {
         }
         spaces.insert(id, self.space());
         let (successors, no_quorum) = (successors(id, &members, &spaces), no_quorum(&members, &spaces));
-        self.state().others = Others { spaces, can_take_over: !successors.is_empty(), no_quorum };
+        let can_take_over = can_take_over(id, &members, spaces.clone());
+        self.state().others = Others { spaces, can_take_over, no_quorum };
         successors
     }
 }
@@ -84,6 +85,12 @@ fn successors(leader: u64, members: &[Member], spaces: &BTreeMap<u64, Space>) ->
         return Vec::new();
     }
     able.filter(|one| spaces.get(&one.id) == best).map(|one| one.id).collect()
+}
+
+/// Whether the leader has a successor once it is short of space. It may fall short at any time before the next look.
+fn can_take_over(leader: u64, members: &[Member], mut spaces: BTreeMap<u64, Space>) -> bool {
+    spaces.entry(leader).and_modify(|own| *own = Space::Short.min(*own));
+    !successors(leader, members, &spaces).is_empty()
 }
 
 /// Why the service must be read-only: every majority of the responding voters includes one that is short of space.
@@ -106,7 +113,7 @@ mod tests {
     use meta_raft::Member;
     use meta_raft::Space::{self, Enough, Full, Short};
 
-    use super::{BEHIND_MAX, no_quorum, successors};
+    use super::{BEHIND_MAX, can_take_over, no_quorum, successors};
 
     /// Replica 0 leads. `None`: the replica does not respond. Returns the successors, and whether a majority has room.
     fn decide(spaces: [Option<Space>; 3], behind: u64) -> (Vec<u64>, bool) {
@@ -117,6 +124,20 @@ mod tests {
         let members = [0, 1, 2].map(member);
         let spaces = (0..).zip(spaces).filter_map(|(id, space)| Some((id, space?))).collect();
         (successors(0, &members, &spaces), no_quorum(&members, &spaces).is_none())
+    }
+
+    #[test]
+    fn a_leader_knows_of_a_successor_before_it_needs_one() {
+        let members = [0, 1].map(|id| Member {
+            id,
+            address: String::new(),
+            votes: true,
+            leads: id == 0,
+            has: Some(1),
+            silent: None,
+        });
+        let found = [Enough, Short].map(|other| can_take_over(0, &members, [(0, Enough), (1, other)].into()));
+        assert_eq!(found, [true, false]);
     }
 
     #[test]
