@@ -269,7 +269,11 @@ impl Group {
             own.all(|one| one.pod.as_ref().is_some_and(|pod| pod.is_ready && !pod.is_terminating))
         };
         let others = voters().filter(|member| {
-            member.state != MemberState::Away && member.number != Some(replica.number) && is_up(member.number)
+            // The lag of a member is unknown if it lacks a working copy of any partition.
+            member.state != MemberState::Away
+                && member.behind.is_some()
+                && member.number != Some(replica.number)
+                && is_up(member.number)
         });
         others.count() * 2 > voters().count()
     }

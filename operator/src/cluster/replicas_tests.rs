@@ -178,6 +178,16 @@ fn no_replica_is_replaced_while_a_partition_has_no_leader() {
 }
 
 #[test]
+fn while_a_replica_lacks_a_partition_only_that_replica_is_replaced() {
+    let mut group = healthy(3);
+    (group.members[1].behind, group.replicas[1].behind) = (None, None);
+    group.replicas[0].is_volume_deleted = true;
+    assert_eq!(group.next(), None);
+    group.replicas[1].is_volume_deleted = true;
+    assert_eq!(group.next(), Some(Step::Replace(1)));
+}
+
+#[test]
 fn before_there_are_metadata_a_replica_just_moves() {
     let mut group = Group { is_initialized: false, members: Vec::new(), ..healthy(3) };
     assert_eq!(group.next(), None);
