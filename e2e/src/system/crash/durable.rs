@@ -85,6 +85,8 @@ pub struct Durable {
     in_flight: Option<InFlight>,
     /// How many writes were acknowledged, by way.
     pub acknowledged: Acknowledged,
+    /// Whether it also writes through shared mappings.
+    pub maps: bool,
 }
 
 /// A change that was not acknowledged.
@@ -106,7 +108,15 @@ impl Durable {
         sync_folder(folder).context("sync their folder")?;
         let (random, bytes) = (Random::new(seed ^ number), vec![Vec::new(); FILES]);
         let last = vec![None; FILES];
-        Ok(Durable { paths, random, bytes, last, in_flight: None, acknowledged: Acknowledged::new() })
+        Ok(Durable {
+            paths,
+            random,
+            bytes,
+            last,
+            in_flight: None,
+            acknowledged: Acknowledged::new(),
+            maps: true,
+        })
     }
 
     /// Writes until an error. One that comes before the crash is returned.
@@ -124,7 +134,7 @@ impl Durable {
 
     fn write(&mut self, signals: &Signals) -> anyhow::Result<()> {
         let mut caller = Caller::start(&self.paths)?;
-        let ways: Vec<Way> = Way::all().collect();
+        let ways: Vec<Way> = Way::all().filter(|way| self.maps || way.caller != MMAP).collect();
         for file in (0..FILES).cycle() {
             if signals.crashing.load(Ordering::Acquire) {
                 break;

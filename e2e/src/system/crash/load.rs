@@ -46,6 +46,12 @@ impl Load {
         Ok(Load { writers, scatter: Scatter::new(mount, seed)?, durable, seed })
     }
 
+    /// The same load without shared mappings.
+    pub fn without_mappings(mut self) -> Load {
+        self.durable.iter_mut().for_each(|durable| durable.maps = false);
+        self
+    }
+
     /// Lets the writers run while `crash` waits for its moment and does it: it has to call [`Running::begin`] right
     /// before. Returns what it returns and how many syncs were acknowledged.
     pub fn run<T>(

@@ -83,7 +83,8 @@ impl Upgrade {
     /// Upgrades the servers and one client under load. The mounts must be coherent while their releases differ, and afterwards.
     fn shared_mounts(&mut self, run: &Run) -> anyhow::Result<()> {
         let (mounts, new) = (vec![self.lab.mount(1), self.lab.mount(2)], self.new.clone());
-        let mut load = Load::new(&mounts[0], run.seed)?;
+        // Shared mounts of release 0.1 refuse shared mappings.
+        let mut load = Load::new(&mounts[0], run.seed)?.without_mappings();
         load.run(&mounts[0], |running| {
             for name in replicas().chain((1..=3).map(|number| format!("agent-{number}"))) {
                 self.restart(&name, &new, running)?;
