@@ -62,7 +62,7 @@ pub use agent_status::{AgentStatus, DiskCounters};
 pub use announce::announce;
 pub use map::Map;
 pub use members::Members;
-pub use metadata_server::{Metadata, MetadataServer};
+pub use metadata_server::{Metadata, MetadataServer, send_away};
 pub use nodes::standings::Standings;
 pub use nodes::{NodeStatus, Nodes};
 pub use partition_calls::{Channel, PartitionCall, PartitionLinks};

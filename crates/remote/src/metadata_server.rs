@@ -228,8 +228,13 @@ async fn refuse_removed(kind: u16, why: String) -> Result<Message, Refused> {
     if kind != kind::METADATA {
         return Err(Refused { code: RefusedCode::Failed, why });
     }
+    Err(send_away().await)
+}
+
+/// The answer to a metadata request of a removed node, after a pause. It makes the node's mounts wait instead of fail.
+pub async fn send_away() -> Refused {
     tokio::time::sleep(REMOVED_PAUSE).await;
-    Err(Refused { code: RefusedCode::Elsewhere, why: String::new() })
+    Refused { code: RefusedCode::Elsewhere, why: String::new() }
 }
 
 impl Serve for MetadataServer {

@@ -172,10 +172,12 @@ impl State {
     }
 
     fn answered(&mut self, question: Question, verdicts: &[Verdict]) {
-        let mut open = Question { claims: Vec::new(), changes: question.changes };
         for ((claim, waiters), verdict) in question.claims.into_iter().zip(verdicts) {
             if *verdict == Verdict::Unknown {
-                open.claims.push((claim, waiters));
+                if self.granted.contains(&claim) {
+                    self.doubtful.insert(claim.clone());
+                }
+                self.waiting.entry(claim).or_default().extend(waiters);
                 continue;
             }
             for waiter in waiters {
@@ -191,16 +193,6 @@ impl State {
                 self.doubtful.insert(claim.clone());
             }
             self.granted.insert(claim);
-        }
-        self.unanswered(open);
-    }
-
-    fn unanswered(&mut self, question: Question) {
-        for (claim, waiters) in question.claims {
-            if self.granted.contains(&claim) {
-                self.doubtful.insert(claim.clone());
-            }
-            self.waiting.entry(claim).or_default().extend(waiters);
         }
         self.waiting.retain(|_, waiters| {
             waiters.retain(|waiter| !waiter.is_closed());
@@ -279,7 +271,7 @@ mod tests {
         state.note(&changed(2));
         drop(state.wait_for(claim(3)));
         let question = state.next_question();
-        state.unanswered(question);
+        state.answered(question, &[Verdict::Unknown; 2]);
         assert_eq!(state.granted.len(), 2);
         assert_eq!(claims(&state.next_question()), [claim(2)], "nobody waits for the third claim");
     }
