@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use daemon::runtime::on_this_thread;
 use status::ReplicaState;
 use status::admin::{AdminAnswer, AdminRequest};
@@ -33,6 +33,7 @@ async fn grow(server: &Server, count: Option<u8>) -> anyhow::Result<PartitionsRe
     };
     let (mut report, mut watch) = (ask(count).await?, Watch::start());
     while count.is_some_and(|count| report.count < count) {
+        ensure!(Some(report.wanted) >= count, "the request was lowered to {} partitions", report.wanted);
         watch.line.show("adding metadata partitions; this goes on if you interrupt the command");
         watch.explain(report.partitions.iter().find_map(|one| one.problem.clone()));
         report = watch.poll(async || ask(None).await).await?;

@@ -44,7 +44,11 @@ impl ChangedVolumes {
             Query::Placement(PlacementQuery::ChangedVolumes { since }) => {
                 Ok(Answer::Placement(PlacementAnswer::ChangedVolumes(vec![self.describe(leading, since)?])))
             }
-            Query::Volumes => self.list(leading).map(Answer::Volumes),
+            Query::Volumes => {
+                let mut all = Vec::new();
+                self.each(leading, &mut |volume| all.push(volume.clone()))?;
+                Ok(Answer::Volumes(all))
+            }
             query => leading.look(query),
         }
     }
@@ -55,7 +59,12 @@ impl ChangedVolumes {
         changed.with_rows(&rows).map_err(|error| CallError::Stopped(error.to_string()))
     }
 
-    fn list(&self, leading: &Leading) -> Result<Vec<VolumeInfo>, CallError> {
+    /// Visits all volumes by name. `visit` runs under a lock, so it must not list volumes itself.
+    pub(crate) fn each(
+        &self,
+        leading: &Leading,
+        visit: &mut dyn FnMut(&VolumeInfo),
+    ) -> Result<(), CallError> {
         let mut list = self.list.lock().unwrap_or_else(PoisonError::into_inner);
         let VolumeChanges { mark, volumes } = self.describe(leading, list.mark.as_slice())?;
         let volumes = match volumes {
@@ -81,9 +90,11 @@ impl ChangedVolumes {
         if !is_consistent {
             // The rows are newer than the mark, and have given away the name of a volume that is not among the changes yet.
             let Answer::Volumes(all) = leading.look(&Query::Volumes)? else { return Err(unexpected()) };
-            return Ok(all);
+            all.iter().for_each(visit);
+            return Ok(());
         }
-        Ok(list.by_name.values().cloned().collect())
+        list.by_name.values().for_each(visit);
+        Ok(())
     }
 }
 

@@ -26,8 +26,8 @@ mod router;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use meta_client::CallError;
-use namespace::{Answer, Lookup};
+use meta_client::{CallError, MetaFuture};
+use namespace::{Answer, Lookup, Reply};
 
 pub(crate) use coordinator::{Coordinator, Surroundings};
 pub(crate) use host::Host;
@@ -53,4 +53,11 @@ where
         Answer::Rows(rows) => parse(&rows).map_err(|error| CallError::Stopped(error.to_string())),
         other => Err(unexpected(&other)),
     }
+}
+
+/// Runs steps in a task of their own, so that they finish even if the caller stops polling.
+fn to_its_end(steps: impl Future<Output = Result<Reply, CallError>> + Send + 'static) -> MetaFuture<Reply> {
+    Box::pin(async move {
+        tokio::spawn(steps).await.unwrap_or_else(|error| Err(CallError::Lost(error.to_string())))
+    })
 }

@@ -8,11 +8,11 @@ use std::time::Duration;
 use clock::{Clock, SystemClock};
 use device::Backend;
 use meta_raft::{Executor, JournalLog, LogError, LsmRows, Position, RowStore};
-use namespace::{Command, Entry, Envelope};
+use namespace::{Command, Entry, Envelope, RowsError};
 use types::{Epoch, Nanos};
 
 use crate::folder::{CreateError, Folder, Header, OpenError, draw_id};
-use crate::offline::{Offline, OfflineError, Replayed};
+use crate::offline::{OfflineError, Replayed};
 use crate::partitions::local;
 use crate::service::{GROUP, Service};
 
@@ -26,6 +26,17 @@ pub enum RecoverError {
     #[error(transparent)]
     Open(#[from] OpenError),
     /// It lacks the rows of a partition, or they cannot be read.
+    #[error(
+        "partition {partition} is missing or damaged here; replace meta/partitions/{partition} with a copy from a \
+         stopped replica that has it, and run the command again"
+    )]
+    Partition {
+        /// Which.
+        partition: u8,
+        /// Why.
+        source: OfflineError,
+    },
+    /// The rows of partition 0 cannot be read.
     #[error(transparent)]
     Rows(#[from] OfflineError),
     /// There are no random numbers for it.
@@ -83,8 +94,8 @@ pub enum RecoverError {
 pub fn recover(data: &Path) -> Result<Position, RecoverError> {
     // Nothing is changed unless this directory has the rows of every partition that is in use.
     let partitions = namespace::partitions(&Replayed::open(data)?).map_err(OfflineError::from)?;
-    if partitions.count > 1 {
-        Offline::open(data)?;
+    for partition in 1..partitions.count {
+        check_rows(data, partition).map_err(|source| RecoverError::Partition { partition, source })?;
     }
     for path in (1..partitions.wanted).map(|partition| local::directory(data, partition)) {
         match Service::exists(&path).then(|| recover_partition(&path)) {
@@ -93,6 +104,13 @@ pub fn recover(data: &Path) -> Result<Position, RecoverError> {
         }
     }
     recover_partition(data)
+}
+
+fn check_rows(data: &Path, partition: u8) -> Result<(), OfflineError> {
+    match namespace::partitions(&Replayed::open(&local::directory(data, partition))?)?.own == partition {
+        true => Ok(()),
+        false => Err(RowsError("its directory is empty, or belongs to another partition".into()).into()),
+    }
 }
 
 fn recover_partition(data: &Path) -> Result<Position, RecoverError> {

@@ -2,9 +2,10 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use meta_client::CallError;
-use meta_raft::{Group, LeaveError, Member, Members, Space, Standing, Stopped};
+use meta_raft::{Group, LeaveError, LsmView, Member, Members, Space, Standing, Stopped};
 use namespace::RowsError;
 use tokio::sync::watch;
 use types::{Epoch, Nanos};
@@ -109,9 +110,14 @@ impl Replica {
         self.0.partition.hand_over().await;
     }
 
+    /// Its rows, which may be stale.
+    pub(crate) fn view(&self) -> LsmView {
+        self.0.partition.view()
+    }
+
     /// The [generation](namespace::generation) of its rows.
     pub(crate) fn generation(&self) -> Result<Epoch, RowsError> {
-        namespace::generation(&self.0.partition.view())
+        namespace::generation(&self.view())
     }
 
     /// Its rows as they are now, whether or not it leads. See [`Service::backup`].
@@ -149,8 +155,18 @@ impl Replica {
 
     /// Answers a query from this replica's own rows, which may be stale. `None` if they cannot be read now.
     pub(crate) fn peek(&self, query: &namespace::Query) -> Option<namespace::Answer> {
-        let answer = namespace::query(&self.0.partition.view(), query).ok();
+        let answer = namespace::query(&self.view(), query).ok();
         answer.filter(|_| self.0.partition.stopped().is_none())
+    }
+
+    /// Tells each partition in this process how much trash the others have. Call it on a replica of partition 0.
+    pub(crate) fn share_trash(&self) {
+        let siblings = self.siblings().all();
+        let all = std::iter::once(self).chain(siblings.iter().map(|(_, replica)| replica.as_ref()));
+        let own: Vec<u64> =
+            all.clone().map(|replica| namespace::trash_bytes(&replica.view()).unwrap_or(0)).collect();
+        let total = own.iter().copied().fold(0, u64::saturating_add);
+        all.zip(own).for_each(|(replica, own)| replica.0.other_trash.store(total - own, Ordering::Relaxed));
     }
 
     /// Figures of this moment.

@@ -30,9 +30,12 @@ pub(crate) struct Running {
     /// In partition 0, the replicas of the other partitions in this process.
     pub(crate) siblings: Siblings,
     latency: Arc<LatencyCounts>,
-    intent_bytes: AtomicU64,
+    /// The bytes of the intents that were logged. Partition 0 also counts those that the other leaders report.
+    pub(crate) intent_bytes: AtomicU64,
+    /// The bytes in the trash of the other partitions, whose volumes use the same disks.
+    pub(crate) other_trash: AtomicU64,
     deleted: Deleted,
-    changed: Arc<ChangedVolumes>,
+    pub(crate) changed: Arc<ChangedVolumes>,
     clock: SystemClock,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -195,6 +198,7 @@ impl Running {
             rows: kept,
             latency: Arc::default(),
             intent_bytes: AtomicU64::new(0),
+            other_trash: AtomicU64::new(0),
             deleted,
             changed,
             watch: watching,
@@ -213,9 +217,13 @@ impl Running {
         }
     }
 
-    /// As [`Leading::look`], and it also knows which volumes have changed.
+    /// As [`Leading::look`], and it also knows which volumes have changed, and the trash of the other partitions.
     pub(crate) fn look(&self, leading: &Leading, query: &Query) -> Result<Answer, CallError> {
-        self.changed.look(leading, query)
+        let mut answer = self.changed.look(leading, query)?;
+        if let Answer::Volume(volume) = &mut answer {
+            volume.dead = volume.dead.saturating_add(self.other_trash.load(Ordering::Relaxed));
+        }
+        Ok(answer)
     }
 
     /// Logs and applies a command.

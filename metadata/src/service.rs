@@ -3,10 +3,11 @@
 use std::future::ready;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use meta_client::{CallError, MetaFuture, MetaService};
 use meta_raft::{FrozenRows, RowStore, RowView, Stopped, Unanswered};
-use namespace::{Answer, Envelope, Partitions, Query, Reply, VolumeInfo};
+use namespace::{Answer, Command, Envelope, Partitions, PlacementChange, Query, Reply, VolumeInfo};
 use types::Nanos;
 
 use crate::backup::{Backup, Head};
@@ -79,19 +80,20 @@ impl Service {
     /// # Errors
     /// If the service has stopped.
     pub fn volumes(&self) -> Result<Vec<VolumeInfo>, CallError> {
-        let mut all = self.own_volumes()?;
-        for (_, replica) in self.running.siblings.all() {
-            all.extend(replica.unconfirmed().own_volumes().unwrap_or_default());
-        }
+        let mut all = Vec::new();
+        self.each_volume(|volume| all.push(volume.clone()))?;
         all.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(all)
     }
 
-    fn own_volumes(&self) -> Result<Vec<VolumeInfo>, CallError> {
-        match self.running.look(&self.leading, &Query::Volumes)? {
-            Answer::Volumes(volumes) => Ok(volumes),
-            other => Err(CallError::Stopped(format!("unexpected response to a volume query: {other:?}"))),
+    /// Visits [`Service::volumes`] without copying them. `visit` must not list volumes itself.
+    pub(crate) fn each_volume(&self, mut visit: impl FnMut(&VolumeInfo)) -> Result<(), CallError> {
+        for (_, replica) in self.running.siblings.all() {
+            let other = replica.unconfirmed();
+            // Its host reports a replica that has stopped.
+            let _ = other.running.changed.each(&other.leading, &mut visit);
         }
+        self.running.changed.each(&self.leading, &mut visit)
     }
 
     /// The wrapped data key of an encrypted volume.
@@ -105,12 +107,30 @@ impl Service {
         namespace::wrapped_key(&rows).ok()
     }
 
-    fn partitions(&self) -> Result<Partitions, CallError> {
+    /// The partitions by this replica's rows.
+    pub(crate) fn partitions(&self) -> Result<Partitions, CallError> {
         let (query, parse) = namespace::lookup_partitions();
         match self.leading.look(&query)? {
             Answer::Rows(rows) => parse(&rows).map_err(|error| CallError::Stopped(error.to_string())),
             other => Err(CallError::Stopped(format!("unexpected response to a query for rows: {other:?}"))),
         }
+    }
+
+    /// The figures of this process's replicas of the other partitions.
+    pub(crate) fn other_figures(&self) -> Vec<Figures> {
+        self.running.siblings.all().iter().map(|(_, replica)| replica.figures()).collect()
+    }
+
+    /// Counts intents that another partition has logged.
+    pub(crate) fn count_intents(&self, bytes: u64) {
+        self.running.intent_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Whether a command only confirms the feature level. It changes no row, and a partition serves no reads until a new main
+    /// leader has logged it.
+    fn is_barrier(&self, command: &Command) -> bool {
+        matches!(command, Command::Placement(PlacementChange::RaiseLevel { level })
+            if *level <= self.figures().partition.feature_level)
     }
 
     /// Shows `observer` each batch of rows from now on.
@@ -219,7 +239,7 @@ impl MetaService for Service {
     }
 
     fn call_promised(&self, envelope: Envelope) -> MetaFuture<Reply> {
-        match self.out_of_room() {
+        match self.out_of_room().filter(|_| !self.is_barrier(&envelope.command)) {
             Some(why) => Box::pin(ready(Err(CallError::ReadOnly(why)))),
             None => self.running.log(&self.leading, envelope),
         }

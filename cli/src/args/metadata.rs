@@ -63,7 +63,9 @@ pub enum MetadataWhat {
         #[command(flatten)]
         server: super::ServerArg,
 
-        /// Grow to this many partitions, and wait until they serve. The number cannot be reduced later.
+        /// Grow to this many partitions, and wait until they serve. Partitions in use cannot be removed.
+        ///
+        /// A lower number withdraws the request for partitions that are still starting.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
         count: Option<u8>,
 

@@ -194,6 +194,7 @@ pub use row::account::{Account, Headroom, Usage};
 pub use rows::{Batch, Rows, RowsError, Write};
 pub use skipped::{epoch_by_clock, generation, skip_used_numbers};
 pub use slots::{SlotUse, slots_of, used_slots};
+pub use snapshots::trash::bytes as trash_bytes;
 pub use snapshots::{
     CLONE_DEPTH_MAX, Catalog, FLATTENED_ABOVE, FileChange, GROUP_VOLUMES_MAX, HeldSpace, HeldTally,
     OldReference, Retention, SNAPSHOTS_MAX, SnapshotAnswer, SnapshotChange, SnapshotId, SnapshotInfo,

@@ -86,11 +86,14 @@ pub enum PartitionChange {
     },
     /// In partition 0: this many partitions have begun, and can have volumes.
     Use(u8),
+    /// In partition 0: lowers the requested number to this one. `EBUSY` if more are in use.
+    Withdraw(u8),
 }
 wire_enum!(PartitionChange {
     1 => Request(count),
     2 => Begin { own, first },
     3 => Use(count),
+    4 => Withdraw(count),
 });
 
 pub(crate) fn key() -> Vec<u8> {
@@ -146,6 +149,15 @@ pub(crate) fn apply(over: &mut Overlay<'_>, change: PartitionChange) -> Outcome<
         }
         PartitionChange::Use(count) if known.own == 0 && (2..=known.wanted).contains(&count) => {
             Partitions { count: count.max(known.count), ..known }
+        }
+        PartitionChange::Withdraw(wanted) if known.own == 0 => {
+            if wanted < known.count {
+                return Err(Errno::EBUSY.into());
+            }
+            if wanted >= known.wanted {
+                return Ok(());
+            }
+            Partitions { wanted, ..known }
         }
         PartitionChange::Begin { own, first } if (1..PARTITIONS_MAX).contains(&own) => {
             let begun = Partitions { own, first, ..Partitions::ONE };

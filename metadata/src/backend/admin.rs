@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use meta_client::{CallError, MetaService};
-use namespace::{Answer, Query, VolumeInfo};
+use meta_client::MetaService;
+use namespace::VolumeInfo;
 use placement::{Driver, Providing, ScrubControl};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::volume::VolumeRequest;
@@ -43,13 +43,15 @@ impl Admin {
                 let service = self.service().await;
                 SnapshotAdmin { service: service.as_ref(), site: &self.site }.handle(&call.by, request).await
             }
-            AdminRequest::Conflict(request) => match self.volumes().await {
-                Ok(volumes) => {
-                    two_way::conflicts::handle(self.service().await.as_ref(), volumes, &call.by, request)
-                        .await
+            AdminRequest::Conflict(request) => {
+                let service = self.service().await;
+                match volumes::sessions::volumes(service.as_ref()).await {
+                    Ok(volumes) => {
+                        two_way::conflicts::handle(service.as_ref(), volumes, &call.by, request).await
+                    }
+                    Err(error) => AdminAnswer::later(format!("{error:#}")),
                 }
-                Err(error) => AdminAnswer::later(format!("cannot list the volumes: {error}")),
-            },
+            }
             AdminRequest::Policy { volume } => self.policy(&volume).await,
             _ => self.driver.admin(call).await,
         }
@@ -91,21 +93,11 @@ impl Admin {
         }
     }
 
-    async fn volumes(&self) -> Result<Vec<VolumeInfo>, CallError> {
-        match self.service().await.read(Query::Volumes).await? {
-            Answer::Volumes(volumes) => Ok(volumes),
-            other => Err(CallError::Stopped(format!("unexpected response to a volume query: {other:?}"))),
-        }
-    }
-
     async fn policy(&self, name: &str) -> AdminAnswer {
-        let volumes = match self.volumes().await {
-            Ok(volumes) => volumes,
-            Err(error) => return AdminAnswer::later(format!("cannot list the volumes: {error}")),
-        };
-        match volumes.iter().find(|volume| volume.holds_data() && volume.name == name.as_bytes()) {
-            Some(volume) => AdminAnswer::Policy(self.policy_of(volume)),
-            None => AdminAnswer::refused(format!("volume {name} does not exist")),
+        match volumes::volume_named(self.service().await.as_ref(), name).await {
+            Ok(Some(volume)) if volume.holds_data() => AdminAnswer::Policy(self.policy_of(&volume)),
+            Ok(_) => AdminAnswer::refused(format!("volume {name} does not exist")),
+            Err(error) => AdminAnswer::later(format!("{error:#}")),
         }
     }
 }

@@ -29,9 +29,12 @@ impl Bucket {
         let added = figures.intent_bytes - std::mem::replace(&mut self.counted, figures.intent_bytes);
         let leaked = (self.rate as f64 * elapsed.as_secs_f64()) as u64;
         self.filled = (self.filled + added).saturating_sub(leaked);
-        let is_log_filling = figures.partition.log_used > figures.partition.log_capacity / 2;
-        self.filled < self.rate && !is_log_filling && figures.read_only.is_none()
+        self.filled < self.rate && has_room(figures)
     }
+}
+
+fn has_room(figures: &Figures) -> bool {
+    figures.partition.log_used <= figures.partition.log_capacity / 2 && figures.read_only.is_none()
 }
 
 /// Keeps the driver informed, which passes the decision on to the mounts. Ends with the service.
@@ -40,7 +43,9 @@ pub(super) async fn watch(service: Weak<Service>, driver: Weak<Driver>, rate: u6
     let (mut bucket, mut last) = (Bucket { rate, filled: 0, counted }, Instant::now());
     while let Some((service, driver)) = service.upgrade().zip(driver.upgrade()) {
         let elapsed = std::mem::replace(&mut last, Instant::now()).elapsed();
-        driver.admit_intents(bucket.admits(&service.figures(), elapsed));
+        driver.admit_intents(
+            bucket.admits(&service.figures(), elapsed) && service.other_figures().iter().all(has_room),
+        );
         drop((service, driver));
         tokio::time::sleep(POLL).await;
     }

@@ -95,14 +95,14 @@ impl Backend {
             let warning = report.warning();
             return (Some(report), warning);
         }
-        let volumes = self.service.volumes().unwrap_or_default();
-        let stranded =
-            volumes.iter().find(|volume| volume.holds_data() && volume.options.tier != Tier::Local);
-        (
-            None,
-            stranded.map(|volume| {
-                format!("volume {}: {}", String::from_utf8_lossy(&volume.name), Tier::NO_BUCKET)
-            }),
-        )
+        let mut warning = None;
+        // A service that has stopped has none to report.
+        let _ = self.service.each_volume(|volume| {
+            if volume.options.tier != Tier::Local && volume.holds_data() && warning.is_none() {
+                warning =
+                    Some(format!("volume {}: {}", String::from_utf8_lossy(&volume.name), Tier::NO_BUCKET));
+            }
+        });
+        (None, warning)
     }
 }

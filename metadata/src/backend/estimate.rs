@@ -39,8 +39,8 @@ pub fn seen_by_client(groups: &[Group], volumes: &[Option<Redundancy>]) -> (Data
 
 /// The report of a follower, from its own rows. They show a lost disk once the leader has marked it as absent.
 pub fn seen_by_follower(replica: &Replica) -> (DataReport, Option<String>) {
-    let (Some(Answer::Groups(groups)), Some(Answer::Volumes(volumes))) =
-        (replica.peek(&Query::Groups), replica.peek(&Query::Volumes))
+    let (Some(Answer::Groups(groups)), Ok(volumes)) =
+        (replica.peek(&Query::Groups), replica.unconfirmed().volumes())
     else {
         return Default::default();
     };

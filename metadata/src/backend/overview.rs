@@ -5,7 +5,7 @@ mod nodes;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use anyhow::bail;
 use daemon::api::Claims;
@@ -14,6 +14,7 @@ use namespace::SlotState;
 use status::admin::AdminAnswer;
 use status::members::Member;
 use status::overview::{Claim, Health, Overview, Platform, Totals};
+use status::partitions::{PartitionReport, PartitionState};
 use status::volume::VolumeRequest;
 use status::{DiskState, ReplicaState, Report, UpState};
 use types::Redundancy;
@@ -71,17 +72,13 @@ impl Survey {
             || report.disks.iter().filter(|disk| matches!(disk.state, DiskState::Ok | DiskState::Filling));
         let reports = members.iter().filter(|member| !member.silent).flat_map(|member| &member.figures);
         let kept = report.metadata.as_ref().map(|metadata| &metadata.snapshots);
+        let mut used_bytes = 0;
+        admin.service.each_volume(|one| used_bytes += if one.is_deleted() { 0 } else { one.used })?;
         let totals = Totals {
             claims: claims.len() as u64,
             unhealthy_claims: claims.iter().filter(|claim| claim.health != Health::Healthy).count() as u64,
             requested_bytes: claims.iter().map(|claim| claim.requested_bytes).fold(0, u64::saturating_add),
-            used_bytes: admin
-                .service
-                .volumes()?
-                .iter()
-                .filter(|one| !one.is_deleted())
-                .map(|one| one.used)
-                .sum(),
+            used_bytes,
             stored_bytes: admin.meter.total().map_or(0, |size| size.stored_bytes),
             reclaimable_bytes: kept.map_or(0, |kept| kept.held_bytes + kept.trashed_bytes),
             capacity_bytes: working().map(|disk| disk.data_bytes).sum(),
@@ -104,12 +101,16 @@ impl Survey {
             AdminAnswer::Refused { why, .. } => bail!(why),
             _ => bail!("cannot list the volumes: unexpected answer"),
         };
-        let rows: HashMap<_, _> =
-            self.admin.service.volumes()?.into_iter().map(|row| (row.id.0, row)).collect();
+        let mut rows: BTreeMap<_, _> = listed.iter().map(|details| (details.id, None)).collect();
+        self.admin.service.each_volume(|row| {
+            if let Some(wanted) = rows.get_mut(&row.id.0) {
+                *wanted = Some(row.clone());
+            }
+        })?;
         let default = Redundancy::copies(self.admin.driver.default_copies());
         let facts = claims::Facts::new(&self.report, &self.members, &self.groups);
         let claims = listed.into_iter().filter_map(|details| {
-            let row = rows.get(&details.id)?;
+            let row = rows[&details.id].as_ref()?;
             let schemes = row.options.redundancies().map(|redundancy| redundancy.unwrap_or(default));
             let schemes: Vec<Redundancy> = schemes.flat_map(|scheme| [scheme, scheme.as_copies()]).collect();
             Some(facts.claim(details, self.admin.policy_of(row), &schemes))
@@ -120,7 +121,14 @@ impl Survey {
 
 fn health(report: &Report) -> Health {
     let mut replicas = report.metadata.iter().flat_map(|metadata| &metadata.replicas);
+    let partitions = || partitions(report).iter();
     match report.state {
+        UpState::Ready if partitions().any(is_down) => Health::Failed,
+        UpState::Ready
+            if partitions().any(|one| one.state == PartitionState::Serving && one.problem.is_some()) =>
+        {
+            Health::Degraded
+        }
         UpState::Ready if report.data.at_risk || replicas.any(|one| one.state == ReplicaState::Away) => {
             Health::Degraded
         }
@@ -128,6 +136,20 @@ fn health(report: &Report) -> Health {
         UpState::Failed | UpState::ReadOnly | UpState::Waiting => Health::Failed,
         UpState::Starting | UpState::Unknown => Health::Unknown,
     }
+}
+
+/// The metadata partitions; none if there is only one.
+fn partitions(report: &Report) -> &[PartitionReport] {
+    report
+        .metadata
+        .as_ref()
+        .and_then(|metadata| metadata.partitions.as_ref())
+        .map_or(&[], |all| &all.partitions)
+}
+
+/// Whether a partition is known to have no leader. A new main leader reports no problem until it has looked for one.
+fn is_down(partition: &PartitionReport) -> bool {
+    partition.state == PartitionState::Unavailable && partition.problem.is_some()
 }
 
 /// The worst of some problems, with the reasons of all.

@@ -219,9 +219,12 @@ pub fn metadata(dir: &DataDir, figures: &Figures, replica: Option<&Replica>) -> 
 
 /// The same with the volumes that there are.
 pub fn with_volumes(report: MetadataReport, backend: &Backend) -> MetadataReport {
-    let volumes = backend.service.volumes().unwrap_or_default();
-    let deleted = volumes.iter().filter(|volume| volume.is_deleted()).count();
-    let (volumes, volumes_deleted) = ((volumes.len() - deleted) as u64, deleted as u64);
+    let (mut volumes, mut volumes_deleted) = (0, 0);
+    // A service that has stopped has none to report.
+    let _ = backend.service.each_volume(|volume| match volume.is_deleted() {
+        true => volumes_deleted += 1,
+        false => volumes += 1,
+    });
     let (leases, fenced) = backend.lease_report();
     MetadataReport {
         volumes,

@@ -20,17 +20,26 @@ pub(super) struct Demand {
 impl Demand {
     /// `jobs` are the active jobs.
     pub fn of(backend: &Backend, jobs: &[JobReport]) -> Demand {
-        let mut schemes = BTreeMap::new();
-        let Ok(volumes) = backend.service.volumes() else { return Demand { schemes, converting: true } };
-        for volume in volumes.iter().filter(|volume| volume.holds_data()) {
-            let default = Redundancy::copies(backend.driver.default_copies());
-            let all = volume.options.redundancies().map(|redundancy| redundancy.unwrap_or(default));
-            let has_data = volume.used > 0 || backend.snapshots.has_any(volume.id) || volume.is_deleted();
-            for scheme in all.flat_map(|redundancy| [redundancy, redundancy.as_copies()]) {
-                *schemes.entry(scheme).or_default() |= has_data;
+        let (mut schemes, default) = (BTreeMap::new(), Redundancy::copies(backend.driver.default_copies()));
+        let listed = backend.service.each_volume(|volume| {
+            if !volume.holds_data() {
+                return;
             }
+            for redundancy in volume.options.redundancies() {
+                let has_data: &mut bool = schemes.entry(redundancy.unwrap_or(default)).or_default();
+                *has_data = *has_data
+                    || volume.used > 0
+                    || volume.is_deleted()
+                    || backend.snapshots.has_any(volume.id);
+            }
+        });
+        for (redundancy, has_data) in schemes.clone() {
+            *schemes.entry(redundancy.as_copies()).or_default() |= has_data;
         }
-        Demand { schemes, converting: jobs.iter().any(|job| job.kind == JobKind::Redundancy) }
+        Demand {
+            schemes,
+            converting: listed.is_err() || jobs.iter().any(|job| job.kind == JobKind::Redundancy),
+        }
     }
 
     /// The lowest redundancy of any volume; `None` without volumes.

@@ -39,7 +39,9 @@ pub(super) async fn keep(coordinator: &Coordinator, link: &Arc<Link>) {
             let prepared = tokio::time::timeout(PREPARE_TIMEOUT, prepare(coordinator, link)).await;
             let problem =
                 prepared.as_ref().ok().and_then(|done| done.as_ref().err()).map(ToString::to_string);
-            link.contact.send_modify(|contact| contact.problem = problem);
+            link.contact.send_modify(|contact| {
+                contact.problem = problem.or_else(|| contact.refusal(true).filter(|_| prepared.is_err()));
+            });
             if prepared == Ok(Ok(())) {
                 (heard, is_ready) = (Instant::now(), true);
                 // Tell it at once that it may serve clients.
@@ -90,6 +92,7 @@ async fn exchange(coordinator: &Coordinator, link: &Link, is_ready: bool) -> Res
     } else {
         changes.note(None);
     }
+    around.service.count_intents(standing.intent_bytes);
     link.contact.send_modify(|contact| contact.standing = Some((asked, standing)));
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -47,6 +48,8 @@ pub(crate) struct Coordinator {
     /// A partition, and the address of the replica that should lead it.
     transfer: Mutex<Option<(u8, String)>>,
     tasks: Mutex<JoinSet<()>>,
+    /// Held from a change of the partitions until the routes have it.
+    changing: tokio::sync::Mutex<()>,
 }
 
 /// The routes before the coordinator runs. The placement driver needs them to start.
@@ -86,8 +89,8 @@ impl Prepared {
     /// Starts the coordinator's tasks.
     pub(crate) fn start(self, around: Surroundings) -> Arc<Coordinator> {
         let Prepared { routes, wire, addresses: known, own, term } = self;
-        let (transfer, tasks) = Default::default();
-        let coordinator = Arc::new(Coordinator { around, routes, wire, term, transfer, tasks });
+        let (transfer, tasks, changing) = Default::default();
+        let coordinator = Arc::new(Coordinator { around, routes, wire, term, transfer, tasks, changing });
         let running = Arc::clone(&coordinator);
         locked(&coordinator.tasks).spawn(async move { running.run(known, own).await });
         coordinator
@@ -140,14 +143,21 @@ impl Coordinator {
 
     /// Answers `holdfast metadata partitions`.
     pub(crate) async fn handle(&self, by: &str, count: Option<u8>) -> AdminAnswer {
-        let wanted = self.routes.division().wanted;
+        let namespace::Partitions { count: in_use, wanted, .. } = self.routes.division();
         match count {
             Some(count) if !(1..=PARTITIONS_MAX).contains(&count) => AdminAnswer::refused(format!(
                 "the number of metadata partitions must be 1 to {PARTITIONS_MAX}"
             )),
-            Some(count) if count < wanted => AdminAnswer::refused(format!(
-                "the cluster has {wanted} metadata partitions, and their number cannot be reduced"
+            Some(count) if count < in_use => AdminAnswer::refused(format!(
+                "the cluster has {in_use} metadata partitions, and their number cannot be reduced"
             )),
+            Some(count) if count < wanted => match self.change(PartitionChange::Withdraw(count)).await {
+                Ok(()) => {
+                    tracing::info!(by, count, "withdrew the request for more metadata partitions");
+                    AdminAnswer::Partitions(self.report())
+                }
+                Err(why) => AdminAnswer::later(format!("cannot withdraw the request for partitions: {why}")),
+            },
             Some(count) if count > wanted => match self.request(count).await {
                 Ok(()) => {
                     tracing::info!(by, count, "adding metadata partitions");
@@ -172,9 +182,13 @@ impl Coordinator {
     }
 
     async fn change(&self, change: PartitionChange) -> Result<(), CallError> {
-        let service = self.around.service.as_ref();
+        let (_changing, service) = (self.changing.lock().await, self.around.service.as_ref());
         contact::run(service, Command::Placement(PlacementChange::Partitions(change))).await?;
         self.routes.learn(look_up(namespace::lookup_partitions(), |query| service.read(query)).await?);
+        // A withdrawn partition misses registrations, so it is prepared again if it is requested again.
+        for link in &self.routes.links()[self.routes.wanted().len()..] {
+            link.lacks_nodes.store(true, Ordering::Release);
+        }
         Ok(())
     }
 
@@ -212,25 +226,32 @@ impl Coordinator {
     }
 
     async fn run(self: Arc<Self>, known: watch::Sender<Vec<String>>, own: SocketAddr) {
-        let (mut contacts, mut balanced) = (JoinSet::new(), Instant::now());
+        // One set for each partition: dropping it ends its task.
+        let (mut contacts, mut balanced) = (Vec::<JoinSet<()>>::new(), Instant::now());
         loop {
             let now = addresses(&self.around.replica, own);
             known.send_if_modified(|known| std::mem::replace(known, now.clone()) != now);
             let (division, links) = (self.routes.division(), self.routes.wanted());
+            while contacts.len() > links.len()
+                && let Some(mut withdrawn) = contacts.pop()
+            {
+                withdrawn.shutdown().await;
+                self.routes.links()[contacts.len()].set_phase(Phase::Down);
+            }
             for link in links.iter().skip(contacts.len()) {
                 let (coordinator, link) = (Arc::clone(&self), Arc::clone(link));
-                contacts.spawn(async move { contact::keep(&coordinator, &link).await });
+                link.set_phase(Phase::Unknown);
+                contacts.push(JoinSet::from_iter([async move { contact::keep(&coordinator, &link).await }]));
             }
-            if division.count < division.wanted && links.iter().all(|link| link.is_up()) {
-                match self.change(PartitionChange::Use(division.wanted)).await {
-                    Ok(()) => {
-                        tracing::info!(count = division.wanted, "the new metadata partitions are in use")
-                    }
+            let count = 1 + links.iter().take_while(|link| link.is_up()).count() as u8;
+            if count > division.count {
+                match self.change(PartitionChange::Use(count)).await {
+                    Ok(()) => tracing::info!(count, "new metadata partitions are in use"),
                     Err(error) => tracing::debug!(%error, "cannot use the new metadata partitions yet"),
                 }
             }
             if balanced.elapsed() >= BALANCE_INTERVAL && !links.is_empty() {
-                let groups = self.report().partitions.into_iter().map(|one| (one.number, one.replicas));
+                let groups = self.groups().into_iter().map(|one| (one.number, one.replicas));
                 *locked(&self.transfer) = next_transfer(&groups.collect::<Vec<_>>());
                 balanced = Instant::now();
             }

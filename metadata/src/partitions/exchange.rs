@@ -39,6 +39,12 @@ pub(super) struct Standing {
     pub(super) leases: LeaseReport,
     /// The sessions that it has fenced.
     pub(super) fenced: u64,
+    /// The bytes of the intents that it has logged since the last answer.
+    pub(super) intent_bytes: u64,
+    /// Why it refuses changes that are not essential, if it does.
+    pub(super) read_only: Option<String>,
+    /// Why it refuses all changes, if it does.
+    pub(super) out_of_room: Option<String>,
 }
 
 impl Standing {

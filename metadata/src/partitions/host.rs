@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use futures_util::future::join_all;
 use identity::{Credentials, Name};
 use meta_client::protocol::Response;
@@ -16,6 +16,7 @@ use namespace::Partitions;
 use remote::{Channel, PartitionCall, Replicas};
 use rpc::{Later, Limits, Refused, RefusedCode};
 use tokio::task::JoinHandle;
+use types::ByteSize;
 
 use super::leader::PartitionLeader;
 use super::{local, locked};
@@ -116,11 +117,17 @@ impl Host {
     async fn adjust(&self) {
         let mut hosted = self.hosted.lock().await;
         let (Some(hosted), Some(row)) = (hosted.as_mut(), self.main.partitions()) else { return };
+        for (partition, withdrawn) in hosted.split_off(&row.wanted) {
+            self.withdraw(partition, withdrawn).await;
+        }
+        if row.count > 1 {
+            self.main.share_trash();
+        }
         for partition in 1..row.wanted {
             let founding = self.founding(partition, row);
             let replica = self.main.siblings().get(partition);
             let failure = replica.as_ref().and_then(|replica| replica.failure());
-            let is_blank = replica.is_some_and(|replica| replica.replicas().0.configs.is_empty());
+            let is_blank = replica.as_deref().is_some_and(is_blank);
             let is_due = match hosted.get(&partition) {
                 Some(Hosted::Open { founding: used, .. }) => {
                     failure.is_some() || is_blank && *used != founding
@@ -189,6 +196,25 @@ impl Host {
         Ok(Hosted::Open { founding, leading })
     }
 
+    /// Closes the replica of a partition that is no longer requested. The rows that say so may be stale, so only a blank
+    /// replica is deleted.
+    async fn withdraw(&self, partition: u8, hosted: Hosted) {
+        let replica = self.main.siblings().get(partition);
+        self.stop(partition, hosted).await;
+        let path = local::directory(&self.data, partition);
+        if replica.as_deref().is_some_and(is_blank) {
+            let (deleted, directory) = (path.with_extension("deleted"), path.clone());
+            // Renamed first, so that a crash leaves no part of it to be opened.
+            let delete = move || {
+                let _ = fs::remove_dir_all(&deleted); // It exists only after such a crash.
+                fs::rename(directory, &deleted).and_then(|()| fs::remove_dir_all(deleted))
+            };
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(delete).await {
+                tracing::warn!(path = %path.display(), %error, "cannot delete a withdrawn metadata partition");
+            }
+        }
+    }
+
     async fn stop(&self, partition: u8, hosted: Hosted) {
         let Hosted::Open { leading, .. } = hosted else { return };
         if let Some(replica) = self.main.siblings().get(partition) {
@@ -201,9 +227,16 @@ impl Host {
     }
 }
 
-/// Creates a replica and the directories above it, durably.
+/// Whether a replica has never been part of a group.
+fn is_blank(replica: &Replica) -> bool {
+    replica.replicas().0.configs.is_empty()
+}
+
+/// Creates a replica and the directories above it, durably, unless that would leave the other partitions short of space.
 fn create(path: &Path, options: &Options) -> anyhow::Result<()> {
     fs::create_dir_all(path)?;
+    let (free, needed) = (options.free.free(path)?, options.created_bytes().0 + 2 * options.read_only_below);
+    ensure!(free >= needed, "its filesystem has {} free, but needs {}", ByteSize(free), ByteSize(needed));
     for parent in path.ancestors().skip(1).take(2) {
         File::open(parent)?.sync_all()?;
     }

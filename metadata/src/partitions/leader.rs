@@ -23,9 +23,6 @@ use crate::{Caller, Fencing, Replica, Role, Served, Service};
 /// No node is fenced on the basis of a briefing that is older than this.
 const BRIEFING_VALID: Duration = Duration::from_secs(2);
 
-/// The delay before a removed node is sent away. It bounds the rate at which its mounts reconnect.
-const REMOVED_PAUSE: Duration = Duration::from_secs(1);
-
 /// One leadership of a partition.
 pub(super) struct PartitionLeader {
     replica: Arc<Replica>,
@@ -49,6 +46,8 @@ struct Known {
     row: Option<Partitions>,
     ended: BTreeSet<Option<u32>>,
     serial: u64,
+    /// The count of intent bytes at the last answer.
+    intent_bytes: Option<u64>,
 }
 
 impl Known {
@@ -141,10 +140,7 @@ impl PartitionLeader {
                 }
             },
             Channel::Client | Channel::Raft if self.is_refused(peer) => {
-                return Box::pin(async {
-                    tokio::time::sleep(REMOVED_PAUSE).await;
-                    Err(not_here())
-                });
+                return Box::pin(async { Err(remote::send_away().await) });
             }
             Channel::Client | Channel::Raft => (&self.fenced, Role::of(peer.role)),
         };
@@ -167,7 +163,7 @@ impl PartitionLeader {
             return Err(not_here());
         }
         let successor = briefing.successor.clone();
-        let (serial, ended) = {
+        let (serial, ended, intent_bytes) = {
             let mut known = locked(&self.known);
             if known.main_term > Some(term) {
                 return Err(deposed_main_leader());
@@ -175,7 +171,9 @@ impl PartitionLeader {
             known.row = known.row.or(briefing.is_ready.then_some(row));
             (known.main_term, known.briefing) = (Some(term), Some((received, briefing)));
             known.serial += 1;
-            (known.serial, std::mem::take(&mut known.ended))
+            let logged = self.service.figures().intent_bytes;
+            let reported = known.intent_bytes.replace(logged).unwrap_or(logged);
+            (known.serial, std::mem::take(&mut known.ended), logged - reported)
         };
         if let Some(address) = successor {
             let replica = Arc::clone(&self.replica);
@@ -190,6 +188,9 @@ impl PartitionLeader {
             replicas: replicas::all(&self.replica),
             leases,
             fenced: fenced + self.fencing.fenced(),
+            intent_bytes,
+            read_only: self.service.read_only(),
+            out_of_room: self.service.out_of_room(),
         };
         Ok(serde_json::to_vec(&standing).expect("a standing serializes to JSON"))
     }

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use types::{LayoutId, VolumeId};
 
 use super::exchange::Standing;
-use super::unexpected;
+use super::{to_its_end, unexpected};
 
 /// A client sends one command without a slot at a time, so a link spreads the volumes over this many clients.
 const CLIENTS: usize = 8;
@@ -35,6 +35,14 @@ pub(super) struct Contact {
     pub(super) standing: Option<(Instant, Standing)>,
     /// Why it cannot be used although it has a leader.
     pub(super) problem: Option<String>,
+}
+
+impl Contact {
+    /// Why the partition has no space for a command, by its last answer.
+    pub(super) fn refusal(&self, may_use_reserve: bool) -> Option<String> {
+        let (_, standing) = self.standing.as_ref()?;
+        if may_use_reserve { standing.out_of_room.clone() } else { standing.read_only.clone() }
+    }
 }
 
 pub(super) struct Link {
@@ -106,6 +114,28 @@ struct Guarded {
 }
 
 impl Guarded {
+    /// Sends a command. A client would retry for as long as the partition is out of space, while its caller may hold a lock.
+    fn command(&self, envelope: Envelope, may_use_reserve: bool) -> MetaFuture<Reply> {
+        let mut contact = self.link.contact.subscribe();
+        // In a task, because the command holds its client's turn, and others must not depend on its caller's polling.
+        to_its_end(self.send(envelope.volume(), move |client| {
+            if let Some(why) = contact.borrow().refusal(may_use_reserve) {
+                return Box::pin(std::future::ready(Err(CallError::ReadOnly(why))));
+            }
+            let reply = client.call_promised(envelope);
+            Box::pin(async move {
+                tokio::select! {
+                    biased;
+                    reply = reply => reply,
+                    // It was sent, so it may still take effect.
+                    Ok(full) = contact.wait_for(|now| now.refusal(true).is_some()) => {
+                        Err(CallError::Lost(full.refusal(true).unwrap_or_default()))
+                    }
+                }
+            })
+        }))
+    }
+
     fn send<T: Send + 'static>(
         &self,
         volume: Option<VolumeId>,
@@ -127,11 +157,12 @@ impl Guarded {
 
 impl MetaService for Guarded {
     fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
-        self.send(envelope.volume(), |client| client.call(envelope))
+        let is_essential = envelope.command.is_essential();
+        self.command(envelope, is_essential)
     }
 
     fn call_promised(&self, envelope: Envelope) -> MetaFuture<Reply> {
-        self.send(envelope.volume(), |client| client.call_promised(envelope))
+        self.command(envelope, true)
     }
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
@@ -140,5 +171,41 @@ impl MetaService for Guarded {
 
     fn lease(&self, request: LeaseRequest) -> MetaFuture<LeaseResponse> {
         self.send(None, |client| client.lease(request))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use clock::SystemClock;
+    use futures_util::FutureExt;
+    use meta_client::protocol::Response;
+    use meta_client::{Remote, Wire, WireFuture};
+    use namespace::{Command, Envelope, Reply};
+
+    use super::{Link, Phase};
+
+    struct Slow;
+
+    impl Wire for Slow {
+        fn ask(&self, _: Vec<u8>) -> WireFuture {
+            Box::pin(async {
+                tokio::task::yield_now().await;
+                Ok(Response::Reply { reply: Reply::Done, read_only: None }.to_bytes())
+            })
+        }
+    }
+
+    #[tokio::test]
+    async fn a_command_that_is_no_longer_polled_does_not_block_the_next() {
+        let link = Link::new(1, |_| Arc::new(Remote::new(Arc::new(Slow), Arc::new(SystemClock::new()))));
+        link.set_phase(Phase::Up);
+        let envelope = Envelope { slot: None, command: Command::RegisterNode { node: 1, incarnation: 1 } };
+        let mut first = link.service(false).call(envelope.clone());
+        assert!((&mut first).now_or_never().is_none());
+        let second = tokio::time::timeout(Duration::from_secs(60), link.service(false).call(envelope));
+        assert_eq!(second.await, Ok(Ok(Reply::Done)));
     }
 }

@@ -51,22 +51,31 @@ impl Siblings {
 impl Replica {
     /// The partitions by this replica's own rows, which may be stale. `None` if they cannot be read now.
     pub(crate) fn partitions(&self) -> Option<Partitions> {
-        let (query, parse) = namespace::lookup_partitions();
-        let Answer::Rows(rows) = self.peek(&query)? else { return None };
-        parse(&rows).ok()
+        namespace::partitions(&self.view()).ok().filter(|_| self.failure().is_none())
     }
 
     /// Removes the replicas at these addresses from the other partitions. Call it on a replica of partition 0.
     pub(crate) async fn leave_partitions(&self, addresses: &[String]) -> Result<(), String> {
-        for partition in 1..self.partitions().map_or(1, |row| row.wanted) {
-            let replica = self.siblings().get(partition).ok_or_else(|| {
-                format!("this replica has not opened metadata partition {partition}; see its log")
-            })?;
-            let members = replica.replicas().1.into_iter();
-            let ids: Vec<u64> = members
-                .filter(|member| addresses.contains(&member.address))
-                .map(|member| member.id)
-                .collect();
+        let row = self.unconfirmed().partitions().map_err(|error| error.to_string())?;
+        if row.count < row.wanted {
+            return Err(format!(
+                "metadata partitions are being added; wait for that, or set their number back to {}",
+                row.count
+            ));
+        }
+        // An empty replica does not know the members, and would remove none.
+        let filled = (1..row.count).map(|partition| {
+            self.siblings().filled(partition).map(|replica| (partition, replica)).ok_or_else(|| {
+                format!(
+                    "this replica has no working copy of metadata partition {partition}; repair or replace it first, or \
+                     run the command on another replica"
+                )
+            })
+        });
+        for (partition, replica) in filled.collect::<Result<Vec<_>, _>>()? {
+            let leaving =
+                replica.replicas().1.into_iter().filter(|member| addresses.contains(&member.address));
+            let ids: Vec<u64> = leaving.map(|member| member.id).collect();
             if !ids.is_empty() {
                 replica
                     .leave(ids)

@@ -11,6 +11,18 @@ use crate::backend::replicas;
 impl Coordinator {
     /// All partitions that were requested.
     pub(crate) fn report(&self) -> PartitionsReport {
+        let (division, mut partitions) = (self.routes.division(), self.groups());
+        // A service that has stopped has none to report.
+        let _ = self.around.service.each_volume(|volume| {
+            if let Some(partition) = partitions.get_mut(usize::from(division.of(volume.id))) {
+                partition.volumes += u64::from(!volume.is_deleted());
+            }
+        });
+        PartitionsReport { count: division.count, wanted: division.wanted, partitions }
+    }
+
+    /// The same without their numbers of volumes.
+    pub(super) fn groups(&self) -> Vec<PartitionReport> {
         let (division, main) = (self.routes.division(), replicas::all(&self.around.replica));
         let first = PartitionReport {
             number: 0,
@@ -23,13 +35,7 @@ impl Coordinator {
         };
         let others =
             self.routes.wanted().iter().map(|link| describe(link, link.number < division.count, &main));
-        let mut partitions: Vec<PartitionReport> = std::iter::once(first).chain(others).collect();
-        for volume in self.around.service.volumes().iter().flatten().filter(|volume| !volume.is_deleted()) {
-            if let Some(partition) = partitions.get_mut(usize::from(division.of(volume.id))) {
-                partition.volumes += 1;
-            }
-        }
-        PartitionsReport { count: division.count, wanted: division.wanted, partitions }
+        std::iter::once(first).chain(others).collect()
     }
 
     /// Adds the other partitions to the status of partition 0.
@@ -37,7 +43,7 @@ impl Coordinator {
         if self.routes.wanted().is_empty() {
             return report;
         }
-        for standing in self.routes.wanted().iter().filter_map(|link| standing(link)) {
+        for standing in self.routes.in_use().iter().filter_map(|link| standing(link)) {
             report.leases.add(&standing.leases);
             report.fenced_sessions += standing.fenced;
             // The operator restarts a replica only while the others are up to date, which must hold in every partition.

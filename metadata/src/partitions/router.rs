@@ -26,6 +26,7 @@ use super::locked;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Access {
     /// The placement driver. It must start even if nothing is known of a partition, so that one may be missing from [`Query::Volumes`].
+    /// [`Query::VolumesAfter`] is complete and current, or fails.
     Driver,
     /// Other background tasks.
     Background,
@@ -66,11 +67,9 @@ impl Routes {
         *locked(&self.division)
     }
 
-    /// Takes in a row of partition 0. Concurrent changes may report in any order, and the numbers only grow.
+    /// Takes in the current row of partition 0.
     pub(super) fn learn(&self, row: Partitions) {
-        let mut known = locked(&self.division);
-        *known =
-            Partitions { count: known.count.max(row.count), wanted: known.wanted.max(row.wanted), ..row };
+        *locked(&self.division) = row;
     }
 
     pub(super) fn links(&self) -> &[Arc<Link>] {

@@ -17,7 +17,10 @@ pub(crate) fn get(rows: &dyn Rows, volume: VolumeId) -> Result<Option<Trashed>, 
 }
 
 /// The bytes that the trash can give back. Only so many volumes are counted, because every mount asks each second.
-pub(crate) fn bytes(rows: &dyn Rows) -> Result<u64, RowsError> {
+///
+/// # Errors
+/// A row cannot be read.
+pub fn bytes(rows: &dyn Rows) -> Result<u64, RowsError> {
     const COUNTED_MAX: usize = 32;
     let prefix = crate::keys::prefix(crate::keys::CLUSTER, crate::keys::kind::RECLAIMABLE);
     let (mut sum, mut count) = (0_u64, 0);

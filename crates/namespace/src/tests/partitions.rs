@@ -101,10 +101,27 @@ fn the_commands_have_their_documented_bytes() {
         (PartitionChange::Request(4), &[18, 1, 4][..]),
         (PartitionChange::Begin { own: 3, first: VolumeId(0x0102) }, &[18, 2, 3, 2, 1, 0, 0]),
         (PartitionChange::Use(4), &[18, 3, 4]),
+        (PartitionChange::Withdraw(2), &[18, 4, 2]),
     ] {
         let envelope = Envelope { slot: None, command: change(step) };
         let bytes = encode_envelope(&envelope);
         assert!(bytes.ends_with(tail), "{bytes:?}");
         assert_eq!(decode_envelope(&bytes), Ok(envelope));
     }
+}
+
+#[test]
+fn only_partitions_that_are_not_in_use_can_be_withdrawn() {
+    let main = &mut grown()[0];
+    let before = partitions(&main.rows).unwrap();
+    for (step, reply) in [
+        (PartitionChange::Request(8), Reply::Done),
+        (PartitionChange::Withdraw(2), Reply::Failed(Errno::EBUSY)),
+        (PartitionChange::Withdraw(3), Reply::Done),
+        (PartitionChange::Withdraw(5), Reply::Done),
+        (PartitionChange::Use(4), Reply::Failed(Errno::EINVAL)),
+    ] {
+        assert_eq!(main.service(change(step)), reply, "{step:?}");
+    }
+    assert_eq!(partitions(&main.rows).unwrap(), before);
 }

@@ -9,7 +9,7 @@ use status::volume::VolumeReport;
 use status::{Report, UpState};
 use types::Redundancy;
 
-use super::{Copies, verdict};
+use super::{Copies, is_down, partitions, verdict};
 use crate::backend::safety::share;
 
 /// What is known about the cluster, indexed for many volumes.
@@ -51,6 +51,12 @@ impl<'a> Facts<'a> {
         problems.extend(mounts.iter().filter_map(|mount| self.mount_problem(mount)));
         if self.report.state == UpState::ReadOnly {
             problems.push((Health::Failed, "the metadata is read-only".to_owned()));
+        }
+        if partitions(self.report).get(usize::from(details.partition)).is_some_and(is_down) {
+            problems.push((
+                Health::Failed,
+                format!("its metadata partition {} is unavailable", details.partition),
+            ));
         }
         let (health, why) = verdict(problems);
         Claim {

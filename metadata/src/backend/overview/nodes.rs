@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use status::admin::{NodeReport, NodeState};
 use status::members::Member;
 use status::overview::{Claim, Health, Node};
+use status::partitions::{PartitionReport, PartitionState};
 use status::{DiskReport, DiskState, ReplicaReport, ReplicaState, Report};
 use uuid::Uuid;
 
-use super::{Copies, Survey, verdict};
+use super::{Copies, Survey, partitions, verdict};
 
 /// Every node that has a process, a disk or a mount.
 pub(super) fn all(report: &Report, members: &[Member], groups: &[Copies], claims: &[Claim]) -> Vec<Node> {
@@ -49,6 +50,7 @@ pub(super) fn all(report: &Report, members: &[Member], groups: &[Copies], claims
         };
         match data_obstacle(&node, &drained, &groups)
             .or_else(|| quorum_obstacle(&node, replicas, has_unknown_replica))
+            .or_else(|| partition_obstacle(&node, partitions(report), has_unknown_replica))
         {
             Some(why) => Node { can_turn_off: false, turn_off_note: Some(why.to_owned()), ..node },
             None => node,
@@ -126,8 +128,7 @@ fn quorum_obstacle(
     replicas: &[ReplicaReport],
     has_unknown_replica: bool,
 ) -> Option<&'static str> {
-    let voters = replicas.iter().filter(|replica| replica.state != ReplicaState::Learns).count();
-    if live(replicas).count().saturating_sub(1) > voters / 2 {
+    if has_spare(replicas) {
         None
     } else if live(replicas).any(|replica| runs(&node.members, replica)) {
         Some("the metadata would lose its quorum; bring back or add other replicas first")
@@ -135,4 +136,28 @@ fn quorum_obstacle(
         has_unknown_replica
             .then_some("the metadata has no replica to spare, and not all have reported their nodes")
     }
+}
+
+/// A partition can lack a replica in a process that is otherwise healthy.
+fn partition_obstacle(
+    node: &Node,
+    partitions: &[PartitionReport],
+    has_unknown_replica: bool,
+) -> Option<&'static str> {
+    let needs_it = |partition: &PartitionReport| match &node.replica {
+        // Without a leader, it is unknown which of its replicas work.
+        Some(own) if partition.replicas.is_empty() => own.state != ReplicaState::Away,
+        Some(own) => live(&partition.replicas).any(|replica| replica.address == own.address),
+        None => has_unknown_replica,
+    };
+    let mut in_use = partitions.iter().filter(|partition| partition.state != PartitionState::Starting);
+    in_use
+        .any(|partition| !has_spare(&partition.replicas) && needs_it(partition))
+        .then_some("a metadata partition has no replica to spare; see `holdfast metadata partitions`")
+}
+
+/// Whether a Raft group keeps its quorum without one more replica.
+fn has_spare(replicas: &[ReplicaReport]) -> bool {
+    let voters = replicas.iter().filter(|replica| replica.state != ReplicaState::Learns).count();
+    live(replicas).count().saturating_sub(1) > voters / 2
 }

@@ -10,7 +10,7 @@ use types::Redundancy;
 use uuid::Uuid;
 
 use super::claims::Facts;
-use super::{Copies, nodes};
+use super::{Copies, health, nodes};
 
 const NODES: [char; 3] = ['a', 'b', 'c'];
 
@@ -30,7 +30,7 @@ fn cluster(silent: &str) -> (Report, Vec<Member>) {
         "data_bytes": 0, "free_bytes": 0, "withheld_bytes": 0, "fragments": 0, "checkpoints": 0})));
     let state = |node| if silent.contains(node) { "away" } else { "follows" };
     report["metadata"] = json!({"copies": 3, "applied": 0, "synced": 0, "log_used_bytes": 0, "log_bytes": 0, "purges": 0,
-        "replicas": NODES.map(|node| json!({"id": node, "address": "", "state": state(node)}))});
+        "replicas": NODES.map(|node| json!({"id": node, "address": node, "state": state(node)}))});
     let members =
         json!(NODES.map(|node| json!({"node": node, "role": "metadata", "age_seconds": 0, "level": 1,
         "silent": silent.contains(node), "figures": {"replica": node}})));
@@ -58,4 +58,23 @@ fn a_volume_is_affected_only_by_groups_of_its_redundancy() {
     let health = [1, 2, 3]
         .map(|copies| facts.data_problem("v", &[Redundancy::copies(copies)]).map(|(health, _)| health));
     assert_eq!(health, [Some(Health::Failed), None, Some(Health::Degraded)]);
+}
+
+#[test]
+fn a_partition_that_lacks_replicas_counts_although_all_processes_run() {
+    let verdicts = |state: &str, replicas| {
+        let (mut report, members) = cluster("");
+        let partitions = json!({"count": 2, "wanted": 2, "partitions": [
+            {"number": 1, "state": state, "volumes": 0, "applied": 0, "replicas": replicas, "problem": "any"}]});
+        report.state = status::UpState::Ready;
+        report.metadata.as_mut().unwrap().partitions = serde_json::from_value(partitions).unwrap();
+        let spare = nodes::all(&report, &members, &[], &[]).into_iter().filter(|node| node.can_turn_off);
+        (health(&report), spare.map(|node| node.name).collect::<String>())
+    };
+    assert_eq!(
+        verdicts("serving", cluster("b").0.metadata.unwrap().replicas),
+        (Health::Degraded, "b".into())
+    );
+    assert_eq!(verdicts("unavailable", Vec::new()), (Health::Failed, String::new()));
+    assert_eq!(verdicts("starting", Vec::new()), (Health::Healthy, "abc".into()));
 }

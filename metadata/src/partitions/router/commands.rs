@@ -10,6 +10,7 @@ use namespace::{BucketChange, Command, Envelope, PlacementChange, Query, Reply, 
 use types::{Errno, Tier};
 
 use super::{Access, Router, SendBy};
+use crate::partitions::to_its_end;
 
 /// The query for the name that a command takes, if it takes one.
 fn name_taken_by(command: &Command) -> Option<Query> {
@@ -169,11 +170,4 @@ impl Router {
         }
         Ok(Reply::Done)
     }
-}
-
-/// Runs steps that belong together in a task of their own, so that they finish even if the caller stops waiting.
-fn to_its_end(steps: impl Future<Output = Result<Reply, CallError>> + Send + 'static) -> MetaFuture<Reply> {
-    Box::pin(async move {
-        tokio::spawn(steps).await.unwrap_or_else(|error| Err(CallError::Lost(error.to_string())))
-    })
 }

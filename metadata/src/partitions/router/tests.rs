@@ -11,6 +11,7 @@ use namespace::{
 use types::{Errno, ExtentId, LayoutId, SessionId, Tier, VolumeId, VolumeOptions};
 
 use super::{Access, Router, Routes};
+use crate::partitions::exchange::Standing;
 use crate::partitions::link::{Link, Phase};
 use crate::partitions::look_up;
 
@@ -182,6 +183,11 @@ async fn while_a_partition_is_down_the_others_serve_and_no_name_is_taken() {
             cluster.names(Access::Driver, Query::Volumes).await.ok().as_deref(),
             all.or(Some("old up"))
         );
+        let page = Query::VolumesAfter { after: VolumeId(0), max: 1 };
+        assert!(
+            cluster.names(Access::Driver, page).await.is_err(),
+            "a search for lost data would miss volumes"
+        );
 
         let register = Command::RegisterNode { node: 7, incarnation: 2 };
         let links = cluster.routes.wanted();
@@ -212,4 +218,21 @@ async fn a_watch_sees_the_volumes_of_a_partition_that_returns() {
     assert!(!existing().await.contains(&volume));
     cluster.set(1, Phase::Up);
     assert_eq!(existing().await, [cluster.old, volume]);
+}
+
+#[tokio::test]
+async fn a_partition_without_space_refuses_commands_at_once() {
+    let cluster = Cluster::new(true).await;
+    let (volume, why) = (cluster.volume("v", Affinity::Partition(1)).await, "full".to_owned());
+    let report = |out_of_room| {
+        let standing = Standing { read_only: Some(why.clone()), out_of_room, ..Standing::default() };
+        let link = cluster.routes.link(1).expect("a link");
+        link.contact.send_modify(|contact| contact.standing = Some((std::time::Instant::now(), standing)));
+    };
+    let refused = Err(CallError::ReadOnly(why.clone()));
+    report(Some(why.clone()));
+    assert_eq!(cluster.call(Command::DeleteVolume { volume }).await, refused);
+    report(None);
+    assert_eq!(cluster.create("w", Tier::Local, Affinity::Partition(1)).await, refused);
+    assert_eq!(cluster.call(Command::DeleteVolume { volume }).await, Ok(Reply::Done), "it frees space");
 }
