@@ -10,14 +10,13 @@ use identity::{Credentials, Name};
 use request_id::RequestId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::MissedTickBehavior;
 use tokio_rustls::server::TlsStream;
 
 use crate::call_log::CallLog;
 use crate::fabric::Fabric;
 use crate::frame::{SHORT_HEAD_MAX, What, code_to_wire};
 use crate::limits::Limits;
-use crate::liveness::Liveness;
+use crate::liveness::{Liveness, Pings};
 use crate::message::{Message, Refused, RefusedCode, SMALL_MAX, Serve};
 use crate::rejected::Rejection;
 use crate::room::{Held, Room};
@@ -206,8 +205,7 @@ async fn answer<W: AsyncWrite + Unpin>(
     mut offers: Option<Offers>,
 ) -> Result<Infallible, Broken> {
     let transport = Transport::with_control(offers.is_some());
-    let mut ping = tokio::time::interval(ping_every);
-    ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut pings = Pings::new(ping_every);
     let mut in_a_row = 0;
     writer.hello().await?;
     loop {
@@ -226,7 +224,7 @@ async fn answer<W: AsyncWrite + Unpin>(
         });
         let answer = tokio::select! {
             biased;
-            _ = ping.tick() => {
+            () = pings.due() => {
                 writer.ping().await?;
                 continue;
             }
@@ -239,5 +237,6 @@ async fn answer<W: AsyncWrite + Unpin>(
         in_a_row = if answer.is_small() { in_a_row + 1 } else { 0 };
         transports::count(transport, answer.bytes, 0);
         writer.message(answer.what, answer.call, None, &answer.message).await?;
+        pings.postpone();
     }
 }

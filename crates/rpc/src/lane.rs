@@ -10,11 +10,10 @@ use rdma::Window;
 use request_id::RequestId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, Semaphore, watch};
-use tokio::time::MissedTickBehavior;
 
 use crate::calls::Calls;
 use crate::frame::{What, code_from_wire};
-use crate::liveness::Liveness;
+use crate::liveness::{Liveness, Pings};
 use crate::message::{CallError, Message, Refused, RefusedCode, Repeat};
 use crate::peer::{CONNECT_WITHIN, ConnectError, Connected, Peer, find};
 use crate::transports::{LaneState, Transport};
@@ -308,8 +307,7 @@ impl Lane {
         control: Option<&Control>,
     ) -> Result<(), Broken> {
         let transport = Transport::with_control(control.is_some());
-        let mut ping = tokio::time::interval(every);
-        ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut pings = Pings::new(every);
         loop {
             loop {
                 if let Some((number, request)) = control.and_then(Control::take_request) {
@@ -318,10 +316,11 @@ impl Lane {
                 let Some((number, request_id, message)) = self.calls().next(transport) else { break };
                 self.state.count(transport, message.bytes(), 0);
                 writer.message(What::Call, number, Some(request_id), &message).await?;
+                pings.postpone();
             }
             tokio::select! {
                 () = self.more[transport as usize].notified() => {}
-                _ = ping.tick() => writer.ping().await?,
+                () = pings.due() => writer.ping().await?,
             }
         }
     }

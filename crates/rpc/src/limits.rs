@@ -16,7 +16,7 @@ pub struct Limits {
     /// The same for all connections of a server together.
     pub bytes_of_all: usize,
     /// The keepalive timeout: a peer that was silent for so long is given up, and one of several that could serve after
-    /// 1.5 s. Peers send a ping twice a second, or four times in this span if that is more often.
+    /// 1.5 s. Idle peers send a ping twice a second, or four times in this span if that is more often.
     pub silence: Duration,
     /// The time that a server gives a peer to authenticate.
     pub handshake: Duration,

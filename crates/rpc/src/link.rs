@@ -126,7 +126,7 @@ impl Link {
         *self.to.borrow()
     }
 
-    /// Time since the peer was last heard; while connected it sends a ping twice a second. `None` if it never was.
+    /// Time since the peer was last heard; while connected it sends a frame about twice a second. `None` if it never was.
     pub fn heard(&self) -> Option<Duration> {
         heard([&self.small, &self.large])
     }

@@ -1,7 +1,34 @@
-//! Keepalive: when a peer was last heard, and when its silence has lasted too long.
+//! Keepalive: when to ping, when a peer was last heard, and when its silence has lasted too long.
 
+use std::pin::Pin;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use tokio::time::Sleep;
+
+/// Times the pings of one side. Any frame shows that its sender is alive, so a message postpones the next ping.
+pub(crate) struct Pings {
+    every: Duration,
+    next: Pin<Box<Sleep>>,
+}
+
+impl Pings {
+    pub(crate) fn new(every: Duration) -> Pings {
+        Pings { every, next: Box::pin(tokio::time::sleep(every)) }
+    }
+
+    /// Returns when a ping is due. Cancel safe.
+    pub(crate) async fn due(&mut self) {
+        self.next.as_mut().await;
+        self.next.as_mut().reset(tokio::time::Instant::now() + self.every);
+    }
+
+    /// Notes that a message was sent. The extra fifth lets a heartbeat or a poll, which comes after two intervals and a round
+    /// trip, take the place of the second ping.
+    pub(crate) fn postpone(&mut self) {
+        self.next.as_mut().reset(tokio::time::Instant::now() + self.every + self.every / 5);
+    }
+}
 
 /// Notes when a peer was heard.
 #[derive(Default)]
@@ -52,6 +79,28 @@ impl Liveness {
                 Some(left) if !left.is_zero() => tokio::time::sleep(left).await,
                 _ => return,
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::time::{Instant, timeout_at};
+
+    use super::Pings;
+
+    #[tokio::test(start_paused = true)]
+    async fn one_ping_lies_between_two_heartbeats() {
+        let mut pings = Pings::new(Duration::from_millis(500));
+        for (pause, expected) in [(1_020, &[600][..]), (1_020, &[600]), (2_000, &[600, 1_100, 1_600])] {
+            let (sent, mut times) = (Instant::now(), Vec::new());
+            pings.postpone();
+            while timeout_at(sent + Duration::from_millis(pause), pings.due()).await.is_ok() {
+                times.push(sent.elapsed().as_millis() / 10 * 10);
+            }
+            assert_eq!(times, expected);
         }
     }
 }
