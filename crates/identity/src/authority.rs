@@ -182,7 +182,8 @@ impl Authority {
         from: SystemTime,
         valid: Duration,
     ) -> Result<Issued, AuthorityError> {
-        let key = KeyPair::generate()?;
+        // As for a newcomer. rcgen's default is P-384, which makes each handshake several times as expensive.
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let certificate = self.sign(name, from, valid, &key)?;
         Ok(Issued { certificate, key: key.serialize_pem(), authority: self.certificate.clone() })
     }
