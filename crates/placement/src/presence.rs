@@ -67,6 +67,9 @@ pub(crate) struct Presence {
     patience: Option<AbsenceTimeouts>,
     started: Duration,
     disks: BTreeMap<DiskId, Seen>,
+    /// When the latest disk first reported in the rush after the start. Hundreds of agents take a while to connect to a new
+    /// leader, so the silence of the others counts from here.
+    last_report: Duration,
     /// Disks that clients could not write to and that were not seen since the start.
     missed: BTreeSet<DiskId>,
 }
@@ -104,7 +107,7 @@ impl Seen {
 
 impl Presence {
     pub(crate) fn new(patience: Option<AbsenceTimeouts>, started: Duration) -> Presence {
-        Presence { patience, started, disks: BTreeMap::new(), missed: BTreeSet::new() }
+        Presence { patience, started, last_report: started, disks: BTreeMap::new(), missed: BTreeSet::new() }
     }
 
     /// Adds a disk; `false` if nothing has changed.
@@ -134,7 +137,9 @@ impl Presence {
             stamp: None,
             full_until: Duration::ZERO,
         };
-        self.disks.insert(disk, seen);
+        if self.disks.insert(disk, seen).is_none() && self.is_in_rush(now) {
+            self.last_report = now;
+        }
         self.missed.remove(&disk);
         true
     }
@@ -219,8 +224,13 @@ impl Presence {
 
     /// Whether every disk has had the time to report since the start.
     pub(crate) fn has_waited(&self, now: Duration) -> bool {
-        self.patience
-            .is_none_or(|patience| now.saturating_sub(self.started) >= patience.cold.max(patience.silent))
+        !self.is_in_rush(now)
+            && self.patience.is_none_or(|patience| now.saturating_sub(self.started) >= patience.cold)
+    }
+
+    /// Whether disks have kept reporting since the start, without a pause as long as the timeout of a silent one.
+    fn is_in_rush(&self, now: Duration) -> bool {
+        self.patience.is_some_and(|patience| now.saturating_sub(self.last_report) < patience.silent)
     }
 
     pub(crate) fn store(&self, disk: DiskId) -> Option<Arc<dyn FragmentStore>> {
@@ -299,11 +309,10 @@ impl Presence {
             return false;
         }
         // A disk that reports a failure, or did not answer a probe, needs no timeout.
-        let has_failed = match self.disks.get(&disk) {
-            Some(seen) => seen.is_suspected || seen.store.is_some(),
-            None => self.missed.contains(&disk),
-        };
-        has_failed || self.away_for(disk, now) >= silent
+        match self.disks.get(&disk) {
+            Some(seen) => seen.is_suspected || seen.store.is_some() || self.away_for(disk, now) >= silent,
+            None => self.missed.contains(&disk) || !self.is_in_rush(now),
+        }
     }
 
     /// Which disks may take over the slots of a disk that has not worked for this long.
@@ -334,6 +343,20 @@ mod tests {
     use store::DiskId;
 
     use super::{AbsenceTimeouts, FragmentsStamp, MEASURED_FOR, Presence, Usage};
+
+    #[test]
+    fn a_new_leader_gives_up_no_unseen_disk_while_others_keep_reporting() {
+        let timeouts = AbsenceTimeouts { cold: Duration::ZERO, ..AbsenceTimeouts::default() };
+        let (mut presence, at) = (Presence::new(Some(timeouts), Duration::ZERO), Duration::from_secs);
+        let (unseen, reported) = (DiskId([98; 16]), DiskId([99; 16]));
+        presence.suspect(reported, true);
+        for (second, is_over) in [(4, false), (8, false), (12, false), (17, true), (18, true)] {
+            let now = at(second.into());
+            presence.arrived(DiskId([second; 16]), "a", Arc::new(MemoryStore::new(1 << 20)), now);
+            assert_eq!((presence.is_given_up(unseen, now), presence.has_waited(now)), (is_over, is_over));
+            assert!(presence.is_given_up(reported, now), "a writer waits for it");
+        }
+    }
 
     #[test]
     fn a_disk_is_measured_unless_its_agent_reports_that_nothing_has_changed() {
