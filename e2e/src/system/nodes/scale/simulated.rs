@@ -1,6 +1,6 @@
 //! Simulated nodes in this process. Each has the product's agent server with one disk in memory, and the product's map client.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +11,11 @@ use extents::memory::MemoryStore;
 use extents::{Group, Placement};
 use identity::{Authority, Credentials, Name, Role};
 use random::Random;
-use remote::{AgentServer, Map, announce, places};
+use remote::{AgentServer, Map, announce};
 use rpc::{Limits, Link};
 use store::{DiskId, FragmentStore};
 use tokio::runtime::{Builder, Runtime};
+use tokio::sync::watch;
 
 use crate::harness::machines::DEADLINE;
 
@@ -22,9 +23,10 @@ use crate::harness::machines::DEADLINE;
 pub struct Nodes {
     authority: Authority,
     certs: PathBuf,
-    leader: SocketAddr,
+    replicas: watch::Sender<Vec<SocketAddr>>,
     disks: Vec<(DiskId, Arc<MemoryStore>)>,
     maps: Vec<Arc<Map>>,
+    /// Runs the heartbeats, and all links to the leader.
     agents: Runtime,
     /// The disks' servers and the clients run apart, so that no heartbeat waits for the handshakes or maps of 500 nodes.
     servers: Runtime,
@@ -34,9 +36,27 @@ pub struct Nodes {
 impl Nodes {
     /// No nodes yet. They will use the network of the calling thread.
     pub fn new(authority: Authority, certs: PathBuf, leader: SocketAddr) -> anyhow::Result<Nodes> {
-        let runtime = || Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        let (agents, servers, clients) = (runtime()?, runtime()?, runtime()?);
-        Ok(Nodes { authority, certs, leader, disks: Vec::new(), maps: Vec::new(), agents, servers, clients })
+        let runtime = |threads, niceness| {
+            let yield_to_others = move || _ = rustix::process::nice(niceness);
+            Builder::new_multi_thread()
+                .worker_threads(threads)
+                .on_thread_start(yield_to_others)
+                .enable_all()
+                .build()
+        };
+        // Real clients would apply their maps on their own processors.
+        let (agents, servers, clients) = (runtime(2, 0)?, runtime(1, 0)?, runtime(1, 15)?);
+        let replicas = watch::Sender::new(vec![leader]);
+        Ok(Nodes {
+            authority,
+            certs,
+            replicas,
+            disks: Vec::new(),
+            maps: Vec::new(),
+            agents,
+            servers,
+            clients,
+        })
     }
 
     pub fn add_agent(&mut self, number: usize) -> anyhow::Result<()> {
@@ -46,7 +66,7 @@ impl Nodes {
         let memory = Arc::new(MemoryStore::growing(1 << 39, 1 << 40));
         self.disks.push((disk, Arc::clone(&memory)));
         let _entered = self.servers.enter();
-        let (listener, at) = daemon::startup::listen((self.leader.ip(), 0).into())?;
+        let (listener, at) = daemon::startup::listen((Ipv4Addr::LOCALHOST, 0).into())?;
         let server = AgentServer::new(vec![(disk, memory)], Arc::clone(&who), Limits::default(), |_| ());
         tokio::spawn(rpc::serve(listener, Arc::clone(&who), Limits::default(), server.clone()));
         self.agents.spawn(announce(link, at, Arc::clone(&server), Vec::new()));
@@ -71,13 +91,18 @@ impl Nodes {
         let dir = self.certs.join(format!("{role}-{number}"));
         std::fs::create_dir_all(&dir)?;
         self.authority.issue(&name, Duration::from_secs(30 * 24 * 3600))?.save(&dir)?;
-        let runtime = if role == Role::Agent { &self.agents } else { &self.clients };
+        let runtime = &self.agents;
         let _entered = runtime.enter();
-        let (who, leader) = (Credentials::load(&dir)?, places(vec![self.leader.to_string()]));
+        let (who, leader) = (Credentials::load(&dir)?, self.replicas.subscribe());
         let link = Link::among(leader, Role::Metadata, Arc::clone(&who), Limits::default());
         let met = runtime.block_on(tokio::time::timeout(DEADLINE, link.meet()));
         met.with_context(|| format!("{name} cannot connect"))?.map_err(anyhow::Error::msg)?;
         Ok((who, link))
+    }
+
+    /// Tells all nodes the addresses of the metadata replicas.
+    pub fn set_replicas(&self, replicas: Vec<SocketAddr>) {
+        self.replicas.send_replace(replicas);
     }
 
     /// Whether every client knows this many groups, and an address for all their disks.
