@@ -35,12 +35,20 @@ pub type Gateway = Daemon;
 impl GatewaySite {
     /// Starts the cluster in an empty directory, and creates and mounts the volumes.
     pub fn start(dir: &Path, volumes: &[&str]) -> anyhow::Result<GatewaySite> {
+        GatewaySite::start_after(dir, volumes, &[])
+    }
+
+    /// The same, but runs these `holdfast` commands before it mounts. Each is repeated until the cluster is ready for it.
+    pub fn start_after(dir: &Path, volumes: &[&str], commands: &[&str]) -> anyhow::Result<GatewaySite> {
         let data = |name: &str| format!("--data={}", dir.join(name).display());
         shell::read(holdfast().args(["cert", "create-ca"]).arg(dir.join("ca")))?;
         let metadata =
             Daemon::start(dir, &["metadata", "serve", &data("metadata"), &certs(dir, "metadata", "node")?])?;
         let cluster = format!("--metadata={}", metadata.address());
         let agent = Daemon::start(dir, &["agent", &data("agent"), &cluster, &certs(dir, "agent", "node")?])?;
+        for line in commands {
+            wait::until(Duration::from_secs(60), line, || Ok(ask(dir, line).is_ok()))?;
+        }
         let args =
             vec![cluster, certs(dir, "operator", "node")?, "--shared".into(), "--consistency=cached".into()];
         let mut up = Up { args, mount: dir.join("mounts/default"), ..Up::in_folder(dir, "") };
@@ -57,7 +65,7 @@ impl GatewaySite {
 
     /// Runs a `holdfast` command against the metadata leader. The arguments are separated by spaces.
     pub fn ask(&self, line: &str) -> anyhow::Result<String> {
-        shell::read(holdfast().args(line.split(' ')).arg("--data").arg(self.dir.join("metadata")))
+        ask(&self.dir, line)
     }
 
     /// The flags with which a client of this name reaches the cluster.
@@ -74,6 +82,10 @@ impl GatewaySite {
 
 fn holdfast() -> Command {
     Command::new(tree::holdfast())
+}
+
+fn ask(dir: &Path, line: &str) -> anyhow::Result<String> {
+    shell::read(holdfast().args(line.split(' ')).arg("--data").arg(dir.join("metadata")))
 }
 
 /// Issues a certificate unless there is one, and returns its flag.

@@ -5,6 +5,7 @@ pub mod away;
 mod clocks;
 pub mod cycles;
 mod fenced;
+mod file_sets;
 pub mod growth;
 pub mod heal;
 pub mod leases;

@@ -23,11 +23,22 @@ use crate::harness::sites::{Options, Sites};
 
 /// Replicates an encrypted volume and fails over.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    fail_over(run, tally, 0)
+}
+
+/// The same outside metadata partition 0.
+pub fn partitioned(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    fail_over(run, tally, 1)
+}
+
+fn fail_over(run: &Run, tally: &mut Tally, partition: u8) -> anyhow::Result<()> {
     let sites = Sites::start(&run.scratch("sites")?, &tree::holdfast(), Options::default())?;
+    sites
+        .on_both(|site| site.holdfast(&format!("metadata partitions --count {}", partition + 1)).map(drop))?;
     let (east, west) = (sites.east(), sites.west());
     tally.test("sites", "a planned failover keeps every file", || {
         const CONTENT: &str = "cd /mnt/db; cksum *; stat -c '%n %i %h %a %y' *";
-        create_shop(&sites, "--encryption aes-256-gcm")?;
+        create_shop(&sites, &format!("--encryption aes-256-gcm --partition {partition}"))?;
         east.mount("db", "")?;
         east.machine.run("cd /mnt/db; seq 300000 > large; echo text > small; ln large link")?;
         east.holdfast("replication sync shop")?;

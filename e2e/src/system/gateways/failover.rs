@@ -33,7 +33,17 @@ struct Locked {
 }
 
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let mut locked = Locked::start(run)?;
+    cases(run, tally, Locked::start(run, &[])?)
+}
+
+/// The same outside metadata partition 0.
+pub fn partitioned(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    let commands =
+        ["metadata partitions --count=2", &format!("volume create {VOLUME} --size=1GiB --partition=1")];
+    cases(run, tally, Locked::start(run, &commands)?)
+}
+
+fn cases(run: &Run, tally: &mut Tally, mut locked: Locked) -> anyhow::Result<()> {
     tally.test(STAGE, "a lock survives kills", || locked.kills(run.size(3, 100, 1_000)));
     tally.test(STAGE, "a frozen predecessor is fenced", || locked.frozen());
     tally.test(STAGE, "an evicted gateway restarts", || locked.evicted());
@@ -50,8 +60,8 @@ fn successor(site: &GatewaySite) -> anyhow::Result<Gateway> {
 }
 
 impl Locked {
-    fn start(run: &Run) -> anyhow::Result<Locked> {
-        let site = GatewaySite::start(&run.scratch("site")?, &[VOLUME])?;
+    fn start(run: &Run, commands: &[&str]) -> anyhow::Result<Locked> {
+        let site = GatewaySite::start_after(&run.scratch("site")?, &[VOLUME], commands)?;
         let (file, gateway) = (site.mount(VOLUME).join(FILE), successor(&site)?);
         fs::write(&file, "")?;
         let (mut client, of_mount) = (Client::mount(&gateway, VOLUME)?, try_lock(&file)?);

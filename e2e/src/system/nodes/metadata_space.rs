@@ -6,11 +6,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use rustix::fs::XattrFlags;
+use rustix::fs::{FallocateFlags, XattrFlags};
 use tooling::tree;
 
 use super::replicas::{REPLACED_WITHIN, is_whole};
-use super::{GOES_ON_WITHIN, Run, Tally};
+use super::{GOES_ON_WITHIN, Run, Tally, target};
 use crate::harness::cluster::{Lab, Shape};
 use crate::harness::wait::until;
 use crate::system::filesystem;
@@ -18,20 +18,25 @@ use crate::system::filesystem;
 /// Less than a replica needs.
 const LEFT: u64 = 40 << 20;
 
-type Case = fn(&Lab) -> anyhow::Result<()>;
+const REPLICAS: [&str; 3] = ["metadata-1", "metadata-2", "metadata-3"];
+
+type Case = fn(&mut Lab) -> anyhow::Result<()>;
 
 /// The cases, on a cluster of their own. Each continues where the one before ended.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let cases: [(&str, Case); 3] = [
+    let cases: [(&str, Case); 5] = [
         ("a small volume cannot fill the metadata", small_volume),
         ("a leader with a full filesystem hands over", full_leader),
         ("files can be deleted while all replicas are full", all_full),
+        ("partitions that do not fit do no harm, and can be withdrawn", too_many_partitions),
+        ("another partition stays readable through restarts of full replicas", full_partition),
     ];
     let dir = run.scratch("metadata-space")?.join("lab");
-    let lab = Lab::start(&dir, &tree::holdfast(), &Shape { metadata: 3, ..Shape::for_tests() })?;
+    let mut lab = Lab::start(&dir, &tree::holdfast(), &Shape { metadata: 3, ..Shape::for_tests() })?;
     until(REPLACED_WITHIN, "three replicas", || is_whole(&lab, 3))?;
     for (name, case) in cases {
-        if !tally.test("nodes", name, || case(&lab).with_context(|| format!("logs are in {}", dir.display())))
+        if !tally
+            .test("nodes", name, || case(&mut lab).with_context(|| format!("logs are in {}", dir.display())))
         {
             return Ok(());
         }
@@ -59,20 +64,24 @@ fn is_full(result: &io::Result<()>) -> bool {
 }
 
 /// Fills the filesystem of a replica, which must not be the machine's.
-fn fill(lab: &Lab, name: &str) -> anyhow::Result<()> {
+fn fill(lab: &Lab, name: &str, left: u64) -> anyhow::Result<()> {
     let data = lab.data(name)?;
     ensure!(
         fs::metadata(data)?.dev() != fs::metadata(lab.home(name))?.dev(),
         "{name} has no disk of its own"
     );
-    filesystem::fill(data, LEFT)
+    filesystem::fill(data, left)
+}
+
+fn free(lab: &Lab, name: &str) -> anyhow::Result<()> {
+    fs::remove_file(lab.data(name)?.join(filesystem::FILLER)).context("free the space")
 }
 
 fn leader_status(lab: &Lab) -> serde_json::Value {
     lab.leader().and_then(|leader| lab.status(&leader)).unwrap_or_default()
 }
 
-fn small_volume(lab: &Lab) -> anyhow::Result<()> {
+fn small_volume(lab: &mut Lab) -> anyhow::Result<()> {
     let tenant = lab.mount(1);
     lab.command("client-1", &["quota", "set", &tenant.to_string_lossy(), "--bytes", "16MiB"])?;
     let made = (0..100).find(|number| is_full(&put_attributes(&tenant.join(number.to_string()))));
@@ -82,10 +91,10 @@ fn small_volume(lab: &Lab) -> anyhow::Result<()> {
     put_attributes(&tenant.join("0")).context("use the space again")
 }
 
-fn full_leader(lab: &Lab) -> anyhow::Result<()> {
+fn full_leader(lab: &mut Lab) -> anyhow::Result<()> {
     let full = lab.leader()?;
     let (address, pid) = (lab.address(&full)?.to_string(), lab.pid(&full)?);
-    fill(lab, &full)?;
+    fill(lab, &full, LEFT)?;
     until(GOES_ON_WITHIN, "another leader", || {
         put(&lab.mount(2).join("meanwhile")).context("write during the transfer")?;
         Ok(lab.leader().is_ok_and(|leader| leader != full))
@@ -96,20 +105,87 @@ fn full_leader(lab: &Lab) -> anyhow::Result<()> {
     })?;
     put(&lab.mount(2).join("afterwards")).context("write after the transfer")?;
     ensure!(lab.status(&full)?["pid"] == pid, "the full replica was restarted");
-    fs::remove_file(lab.data(&full)?.join(filesystem::FILLER)).context("free the space")
+    free(lab, &full)
 }
 
-fn all_full(lab: &Lab) -> anyhow::Result<()> {
-    let (tenant, replicas) = (lab.mount(1), ["metadata-1", "metadata-2", "metadata-3"]);
-    replicas.iter().try_for_each(|name| fill(lab, name))?;
+fn all_full(lab: &mut Lab) -> anyhow::Result<()> {
+    let tenant = lab.mount(1);
+    REPLICAS.iter().try_for_each(|name| fill(lab, name, LEFT))?;
     until(GOES_ON_WITHIN, "read-only", || Ok(leader_status(lab)["state"] == "read-only"))?;
     until(GOES_ON_WITHIN, "a refused write", || Ok(is_full(&put(&tenant.join("refused")))))?;
     for number in 0..34 {
         fs::remove_file(tenant.join(number.to_string())).context("delete a file")?;
     }
     File::open(&tenant)?.sync_all().context("sync the deletions")?;
-    for name in replicas {
-        fs::remove_file(lab.data(name)?.join(filesystem::FILLER)).context("free the space")?;
-    }
+    REPLICAS.iter().try_for_each(|name| free(lab, name))?;
     until(GOES_ON_WITHIN, "writable", || Ok(put(&tenant.join("again")).is_ok()))
+}
+
+/// One replica has room for one more partition, and two are requested.
+fn too_many_partitions(lab: &mut Lab) -> anyhow::Result<()> {
+    let (lab, [tight, roomy, _]) = (&*lab, REPLICAS);
+    until(GOES_ON_WITHIN, "no warning", || Ok(leader_status(lab)["why"].is_null()))?;
+    fill(lab, tight, 420 << 20)?;
+    let (third, request) = (lab.data(roomy)?.join("meta/partitions/2"), |count| {
+        lab.ask_leader(&["metadata", "partitions", count])
+    });
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| request("--count=3"));
+        let stuck = until(GOES_ON_WITHIN, "two of three partitions", || {
+            let all = &leader_status(lab)["metadata"]["partitions"];
+            Ok(all["count"] == 2 && all["partitions"][2]["problem"].is_string() && third.exists())
+        });
+        request("--count=2")?;
+        ensure!(waiting.join().is_ok_and(|ended| ended.is_err()), "the withdrawn request has succeeded");
+        stuck
+    })?;
+    until(GOES_ON_WITHIN, "no trace of the third", || {
+        Ok(!third.exists() && leader_status(lab)["why"].is_null())
+    })?;
+    free(lab, tight)?;
+    request("--count=3").map(drop)
+}
+
+fn full_partition(lab: &mut Lab) -> anyhow::Result<()> {
+    for name in ["other", "unused"] {
+        lab.ask_leader(&[
+            "volume",
+            "create",
+            name,
+            "--size=1GiB",
+            "--redundancy=replica:2",
+            "--partition=1",
+        ])?;
+    }
+    lab.set_shared(true);
+    lab.set_consistency("uncached");
+    let mount = lab.add_client_as("client", 3, "other", "replica:2")?;
+    put(&mount.join("kept"))?;
+    // Each round takes what the partitions have released of their reserves.
+    until(GOES_ON_WITHIN, "no reserve", || {
+        for name in REPLICAS {
+            let filler =
+                File::options().create(true).append(true).open(lab.data(name)?.join(filesystem::FILLER))?;
+            let stat = rustix::fs::fstatvfs(&filler)?;
+            if let more @ 1.. = (stat.f_bavail * stat.f_frsize).saturating_sub(LEFT / 4) {
+                rustix::fs::fallocate(&filler, FallocateFlags::empty(), filler.metadata()?.len(), more)?;
+            }
+        }
+        let reserves = ["meta/reserve", "meta/partitions/1/meta/reserve", "meta/partitions/2/meta/reserve"];
+        let is_used_up = |data: &Path| {
+            reserves.iter().all(|path| !fs::metadata(data.join(path)).is_ok_and(|file| file.blocks() > 0))
+                && rustix::fs::statvfs(data).is_ok_and(|stat| stat.f_bavail * stat.f_frsize <= LEFT / 4)
+        };
+        Ok(REPLICAS.iter().all(|name| lab.data(name).is_ok_and(is_used_up)))
+    })?;
+    REPLICAS.into_iter().try_for_each(|name| lab.stop(&target(name)?))?;
+    lab.resume(&target("all")?)?;
+    until(GOES_ON_WITHIN, "a serving partition", || {
+        Ok(leader_status(lab)["metadata"]["partitions"]["partitions"][1]["state"] == "serving")
+    })?;
+    ensure!(fs::metadata(mount.join("kept"))?.len() == 8192, "the file has another size");
+    let refused = lab.ask_leader(&["volume", "delete", "unused", "--yes"]).err().context("there was room")?;
+    ensure!(format!("{refused:#}").contains("free up"), "{refused:#}");
+    REPLICAS.iter().try_for_each(|name| free(lab, name))?;
+    until(GOES_ON_WITHIN, "writable", || Ok(put(&mount.join("again")).is_ok()))
 }

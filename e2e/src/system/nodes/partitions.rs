@@ -1,17 +1,18 @@
 //! Metadata partitions: a cluster grows from one to four under load, and then meets the faults and procedures of its second year.
 
+mod damage;
+mod features;
 mod outage;
 mod procedures;
 
-use std::fs::{self, File};
-use std::io::Write;
-use std::path::Path;
+use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use tooling::tree;
 
+use super::file_sets::{FILES, check_set, write_set};
 use super::replicas::{REPLACED_WITHIN, is_whole};
 use super::{Run, Tally, goes_on, target};
 use crate::harness::cluster::{Lab, Shape};
@@ -22,9 +23,6 @@ const REPLICAS: [&str; 3] = ["metadata-1", "metadata-2", "metadata-3"];
 
 const COUNT: u8 = 4;
 
-/// The number of files in each set.
-const FILES: u8 = 8;
-
 const DEADLINE: Duration = Duration::from_secs(90);
 
 /// The partition with an erasure code, and the one that is stopped.
@@ -34,14 +32,21 @@ type Case = fn(&Run, &mut Lab) -> anyhow::Result<()>;
 
 /// The cases, on a cluster of their own. Each builds on the previous ones.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let cases: [(&str, Case); 7] = [
+    let cases: [(&str, Case); 11] = [
         ("one partition grows to four under load, and new volumes commit on all", grows),
         ("writers in another partition go on whichever replica is killed", fails_over),
-        ("snapshots, clones, policies and eviction work in another partition", procedures::features),
+        (
+            "snapshots, clones, policies and eviction work in another partition",
+            features::snapshots_and_policies,
+        ),
+        ("encryption, quotas and the trash work in another partition", features::encryption_quotas_and_trash),
         ("a partition is stopped during a sweep and a rebuild, and loses nothing", outage::run),
         ("an empty replica joins every partition", procedures::replace),
+        ("a replica copies a damaged partition again", damage::on_one_replica),
+        ("partitions that survive on different replicas are recovered", damage::on_a_majority),
         ("the last replica is recovered with every partition", procedures::recover),
-        ("a backup restores the volumes of every partition", procedures::restore),
+        ("a scheduled backup restores the volumes of every partition", procedures::restore),
+        ("two replicas that lead partitions are removed", procedures::remove),
     ];
     let dir = run.scratch("partitions")?.join("lab");
     let tuning = "cold_ms=1000".to_owned();
@@ -150,30 +155,6 @@ fn fails_over(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     })?;
     load.check()?;
     [8, 9].into_iter().try_for_each(|number| lab.remove_client(number))
-}
-
-/// Different in each set, so that a reused extent ID shows.
-fn contents(set: &str, number: u8) -> Vec<u8> {
-    format!("{set} {number}\n").repeat(1_000 << number).into_bytes()
-}
-
-fn write_set(mount: &Path, set: &str) -> anyhow::Result<()> {
-    let dir = mount.join(set);
-    fs::create_dir(&dir).with_context(|| format!("create {}", dir.display()))?;
-    for number in 0..FILES {
-        let mut file = File::create(dir.join(number.to_string())).context("create a file")?;
-        file.write_all(&contents(set, number)).and_then(|()| file.sync_all()).context("write a file")?;
-    }
-    Ok(())
-}
-
-fn check_set(mount: &Path, set: &str) -> anyhow::Result<()> {
-    for number in 0..FILES {
-        let path = mount.join(set).join(number.to_string());
-        let found = fs::read(&path).with_context(|| format!("read {}", path.display()))?;
-        ensure!(found == contents(set, number), "{} has other contents", path.display());
-    }
-    Ok(())
 }
 
 /// Restarts the client of every partition, so that it has nothing cached, and checks these sets.

@@ -2,7 +2,6 @@
 //! docs/operate/backup-and-restore.md describes.
 
 use std::fs::{self, File};
-use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -12,15 +11,13 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 use tooling::{shell, tree};
 
+use super::file_sets::{FILES, check_set, write_set};
 use super::replicas::{REPLACED_WITHIN, is_whole};
 use super::{Run, Tally, target};
 use crate::harness::cluster::{Lab, Shape};
 use crate::harness::wait::until;
 
 const REPLICAS: [&str; 3] = ["metadata-1", "metadata-2", "metadata-3"];
-
-/// The number of files in each set.
-const FILES: u8 = 8;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -125,27 +122,8 @@ fn finish(lab: &mut Lab, set: &str) -> anyhow::Result<()> {
     write_set(&mount, set)?;
     lab.restart(&client)?;
     for set in ["kept", set] {
-        for number in 0..FILES {
-            let path = mount.join(set).join(number.to_string());
-            let found = fs::read(&path).with_context(|| format!("read {}", path.display()))?;
-            ensure!(found == contents(set, number), "{} has other contents", path.display());
-        }
+        check_set(&mount, set)?;
     }
     // It also reports missing copies, which are still being rebuilt if an agent was slow to return.
     until(DEADLINE, "a clean fsck", || Ok(lab.ask_leader(&["fsck"]).is_ok()))
-}
-
-/// Different in each set, so that a reused extent ID shows.
-fn contents(set: &str, number: u8) -> Vec<u8> {
-    format!("{set} {number}\n").repeat(1_000 << number).into_bytes()
-}
-
-fn write_set(mount: &Path, set: &str) -> anyhow::Result<()> {
-    let dir = mount.join(set);
-    fs::create_dir(&dir).with_context(|| format!("create {}", dir.display()))?;
-    for number in 0..FILES {
-        let mut file = File::create(dir.join(number.to_string())).context("create a file")?;
-        file.write_all(&contents(set, number)).and_then(|()| file.sync_all()).context("write a file")?;
-    }
-    Ok(())
 }

@@ -88,7 +88,8 @@ fn converge(sites: &Sites) -> anyhow::Result<()> {
 }
 
 fn follow_manual(sites: &Sites) -> anyhow::Result<()> {
-    sites.east().holdfast("volume create docs --size 1GiB --consistency cached")?;
+    sites.east().holdfast("metadata partitions --count 2")?;
+    sites.east().holdfast("volume create docs --size 1GiB --consistency cached --partition 1")?;
     sites.west().holdfast("volume create docs --size 1GiB --consistency cached --encryption aes-256-gcm")?;
     sites.on_both(|site| site.mount("docs", "--shared").map(drop))?;
     follow_section(MANUAL, "Set it up", &sites.machines)?;

@@ -99,13 +99,13 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let memory = |side: usize| of_tree(sites[side].cluster.metadata.pid());
     check_memory(tally, "memory of the leader", [memory(0)?, memory(1)?], MEMORY_MIB);
 
-    // These cover all volumes. The health of one volume follows from the cluster's status.
-    for command in ["status", "volume list", "volume describe default"] {
-        print(
-            &format!("holdfast {command}"),
-            in_turns(3, |side, _| sites[side].cluster.ask(command).map(drop))?,
-        );
+    for command in ["status", "volume describe default"] {
+        compare(tally, &format!("holdfast {command}"), ROUNDS, |side, _| {
+            sites[side].cluster.ask(command).map(drop)
+        });
     }
+    // Its output has a line for each volume.
+    print("holdfast volume list", in_turns(3, |side, _| sites[side].cluster.ask("volume list").map(drop))?);
     Ok(())
 }
 

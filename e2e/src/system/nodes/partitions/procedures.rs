@@ -1,56 +1,14 @@
 //! The procedures of the manual, in a cluster with several partitions.
 
-use std::fs;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
 use tooling::{shell, tree};
 
 use super::{
-    COUNT, DEADLINE, Lab, REPLACED_WITHIN, REPLICAS, Run, ask, check_all, check_set, client, is_clean,
-    is_whole, partitions, settle, target, until, volume, write_set,
+    COUNT, DEADLINE, Lab, REPLACED_WITHIN, REPLICAS, Run, ask, check_all, client, is_clean, is_whole,
+    partitions, settle, target, until, volume, write_set,
 };
-
-pub(super) fn features(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
-    let (name, mount) = (volume(3), lab.mount(client(3)));
-    let group = lab.ask_leader(&["snapshot", "create", "both", &name, &volume(1)]).err();
-    ensure!(format!("{group:?}").contains("different metadata partitions"), "a group snapshot: {group:?}");
-
-    // The mount must be asked to flush this.
-    fs::write(mount.join("unsynced"), "kept")?;
-    ask(lab, &["snapshot", "create", "one", &name])?;
-    let clone = ask(lab, &["volume", "clone", &format!("{name}@one"), "clone"])?;
-    ensure!(clone["partition"] == 3, "a clone is not beside its source: {clone}");
-    let cloned = lab.add_client_as("client", 8, "clone", "replica:2")?;
-    check_set(&cloned, "first")?;
-    ensure!(fs::read_to_string(cloned.join("unsynced"))? == "kept", "the snapshot lacks a write");
-
-    // The next node takes the volume of one that is cut off.
-    lab.cut(&target("client-8")?)?;
-    check_set(&lab.add_client_as("client", 9, "clone", "replica:2")?, "first")?;
-    lab.heal(&target("client-8")?)?;
-    ensure!(write_set(&cloned, "fenced").is_err(), "a fenced mount can still write");
-    let sessions = lab.sessions()?;
-    let session = sessions.iter().find(|one| one["volume"] == "clone").context("the clone has no session")?;
-    lab.ask_leader(&["session", "evict", session["id"].as_str().context("a session has an ID")?, "--yes"])?;
-    ensure!(write_set(&lab.mount(9), "evicted").is_err(), "an evicted mount can still write");
-    [8, 9].into_iter().try_for_each(|number| lab.remove_client(number))?;
-    lab.ask_leader(&["volume", "delete", "clone", "--yes"])?;
-
-    // This moves extents to other placement groups, which only partition 0 knows.
-    lab.ask_leader(&["policy", "set", &volume(1), "--redundancy", "replica:3"])?;
-    until(DEADLINE, "the end of all jobs", || {
-        let jobs = ask(lab, &["job", "list"])?;
-        Ok(jobs
-            .as_array()
-            .is_some_and(|jobs| !jobs.is_empty() && jobs.iter().all(|job| job["state"] == "done")))
-    })?;
-    ["agent-1", "agent-2"].into_iter().try_for_each(|name| lab.stop(&target(name)?))?;
-    lab.restart(&target(&format!("client-{}", client(1)))?)?;
-    check_set(&lab.mount(client(1)), "first").context("from the third copy")?;
-    lab.resume(&target("all")?)?;
-    is_clean(lab)
-}
 
 pub(super) fn replace(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     let (new, old) = (target(REPLICAS[0])?, target(REPLICAS[1])?);
@@ -85,7 +43,15 @@ pub(super) fn recover(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
 pub(super) fn restore(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     (0..COUNT).try_for_each(|partition| write_set(&lab.mount(client(partition)), "last"))?;
     let backup = lab.home(REPLICAS[0]).with_file_name("holdfast.backup");
-    lab.ask_leader(&["metadata", "backup", backup.to_str().context("a path")?])?;
+    for name in REPLICAS {
+        lab.add_argument(name, format!("--backup-dir={}", lab.home(name).join("backups").display()))?;
+        lab.restart(&target(name)?)?;
+        until(DEADLINE, "a scheduled backup", || {
+            Ok(lab.status(name)?["metadata"]["backup_age_seconds"].is_u64())
+        })?;
+        settle(lab)?;
+    }
+    lab.ask_leader(&["metadata", "backup", "--scheduled=latest", backup.to_str().context("a path")?])?;
     for name in REPLICAS {
         lab.stop(&target(name)?)?;
         lab.wipe(&target(name)?)?;
@@ -108,5 +74,21 @@ pub(super) fn restore(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     ask(lab, &["volume", "create", "anew", "--size=256MiB", "--redundancy=replica:2", "--partition=1"])?;
     write_set(&lab.add_client_as("client", 8, "anew", "replica:2")?, "first")?;
     check_all(lab, &["last"])?;
+    is_clean(lab)
+}
+
+pub(super) fn remove(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
+    // Each replica leads a partition.
+    settle(lab)?;
+    let (staying, mount) = (lab.leader()?, lab.mount(8));
+    let leaving: Vec<String> =
+        REPLICAS.into_iter().filter(|name| *name != staying).map(str::to_owned).collect();
+    lab.remove_metadata(&staying, &leaving)?;
+    until(DEADLINE, "one replica in every partition", || {
+        Ok(partitions(lab)?.iter().all(|one| one["replicas"].as_array().is_some_and(|all| all.len() == 1)))
+    })?;
+    write_set(&mount, "alone")?;
+    let backup = lab.home(&staying).join("alone.backup");
+    lab.ask_leader(&["metadata", "backup", backup.to_str().context("a path")?])?;
     is_clean(lab)
 }
