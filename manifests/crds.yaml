@@ -170,7 +170,7 @@ spec:
                     description: 'Labels of the nodes on which new replicas can be placed. Default: all nodes.'
                     type: object
                   partitions:
-                    description: 'Number of partitions, from 1 to 16. Each is a Raft group on the same replicas, and the claims of a namespace share one. It can only grow, and existing volumes do not move. Default: 1, or the number that the cluster already has.'
+                    description: 'Number of partitions, from 1 to 16. Each is a Raft group on the same replicas, and the claims of a namespace share one. It cannot be lower than the number in use, and existing volumes do not move. Default: 1, or the number that the cluster already has.'
                     format: int64
                     maximum: 16.0
                     minimum: 1.0

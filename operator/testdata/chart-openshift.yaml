@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 6f26c213
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 104c83a8
 ---
 apiVersion: v1
 kind: Namespace
