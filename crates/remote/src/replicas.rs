@@ -29,6 +29,8 @@ pub struct Replicas {
 impl Replicas {
     /// With the certificate of this process. In a tokio runtime, which runs the calls.
     pub fn new(who: Arc<Credentials>, limits: Limits) -> Replicas {
+        // A leader whose followers hear it must also be able to send them large entries.
+        let limits = Limits { idle: None, ..limits };
         Replicas { who, limits, runtime: Handle::current(), partition: 0, links: Mutex::default() }
     }
 

@@ -48,6 +48,7 @@ pub(crate) fn limits() -> Limits {
         bytes: 96 << 20,
         bytes_of_all: 192 << 20,
         silence: Duration::from_secs(15),
+        idle: None,
         ..Limits::default()
     }
 }

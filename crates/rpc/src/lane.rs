@@ -47,6 +47,17 @@ pub(crate) struct Lane {
     connected: watch::Sender<bool>,
     /// Why one side refuses the other's certificate, since the last attempt to connect.
     mistrust: watch::Sender<Option<String>>,
+    on_demand: Option<OnDemand>,
+    /// Ends the current connection.
+    reconnect: Notify,
+}
+
+/// Makes a lane connect only while it has calls.
+pub(crate) struct OnDemand {
+    /// The connection closes after one whole period of this length without a call in flight.
+    pub idle: Duration,
+    /// The link's other lane, which finds the peer and shows that it is alive.
+    pub lasting: Arc<Lane>,
 }
 
 /// Forgets its call when dropped.
@@ -82,7 +93,7 @@ impl fmt::Display for Lane {
 }
 
 impl Lane {
-    pub(crate) fn new(peer: &Peer, window: Window) -> Arc<Lane> {
+    pub(crate) fn new(peer: &Peer, window: Window, on_demand: Option<OnDemand>) -> Arc<Lane> {
         Arc::new(Lane {
             role: peer.role,
             to: peer.to.clone(),
@@ -94,6 +105,8 @@ impl Lane {
             state: LaneState::default(),
             connected: watch::Sender::new(false),
             mistrust: watch::Sender::default(),
+            on_demand,
+            reconnect: Notify::new(),
         })
     }
 
@@ -142,9 +155,10 @@ impl Lane {
         let _ending = Ending(self.clone());
         let mut pause = PAUSE_MIN;
         let mut within = peer.connects_within();
-        let mut told = false;
+        let (mut told, mut failing_since) = (false, None);
         loop {
-            while self.is_on_demand() && self.calls().idle_after().is_some() {
+            while self.on_demand.is_some() && self.calls().idle_after().is_some() {
+                failing_since = None;
                 self.more[Transport::Tcp as usize].notified().await;
             }
             let address = *peer.to.borrow_and_update();
@@ -156,11 +170,15 @@ impl Lane {
                 }
                 continue;
             };
-            let connecting = peer.connect(address);
-            match tokio::time::timeout(within, connecting).await.unwrap_or(Err(ConnectError::Late(within))) {
+            let mut to = peer.to.clone();
+            let connected = tokio::select! {
+                connected = tokio::time::timeout(within, peer.connect(address)) => connected,
+                () = moved(&mut to, address), if self.on_demand.is_some() => continue,
+            };
+            match connected.unwrap_or(Err(ConnectError::Late(within))) {
                 Ok(connection) => {
                     tracing::debug!(%address, role = %peer.role, "connected");
-                    told = false;
+                    (told, failing_since) = (false, None);
                     if let Some(seek) = &peer.seek {
                         seek.reached(address);
                     }
@@ -192,9 +210,9 @@ impl Lane {
                     peer.not_at(address, &told);
                 }
                 Err(why) => {
-                    if matches!(why, ConnectError::Late(_)) {
+                    let is_late = matches!(why, ConnectError::Late(_));
+                    if is_late {
                         within = (within * 2).min(CONNECT_WITHIN);
-                        peer.is_silent(address);
                     }
                     self.calls().unreachable();
                     let (is_mistrust, why) = (why.is_mistrust(), why.report(&peer.who, address));
@@ -203,7 +221,18 @@ impl Lane {
                         tracing::warn!(%address, role = %peer.role, %why, "cannot connect; retrying");
                         told = true;
                     }
-                    peer.not_at(address, &[]);
+                    let is_overdue =
+                        failing_since.get_or_insert_with(Instant::now).elapsed() >= peer.limits.silence;
+                    match &self.on_demand {
+                        // Pings over an older connection must not hide that the peer accepts no new one.
+                        Some(demand) if is_mistrust || is_overdue => {
+                            demand.lasting.reconnect.notify_waiters();
+                            failing_since = None;
+                        }
+                        Some(_) => {}
+                        None if is_late => peer.is_silent(address),
+                        None => peer.not_at(address, &[]),
+                    }
                 }
             }
             if peer.seek.is_some() {
@@ -239,19 +268,16 @@ impl Lane {
             end = self.send(writer, peer.limits.ping_every(), Some(&control)) => end,
             () = self.pulse.stops(silence) => Err(Broken::Silent),
             () = moved(&mut peer.to, address) => Ok(()),
-            () = self.becomes_idle(peer.limits.idle), if self.is_on_demand() => Err(Broken::Idle),
+            () = self.becomes_idle() => Err(Broken::Idle),
+            () = self.reconnect.notified() => Ok(()),
             // Last, because a busy RDMA connection uses up the task's turn.
             why = upgrade.run() => Err(why),
         }
     }
 
-    /// Whether it has a connection only while it has calls. The small lane always has one, whose pings show that the peer is alive.
-    fn is_on_demand(&self) -> bool {
-        matches!(self.window, Window::Large)
-    }
-
-    /// Returns after one whole period without a call in flight.
-    async fn becomes_idle(&self, period: Duration) {
+    /// Returns when a connection on demand is no longer in use.
+    async fn becomes_idle(&self) {
+        let Some(OnDemand { idle: period, .. }) = self.on_demand else { return std::future::pending().await };
         loop {
             let before = self.calls().idle_after();
             tokio::time::sleep(period).await;

@@ -20,8 +20,9 @@ pub struct Limits {
     pub silence: Duration,
     /// The time that a server gives a peer to authenticate.
     pub handshake: Duration,
-    /// A link closes its connection for large calls after one whole period of this length without any.
-    pub idle: Duration,
+    /// A link closes its connection for large calls after one whole period of this length without any. With `None` it is
+    /// always open, so that it outlasts a certificate that the peer no longer accepts.
+    pub idle: Option<Duration>,
 }
 
 impl Default for Limits {
@@ -33,7 +34,7 @@ impl Default for Limits {
             bytes_of_all: 256 << 20,
             silence: Duration::from_secs(5),
             handshake: Duration::from_secs(5),
-            idle: Duration::from_secs(30),
+            idle: Some(Duration::from_secs(30)),
         }
     }
 }

@@ -13,7 +13,7 @@ use tokio::task::AbortHandle;
 
 use crate::call_log::CallLog;
 use crate::fabric;
-use crate::lane::Lane;
+use crate::lane::{Lane, OnDemand};
 use crate::limits::Limits;
 use crate::message::{CallError, Later, Message, Repeat, SMALL_MAX};
 use crate::peer::Peer;
@@ -58,7 +58,9 @@ impl Link {
 
     pub(crate) fn begin(peer: Peer) -> Arc<Link> {
         let runtime = Handle::current();
-        let (small, large) = (Lane::new(&peer, Window::Small), Lane::new(&peer, Window::Large));
+        let small = Lane::new(&peer, Window::Small, None);
+        let on_demand = peer.limits.idle.map(|idle| OnDemand { idle, lasting: small.clone() });
+        let large = Lane::new(&peer, Window::Large, on_demand);
         let lanes = [&small, &large].map(|lane| runtime.spawn(lane.clone().run(peer.clone())).abort_handle());
         let follows = peer.seek.clone().map(|seek| runtime.spawn(seek.follow()).abort_handle());
         let tasks = lanes.into_iter().chain(follows).collect();
