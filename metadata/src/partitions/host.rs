@@ -143,7 +143,7 @@ impl Host {
             }
             let opened = match failure {
                 Some(stopped) => Err(anyhow::Error::new(stopped)),
-                None => self.open(partition, founding).await,
+                None => self.open(partition, founding, partition >= row.count).await,
             };
             let failed = |error: anyhow::Error| {
                 let error = format!("{error:#}");
@@ -168,14 +168,15 @@ impl Host {
         }
     }
 
-    async fn open(&self, partition: u8, founding: Founding) -> anyhow::Result<Hosted> {
+    async fn open(&self, partition: u8, founding: Founding, is_new: bool) -> anyhow::Result<Hosted> {
         let peers = Arc::new(Replicas::new(Arc::clone(&self.who), Limits::default()).of_partition(partition));
         let Founding { others, may_begin } = founding.clone();
         let group = Group { peers, address: self.address.clone(), others, may_begin };
         let (path, options) = (local::directory(&self.data, partition), self.options.clone());
         let open = move || {
             if !Service::exists(&path) {
-                create(&path, &options).with_context(|| format!("cannot create {}", path.display()))?;
+                create(&path, &options, is_new)
+                    .with_context(|| format!("cannot create {}", path.display()))?;
             }
             anyhow::Ok(Arc::new(Replica::open(&path, options, group)?))
         };
@@ -232,10 +233,12 @@ fn is_blank(replica: &Replica) -> bool {
     replica.replicas().0.configs.is_empty()
 }
 
-/// Creates a replica and the directories above it, durably, unless that would leave the other partitions short of space.
-fn create(path: &Path, options: &Options) -> anyhow::Result<()> {
+/// Creates a replica and the directories above it, durably. A partition that is not in use yet must not leave the others short
+/// of space.
+fn create(path: &Path, options: &Options, is_new: bool) -> anyhow::Result<()> {
     fs::create_dir_all(path)?;
-    let (free, needed) = (options.free.free(path)?, options.created_bytes().0 + 2 * options.read_only_below);
+    let margin = if is_new { 2 * options.read_only_below } else { 0 };
+    let (free, needed) = (options.free.free(path)?, options.created_bytes().0 + margin);
     ensure!(free >= needed, "its filesystem has {} free, but needs {}", ByteSize(free), ByteSize(needed));
     for parent in path.ancestors().skip(1).take(2) {
         File::open(parent)?.sync_all()?;

@@ -94,7 +94,8 @@ fn describe(link: &Link, is_in_use: bool, main: &[ReplicaReport]) -> PartitionRe
             "metadata partition {number} has no leader, so its volumes wait; see the logs of the metadata replicas"
         )),
         (None, None) if phase == Phase::Down => Some(format!(
-            "metadata partition {number} is not set up yet; all metadata replicas must be running, with room for it"
+            "metadata partition {number} is not set up yet; all metadata replicas must be running, with room for it; \
+             if they are, lower the number again, delete meta/partitions/{number} on all of them, and retry"
         )),
         _ => None,
     };
