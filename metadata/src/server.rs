@@ -52,6 +52,9 @@ use crate::server::peers::Places;
 use crate::server::superseded::Guard;
 use crate::{BackupSchedule, Member, Options, Replica, Service, owner};
 
+/// A client connects to each partition that it uses, so 500 nodes can need more connections than other servers allow.
+const CONNECTIONS_MAX: usize = 16_384;
+
 /// The options of the metadata process.
 #[derive(Clone, Debug)]
 pub struct ServerOptions {
@@ -117,7 +120,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let serving = tokio::spawn(rpc::serve_with_enrollment(
         listener,
         Arc::clone(&who),
-        Limits::default(),
+        Limits { connections: CONNECTIONS_MAX, ..Limits::default() },
         redirect.clone(),
         Some(enrollment),
     ));
