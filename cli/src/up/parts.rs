@@ -23,7 +23,7 @@ use node_agent::plan::DiskPlan;
 use node_agent::{NodeAgent, disks};
 use placement::Driver;
 use store::DiskId;
-use types::{ByteSize, Redundancy, VolumeOptions};
+use types::{ByteSize, Encryption, Redundancy, VolumeOptions};
 use volumes::{FixedSizes, Site, capacity_for, disk_rows, volume_named};
 
 use crate::args::UpArgs;
@@ -226,7 +226,7 @@ impl Start<'_> {
         let driver = started.context("cannot start data placement on the disks")?;
         if is_new {
             // There is no earlier release to roll back to.
-            driver.0.require_level().await.context("cannot set the feature level")?;
+            driver.0.raise_level(namespace::FEATURE_LEVEL).await.context("cannot set the feature level")?;
         }
         let placement = driver.0.clone();
         let backend = Backend::start(
@@ -328,6 +328,7 @@ impl Start<'_> {
         copies: Option<u8>,
     ) -> anyhow::Result<Parts> {
         let identity = self.dir.identity();
+        let encryption = if self.args.key_file.is_some() { Encryption::Aes256Gcm } else { Encryption::None };
         let common = Common {
             link: Arc::clone(self.link),
             tuning: self.tuning,
@@ -336,7 +337,7 @@ impl Start<'_> {
             driver: backend.as_ref().map(|backend| Arc::clone(&backend.driver)),
             reservations: Arc::default(),
             memory: Arc::<Memory>::default(),
-            new_volumes: VolumeOptions::with_copies(copies),
+            new_volumes: VolumeOptions { encryption, ..VolumeOptions::with_copies(copies) },
             consistency: self.args.consistency,
             key_file: self.args.key_file.clone(),
             file_cache: FileCache::new(self.dir.path().to_path_buf(), self.args.file_cache_bytes()),

@@ -11,8 +11,10 @@ use crate::row::placement::Level;
 use crate::rows::{Rows, RowsError};
 use crate::tx::Outcome;
 
-/// The highest feature level that this release supports. Release 0.1 has level 0.
-pub const FEATURE_LEVEL: u32 = 1;
+/// The highest feature level that this release supports. Release 0.1 has level 0, and release 0.2 has level 1.
+///
+/// A feature compares the committed level with the number that introduced it, never with this constant.
+pub const FEATURE_LEVEL: u32 = 2;
 
 /// The committed feature level.
 ///

@@ -1,5 +1,6 @@
 //! Membership: the live nodes, as the metadata service knows them by heartbeats. It is in memory only.
 
+mod devices;
 mod own_disks;
 mod publishing;
 mod restarts;
@@ -13,7 +14,6 @@ use std::time::{Duration, Instant};
 
 use extents::{BadCopy, Placement};
 use identity::{Credentials, Name};
-use namespace::FEATURE_LEVEL;
 use placement::{Driver, FragmentsStamp};
 use rpc::Limits;
 use status::access::AccessRequest;
@@ -26,6 +26,7 @@ use crate::agent_link::AgentLink;
 use crate::agent_status::DiskCounters;
 use crate::members::Members;
 use crate::messages::{HereCall, Malformed, address, disk_id};
+use crate::nodes::devices::Devices;
 use crate::nodes::own_disks::OwnDisks;
 use crate::nodes::publishing::Published;
 use crate::nodes::restarts::Process;
@@ -132,6 +133,7 @@ pub struct Nodes {
     access_changes: Arc<AccessChanges>,
     removed: RemovedNodes,
     members: Members,
+    devices: Devices,
     own_disks: OnceLock<OwnDisks>,
 }
 
@@ -153,6 +155,7 @@ impl Nodes {
         let nodes = Arc::new(Nodes {
             removed: RemovedNodes::load(Arc::clone(&driver), Arc::clone(&access_changes)),
             access_changes,
+            devices: Devices::load(&driver),
             driver,
             who,
             limits,
@@ -167,6 +170,7 @@ impl Nodes {
         nodes.publish();
         tokio::spawn(watch_over(Arc::downgrade(&nodes)));
         tokio::spawn(forget_replaced_agents(Arc::downgrade(&nodes)));
+        tokio::spawn(devices::keep_records(Arc::downgrade(&nodes)));
         Ok(nodes)
     }
 
@@ -206,6 +210,12 @@ impl Nodes {
                     why,
                     "two nodes report the same disk; keeping it on the first node"
                 );
+            }
+            for counters in &call.counters {
+                if let Some(disk) = disk_id(&counters.disk).ok().filter(|disk| agent.disks.contains_key(disk))
+                {
+                    self.devices.note(disk, &peer.node, &counters.path);
+                }
             }
             agent.counters = call.counters;
             agent.refused = duplicates.iter().cloned().chain(call.refused).collect();
@@ -335,15 +345,20 @@ impl Nodes {
         }
     }
 
-    /// The nodes of live clients that do not support this release's feature level, sorted.
+    /// The nodes of live clients of release 0.1, sorted.
     pub fn old_clients(&self) -> Vec<String> {
-        old_clients(&locked(&self.clients))
+        self.clients_below(1)
+    }
+
+    /// The nodes of live clients that do not support this feature level, sorted.
+    pub fn clients_below(&self, level: u32) -> Vec<String> {
+        clients_below(&locked(&self.clients), level)
     }
 
     fn report_old_clients(&self) {
         // Under the lock, so that an older list cannot overwrite a newer one.
         let clients = locked(&self.clients);
-        self.driver.set_old_clients(old_clients(&clients));
+        self.driver.set_old_clients(clients_below(&clients, 1));
     }
 
     /// Notes that a node was heard. If none was for a while, this process was stopped or cut off, and not all of them: then no client
@@ -485,9 +500,9 @@ impl Nodes {
     }
 }
 
-fn old_clients(clients: &BTreeMap<u64, Client>) -> Vec<String> {
+fn clients_below(clients: &BTreeMap<u64, Client>, wanted: u32) -> Vec<String> {
     let is_old = |client: &&Client| {
-        client.level.is_some_and(|level| level < FEATURE_LEVEL) && client.heard.elapsed() < WRITES
+        client.level.is_some_and(|level| level < wanted) && client.heard.elapsed() < WRITES
     };
     let names: BTreeSet<&String> = clients.values().filter(is_old).map(|client| &client.name).collect();
     names.into_iter().cloned().collect()
@@ -518,5 +533,6 @@ async fn forget_replaced_agents(nodes: Weak<Nodes>) {
         tokio::time::sleep(FORGET_BEAT).await;
         let Some(nodes) = nodes.upgrade() else { return };
         nodes.forget_agents(FORGOTTEN_AFTER).await;
+        nodes.forget_devices().await;
     }
 }

@@ -1,14 +1,14 @@
 //! Raises the feature level of one machine that was upgraded. (A cluster's leader does this in `server/level.rs`.)
 //!
-//! The raise ends the possibility of a rollback, so it waits for an hour. It comes earlier if the clock was far ahead, because the
-//! stored time can step back only at level 1.
+//! The raise ends the possibility of a rollback, so it waits for an hour. Level 1 comes earlier if the clock was far ahead, because
+//! the stored time cannot step back at level 0.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use clock::Clock;
 use meta_client::MetaService;
-use namespace::{Answer, Query, is_far_ahead};
+use namespace::{Answer, FEATURE_LEVEL, Query, is_far_ahead};
 use placement::Driver;
 
 use crate::Service;
@@ -18,7 +18,8 @@ const POLL: Duration = Duration::from_secs(2);
 /// How long an engine runs before it raises the level.
 pub(super) const ROLLBACK_WINDOW: Duration = Duration::from_secs(3600);
 
-/// Raises the level after `window`, or if the stored time is far ahead of `clock`. Ends at level 1, or with the service.
+/// Raises the level after `window`, or if the stored time is far ahead of `clock`. Ends at this release's level, or
+/// with the service.
 pub(super) async fn watch(
     service: Weak<Service>,
     driver: Weak<Driver>,
@@ -27,13 +28,15 @@ pub(super) async fn watch(
 ) {
     let began = clock.elapsed();
     while let Some((service, driver)) = service.upgrade().zip(driver.upgrade()) {
-        if driver.level() > 0 {
+        if driver.level() >= FEATURE_LEVEL {
             return;
         }
-        if clock.elapsed().saturating_sub(began) >= window && driver.require_level().await.is_ok() {
+        if clock.elapsed().saturating_sub(began) >= window && driver.raise_level(FEATURE_LEVEL).await.is_ok()
+        {
             return;
         }
-        if let Ok(Answer::Time(stored)) = service.read(Query::Time).await
+        if driver.level() == 0
+            && let Ok(Answer::Time(stored)) = service.read(Query::Time).await
             && is_far_ahead(stored, clock.now())
             && driver.require_level().await.is_ok()
         {

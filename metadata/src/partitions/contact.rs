@@ -33,6 +33,8 @@ const NODES_PER_PAGE: u32 = 1_000;
 /// Runs until it is dropped.
 pub(super) async fn keep(coordinator: &Coordinator, link: &Arc<Link>) {
     let (partition, mut heard, mut is_ready) = (link.number, Instant::now(), false);
+    // The partition is at least at this feature level.
+    let mut level = 0;
     loop {
         let outcome = exchange(coordinator, link, is_ready).await;
         if outcome.is_ok() && (!is_ready || link.lacks_nodes.load(Ordering::Acquire)) {
@@ -54,6 +56,7 @@ pub(super) async fn keep(coordinator: &Coordinator, link: &Arc<Link>) {
                 tracing::info!(partition, "a metadata partition is serving");
                 link.set_phase(Phase::Up);
             }
+            level = pass_on_level(coordinator, link, level).await;
         }
         if heard.elapsed() >= DOWN_AFTER && link.contact.borrow().phase != Phase::Down {
             tracing::warn!(partition, error = outcome.err(), "a metadata partition is unavailable");
@@ -95,6 +98,21 @@ async fn exchange(coordinator: &Coordinator, link: &Link, is_ready: bool) -> Res
     around.service.count_intents(standing.intent_bytes);
     link.contact.send_modify(|contact| contact.standing = Some((asked, standing)));
     Ok(())
+}
+
+/// Raises a serving partition from level `known` to the cluster's. Returns the level that the partition has for certain.
+///
+/// A partition that has no room for the command keeps serving at its old level.
+async fn pass_on_level(coordinator: &Coordinator, link: &Arc<Link>, known: u32) -> u32 {
+    let level = coordinator.around.nodes.driver().level();
+    if level <= known {
+        return known;
+    }
+    let (other, raise) = (link.service(false), Command::Placement(PlacementChange::RaiseLevel { level }));
+    match tokio::time::timeout(EXCHANGE_TIMEOUT, run(other.as_ref(), raise)).await {
+        Ok(Ok(())) => level,
+        Ok(Err(_)) | Err(_) => known,
+    }
 }
 
 /// Gives the partition the cluster's feature level, its number if it is new, and the registrations that it has missed.

@@ -1,7 +1,7 @@
 //! Raises the feature level of a cluster once all its metadata replicas and agents support it. Runs on the leader.
 //!
 //! A replica that does not answer blocks the raise until it returns or is removed, because it could not apply the log
-//! afterwards. A silent agent blocks it only for a while: old agents keep working at level 1, so waiting for them only keeps a
+//! afterwards. A silent agent blocks it only for a while: old agents keep working at every level, so waiting for them only keeps a
 //! rollback possible, while the commands that remove a dead node need the level.
 
 use std::sync::{Arc, Mutex, PoisonError};
@@ -69,14 +69,15 @@ impl Drop for LevelRaiser {
 }
 
 impl Raise {
-    /// Raises the level unless something blocks it. Returns whether the cluster is now at this release's level.
+    /// Raises the level as far as all members support it. Returns whether the cluster is now at this release's level.
     async fn attempt(&self) -> bool {
         let driver = self.nodes.driver();
         let mut blockers = Vec::new();
-        if driver.level() < FEATURE_LEVEL {
-            blockers = self.find_blockers().await;
+        while blockers.is_empty() && driver.level() < FEATURE_LEVEL {
+            let next = driver.level() + 1;
+            blockers = self.find_blockers(next).await;
             if blockers.is_empty()
-                && let Err(error) = driver.raise_level(FEATURE_LEVEL).await
+                && let Err(error) = driver.raise_level(next).await
             {
                 blockers.push(format!("cannot commit the new level: {error}"));
             }
@@ -90,19 +91,21 @@ impl Raise {
         is_done
     }
 
-    async fn find_blockers(&self) -> Vec<String> {
+    async fn find_blockers(&self, wanted: u32) -> Vec<String> {
         let mut blockers = Vec::new();
         let (before, members) = self.replica.replicas();
         for member in &members {
             let at = &member.address;
             match self.replica.level_of(member).await {
-                Some(level) if level >= FEATURE_LEVEL => {}
+                Some(level) if level >= wanted => {}
                 Some(_) => blockers.push(format!("the metadata replica at {at} runs an older release")),
                 None => blockers.push(format!("the metadata replica at {at} does not respond")),
             }
         }
         match self.nodes.driver().disk_nodes().await {
-            Ok(disks) => blockers.extend(agent_blockers(&self.nodes.agents(), &disks, self.began.elapsed())),
+            Ok(disks) => {
+                blockers.extend(agent_blockers(wanted, &self.nodes.agents(), &disks, self.began.elapsed()))
+            }
             Err(error) => blockers.push(format!("cannot list the disks: {error}")),
         }
         if self.replica.replicas().0.nodes != before.nodes {
@@ -112,13 +115,14 @@ impl Raise {
     }
 }
 
-/// The agents that block the raise. `disks` are as in [`placement::Driver::disk_nodes`], and this replica has led for `led`.
+/// The agents that block level `wanted`. `disks` are as in [`placement::Driver::disk_nodes`], and this replica has led for `led`.
 fn agent_blockers(
+    wanted: u32,
     agents: &[NodeStatus],
     disks: &[(DiskId, Option<String>, bool)],
     led: Duration,
 ) -> Vec<String> {
-    let old = agents.iter().filter(|agent| agent.level < FEATURE_LEVEL && agent.silent < SILENCE_MAX);
+    let old = agents.iter().filter(|agent| agent.level < wanted && agent.silent < SILENCE_MAX);
     let mut blockers: Vec<String> =
         old.map(|agent| format!("the agent on {} runs an older release", agent.name)).collect();
     for (disk, node, has_slot) in disks {
@@ -167,7 +171,7 @@ mod tests {
 
     #[test]
     fn an_old_agent_blocks_until_it_is_upgraded_or_silent_for_long() {
-        let blockers = |agent, led| agent_blockers(&[agent], &[(DISK, None, true)], led);
+        let blockers = |agent, led| agent_blockers(FEATURE_LEVEL, &[agent], &[(DISK, None, true)], led);
         assert_eq!(
             blockers(agent(0, SILENCE_MAX / 2), SILENCE_MAX * 9),
             ["the agent on a runs an older release"]
@@ -177,13 +181,29 @@ mod tests {
     }
 
     #[test]
+    fn an_agent_blocks_only_the_levels_that_it_does_not_support() {
+        let blocks =
+            |wanted| !agent_blockers(wanted, &[agent(1, Duration::ZERO)], &[], Duration::ZERO).is_empty();
+        assert!(!blocks(1) && blocks(2));
+    }
+
+    #[test]
     fn a_new_leader_waits_a_bounded_time_for_agents_that_it_has_not_heard() {
-        let blocks = |has_slot, led| !agent_blockers(&[], &[(DISK, None, has_slot)], led).is_empty();
+        let blocks =
+            |has_slot, led| !agent_blockers(FEATURE_LEVEL, &[], &[(DISK, None, has_slot)], led).is_empty();
         assert!(blocks(true, FIRST_HEARTBEAT_WITHIN) && !blocks(true, SILENCE_MAX));
         assert!(blocks(false, Duration::ZERO) && !blocks(false, FIRST_HEARTBEAT_WITHIN));
-        assert_eq!(agent_blockers(&[], &[], Duration::ZERO), [""; 0], "a new cluster does not wait");
+        assert_eq!(
+            agent_blockers(FEATURE_LEVEL, &[], &[], Duration::ZERO),
+            [""; 0],
+            "a new cluster does not wait"
+        );
         let missing = [(DiskId([2; 16]), Some("a".to_owned()), true)];
         let heard = [agent(FEATURE_LEVEL, Duration::ZERO)];
-        assert_eq!(agent_blockers(&heard, &missing, Duration::ZERO), [""; 0], "only the disk is gone");
+        assert_eq!(
+            agent_blockers(FEATURE_LEVEL, &heard, &missing, Duration::ZERO),
+            [""; 0],
+            "only the disk is gone"
+        );
     }
 }

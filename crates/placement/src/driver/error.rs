@@ -30,7 +30,7 @@ pub enum DriverError {
     NoDisk(DiskId),
     /// Some member of the cluster runs an older release.
     #[error(
-        "this needs feature level 1, which the cluster reaches once all metadata replicas and agents are \
+        "this needs a higher feature level, which the cluster reaches once all metadata replicas and agents are \
          upgraded; `holdfast status` shows which are not"
     )]
     LevelTooLow,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use meta_client::MetaService;
 use namespace::{
-    Answer, Command, Envelope, FEATURE_LEVEL, PlacementAnswer, PlacementChange, PlacementQuery, Query, Reply,
+    Answer, Command, Envelope, PlacementAnswer, PlacementChange, PlacementQuery, Query, Reply,
     SnapshotAnswer, SnapshotQuery, VolumeInfo,
 };
 use serde::Serialize;
@@ -45,9 +45,15 @@ impl Driver {
 
     /// Fails unless the cluster is at feature level 1. One machine has no other members, so there it raises the level.
     pub async fn require_level(&self) -> Result<(), DriverError> {
+        self.require_level_of(1).await
+    }
+
+    /// Fails unless the cluster is at this feature level or above. One machine raises its level that far and no further, so that
+    /// it can still be rolled back to the release that introduced the level.
+    pub async fn require_level_of(&self, level: u32) -> Result<(), DriverError> {
         match self.patience {
-            _ if self.level() > 0 => Ok(()),
-            None => self.raise_level(FEATURE_LEVEL).await,
+            _ if self.level() >= level => Ok(()),
+            None => self.raise_level(level).await,
             Some(_) => Err(DriverError::LevelTooLow),
         }
     }

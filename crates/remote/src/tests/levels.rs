@@ -42,6 +42,9 @@ async fn the_leader_learns_the_levels_of_agents_and_clients_and_the_usage_of_dis
     assert_eq!(nodes.old_clients(), [""; 0], "its level is not known yet");
     send(&link, kind::MAP, MapCall::default().encode_to_vec()).await;
     assert_eq!(nodes.old_clients(), ["other"]);
+    send(&link, kind::MAP, MapCall { level: 1, ..MapCall::default() }.encode_to_vec()).await;
+    assert_eq!(nodes.old_clients(), [""; 0], "a client of release 0.2 holds back no feature of level 1");
+    assert_eq!(nodes.clients_below(2), ["other"]);
     let map = Map::follow(link, cluster.credentials(Role::Client, "other"), Limits::default()).await;
     let map = map.expect("a map");
     assert_eq!(nodes.old_clients(), [""; 0], "it was upgraded");
