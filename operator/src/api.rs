@@ -123,6 +123,17 @@ pub async fn patch_spec<K: Object>(
     patched.map(drop).map_err(|why| ApiError::new::<K>("edit", name, why))
 }
 
+/// Merges fields into the spec of this very resource. Fails if another one has its name by now.
+pub async fn patch_observed<K: Object>(
+    operator: &Operator,
+    resource: &K,
+    spec: serde_json::Value,
+) -> Result<(), ApiError> {
+    let (name, patch) = (resource.name_any(), json!({"metadata": {"uid": resource.uid()}, "spec": spec}));
+    let patched = operator.api::<K>().patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await;
+    patched.map(drop).map_err(|why| ApiError::new::<K>("edit", &name, why))
+}
+
 /// Reads an object, if it exists.
 pub async fn get<K>(api: &Api<K>, name: &str) -> Result<Option<K>, ApiError>
 where

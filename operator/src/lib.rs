@@ -99,6 +99,8 @@ struct Operator {
     /// Whether the API server is known to have the CRDs of this release.
     has_definitions: AtomicBool,
     caches: Caches,
+    /// The PersistentVolumes of the volumes that are about to be deleted.
+    references: provisioner::references::Shared,
     previous_nodes: cluster::node_list::Previous,
     unmanaged: cluster::adopt::Unmanaged,
     /// The Leases of all nodes.
@@ -112,6 +114,7 @@ impl Operator {
         Operator {
             issuer: Issuer::new(client.clone(), settings.namespace.clone()),
             caches: Caches::new(&client, &settings.namespace),
+            references: provisioner::references::Shared::default(),
             previous_nodes: cluster::node_list::Previous::default(),
             unmanaged: cluster::adopt::Unmanaged::default(),
             client,
@@ -201,6 +204,7 @@ async fn lead(operator: &Arc<Operator>) {
     tokio::select! {
         () = cluster::reconcile_all(Arc::clone(operator)) => {}
         () = idle::run(&operator.caches.volumes, operator) => {}
+        () = volume::claims::follow(operator) => {}
         () = idle::run(&operator.caches.snapshots, operator) => {}
         () = gateway::reconcile_all(Arc::clone(operator)) => {}
         () = replication::reconcile_all(Arc::clone(operator)) => {}

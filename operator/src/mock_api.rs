@@ -110,6 +110,11 @@ impl MockApi {
         self.0.lock().expect("no panic").replies.insert(what.to_owned(), failure(500, "InternalError"));
     }
 
+    /// Makes a request fail with 409, Conflict.
+    pub fn conflict(&self, what: &str) {
+        self.0.lock().expect("no panic").replies.insert(what.to_owned(), failure(409, "AlreadyExists"));
+    }
+
     /// The change requests since the last call, without dry runs.
     pub fn changes(&self) -> Vec<Change> {
         std::mem::take(&mut self.0.lock().expect("no panic").changes)

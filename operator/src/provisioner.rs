@@ -3,8 +3,9 @@
 //! The driver sends requests to a Unix socket with the same protocol that it uses on a node (crate `volume-api`). This
 //! process needs no certificate and no connection to the storage cluster, only access to the API server.
 
+mod deletion;
 mod policy;
-mod references;
+pub(crate) mod references;
 mod snapshots;
 
 use std::fmt::Debug;
@@ -48,11 +49,25 @@ trait Reconciled:
 {
     /// The problem that its status reports.
     fn message(self) -> Option<String>;
+
+    /// The permanent error that its status reports for the current spec.
+    fn refusal(&self) -> Option<Refusal>;
+
+    /// Whether `spec.erase` is set.
+    fn is_erasing(&self) -> bool;
 }
 
 impl Reconciled for Volume {
     fn message(self) -> Option<String> {
         self.status?.message
+    }
+
+    fn refusal(&self) -> Option<Refusal> {
+        refused(self)
+    }
+
+    fn is_erasing(&self) -> bool {
+        self.spec.erase
     }
 }
 
@@ -224,51 +239,6 @@ impl Provisioner {
         };
         let volume = self.wait(&name, |volume| volume.is_none_or(|volume| outcome(volume).is_some())).await?;
         volume.as_ref().and_then(outcome).unwrap_or_else(|| Err(missing(number)))
-    }
-
-    async fn delete(&self, number: u32) -> Result<Answer, Refusal> {
-        self.ensure_unreferenced(number).await?;
-        let api = self.volumes();
-        let name = match self.find(number).await? {
-            Some(volume) => volume.name_any(),
-            // Deleting the resource kept the data. Create a new resource to erase it.
-            None => {
-                let name = format!("volume-{number}");
-                let spec = VolumeSpec {
-                    capacity: quantity(types::BLOCK),
-                    volume_id: Some(number.into()),
-                    erase: true,
-                    ..VolumeSpec::default()
-                };
-                match api.create(&PostParams::default(), &Volume::new(&name, spec)).await {
-                    Err(kube::Error::Api(status)) if status.code == 409 => {}
-                    made => drop(made.map_err(api_failure)?),
-                }
-                name
-            }
-        };
-        let patch = json!({"spec": {"erase": true}});
-        match api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await {
-            Err(kube::Error::Api(status)) if status.code == 404 => return Ok(Answer::Done),
-            patched => drop(patched.map_err(api_failure)?),
-        }
-        let is_final = |volume: Option<&Volume>| volume.is_none_or(|volume| refused(volume).is_some());
-        match self.wait(&name, is_final).await? {
-            None => Ok(Answer::Done),
-            Some(volume) => Err(refused(&volume).unwrap_or_else(|| missing(number))),
-        }
-    }
-
-    /// Refuses to delete a volume that another PersistentVolume references.
-    async fn ensure_unreferenced(&self, number: u32) -> Result<(), Refusal> {
-        let handle = handle::format(&self.cluster().await?, number, None);
-        match self.references.find(&self.persistent_volumes, &handle).await.map_err(unavailable)? {
-            None => Ok(()),
-            Some(other) => Err(Refusal::new(
-                Kind::InUse,
-                format!("PersistentVolume {other} uses the same volume; delete that PersistentVolume first"),
-            )),
-        }
     }
 
     async fn grow(&self, number: u32, bytes: u64) -> Result<Answer, Refusal> {

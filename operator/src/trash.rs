@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_api::{AccessMode, Volume};
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{ListParams, ObjectMeta, PostParams};
 use kube::{Api, ResourceExt};
@@ -20,6 +20,7 @@ use types::Period;
 use crate::Operator;
 use crate::api::{ApiError, delete, string_map};
 use crate::cache::list::trimmed;
+use crate::provisioner::references::claim_of;
 
 /// The label of the records. Its value is the volume's ID.
 const LABEL: &str = "holdfast.io/deleted-volume";
@@ -36,7 +37,14 @@ fn name(id: u32) -> String {
 }
 
 /// Records the volume `id`, which has just been deleted. An existing record stays: a repeated deletion knows no claim.
-pub async fn record(volume: &Volume, id: u32, operator: &Operator) -> Result<(), ApiError> {
+///
+/// `last` is its released PersistentVolume, which knows the claim even if that has changed a moment ago.
+pub async fn record(
+    volume: &Volume,
+    id: u32,
+    last: Option<&PersistentVolume>,
+    operator: &Operator,
+) -> Result<(), ApiError> {
     let (spec, name) = (&volume.spec, name(id));
     let retention = volume.status.as_ref().and_then(|status| status.trash_retention.as_ref());
     if spec.read_only || retention.is_some_and(|period| period.parse() == Ok(Period(0))) {
@@ -44,10 +52,13 @@ pub async fn record(volume: &Volume, id: u32, operator: &Operator) -> Result<(),
     }
     let modes =
         if spec.access_modes.is_empty() { &[AccessMode::ReadWriteOnce][..] } else { &spec.access_modes };
+    let claim = last.and_then(claim_of).or(spec.claim.clone());
+    let class = last.and_then(|pv| pv.spec.as_ref()?.storage_class_name.as_deref());
     let data = string_map([
         ("volumeID", &id.to_string()),
         ("name", &volume.name_any()),
-        ("claim", spec.claim.as_deref().unwrap_or_default()),
+        ("claim", claim.as_deref().unwrap_or_default()),
+        ("storageClass", class.unwrap_or_default()),
         ("capacity", &spec.capacity.to_string()),
         ("accessModes", &json!(modes).to_string()),
         ("deleted", &format!("{:.0}", Timestamp::now())),
@@ -61,7 +72,7 @@ pub async fn record(volume: &Volume, id: u32, operator: &Operator) -> Result<(),
         Err(why) => match ApiError::new::<ConfigMap>("create", &name, why) {
             // A quota or a policy must not block the deletion.
             error if error.is_refusal() => {
-                tracing::warn!(%error, id, claim = spec.claim, "cannot record a deleted volume");
+                tracing::warn!(%error, id, claim, "cannot record a deleted volume");
                 Ok(())
             }
             error => Err(error),
@@ -143,15 +154,15 @@ mod tests {
         let spec =
             VolumeSpec { capacity: "1Gi".into(), claim: Some("apps/data".into()), ..VolumeSpec::default() };
         let mut volume = Volume::new("pvc-1", spec);
-        record(&volume, 17, &operator).await.expect("recorded");
+        record(&volume, 17, None, &operator).await.expect("recorded");
         let data = &api.changes()[0].body["data"];
         assert_eq!(
             [&data["volumeID"], &data["claim"], &data["accessModes"]],
             ["17", "apps/data", "[\"ReadWriteOnce\"]"]
         );
         api.fail("POST configmaps");
-        record(&volume, 17, &operator).await.expect_err("to be repeated");
+        record(&volume, 17, None, &operator).await.expect_err("to be repeated");
         volume.spec.read_only = true;
-        record(&volume, 17, &operator).await.expect("no record is needed");
+        record(&volume, 17, None, &operator).await.expect("no record is needed");
     }
 }

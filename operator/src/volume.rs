@@ -1,5 +1,7 @@
 //! The `Volume` controller. It creates, clones, recovers and expands volumes, and deletes a volume when `spec.erase` is set.
 
+pub mod claims;
+mod deletion;
 mod partition;
 mod reduction;
 mod rollback;
@@ -18,7 +20,7 @@ use serde_json::json;
 use types::{ByteSize, Consistency, Redundancy, VolumeOptions, copies};
 use volume_api::{Answer, Kind, Refusal, Request};
 
-use crate::api::{ApiError, delete, get, reason, set, set_ready, set_status};
+use crate::api::{ApiError, get, reason, set, set_ready, set_status};
 use crate::metadata_client::{MetadataClient, MetadataError, VolumeService};
 use crate::redundancy::{self, Outcome};
 use crate::{Operator, handle, idle, trash};
@@ -29,7 +31,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The refresh interval of `status.used` and the other figures of a Ready volume.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The requeue delay while the redundancy changes or is unknown.
+/// The requeue delay while the redundancy changes or is unknown, and after a refused deletion.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The condition that is false if the disks may fill up before the volume does.
@@ -71,13 +73,11 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
     }
     let done = match operator.issuer.metadata_client() {
         None => Err(MetadataError::unavailable("the cluster has not been created yet, or its CA is missing")),
-        Some(service) if volume.spec.erase => match erase(&volume, &service).await {
-            Ok(id) => {
-                if let Some(id) = id {
-                    trash::record(&volume, id, &operator).await?;
-                }
-                return delete(&api, &name).await.map(|()| Action::await_change());
-            }
+        Some(service) if volume.spec.erase => match id_of(&volume, &service).await {
+            Ok(id) => match deletion::run(&volume, id, service.as_ref(), &operator).await? {
+                deletion::Outcome::Settled => return Ok(Action::await_change()),
+                deletion::Outcome::Failed(error) => Err(error),
+            },
             Err(error) => Err(error),
         },
         Some(service) => provision(&volume, &service, &operator).await,
@@ -121,6 +121,8 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
             Action::await_change()
         }
         Ok(_) => Action::requeue(RESYNC_INTERVAL),
+        // Each attempt writes a barrier.
+        Err(error) if volume.spec.erase && !error.is_temporary() => Action::requeue(CHANGE_INTERVAL),
         Err(_) => Action::requeue(RETRY_INTERVAL),
     })
 }
@@ -246,17 +248,12 @@ fn volume_in(answer: Answer) -> Result<volume_api::Volume, MetadataError> {
     }
 }
 
-/// Moves the volume to the trash. Returns its ID, if it existed.
-async fn erase(volume: &Volume, service: &MetadataClient) -> Result<Option<u32>, MetadataError> {
-    let id = match volume.number().and_then(|id| u32::try_from(id).ok()) {
-        Some(id) => Some(id),
+/// The ID of a resource's volume, if it has one.
+async fn id_of(volume: &Volume, service: &MetadataClient) -> Result<Option<u32>, MetadataError> {
+    match volume.number().and_then(|id| u32::try_from(id).ok()) {
+        Some(id) => Ok(Some(id)),
         // The operator may have crashed between creating the volume and updating the status.
-        None => find(service, &volume.name_any()).await?.map(|actual| actual.id),
-    };
-    let Some(volume) = id else { return Ok(None) };
-    match service.send(&Request::Delete { volume }).await {
-        Err(MetadataError::Refused(refusal)) if refusal.kind == Kind::NotFound => Ok(None),
-        done => done.map(|_| id),
+        None => Ok(find(service, &volume.name_any()).await?.map(|actual| actual.id)),
     }
 }
 
@@ -328,6 +325,8 @@ fn status(
             let next = error.kind().map_or(waiting, next_action);
             if volume.spec.erase {
                 status.phase = VolumePhase::Deleting;
+            } else if status.phase == VolumePhase::Deleting {
+                status.phase = if is_new(volume) { VolumePhase::Pending } else { VolumePhase::Ready };
             }
             (status.message, status.next_action) = (Some(error.to_string()), next.map(str::to_owned));
             (error.reason(), error.to_string())
@@ -363,7 +362,7 @@ fn record_source(status: &mut VolumeStatus, volume: &Volume) {
 
 fn next_action(kind: Kind) -> Option<&'static str> {
     match kind {
-        Kind::InUse => Some("delete the pods that mount this volume"),
+        Kind::InUse => Some("delete the pods that mount this volume, or end its replication"),
         Kind::Invalid => Some("correct the problem in the message and create a new Volume"),
         Kind::NotFound => Some(
             "delete this resource, and create it again without spec.volumeID or with another spec.source",

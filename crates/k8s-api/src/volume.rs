@@ -103,7 +103,7 @@ pub struct VolumeSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub access_modes: Vec<AccessMode>,
 
-    /// The PersistentVolumeClaim for which the volume was provisioned, as `namespace/name`.
+    /// The PersistentVolumeClaim that is bound to the volume, or was last, as `namespace/name`. The operator keeps it current.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<String>,
 
@@ -147,7 +147,8 @@ pub struct VolumeSpec {
     pub trash_retention: Option<String>,
 
     /// Set to true to move the volume to the trash and then delete this resource. After `trashRetention`, the data is
-    /// gone for good. Deleting only the resource keeps the volume.
+    /// gone for good. Deleting only the resource keeps the volume. The operator removes the field while a PersistentVolume
+    /// uses the volume.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub erase: bool,
 }

@@ -67,6 +67,8 @@ impl Trim for PersistentVolume {
             }),
             host_path: spec.host_path,
             node_affinity: spec.node_affinity,
+            persistent_volume_reclaim_policy: spec.persistent_volume_reclaim_policy,
+            storage_class_name: spec.storage_class_name,
             ..PersistentVolumeSpec::default()
         });
     }

@@ -4,6 +4,7 @@
 //! requested. Concurrent deletions share that view.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Instant;
 
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -13,26 +14,41 @@ use tokio::sync::Mutex;
 use crate::api::ApiError;
 use crate::cache::Cache;
 
-/// When the last view was requested, and the name of a PersistentVolume for each volume handle in it.
+/// The PersistentVolumes of each volume handle.
+type View = HashMap<String, Vec<Arc<PersistentVolume>>>;
+
+/// The last view, and when it was requested.
 #[derive(Default)]
-pub struct Shared(Mutex<Option<(Instant, HashMap<String, String>)>>);
+pub struct Shared(Mutex<Option<(Instant, View)>>);
 
 impl Shared {
+    /// All PersistentVolumes with this volume handle.
+    pub async fn of(
+        &self,
+        cache: &Cache<PersistentVolume>,
+        handle: &str,
+    ) -> Result<Vec<Arc<PersistentVolume>>, ApiError> {
+        let asked = Instant::now();
+        let mut last = self.0.lock().await;
+        if last.as_ref().is_none_or(|(began, _)| *began <= asked) {
+            let (began, mut view) = (Instant::now(), View::new());
+            for pv in cache.current().await? {
+                if let Some(handle) = handle_of(&pv).map(str::to_owned) {
+                    view.entry(handle).or_default().push(pv);
+                }
+            }
+            *last = Some((began, view));
+        }
+        Ok(last.as_ref().and_then(|(_, view)| view.get(handle).cloned()).unwrap_or_default())
+    }
+
     /// The name of a PersistentVolume that uses this volume handle.
     pub async fn find(
         &self,
         cache: &Cache<PersistentVolume>,
         handle: &str,
     ) -> Result<Option<String>, ApiError> {
-        let asked = Instant::now();
-        let mut last = self.0.lock().await;
-        if last.as_ref().is_none_or(|(began, _)| *began <= asked) {
-            let began = Instant::now();
-            let all = cache.current().await?;
-            let names = all.iter().filter_map(|pv| Some((used_handle(pv)?.to_owned(), pv.name_any())));
-            *last = Some((began, names.collect()));
-        }
-        Ok(last.as_ref().and_then(|(_, names)| names.get(handle).cloned()))
+        Ok(self.of(cache, handle).await?.iter().find(|pv| is_in_use(pv)).map(|pv| pv.name_any()))
     }
 }
 
@@ -44,13 +60,30 @@ pub fn likely_name(cache: &Cache<PersistentVolume>, number: u32) -> Option<Strin
     })
 }
 
-/// The Holdfast volume that a PersistentVolume references, unless it is released or being deleted.
-fn used_handle(volume: &PersistentVolume) -> Option<&str> {
-    let csi = volume.spec.as_ref()?.csi.as_ref().filter(|csi| csi.driver == crate::DRIVER)?;
-    let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
-    let is_used =
-        volume.metadata.deletion_timestamp.is_none() && !matches!(phase, Some("Released" | "Failed"));
-    is_used.then_some(&csi.volume_handle)
+/// The handle of the Holdfast volume that a PersistentVolume references.
+pub fn handle_of(pv: &PersistentVolume) -> Option<&str> {
+    Some(&pv.spec.as_ref()?.csi.as_ref().filter(|csi| csi.driver == crate::DRIVER)?.volume_handle)
+}
+
+/// The claim that a PersistentVolume has, had or is reserved for, as `namespace/name`.
+pub fn claim_of(pv: &PersistentVolume) -> Option<String> {
+    let claim = pv.spec.as_ref()?.claim_ref.as_ref()?;
+    Some(format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?))
+}
+
+fn phase(pv: &PersistentVolume) -> Option<&str> {
+    pv.status.as_ref()?.phase.as_deref()
+}
+
+/// Whether a PersistentVolume has a claim.
+pub fn is_bound(pv: &PersistentVolume) -> bool {
+    phase(pv) == Some("Bound")
+}
+
+/// Whether a PersistentVolume has a claim or can get one. A deleted one stays in use until its claim is gone.
+pub fn is_in_use(pv: &PersistentVolume) -> bool {
+    is_bound(pv)
+        || pv.metadata.deletion_timestamp.is_none() && !matches!(phase(pv), Some("Released" | "Failed"))
 }
 
 #[cfg(test)]

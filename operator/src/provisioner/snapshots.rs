@@ -10,6 +10,7 @@ use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 use volume_api::{Answer, Kind, Refusal};
 
+use super::deletion::Origin;
 use super::{Provisioner, Reconciled, api_failure, refusal_in, resource_name};
 use crate::cache::list;
 use crate::handle;
@@ -24,6 +25,14 @@ const MEMBER_DELETED: &str = "holdfast.io/member-deleted";
 impl Reconciled for Snapshot {
     fn message(self) -> Option<String> {
         self.status?.message
+    }
+
+    fn refusal(&self) -> Option<Refusal> {
+        refused(self)
+    }
+
+    fn is_erasing(&self) -> bool {
+        self.spec.erase
     }
 }
 
@@ -80,19 +89,13 @@ impl Provisioner {
     pub(super) async fn delete_snapshot(&self, volume: u32, number: u64) -> Result<Answer, Refusal> {
         let (alone, groups): (Vec<_>, Vec<_>) =
             self.owners(volume, number).await?.into_iter().partition(|owner| members(owner).len() == 1);
-        let mut names: Vec<String> = alone.iter().map(ResourceExt::name_any).collect();
-        if names.is_empty() {
+        if alone.is_empty() {
             let (name, spec) = self.adoption(volume, number).await?;
             self.create_snapshot(&name, SnapshotSpec { erase: true, ..spec }).await?;
-            names.push(name);
+            self.erase::<Snapshot>(&name, Origin::Temporary).await?;
         }
-        for name in &names {
-            self.patch_snapshot(name, json!({"spec": {"erase": true}})).await?;
-            let is_final =
-                |one: Option<&Snapshot>| one.is_none_or(|one| one.spec.erase && refused(one).is_some());
-            if let Some(refusal) = self.wait(name, is_final).await?.as_ref().and_then(refused) {
-                return Err(refusal);
-            }
+        for owner in &alone {
+            self.erase::<Snapshot>(&owner.name_any(), Origin::Existing).await?;
         }
         for name in groups.iter().map(ResourceExt::name_any) {
             let annotations = json!({MEMBER_DELETED: Timestamp::now().to_string()});
