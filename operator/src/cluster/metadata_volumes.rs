@@ -324,11 +324,11 @@ impl ReplicaVolumes {
             (of, claim) != (namespace, &name) || claimed.is_some() && *claimed != uid
         });
         if is_lost {
-            let patch = json!({"spec": {"claimRef": null}});
-            let freed =
-                volumes(operator).patch(&pv.volume, &PatchParams::default(), &Patch::Merge(patch)).await;
-            freed
-                .map_err(|why| ApiError::new::<PersistentVolume>("clear the claimRef of", &pv.volume, why))?;
+            // One patch replaces the reference. Without one, a claim of any namespace could bind to the metadata.
+            let claim = json!({"namespace": namespace, "name": name, "uid": null, "resourceVersion": null});
+            let patch = Patch::Merge(json!({"spec": {"claimRef": claim}}));
+            let reserved = volumes(operator).patch(&pv.volume, &PatchParams::default(), &patch).await;
+            reserved.map_err(|why| ApiError::new::<PersistentVolume>("reserve", &pv.volume, why))?;
         }
         apply(&volumes(operator), &pv.build(id, initialized, number, namespace, &name)).await?;
         Ok(())

@@ -70,6 +70,20 @@ async fn a_stalled_watch_hides_no_change_of_the_replicas() {
     }
 }
 
+#[tokio::test]
+async fn a_volume_whose_claim_was_deleted_stays_reserved() {
+    let ((api, operator), cluster) =
+        (MockApi::start().await, k8s_api::Cluster::new("hf", Default::default()));
+    let mut volume = as_volume(&new(true).new_volume(0, "a".into(), true), true, 0);
+    volume.spec.get_or_insert_default().claim_ref.get_or_insert_default().uid = Some("deleted".into());
+    ReplicaVolumes::among(&[volume], ID, false).bind(&cluster, 0, &operator).await.expect("bound");
+    let claims: Vec<_> = api.changes().iter().map(|change| change.body["spec"]["claimRef"].clone()).collect();
+    assert_eq!(claims[0].get("uid"), Some(&json!(null)), "{claims:?}");
+    assert!(
+        claims.iter().all(|claim| claim["namespace"] == "storage" && claim["name"] == "data-hf-metadata-0")
+    );
+}
+
 #[test]
 fn a_claims_volume_says_whose_it_is() {
     assert_eq!(cluster_of(&claims_volume("csi.holdfast.io", &format!("v1.{ID}.3"))), Some(ID));
