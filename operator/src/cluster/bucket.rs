@@ -1,14 +1,17 @@
-//! The bucket of a Cluster: a check of its Secret, without which pods would not start, and its conditions.
+//! The bucket of a Cluster: a check of its Secret, without which pods would not start, the agents' copy of that Secret, and
+//! its conditions.
 
 use k8s_api::{Cluster, Condition, ObjectStore};
 use k8s_openapi::api::core::v1::Secret;
-use kube::Api;
+use kube::ResourceExt;
 use serde::Deserialize;
 use status::bucket::BucketState;
 
 use crate::Operator;
-use crate::api::{ApiError, set};
+use crate::api::{ApiError, MANAGER, apply_owned, delete_observed, get, set};
+use crate::cluster::build;
 use crate::cluster::status::Blocked;
+use crate::workload::objects::MANAGED_BY;
 
 const CURRENT: &str = "RecoveryPointCurrent";
 const INTACT: &str = "BucketIntact";
@@ -25,12 +28,25 @@ pub struct Bucket {
     damaged_blobs: u64,
 }
 
-/// Why the Secret of `spec.objectStore` cannot be used, if it cannot.
-pub async fn check(cluster: &Cluster, operator: &Operator) -> Result<Option<Blocked>, ApiError> {
+/// Passes the credentials of `spec.objectStore` on to the agents' Secret. Returns why pods could not use the bucket, if so.
+pub async fn sync(cluster: &Cluster, operator: &Operator) -> Result<Option<Blocked>, ApiError> {
     let Some(store) = &cluster.spec.object_store else { return Ok(None) };
     let (name, namespace) = (&store.secret_name, &operator.settings.namespace);
-    let secret = Api::<Secret>::namespaced(operator.client.clone(), namespace).get_opt(name).await;
-    let secret = secret.map_err(|why| ApiError::new::<Secret>("get", name, why))?;
+    let copy = build::agent_secret_name(cluster);
+    if *name == copy || get(&operator.api(), &copy).await?.is_some_and(|secret| !is_ours(&secret)) {
+        return Ok(Some(Blocked {
+            reason: "BucketSecret",
+            message: format!("cannot create the agents' Secret {copy}: another Secret has that name"),
+            next: format!(
+                "give that Secret in namespace {namespace} another name; see docs/operate/bucket.md"
+            ),
+        }));
+    }
+    let secret: Option<Secret> = get(&operator.api(), name).await?;
+    // Running agents keep their credentials while the original is missing or incomplete.
+    if let Some(secret) = secret.as_ref().filter(|secret| missing_credential(store, secret).is_none()) {
+        apply_owned(operator, cluster, build::agent_secret(cluster, secret)).await?;
+    }
     Ok(problem(store, secret.as_ref()).map(|problem| Blocked {
         reason: "BucketSecret",
         message: format!("cannot use Secret {name} for the bucket: {problem}"),
@@ -38,20 +54,41 @@ pub async fn check(cluster: &Cluster, operator: &Operator) -> Result<Option<Bloc
     }))
 }
 
-fn problem(store: &ObjectStore, secret: Option<&Secret>) -> Option<String> {
-    let Some(secret) = secret else { return Some("it does not exist".into()) };
-    let value = |key: &str| {
-        secret.data.as_ref().and_then(|data| data.get(key)).map_or(&[][..], |value| value.0.trim_ascii())
-    };
+/// Deletes the agents' Secret if the Cluster has no bucket any more. All pods must be up to date.
+pub async fn clean_up(cluster: &Cluster, operator: &Operator) -> Result<(), ApiError> {
+    if cluster.spec.object_store.is_none()
+        && let Some(copy) = get(&operator.api(), &build::agent_secret_name(cluster)).await?.filter(is_ours)
+    {
+        delete_observed(&operator.api(), &copy).await?;
+    }
+    Ok(())
+}
+
+fn is_ours(secret: &Secret) -> bool {
+    secret.labels().get(MANAGED_BY).is_some_and(|manager| manager == MANAGER)
+}
+
+fn value<'a>(secret: &'a Secret, key: &str) -> &'a [u8] {
+    secret.data.as_ref().and_then(|data| data.get(key)).map_or(&[][..], |value| value.0.trim_ascii())
+}
+
+/// An entry that is needed to reach the bucket, and that the Secret lacks.
+fn missing_credential(store: &ObjectStore, secret: &Secret) -> Option<&'static str> {
     let ca = (store.private_ca == Some(true)).then_some("ca.crt");
-    if let Some(key) = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "recoveryKey"]
+    ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]
         .into_iter()
         .chain(ca)
-        .find(|key| value(key).is_empty())
+        .find(|key| value(secret, key).is_empty())
+}
+
+fn problem(store: &ObjectStore, secret: Option<&Secret>) -> Option<String> {
+    let Some(secret) = secret else { return Some("it does not exist".into()) };
+    let recovery_key = value(secret, "recoveryKey");
+    if let Some(key) = missing_credential(store, secret).or(recovery_key.is_empty().then_some("recoveryKey"))
     {
         return Some(format!("it lacks the key {key}"));
     }
-    let is_key = str::from_utf8(value("recoveryKey")).is_ok_and(|key| key.len() >= KEY_MIN);
+    let is_key = str::from_utf8(recovery_key).is_ok_and(|key| key.len() >= KEY_MIN);
     (!is_key).then(|| format!("recoveryKey must be a text of at least {KEY_MIN} characters"))
 }
 
@@ -82,7 +119,55 @@ pub fn set_conditions(conditions: &mut Vec<Condition>, bucket: Option<&Bucket>) 
 mod tests {
     use serde_json::{from_value, json};
 
-    use super::{ObjectStore, problem, set_conditions};
+    use super::{Cluster, ObjectStore, clean_up, problem, set_conditions, sync};
+    use crate::mock_api::MockApi;
+
+    const COPY: &str = "secrets/hf-agent-bucket";
+
+    fn cluster(secret: &str) -> Cluster {
+        let mut cluster = Cluster::new("hf", Default::default());
+        cluster.spec.object_store =
+            Some(ObjectStore { secret_name: secret.into(), ..ObjectStore::default() });
+        cluster
+    }
+
+    #[tokio::test]
+    async fn agents_get_the_current_credentials_and_nothing_else() {
+        let (api, operator) = MockApi::start().await;
+        for (id, recovery_key) in [("YQ==", "YWFh".repeat(11)), ("Yg==", String::new())] {
+            let credentials = json!({"AWS_ACCESS_KEY_ID": id, "AWS_SECRET_ACCESS_KEY": id, "ca.crt": id});
+            let mut data = credentials.clone();
+            (data["recoveryKey"], data["oldKey"]) = (json!(recovery_key), json!("YQ=="));
+            api.reply("GET secrets/s3", json!({"data": data}));
+            let blocked = sync(&cluster("s3"), &operator).await.expect("synced");
+            let copy = api.changes().pop().expect("a copy");
+            assert_eq!((copy.what, &copy.body["data"]), (format!("PATCH {COPY}"), &credentials));
+            assert_eq!(blocked.is_some(), recovery_key.is_empty());
+            api.reply(&format!("GET {COPY}"), copy.body);
+        }
+        api.reply("GET secrets/s3", json!({"data": {}}));
+        assert!(sync(&cluster("s3"), &operator).await.expect("synced").is_some());
+        clean_up(&cluster("s3"), &operator).await.expect("kept");
+        assert!(api.changes().is_empty(), "the agents keep what they have");
+
+        api.reply(&format!("DELETE {COPY}"), json!({}));
+        clean_up(&Cluster::new("hf", Default::default()), &operator).await.expect("deleted");
+        assert_eq!(api.changes()[0].what, format!("DELETE {COPY}"));
+    }
+
+    #[tokio::test]
+    async fn a_users_secret_with_the_name_of_the_copy_is_left_alone() {
+        let (api, operator) = MockApi::start().await;
+        let data = json!({"AWS_ACCESS_KEY_ID": "YQ==", "AWS_SECRET_ACCESS_KEY": "YQ==", "recoveryKey": "YWFh".repeat(11)});
+        for name in ["secrets/s3", COPY] {
+            api.reply(&format!("GET {name}"), json!({"data": data}));
+        }
+        for name in ["s3", "hf-agent-bucket"] {
+            assert!(sync(&cluster(name), &operator).await.expect("synced").is_some());
+        }
+        clean_up(&Cluster::new("hf", Default::default()), &operator).await.expect("kept");
+        assert!(api.changes().is_empty());
+    }
 
     #[test]
     fn a_secret_needs_all_keys() {

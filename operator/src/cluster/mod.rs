@@ -186,9 +186,8 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     if blocked.is_none() {
         blocked = backup_claim::check(cluster, pods.max(wanted), operator).await?;
     }
-    if blocked.is_none() {
-        blocked = bucket::check(cluster, operator).await?;
-    }
+    // Changed credentials must reach the agents even while something else is blocked.
+    blocked = blocked.or(bucket::sync(cluster, operator).await?);
     let mut rollouts: Vec<Rollout> = found.iter().map(|(_, set)| set.clone()).collect();
     // An update depends on the state of the data. Missing workloads must not wait for the request to time out.
     let early = if rollouts.iter().all(|set| set.exists) { Some(service.report().await) } else { None };
@@ -219,6 +218,9 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     group.clients_find_leader =
         rollouts.iter().filter(|set| !set.name.ends_with("-metadata")).all(Rollout::is_updated);
     let is_rolled_out = rollouts.iter().all(Rollout::is_done);
+    if is_rolled_out && blocked.is_none() {
+        bucket::clean_up(cluster, operator).await?;
+    }
     let inputs = Inputs {
         cluster,
         nodes: &nodes,
