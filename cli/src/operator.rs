@@ -27,13 +27,18 @@ pub fn run(what: &OperatorWhat) -> anyhow::Result<ExitCode> {
         OperatorWhat::Crds => print(definitions::yaml())?,
         OperatorWhat::ApplyCrds => on_workers()?.block_on(definitions::apply())?,
         OperatorWhat::MayUninstall => on_workers()?.block_on(uninstall_check::may_uninstall())?,
-        OperatorWhat::Pv { name, secret, kube } => {
+        OperatorWhat::Pv { name, claim, storage_class, secret, kube } => {
             let mut options = kube.options();
             options.namespace = options.namespace.or(namespace().ok());
             let tunnel = Tunnel::new(options).context("cannot read a kubeconfig")?;
             let manifests = async {
-                static_pv::manifests(tunnel.client().await?, tunnel.namespace(), name, secret.as_deref())
-                    .await
+                let client = tunnel.client().await?;
+                // In one of Holdfast's pods, the current namespace says nothing about the user's.
+                let current_namespace = Some(client.default_namespace().to_owned())
+                    .filter(|current| namespace().ok().as_ref() != Some(current));
+                let (claim, storage_class, secret) = (claim.clone(), storage_class.clone(), secret.clone());
+                let options = static_pv::Options { claim, current_namespace, storage_class, secret };
+                static_pv::manifests(client, tunnel.namespace(), name, &options).await
             };
             print(on_workers()?.block_on(manifests)?)?;
         }

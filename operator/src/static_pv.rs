@@ -1,37 +1,133 @@
 //! Static provisioning: generates a PersistentVolume and a claim for a manually created Volume.
 
 use std::collections::BTreeMap;
+use std::str::FromStr;
 
 use anyhow::Context;
 use k8s_api::{AccessMode, Volume};
 use k8s_openapi::api::core::v1::{
-    CSIPersistentVolumeSource, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec,
-    PersistentVolumeSpec, SecretReference, VolumeResourceRequirements,
+    CSIPersistentVolumeSource, ObjectReference, PersistentVolume, PersistentVolumeClaim,
+    PersistentVolumeClaimSpec, PersistentVolumeSpec, SecretReference, VolumeResourceRequirements,
 };
 use kube::Api;
 use kube::api::ObjectMeta;
 use serde_json::json;
 
 use crate::api::quantities;
+use crate::provisioner::references::{claim_of, handle_of};
 
-/// A PersistentVolume and a claim for the Volume `name`, as YAML to apply in the application's namespace.
-///
-/// `secret` is the Secret in Holdfast's `namespace` that has the master keys of an encrypted volume.
+/// The chart's StorageClass. Kubernetes expands only claims that have a class; its parameters do not matter here.
+const DEFAULT_CLASS: &str = "holdfast";
+
+/// A claim, written as `NAMESPACE/NAME`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ClaimName {
+    namespace: String,
+    name: String,
+}
+
+/// A text that is not a [`ClaimName`].
+#[derive(Debug, thiserror::Error)]
+#[error("expected NAMESPACE/NAME in lowercase letters, digits and hyphens, for example shop/data")]
+pub struct InvalidClaimName;
+
+impl FromStr for ClaimName {
+    type Err = InvalidClaimName;
+
+    fn from_str(text: &str) -> Result<ClaimName, InvalidClaimName> {
+        let is_label = |label: &str| {
+            !label.is_empty()
+                && label.trim_matches('-') == label
+                && label.bytes().all(|c| matches!(c, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+        };
+        let (namespace, name) = text.split_once('/').ok_or(InvalidClaimName)?;
+        let is_valid = namespace.len() <= 63
+            && is_label(namespace)
+            && name.len() <= 253
+            && name.split('.').all(is_label);
+        is_valid.then(|| ClaimName { namespace: namespace.into(), name: name.into() }).ok_or(InvalidClaimName)
+    }
+}
+
+/// The user's choices.
+#[derive(Clone, Default, Debug)]
+pub struct Options {
+    /// The claim for which the PersistentVolume is reserved.
+    pub claim: Option<ClaimName>,
+    /// The namespace that `kubectl apply` will use, if it is known.
+    pub current_namespace: Option<String>,
+    /// The StorageClass of both objects.
+    pub storage_class: Option<String>,
+    /// The Secret in Holdfast's namespace that has the master keys of an encrypted volume.
+    pub secret: Option<String>,
+}
+
+/// The claim and the class that the manifests name.
+struct Binding {
+    claim: ClaimName,
+    class: String,
+}
+
+/// A claim for the Volume `name` in Holdfast's `namespace`, and a PersistentVolume that is reserved for it, as YAML.
 pub async fn manifests(
     client: kube::Client,
     namespace: &str,
     name: &str,
-    secret: Option<&str>,
+    options: &Options,
 ) -> anyhow::Result<String> {
-    let api: Api<Volume> = Api::namespaced(client, namespace);
+    let api: Api<Volume> = Api::namespaced(client.clone(), namespace);
     let volume = api.get_opt(name).await.context("cannot get the Volume")?;
     let volume = volume.with_context(|| format!("Volume {name} does not exist in namespace {namespace}"))?;
-    let secret =
-        secret.map(|secret| SecretReference { name: Some(secret.into()), namespace: Some(namespace.into()) });
-    of(name, &volume, secret)
+    let existing = match Api::<PersistentVolume>::all(client).get_opt(&pv_name(name)).await {
+        // Somebody else may apply the output.
+        Err(kube::Error::Api(status)) if status.code == 403 => None,
+        found => found.context("cannot get the PersistentVolume")?,
+    };
+    let secret = (options.secret.clone())
+        .map(|secret| SecretReference { name: Some(secret), namespace: Some(namespace.into()) });
+    of(name, &volume, secret, binding(name, &volume, existing.as_ref(), options)?)
 }
 
-fn of(name: &str, volume: &Volume, secret: Option<SecretReference>) -> anyhow::Result<String> {
+fn pv_name(volume: &str) -> String {
+    format!("holdfast-{volume}")
+}
+
+/// The defaults come from the `existing` PersistentVolume, so that applying the output again does not take it from its claim.
+fn binding(
+    name: &str,
+    volume: &Volume,
+    existing: Option<&PersistentVolume>,
+    options: &Options,
+) -> anyhow::Result<Binding> {
+    let (pv, handle) =
+        (pv_name(name), volume.status.as_ref().and_then(|status| status.volume_handle.as_deref()));
+    anyhow::ensure!(
+        handle.is_none() || existing.is_none_or(|existing| handle_of(existing) == handle),
+        "PersistentVolume {pv} already exists for other data; delete it, or give the Volume another name"
+    );
+    let spec = existing.and_then(|existing| existing.spec.as_ref());
+    let reserved = existing.and_then(claim_of).and_then(|claim| claim.parse::<ClaimName>().ok());
+    let current =
+        options.current_namespace.clone().map(|namespace| ClaimName { namespace, name: name.into() });
+    let claim = options.claim.clone().or(reserved.clone()).or(current);
+    let claim = claim.context("the namespace of the claim is unknown; add --claim NAMESPACE/NAME")?;
+    anyhow::ensure!(
+        reserved.as_ref() == Some(&claim)
+            || spec.and_then(|spec| spec.claim_ref.as_ref()?.uid.as_ref()).is_none(),
+        "PersistentVolume {pv} belongs to another claim; delete that claim and the PersistentVolume first"
+    );
+    let kept = spec.map(|spec| spec.storage_class_name.clone().unwrap_or_default());
+    Ok(Binding { claim, class: options.storage_class.clone().or(kept).unwrap_or(DEFAULT_CLASS.into()) })
+}
+
+fn of(
+    name: &str,
+    volume: &Volume,
+    secret: Option<SecretReference>,
+    binding: Binding,
+) -> anyhow::Result<String> {
+    let Binding { claim, class } = binding;
+    let (claim_namespace, claim_name) = (Some(claim.namespace), Some(claim.name));
     let handle = volume.status.as_ref().and_then(|status| status.volume_handle.as_ref());
     let handle = handle.with_context(|| {
         format!(
@@ -46,7 +142,7 @@ fn of(name: &str, volume: &Volume, secret: Option<SecretReference>) -> anyhow::R
         secret.is_some() || !is_encrypted,
         "Volume {name} is encrypted; name the Secret with its key with --secret"
     );
-    let pv_name = format!("holdfast-{name}");
+    let pv_name = pv_name(name);
     let capacity = quantities([("storage", &volume.spec.capacity.to_string())]);
     let modes = match volume.spec.access_modes.as_slice() {
         [] => &[AccessMode::ReadWriteOnce],
@@ -66,7 +162,13 @@ fn of(name: &str, volume: &Volume, secret: Option<SecretReference>) -> anyhow::R
             capacity: Some(capacity.clone()),
             access_modes: Some(modes.clone()),
             persistent_volume_reclaim_policy: Some("Retain".into()),
-            storage_class_name: Some(String::new()),
+            storage_class_name: Some(class.clone()),
+            // Without it, a claim of any namespace could bind to the data.
+            claim_ref: Some(ObjectReference {
+                namespace: claim_namespace.clone(),
+                name: claim_name.clone(),
+                ..ObjectReference::default()
+            }),
             csi: Some(CSIPersistentVolumeSource {
                 driver: crate::DRIVER.into(),
                 volume_handle: handle.clone(),
@@ -80,10 +182,10 @@ fn of(name: &str, volume: &Volume, secret: Option<SecretReference>) -> anyhow::R
         status: None,
     };
     let claim = PersistentVolumeClaim {
-        metadata: ObjectMeta { name: Some(name.into()), ..ObjectMeta::default() },
+        metadata: ObjectMeta { name: claim_name, namespace: claim_namespace, ..ObjectMeta::default() },
         spec: Some(PersistentVolumeClaimSpec {
             access_modes: Some(modes),
-            storage_class_name: Some(String::new()),
+            storage_class_name: Some(class),
             volume_name: Some(pv_name),
             resources: Some(VolumeResourceRequirements { requests: Some(capacity), limits: None }),
             ..PersistentVolumeClaimSpec::default()
@@ -95,9 +197,58 @@ fn of(name: &str, volume: &Volume, secret: Option<SecretReference>) -> anyhow::R
 
 #[cfg(test)]
 mod tests {
-    use super::of;
+    use super::{Binding, ClaimName, Options, SecretReference, manifests};
     use crate::golden::{field, read};
+    use crate::mock_api::MockApi;
     use k8s_api::{AccessMode, Volume, VolumeSpec, VolumeStatus};
+    use serde_json::{Value, json};
+
+    fn of(name: &str, volume: &Volume, secret: Option<SecretReference>) -> anyhow::Result<String> {
+        super::of(name, volume, secret, Binding { claim: "shop/data".parse()?, class: "holdfast".into() })
+    }
+
+    #[tokio::test]
+    async fn the_persistent_volume_is_reserved_for_its_claim_and_has_a_class() {
+        let (api, operator) = MockApi::start().await;
+        api.reply("GET volumes/data", read("static-pv")["volumes"][0].take());
+        let printed = async |claim: Option<&str>, current: Option<&str>| {
+            let (claim, current_namespace) =
+                (claim.map(|text| text.parse().expect(text)), current.map(Into::into));
+            let options = Options { claim, current_namespace, ..Options::default() };
+            let text = manifests(operator.client.clone(), "storage", "data", &options).await.ok()?;
+            let (pv, claim) = text.split_once("---\n").expect("two objects");
+            let [pv, claim] = [pv, claim].map(|text| serde_yaml::from_str::<Value>(text).expect("YAML"));
+            assert_eq!(pv["spec"]["claimRef"], claim["metadata"]);
+            assert_eq!(pv["spec"]["storageClassName"], claim["spec"]["storageClassName"]);
+            Some(json!([
+                claim["metadata"]["namespace"],
+                claim["metadata"]["name"],
+                pv["spec"]["storageClassName"]
+            ]))
+        };
+        assert_eq!(printed(None, Some("shop")).await, Some(json!(["shop", "data", "holdfast"])));
+        assert_eq!(printed(Some("db/data-0"), Some("shop")).await, Some(json!(["db", "data-0", "holdfast"])));
+        assert_eq!(printed(None, None).await, None);
+
+        let existing = |handle: &str| {
+            let claim = json!({"namespace": "old", "name": "data", "uid": "u"});
+            let spec = json!({"claimRef": claim, "csi": {"driver": crate::DRIVER, "volumeHandle": handle}});
+            api.reply("GET persistentvolumes/holdfast-data", json!({"spec": spec}));
+        };
+        existing("v1.c.3");
+        assert_eq!(printed(None, Some("shop")).await, Some(json!(["old", "data", ""])));
+        assert_eq!(printed(Some("db/data"), None).await, None, "it is bound to another claim");
+        existing("v1.c.4");
+        assert_eq!(printed(None, Some("shop")).await, None, "it has other data");
+    }
+
+    #[test]
+    fn a_claim_needs_a_namespace_and_a_name() {
+        assert!("shop/data.v-1".parse::<ClaimName>().is_ok());
+        for text in ["shop", "shop/", "/data", "a/b/c", "Shop/data", "a.b/data", "shop/-data", "shop/a..b"] {
+            assert!(text.parse::<ClaimName>().is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn manifests_match_the_release() {

@@ -42,11 +42,17 @@ pub enum OperatorWhat {
     MayUninstall,
     /// Print a PersistentVolume and a PersistentVolumeClaim for a manually created Volume.
     ///
-    /// Pipe the output to `kubectl apply`.
+    /// Pipe the output to `kubectl apply`. The PersistentVolume is reserved for the claim.
     Pv {
         /// Name of the Volume resource.
         #[arg(value_name = "NAME")]
         name: String,
+        /// Namespace and name of the claim [default: the context's namespace, and the Volume's name].
+        #[arg(long, value_name = "NAMESPACE/NAME")]
+        claim: Option<::operator::static_pv::ClaimName>,
+        /// StorageClass of both objects, which must allow expansion for the claim to grow [default: holdfast].
+        #[arg(long, value_name = "NAME")]
+        storage_class: Option<String>,
         /// Secret in Holdfast's namespace that holds the keys of an encrypted volume.
         #[arg(long, value_name = "NAME")]
         secret: Option<String>,
