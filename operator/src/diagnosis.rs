@@ -11,9 +11,9 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use doctor::kubernetes::{FailedMount, Kubernetes};
+use doctor::kubernetes::{FailedMount, Kubernetes, Unready};
 use futures_util::future::join_all;
-use k8s_api::Cluster;
+use k8s_api::{Cluster, Gateway, Replication, Site};
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::CSINode;
@@ -24,6 +24,7 @@ use tokio::sync::Mutex;
 
 use crate::Operator;
 use crate::cache::{self, Cache, Caches, Trim};
+use crate::readiness::{self, Reported};
 
 /// The label of all objects of the chart and the operator.
 pub(crate) const OURS: &str = "app.kubernetes.io/name=holdfast";
@@ -70,7 +71,20 @@ async fn gather_with(client: &Client, namespace: &str, caches: &Caches) -> Kuber
             ListParams::default().fields(&format!("reason={reason}")).limit(EVENTS_MAX),
         )
     };
-    let (pods, clusters, sets, nodes, drivers, volumes, claims, mount_events, claim_events) = tokio::join!(
+    let (
+        pods,
+        clusters,
+        sets,
+        nodes,
+        drivers,
+        volumes,
+        claims,
+        mount_events,
+        claim_events,
+        gateways,
+        sites,
+        groups,
+    ) = tokio::join!(
         known(&caches.pods),
         list::<Cluster>(Api::namespaced(client.clone(), namespace), all()),
         list::<DaemonSet>(Api::namespaced(client.clone(), namespace), all().labels(OURS)),
@@ -80,6 +94,9 @@ async fn gather_with(client: &Client, namespace: &str, caches: &Caches) -> Kuber
         pending_claims(client),
         events("FailedMount"),
         events("ProvisioningFailed"),
+        listed::<Gateway, _>(unready::<Gateway>(client, namespace)),
+        listed::<Site, _>(unready::<Site>(client, namespace)),
+        listed::<Replication, _>(unready::<Replication>(client, namespace)),
     );
     let errors = &mut facts.errors;
     let (pods, clusters, drivers) = (noted(pods, errors), noted(clusters, errors), noted(drivers, errors));
@@ -105,6 +122,8 @@ async fn gather_with(client: &Client, namespace: &str, caches: &Caches) -> Kuber
         .filter_map(|claim| convert::pending(claim, &claim_events))
         .collect();
     facts.failed_mounts = failed_mounts(client, &mount_events, &bound, errors).await;
+    [facts.unready_gateways, facts.unready_sites, facts.unready_replications] =
+        [gateways, sites, groups].map(|all| noted(all, errors).unwrap_or_default());
     facts.claims = bound.into_values().collect();
     // An API server that is down fails every request in the same way.
     let mut causes = BTreeSet::new();
@@ -160,6 +179,15 @@ async fn pending_claims(client: &Client) -> Result<Vec<PersistentVolumeClaim>, S
     };
     listed::<PersistentVolumeClaim, _>(cache::list::for_each(&api, ListParams::default(), keep)).await?;
     Ok(pending)
+}
+
+/// The resources of a kind that are not ready. A kind whose CRD is not installed has none.
+async fn unready<K: Reported>(client: &Client, namespace: &str) -> kube::Result<Vec<Unready>> {
+    let api: Api<K> = Api::namespaced(client.clone(), namespace);
+    match api.list(&ListParams::default().match_any()).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
+        all => Ok(all?.iter().filter_map(readiness::unready).collect()),
+    }
 }
 
 fn noted<T>(result: Result<T, String>, errors: &mut Vec<String>) -> Option<T> {

@@ -10,10 +10,11 @@ use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use k8s_api::{Gateway, Replication, Site};
 use tokio::net::TcpListener;
 
 use crate::Operator;
-use crate::gateway::status::ReadyMetric;
+use crate::readiness::ReadyMetric;
 use crate::volume_info::VolumeInfo;
 
 /// The port of these endpoints, the same for every component.
@@ -28,7 +29,11 @@ pub struct Metrics {
     /// The claims of the volumes.
     pub volume_info: VolumeInfo,
     /// The readiness of the gateways.
-    pub gateways: ReadyMetric,
+    pub gateways: ReadyMetric<Gateway>,
+    /// The readiness of the sites.
+    pub sites: ReadyMetric<Site>,
+    /// The readiness of the replications.
+    pub replications: ReadyMetric<Replication>,
 }
 
 impl Metrics {
@@ -47,11 +52,14 @@ impl Metrics {
         self.failovers.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn text(&self) -> String {
+    /// The operator's own metrics in OpenMetrics format, and the line that ends a scrape.
+    pub fn text(&self) -> String {
+        let readiness = self.gateways.text() + &self.sites.text() + &self.replications.text();
         let [reconciled, failed, failovers] =
             [&self.reconciled, &self.failed, &self.failovers].map(|count| count.load(Ordering::Relaxed));
         format!(
-            "# HELP holdfast_operator_reconciles Reconciles since startup.\n\
+            "{readiness}\
+             # HELP holdfast_operator_reconciles Reconciles since startup.\n\
              # TYPE holdfast_operator_reconciles counter\n\
              holdfast_operator_reconciles_total {reconciled}\n\
              # HELP holdfast_operator_reconcile_errors Reconciles that failed and were retried.\n\
@@ -93,10 +101,7 @@ fn page(operator: &Operator, request: &Request<Incoming>) -> Response<Full<Bytes
         "/metrics" => (
             StatusCode::OK,
             "application/openmetrics-text; version=1.0.0; charset=utf-8",
-            operator.issuer.metrics()
-                + &operator.metrics.volume_info.text()
-                + &operator.metrics.gateways.text()
-                + &operator.metrics.text(),
+            operator.issuer.metrics() + &operator.metrics.volume_info.text() + &operator.metrics.text(),
         ),
         "/healthz" | "/readyz" => (StatusCode::OK, "text/plain; charset=utf-8", "ok\n".to_owned()),
         _ => (
@@ -120,9 +125,16 @@ mod tests {
         let text = Metrics::default().text();
         let samples = text.lines().filter(|line| !line.starts_with('#'));
         let samples: Vec<&str> = samples.filter_map(|line| line.split(' ').next()).collect();
-        let text = page.lines().filter(|line| line.starts_with("| `holdfast_operator_"));
-        assert_eq!(text.count(), samples.len() + 1);
-        assert!(page.contains(&format!("| `{}` | gauge |", super::ReadyMetric::NAME)));
+        let gauges: Vec<&str> =
+            text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" gauge")).collect();
+        let rows = page.lines().filter(|line| line.starts_with("| `holdfast_operator_"));
+        assert_eq!(rows.count(), samples.len() + gauges.len());
+        for gauge in gauges {
+            assert!(
+                page.contains(&format!("| `{gauge}` | gauge |")),
+                "docs/reference/metrics.md lacks {gauge}"
+            );
+        }
         for sample in samples {
             assert!(
                 page.contains(&format!("| `{sample}` | counter |")),

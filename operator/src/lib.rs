@@ -26,6 +26,7 @@
 //! | `idle` | the control loop of Volumes and Snapshots, which leaves settled ones alone |
 //! | `connection` | the client for the API server, and its timeouts |
 //! | `api`, `events` | server-side apply, owner references, status conditions; Kubernetes Events |
+//! | `readiness` | the readiness of Gateways, Sites and Replications, for metrics and `doctor` |
 //! | `volume_info` | the metric that names the claim of each volume |
 //! | `http`, `settings` | /metrics, /healthz and /readyz; environment variables |
 
@@ -55,6 +56,7 @@ mod mock_api;
 mod mock_service;
 mod progress;
 pub mod provisioner;
+mod readiness;
 mod redundancy;
 mod replication;
 mod settings;

@@ -62,7 +62,10 @@ impl Resources {
 /// Runs the controller. While the CRDs are missing, it only retries its watches.
 pub async fn reconcile_all(operator: Arc<Operator>) {
     let ((sites, watch_sites), (groups, watch_groups)) = (watch(&operator), watch(&operator));
-    tokio::join!(watch_sites, watch_groups, run(&operator, sites, groups));
+    let (sites, groups) = (Arc::new(sites), Arc::new(groups));
+    operator.metrics.sites.follow(&sites);
+    operator.metrics.replications.follow(&groups);
+    tokio::join!(watch_sites, watch_groups, run(&operator, &sites, &groups));
 }
 
 /// A cache of all resources of a kind, and the future that fills it.
@@ -72,7 +75,7 @@ fn watch<K: Object + Send + 'static>(operator: &Operator) -> (Store<K>, impl Fut
     (store, events.for_each(|_| std::future::ready(())))
 }
 
-async fn run(operator: &Operator, sites: Store<Site>, groups: Store<Replication>) {
+async fn run(operator: &Operator, sites: &Store<Site>, groups: &Store<Replication>) {
     // An incomplete cache would make replications look abandoned.
     if sites.wait_until_ready().await.is_err() || groups.wait_until_ready().await.is_err() {
         return;

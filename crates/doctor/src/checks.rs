@@ -6,6 +6,7 @@
 //! | `data` | copies, disks, space, corruption |
 //! | `background` | the scrub, jobs, the bucket |
 //! | `replication` | other sites, recovery points, conflicts |
+//! | `gateways` | Gateway resources that are not ready |
 //! | `nodes` | silent nodes, certificates, versions, clocks, kernels |
 //! | `claims` | mounts, full claims, pending claims |
 //! | `workloads` | FUSE, kubelet's directory, Holdfast's pods, the Cluster resource |
@@ -13,6 +14,7 @@
 mod background;
 mod claims;
 mod data;
+mod gateways;
 mod metadata;
 mod nodes;
 mod replication;
@@ -73,6 +75,7 @@ pub const CHECKS: &[Check] = &[
     on_kubernetes("kubelet-dir", workloads::kubelet_dir),
     on_kubernetes("pending-claims", claims::pending),
     on_kubernetes("pods", workloads::pods),
+    on_kubernetes("gateways", gateways::gateways),
     on_kubernetes("cluster", workloads::cluster),
 ];
 

@@ -25,6 +25,12 @@ pub struct Kubernetes {
     pub pending_claims: Vec<PendingClaim>,
     /// The pods of applications that cannot mount a Holdfast volume, or have lost their mount.
     pub failed_mounts: Vec<FailedMount>,
+    /// The Gateways that are not ready.
+    pub unready_gateways: Vec<Unready>,
+    /// The Sites that are not ready.
+    pub unready_sites: Vec<Unready>,
+    /// The Replications that are not ready.
+    pub unready_replications: Vec<Unready>,
 }
 
 impl Kubernetes {
@@ -67,6 +73,19 @@ pub struct Cluster {
     pub next_action: Option<String>,
     /// The number of metadata replicas that should vote.
     pub voters: usize,
+}
+
+/// A resource whose condition `Ready` is not true.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Unready {
+    /// Its name.
+    pub name: String,
+    /// The reason of the condition.
+    pub reason: String,
+    /// The message of the condition.
+    pub message: String,
+    /// The affected claims, as `namespace/claim`.
+    pub claims: Vec<String>,
 }
 
 /// A node.

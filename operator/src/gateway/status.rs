@@ -1,13 +1,9 @@
-//! The status of a Gateway, and the metric that follows it.
-
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+//! The status of a Gateway.
 
 use k8s_api::{ExportStatus, Gateway, GatewayStatus, Protocol};
-use kube::ResourceExt;
-use kube::runtime::reflector::Store;
 
 use super::network;
-use crate::api::{holds, set};
+use crate::api::set;
 use crate::workload::observe::{Address, Count};
 use crate::workload::{Obstacle, set_readiness};
 
@@ -97,29 +93,5 @@ pub(super) fn command(gateway: &Gateway, address: &Address, export: &str) -> Str
             format!("mount -t nfs -o {NFS_OPTIONS}{other_port} {host}:/{export} /mnt")
         }
         Protocol::Smb => format!("mount -t cifs -o {SMB_OPTIONS}{other_port} //{host}/{export} /mnt"),
-    }
-}
-
-/// The metric with the condition `Ready` of each Gateway. It has samples only while this operator runs the controller.
-#[derive(Default)]
-pub struct ReadyMetric(Mutex<Weak<Store<Gateway>>>);
-
-impl ReadyMetric {
-    /// The name of the metric.
-    pub const NAME: &str = "holdfast_operator_gateway_ready";
-
-    pub(super) fn follow(&self, store: &Arc<Store<Gateway>>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(store);
-    }
-
-    /// The metric in OpenMetrics format.
-    pub fn text(&self) -> String {
-        let (name, store) = (Self::NAME, self.0.lock().unwrap_or_else(PoisonError::into_inner).upgrade());
-        let mut text = format!("# HELP {name} 1 if a Gateway serves all its exports.\n# TYPE {name} gauge\n");
-        for gateway in store.iter().flat_map(|store| store.state()) {
-            let is_ready = gateway.status.as_ref().is_some_and(|status| holds(&status.conditions, "Ready"));
-            text += &format!("{name}{{gateway=\"{}\"}} {}\n", gateway.name_any(), u8::from(is_ready));
-        }
-        text
     }
 }

@@ -1,6 +1,6 @@
 //! The planted faults.
 
-use ::doctor::kubernetes::{FailedMount, PendingClaim, PodProblem};
+use ::doctor::kubernetes::{FailedMount, PendingClaim, PodProblem, Unready};
 use serde_json::json;
 use status::overview::Health;
 use status::replication::{ReplicationState, SitesReport};
@@ -77,6 +77,23 @@ pub const ALL: &[Fault] = &[
     ("replication Warning []", "conflict list", |w| sites(w).replications[0].conflicts = 1),
     ("replication Failure []", "replication status shop", |w| {
         sites(w).replications[0].state = ReplicationState::SplitBrain
+    }),
+    ("replication Warning [db]", "describe replications.holdfast.io shop", |w| {
+        w.kubernetes.unready_replications.push(unready("shop", "NoSite"))
+    }),
+    ("replication Warning [db]", "describe replications.holdfast.io shop", |w| {
+        sites(w).replications[0].rpo_met = false;
+        w.kubernetes.unready_replications.push(unready("shop", "ClaimNotAllowed"));
+    }),
+    ("replication Warning [db]", "describe sites.holdfast.io west", |w| {
+        w.kubernetes.unready_sites.push(unready("west", "NoReplicator"))
+    }),
+    ("replication Warning []", "site list", |w| {
+        sites(w).sites[0].link.message = Some("no answer".into());
+        w.kubernetes.unready_sites.push(unready("west", "Unreachable"));
+    }),
+    ("gateways Warning [db]", "describe gateways.holdfast.io nfs", |w| {
+        w.kubernetes.unready_gateways.push(unready("nfs", "NoAddress"))
     }),
     ("corruption Warning [web]", "scrub start", |w| corrupt(w, true)),
     ("corruption Failure [web]", "scrub start", |w| corrupt(w, false)),
@@ -167,6 +184,15 @@ pub const ALL: &[Fault] = &[
         (cluster.phase, cluster.message) = ("Degraded".into(), "invalid spec".into());
     }),
 ];
+
+fn unready(name: &str, reason: &str) -> Unready {
+    Unready {
+        name: name.into(),
+        reason: reason.into(),
+        message: "why".into(),
+        claims: vec!["apps/db".into()],
+    }
+}
 
 fn stop(world: &mut World, component: &str) {
     world.kubernetes.pods.get_or_insert_default().retain(|pod| pod.component != component);

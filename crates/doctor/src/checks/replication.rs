@@ -5,14 +5,47 @@ use status::replication::{ReplicationReport, ReplicationState, SiteReport};
 use status::text::{count, span};
 
 use super::Problem;
+use super::gateways::not_ready;
 use crate::Facts;
+use crate::kubernetes::Unready;
+
+/// The reasons for which a resource only repeats what the leader reports.
+const FROM_LEADER: [&str; 3] = ["Unreachable", "SplitBrain", "Stalled"];
 
 pub(super) fn replication(facts: &Facts<'_>, found: &mut Vec<Problem>) {
-    let Some(report) = facts.leader().and_then(|leader| leader.replication.as_ref()) else { return };
-    found.extend(report.sites.iter().filter_map(|site| of_site(facts, site)));
-    for one in &report.replications {
-        found.extend(progress(facts, one).into_iter().chain(conflicts(facts, one)));
+    let report = facts.leader().and_then(|leader| leader.replication.as_ref());
+    let sites = report.iter().flat_map(|report| &report.sites);
+    let sites = sites.filter_map(|site| Some((site.spec.name.as_str(), of_site(facts, site)?)));
+    let unready = facts.kubernetes.map_or(&[][..], |all| &all.unready_sites);
+    found.extend(merged(facts, sites.collect(), "Site", unready));
+
+    let all = || report.iter().flat_map(|report| &report.replications);
+    let behind = all().filter_map(|one| Some((one.spec.name.as_str(), progress(facts, one)?)));
+    let unready = facts.kubernetes.map_or(&[][..], |all| &all.unready_replications);
+    found.extend(merged(facts, behind.collect(), "Replication", unready));
+    found.extend(all().filter_map(|one| conflicts(facts, one)));
+}
+
+/// Combines the leader's problems, by name, with the resources of `kind` that are not ready.
+///
+/// A resource replaces the leader's warning if it knows more. For example, the operator pauses a replication whose claim has
+/// lost its label, and the advice to resume it would not help.
+fn merged(
+    facts: &Facts<'_>,
+    mut of_leader: Vec<(&str, Problem)>,
+    kind: &str,
+    unready: &[Unready],
+) -> Vec<Problem> {
+    let mut found = Vec::new();
+    for one in unready {
+        if !FROM_LEADER.contains(&one.reason.as_str()) || of_leader.iter().all(|(name, _)| *name != one.name)
+        {
+            of_leader.retain(|(name, problem)| *name != one.name || problem.severity == Failure);
+            found.extend(facts.kubernetes.map(|kubernetes| not_ready(kubernetes, kind, one)));
+        }
     }
+    found.extend(of_leader.into_iter().map(|(_, problem)| problem));
+    found
 }
 
 fn of_site(facts: &Facts<'_>, SiteReport { spec, link }: &SiteReport) -> Option<Problem> {

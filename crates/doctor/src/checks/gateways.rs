@@ -1,0 +1,30 @@
+//! The check of the Gateway resources.
+
+use status::finding::Severity::Warning;
+use status::text::shell_word;
+
+use super::Problem;
+use crate::Facts;
+use crate::kubernetes::{Kubernetes, Unready};
+
+pub(super) fn gateways(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+    let Some(kubernetes) = facts.kubernetes else { return };
+    found.extend(kubernetes.unready_gateways.iter().map(|one| not_ready(kubernetes, "Gateway", one)));
+}
+
+/// Passes on the operator's reason why a resource of this kind is not ready.
+pub(super) fn not_ready(kubernetes: &Kubernetes, kind: &str, resource: &Unready) -> Problem {
+    let Unready { name, reason, message, claims } = resource;
+    Problem {
+        severity: Warning,
+        summary: format!("the {kind} {name} is not ready"),
+        cause: format!("{reason}: {message}"),
+        advice: "remove the cause; the operator retries by itself".into(),
+        command: kubernetes.kubectl(&format!(
+            "describe {}s.holdfast.io {}",
+            kind.to_lowercase(),
+            shell_word(name)
+        )),
+        claims: claims.clone(),
+    }
+}
