@@ -1,14 +1,17 @@
 //! The `Gateway` controller. It resolves the claims ([`exports`]), issues certificates ([`tls`]), applies the pods
 //! ([`pods`], [`samba`]) and their network objects ([`network`]), and reports the result ([`status`]).
+//! [`probes`] and [`departures`] keep one export from disturbing the others.
 //!
 //! Gateways live in the operator's namespace, because their pods have certificates of the cluster. All objects are owned by
 //! the Gateway, so it needs no finalizer.
 
+mod departures;
 mod exports;
 mod network;
 mod pods;
+mod probes;
 pub mod samba;
-pub mod status;
+mod status;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -19,13 +22,15 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use k8s_api::{Gateway, Protocol};
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Service};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::jiff::Timestamp;
 use kube::runtime::Controller;
 use kube::runtime::controller::{Action, Config};
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::{Api, ResourceExt};
 
+use self::departures::Departures;
 use self::exports::Exported;
 use self::status::Observed;
 use crate::api::{ApiError, apply_owned, delete, get, set_status};
@@ -141,7 +146,7 @@ impl Context<'_> {
     }
 
     async fn serve(self, exports: &[Exported], observed: &mut Observed) -> Result<(), SyncError> {
-        let (Context { gateway, installation, operator }, server) = (self, server(self.gateway));
+        let (Context { gateway, operator, .. }, server) = (self, server(self.gateway));
         let service = apply_owned(operator, gateway, network::service(gateway)).await?;
         apply_owned(operator, gateway, network::policy(gateway, &server)).await?;
         let pods = observe::pods(operator, &server).await?;
@@ -156,13 +161,47 @@ impl Context<'_> {
             return Ok(());
         }
         samba::sync_claims(self, exports).await?;
-        let set = pods::stateful_set(gateway, installation, exports);
-        let count = observe::count(&workload::apply_set(operator, installation, gateway, set).await?, &pods);
-        (observed.pods, observed.shortage) = (Some(count), observe::shortage(&server, count, &pods));
+        let exports = self.run_server(exports.to_vec(), &pods, observed).await?;
         if has_pnfs(gateway) {
-            self.run_data_servers(exports, &service, observed).await
+            self.run_data_servers(&exports, &service, observed).await
         } else {
             Ok(self.remove_data_servers().await?)
+        }
+    }
+
+    /// Applies the StatefulSet with those of the allowed exports that disturb no other, and returns them.
+    async fn run_server(
+        self,
+        mut exports: Vec<Exported>,
+        pods: &[Pod],
+        observed: &mut Observed,
+    ) -> Result<Vec<Exported>, ApiError> {
+        let (Context { gateway, installation, operator }, server) = (self, server(self.gateway));
+        let unmountable = probes::sync(self, &exports, pods).await?;
+        self.leave_out(unmountable, &mut exports, observed);
+        let running = get::<StatefulSet>(&operator.api(), &server.name()).await?;
+        let wanted = pods::stateful_set(gateway, installation, &exports);
+        let departures = Departures::new(gateway, running.as_ref(), &wanted, Timestamp::now());
+        self.leave_out(departures.delayed(gateway), &mut exports, observed);
+
+        let mut set = pods::stateful_set(gateway, installation, &exports);
+        departures.record(&mut set);
+        let set = workload::apply_set(operator, installation, gateway, set).await?;
+        let count = observe::count(&set, pods);
+        (observed.pods, observed.shortage) = (Some(count), observe::shortage(&server, count, pods));
+        if observed.shortage.is_some() {
+            departures.enforce(self, &set).await?;
+        }
+        Ok(exports)
+    }
+
+    /// Removes exports by name, and notes why.
+    fn leave_out(self, named: Vec<(String, Obstacle)>, exports: &mut Vec<Exported>, observed: &mut Observed) {
+        for (name, obstacle) in named {
+            exports.retain(|export| export.name != name);
+            if let Some(index) = self.gateway.spec.exports.iter().position(|export| export.name() == name) {
+                observed.refused[index] = Some(obstacle);
+            }
         }
     }
 
@@ -208,6 +247,7 @@ impl Context<'_> {
     async fn stop(self) -> Result<(), ApiError> {
         delete::<StatefulSet>(&self.operator.api(), &server(self.gateway).name()).await?;
         self.remove_data_servers().await?;
+        probes::sync(self, &[], &[]).await?;
         samba::sync_claims(self, &[]).await
     }
 }

@@ -20,7 +20,7 @@ use crate::metadata_client::MetadataError;
 /// The label that contains a pod's component.
 pub const COMPONENT: &str = "app.kubernetes.io/component";
 
-/// The kinds of workloads. Each has a ServiceAccount in the chart.
+/// The kinds of workloads. Each has a ServiceAccount in the chart; a probe uses that of Samba.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// An S3 or NFS server.
@@ -29,12 +29,14 @@ pub enum Kind {
     DataServer,
     /// Samba, which mounts volumes like an application.
     Samba,
+    /// Tries to mount a claim that Samba could not.
+    MountProbe,
     /// The replicator.
     Replicator,
 }
 
 impl Kind {
-    const ALL: [Kind; 4] = [Kind::Gateway, Kind::DataServer, Kind::Samba, Kind::Replicator];
+    const ALL: [Kind; 5] = [Kind::Gateway, Kind::DataServer, Kind::Samba, Kind::MountProbe, Kind::Replicator];
 
     /// The value of the label [`COMPONENT`].
     pub fn component(self) -> &'static str {
@@ -42,6 +44,7 @@ impl Kind {
             Kind::Gateway => "gateway",
             Kind::DataServer => "pnfs",
             Kind::Samba => "smb",
+            Kind::MountProbe => "smb-probe",
             Kind::Replicator => "replicator",
         }
     }
@@ -64,7 +67,7 @@ impl Kind {
             Kind::Gateway => gateway(pod),
             // The pods of a DaemonSet have a random suffix.
             Kind::DataServer => gateway(&format!("{}.{node}", pod.rsplit_once('-')?.0)),
-            Kind::Samba => None,
+            Kind::Samba | Kind::MountProbe => None,
             Kind::Replicator => Some((Role::Replicator, node.to_owned())),
         }
     }

@@ -12,6 +12,7 @@ use kube::ResourceExt;
 
 use crate::DRIVER;
 use crate::cluster::{Problem, is_node_ready, next_action, problem, ready_seconds};
+use crate::workload::observe::waits_for_volumes;
 
 /// The CSI driver's errors about a lost or fenced mount begin with this phrase.
 const LOST_MOUNT: &str = "this pod's mount of the volume";
@@ -63,13 +64,6 @@ fn phase(pod: &Pod) -> &str {
 
 fn is_alive(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_none() && !matches!(phase(pod), "Succeeded" | "Failed")
-}
-
-/// Kubelet creates a pod's sandbox once all its volumes are mounted.
-fn waits_for_volumes(pod: &Pod) -> bool {
-    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    phase(pod) == "Pending"
-        && !conditions.any(|one| one.type_ == "PodReadyToStartContainers" && one.status == "True")
 }
 
 /// One of Holdfast's pods, unless it has ended. `events` are the `FailedMount` events by UID.

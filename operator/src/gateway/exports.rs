@@ -29,7 +29,7 @@ pub(super) async fn resolve(
 ) -> Result<Vec<Result<Exported, Obstacle>>, SyncError> {
     let (exports, mut all) = (&context.gateway.spec.exports, Vec::new());
     for (index, export) in exports.iter().enumerate() {
-        all.push(match resolve_one(context, service, export, &exports[..index]).await {
+        all.push(match resolve_one(context, service, export, &exports[..index], &all).await {
             Err(SyncError::Blocked(obstacle)) => Err(obstacle),
             resolved => Ok(resolved?),
         });
@@ -42,6 +42,7 @@ async fn resolve_one(
     service: &impl VolumeService,
     export: &Export,
     earlier: &[Export],
+    resolved: &[Result<Exported, Obstacle>],
 ) -> Result<Exported, SyncError> {
     let (Context { gateway, operator, .. }, Export { namespace, claim, .. }) = (context, export);
     let unusable =
@@ -58,6 +59,10 @@ async fn resolve_one(
             export.name()
         ));
     }
+    let is_smb = gateway.spec.protocol == Protocol::Smb;
+    if is_smb && let Err(why) = format!("{}=/", export.name()).parse::<smb_gateway::Share>() {
+        return unusable(&format!("cannot be exported under its name: {why}"));
+    }
     let consent = format!("gateway.holdfast.io/{}", gateway.name_any());
     let bound = claim::find(operator, service, (namespace, claim), &consent).await?;
     let shared = bound.csi.volume_attributes.as_ref().and_then(|all| all.get(volume_api::SHARED));
@@ -70,7 +75,11 @@ async fn resolve_one(
         return unusable("is read-only; set readOnly");
     }
     // The kubelet passes the keys to Samba's mounts.
-    let secret = bound.csi.node_stage_secret_ref.as_ref().filter(|_| gateway.spec.protocol != Protocol::Smb);
+    let secret = bound.csi.node_stage_secret_ref.as_ref().filter(|_| !is_smb);
+    // The pod would have two volumes of the same name.
+    if (is_smb || secret.is_some()) && resolved.iter().flatten().any(|other| other.bound.id == bound.id) {
+        return unusable("has the same volume as an earlier export; remove one entry");
+    }
     let key_secret = match (secret, &export.key_secret) {
         (None, _) => None,
         (Some(_), Some(copy)) => Some(copy.clone()),

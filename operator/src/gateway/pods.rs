@@ -46,9 +46,14 @@ pub fn stateful_set(gateway: &Gateway, installation: &Installation, exports: &[E
         Protocol::Nfs => (nfs(gateway, installation, exports), 1),
         Protocol::Smb => (samba::pod(gateway, installation, exports), 1),
     };
-    let labels = pod.node_selector.take().into_iter().flatten().chain(spec.node_selector.clone());
-    pod.node_selector = Some(BTreeMap::from_iter(labels)).filter(|labels| !labels.is_empty());
+    add_node_selector(&mut pod, gateway);
     server(gateway).stateful_set(pod, replicas)
+}
+
+/// Limits a pod to the nodes that the gateway allows.
+pub fn add_node_selector(pod: &mut PodSpec, gateway: &Gateway) {
+    let labels = pod.node_selector.take().into_iter().flatten().chain(gateway.spec.node_selector.clone());
+    pod.node_selector = Some(BTreeMap::from_iter(labels)).filter(|labels| !labels.is_empty());
 }
 
 /// A data server that reports to `server`, and that clients reach at `node_port` of its node.

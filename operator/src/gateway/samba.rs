@@ -3,6 +3,8 @@
 //! A pod can only mount claims of its own namespace. Each exported volume therefore gets an *alias*: a second PersistentVolume
 //! with the same handle and the reclaim policy `Retain`, and a claim for it in the operator's namespace.
 
+use std::collections::BTreeMap;
+
 use futures_util::StreamExt as _;
 use k8s_api::{Gateway, Protocol};
 use k8s_openapi::api::core::v1::{
@@ -42,29 +44,34 @@ pub fn is_alias(volume: &PersistentVolume) -> bool {
 }
 
 /// The name of an alias and of its claim. The UID keeps a recreated Gateway apart from objects that are still terminating.
-fn alias_name(gateway: &Gateway, export: &Exported) -> String {
+pub(super) fn alias_name(gateway: &Gateway, export: &Exported) -> String {
     format!("holdfast-smb-{}-{}", gateway.uid().unwrap_or_default(), export.bound.id)
+}
+
+/// Selects the nodes that can mount volumes.
+pub(super) fn node_selector(installation: &Installation) -> Option<BTreeMap<String, String>> {
+    installation.cluster.spec.client.as_ref().map(|client| client.node_selector.clone())
+}
+
+/// Mounts the alias of an export, and returns its directory.
+pub(super) fn mount(pod: &mut PodSpec, gateway: &Gateway, export: &Exported, is_read_only: bool) -> String {
+    let (name, claim_name) = (format!("volume-{}", export.bound.id), alias_name(gateway, export));
+    let claim = PersistentVolumeClaimVolumeSource { claim_name, read_only: is_read_only.then_some(true) };
+    add_volume(pod, Volume { name, persistent_volume_claim: Some(claim), ..Volume::default() })
 }
 
 /// The pod that runs Samba.
 pub(super) fn pod(gateway: &Gateway, installation: &Installation, exports: &[Exported]) -> PodSpec {
     let (mut pod, (_, port)) =
         (pods::base(gateway, installation, Kind::Samba, "smb"), network::ports(gateway));
-    pod.node_selector = installation.cluster.spec.client.as_ref().map(|client| client.node_selector.clone());
+    pod.node_selector = node_selector(installation);
     let dir = add_secret(&mut pod, "users", gateway.spec.secret.as_deref().unwrap_or_default(), &[USERS]);
     add_flags(
         &mut pod,
         [format!("--users={dir}/{USERS}"), format!("--listen=0.0.0.0:{port}"), "--run=/tmp/samba".into()],
     );
     for export in exports {
-        let claim_name = alias_name(gateway, export);
-        let claim = PersistentVolumeClaimVolumeSource {
-            claim_name,
-            read_only: gateway.spec.read_only.then_some(true),
-        };
-        let name = format!("volume-{}", export.bound.id);
-        let dir =
-            add_volume(&mut pod, Volume { name, persistent_volume_claim: Some(claim), ..Volume::default() });
+        let dir = mount(&mut pod, gateway, export, gateway.spec.read_only);
         add_flags(&mut pod, [format!("--share={}={dir}", export.name)]);
     }
     let container = &mut pod.containers[0];

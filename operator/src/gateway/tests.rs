@@ -1,3 +1,5 @@
+mod isolation;
+
 use k8s_api::{Gateway, GatewayStatus};
 use serde_json::{Value, json};
 
@@ -54,6 +56,7 @@ fn add_claim(api: &MockApi, name: &str, id: u32, change: Option<(&str, Value)>) 
 async fn start() -> (MockApi, Operator) {
     let (api, operator) = MockApi::start().await;
     api.list("pods", json!([]));
+    api.list("statefulsets", json!([]));
     add_claim(&api, "a", 1, None);
     add_claim(&api, "b", 2, None);
     (api, operator)

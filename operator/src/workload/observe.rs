@@ -46,6 +46,13 @@ fn is_ready(pod: &Pod) -> bool {
         && conditions.any(|one| one.type_ == "Ready" && one.status == "True")
 }
 
+/// Whether a pod's volumes are not all mounted. Kubelet creates the sandbox once they are.
+pub fn waits_for_volumes(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    pod.status.as_ref().and_then(|status| status.phase.as_deref()).is_none_or(|phase| phase == "Pending")
+        && !conditions.any(|one| one.type_ == "PodReadyToStartContainers" && one.status == "True")
+}
+
 /// Counts the pods of a StatefulSet that are ready and have its current template.
 pub fn count(set: &StatefulSet, pods: &[Pod]) -> Count {
     let status = set.status.as_ref().filter(|status| status.observed_generation == set.metadata.generation);
