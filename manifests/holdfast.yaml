@@ -867,7 +867,7 @@ spec:
       - apiGroups: [holdfast.io]
         apiVersions: ["*"]
         operations: [CREATE]
-        resources: [clusters, volumes]
+        resources: [clusters, volumes, snapshots, gateways, sites, replications]
   validations:
     - expression: object.metadata.namespace == 'holdfast-system'
       message: Holdfast manages resources only in namespace holdfast-system; add --namespace holdfast-system
