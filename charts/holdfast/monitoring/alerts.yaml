@@ -306,9 +306,32 @@ groups:
         annotations:
           summary: A gateway does not serve all its exports.
           description: >-
-            {{ with $labels.gateway }}Gateway {{ . }} is not ready{{ else }}A gateway cannot open {{ $labels.volume }}{{ end }}.
-            Run `holdfast doctor --data DIR --check pods`.
+            {{ with $labels.gateway }}Gateway {{ . }} is not ready.
+            Run `holdfast doctor --data DIR --check gateways`.
+            {{- else }}A gateway cannot open {{ $labels.volume }}. The gateway's log says why.{{ end }}
           runbook_url: docs/operate/runbooks.md#holdfastgatewayunavailable
+
+      - alert: HoldfastSiteNotReady
+        expr: max by (job, site) (holdfast_operator_site_ready) == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A Site is not ready.
+          description: >-
+            Nothing is replicated to or from Site {{ $labels.site }}.
+            Run `holdfast doctor --data DIR --check replication`.
+          runbook_url: docs/operate/runbooks.md#holdfastsitenotready
+
+      - alert: HoldfastReplicationNotReady
+        expr: max by (job, replication) (holdfast_operator_replication_ready) == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A Replication is not ready.
+          description: >-
+            The claims of Replication {{ $labels.replication }} may have no current copy at the other site.
+            Run `holdfast doctor --data DIR --check replication`.
+          runbook_url: docs/operate/runbooks.md#holdfastreplicationnotready
 
       - alert: HoldfastRecoveryPointMissed
         expr: max by (job, replication, site) (holdfast_replication_rpo_met) == 0

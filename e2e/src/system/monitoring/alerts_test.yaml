@@ -401,6 +401,32 @@ tests:
         exp_samples: [{labels: '{alertname="HoldfastGatewayUnavailable"}', value: 1}]
       - {expr: *firing, eval_time: 21m}
 
+  - name: a Site never becomes ready
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_operator_site_ready{job="holdfast", instance="m0", site="west"}', values: 0x19 1x5}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 14m}
+      - expr: *firing
+        eval_time: 16m
+        exp_samples: [{labels: '{alertname="HoldfastSiteNotReady"}', value: 1}]
+      - {expr: *firing, eval_time: 21m}
+
+  - name: a Replication never reaches the leader
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_operator_replication_ready{job="holdfast", instance="m0", replication="db"}', values: 0x19 1x5}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 14m}
+      - expr: *firing
+        eval_time: 16m
+        exp_samples: [{labels: '{alertname="HoldfastReplicationNotReady"}', value: 1}]
+      - {expr: *firing, eval_time: 21m}
+
   - name: a replication misses its recovery point objective
     interval: 1m
     input_series:
