@@ -60,6 +60,11 @@ const CASES: &[Case] = &[
         "storage.directory.size must be a size greater than 0, for example 100Gi",
     ),
     Case(
+        "a Snapshot in another namespace",
+        Apply("{kind: Snapshot, metadata: {name: wrong, namespace: default}, spec: {volumes: [1]}}"),
+        "add --namespace holdfast-system",
+    ),
+    Case(
         "a Cluster in another namespace",
         Apply("{kind: Cluster, metadata: {name: wrong, namespace: default}, spec: {}}"),
         "add --namespace holdfast-system",

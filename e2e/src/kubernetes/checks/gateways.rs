@@ -43,6 +43,7 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     }
     with_linux(&lab, &steps)?;
     ours::wait_whole(cluster)?;
+    steps.run("missing_key")?;
     steps.run("clean_up")?;
     Ok(Outcome::Passed)
 }

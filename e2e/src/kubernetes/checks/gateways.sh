@@ -27,6 +27,7 @@ refusals() {
     gateway "protocol: NFS, networks: [192.0.2.0/24], $exports"
     await has_reason hfg/other ClaimNotAllowed
     is_gone statefulset other-gateway
+    await refused ClaimNotAllowed kubectl holdfast doctor --check gateways
     system delete hfg other
 }
 
@@ -74,6 +75,33 @@ print('waiting')
 fcntl.lockf(file, fcntl.LOCK_EX)
 open('$PWD/granted', 'w')"
     await grep waiting contender.log
+}
+
+# A second claim, whose key is missing at first, must not stop the share of the first.
+missing_key() {
+    kubectl apply --filename - <<EOF
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: e2e-tenant-key}
+provisioner: csi.holdfast.io
+parameters:
+  encryption: aes-256-gcm
+  csi.storage.k8s.io/node-stage-secret-name: key
+  csi.storage.k8s.io/node-stage-secret-namespace: $NAMESPACE
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: locked, namespace: $NAMESPACE, labels: {gateway.holdfast.io/smb: allow}}
+spec: {storageClassName: e2e-tenant-key, accessModes: [ReadWriteMany], resources: {requests: {storage: 1Gi}}}
+EOF
+    system patch hfg smb --type=json \
+        --patch '[{"op": "add", "path": "/spec/exports/-", "value": {"namespace": "'"$NAMESPACE"'", "claim": "locked"}}]'
+    await has_reason hfg/smb MountFailed
+    await has hfg/smb .status.pods 1/1
+    apps create secret generic key --from-literal=1="$(printf %032d 1 | base64)"
+    await has_reason hfg/smb Working
+    await is_gone pods --selector app.kubernetes.io/component=smb-probe
+    kubectl delete storageclass e2e-tenant-key
 }
 
 clean_up() {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::ensure;
 
 use super::{Outcome, namespace_of};
+use crate::harness::wait;
 use crate::kubernetes::NAMESPACE;
 use crate::kubernetes::cluster::Cluster;
 
@@ -40,14 +41,23 @@ pub fn by_hand(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     let volume = "volumes.holdfast.io/by-hand";
     cluster.wait(WRITTEN_MAX, &[&["wait", volume, "--for=condition=Ready"], &of_holdfast[..]].concat())?;
     let exec = [&["exec", "deployment/holdfast-operator"], &of_holdfast[..]].concat();
-    let printed = cluster.ask(&[&exec[..], &["--", "holdfast", "operator", "pv", "by-hand"]].concat())?;
+    let namespace = namespace_of("by-hand");
+    let claim = format!("--claim={namespace}/by-hand");
+    let printed =
+        cluster.ask(&[&exec[..], &["--", "holdfast", "operator", "pv", "by-hand", &claim]].concat())?;
     let pod = include_str!("by-hand.yaml").replace("IMAGE", image);
     write(cluster, "by-hand", &format!("{printed}---\n{pod}"))?;
 
-    let namespace = namespace_of("by-hand");
+    // The volume is not erased under its claim.
+    let erase = ["patch", volume, "--type=merge", r#"--patch={"spec": {"erase": true}}"#];
+    cluster.ask(&[&erase[..], &of_holdfast].concat())?;
+    let get = ["get", volume, "--namespace", NAMESPACE, "--output=jsonpath={.spec.erase}{.spec.claim}"];
+    wait::until(WRITTEN_MAX, "did the Volume lose spec.erase and name its claim", || {
+        Ok(cluster.ask(&get)?.trim() == format!("{namespace}/by-hand"))
+    })?;
+
     cluster.ask(&["delete", "pod/by-hand", "pvc/by-hand", "--namespace", &namespace])?;
     cluster.ask(&["delete", "persistentvolume", "holdfast-by-hand"])?;
-    let erase = ["patch", volume, "--type=merge", r#"--patch={"spec": {"erase": true}}"#];
     cluster.ask(&[&erase[..], &of_holdfast].concat())?;
     cluster.wait(WRITTEN_MAX, &[&["wait", volume, "--for=delete"], &of_holdfast[..]].concat())?;
     Ok(Outcome::Passed)

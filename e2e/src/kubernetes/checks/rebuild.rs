@@ -56,6 +56,15 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     wait_for("--for=condition=RecoveryPointCurrent", "clusters.holdfast.io")?;
     release::wait_ready(cluster)?;
 
+    let get = |what: &str, path: &str| {
+        cluster.ask(&["get", what, "--namespace", NAMESPACE, &format!("--output=jsonpath={{{path}}}")])
+    };
+    let secret = get("daemonset/holdfast-agent", "..secretName")?;
+    ensure!(
+        !get(&format!("secret/{}", secret.trim()), ".data")?.contains("recoveryKey"),
+        "agents have the recovery key"
+    );
+
     let pods = loads::make(cluster, "rebuild", image, &[("kept".to_owned(), WRITE)])?;
     let volume = cluster.ask(&["get", "volumes.holdfast.io", "--namespace", NAMESPACE, "--output=name"])?;
     cluster.ask(&[

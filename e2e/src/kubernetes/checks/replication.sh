@@ -96,6 +96,7 @@ conflict() {
  spec: {site: west, role: Arbiter, rpo: 30s, volumes: [{namespace: $NAMESPACE, claim: home}]}}
 EOF
     await has_reason hfr/home ClaimNotAllowed
+    await refused ClaimNotAllowed kubectl holdfast doctor --check replication
     apps label pvc home replication.holdfast.io/home=allow
     await has_event home Conflict
     has hfr/home .status.conflicts 1

@@ -131,7 +131,7 @@ impl Check<'_> {
             .filter(|line| line.contains(&claim))
             .filter_map(|line| line.split(' ').next()?.parse::<u32>().ok());
         let id = id.max().with_context(|| format!("the trash does not list the claim:\n{listed}"))?;
-        self.shell(&format!("id={id}\n{}", steps[1..].concat()))?;
+        self.shell(&format!("id={id} namespace={}\n{}", namespace_of("snapshots"), steps[1..].concat()))?;
         let lines = self.count("data", "echo more >> /data/lines")?;
         ensure!(lines == expected, "the recovered volume has {lines} lines, not {expected}");
         println!("snapshots: volume {id} was recovered with all {lines} lines");
