@@ -7,6 +7,7 @@ mod moved;
 mod rollback;
 mod service;
 mod shared;
+mod stale_paths;
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -13,7 +13,7 @@ use clock::SystemClock;
 use extents::FixedPlacement;
 use meta_client::MetaService;
 use namespace::{Answer, Query};
-use types::Ino;
+use types::{Consistency, Ino};
 
 use super::{World, pattern};
 
@@ -26,11 +26,16 @@ pub(crate) struct Two {
 
 impl Two {
     pub(crate) fn new() -> Option<Two> {
+        Two::in_mode(None)
+    }
+
+    /// The service grants no leases, so of all modes only `close-to-open` lets the kernel cache anything.
+    pub(crate) fn in_mode(consistency: Option<Consistency>) -> Option<Two> {
         let mut world = World::new()?;
         world.starts += 1;
         world.meta.register(1, world.starts);
         let dirs = ["a", "b"].map(|name| world.dir.join(name));
-        let mounts = dirs.iter().map(|dir| mount(&world, dir)).collect();
+        let mounts = dirs.iter().map(|dir| mount_as(&world, dir, consistency)).collect();
         Some(Two { world, dirs, mounts })
     }
 
@@ -61,6 +66,10 @@ impl Drop for Two {
 }
 
 pub(crate) fn mount(world: &World, dir: &Path) -> Mount {
+    mount_as(world, dir, None)
+}
+
+fn mount_as(world: &World, dir: &Path, consistency: Option<Consistency>) -> Mount {
     fs::create_dir(dir).expect("a mount point");
     let options = MountOptions {
         file_cache: None,
@@ -84,7 +93,7 @@ pub(crate) fn mount(world: &World, dir: &Path) -> Mount {
             incarnation: world.starts,
             patience: Duration::ZERO,
             clock: Arc::new(SystemClock::new()),
-            consistency: None,
+            consistency,
         },
         open_files: None,
     };

@@ -323,9 +323,29 @@ impl Leases {
         Ok(())
     }
 
+    /// Asks for a read lease on a directory above something that the mount changes, so that its name need not be checked for each
+    /// change. The mode `close-to-open` takes no other read leases.
+    ///
+    /// # Errors
+    /// If the session is over.
+    pub async fn acquire_for_path(&self, ino: Ino) -> Result<(), SessionError> {
+        self.acquire_if_wanted(ino, &[], Lease::Read).await.map(drop)
+    }
+
+    /// As [`Leases::acquire_if_wanted`], if the mode caches under such a lease.
+    pub(crate) async fn acquire_for_cache(
+        &self,
+        ino: Ino,
+        others: &[Ino],
+        lease: Lease,
+    ) -> Result<Option<Nanos>, SessionError> {
+        let is_used = if lease == Lease::Write { self.writes_back() } else { self.caches_reads() };
+        if is_used { self.acquire_if_wanted(ino, others, lease).await } else { Ok(None) }
+    }
+
     /// Asks for a lease on `ino` and the `others`, unless the mount has it or is unlikely to get it. Returns the service's time if
     /// it asked.
-    pub(crate) async fn acquire_for_cache(
+    async fn acquire_if_wanted(
         &self,
         ino: Ino,
         others: &[Ino],
@@ -333,8 +353,7 @@ impl Leases {
     ) -> Result<Option<Nanos>, SessionError> {
         let inos: Vec<Ino> = {
             let (state, now) = (self.state(), self.now());
-            let is_used = if lease == Lease::Write { self.writes_back() } else { self.caches_reads() };
-            if !is_used || state.holdings.remaining(now).is_zero() || !state.wants(ino, lease, now) {
+            if state.holdings.remaining(now).is_zero() || !state.wants(ino, lease, now) {
                 return Ok(None);
             }
             let others = others.iter().copied().filter(|other| state.wants(*other, lease, now));

@@ -4,8 +4,8 @@ use namespace::{Attr, FileKind};
 use types::Errno;
 use vfs::{Ctx, Op, OpenFlags, Outcome, TimeToLive, without_set_id};
 
+use crate::lifetimes::Shown;
 use crate::mount::{NO_TIME, SharedMount};
-
 use crate::references::Place;
 
 /// How often other mounts may make and remove a name within one open(2).
@@ -27,7 +27,7 @@ impl SharedMount {
         for _ in 0..RACES_MAX {
             let stamp = self.leases().stamp();
             let flags = match (self.enter_with_room(op.clone(), ctx).await, open) {
-                (Ok((outcome, _entering)), _) => return self.entered(outcome, Some(place), stamp),
+                (Ok((outcome, _entering)), _) => return self.entered(ctx, outcome, Some(place), stamp),
                 (Err(Errno::EEXIST), Some(flags)) if !flags.exclusive => flags,
                 (Err(error), _) => return Err(error),
             };
@@ -42,7 +42,7 @@ impl SharedMount {
     /// open(2) with `O_TMPFILE`.
     pub(crate) async fn create_nameless(&self, ctx: Ctx, op: Op) -> Result<Outcome, Errno> {
         let (outcome, _entering) = self.enter_with_room(op, ctx).await?;
-        let outcome = self.entered(outcome, None, 0)?;
+        let outcome = self.entered(ctx, outcome, None, 0)?;
         if let Outcome::Created { attr, .. } = &outcome {
             self.references.set_nameless(attr.ino, true);
         }
@@ -54,6 +54,7 @@ impl SharedMount {
     /// Its attributes get no lifetime: the kernel does not check such a reply against invalidations that have overtaken it.
     pub(crate) fn entered(
         &self,
+        ctx: Ctx,
         outcome: Outcome,
         place: Option<Place>,
         stamp: u64,
@@ -65,7 +66,7 @@ impl SharedMount {
         };
         let id = self.references.add(&attr, place.clone());
         let ttl = TimeToLive {
-            entry: place.map_or(NO_TIME.entry, |place| self.name_lifetime(id, place, stamp)),
+            entry: place.map_or(NO_TIME.entry, |place| self.name_lifetime(ctx, id, attr.kind, &place, stamp)),
             ..NO_TIME
         };
         let Some(handle) = handle else { return Ok(Outcome::Entry { nodeid: id.0, attr, ttl }) };
@@ -79,7 +80,7 @@ impl SharedMount {
     /// kernel walks the path again then, but only once.
     async fn open_existing(&self, ctx: Ctx, place: &Place, flags: OpenFlags) -> Result<Outcome, Errno> {
         let entering = self.entering.begin();
-        let attr = self.find_shown(ctx, place).await?.attr;
+        let Shown { attr, stamp, .. } = self.find_shown(ctx, place).await?;
         if !surely_may_open(ctx, &attr, flags) {
             return Err(Errno::ESTALE);
         }
@@ -88,6 +89,9 @@ impl SharedMount {
         let attr = if flags.truncate { Attr { size: 0, allocated: 0, ..attr } } else { attr };
         match self.open(ctx, id, OpenFlags { write: flags.write || flags.truncate, ..flags }).await {
             Ok(Outcome::Opened { handle, keep_cache, direct }) => {
+                if self.caches_names() {
+                    self.dentries.note(id, place.clone(), stamp, false);
+                }
                 Ok(Outcome::Created { nodeid: id.0, attr, ttl: NO_TIME, handle, keep_cache, direct })
             }
             other => {

@@ -4,6 +4,7 @@ use namespace::{FileKind, Lease};
 use types::{Consistency, Errno, FILE_SIZE_MAX};
 use vfs::{Ctx, Op, OpenFlags, Outcome};
 
+use crate::lifetimes::Shown;
 use crate::mount::{NO_TIME, SharedMount};
 use crate::nodeid::NodeId;
 
@@ -43,11 +44,23 @@ impl SharedMount {
         }
     }
 
+    pub(crate) async fn open(&self, ctx: Ctx, id: NodeId, flags: OpenFlags) -> Result<Outcome, Errno> {
+        let shown = self.shown(ctx, || Op::GetAttr { ino: id.ino() }).await?;
+        self.open_shown(ctx, id, flags, shown).await
+    }
+
+    /// Opens a file whose attributes were just read.
+    ///
     /// A descriptor uses the page cache only if it cannot write. A cached write would fill pages, and choose the offset of an
     /// append, before the engine hears of it.
-    pub(crate) async fn open(&self, ctx: Ctx, id: NodeId, flags: OpenFlags) -> Result<Outcome, Errno> {
+    pub(crate) async fn open_shown(
+        &self,
+        ctx: Ctx,
+        id: NodeId,
+        flags: OpenFlags,
+        shown: Shown,
+    ) -> Result<Outcome, Errno> {
         let (ino, leases) = (id.ino(), self.leases());
-        let shown = self.shown(ctx, || Op::GetAttr { ino }).await?;
         if shown.attr.kind == FileKind::Directory && flags.write {
             return Err(Errno::EISDIR);
         }

@@ -12,6 +12,7 @@
 //! | `direct` | the use of a mount without a kernel, by gateways |
 //! | `recalls` | the poll that renews the leases, and their return |
 //! | `lifetimes` | how long the kernel caches attributes and names, and their invalidation |
+//! | `stale_paths`, `dentries`, `retries` | the refusal of calls that may have followed a stale name; the names that the kernel may have; the kernel's second attempts |
 //! | `pages`, `open_files` | the kernel's pages under leases; the table of open files, which outlives the engine |
 //! | `claims` | renames of one file on two mounts at once |
 //! | `locks` | fcntl(2) and flock(2) |
@@ -22,6 +23,7 @@
 
 mod claims;
 mod create;
+mod dentries;
 mod direct;
 mod files;
 mod filesystem;
@@ -36,8 +38,10 @@ mod orphans;
 mod pages;
 mod recalls;
 mod references;
+mod retries;
 mod rollback;
 mod room;
+mod stale_paths;
 mod statfs;
 #[cfg(test)]
 mod tests;

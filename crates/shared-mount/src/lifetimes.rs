@@ -7,10 +7,10 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use namespace::{Attr, Lease, WHOLE_VOLUME};
+use namespace::{Attr, FileKind, Lease, WHOLE_VOLUME};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use types::{Consistency, Errno, Ino};
-use vfs::{Ctx, Notice, Op, Outcome};
+use vfs::{Ctx, Notice, Op, Outcome, without_set_id};
 
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
@@ -20,7 +20,8 @@ use crate::references::Place;
 /// The longest lifetime.
 const LIFETIME: Duration = Duration::from_secs(1);
 
-/// The kernel starts a lifetime when the caller wakes up, which is assumed to be within this time of the reply.
+/// The kernel starts a lifetime when the caller wakes up, which is assumed to be within this time of the reply. A later caller
+/// can revive a removed name; `stale_paths` keeps changes from following it.
 const WAKE_MAX: Duration = Duration::from_millis(100);
 
 /// How far the recorded expiry runs ahead, so that it need not be written for each reply.
@@ -48,7 +49,9 @@ pub(crate) struct Lifetimes {
     expires_names: bool,
     /// After a failover: when everything that the previous engine gave out has expired.
     inherited_until: Option<Instant>,
-    /// The same for the next engine. A mount of release 0.1 has no place for it.
+    /// When this engine began.
+    began: Instant,
+    /// When everything that this engine gives out has expired, for the next engine. A mount of release 0.1 has no place for it.
     expiry: Option<Mutex<Expiry>>,
 }
 
@@ -72,6 +75,7 @@ impl Lifetimes {
             given: Mutex::default(),
             expires_names,
             inherited_until: is_resumed.then(|| expiry.as_ref().map_or(latest, Expiry::at).min(latest)),
+            began: Instant::now(),
             expiry: expiry.map(Mutex::new),
         }
     }
@@ -118,6 +122,11 @@ impl Lifetimes {
         });
     }
 
+    /// Whether the names that an earlier engine gave out may still be alive. Those of the mode `close-to-open` have no recorded expiry.
+    pub(crate) fn may_have_inherited_names(&self) -> bool {
+        self.inherited_until.is_some() && self.began.elapsed() < 2 * LIFETIME
+    }
+
     /// Waits until the kernel caches nothing that an earlier engine gave it.
     pub(crate) async fn outlast_inherited(&self) {
         if let Some(until) = self.inherited_until {
@@ -148,6 +157,10 @@ impl SharedMount {
     pub(crate) fn attr_lifetime(&self, id: NodeId, shown: &Shown) -> Duration {
         match self.leases().consistency() {
             _ if !id.is_primary() || !shown.is_stable => Duration::ZERO,
+            // A write may clear the bits, and the kernel keeps the cached mode after a direct one (`fuse_write_update_attr`).
+            _ if shown.attr.kind == FileKind::File && without_set_id(shown.attr.mode) != shown.attr.mode => {
+                Duration::ZERO
+            }
             Consistency::Uncached => Duration::ZERO,
             Consistency::CloseToOpen => LIFETIME,
             Consistency::Strict | Consistency::Cached => {
@@ -156,18 +169,30 @@ impl SharedMount {
         }
     }
 
-    /// The lifetime of a name that was looked up after `stamp`.
-    pub(crate) fn name_lifetime(&self, id: NodeId, place: Place, stamp: u64) -> Duration {
-        match self.leases().consistency() {
+    /// The lifetime of a name that was looked up after `stamp`, and is about to be sent to the kernel.
+    pub(crate) fn name_lifetime(
+        &self,
+        ctx: Ctx,
+        id: NodeId,
+        kind: FileKind,
+        place: &Place,
+        stamp: u64,
+    ) -> Duration {
+        let lifetime = match self.leases().consistency() {
+            Consistency::Strict | Consistency::Uncached => return Duration::ZERO,
             _ if !id.is_primary() || !place.parent.is_primary() => Duration::ZERO,
-            Consistency::Strict | Consistency::Uncached => Duration::ZERO,
+            _ if !self.retries.allows_lifetime(ctx.pid) => Duration::ZERO,
+            // No request shows that a path led through a symbolic link, so an open could not check it.
+            Consistency::CloseToOpen if kind == FileKind::Symlink => Duration::ZERO,
             Consistency::CloseToOpen => LIFETIME,
-            Consistency::Cached if self.is_name_contended(id.ino(), &place) => Duration::ZERO,
+            Consistency::Cached if self.is_name_contended(id.ino(), place) => Duration::ZERO,
             Consistency::Cached => self.give(id.ino(), stamp, |given, now| {
-                given.names.retain(|(other, at)| *other != place && now < end_of(*at));
-                given.names.push((place, now));
+                given.names.retain(|(other, at)| other != place && now < end_of(*at));
+                given.names.push((place.clone(), now));
             }),
-        }
+        };
+        self.dentries.note(id, place.clone(), stamp, !lifetime.is_zero());
+        lifetime
     }
 
     /// Whether a recall of the name is likely, and would be slow: callers keep the lock of a directory that several mounts change.

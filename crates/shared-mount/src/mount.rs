@@ -10,6 +10,7 @@ use types::{Errno, Ino, VolumeId};
 use vfs::{Ctx, Notice, Op, Outcome, TimeToLive, Vfs, errno};
 
 use crate::claims::LastLookups;
+use crate::dentries::Dentries;
 use crate::in_flight::InFlight;
 use crate::lifetimes::Lifetimes;
 use crate::locks::Locks;
@@ -18,8 +19,10 @@ use crate::open_files::OpenFiles;
 use crate::orphans::{AskKernel, InodesLater, PruneKernel};
 use crate::pages::Pages;
 use crate::references::{Place, References};
+use crate::retries::{Retries, has_two_paths};
 use crate::rollback::Rollbacks;
 use crate::room::Removed;
+use crate::stale_paths::is_retried;
 use crate::statfs::Released;
 
 /// Neither the name nor the attributes are cached by the kernel.
@@ -56,6 +59,8 @@ pub struct SharedMount {
     pub(crate) prune_kernel: PruneKernel,
     pub(crate) notify: Notify,
     pub(crate) lifetimes: Lifetimes,
+    pub(crate) dentries: Dentries,
+    pub(crate) retries: Retries,
     pub(crate) pages: Option<Pages>,
     /// Another mount is reading many files that this one has written.
     pub(crate) is_scanned: tokio::sync::Notify,
@@ -76,9 +81,12 @@ impl SharedMount {
         let leases = vfs.leases().expect("a shared mount has a shared session");
         leases.set_supported(vfs.may_take_leases());
         let expiry = open_files.as_mut().and_then(OpenFiles::take_expiry);
+        let refusals = open_files.as_mut().map(OpenFiles::take_refusals).unwrap_or_default();
         let pages = open_files.map(|open_files| Pages::new(open_files, before.is_some(), leases));
         SharedMount {
             lifetimes: Lifetimes::new(expires_names, before.is_some(), expiry),
+            dentries: Dentries::default(),
+            retries: Retries::new(refusals),
             pages,
             is_scanned: tokio::sync::Notify::new(),
             vfs,
@@ -111,9 +119,17 @@ impl SharedMount {
         let id = nodeid::resolve(&mut op);
         // The kernel updates what it caches of the node ID that it used. Only an inode's own number has such caches.
         let is_through_alias = op.is_non_idempotent() && !id.is_primary();
+        let is_checked = !self.is_second_attempt(ctx, id, &op) && is_retried(&op) && self.caches_names();
+        let has_two_paths = has_two_paths(&op);
         let outcome = match op {
-            Op::Lookup { parent, name } => self.lookup(ctx, Place::new(parent, name)).await,
+            Op::Lookup { parent, name } => {
+                let place = Place::new(parent, name);
+                let found = self.lookup(ctx, &place).await;
+                self.follow_lookup(ctx.pid, &place, &found);
+                found
+            }
             Op::GetAttr { .. } => self.getattr(ctx, id).await,
+            Op::Open { flags, .. } if is_checked => Box::pin(self.open_checked(ctx, id, flags)).await,
             Op::Open { flags, .. } => Box::pin(self.open(ctx, id, flags)).await,
             Op::Read { offset, len, flags, .. } => {
                 if flags.fills_pages {
@@ -131,8 +147,11 @@ impl SharedMount {
                 self.pages.iter().for_each(|pages| pages.close(id, handle));
                 self.run(op, ctx).await
             }
-            op => Box::pin(self.handle_others(op, id, ctx)).await,
+            op => Box::pin(self.handle_others(op, id, ctx, is_checked)).await,
         };
+        if is_checked && matches!(outcome, Err(Errno::ESTALE)) {
+            self.expect_retry(ctx, id, has_two_paths);
+        }
         if is_through_alias {
             Box::pin(self.invalidate_primary(id.ino())).await;
         }
@@ -140,7 +159,10 @@ impl SharedMount {
     }
 
     /// The rarer operations, apart because a future is as large as its largest branch.
-    async fn handle_others(&self, op: Op, id: NodeId, ctx: Ctx) -> Result<Outcome, Errno> {
+    async fn handle_others(&self, op: Op, id: NodeId, ctx: Ctx, is_checked: bool) -> Result<Outcome, Errno> {
+        if is_checked {
+            self.check_paths(ctx, id, &op).await?;
+        }
         match op {
             Op::SetAttr { .. } => self.setattr(ctx, id, op).await,
             Op::Create { parent, name, kind, mode, umask, open } => {
@@ -188,6 +210,7 @@ impl SharedMount {
         let left = self.references.ids_of(id.ino());
         if !left.contains(&id) {
             self.pages.iter().for_each(|pages| pages.forget(id));
+            self.dentries.forget(id, || !self.references.ids_of(id.ino()).contains(&id));
         }
         match left.is_empty() {
             true => self.run(Op::Forget { ino: id.ino(), count: u64::MAX }, ctx).await,

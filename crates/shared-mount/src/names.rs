@@ -10,16 +10,19 @@ use crate::nodeid::NodeId;
 use crate::references::{Lookup, Place};
 
 impl SharedMount {
-    pub(crate) async fn lookup(&self, ctx: Ctx, place: Place) -> Result<Outcome, Errno> {
-        let (id, shown) = match self.refer_to(ctx, &place).await {
+    pub(crate) async fn lookup(&self, ctx: Ctx, place: &Place) -> Result<Outcome, Errno> {
+        let (id, shown) = match self.refer_to(ctx, place).await {
             Ok(found) => found,
             // A cached absence could only be invalidated under the directory's lock.
             Err(Errno::ENOENT) => return Ok(Outcome::NoEntry { ttl: NO_TIME.entry }),
             Err(error) => return Err(error),
         };
         self.announce_growth(id, &shown.attr).await;
-        let entry =
-            if is_dot(&place.name) { NO_TIME.entry } else { self.name_lifetime(id, place, shown.stamp) };
+        let entry = if is_dot(&place.name) {
+            NO_TIME.entry
+        } else {
+            self.name_lifetime(ctx, id, shown.attr.kind, place, shown.stamp)
+        };
         Ok(Outcome::Entry {
             nodeid: id.0,
             attr: shown.attr,
@@ -116,7 +119,7 @@ impl SharedMount {
                 || self.pages.as_ref().is_some_and(|pages| pages.is_open(id));
             if !needs_lookup && self.references.add_listed(&attr, place.clone()) {
                 *ttl = TimeToLive {
-                    entry: self.name_lifetime(id, place, stamp),
+                    entry: self.name_lifetime(ctx, id, attr.kind, &place, stamp),
                     attr: self.attr_lifetime(id, &Shown { attr, is_stable, stamp }),
                 };
             } else {
@@ -147,13 +150,14 @@ impl SharedMount {
             self.run(Op::Link { ino, parent: place.parent.ino(), name: place.name.clone() }, ctx).await?;
         self.references.set_nameless(ino, false);
         self.invalidate_beside_alias(&place).await;
-        self.entered(outcome, Some(place), stamp)
+        self.entered(ctx, outcome, Some(place), stamp)
     }
 
     /// unlink(2) and rmdir(2).
     pub(crate) async fn unlink(&self, ctx: Ctx, place: Place, op: Op) -> Result<Outcome, Errno> {
         let outcome = self.run(op, ctx).await?;
         self.removed.note();
+        self.relocate_dentry(&place, None);
         self.invalidate_beside_alias(&place).await;
         Ok(outcome)
     }
@@ -176,9 +180,16 @@ impl SharedMount {
             self.run_with_room(Op::Rename { parent, name, new_parent, new_name, flags }, ctx).await?;
         self.invalidate_beside_alias(&old).await;
         self.invalidate_beside_alias(&new).await;
+        self.relocate_dentry(&new, flags.exchange.then_some(&old));
+        self.relocate_dentry(&old, Some(&new));
         self.references.rename(old, new, flags.exchange);
         self.removed.note();
         Ok(outcome)
+    }
+
+    /// Notes that the kernel is about to move or drop its dentry at a place.
+    fn relocate_dentry(&self, from: &Place, to: Option<&Place>) {
+        self.references.at(from).into_iter().for_each(|id| self.dentries.relocate(id, from, to));
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! The kernel keeps open files and their pages across a failover. The next engine must know them in order to drop the pages
 //! before it returns the leases that covered them. It also keeps names and attributes, so the header says when those expire.
+//! The table also lists the threads that are repeating a refused call, which the next engine must not refuse again.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
@@ -12,7 +13,7 @@ use namespace::Lease;
 use tokio::time::Instant;
 
 use types::{Errno, Ino};
-use vfs::Handle;
+use vfs::{Ctx, Handle};
 
 use crate::nodeid::NodeId;
 
@@ -30,6 +31,21 @@ pub(crate) enum Fact {
     Pages(Lease),
 }
 
+/// A request that was refused with `ESTALE`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Refusal {
+    /// Its thread, which is not 0.
+    pub(crate) pid: u32,
+    /// The low half of its number.
+    unique: u32,
+}
+
+impl Refusal {
+    pub(crate) fn of(ctx: Ctx) -> Refusal {
+        Refusal { pid: ctx.pid, unique: ctx.unique as u32 }
+    }
+}
+
 /// The position of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Slot(u64);
@@ -41,6 +57,7 @@ pub struct OpenFiles {
     /// The number of records, including the header.
     count: u64,
     found: Vec<(Slot, NodeId, Fact)>,
+    refusals: Vec<(Slot, Refusal)>,
     expiry: Option<Expiry>,
 }
 
@@ -106,13 +123,19 @@ impl OpenFiles {
         };
         let at = origin.0 + Duration::from_nanos(u64::from_le_bytes(*expiry)).saturating_sub(uptime);
         let expiry = Some(Expiry { memory: memory.try_clone()?, origin, at });
-        let mut table = OpenFiles { memory, free: Vec::new(), count: 1, found: Vec::new(), expiry };
+        let (free, found, refusals) = Default::default();
+        let mut table = OpenFiles { memory, free, count: 1, found, refusals, expiry };
         for record in bytes.as_chunks::<RECORD>().0.iter().skip(1) {
             let (slot, record) = (Slot(table.count), u128::from_le_bytes(*record));
             table.count += 1;
-            match record as u64 {
-                0 => table.free.push(slot),
-                id => table.found.push((slot, NodeId(Ino(id)), Fact::of((record >> u64::BITS) as u64))),
+            match (record as u64, (record >> u64::BITS) as u64) {
+                (0, 0) => table.free.push(slot),
+                (0, word) => {
+                    table
+                        .refusals
+                        .push((slot, Refusal { pid: word as u32, unique: (word >> u32::BITS) as u32 }));
+                }
+                (id, word) => table.found.push((slot, NodeId(Ino(id)), Fact::of(word))),
             }
         }
         Ok(table)
@@ -123,6 +146,11 @@ impl OpenFiles {
         std::mem::take(&mut self.found)
     }
 
+    /// The refusals that an earlier engine left. The second call returns nothing.
+    pub(crate) fn take_refusals(&mut self) -> Vec<(Slot, Refusal)> {
+        std::mem::take(&mut self.refusals)
+    }
+
     /// The header's expiry. The second call returns nothing.
     pub(crate) fn take_expiry(&mut self) -> Option<Expiry> {
         self.expiry.take()
@@ -130,8 +158,17 @@ impl OpenFiles {
 
     /// Adds a record. `ENOMEM` if the table cannot grow.
     pub(crate) fn add(&mut self, id: NodeId, fact: Fact) -> Result<Slot, Errno> {
+        self.add_record(id.0.0, fact.word())
+    }
+
+    /// The same for a refusal. It has no node ID, so an engine of release 0.2 takes the record for free.
+    pub(crate) fn add_refusal(&mut self, refusal: Refusal) -> Result<Slot, Errno> {
+        self.add_record(0, u64::from(refusal.pid) | u64::from(refusal.unique) << u32::BITS)
+    }
+
+    fn add_record(&mut self, id: u64, word: u64) -> Result<Slot, Errno> {
         let slot = self.free.pop().unwrap_or(Slot(self.count));
-        self.write(slot, u128::from(id.0.0) | u128::from(fact.word()) << u64::BITS).map_err(|error| {
+        self.write(slot, u128::from(id) | u128::from(word) << u64::BITS).map_err(|error| {
             tracing::error!(%error, "cannot record an open file");
             Errno::ENOMEM
         })?;
@@ -171,11 +208,13 @@ mod tests {
         let closed = table.add(id, handle).expect("room");
         let kept =
             [handle, Fact::Pages(Lease::Write)].map(|fact| (table.add(id, fact).expect("room"), id, fact));
+        let refusal = Refusal { pid: 5, unique: 6 };
+        let refused = table.add_refusal(refusal).expect("room");
         table.remove(closed);
 
         let mut bytes = Vec::new();
         memory.rewind().and_then(|()| memory.read_to_end(&mut bytes)).expect("its bytes");
-        let words = [150, 0, 0, 7, 3 << 60 | 9, 7, 3].map(u64::to_le_bytes);
+        let words = [150, 0, 0, 7, 3 << 60 | 9, 7, 3, 0, 6 << 32 | 5].map(u64::to_le_bytes);
         assert_eq!(bytes, [&b"HFOPENS\x01"[..], words.as_flattened()].concat());
         let mut next = open(&memory, 120).expect("the table");
         assert_eq!(
@@ -183,6 +222,7 @@ mod tests {
             Some(Instant::now() + Duration::from_nanos(30))
         );
         assert_eq!(next.take_found(), kept);
+        assert_eq!(next.take_refusals(), [(refused, refusal)]);
         assert_eq!(next.add(id, handle), Ok(closed), "a free record is used again");
 
         memory.rewind().and_then(|()| memory.write_all(b"HFOPENS\x02")).expect("another version");

@@ -22,7 +22,7 @@ use vfs::{Handle, Notice};
 use crate::lifetimes::Shown;
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
-use crate::open_files::{Fact, OpenFiles, Slot};
+use crate::open_files::{Fact, OpenFiles, Refusal, Slot};
 
 /// With this many fills waiting for leases, read-ahead is refused. The kernel has 64 background requests, and returning a lease
 /// needs some of them.
@@ -162,6 +162,15 @@ impl Pages {
         if state.files.get(&id).is_some_and(|file| file.handles.is_empty() && file.held_back.is_none()) {
             state.files.remove(&id);
         }
+    }
+
+    /// Records a refusal for the next engine, if the table has room.
+    pub(crate) fn record_refusal(&self, refusal: Refusal) -> Option<Slot> {
+        self.state().table.add_refusal(refusal).ok()
+    }
+
+    pub(crate) fn erase_refusal(&self, slot: Slot) {
+        self.state().table.remove(slot);
     }
 
     pub(crate) fn is_open(&self, id: NodeId) -> bool {

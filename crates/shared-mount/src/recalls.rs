@@ -224,6 +224,10 @@ impl SharedMount {
                 Some((ino, Lease::None))
             }
             Lease::Write if idle >= write_idle && !may_be_stored_to(ino) => Some((ino, Lease::Read)),
+            // It was taken to check the path of a change. A mount that only reads must not delay anyone.
+            Lease::Read if idle >= WRITE_IDLE && self.leases().consistency() == Consistency::CloseToOpen => {
+                Some((ino, Lease::None))
+            }
             Lease::Name if idle >= NAME_IDLE => Some((ino, Lease::None)),
             _ => None,
         };

@@ -6,11 +6,12 @@ mod files;
 mod leases;
 mod locks;
 mod pages;
-
 mod privileges;
 mod races;
+mod stale_paths;
 mod takeover;
 
+use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,6 +31,9 @@ use crate::{AskKernel, EntryName, InodesLater, Notify, OpenFiles, Parts, PruneKe
 
 const ROOT: Cred = Cred { uid: 0, gid: 0 };
 
+/// A caller that is visible, with a number that Linux gives to no thread.
+const THREAD: u32 = 1 << 23;
+
 const READ_WRITE: OpenFlags = OpenFlags {
     read: true,
     write: true,
@@ -46,11 +50,15 @@ const APPEND: WriteFlags =
 
 /// The metadata service: the real state machine over rows in memory. It yields to other tasks before each reply.
 #[derive(Default)]
-struct Service(Mutex<(MemoryRows, i64)>);
+struct Service {
+    state: Mutex<(MemoryRows, i64)>,
+    /// How many lookups it has answered.
+    lookups: AtomicU64,
+}
 
 impl Service {
     fn apply(&self, envelope: Envelope) -> Reply {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.1 += 1_000;
         let entry = Entry { time: Nanos(state.1), commands: vec![envelope] };
         let (batch, mut replies) = namespace::apply(&state.0, &entry).expect("sound rows");
@@ -73,7 +81,8 @@ impl MetaService for Service {
     }
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
-        let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        self.lookups.fetch_add(matches!(query, Query::Lookup { .. }).into(), Ordering::Relaxed);
+        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let answer =
             namespace::query(&state.0, &query).map_err(|error| CallError::Stopped(error.to_string()));
         Box::pin(async move {
@@ -100,6 +109,8 @@ struct World {
     pruned: Arc<Mutex<Pruned>>,
     /// If set, the next mount has a page cache, and its notices go here.
     page_cache: Mutex<Option<Notify>>,
+    /// If set, that mount has this table of open files instead of an empty one.
+    open_files: Mutex<Option<File>>,
 }
 
 /// One of its mounts, with a fake kernel that numbers all requests.
@@ -137,6 +148,7 @@ impl World {
             processes,
             pruned,
             page_cache: Mutex::default(),
+            open_files: Mutex::default(),
         }
     }
 
@@ -214,7 +226,9 @@ impl World {
         let vfs = Arc::new(Vfs::start(parts).await.expect("nothing to replay"));
         let page_cache = self.page_cache.lock().unwrap_or_else(PoisonError::into_inner).take();
         let open_files = page_cache.is_some().then(|| {
-            OpenFiles::open(tempfile::tempfile().expect("a file"), Duration::ZERO).expect("an empty table")
+            let memory = self.open_files.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let memory = memory.unwrap_or_else(|| tempfile::tempfile().expect("a file"));
+            OpenFiles::open(memory, Duration::ZERO).expect("a table")
         });
         let notify = page_cache.unwrap_or_else(|| Arc::new(|_| Box::pin(std::future::ready(Vec::new()))));
 
@@ -224,12 +238,13 @@ impl World {
 
     /// Failover: the process that served a mount has died, and another one resumes.
     async fn taken_over(&self, mount: Mount) -> Mount {
+        let consistency = mount.shared.leases().consistency();
         let (info, next) = (mount.shared.session().info(), mount.unique.load(Ordering::Relaxed));
         let service = Arc::clone(&self.service) as Arc<dyn MetaService>;
         let left = mount.arena.try_clone().expect("a descriptor");
         drop(mount);
         let session = SharedSession::resume(service, info.volume, info.session).await.expect("it goes on");
-        let mount = self.over(session, Consistency::Strict, Some(left)).await;
+        let mount = self.over(session, consistency, Some(left)).await;
         mount.unique.store(next, Ordering::Relaxed);
         mount
     }
@@ -238,7 +253,7 @@ impl World {
     fn check(&self) {
         let reclaim = Command::Reclaim { volume: self.volume, steps: 1_000 };
         while self.service.order(reclaim.clone()) != Reply::Left(0) {}
-        let state = self.service.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.service.state.lock().unwrap_or_else(PoisonError::into_inner);
         assert_eq!(namespace::check(&state.0, self.volume, &mut |_| {}), Ok(vec![]));
     }
 }

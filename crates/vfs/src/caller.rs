@@ -24,6 +24,9 @@ const CAP_FOWNER: u32 = 3;
 const CAP_FSETID: u32 = 4;
 const CAP_SYS_ADMIN: u32 = 21;
 
+/// `PF_KTHREAD` among the flags of proc_pid_stat(5).
+const KERNEL_THREAD: u32 = 0x0020_0000;
+
 /// System calls that change the owner of a file.
 const CHOWNS: &[libc::c_long] = &[
     libc::SYS_fchownat,
@@ -110,6 +113,12 @@ impl Ctx {
         (!has_mapped_ids(&String::from_utf8_lossy(&mounts))).then_some(process.uid == uid)
     }
 
+    /// Whether the caller is a thread of the kernel, such as its NFS server. The threads of io_uring belong to their processes.
+    pub fn is_kernel_thread(self) -> bool {
+        fs::read_to_string(format!("/proc/{}/stat", self.pid))
+            .is_ok_and(|stat| flags_of(&stat).is_some_and(|flags| flags & KERNEL_THREAD != 0))
+    }
+
     /// Whether the caller waits for chown(2) or one of its kind; `None` if that cannot be seen.
     pub async fn is_in_chown(self, clock: &dyn Clock) -> Option<bool> {
         is_one_of(CHOWNS, &self.syscall(clock).await?)
@@ -170,6 +179,11 @@ fn is_of_kernel(syscall: &str) -> bool {
     syscall.trim_end().ends_with(" 0x0 0x0")
 }
 
+/// The flags in proc_pid_stat(5). The thread's name, which comes before them, may contain anything.
+fn flags_of(stat: &str) -> Option<u32> {
+    stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(6)?.parse().ok()
+}
+
 /// Whether one of these mounts is id-mapped: see proc_pid_mountinfo(5), whose sixth field has the options of each.
 fn has_mapped_ids(mounts: &str) -> bool {
     let options = mounts.lines().filter_map(|mount| mount.split(' ').nth(5));
@@ -211,7 +225,7 @@ mod tests {
     use futures_util::FutureExt;
     use namespace::Cred;
 
-    use super::{CAP_FSETID, Process, UNNAMED, has_mapped_ids};
+    use super::{CAP_FSETID, KERNEL_THREAD, Process, UNNAMED, flags_of, has_mapped_ids};
     use crate::Ctx;
 
     fn ctx(uid: u32, pid: u32) -> Ctx {
@@ -262,6 +276,12 @@ mod tests {
         assert_eq!(seen.await, Some(false));
         drop(end);
         caller.join().expect("it ends");
+    }
+
+    #[test]
+    fn a_thread_of_the_kernel_is_told_from_a_program() {
+        assert_eq!(flags_of("2 (a) b) S 0 0 0 0 -1 2129984 0 0"), Some(KERNEL_THREAD | 0x8040));
+        assert!(!ctx(0, std::process::id()).is_kernel_thread() && !ctx(0, 0).is_kernel_thread());
     }
 
     #[test]

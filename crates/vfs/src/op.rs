@@ -136,8 +136,9 @@ pub enum Op {
     UndoLookup { ino: Ino },
     /// stat(2): `Attr`.
     GetAttr { ino: Ino },
-    /// chmod(2), chown(2), truncate(2), utimensat(2): `Attr`.
-    SetAttr { ino: Ino, set: SetAttr, kill_priv: bool },
+    /// chmod(2), chown(2), truncate(2), utimensat(2): `Attr`. `by_path`: a kernel sets the size without naming an open file, for
+    /// truncate(2) or `O_TRUNC`.
+    SetAttr { ino: Ino, set: SetAttr, kill_priv: bool, by_path: bool },
     /// readlink(2): `Bytes`.
     ReadLink { ino: Ino },
     /// mknod(2), mkdir(2), symlink(2): `Entry`. open(2) with `O_CREAT`, `open` given: `Created`.

@@ -194,12 +194,14 @@ impl Vfs {
             },
             Op::FsyncDir { .. } => self.wait_durable().await.map(|()| Outcome::Done),
             // The rarer ones on the heap: the future is as large as its largest branch.
-            Op::SetAttr { ino, set, kill_priv }
+            Op::SetAttr { ino, set, kill_priv, by_path: _ }
                 if set.uid.or(set.gid).is_some() && self.volume.allowances.apply() =>
             {
                 Box::pin(self.chown(ctx, ino, set, kill_priv)).await
             }
-            Op::SetAttr { ino, set, kill_priv } => Box::pin(self.setattr(ctx, ino, set, kill_priv)).await,
+            Op::SetAttr { ino, set, kill_priv, by_path: _ } => {
+                Box::pin(self.setattr(ctx, ino, set, kill_priv)).await
+            }
             Op::ReadLink { ino } => self.readlink(ino).await,
             Op::Create { parent, name, kind, mode, umask, open } => {
                 Box::pin(self.create(ctx, parent, name, kind, mode, umask, open)).await

@@ -151,7 +151,8 @@ fn setattr(ino: Ino, fields: &mut Fields<'_>) -> Result<Call, Malformed> {
     // Under HANDLE_KILLPRIV_V2 dropping set-id bits is ours: where the kernel says so, and at each chown, which older
     // ones do not flag. A request that sets nothing says nothing of them: the kernel has not checked its caller.
     let kill_priv = given(fattr::KILL_SUIDGID) || given(fattr::UID | fattr::GID);
-    run(Op::SetAttr { ino, set, kill_priv }, Shape::Attr)
+    let by_path = given(fattr::SIZE) && !given(fattr::FH);
+    run(Op::SetAttr { ino, set, kill_priv, by_path }, Shape::Attr)
 }
 
 fn create(header: &Header, fields: &mut Fields<'_>) -> Result<Call, Malformed> {

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use namespace::{Command, NewKind, Owner, OwnerLimits, Query, SetAttr};
 use types::{Consistency, Errno, Ino};
-use vfs::{Op, Outcome, TimeToLive};
+use vfs::{Ctx, Op, Outcome, TimeToLive};
 
-use super::{Mount, READ_WRITE, World, pattern};
+use super::{Mount, READ_WRITE, THREAD, World, pattern};
 
 impl Mount {
     fn buffered(&self) -> u64 {
@@ -23,7 +23,8 @@ impl Mount {
 
     /// The size of a file in the root directory, and the lifetimes that the kernel gets with it.
     async fn size_and_lifetime(&self, name: &str) -> (u64, TimeToLive) {
-        match self.run(Op::Lookup { parent: Ino::ROOT, name: name.into() }).await {
+        let lookup = Op::Lookup { parent: Ino::ROOT, name: name.into() };
+        match self.shared.serve(lookup, Ctx { pid: THREAD, ..self.ctx(0) }).await {
             Ok(Outcome::Entry { attr, ttl, .. }) => (attr.size, ttl),
             other => panic!("lookup {name}: {other:?}"),
         }
@@ -82,7 +83,9 @@ async fn files_in_a_directory_of_ones_own_are_created_in_the_journal() {
     assert_eq!(leases.figures().write_grants, 2, "one for each directory");
     assert_eq!(mounts[0].names(dirs[1]).await.map(|names| names.len()), Ok(50));
     let set = SetAttr { mode: Some(0o600), ..SetAttr::default() };
-    assert!(mounts[0].run(Op::SetAttr { ino: files[99], set, kill_priv: false }).await.is_ok());
+    assert!(
+        mounts[0].run(Op::SetAttr { ino: files[99], set, kill_priv: false, by_path: false }).await.is_ok()
+    );
     let seen = mounts[1].shared.ask(Query::GetAttr { volume: world.volume, ino: files[99] }).await;
     assert!(matches!(seen, Ok(namespace::Answer::Attr(attr)) if attr.mode == 0o600), "{seen:?}");
     files.sort();

@@ -299,7 +299,9 @@ async fn the_kernel_decides_where_a_creator_may_lack_the_permission() {
     ] {
         for (mode, uid, gid) in [(None, Some(5), Some(5)), (Some(mode), None, None)] {
             let set = SetAttr { mode, uid, gid, ..SetAttr::default() };
-            one.run(Op::SetAttr { ino, set, kill_priv: false }).await.expect("chown and chmod");
+            one.run(Op::SetAttr { ino, set, kill_priv: false, by_path: false })
+                .await
+                .expect("chown and chmod");
         }
         let expected = if may { Ok(ino) } else { Err(Errno::ESTALE) };
         assert_eq!(other.open_as(cred, "f", flags).await, expected, "{mode:o}, {cred:?}, {flags:?}");

@@ -32,8 +32,16 @@ fn unexpected(outcome: &Outcome) -> ! {
 }
 
 impl Thread<'_> {
+    /// Linux repeats a call once after `ESTALE`. Each call here starts from an open directory or file, so it sends the same request.
     async fn request(&self, op: Op) -> Result<Outcome, Errno> {
-        self.kernel.request(self.pid, op).await
+        let has_path = matches!(
+            op,
+            Op::Open { .. } | Op::Create { .. } | Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. }
+        );
+        match self.kernel.request(self.pid, op.clone()).await {
+            Err(Errno::ESTALE) if has_path => self.kernel.request(self.pid, op).await,
+            reply => reply,
+        }
     }
 
     /// Enters the inode of a reply, and gives its name a lifetime. The name keeps its dentry if it has that inode already.
@@ -186,10 +194,11 @@ impl Thread<'_> {
     /// chmod(2) or truncate(2).
     pub(super) async fn set_attr(&self, inode: &Inode, set: SetAttr) -> Result<(), Errno> {
         let _locked = inode.lock.write().await;
-        let (attr, ttl) = match self.request(Op::SetAttr { ino: inode.id, set, kill_priv: false }).await? {
-            Outcome::Attr { attr, ttl } => (attr, ttl),
-            other => unexpected(&other),
-        };
+        let (attr, ttl) =
+            match self.request(Op::SetAttr { ino: inode.id, set, kill_priv: false, by_path: false }).await? {
+                Outcome::Attr { attr, ttl } => (attr, ttl),
+                other => unexpected(&other),
+            };
         // `fuse_do_setattr` drops pages only if the size has changed.
         let is_resized = lock(&inode.cached).size != attr.size;
         inode.invalidate(|_| attr.size);

@@ -1,0 +1,144 @@
+//! The dentries that the kernel may have of each node ID, on a mount that lets it cache names.
+//!
+//! A record outlasts the name's lifetime, because the engine cannot know when that ends: the kernel starts it when the caller wakes
+//! up. It is removed when this mount removes the name, or when the kernel forgets the inode.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+use types::Ino;
+
+use crate::nodeid::NodeId;
+use crate::references::Place;
+
+/// The most dentries that are recorded for one node ID.
+const DENTRIES_MAX: usize = 16;
+
+struct Dentry {
+    place: Place,
+    /// When it was last given a lifetime.
+    given: Option<Instant>,
+    /// The lease stamp from before the name was last seen to refer to the inode.
+    stamp: Option<u64>,
+}
+
+#[derive(Default)]
+struct Node {
+    /// The oldest first.
+    dentries: Vec<Dentry>,
+    /// A dentry with a lifetime was left out for lack of room.
+    is_incomplete: bool,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct Dentries(Mutex<HashMap<NodeId, Node>>);
+
+impl Node {
+    /// The record of a place, which is added if it is missing.
+    fn at(&mut self, place: Place) -> &mut Dentry {
+        let at = self.dentries.iter().position(|dentry| dentry.place == place).unwrap_or_else(|| {
+            if self.dentries.len() == DENTRIES_MAX {
+                self.is_incomplete |= self.dentries.remove(0).given.is_some();
+            }
+            self.dentries.reserve_exact(1);
+            self.dentries.push(Dentry { place, given: None, stamp: None });
+            self.dentries.len() - 1
+        });
+        &mut self.dentries[at]
+    }
+}
+
+impl Dentries {
+    fn nodes(&self) -> MutexGuard<'_, HashMap<NodeId, Node>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records a name that was looked up after `stamp`, before the kernel gets it.
+    pub(crate) fn note(&self, id: NodeId, place: Place, stamp: u64, has_lifetime: bool) {
+        let mut nodes = self.nodes();
+        let dentry = nodes.entry(id).or_default().at(place);
+        dentry.stamp = dentry.stamp.max(Some(stamp));
+        if has_lifetime {
+            dentry.given = Some(Instant::now());
+        }
+    }
+
+    /// Records that a name still referred to its inode after `stamp`.
+    pub(crate) fn confirm(&self, id: NodeId, place: &Place, stamp: u64) {
+        let mut nodes = self.nodes();
+        let dentries = nodes.get_mut(&id).into_iter().flat_map(|node| &mut node.dentries);
+        for dentry in dentries.filter(|dentry| dentry.place == *place) {
+            dentry.stamp = dentry.stamp.max(Some(stamp));
+        }
+    }
+
+    /// This mount has moved or removed a name, and the kernel does the same with its dentry.
+    pub(crate) fn relocate(&self, id: NodeId, from: &Place, to: Option<&Place>) {
+        let mut nodes = self.nodes();
+        // The mount's own changes end no lease, and the name may have a second dentry below an alias of its directory.
+        for id in [id, NodeId(id.ino())] {
+            let dentries = nodes.get_mut(&id).into_iter().flat_map(|node| &mut node.dentries);
+            dentries.for_each(|dentry| dentry.stamp = None);
+        }
+        let Some(node) = nodes.get_mut(&id) else { return };
+        let Some(at) = node.dentries.iter().position(|dentry| dentry.place == *from) else { return };
+        let given = node.dentries.remove(at).given;
+        if let Some(to) = to {
+            let moved = node.at(to.clone());
+            moved.given = moved.given.max(given);
+        }
+    }
+
+    /// Removes the records of a node ID if it `is_forgotten`. That is asked under the lock, because a lookup may be returning it.
+    pub(crate) fn forget(&self, id: NodeId, is_forgotten: impl FnOnce() -> bool) {
+        let mut nodes = self.nodes();
+        if is_forgotten() {
+            nodes.remove(&id);
+        }
+    }
+
+    /// Whether any dentry of a node ID is recorded.
+    pub(crate) fn is_known(&self, id: NodeId) -> bool {
+        self.nodes().get(&id).is_some_and(|node| !node.dentries.is_empty())
+    }
+
+    /// Whether the kernel may be caching a name of a node ID that is not recorded.
+    pub(crate) fn is_incomplete(&self, id: NodeId) -> bool {
+        self.nodes().get(&id).is_some_and(|node| node.is_incomplete)
+    }
+
+    /// These node IDs, and all directories above them.
+    pub(crate) fn with_ancestors(&self, ids: &[NodeId]) -> Vec<NodeId> {
+        let (nodes, mut all, mut next) = (self.nodes(), ids.to_vec(), 0);
+        all.dedup();
+        while let Some(id) = all.get(next).copied() {
+            for dentry in nodes.get(&id).into_iter().flat_map(|node| &node.dentries) {
+                if !all.contains(&dentry.place.parent) {
+                    all.push(dentry.place.parent);
+                }
+            }
+            next += 1;
+        }
+        all
+    }
+
+    /// The names of a node ID that were given a lifetime `within` this time, and that another mount may have removed. No mount has
+    /// if the inode's lease `is_current` for the name's stamp.
+    pub(crate) fn unconfirmed(
+        &self,
+        id: NodeId,
+        within: Duration,
+        is_current: impl Fn(Ino, u64) -> bool,
+    ) -> Vec<Place> {
+        let nodes = self.nodes();
+        let is_unconfirmed = |dentry: &&Dentry| {
+            dentry.given.is_some_and(|given| given.elapsed() <= within)
+                && !dentry.stamp.is_some_and(|stamp| is_current(id.ino(), stamp))
+        };
+        let dentries = nodes.get(&id).into_iter().flat_map(|node| &node.dentries);
+        dentries.filter(is_unconfirmed).map(|dentry| dentry.place.clone()).collect()
+    }
+}

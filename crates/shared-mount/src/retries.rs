@@ -1,0 +1,201 @@
+//! Recognizes the second attempt of a system call that was refused with `ESTALE`; see `stale_paths`.
+//!
+//! No request says that it is one, so the engine follows the refused thread: it looks up its path, and then sends its request
+//! again. The attempt can also end in the kernel, with `ENOENT` for example, and the thread's next call must then be checked like
+//! any other. A request therefore counts as the second attempt only if it is about the end of that very walk.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use namespace::FileKind;
+use types::Errno;
+use vfs::{Ctx, Op, Outcome};
+
+use crate::mount::SharedMount;
+use crate::nodeid::NodeId;
+use crate::open_files::{Refusal, Slot};
+use crate::references::Place;
+use crate::stale_paths::is_retried;
+
+/// The most threads that are followed. Above that the older half is dropped, which are threads that have ended.
+const THREADS_MAX: usize = 4_096;
+
+/// How often one walk looks up a missing name: to check its dentry, and again after dropping that.
+const MISSES_MAX: u8 = 2;
+
+/// How far a second attempt has come.
+enum Walk {
+    /// It has looked up nothing. A path through /proc/self/fd, or to a file that is a mount point, needs no lookup.
+    Begun,
+    /// It has found a directory or a symbolic link.
+    Passed(Place, NodeId),
+    /// It has found anything else, where a path ends.
+    Found(Place, NodeId),
+    /// It has not found this name, so many times.
+    Missed(Place, u8),
+    /// It belongs to rename(2) or link(2), whose two walks are not followed.
+    TwoPaths,
+    /// An earlier engine refused the call. If it died before its reply, the refused request comes again.
+    Inherited(Refusal),
+    /// It has opened the file. `O_TRUNC` follows as a request that looks like truncate(2).
+    Opened(NodeId),
+    /// It has sent its last request, which a failover may still repeat.
+    Ended,
+}
+
+struct Retry {
+    /// The node ID of the refused request.
+    refused: Option<NodeId>,
+    walk: Walk,
+    /// Its record in the table of open files, for the next engine.
+    slot: Option<Slot>,
+    /// Orders the refusals.
+    number: u64,
+}
+
+/// The threads that were refused, by their IDs.
+pub(crate) struct Retries(Mutex<(HashMap<u32, Retry>, u64)>);
+
+impl Retry {
+    /// Whether a request about `id` completes the attempt.
+    fn ends_with(&self, ctx: Ctx, id: NodeId, op: &Op) -> bool {
+        let name = match op {
+            Op::Create { name, .. } | Op::Unlink { name, .. } | Op::Rmdir { name, .. } => Some(name),
+            _ => None,
+        };
+        let has_two_paths = has_two_paths(op);
+        match (&self.walk, name) {
+            (Walk::Inherited(refusal), _) => *refusal != Refusal::of(ctx),
+            (Walk::TwoPaths, _) => has_two_paths,
+            _ if has_two_paths => false,
+            (Walk::Begun, _) => self.refused == Some(id),
+            (Walk::Passed(place, _) | Walk::Found(place, _) | Walk::Missed(place, _), Some(name)) => {
+                place.parent == id && place.name == *name
+            }
+            (Walk::Passed(_, found) | Walk::Found(_, found), None) => {
+                *found == id || self.refused == Some(id)
+            }
+            (Walk::Opened(file), _) => {
+                *file == id && matches!(op, Op::SetAttr { set, .. } if set.size == Some(0))
+            }
+            (Walk::Missed(..) | Walk::Ended, _) => false,
+        }
+    }
+}
+
+impl Walk {
+    /// The walk after a lookup. `None` if the lookup belongs to a later call.
+    fn after(&self, place: Place, found: Option<(NodeId, FileKind)>) -> Option<Walk> {
+        match (self, found) {
+            (Walk::TwoPaths, _) => Some(Walk::TwoPaths),
+            (Walk::Opened(_) | Walk::Ended, _) | (Walk::Missed(..), Some(_)) => None,
+            (Walk::Found(last, _) | Walk::Missed(last, _), _) if *last != place => None,
+            (Walk::Missed(_, misses), None) => {
+                (*misses < MISSES_MAX).then(|| Walk::Missed(place, misses + 1))
+            }
+            (_, None) => Some(Walk::Missed(place, 1)),
+            (_, Some((id, FileKind::Directory | FileKind::Symlink))) => Some(Walk::Passed(place, id)),
+            (_, Some((id, _))) => Some(Walk::Found(place, id)),
+        }
+    }
+}
+
+/// Whether the request's system call has walked two paths.
+pub(crate) fn has_two_paths(op: &Op) -> bool {
+    matches!(op, Op::Rename { .. } | Op::Link { .. })
+}
+
+impl Retries {
+    /// `inherited` contains the refusals of an earlier engine.
+    pub(crate) fn new(inherited: Vec<(Slot, Refusal)>) -> Retries {
+        let retry = |(slot, refusal): (Slot, Refusal)| {
+            (
+                refusal.pid,
+                Retry { refused: None, walk: Walk::Inherited(refusal), slot: Some(slot), number: 0 },
+            )
+        };
+        Retries(Mutex::new((inherited.into_iter().map(retry).collect(), 0)))
+    }
+
+    fn state(&self) -> MutexGuard<'_, (HashMap<u32, Retry>, u64)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a name that this thread has just found may get a lifetime, which makes the calls that use it subject to refusal.
+    ///
+    /// Not if the second attempt of such a call would go unrecognized: all threads that are not visible have the ID 0, and a name
+    /// that appears after a miss is taken for that of a later call.
+    pub(crate) fn allows_lifetime(&self, pid: u32) -> bool {
+        pid != 0 && !matches!(self.state().0.get(&pid), Some(Retry { walk: Walk::Missed(..), .. }))
+    }
+}
+
+impl SharedMount {
+    /// Follows a thread whose request about `id` is answered with `ESTALE`.
+    pub(crate) fn expect_retry(&self, ctx: Ctx, id: NodeId, has_two_paths: bool) {
+        let (threads, last) = &mut *self.retries.state();
+        if threads.len() >= THREADS_MAX {
+            let oldest_kept = last.saturating_sub(THREADS_MAX as u64 / 2);
+            for (_, retry) in threads.extract_if(|_, retry| retry.number <= oldest_kept) {
+                self.erase(retry.slot);
+            }
+        }
+        *last += 1;
+        // The next engine refuses only opens and truncations without having seen the path.
+        let pages = self.pages.as_ref().filter(|_| ctx.pid != 0 && !has_two_paths);
+        let slot = pages.and_then(|pages| pages.record_refusal(Refusal::of(ctx)));
+        let walk = if has_two_paths { Walk::TwoPaths } else { Walk::Begun };
+        let earlier = threads.insert(ctx.pid, Retry { refused: Some(id), walk, slot, number: *last });
+        self.erase(earlier.and_then(|retry| retry.slot));
+    }
+
+    /// Notes a thread's request about `id`. Returns whether it completes a second attempt.
+    pub(crate) fn is_second_attempt(&self, ctx: Ctx, id: NodeId, op: &Op) -> bool {
+        // The kernel sends these on its way: for the walk, for permissions and capabilities, and to undo the first attempt.
+        if matches!(
+            op,
+            Op::Lookup { .. }
+                | Op::GetAttr { .. }
+                | Op::ReadLink { .. }
+                | Op::GetXattr { .. }
+                | Op::RemoveXattr { .. }
+                | Op::Release { .. }
+        ) {
+            return false;
+        }
+        let (threads, _) = &mut *self.retries.state();
+        let Some(retry) = threads.get_mut(&ctx.pid) else { return false };
+        let is_second = is_retried(op) && retry.ends_with(ctx, id, op);
+        match op {
+            Op::Open { .. } if is_second => retry.walk = Walk::Opened(id),
+            Op::SetAttr { .. } if is_second => retry.walk = Walk::Ended,
+            _ => self.erase(threads.remove(&ctx.pid).and_then(|retry| retry.slot)),
+        }
+        is_second
+    }
+
+    /// Notes the result of a thread's lookup.
+    pub(crate) fn follow_lookup(&self, pid: u32, place: &Place, result: &Result<Outcome, Errno>) {
+        let (threads, _) = &mut *self.retries.state();
+        let Some(retry) = threads.get_mut(&pid) else { return };
+        let found = match result {
+            Ok(Outcome::Entry { nodeid, attr, .. }) => Some((NodeId(*nodeid), attr.kind)),
+            _ => None,
+        };
+        match retry.walk.after(place.clone(), found) {
+            Some(walk) => {
+                if matches!(walk, Walk::Missed(..)) {
+                    self.erase(retry.slot.take());
+                }
+                retry.walk = walk;
+            }
+            None => self.erase(threads.remove(&pid).and_then(|retry| retry.slot)),
+        }
+    }
+
+    fn erase(&self, slot: Option<Slot>) {
+        if let Some((pages, slot)) = self.pages.as_ref().zip(slot) {
+            pages.erase_refusal(slot);
+        }
+    }
+}
