@@ -76,9 +76,14 @@ impl Sites {
 
     /// Starts two clusters without replicators.
     pub fn start_apart(dir: &Path, binary: &Path, options: Options) -> anyhow::Result<Sites> {
-        let sites = Sites { machines: Machines::start(dir, 2, binary)?, options, jobs: Default::default() };
+        let sites = Sites::resume(dir, binary, options)?;
         sites.on_both(Site::create)?;
         Ok(sites)
+    }
+
+    /// Starts the two machines with the files that `dir` has, and no process on them.
+    pub fn resume(dir: &Path, binary: &Path, options: Options) -> anyhow::Result<Sites> {
+        Ok(Sites { machines: Machines::start(dir, 2, binary)?, options, jobs: Default::default() })
     }
 
     /// The site on `node-1`.

@@ -97,7 +97,7 @@ fn is_caught_up(status: &Value) -> bool {
         && bucket["syncing"] == Value::Array(Vec::new())
 }
 
-fn catch_up(served: &Served) -> anyhow::Result<()> {
+pub(super) fn catch_up(served: &Served) -> anyhow::Result<()> {
     // The age is in whole seconds.
     std::thread::sleep(Duration::from_millis(1_100));
     served.status_until(BACKGROUND_MAX, "caught up", |status| Ok(is_caught_up(status))).map(drop)

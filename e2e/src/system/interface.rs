@@ -10,7 +10,7 @@
 //! | `schemas` | chart values and resource fields |
 //! | `source` | the operator's metrics and routes, StorageClass parameters, environment variables |
 
-mod commands;
+pub(super) mod commands;
 mod facts;
 mod output;
 mod running;
@@ -68,22 +68,26 @@ pub fn run(_: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let this = std::env::current_exe().context("find this program")?;
     let xtask = vec![this.clone(), this.with_file_name("xtask")];
     let current = Version { binary: tree::holdfast(), xtask, source: tree::root().to_path_buf() };
-    for release in RELEASES {
-        for (part, collect) in PARTS {
-            tally.test("interface", &format!("{part} of {release}"), || {
+    for (part, collect) in PARTS {
+        tally.test("interface", part, || {
+            let mut recorded = Vec::new();
+            for release in RELEASES {
                 let path = file(&fixtures::dir(release), part);
                 let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
-                let recorded = Facts::parse(&text);
-                let findings = recorded.broken_by(&collect(&current, &recorded)?);
-                ensure!(
-                    findings.is_empty(),
-                    "incompatible with {}:\n{}",
-                    path.display(),
-                    findings.join("\n")
-                );
-                Ok(())
-            });
-        }
+                recorded.push((path, text));
+            }
+            let expected: String = recorded.iter().map(|(_, text)| text.as_str()).collect();
+            let found = collect(&current, &Facts::parse(&expected))?;
+            let mut report = String::new();
+            for (path, text) in recorded {
+                let findings = Facts::parse(&text).broken_by(&found);
+                if !findings.is_empty() {
+                    report += &format!("incompatible with {}:\n{}\n", path.display(), findings.join("\n"));
+                }
+            }
+            ensure!(report.is_empty(), "{report}");
+            Ok(())
+        });
     }
     Ok(())
 }

@@ -1,11 +1,14 @@
 //! Stage `released`: data that released versions wrote can still be read and changed.
 //!
-//! `stored` opens the recorded installations of each release. This file tests the older fixtures of [`RELEASED`]: a stopped and a
+//! `stored`, `features` and `replicated` open the recorded installations of each release.
+//! This file tests the older fixtures of [`RELEASED`]: a stopped and a
 //! killed data directory with disk files of 256 MiB, opened on one machine and as a cluster. A long run also upgrades a running `up`
 //! of that version.
 
+pub mod features;
 mod listing;
 mod moved;
+pub mod replicated;
 mod sample;
 pub mod stored;
 
@@ -44,6 +47,18 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         }
         let scratch = run.scratch(&format!("{release}-backup"))?;
         tally.test("released", &format!("backup of {release}"), || stored::restores(&scratch, &fixture));
+        if fixture.join(features::ARCHIVE).exists() {
+            let scratch = run.scratch("features")?;
+            tally.test("released", &format!("features of {release}"), || features::opens(&scratch, &fixture));
+            let scratch = run.scratch("bucket")?;
+            tally
+                .test("released", &format!("bucket of {release}"), || features::rebuilds(&scratch, &fixture));
+        }
+        if run.full && fixture.join(replicated::ARCHIVE).exists() {
+            let scratch = run.scratch("sites")?;
+            tally
+                .test("released", &format!("sites of {release}"), || replicated::resumes(&scratch, &fixture));
+        }
     }
     for state in ["stopped", "killed"] {
         let scratch = run.scratch("released")?;
@@ -118,8 +133,7 @@ fn fixture(name: &str) -> PathBuf {
 }
 
 fn unpack(scratch: &Path, state: &str) -> anyhow::Result<()> {
-    let archive = fixture(&format!("{state}.tar.xz"));
-    shell::run(Command::new("tar").arg("-xJf").arg(archive).arg("-C").arg(scratch))
+    stored::unpack_archive(&fixture(&format!("{state}.tar.xz")), scratch)
 }
 
 /// The feature level stays at 0 during the rollback window, and then rises by itself.

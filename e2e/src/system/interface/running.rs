@@ -21,7 +21,7 @@ use crate::harness::machines::{DEADLINE, Machine};
 use crate::harness::wait;
 
 /// Method, path and body of a harmless request to each route. The IDs in the paths do not exist.
-const ROUTES: [(&str, &str, &str); 12] = [
+const ROUTES: &[(&str, &str, &str)] = &[
     ("GET", "/metrics", ""),
     ("GET", "/healthz", ""),
     ("GET", "/readyz", ""),
@@ -34,6 +34,45 @@ const ROUTES: [(&str, &str, &str); 12] = [
     ("POST", "/disks/fail/ID", ""),
     ("POST", "/sessions/evict/ID", ""),
     ("POST", "/metadata/leave/ID", ""),
+    ("GET", "/api/v1/whoami", ""),
+    ("GET", "/api/v1/overview", ""),
+    ("GET", "/api/v1/claims", ""),
+    ("GET", "/api/v1/claims/source", ""),
+    ("GET", "/api/v1/nodes", ""),
+    ("GET", "/api/v1/jobs", ""),
+    ("GET", "/api/v1/snapshots", ""),
+    ("GET", "/api/v1/sessions", ""),
+    ("GET", "/api/v1/locks", ""),
+    ("POST", "/api/v1/admin", r#"{"type":"volume","action":"find","name":"source"}"#),
+    ("POST", "/api/v1/sessions/evict", r#"{"id":"ID/1"}"#),
+];
+
+/// Gives the metadata leader a snapshot, a clone, a job and a volume in the trash to report.
+const PREPARATIONS: [&str; 6] = [
+    "volume create source --size 64MiB --redundancy replica:1",
+    "policy set source --compression lz4 --wait",
+    "snapshot create first source",
+    "volume clone source@first clone",
+    "volume create deleted --size 64MiB --redundancy replica:1",
+    "volume delete deleted --yes",
+];
+
+/// Commands with `--json` that only the metadata leader answers, and their arguments.
+const LEADER_COMMANDS: [(&str, &str); 14] = [
+    ("volume list", ""),
+    ("volume describe", "clone"),
+    ("volume set", "source"),
+    ("snapshot list", ""),
+    ("node list", ""),
+    ("node revoked", ""),
+    ("job list", ""),
+    ("policy get", "source"),
+    ("policy history", "source"),
+    ("scrub status", ""),
+    ("heat", ""),
+    ("top", ""),
+    ("fsck", ""),
+    ("metadata partitions", ""),
 ];
 
 /// An installation under observation.
@@ -56,6 +95,11 @@ impl Observed {
                  seq 20000 > {0}/file; holdfast sync .",
                 machine.name
             ))?;
+        }
+        for command in PREPARATIONS {
+            let command = format!("holdfast {command} --data {}", installation.roles()[0].data());
+            let is_done = || machines.iter().any(|machine| machine.run(&command).is_ok());
+            wait::until(DEADLINE, &format!("a leader that accepts `{command}`"), || Ok(is_done()))?;
         }
         let mut lock = None;
         if layout == Layout::Cluster {
@@ -148,7 +192,9 @@ fn commands(machine: &Machine, role: Role, facts: &mut Facts) {
         ("quota list", format!("quota {data} list")),
         ("quota get", format!("quota {data} get {MOUNT}/{}", machine.name)),
     ];
-    for (name, args) in commands {
+    let of_leader = LEADER_COMMANDS.map(|(name, args)| (name, format!("{name} {args} {data}")));
+    let of_leader = of_leader.into_iter().filter(|_| matches!(role, Role::Up | Role::Metadata));
+    for (name, args) in commands.into_iter().chain(of_leader) {
         // Not every process supports every command. The comparison reports a command that has stopped working.
         if let Ok(document) = json(machine, &format!("{args} --json")) {
             read_json(&format!("json {name} ({}) $", role.name()), &document, facts);
@@ -160,7 +206,8 @@ fn routes(machine: &Machine, role: Role, facts: &mut Facts) -> anyhow::Result<()
     // Give the process a failed request and a backup to report. Processes without metadata refuse the backup.
     let _ = fs::remove_dir(machine.path(MOUNT).join(&machine.name));
     let _ = machine.run(&format!("holdfast metadata backup backup --data {}", role.data()));
-    for route @ (method, path, _) in ROUTES {
+    for &route in ROUTES {
+        let (method, path, _) = route;
         let socket = UnixStream::connect(machine.path(&role.data()).join("admin.sock"))?;
         socket.set_read_timeout(Some(DEADLINE))?;
         let port = machine.in_network(|| Ok(TcpStream::connect(role.metrics())?))?;

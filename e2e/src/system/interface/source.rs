@@ -14,8 +14,12 @@ const PRODUCT: [&str; 7] = ["cli", "client", "crates", "csi-driver", "metadata",
 /// Crates in those directories that are not part of the product.
 const TOOLS: [&str; 2] = ["sim", "tooling"];
 
-/// The parameters of a StorageClass. Each must be the value of a constant.
-const PARAMETERS: [&str; 1] = ["redundancy"];
+/// The parameters of a StorageClass that are volume options. Each must be the value of a constant.
+const PARAMETERS: [&str; 7] =
+    ["redundancy", "consistency", "compression", "encryption", "dedupe", "tier", "coldRedundancy"];
+
+/// The other parameters. Each must be in the constant `NAMES` of the settings.
+const SETTINGS: [&str; 3] = ["snapshotSchedule", "snapshotLimit", "trashRetention"];
 
 /// Collects the operator's metrics and routes, the StorageClass parameters, and the environment variables.
 pub fn collect(source: &Path) -> anyhow::Result<Facts> {
@@ -56,7 +60,9 @@ fn read_code(dir: &str, code: &str, facts: &mut Facts) {
             facts.add(format_args!("operator GET {literal}"), "exists");
         }
     }
-    for name in PARAMETERS.iter().filter(|name| code.contains(&format!(": &str = \"{name}\";"))) {
+    let names = code.lines().filter(|line| line.starts_with("pub const NAMES: ")).collect::<String>();
+    let options = PARAMETERS.iter().filter(|name| code.contains(&format!(": &str = \"{name}\";")));
+    for name in options.chain(SETTINGS.iter().filter(|name| names.contains(&format!("\"{name}\"")))) {
         facts.add(format_args!("StorageClass parameter {name}"), "exists");
     }
     if dir == "operator" {

@@ -45,7 +45,8 @@ pub fn compare(expected: &Listing, found: &Listing) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn walk(dir: &Path, prefix: &str, listing: &mut Listing) -> anyhow::Result<()> {
+/// Adds everything below `dir`, with `prefix` before each path.
+pub fn walk(dir: &Path, prefix: &str, listing: &mut Listing) -> anyhow::Result<()> {
     for entry in fs::read_dir(dir).with_context(|| format!("list /{prefix}"))? {
         let entry = entry?;
         let name = format!("{prefix}{}", entry.file_name().to_string_lossy());

@@ -63,7 +63,7 @@ fn sync(machine: &Machine) -> anyhow::Result<()> {
 }
 
 /// Text that compresses well, and in which every 256 bytes state their file and offset.
-fn content(label: &str, bytes: u64) -> Vec<u8> {
+pub fn content(label: &str, bytes: u64) -> Vec<u8> {
     let lines = (0..).step_by(256).map(|offset: u64| format!("{:.<255}\n", format!("{label} {offset} ")));
     lines.flat_map(String::into_bytes).take(bytes as usize).collect()
 }

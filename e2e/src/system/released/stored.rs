@@ -87,12 +87,7 @@ pub fn record(scratch: &Path, layout: Layout, binary: &Path, fixture: &Path) -> 
     drop(installation);
 
     // Only data directories go into the archive. Certificates expire, and their keys do not belong in a repository.
-    let script = "find node-*/var/lib -type s -delete
-        find node-*/var/lib -type f -size +1M -exec fallocate --dig-holes {} ';'
-        tar --create --sparse --sort=name --numeric-owner node-*/var/lib | xz -9 > \"$0\"";
-    let mut pack = Command::new("bash");
-    pack.args(["-eu", "-o", "pipefail", "-c", script]).arg(fixture.join(archive(layout)));
-    shell::run(pack.current_dir(scratch))?;
+    pack(scratch, "node-*/var/lib", &fixture.join(archive(layout)))?;
     if layout == Layout::OneMachine {
         let mut backup = Command::new(binary);
         backup.args(["metadata", "backup"]).arg(fixture.join(BACKUP));
@@ -101,8 +96,25 @@ pub fn record(scratch: &Path, layout: Layout, binary: &Path, fixture: &Path) -> 
     Ok(())
 }
 
+/// Writes the files below `scratch` that match the shell patterns `parts` to an archive.
+pub fn pack(scratch: &Path, parts: &str, archive: &Path) -> anyhow::Result<()> {
+    let script = format!(
+        "find {parts} -type s -delete
+         find {parts} -type f -size +1M -exec fallocate --dig-holes {{}} ';'
+         tar --create --sparse --sort=name --numeric-owner {parts} | xz -9 > \"$0\""
+    );
+    shell::run(
+        Command::new("bash").args(["-eu", "-o", "pipefail", "-c", &script]).arg(archive).current_dir(scratch),
+    )
+}
+
+/// The reverse of [`pack`].
+pub fn unpack_archive(archive: &Path, scratch: &Path) -> anyhow::Result<()> {
+    shell::run(Command::new("tar").arg("-xJf").arg(archive).arg("-C").arg(scratch))
+}
+
 fn unpack(scratch: &Path, layout: Layout, fixture: &Path) -> anyhow::Result<Installation> {
-    shell::run(Command::new("tar").arg("-xJf").arg(fixture.join(archive(layout))).arg("-C").arg(scratch))?;
+    unpack_archive(&fixture.join(archive(layout)), scratch)?;
     Installation::prepare(scratch, layout, &tree::holdfast())
 }
 
