@@ -1,4 +1,4 @@
-//! A rolling upgrade of a cluster from release 0.1, under writers that verify, with a leader change in the middle.
+//! A rolling upgrade of a cluster from an earlier release, under writers that verify, with a leader change in the middle.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,11 +16,11 @@ use crate::system::coherence;
 use crate::system::crash::{Load, Running};
 use crate::system::released::released_program;
 
-/// Names a binary of [`RELEASE`].
+/// Names a binary of [`RELEASE`], or of any earlier release that has clusters.
 const OLD_BINARY: &str = "HOLDFAST_OLD_BINARY";
 
-/// The commit of release 0.1, which has feature level 0.
-const RELEASE: &str = "9b5ba43";
+/// The commit of the latest release.
+const RELEASE: &str = "9d007024";
 
 /// The leader tries to raise the level every second, so it has tried several times within this.
 const STAYS_FOR: Duration = Duration::from_secs(4);
@@ -41,38 +41,43 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let start = |dir: &Path, clients: u8| {
         let shape = Shape { metadata: 3, clients, shared: clients > 1, ..Shape::for_tests() };
         let lab = Lab::start(&dir.join("lab"), &old, &shape)?;
-        anyhow::Ok(Upgrade { lab, old: old.clone(), new: tree::holdfast() })
+        // Release 0.1 reports no level.
+        let old_level = lab.status("metadata-1")?["metadata"]["supported_level"].as_u64().unwrap_or(0);
+        anyhow::Ok(Upgrade { lab, old: old.clone(), old_level, new: tree::holdfast() })
     };
-    tally.test("nodes", "live shared mounts of release 0.1 are upgraded and stay coherent", || {
+    tally.test("nodes", "live shared mounts of an earlier release are upgraded and stay coherent", || {
         let mut upgrade = start(&run.scratch("upgrade-shared")?, 2)?;
         upgrade.shared_mounts(run)?;
         upgrade.lab.down()
     });
     let dir = run.scratch("upgrade")?;
     let mut upgrade = start(&dir, 1)?;
-    let right =
-        tally.test("nodes", "a rolling upgrade from release 0.1 raises the feature level last", || {
-            upgrade
-                .under_load(run)
-                .and_then(|()| upgrade.old_release_refuses(&dir.join("backup")))
-                .with_context(|| format!("with seed {}; logs are in {}", run.seed, dir.display()))
-        });
+    let right = tally.test("nodes", "a rolling upgrade raises the feature level last", || {
+        upgrade
+            .under_load(run)
+            .and_then(|()| upgrade.old_release_refuses(&dir.join("backup")))
+            .with_context(|| format!("with seed {}; logs are in {}", run.seed, dir.display()))
+    });
     if right { upgrade.lab.down() } else { Ok(()) }
 }
 
 struct Upgrade {
     lab: Lab,
     old: PathBuf,
+    /// The highest feature level of the old release.
+    old_level: u64,
     new: PathBuf,
 }
 
 impl Upgrade {
-    /// The client runs the old release throughout.
+    /// The client runs the old release until the level is raised.
     fn under_load(&mut self, run: &Run) -> anyhow::Result<()> {
         let mount = self.lab.mount(1);
         let mut load = Load::new(&mount, run.seed)?;
         let ((), syncs) = load.run(&mount, |running| {
             self.roll(running)?;
+            self.lab.command("client-1", &["client", "upgrade"])?;
+            goes_on(running).context("after the upgrade of the client")?;
             running.begin();
             Ok(())
         })?;
@@ -83,14 +88,17 @@ impl Upgrade {
     /// Upgrades the servers and one client under load. The mounts must be coherent while their releases differ, and afterwards.
     fn shared_mounts(&mut self, run: &Run) -> anyhow::Result<()> {
         let (mounts, new) = (vec![self.lab.mount(1), self.lab.mount(2)], self.new.clone());
-        // Shared mounts of release 0.1 refuse shared mappings.
-        let mut load = Load::new(&mounts[0], run.seed)?.without_mappings();
+        let mut load = Load::new(&mounts[0], run.seed)?;
+        if self.old_level == 0 {
+            // Shared mounts of release 0.1 refuse shared mappings.
+            load = load.without_mappings();
+        }
         load.run(&mounts[0], |running| {
             for name in replicas().chain((1..=3).map(|number| format!("agent-{number}"))) {
                 self.restart(&name, &new, running)?;
             }
             until(REPLACED_WITHIN, "the new level", || {
-                Ok(self.status()["metadata"]["feature_level"].as_u64() > Some(0))
+                Ok(self.status()["metadata"]["feature_level"].as_u64() > Some(self.old_level))
             })?;
             self.lab.command("client-1", &["client", "upgrade"])?;
             goes_on(running)?;
@@ -108,11 +116,6 @@ impl Upgrade {
         let (old, new) = (self.old.clone(), self.new.clone());
         self.settle(running)?;
         let last = self.leader()?;
-        ensure!(
-            self.lab.status(&last)?["metadata"]["supported_level"].is_null(),
-            "void: {} is not release 0.1",
-            old.display()
-        );
         for name in replicas().filter(|name| *name != last) {
             self.restart(&name, &new, running)?;
         }
@@ -141,7 +144,7 @@ impl Upgrade {
         for name in replicas() {
             until(REPLACED_WITHIN, &format!("{name} at the new level"), || {
                 let metadata = &self.lab.status(&name)?["metadata"];
-                Ok(metadata["feature_level"].as_u64() > Some(0)
+                Ok(metadata["feature_level"].as_u64() > Some(self.old_level)
                     && metadata["feature_level"] == metadata["supported_level"])
             })?;
         }
@@ -174,30 +177,34 @@ impl Upgrade {
         self.settle(running).with_context(|| format!("after restarting {name} with {}", program.display()))
     }
 
-    /// Checks that the leader names this blocker alone, and that the level stays 0.
+    /// Checks that the leader names this blocker alone, and that the level stays that of the old release.
     fn is_blocked_by(&self, expected: &str) -> anyhow::Result<()> {
-        let at_level_0 = || {
+        let at_old_level = || {
             let metadata = self.status()["metadata"].clone();
             ensure!(
-                metadata["feature_level"].as_u64() <= Some(0),
+                metadata["feature_level"].as_u64() <= Some(self.old_level),
                 "the level was raised although the {expected}"
             );
             Ok(metadata)
         };
         until(REPLACED_WITHIN, &format!("a status that says: {expected}"), || {
-            let metadata = at_level_0()?;
+            let metadata = at_old_level()?;
             let blockers = metadata["level_blockers"].as_array().map(Vec::as_slice);
             Ok(matches!(blockers, Some([Value::String(only)]) if only.contains(expected)))
         })?;
         let began = Instant::now();
-        until(REPLACED_WITHIN, "a leader at level 0", || {
-            Ok(at_level_0()?["feature_level"] == 0 && began.elapsed() > STAYS_FOR)
+        until(REPLACED_WITHIN, "a leader at the old level", || {
+            Ok(at_old_level()?["feature_level"] == self.old_level && began.elapsed() > STAYS_FOR)
         })
     }
 
     /// The old release refuses the directories of the leader and the followers, and a backup. None of them is harmed.
     fn old_release_refuses(&mut self, backup: &Path) -> anyhow::Result<()> {
         self.lab.ask_leader(&["metadata", "backup", &backup.display().to_string()])?;
+        let (of_backup, of_directory) = match self.old_level {
+            0 => ("written by a newer release", "raft.log has format"),
+            _ => ("the backup is at feature level", "but this release supports only"),
+        };
         for name in replicas() {
             let part = target(&name)?;
             self.lab.stop(&part)?;
@@ -207,17 +214,14 @@ impl Upgrade {
                 shell::output(restore.args(["metadata", "restore", "--data"]).arg(&data).arg(backup))?;
             let printed = shell::printed(&restored);
             ensure!(
-                !restored.status.success() && printed.contains("written by a newer release"),
+                !restored.status.success() && printed.contains(of_backup),
                 "the old release did not refuse the backup: {printed}"
             );
 
             self.lab.set_program(&self.old)?;
             ensure!(self.lab.resume(&part).is_err(), "the old release started on the directory of {name}");
             let log = std::fs::read_to_string(self.lab.home(&name).join("log")).context("read a log")?;
-            ensure!(
-                log.contains("raft.log has format 3"),
-                "the old release failed on {name} for another reason"
-            );
+            ensure!(log.contains(of_directory), "the old release failed on {name} for another reason");
             self.lab.set_program(&self.new)?;
             self.lab.kill(&part)?;
             until(REPLACED_WITHIN, "three replicas again", || is_whole(&self.lab, 3))?;
