@@ -160,17 +160,47 @@ pub(crate) fn volume_has_intents(tx: &Tx<'_, '_>) -> Result<bool, RowsError> {
 
 /// Deletes the intents of files without a name. Only a closed session had them open, so nothing can read them again.
 pub(crate) fn drop_those_of_orphans(tx: &mut Tx<'_, '_>) -> Result<(), RowsError> {
-    let (prefix, mut files) = (keys::prefix(tx.id, kind::LOGGED), Vec::new());
-    tx.over.scan(&prefix, &keys::after(&prefix), false, &mut |key, _| {
-        files.push(Ino(keys::last_u64(key)));
-        true
-    })?;
-    for ino in files {
+    for ino in files_with_intents(&*tx.over, tx.id)? {
         if let Some(inode) = tx.get::<Inode>(&keys::inode(tx.id, ino))?.filter(|inode| inode.nlink == 0) {
             retire(tx, ino, inode.applied, Dseq(u64::MAX))?;
         }
     }
     Ok(())
+}
+
+/// The files of a volume that have intents, in ascending order.
+pub(crate) fn files_with_intents(rows: &dyn Rows, volume: VolumeId) -> Result<Vec<Ino>, RowsError> {
+    let (prefix, mut files) = (keys::prefix(volume, kind::LOGGED), Vec::new());
+    rows.scan(&prefix, &keys::after(&prefix), false, &mut |key, _| {
+        files.push(Ino(keys::last_u64(key)));
+        true
+    })?;
+    Ok(files)
+}
+
+/// Gives `inode` the size, times and position that the commit of its intents will. Returns whether it has any.
+pub(crate) fn foresee_commit(
+    rows: &dyn Rows,
+    volume: VolumeId,
+    ino: Ino,
+    inode: &mut Inode,
+) -> Result<bool, RowsError> {
+    if rows.get(&marker(volume, ino))?.is_none() {
+        return Ok(false);
+    }
+    let ((from, to), mut found) = (range_after(volume, ino, inode.applied), Vec::new());
+    rows.scan(&from, &to, false, &mut |key, value| {
+        found.push((key.to_vec(), value.to_vec()));
+        true
+    })?;
+    for write in intents(&found)?.iter().flat_map(|intent| &intent.writes) {
+        if write.dseq > inode.applied {
+            inode.applied = write.dseq;
+            inode.size = inode.size.max(write.offset.saturating_add(write.data.len() as u64));
+            (inode.mtime, inode.ctime) = (inode.mtime.max(write.time), inode.ctime.max(write.time));
+        }
+    }
+    Ok(true)
 }
 
 fn marker(volume: VolumeId, ino: Ino) -> Vec<u8> {

@@ -1,4 +1,6 @@
 //! The files that differ between two states of a volume. Only changed inodes are read.
+//!
+//! A logged write changes no inode. The files that have such writes are few, and are compared on the last page.
 
 use alloc::vec::Vec;
 use types::{Errno, Ino, VolumeId};
@@ -7,6 +9,7 @@ use super::keys::in_volume;
 use super::layered::{Layered, PRESENT, first_version_after};
 use super::{FileChange, SnapshotAnswer, SnapshotId, catalog, index};
 use crate::answer::path_end;
+use crate::intent;
 use crate::keys::{self, kind};
 use crate::row;
 use crate::row::inode::Inode;
@@ -34,53 +37,62 @@ pub(super) fn page(
     let (before, after) =
         (Layered::at(rows, volume, &lineage, from.number)?, Layered::at(rows, volume, &lineage, to)?);
     let page = index::page(rows, volume, &[kind::INODE], (from.number, to), cursor, look)?;
+    let logged = intent::files_with_intents(&after, volume)?;
     let mut changes = Vec::new();
     for (local, number) in page.entries {
         let key = in_volume(volume, &local);
-        let (old, new) = (before.get(&key)?, after.get(&key)?);
         // An inode has an entry for each of its versions, and is reported at only one of them.
-        let reported_at = match (&old, &new) {
-            (Some(_), _) => first_version_after(rows, volume, &local, from.number)?.map(|(_, died)| died),
-            (None, new) => new.as_deref().map(row::born),
+        let reported_at = match before.get(&key)? {
+            Some(_) => first_version_after(rows, volume, &local, from.number)?.map(|(_, died)| died),
+            None => after.get(&key)?.as_deref().map(row::born),
         };
-        if reported_at == Some(number) {
-            let linked = |value: Option<Vec<u8>>| {
-                let inode = value.map(|value| row::parse::<Inode>(&key, &value)).transpose();
-                inode.map(|inode| inode.filter(|inode| inode.nlink > 0))
-            };
-            changes.extend(compare(
-                volume,
-                Ino(keys::last_u64(&key)),
-                (&before, linked(old)?),
-                (&after, linked(new)?),
-            )?);
+        let ino = Ino(keys::last_u64(&key));
+        if reported_at == Some(number) && logged.binary_search(&ino).is_err() {
+            changes.extend(compare(volume, ino, &before, &after)?);
+        }
+    }
+    if page.next.is_none() {
+        for ino in logged {
+            changes.extend(compare(volume, ino, &before, &after)?);
         }
     }
     Ok(SnapshotAnswer::Changes { changes, next: page.next })
 }
 
-/// An inode in one state of the volume.
-type Side<'a> = (&'a dyn Rows, Option<Inode>);
+/// An inode that has a name, as it will be once its logged writes are committed, and whether it has any.
+fn linked(rows: &dyn Rows, volume: VolumeId, ino: Ino) -> Outcome<(Option<Inode>, bool)> {
+    let mut inode = row::get::<Inode>(rows, &keys::inode(volume, ino))?.filter(|inode| inode.nlink > 0);
+    let is_logged = match &mut inode {
+        Some(inode) => intent::foresee_commit(rows, volume, ino, inode)?,
+        None => false,
+    };
+    Ok((inode, is_logged))
+}
 
-fn compare(
-    volume: VolumeId,
-    ino: Ino,
-    (before, old): Side<'_>,
-    (after, new): Side<'_>,
-) -> Outcome<Option<FileChange>> {
+fn compare(volume: VolumeId, ino: Ino, before: &dyn Rows, after: &dyn Rows) -> Outcome<Option<FileChange>> {
+    let ((old, was_logged), (new, is_logged)) = (linked(before, volume, ino)?, linked(after, volume, ino)?);
+    let shown =
+        |inode: &Inode| (inode.mode, inode.uid, inode.gid, inode.size, inode.mtime, inode.xattr_bytes);
+    let written = |inode: &Inode| (inode.grant, inode.applied);
+    let is_same = |old: &Inode, new: &Inode| match was_logged || is_logged {
+        // Reads and compaction change the row, but not its ctime.
+        false => (old.change, old.ctime) == (new.change, new.ctime),
+        // The commit of logged writes raises `change`, although the file stays the same.
+        true => {
+            let names = |inode: &Inode| (inode.nlink, inode.parent, inode.cookie);
+            (old.ctime, written(old), shown(old), names(old))
+                == (new.ctime, written(new), shown(new), names(new))
+        }
+    };
     let (kind, is_renamed, is_modified) = match (&old, &new) {
         (None, None) => return Ok(None),
         (Some(one), None) | (None, Some(one)) => (one.kind, false, false),
-        // Reads and compaction change the row, but not its ctime.
-        (Some(old), Some(new)) if (old.change, old.ctime) == (new.change, new.ctime) => return Ok(None),
+        (Some(old), Some(new)) if is_same(old, new) => return Ok(None),
         (Some(old), Some(new)) => {
             // The row of a file with several names records none of them.
             let is_renamed = old.parent != Ino(0)
                 && new.parent != Ino(0)
                 && (old.parent, old.cookie) != (new.parent, new.cookie);
-            let shown = |inode: &Inode| {
-                (inode.mode, inode.uid, inode.gid, inode.size, inode.mtime, inode.xattr_bytes)
-            };
             (new.kind, is_renamed, !is_renamed || shown(old) != shown(new))
         }
     };

@@ -219,3 +219,36 @@ fn version_8_as_it_was_written() {
         assert_eq!(decode_envelope(&encoded), Err(crate::DecodeError::Version(1)));
     }
 }
+
+#[test]
+fn a_diff_counts_a_write_from_when_it_is_logged() {
+    use crate::{SnapshotAnswer, SnapshotChange, SnapshotId, SnapshotQuery};
+    let mut world = at_level_1();
+    let (ino, _untouched) = (world.file("log"), world.file("other"));
+    let take = |world: &mut World, name: &str| {
+        let change = SnapshotChange::Create { name: name.into(), volumes: vec![(VOLUME, false)] };
+        assert_eq!(world.service(Command::Snapshot(change)), Reply::Done);
+    };
+    let modified = |world: &World, number, to| -> Vec<Ino> {
+        let from = SnapshotId { volume: VOLUME, number };
+        let query = SnapshotQuery::Changes { from, to, cursor: Vec::new(), look: 100 };
+        let Answer::Snapshots(SnapshotAnswer::Changes { changes, next: None }) =
+            world.ask(Query::Snapshots(query))
+        else {
+            panic!("no complete diff")
+        };
+        changes.iter().filter(|change| change.is_modified).map(|change| change.ino).collect()
+    };
+    take(&mut world, "before");
+    assert_eq!(world.journal(intent(ino, &[8])), Reply::Done);
+    assert_eq!(modified(&world, 1, None), [ino]);
+    take(&mut world, "logged");
+    assert_eq!(modified(&world, 1, Some(2)), [ino]);
+    assert_eq!(modified(&world, 2, None), []);
+
+    assert!(matches!(world.journal(commit(ino, 8)), Reply::Attr(_)));
+    assert_eq!(modified(&world, 1, None), [ino]);
+    assert_eq!(modified(&world, 2, None), [], "the snapshot has the committed bytes already");
+    assert_eq!(world.journal(intent(ino, &[9])), Reply::Done);
+    assert_eq!(modified(&world, 2, None), [ino]);
+}
