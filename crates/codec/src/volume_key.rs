@@ -5,9 +5,14 @@
 
 use std::fmt;
 
-use aws_lc_rs::aead::{AES_256_GCM, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 use zeroize::Zeroizing;
+
+/// The length of the salt at the start of a sealed secret.
+const SEAL_SALT: usize = 16;
+
+const SEAL_PURPOSE: &[u8] = b"holdfast secret";
 
 /// The random key of a volume and of its clones. It is stored only wrapped by a master key.
 #[derive(Clone, PartialEq, Eq)]
@@ -36,6 +41,22 @@ impl VolumeKey {
     /// The secret itself, which must not reach a disk.
     pub fn as_bytes(&self) -> &[u8] {
         &*self.0
+    }
+
+    /// Encrypts a short secret that is kept in the metadata, such as a hash of a file. The result is a random salt, the
+    /// ciphertext and the tag.
+    pub fn seal(&self, plain: &[u8]) -> Vec<u8> {
+        let (salt, mut sealed) = (random::<SEAL_SALT>(), plain.to_vec());
+        let cipher = derive(self.as_bytes(), &salt, SEAL_PURPOSE);
+        let tag = cipher.seal_in_place_separate_tag(nonce(0), Aad::empty(), &mut sealed);
+        [&salt[..], &sealed, tag.expect("a secret is far below the limit of AES-GCM").as_ref()].concat()
+    }
+
+    /// The reverse of [`VolumeKey::seal`]. `None` if the bytes are damaged or were sealed with another key.
+    pub fn unseal(&self, sealed: &[u8]) -> Option<Vec<u8>> {
+        let (salt, sealed) = sealed.split_at_checked(SEAL_SALT)?;
+        let (cipher, mut bytes) = (derive(self.as_bytes(), salt, SEAL_PURPOSE), sealed.to_vec());
+        cipher.open_in_place(nonce(0), Aad::empty(), &mut bytes).ok().map(|plain| plain.to_vec())
     }
 
     pub(crate) fn of_extent(&self, salt: &[u8]) -> LessSafeKey {

@@ -210,6 +210,11 @@ impl Extents {
         self.key.get_or_init(|| key);
     }
 
+    /// The key of an encrypted volume, once it is unlocked.
+    pub fn key(&self) -> Option<&VolumeKey> {
+        self.key.get()
+    }
+
     /// Whether file data may reach a disk only in extents.
     pub fn is_encrypted(&self) -> bool {
         self.options.borrow().is_encrypted()

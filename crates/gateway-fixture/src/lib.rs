@@ -12,7 +12,7 @@ use std::time::Duration;
 use arena::{Arena, Owner};
 use clock::{Clock, SystemClock};
 use extents::memory::MemoryStore;
-use extents::{Extents, FixedPlacement, Group, MetadataFeatures, Placement};
+use extents::{Extents, FixedPlacement, Group, MetadataFeatures, Placement, VolumeKey};
 use gateway::{Gateway, Options};
 use lease_server::LeaseServer;
 use meta_client::{MetaFuture, MetaService, SharedSession, WriteBackClient, WriteBackOptions};
@@ -45,6 +45,14 @@ impl Fixture {
         Fixture { gateway: cluster.gateway(NODE, false).await, cluster, others: AtomicU64::new(NODE + 1) }
     }
 
+    /// Another user of the volumes, which has this volume key.
+    pub async fn other_with_key(&mut self, key: [u8; VolumeKey::LEN]) -> Arc<Gateway> {
+        self.cluster.key = VolumeKey::from_bytes(&key);
+        let gateway = self.other().await;
+        self.cluster.key = None;
+        gateway
+    }
+
     /// The gateway.
     pub fn gateway(&self) -> Arc<Gateway> {
         Arc::clone(&self.gateway)
@@ -71,6 +79,8 @@ struct Cluster {
     service: Arc<dyn MetaService>,
     placement: Arc<dyn Placement>,
     volumes: Vec<(String, VolumeId)>,
+    /// The volume key that the next mount gets.
+    key: Option<VolumeKey>,
 }
 
 impl Cluster {
@@ -99,7 +109,7 @@ impl Cluster {
             groups,
             MetadataFeatures { level: 1, ..MetadataFeatures::default() },
         );
-        Cluster { service: LeaseServer::start(Arc::new(service)), placement, volumes }
+        Cluster { service: LeaseServer::start(Arc::new(service)), placement, volumes, key: None }
     }
 
     async fn gateway(&self, node: u64, is_read_only: bool) -> Arc<Gateway> {
@@ -122,10 +132,14 @@ impl Cluster {
         let (options, journal) = (WriteBackOptions::default(), Arc::clone(arena.journal()));
         let client =
             WriteBackClient::new_shared(session, Consistency::Cached, clock.clone(), options, journal).await;
+        let extents = Arc::new(Extents::new(volume, info.session, 1, Arc::clone(&self.placement), None));
+        if let Some(key) = &self.key {
+            extents.unlock(key.clone());
+        }
         let parts = vfs::Parts {
             session: Arc::new(client.expect("a client")),
             arena,
-            extents: Arc::new(Extents::new(volume, info.session, 1, Arc::clone(&self.placement), None)),
+            extents,
             clock: clock.clone(),
             reservations: Arc::default(),
             memory: Arc::default(),

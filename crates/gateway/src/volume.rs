@@ -97,6 +97,16 @@ impl Volume {
         &self.0.secret
     }
 
+    /// Encrypts something about a file's content that is to be kept in an attribute. `None` if the volume is not encrypted.
+    pub fn seal(&self, plain: &[u8]) -> Option<Vec<u8>> {
+        Some(self.0.mount.vfs().volume_key()?.seal(plain))
+    }
+
+    /// The reverse of [`Volume::seal`]. `None` if the bytes were not sealed with this volume's key.
+    pub fn unseal(&self, sealed: &[u8]) -> Option<Vec<u8>> {
+        self.0.mount.vfs().volume_key()?.unseal(sealed)
+    }
+
     /// Whether changes are refused with `EROFS`.
     pub fn is_read_only(&self) -> bool {
         self.0.is_read_only

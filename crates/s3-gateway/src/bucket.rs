@@ -86,19 +86,22 @@ impl Bucket {
 
     async fn record(&self, ino: Ino) -> S3Result<Option<Record>> {
         let bytes = found(self.volume.get_xattr(&Caller::ROOT, ino, XATTR).await)?;
-        Ok(bytes.as_deref().and_then(Record::decode))
+        Ok(self.decode(bytes))
+    }
+
+    fn decode(&self, bytes: Option<Vec<u8>>) -> Option<Record> {
+        Some(Record::decode(&bytes?)?.unsealed(&self.volume))
     }
 
     async fn set_record(&self, ino: Ino, record: &Record) -> Result<(), Errno> {
-        self.volume.set_xattr(&Caller::ROOT, ino, XATTR, record.encode()).await
+        self.volume.set_xattr(&Caller::ROOT, ino, XATTR, record.clone().sealed(&self.volume).encode()).await
     }
 
     /// Looks up many names in one round trip.
     async fn describe(&self, dir: Ino, names: Vec<Vec<u8>>) -> S3Result<Vec<Option<(Attr, Option<Record>)>>> {
         let count = names.len();
         let entries = found(self.volume.lookup_many(&self.caller, dir, names, XATTR).await)?;
-        let decode =
-            |(attr, bytes): (Attr, Option<Vec<u8>>)| (attr, bytes.as_deref().and_then(Record::decode));
+        let decode = |(attr, bytes): (Attr, Option<Vec<u8>>)| (attr, self.decode(bytes));
         Ok(entries.unwrap_or_else(|| vec![None; count]).into_iter().map(|entry| entry.map(decode)).collect())
     }
 

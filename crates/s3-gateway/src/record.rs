@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use gateway::{Attr, FileKind};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use gateway::{Attr, FileKind, Volume};
 use serde::{Deserialize, Serialize};
 
 use crate::checksum::{Algorithm, Checksum, Digest, Hasher, multipart_etag};
@@ -40,6 +42,9 @@ pub(crate) struct Content {
     /// The sizes of its parts, as runs of (count, size).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) parts: Vec<(u16, u64)>,
+    /// The real digest, encrypted and in Base64. Only a stored record of an encrypted volume has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sealed: Option<String>,
 }
 
 impl From<Digest> for Content {
@@ -59,6 +64,30 @@ pub(crate) struct UploadRecord {
 }
 
 impl Record {
+    /// The record as it is stored on `volume`. An encrypted volume gets no plain digest, with which content could be guessed.
+    pub(crate) fn sealed(mut self, volume: &Volume) -> Record {
+        if let Record::File { content, .. } = &mut self
+            && let Some(sealed) = volume.seal(&serde_json::to_vec(&content.digest).expect("it has no maps"))
+        {
+            // Readers that cannot unseal the digest serve this ETag, which no client takes for an MD5.
+            content.digest = Digest { etag: multipart_etag(&sealed, 1), checksum: None };
+            content.sealed = Some(BASE64_STANDARD.encode(sealed));
+        }
+        self
+    }
+
+    /// The reverse of [`Record::sealed`]. A digest that was sealed with another key keeps its substitute.
+    pub(crate) fn unsealed(mut self, volume: &Volume) -> Record {
+        let unseal =
+            |text: String| serde_json::from_slice(&volume.unseal(&BASE64_STANDARD.decode(text).ok()?)?).ok();
+        if let Record::File { content, .. } = &mut self
+            && let Some(digest) = content.sealed.take().and_then(unseal)
+        {
+            content.digest = digest;
+        }
+        self
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![VERSION];
         serde_json::to_writer(&mut bytes, self).expect("all maps have strings as keys");

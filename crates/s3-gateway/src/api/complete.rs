@@ -78,7 +78,7 @@ async fn complete(
         ));
     }
     let digest = Digest { etag: etag(&parts), checksum: checksum(request, &upload, &parts)? };
-    let content = Content { digest, upload: Some(upload.id), parts: runs(&parts) };
+    let content = Content { digest, upload: Some(upload.id), parts: runs(&parts), sealed: None };
     let conditions = Conditions::on_etag(input.if_match.clone(), input.if_none_match.clone());
     let draft = bucket.draft(key, &conditions).await?;
     join(bucket, &parts, &draft).await?;

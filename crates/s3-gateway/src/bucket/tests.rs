@@ -187,3 +187,30 @@ async fn an_upload_is_private_and_expires_after_its_last_part() {
     uploads::expire(&bucket.volume, expiry, Nanos(last_part + 100)).await.unwrap();
     assert!(bucket.is_empty(gateway::Ino::ROOT).await.unwrap());
 }
+
+#[tokio::test]
+async fn a_volume_with_a_key_stores_no_plain_digest() {
+    let (mut fixture, plain) = start().await;
+    let (secret, stranger) = (
+        bucket_of(&*fixture.other_with_key([1; 32]).await),
+        bucket_of(&*fixture.other_with_key([2; 32]).await),
+    );
+    let headers = Headers::from([("content-type".into(), "a/b".into())]);
+    let md5 = put(&plain, "pin", headers.clone()).await.unwrap().etag();
+    let stored = async || {
+        let ino = plain.find(key("pin")).await.unwrap().unwrap().attr.ino;
+        String::from_utf8(plain.volume.get_xattr(&Caller::ROOT, ino, crate::record::XATTR).await.unwrap())
+            .unwrap()
+    };
+    assert!(stored().await.contains(&md5));
+
+    assert_eq!(put(&secret, "pin", headers.clone()).await.unwrap().etag(), md5);
+    assert!(!stored().await.contains(&md5), "{}", stored().await);
+    assert_eq!(secret.find(key("pin")).await.unwrap().unwrap().etag(), md5);
+    let page = secret.list(&SortedDirectories::new(WINDOW_BYTES), ALL, Instant::now()).await.unwrap();
+    assert_eq!(page.items[0].object.as_ref().unwrap().1, md5);
+
+    // As on a copy of the file in another volume: only the ETag changes.
+    let copy = stranger.find(key("pin")).await.unwrap().unwrap();
+    assert!(copy.etag().ends_with("-1") && copy.headers == headers, "{copy:?}");
+}
