@@ -90,7 +90,7 @@ pub struct UpArgs {
     /// Read the master keys of encrypted volumes from FILE.
     ///
     /// Each line is VERSION:KEY, with a number and at least 32 random characters. To rotate, add a line with
-    /// a higher number.
+    /// a higher number. Volumes that this command creates are encrypted.
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
 

@@ -238,6 +238,7 @@ impl Start<'_> {
             &tuning,
         )
         .with_bucket(bucket.as_ref(), true, dir, &clock, &tuning);
+        let backend = backend.with_protection(dir.path(), &clock).await;
         let service = backend.lease_to_mounts(backend.service_for_mounts().await?);
         for mount in args.mounts.iter().filter(|_| !goes_on) {
             FixedSizes::of(dir.path()).follow_disks(service.as_ref(), &mount.volume, copies).await?;

@@ -66,11 +66,16 @@ pub fn no_plaintext(dir: &Path) -> anyhow::Result<()> {
         refused(up.start().map(|_| String::new()), error)?;
     }
     fs::write(&key_file, format!("2:{new}"))?;
-    let copy = up.also_mount("copy")?;
+    let (copy, created) = (up.also_mount("copy")?, up.also_mount("created-by-up")?);
     fs::create_dir(dir.join("second"))?;
     up.args.push(format!("--mount=secret={}", dir.join("second").display()));
     let served = up.start()?;
     write_files(&mount, "shared", SECRET)?;
+    write_files(&created, "new", SECRET)?;
+    ensure!(
+        is_stored(&up.log, "this volume is not encrypted")?,
+        "no warning about the volume without encryption"
+    );
     for (mount, prefix) in
         [(&copy, "exclusive"), (&dir.join("second"), "resumed"), (&dir.join("second"), "shared")]
     {
