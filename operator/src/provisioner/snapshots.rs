@@ -3,7 +3,8 @@
 //! A snapshot need not have a resource: it may be scheduled, or its namespace may have been deleted. A request that names
 //! such a snapshot creates a resource that adopts it by its handle. Other listings show only snapshots with a resource.
 
-use k8s_api::{Snapshot, SnapshotSpec};
+use k8s_api::{Quantity, Snapshot, SnapshotSpec};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
@@ -18,6 +19,9 @@ use crate::snapshot::label;
 
 /// The most snapshots in one reply, which must fit in one packet.
 const LISTED_MAX: u32 = 256;
+
+/// The CSI driver rounds the size of a volume up to a multiple of this.
+const CSI_STEP: u64 = 1 << 20;
 
 /// The annotation whose change makes the operator check a group again.
 const MEMBER_DELETED: &str = "holdfast.io/member-deleted";
@@ -46,7 +50,29 @@ impl Provisioner {
             volumes: volumes.iter().map(|id| (*id).into()).collect(),
             ..SnapshotSpec::default()
         };
-        Ok(Answer::Snapshots { snapshots: self.realize(&resource_name(name), spec).await? })
+        let mut snapshots = self.realize(&resource_name(name), spec).await?;
+        for snapshot in &mut snapshots {
+            snapshot.bytes = self.restore_size(snapshot.volume, snapshot.bytes).await;
+        }
+        Ok(Answer::Snapshots { snapshots })
+    }
+
+    /// The size to report for a snapshot of `bytes`: the request of the volume's claim, if it was only rounded up.
+    ///
+    /// csi-provisioner refuses a restore that requests less, so a claim of `100M` could not be restored as `100M`.
+    async fn restore_size(&self, volume: u32, bytes: u64) -> u64 {
+        let requested = self.requested_bytes(volume).await;
+        requested
+            .filter(|requested| requested.checked_next_multiple_of(CSI_STEP) == Some(bytes))
+            .unwrap_or(bytes)
+    }
+
+    async fn requested_bytes(&self, volume: u32) -> Option<u64> {
+        let claim = self.find(volume).await.ok()??.spec.claim?;
+        let (namespace, name) = claim.split_once('/')?;
+        let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), namespace);
+        let mut requests = claims.get(name).await.ok()?.spec?.resources?.requests?;
+        Quantity::Text(requests.remove("storage")?.0).bytes()
     }
 
     /// Lists the snapshot `number` of a volume, if it exists.
@@ -212,6 +238,22 @@ mod tests {
             "apiVersion": "holdfast.io/v1alpha1", "kind": "Snapshot", "metadata": {"name": name}, "spec": {},
             "status": {"name": name, "creationTime": "1970-01-01T00:00:07.000000005Z", "members": members},
         })
+    }
+
+    #[tokio::test]
+    async fn a_snapshot_can_be_restored_with_the_request_of_its_claim() {
+        let (api, operator) = MockApi::start().await;
+        let provisioner = Provisioner::new(operator.client, operator.settings.namespace);
+        let spec = json!({"capacity": "96Mi", "claim": "apps/data"});
+        api.list("volumes", json!([{"metadata": {"name": "pvc-1"}, "spec": spec}]));
+        assert_eq!(provisioner.restore_size(1, 96 << 20).await, 96 << 20, "without a claim");
+        for (request, expected) in
+            [("100M", 100_000_000), ("96Mi", 96 << 20), ("50M", 96 << 20), ("1Gi", 96 << 20)]
+        {
+            let claim = json!({"metadata": {}, "spec": {"resources": {"requests": {"storage": request}}}});
+            api.reply("GET namespaces/apps/persistentvolumeclaims/data", claim);
+            assert_eq!(provisioner.restore_size(1, 96 << 20).await, expected, "{request}");
+        }
     }
 
     #[tokio::test]
