@@ -50,7 +50,7 @@ pub use gateway::{
 };
 pub use job::{JobArgs, JobWhat, PolicyArgs, PolicyWhat, Rate, ScrubArgs, ScrubWhat};
 pub use lock::{LockArgs, LockWhat};
-pub use metadata::{BackupArgs, MetadataArgs, MetadataWhat, RestoreArgs, ServeMetadataArgs};
+pub use metadata::{BackupArgs, MetadataArgs, MetadataWhat, ReleaseArgs, RestoreArgs, ServeMetadataArgs};
 pub use offline::{DumpArgs, DumpWhat, FsckArgs};
 pub use operator::{OperatorArgs, OperatorWhat};
 pub use quota::{Limit, OwnerArg, QuotaArgs, QuotaOf, QuotaWhat};

@@ -4,6 +4,9 @@
 //! under a temporary name, synced, verified against its checksums, and then renamed, so a file with the final name is
 //! complete.
 
+pub mod protection;
+
+use std::cell::Cell;
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufReader, IsTerminal, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -40,7 +43,11 @@ const HEAD_MAX: usize = 4096;
 pub(crate) enum Source {
     /// A route of a running server.
     Served(Server, String),
-    Stopped(Box<DataDir>),
+    Stopped {
+        dir: Box<DataDir>,
+        /// [`Offline::is_alone`], once the metadata has been read.
+        is_alone: Cell<bool>,
+    },
 }
 
 impl Source {
@@ -49,7 +56,10 @@ impl Source {
         if let Some(data) = server.data()
             && !runtime.block_on(is_served(&admin_socket(data)))
         {
-            return Ok(Source::Stopped(Box::new(DataDir::open_whole(data)?)));
+            return Ok(Source::Stopped {
+                dir: Box::new(DataDir::open_whole(data)?),
+                is_alone: Cell::new(false),
+            });
         }
         Ok(Source::Served(Server::of(server)?, routes::BACKUP.to_owned()))
     }
@@ -64,35 +74,42 @@ impl Source {
         Ok(Source::Served(server, format!("{}{}", routes::BACKUP_FILE, found.name)))
     }
 
-    /// Passes the backup to `take` in parts, and shows the progress.
+    /// Passes the backup to `take` in parts, and shows the progress. Returns its head.
     pub(crate) fn read(
         &self,
         runtime: &Runtime,
         mut take: impl FnMut(&[u8]) -> std::io::Result<()>,
-    ) -> anyhow::Result<()> {
-        let (line, mut bytes) = (StatusLine::start(), 0);
+    ) -> anyhow::Result<Head> {
+        let (line, mut begin, mut bytes) = (StatusLine::start(), Vec::new(), 0);
         let mut take = |part: &[u8]| {
+            begin.extend(part.iter().take(HEAD_MAX - begin.len()));
             bytes += part.len() as u64;
             line.show(&format!("{} read", ByteSize(bytes)));
             take(part)
         };
         match self {
-            Source::Served(server, route) => runtime.block_on(server.read(route, &mut take)),
-            Source::Stopped(dir) => {
-                of_stopped(dir)?.write(&mut |part| take(&part)).map(drop).context("cannot write the backup")
+            Source::Served(server, route) => runtime.block_on(server.read(route, &mut take))?,
+            Source::Stopped { dir, is_alone } => {
+                let offline = Offline::open(dir.path()).context("cannot read the metadata")?;
+                is_alone.set(offline.is_alone());
+                of_stopped(dir, offline)?
+                    .write(&mut |part| take(&part))
+                    .context("cannot write the backup")?;
             }
         }
+        Ok(*Reader::open(begin.as_slice())?.head())
     }
 
     /// Records a new backup, so that the status shows its age.
     fn record(&self, runtime: &Runtime, head: &Head, file: &Path, bytes: u64) -> anyhow::Result<()> {
         match self {
-            Source::Stopped(dir) => last_backup::write(dir.path(), head, file),
+            Source::Stopped { dir, .. } => last_backup::write(dir.path(), head, file),
             Source::Served(_, route) if route != routes::BACKUP => Ok(()),
             Source::Served(Server::Local(data), _) => last_backup::write(data, head, file),
             Source::Served(server, _) => {
                 let (name, created) = (file.display().to_string(), head.made.secs() as u64);
-                let stored = BackupFile { name, created, entry: head.position.index, bytes };
+                let stored =
+                    BackupFile { name, created, entry: head.position.index, bytes, protection_id: None };
                 runtime
                     .block_on(server.call(routes::BACKUPS, &stored))
                     .context("the backup is complete, but the leader has not recorded it")
@@ -111,8 +128,14 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
     if let Source::Served(server @ Server::Local(_), _) = &source {
         target.not_within(&runtime.block_on(server.report())?)?;
     }
-    target.write(|out| source.read(&runtime, |part| out.write_all(part)))?;
+    target.write(|out| source.read(&runtime, |part| out.write_all(part)).map(drop))?;
+    let replaced = File::open(&target.file).ok().and_then(|file| Some(*Reader::open(file).ok()?.head()));
     let (head, totals) = target.finish()?;
+    let protected = source.protect(&runtime, &head, &target.file, args.protect_days);
+    if let Some(replaced) = replaced.filter(|old| old.cluster == head.cluster && old.taken() != head.taken())
+    {
+        source.unprotect(&runtime, &replaced);
+    }
     source.record(&runtime, &head, &target.file, totals.bytes)?;
     print_line(format_args!(
         "{}: backed up {} rows up to log entry {}, {}",
@@ -121,6 +144,7 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
         head.position.index,
         ByteSize(totals.bytes)
     ))?;
+    protected.map_or(Ok(()), print_line)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -128,23 +152,24 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
 fn to_standard_output(args: &BackupArgs, runtime: &Runtime) -> anyhow::Result<ExitCode> {
     let mut out = std::io::stdout().lock();
     ensure!(!out.is_terminal(), "a backup is binary data; redirect standard output to a file");
-    let (source, mut begin, mut bytes) = (Source::of(args, runtime)?, Vec::new(), 0);
-    source.read(runtime, |part| {
-        begin.extend(part.iter().take(HEAD_MAX - begin.len()));
+    let (source, mut bytes) = (Source::of(args, runtime)?, 0);
+    let head = source.read(runtime, |part| {
         bytes += part.len() as u64;
         out.write_all(part)
     })?;
     out.flush().context("cannot write the backup")?;
-    source.record(runtime, Reader::open(begin.as_slice())?.head(), &args.file, bytes)?;
+    source.protect(runtime, &head, &args.file, args.protect_days);
+    source.record(runtime, &head, &args.file, bytes)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// `holdfast metadata backups`: lists the scheduled backups.
 pub fn list(server: &ServerArg, json: bool) -> anyhow::Result<ExitCode> {
     let all: Vec<BackupFile> = on_this_thread()?.block_on(Server::of(server)?.fetch(routes::BACKUPS))?;
-    let mut table = Table::new(&["BACKUP", "TAKEN", "LOG ENTRY", "SIZE"]);
-    for BackupFile { name, created, entry, bytes } in all.clone() {
-        table.row([name, time(created), entry.to_string(), ByteSize(bytes).to_string()]);
+    let mut table = Table::new(&["BACKUP", "TAKEN", "LOG ENTRY", "SIZE", "PROTECTED"]);
+    for BackupFile { name, created, entry, bytes, protection_id } in all.clone() {
+        let protected = protection_id.map_or("no".to_owned(), |id| format!("yes, ID {id}"));
+        table.row([name, time(created), entry.to_string(), ByteSize(bytes).to_string(), protected]);
     }
     if json { print_json(&all) } else { print(table) }.map(|()| ExitCode::SUCCESS)
 }
@@ -165,8 +190,7 @@ pub fn describe(file: &Path) -> anyhow::Result<ExitCode> {
 }
 
 /// The backup of a data directory that no process uses.
-fn of_stopped(dir: &DataDir) -> anyhow::Result<Backup> {
-    let offline = Offline::open(dir.path()).context("cannot read the metadata")?;
+fn of_stopped(dir: &DataDir, offline: Offline) -> anyhow::Result<Backup> {
     let backup = Backup::of_stopped(offline, *dir.identity().cluster.as_bytes(), SystemClock::new().now());
     backup.with_context(|| {
         format!(

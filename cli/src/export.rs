@@ -53,7 +53,14 @@ fn write(args: &ExportArgs) -> anyhow::Result<Summary> {
                     *volume = runtime.block_on(server.volume(volume))?;
                 }
             }
-            read_piped(&mut export, |mut pipe| source.read(&runtime, |part| pipe.write_all(part)))?
+            read_piped(&mut export, |mut pipe| {
+                let head = source.read(&runtime, |part| pipe.write_all(part))?;
+                // A server protects every backup that it sends, but this one is not stored.
+                if let Source::Served(..) = source {
+                    source.unprotect(&runtime, &head);
+                }
+                Ok(())
+            })?
         }
     };
     let mut progress = Progress::new("rows written");

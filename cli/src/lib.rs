@@ -19,7 +19,7 @@
 //! | `commits`, `upgrade` | `holdfast bench-commits`; `holdfast client upgrade` |
 //! | `backup`, `restore`, `export`, `replicas`, `partitions` | `holdfast metadata`: backup, restore, export; listing, removal and recovery of replicas; partitions |
 //! | `bucket`, `heat`, `rebuild` | the commands of these names; the flags of a bucket as options |
-//! | `fsck`, `dump`, `damage` | offline checks, stored formats as text, lost files by name |
+//! | `fsck`, `dump`, `damage` | offline checks, stored formats as text, unreadable files and snapshots as text |
 //! | `doctor`, `support_bundle` | the commands that diagnose an installation |
 //! | `check` | the online check for files that cannot be read |
 //! | `output`, `table`, `text`, `progress`, `logging` | standard output, tables, times and escaped names, progress bars, logs |
@@ -130,7 +130,11 @@ pub fn run() -> ExitCode {
         Command::Metadata(args) => match args.what {
             MetadataWhat::Backup(args) => backup::run(&args),
             MetadataWhat::Export(args) => export::run(&args),
-            MetadataWhat::Backups { server, json } => backup::list(&server, json),
+            MetadataWhat::Backups { server, protected: false, json } => backup::list(&server, json),
+            MetadataWhat::Backups { server, protected: true, json } => {
+                backup::protection::list(&server, json)
+            }
+            MetadataWhat::Release(args) => backup::protection::release(&args),
             MetadataWhat::Restore(args) => restore::run(&args),
             MetadataWhat::Verify { file } => backup::describe(&file),
             MetadataWhat::Serve(args) => serve::metadata(*args),

@@ -37,8 +37,8 @@ pub fn run(args: &StatusArgs) -> anyhow::Result<ExitCode> {
         Status::Starting(text) => (text, ExitCode::FAILURE),
     };
     if args.json {
-        // Print the response unchanged: a newer server may report fields that this binary does not know.
-        print_line(text)?;
+        // The response is not parsed: a newer server may report fields that this binary does not know.
+        print_line(admin_api::exact::add(&text))?;
     } else {
         print(for_people(&admin_client::read_report(&text)?))?;
     }
@@ -106,25 +106,25 @@ pub fn disk_table(report: &Report) -> Table {
         _ => "",
     };
     let has_nodes = disks.iter().any(|disk| disk.node.is_some());
-    let last = if has_nodes { "NODE" } else { "PATH" };
-    let mut table = Table::new(&["DISK", "STATE", "DATA", "FREE", "WITHHELD", "FRAGMENTS", last]);
+    let place: &[&str] = if has_nodes { &["NODE", "PATH"] } else { &["PATH"] };
+    let mut table =
+        Table::new(&[&["DISK", "STATE", "DATA", "FREE", "WITHHELD", "FRAGMENTS"][..], place].concat());
     for disk in disks {
         let is_here = disk.state != DiskState::Away;
         // Agents of release 0.1 do not report their counters.
         let is_counted =
             disk.fragments > 0 || is_here && (disk.node.is_none() || disk.free_bytes >= disk.data_bytes);
-        table.row([
+        let figures = [
             disk.uuid.to_string(),
             format!("{}{}", disk.state, drain(&disk.uuid)),
             ByteSize(disk.data_bytes).to_string(),
             known(is_here || disk.free_bytes > 0, ByteSize(disk.free_bytes)),
             known(is_counted, ByteSize(disk.withheld_bytes)),
             known(is_counted, disk.fragments),
-            match has_nodes {
-                true => disk.node.clone().unwrap_or_default(),
-                false => disk.path.display().to_string(),
-            },
-        ]);
+        ];
+        let node = has_nodes.then(|| disk.node.clone().unwrap_or_default());
+        let path = disk.device.clone().unwrap_or_else(|| disk.path.display().to_string());
+        table.row(figures.into_iter().chain(node).chain([known(!path.is_empty(), path)]));
     }
     table
 }
@@ -179,6 +179,14 @@ fn level_text(metadata: &MetadataReport) -> Option<String> {
         .then(|| format!("feature level {feature_level} of {supported_level}: {why}\n"))
 }
 
+/// The files and snapshots that cannot be read, and what the leader has not checked.
+fn readability_text(all: &status::damage::Readability) -> String {
+    let damaged = all.volumes.iter().map(|volume| format!("{volume}; `holdfast fsck` lists the files"));
+    let reasons = all.may_return.iter().map(|why| format!("missing data may return: {why}"));
+    let gap = all.gap().map(|what| format!("not checked: {what}"));
+    damaged.chain(reasons).chain(gap).map(|line| escaped(&line) + "\n").collect()
+}
+
 /// The space that snapshots and the trash hold, and the schedules that fail.
 fn kept_text(summary: &status::snapshot::SnapshotSummary) -> String {
     let mut text = String::new();
@@ -217,7 +225,10 @@ fn for_people(report: &Report) -> String {
     {
         text.push_str(&format!("{}\n", escaped(&line)));
     }
+    text.extend(report.data.readability.as_ref().map(readability_text));
     text.extend(report.metadata.as_ref().and_then(level_text));
+    let protection = report.metadata.as_ref().and_then(|metadata| metadata.backup_protection);
+    text.extend(protection.and_then(crate::backup::protection::summary).map(|line| line + "\n"));
     let size =
         report.metadata.as_ref().and_then(|metadata| metadata.data_size).filter(|size| size.stored_bytes > 0);
     text.extend(size.map(|size| {

@@ -2,6 +2,7 @@
 
 mod admin;
 mod admission;
+mod backups;
 mod bucket;
 mod estimate;
 mod leases;
@@ -16,19 +17,19 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use clock::{Clock, SystemClock};
+use clock::Clock;
 use daemon::data_dir::{DataDir, SetupState};
-use daemon::stream::{Parts as BodyParts, Streamed, streamed};
 use daemon::tuning::Tuning;
 use lease_server::LeaseServer;
 use meta_client::MetaService;
+use placement::check::Monitoring;
 use placement::{Background, Driver, Pace, Providing, Scrubbing};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use volumes::{Keeper, Meter, Site};
 
 use crate::partitions::{Access, Coordinator};
-use crate::{Backup, OnFailure, Options, Service};
+use crate::{OnFailure, Options, Service};
 
 pub use admin::Admin;
 pub(crate) use admin::to_its_end;
@@ -45,6 +46,8 @@ pub struct Backend {
     pub background: Background,
     /// The periodic scrub.
     pub scrub: Scrubbing,
+    /// The background check of what can be read.
+    readability: Monitoring,
     /// Scheduled snapshots and the trash.
     snapshots: Keeper,
     meter: Arc<Meter>,
@@ -54,6 +57,8 @@ pub struct Backend {
     leases: OnceLock<Arc<LeaseServer>>,
     /// One backup at a time: each keeps tables of its moment on the disk.
     backups: Arc<Semaphore>,
+    /// Keeps backups restorable, once it is started.
+    protection: Option<backups::Protection>,
     /// The other partitions, on a cluster's leader.
     partitions: Option<Arc<Coordinator>>,
 }
@@ -78,6 +83,7 @@ impl Backend {
         let rate = tuning.intent_rate.unwrap_or(admission::RATE);
         tokio::spawn(admission::watch(Arc::downgrade(&service), Arc::downgrade(&driver), rate));
         Backend {
+            readability: Monitoring::start(driver.clone()),
             service,
             driver,
             background,
@@ -87,6 +93,7 @@ impl Backend {
             bucket: None,
             leases: OnceLock::new(),
             backups: Arc::new(Semaphore::new(1)),
+            protection: None,
             partitions: None,
         }
     }
@@ -119,8 +126,10 @@ impl Backend {
     /// Stops everything in order. All that was accepted is stored before.
     pub async fn stop(self) -> anyhow::Result<()> {
         drop(self.bucket);
+        drop(self.protection);
         self.snapshots.stop();
         self.meter.stop();
+        self.readability.stop().await;
         self.background.stop().await;
         self.scrub.stop().await;
         let stopped = self.service.close().await;
@@ -140,6 +149,8 @@ impl Backend {
             leases: self.leases.get().map(|leases| self.route(leases.clone(), Access::Inspection)),
             scrub: self.scrub.control(),
             meter: self.meter.clone(),
+            readability: self.readability.monitor.clone(),
+            protector: self.protector(),
             site,
         }
     }
@@ -148,27 +159,6 @@ impl Backend {
     pub fn take_turn(&self) -> Result<OwnedSemaphorePermit, String> {
         let busy = "another backup is in progress; wait for it to finish";
         Arc::clone(&self.backups).try_acquire_owned().map_err(|_| busy.to_string())
-    }
-
-    /// Begins a backup of the metadata as they are now.
-    pub fn backup(&self, dir: &DataDir, turn: OwnedSemaphorePermit) -> Result<Streamed, String> {
-        let cluster = *dir.identity().cluster.as_bytes();
-        let made = SystemClock::new().now();
-        let backup = self.service.backup(cluster, made).map_err(|error| error.to_string())?;
-        let (parts, body) = streamed();
-        // It reads rows from the disk, which blocks.
-        tokio::task::spawn_blocking(move || send(backup, parts, turn));
-        Ok(body)
-    }
-}
-
-/// Streams a backup to the caller.
-fn send(backup: Backup, parts: BodyParts, _turn: OwnedSemaphorePermit) {
-    let runtime = tokio::runtime::Handle::current();
-    if let Err(error) = backup.write(&mut |part| runtime.block_on(parts.send(part))) {
-        let error = anyhow::Error::new(error);
-        tracing::warn!(error = format!("{error:#}"), "a metadata backup was interrupted");
-        runtime.block_on(parts.fail(std::io::Error::other(format!("{error:#}"))));
     }
 }
 

@@ -93,7 +93,17 @@ pub(crate) const FIRST: [u8; 1] = [NAMESPACE_TABLE];
 /// The first key behind them.
 pub(crate) const END: [u8; 1] = [NAMESPACE_TABLE + 1];
 
+/// The [`Head::taken`] of a backup with this time.
+pub(crate) fn taken_at(made: Nanos) -> u64 {
+    u64::try_from(made.0 / 1_000).unwrap_or(0)
+}
+
 impl Head {
+    /// When the backup was taken, in microseconds since 1970. This identifies it in requests about its protection.
+    pub fn taken(&self) -> u64 {
+        taken_at(self.made)
+    }
+
     /// When the backup was taken, in the basic format of ISO 8601: `20261226T191743Z`.
     pub fn time(&self) -> String {
         let seconds = self.made.0.div_euclid(1_000_000_000);

@@ -21,6 +21,7 @@
 //! | `backup`, `restore`, `recover` | backups, restores, and recovery from the loss of a quorum |
 //! | `last_backup` | the record of the last backup |
 //! | `scheduled` | scheduled backups: when they are due, and which are kept |
+//! | `protection` | which backups are protected from compaction and deduplication, and the limit on the space that they hold |
 //! | `owner` | which kind of process a data directory belongs to |
 //! | `tuning` | options that tests override |
 //! | `folder` | the `meta/` directory: its creation, and the log header with the feature level |
@@ -38,6 +39,7 @@ mod map;
 mod offline;
 pub mod owner;
 mod partitions;
+mod protection;
 mod reclaim;
 mod recover;
 mod replica;
@@ -61,6 +63,7 @@ pub use meta_raft::{
     Unreachable,
 };
 pub use offline::{LogRecord, LogReport, Offline, OfflineError};
+pub use protection::deferred;
 pub use recover::{RecoverError, recover};
 pub use replica::Replica;
 pub use restore::{Amend, RestoreError, Restored};

@@ -70,6 +70,8 @@ pub(crate) struct Replayed {
     base: LsmRows,
     over: BTreeMap<Vec<u8>, Write>,
     report: LogReport,
+    /// How many replicas its group has.
+    replicas: usize,
     _scratch: tempfile::TempDir,
 }
 
@@ -86,6 +88,12 @@ impl Offline {
     /// What was found in the log of partition 0.
     pub fn report(&self) -> &LogReport {
         &self.0.main().report
+    }
+
+    /// Whether it has no other replicas and no other partitions, so that no mount is served before its next start is complete.
+    pub fn is_alone(&self) -> bool {
+        let main = self.0.main();
+        main.replicas <= 1 && namespace::partitions(main).is_ok_and(|row| row.count == 1)
     }
 
     /// Every record of the log of partition 0, in order. The rows are not looked at.
@@ -115,8 +123,12 @@ impl Replayed {
             last: entries.last().map(|(position, _)| *position).or(base.applied().position),
             replayed: entries.len() as u64,
         };
-        let mut replayed = Replayed { base, over: BTreeMap::new(), report, _scratch: scratch };
+        let replicas = base.applied().members.nodes.len();
+        let mut replayed = Replayed { base, over: BTreeMap::new(), report, replicas, _scratch: scratch };
         for (position, payload) in entries {
+            if let Payload::Members(members) = &payload {
+                replayed.replicas = members.nodes.len();
+            }
             let Payload::Commands(bytes) = payload else { continue };
             let apply = |source| OfflineError::Apply { index: position.index, source };
             let entry =

@@ -42,7 +42,7 @@ fn unexpected(response: &dyn std::fmt::Debug) -> CallError {
 }
 
 /// Runs a lookup with `read`.
-async fn look_up<T, F>(
+pub(crate) async fn look_up<T, F>(
     (query, parse): Lookup<T>,
     read: impl FnOnce(namespace::Query) -> F,
 ) -> Result<T, CallError>

@@ -6,10 +6,12 @@ use std::path::{Path, PathBuf};
 
 use meta_raft::{Applied, Executor, JournalLog, LogError, LsmRows, RowStore, RowsOpenError, SyncError};
 use namespace::{Batch, NAMESPACE_TABLE, Rows, RowsError, RowsMut, Write};
+use status::backup::PROTECTED_DAYS;
 use types::Nanos;
 
-use crate::backup::{ReadError, Reader};
+use crate::backup::{Head, ReadError, Reader};
 use crate::folder::{CreateError, Folder, OpenError, Options, sync_all};
+use crate::protection::deferred;
 use crate::service::GROUP;
 
 /// Where restored metadata lie below the data directory until they are whole: it looks like a data directory itself.
@@ -78,6 +80,8 @@ pub enum RestoreError {
 pub struct Restored {
     data: PathBuf,
     path: PathBuf,
+    /// The backup and the time of the restore, if the backup is to be protected afterwards.
+    to_protect: Option<(Head, Nanos)>,
 }
 
 /// Changes the rows of a backup before they are used.
@@ -137,7 +141,7 @@ impl Restored {
         backup: Reader<R>,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Restored, RestoreError> {
-        Restored::build_amended(data, options, backup, &mut |_| Ok(()), progress)
+        Restored::build_at(data, options, backup, Some(options.clock.now()), &mut |_| Ok(()), progress)
     }
 
     /// Like [`Restored::build_for_cluster`], and lets `amend` change the rows of the backup first.
@@ -148,7 +152,9 @@ impl Restored {
         amend: Amend<'_>,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Restored, RestoreError> {
-        Restored::build_at(data, options, backup, Some(options.clock.now()), amend, progress)
+        let built = Restored::build_at(data, options, backup, Some(options.clock.now()), amend, progress)?;
+        // No backup file has the amended rows.
+        Ok(Restored { to_protect: None, ..built })
     }
 
     fn build_at<R: Read>(
@@ -179,6 +185,7 @@ impl Restored {
             rows.write(batch)?;
             progress(backup.totals().bytes);
         }
+        namespace::forget_backups(&mut rows)?;
         amend(&mut rows)?;
         // A recovery point in the bucket has the rows of partition 0 alone.
         rows.write(namespace::forget_partitions())?;
@@ -193,7 +200,9 @@ impl Restored {
             let (mut log, _) = JournalLog::open(disk, shape).await?;
             meta_raft::seed_log(&mut log, GROUP, position, id).await
         })?;
-        Ok(Restored { data: data.to_path_buf(), path })
+        let to_protect = Some((*backup.head(), options.clock.now()))
+            .filter(|(head, _)| head.level >= namespace::BACKUP_HOLDS_LEVEL);
+        Ok(Restored { data: data.to_path_buf(), path, to_protect })
     }
 
     /// Where they are until [`Restored::install`].
@@ -211,6 +220,8 @@ impl Restored {
     pub fn install(self) -> Result<Option<PathBuf>, RestoreError> {
         let (new, now) = (Folder::of(&self.path).path, Folder::of(&self.data).path);
         sync_all(&self.path).map_err(failed(&new))?;
+        // These backups are of the metadata that is replaced.
+        deferred::clear(&self.data).map_err(|error| failed(&self.data)(io::Error::other(error)))?;
         let sync = || File::open(&self.data).and_then(|data| data.sync_all());
         let mut replaced = None;
         if now.exists() {
@@ -229,6 +240,14 @@ impl Restored {
                 Some(replaced) if !now.exists() => RestoreError::Between { to: now, replaced, source },
                 _ => failed(&now)(source),
             });
+        }
+        if let Some((head, now)) = &self.to_protect
+            && let Err(error) = deferred::add(&self.data, head, "(restored)", *now, PROTECTED_DAYS)
+        {
+            tracing::warn!(
+                error = format!("{error:#}"),
+                "the restored backup is not protected; take a new one"
+            );
         }
         // It is empty. If it stays the next restore removes it.
         let _ = fs::remove_dir_all(&self.path);

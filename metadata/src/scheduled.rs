@@ -6,6 +6,7 @@
 
 mod directory;
 mod download;
+mod leader;
 #[cfg(test)]
 mod tests;
 
@@ -16,15 +17,20 @@ use std::time::Duration;
 use clock::{Clock, SystemClock};
 use daemon::data_dir::DataDir;
 use status::MetadataReport;
+use types::Nanos;
 
 use self::directory::Directory;
-use crate::{Filesystem, Replica, last_backup};
+pub(crate) use self::leader::Leader;
+use crate::{Backup, Filesystem, Replica, last_backup};
 
 /// How often a replica that cannot back up yet looks again.
 const POLL: Duration = Duration::from_secs(2);
 
 /// The longest wait after a failure.
 const RETRY: Duration = Duration::from_secs(300);
+
+/// The longest time between two reports of the kept backups to the leader.
+const RENEWAL: Duration = Duration::from_secs(3_600);
 
 /// Where and when a replica writes backups.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -42,6 +48,8 @@ struct Failures {
     count: u64,
     /// The error of the last attempt.
     last: Option<String>,
+    /// Why the last backup is not protected, although the cluster has the feature level.
+    unprotected: Option<String>,
 }
 
 /// The state of the scheduled backups of this process.
@@ -58,6 +66,7 @@ impl ScheduledBackups {
         schedule: Option<BackupSchedule>,
         dir: &DataDir,
         replica: &Arc<Replica>,
+        leader: Leader,
     ) -> ScheduledBackups {
         let interval = schedule.as_ref().map(|schedule| schedule.interval);
         let mut backups = ScheduledBackups { interval, directory: None, failures: Arc::default() };
@@ -69,40 +78,96 @@ impl ScheduledBackups {
                 free: Arc::new(Filesystem),
             };
             let directory = Arc::clone(backups.directory.insert(Arc::new(directory)));
-            tokio::spawn(backups.clone().run(directory, Arc::downgrade(replica)));
+            tokio::spawn(backups.clone().run(directory, leader, Arc::downgrade(replica)));
         }
         backups
     }
 
     /// Adds the interval and the failures to the status of the metadata.
     pub(crate) fn report(&self, report: MetadataReport) -> MetadataReport {
-        let Failures { count, last } = self.failures();
+        let Failures { count, last, .. } = self.failures();
         let backup_interval_seconds = self.interval.map(|interval| interval.as_secs());
         MetadataReport { backup_interval_seconds, backup_failures: count, backup_error: last, ..report }
     }
 
-    /// The warning in the status, if the last attempt failed.
+    /// The warning in the status, if the last attempt failed or its backup is not protected.
     pub(crate) fn warning(&self) -> Option<String> {
-        self.failures().last.map(|error| format!("the scheduled metadata backup failed: {error}"))
+        let Failures { last, unprotected, .. } = self.failures();
+        let unprotected =
+            unprotected.map(|why| format!("the last scheduled metadata backup is not protected: {why}"));
+        last.map(|error| format!("the scheduled metadata backup failed: {error}")).or(unprotected)
     }
 
     fn failures(&self) -> Failures {
         self.failures.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    async fn run(self, directory: Arc<Directory>, replica: Weak<Replica>) {
+    async fn run(self, directory: Arc<Directory>, leader: Leader, replica: Weak<Replica>) {
+        // The backups that are gone, until the leader knows it.
+        let mut deleted = Vec::new();
         while let Some(replica) = replica.upgrade() {
             if !is_current(&replica) {
                 drop(replica);
                 tokio::time::sleep(POLL).await;
                 continue;
             }
-            let target = Arc::clone(&directory);
-            let done = tokio::task::spawn_blocking(move || back_up_if_due(&target, &replica)).await;
-            let done = done.unwrap_or_else(|error| Err(error.into()));
+            let done = self.back_up_if_due(&directory, &leader, &replica, &mut deleted).await;
             self.note(done.as_ref().err().map(|error| format!("{error:#}")));
-            tokio::time::sleep(done.unwrap_or(directory.schedule.interval.min(RETRY))).await;
+            let mut pause = done.unwrap_or(RETRY).min(directory.schedule.interval).min(RENEWAL);
+            if let Err(error) = renew(&directory, &leader, &replica, &mut deleted).await {
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    "cannot renew the protection of the backups; will retry"
+                );
+                pause = pause.min(RETRY);
+            }
+            drop(replica);
+            tokio::time::sleep(pause).await;
         }
+    }
+
+    /// Returns the time until the next backup is due. Adds the backups that are gone afterwards to `deleted`.
+    async fn back_up_if_due(
+        &self,
+        directory: &Arc<Directory>,
+        leader: &Leader,
+        replica: &Arc<Replica>,
+        deleted: &mut Vec<u64>,
+    ) -> anyhow::Result<Duration> {
+        let now = SystemClock::new().now();
+        if let Some(wait) = in_directory(directory, move |directory| directory.due_in(now)).await? {
+            return Ok(wait);
+        }
+        let mut files = in_directory(directory, move |directory| directory.backups(now)).await?;
+        let (taken, is_protectable) = (crate::backup::taken_at(now), leader::has_protection(replica));
+        // A backup without protection is far better than none.
+        let protected = if is_protectable { leader.begin(replica, taken).await } else { Ok(()) };
+        let written = async {
+            let source = Arc::clone(replica);
+            let backup =
+                in_directory(directory, move |directory| Ok(source.backup(directory.cluster, now)?)).await?;
+            let file = [(*backup.head(), directory.path_of(backup.head()))];
+            files.extend_from_slice(&file);
+            if is_protectable && protected.is_ok() {
+                // Before the long write: until now, all rewritten data is held. If this fails, `renew` repeats it.
+                let _ = leader.report(replica, &file, Vec::new()).await;
+            }
+            in_directory(directory, move |directory| write(directory, backup)).await
+        };
+        let written = written.await;
+        // Even a failed request may have begun a protection, which would not cover these rows.
+        if protected.is_err() {
+            deleted.push(taken);
+        }
+        let unprotected = protected.err().map(|error| format!("{error:#}"));
+        if let Some(error) = &unprotected {
+            tracing::warn!(error, "a scheduled metadata backup is not protected from compaction");
+        }
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner).unprotected = unprotected;
+        let gone = in_directory(directory, move |_| Ok(directory::gone(files))).await;
+        deleted.extend(gone.unwrap_or_default());
+        written?;
+        Ok(directory.schedule.interval)
     }
 
     fn note(&self, error: Option<String>) {
@@ -130,16 +195,34 @@ fn has_leader(replica: &Replica) -> bool {
         && (standing.leads.is_some() || standing.leader.is_some() && replica.replicas().0.votes(replica.id()))
 }
 
-/// Returns the time until the next backup is due. Blocks.
-fn back_up_if_due(directory: &Directory, replica: &Replica) -> anyhow::Result<Duration> {
-    let now = SystemClock::new().now();
-    if let Some(wait) = directory.due_in(now)? {
-        return Ok(wait);
-    }
-    let backup = replica.backup(directory.cluster, now)?;
+/// Runs work that blocks.
+async fn in_directory<T: Send + 'static>(
+    directory: &Arc<Directory>,
+    work: impl FnOnce(&Directory) -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    let directory = Arc::clone(directory);
+    tokio::task::spawn_blocking(move || work(&directory)).await?
+}
+
+/// Blocks.
+fn write(directory: &Directory, backup: Backup) -> anyhow::Result<()> {
     let head = *backup.head();
     let file = directory.add(backup)?;
     tracing::info!(file = %file.display(), entry = head.position.index, "wrote a scheduled metadata backup");
-    last_backup::write(&directory.data, &head, &file)?;
-    Ok(directory.schedule.interval)
+    last_backup::write(&directory.data, &head, &file)
+}
+
+/// Tells the leader which backups the directory has, and which were deleted.
+async fn renew(
+    directory: &Arc<Directory>,
+    leader: &Leader,
+    replica: &Replica,
+    deleted: &mut Vec<u64>,
+) -> anyhow::Result<()> {
+    if leader::has_protection(replica) {
+        let kept = in_directory(directory, |directory| directory.backups(Nanos(i64::MAX))).await;
+        leader.report(replica, kept.as_deref().unwrap_or_default(), deleted.clone()).await?;
+    }
+    deleted.clear();
+    Ok(())
 }

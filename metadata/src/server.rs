@@ -45,7 +45,7 @@ use volumes::sessions::{self, NodeState};
 use crate::backend::to_its_end;
 use crate::backend::{replicas, report as about};
 use crate::partitions::Host;
-use crate::scheduled::ScheduledBackups;
+use crate::scheduled::{Leader, ScheduledBackups};
 use crate::server::handlers::{VolumeHandler, serve_socket};
 use crate::server::leader::{Common, Leading};
 use crate::server::peers::Places;
@@ -109,7 +109,6 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let replica = Arc::new(replica.await?);
     owner::mark_replica(dir.path())?;
     let guard = Guard::new(&dir, &places, &who, Arc::clone(&replica));
-    let backups = ScheduledBackups::start(options.backups.clone(), &dir, &replica);
     let refusals = Arc::new(Refusals::default());
     let tuned = Options::tuned(&tuning, clock.clone())?;
     let host = Host::start(replica.clone(), dir.path(), places.own.clone(), tuned, who.clone()).await;
@@ -140,6 +139,8 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         volume_handler: Arc::clone(&volume_handler),
         pages: Arc::clone(&told),
     };
+    let leader = Leader { who: Arc::clone(&common.who), pages: Arc::clone(&told) };
+    let backups = ScheduledBackups::start(options.backups.clone(), &dir, &replica, leader);
     let (dir, leading) = (RwLock::new(dir), RwLock::new(None));
     let is_kubernetes = options.enroll.is_some() || options.run.is_some();
     let pages = Arc::new(MetadataPages {
@@ -327,7 +328,11 @@ impl Pages for MetadataPages {
                     counters: agent.counters.iter().find(|counters| counters.disk == disk.0).cloned(),
                 })
             };
-            let placed = about::placed(&dir, backend, &[], elsewhere, process).await;
+            let mut placed = about::placed(&dir, backend, &[], elsewhere, process).await;
+            for disk in &mut placed.disks {
+                let id = DiskId(disk.uuid.into_bytes());
+                disk.device = disk.node.as_ref().and_then(|node| nodes.device_of(id, node));
+            }
             // Operators of every release look for " is not taken: " in `why` (`about_disks` in the operator's
             // `cluster/advice.rs`). Do not reword that fragment.
             let refused = agents.iter().flat_map(|agent| {
@@ -424,12 +429,12 @@ impl Pages for MetadataPages {
 
     fn backup(&self) -> Pin<Box<dyn Future<Output = Result<Streamed, String>> + Send + '_>> {
         Box::pin(async move {
-            let partitions =
-                self.leading.read().await.as_ref().map(|leading| Arc::clone(&leading.partitions));
-            partitions.ok_or_else(|| self.elsewhere())?.catch_up().await?;
-            let (dir, leading) = (self.dir.read().await, self.leading.read().await);
-            let Some(Leading { backend, .. }) = &*leading else { return Err(self.elsewhere()) };
-            backend.backup(&dir, backend.take_turn()?)
+            let begun = {
+                let (dir, leading) = (self.dir.read().await, self.leading.read().await);
+                let Some(Leading { backend, .. }) = &*leading else { return Err(self.elsewhere()) };
+                backend.backup(&dir, backend.take_turn()?)
+            };
+            begun.await.map_err(|error| format!("{error:#}"))
         })
     }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 
 use super::EnrollArgs;
-use super::parse::{address, days_up_to, host_and_port, minutes_up_to};
+use super::parse::{address, days_up_to, host_and_port, minutes_up_to, protected_days};
 
 /// Arguments of `metadata`.
 #[derive(Parser, Debug)]
@@ -29,10 +29,18 @@ pub enum MetadataWhat {
         /// The server.
         #[command(flatten)]
         server: super::ServerArg,
+        /// List all protected backups instead, manual ones too, and the space that they hold.
+        #[arg(long)]
+        protected: bool,
         /// Print JSON instead of a table.
         #[arg(long)]
         json: bool,
     },
+    /// End the protection of backups, to free the space that they hold.
+    ///
+    /// The files stay. Compaction and deduplication may then free data that a restore of them would need. A backup
+    /// cannot be protected again.
+    Release(ReleaseArgs),
     /// Export the names and attributes of all files as Parquet tables, with views for DuckDB.
     ///
     /// Reads a backup file, a running or stopped data directory, or the cluster of the kubeconfig. The export
@@ -221,6 +229,28 @@ pub struct BackupArgs {
     /// Fetch this scheduled backup of the leader instead of taking a new one; `latest` is the newest.
     #[arg(long, value_name = "NAME")]
     pub scheduled: Option<String>,
+
+    /// Protect the backup from compaction and deduplication for DAYS days (0 to 3650).
+    ///
+    /// Use the time for which you keep the file. `holdfast metadata release` ends the protection earlier.
+    #[arg(long, value_name = "DAYS", default_value_t = status::backup::PROTECTED_DAYS, value_parser = protected_days)]
+    pub protect_days: u16,
+
+    /// The server.
+    #[command(flatten)]
+    pub server: super::ServerArg,
+}
+
+/// Arguments of `metadata release`.
+#[derive(Parser, Debug)]
+pub struct ReleaseArgs {
+    /// IDs of the backups, as shown by `holdfast metadata backups --protected`.
+    #[arg(value_name = "ID", required_unless_present = "all")]
+    pub ids: Vec<u64>,
+
+    /// Release all protected backups.
+    #[arg(long, conflicts_with = "ids")]
+    pub all: bool,
 
     /// The server.
     #[command(flatten)]

@@ -38,6 +38,12 @@ pub(super) fn days_up_to(max: u16) -> impl Fn(&str) -> Result<u16, String> + Clo
     }
 }
 
+/// Parses how long a backup is protected.
+pub(super) fn protected_days(text: &str) -> anyhow::Result<u16> {
+    let days = spelling::days(text).and_then(|days| u16::try_from(days).ok()).filter(|days| *days <= 3_650);
+    days.ok_or_else(|| anyhow::anyhow!("expected 0 to 3650 whole days, for example 14, 14d or 2w"))
+}
+
 /// A parser for 1 to `max` minutes.
 pub(super) fn minutes_up_to(max: u16) -> impl Fn(&str) -> Result<u16, String> + Clone {
     move |text| {

@@ -189,7 +189,7 @@ impl Pages for LivePages {
                     );
                 }
             }
-            backend.backup(&parts.dir, turn)
+            backend.backup(&parts.dir, turn).await.map_err(|error| format!("{error:#}"))
         })
     }
 }

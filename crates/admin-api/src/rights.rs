@@ -33,6 +33,7 @@ pub(crate) fn need_of(request: &AdminRequest) -> Need {
         | AdminRequest::Policy { .. }
         | AdminRequest::PathPolicies { .. }
         | AdminRequest::Access(AccessRequest::List)
+        | AdminRequest::Backups(status::backup::BackupRequest::List)
         | AdminRequest::Ca(CaRequest::Status)
         | AdminRequest::Token(TokenRequest::List)
         | AdminRequest::Replication(ReplicationRequest::Status)

@@ -19,7 +19,8 @@ use crate::stream::Streamed;
 /// The result of a [`Manager`]'s method.
 pub type Managed<'a, T> = Pin<Box<dyn Future<Output = anyhow::Result<T>> + Send + 'a>>;
 
-const NO_SCHEDULE: &str = "only the metadata replicas of a cluster write scheduled backups";
+const NO_SCHEDULE: &str = "only the metadata replicas of a cluster write scheduled backups; `holdfast metadata backups \
+                           --protected` lists manual ones";
 
 /// The claims that an overview lists.
 #[derive(Clone, PartialEq, Eq, Debug)]

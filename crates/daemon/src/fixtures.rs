@@ -28,6 +28,7 @@ pub fn blank_report() -> Report {
         backup_interval_seconds: Some(3600),
         backup_failures: 0,
         backup_error: None,
+        backup_protection: Some(status::backup::BackupProtection::default()),
         applied: 7,
         synced: 5,
         log_used_bytes: 4096,

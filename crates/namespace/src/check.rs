@@ -1,5 +1,6 @@
 //! The pure half of fsck: do the rows of a volume agree with each other?
 
+mod backups;
 mod data;
 mod deleted;
 mod footprint;
@@ -130,6 +131,8 @@ pub enum Fault {
     StrayIndexEntry,
     #[error("the replication {0}")]
     BadReplication(&'static str),
+    #[error("the row belongs to a backup that is not protected")]
+    NoBackup,
 }
 
 /// Compares all rows of a volume with each other: names and inodes lead to each other, counts are right, maps do not
@@ -264,6 +267,7 @@ impl Check<'_> {
         self.each(kind::RECORD, |_, _, _: Record| {})?;
         self.objects()?;
         self.replications()?;
+        self.backups()?;
         let level = self.one::<Level>(&keys::level())?.map_or(0, |row| row.level);
         let ahead = |volume: u32, group: u32| {
             counters.as_ref().is_none_or(|next| volume >= next.volume.0 || group >= next.group.0)
@@ -352,6 +356,7 @@ impl Check<'_> {
         if lineage.is_some() || deletion.is_some() {
             named = self.shared_references(lineage.as_ref())?;
         }
+        self.count_backup_holds(&mut named)?;
         self.extents(named)
     }
 

@@ -174,6 +174,9 @@ pub(crate) fn bring_in(
         if long || lacks_group(tx, new.group)? || tx.get::<Extent>(&key)?.is_some() {
             return Err(Errno::EINVAL.into());
         }
+        if known.is_empty() {
+            crate::backups::holds::mark(tx, id)?;
+        }
         let row = Extent {
             group: new.group,
             layout: new.layout,

@@ -7,6 +7,7 @@ use core::fmt::Debug;
 use types::SessionId;
 
 use crate::intent::Intent;
+use crate::backups::rows as backup_rows;
 use crate::keys::{KeyReader, class, kind};
 use crate::locks::keys::LockKey;
 use crate::owners::rows::{is_index_key, owner_of_key};
@@ -56,6 +57,11 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
         kind::BUCKET => body::<crate::BucketCounters>(value),
         kind::OBJECT => body::<crate::ObjectRow>(value),
         kind::COVERED => with::<row::Empty>(value, |_| "in recovery points".to_string()),
+        kind::BACKUP => match rest.byte() {
+            Some(backup_rows::class::TOTALS) => body::<backup_rows::Totals>(value),
+            Some(backup_rows::class::BACKUP) => body::<crate::BackupState>(value),
+            _ => body::<u64>(value),
+        },
         kind::CLOSED => body::<Closed>(value),
         kind::RECORD => with::<Record>(value, |row| row.value.escape_ascii().to_string()),
         kind::GROUP => {
@@ -175,6 +181,7 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
         kind::LAYOUT => "open layout".to_string(),
         kind::PARTITIONS => "partitions".to_string(),
         kind::BUCKET => "bucket".to_string(),
+        kind::BACKUP => backup_rows::key_name(&mut rest)?,
         kind::OBJECT => format!("object {}", types::ObjectId(rest.u64()?)),
         kind::COVERED => format!("data of volume {}", rest.u32()?),
         kind::CLOSED => format!("closed group {}", rest.u32()?),

@@ -34,6 +34,7 @@ pub(crate) mod kind {
     pub(crate) const COVERED: u8 = b'w';
     pub(crate) const REPLICATION: u8 = b'p';
     pub(crate) const PARTITIONS: u8 = b'x';
+    pub(crate) const BACKUP: u8 = b'a';
 
     pub(crate) const VOLUME: u8 = b'V';
     pub(crate) const INODE: u8 = b'I';

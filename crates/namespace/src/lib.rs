@@ -17,6 +17,7 @@
 //! | `lease`, `targets` | leases: their messages and commands; the inodes that commands and queries concern |
 //! | `gateway` | the kinds of sessions that gateways have; the conditional replacement of a file |
 //! | `rewrite`, `scattered` | compaction: committing it, and finding candidates |
+//! | `backups` | holds on the extents that a metadata backup names and a rewrite has left |
 //! | `policy`, `fingerprints`, `volume_key` | what mounts keep for a storage policy: the index for deduplication; the wrapped key of an encrypted volume |
 //! | `path_policies` | the storage policies of directories and files |
 //! | `bucket` | the objects in the bucket, and the rows of a rebuilt cluster |
@@ -44,6 +45,7 @@ mod acl;
 mod answer;
 mod apply;
 mod attrs;
+mod backups;
 mod bounds;
 mod bucket;
 mod changed;
@@ -119,6 +121,12 @@ pub use acl::acl_allows;
 pub use answer::{query, query_present};
 pub use apply::apply;
 pub use attrs::is_due_for_touch;
+pub use backups::release::forget_backups;
+pub use backups::rows::BackupState;
+pub use backups::{
+    BACKUP_HOLDS_LEVEL, BACKUP_RECORDS, BackupChange, BackupHolds, PROTECTED_BACKUPS_MAX,
+    lookup_backup_holds, lookup_backup_records,
+};
 pub use bounds::{MESSAGE_MAX, TooMany};
 pub use bucket::change::BucketChange;
 pub use bucket::rebuild::{RowsMut, leave_disks};
@@ -180,6 +188,7 @@ pub use partitions::{
     PARTITIONS_MAX, PartitionChange, Partitions, lookup_nodes, lookup_partitions, lookup_time, partitions,
 };
 pub use path_policies::{PATH_POLICIES_MAX, PathPolicies, Relabel, path_policies, row_of_path_policies};
+pub use placement::uses::{ExtentUse, MapPosition};
 pub use placement::{
     FilePart, PlacementAnswer, PlacementChange, PlacementQuery, PlacementState, RECORD_KEY_MAX,
     RECORD_VALUE_MAX, Successor,
@@ -196,9 +205,9 @@ pub use skipped::{epoch_by_clock, generation, skip_used_numbers};
 pub use slots::{SlotUse, slots_of, used_slots};
 pub use snapshots::trash::bytes as trash_bytes;
 pub use snapshots::{
-    CLONE_DEPTH_MAX, Catalog, FLATTENED_ABOVE, FileChange, GROUP_VOLUMES_MAX, HeldSpace, HeldTally,
-    OldReference, Retention, SNAPSHOTS_MAX, SnapshotAnswer, SnapshotChange, SnapshotId, SnapshotInfo,
-    SnapshotQuery, Trashed,
+    CLONE_DEPTH_MAX, Catalog, DeletedPath, FLATTENED_ABOVE, FileChange, GROUP_VOLUMES_MAX, HeldSpace,
+    HeldTally, OldReference, Retention, SNAPSHOTS_MAX, SnapshotAnswer, SnapshotChange, SnapshotId,
+    SnapshotInfo, SnapshotQuery, Trashed,
 };
 pub use targets::{TargetName, Targets};
 pub use time::{is_far_ahead, next_time};

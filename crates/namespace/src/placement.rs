@@ -6,10 +6,12 @@
 pub(crate) mod answer;
 pub(crate) mod change;
 mod encoding;
+pub(crate) mod uses;
 
 use alloc::vec::Vec;
 use types::{Compression, Epoch, ExtentId, GroupId, Ino, LayoutId, Redundancy, VolumeId};
 
+use self::uses::{ExtentUse, MapPosition};
 use crate::changed::{ChangeMark, VolumeChanges};
 use crate::query::{DiskRow, ExtentRow, GroupRow};
 
@@ -138,6 +140,8 @@ pub enum PlacementChange {
     Bucket(crate::BucketChange),
     /// Adds metadata partitions.
     Partitions(crate::PartitionChange),
+    /// Protects metadata backups in this partition. Needs feature level 2.
+    Backups(crate::BackupChange),
 }
 
 impl PlacementChange {
@@ -191,6 +195,24 @@ pub enum PlacementQuery {
         /// The marks of earlier answers.
         since: Vec<ChangeMark>,
     },
+    /// [`PlacementAnswer::Uses`]: the next parts that the files of a volume and of its snapshots read from extents.
+    Uses {
+        /// The volume.
+        volume: VolumeId,
+        /// The first row.
+        from: MapPosition,
+        /// The number of rows to read.
+        look: u32,
+    },
+    /// [`PlacementAnswer::Path`].
+    Path {
+        /// The volume.
+        volume: VolumeId,
+        /// The file.
+        ino: Ino,
+        /// The number of a snapshot, or `None` for the present.
+        snapshot: Option<u64>,
+    },
 }
 
 /// The answer to a [`PlacementQuery`].
@@ -218,6 +240,15 @@ pub enum PlacementAnswer {
     },
     /// An item for each partition that has answered.
     ChangedVolumes(Vec<VolumeChanges>),
+    /// Uses of extents, in the order of their files. Those of one answer are all of present rows, or all of old versions.
+    Uses {
+        /// The uses.
+        uses: Vec<ExtentUse>,
+        /// The cursor, unless this is the end.
+        next: Option<MapPosition>,
+    },
+    /// One of a file's paths. It is empty if the file is open but unlinked, and `None` if the file is gone.
+    Path(Option<Vec<u8>>),
 }
 
 /// The groups and disks of a cluster at one moment.

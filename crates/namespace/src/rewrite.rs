@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 use types::{Errno, FILE_SIZE_MAX, Ino, SessionId};
 
+use crate::backups::holds;
 use crate::command::{Reply, Segment};
 use crate::commit::{bring_in, check_extents, check_segments};
 use crate::keys;
@@ -18,7 +19,7 @@ const ROWS_MAX: usize = 8_192;
 ///
 /// A row that was cut, replaced, punched out or cut off by a truncate since is another row, or none, so nothing that
 /// was written meanwhile can be lost. Rows are compared, not the inode's change count: a write beside them, in the
-/// same file, does not spoil the work.
+/// same file, does not spoil the work. It is `EAGAIN` too if a backup needs the old extents and they cannot be held.
 pub(crate) fn rewrite(
     tx: &mut Tx<'_, '_>,
     session: SessionId,
@@ -44,6 +45,7 @@ pub(crate) fn rewrite(
         }
         edit.remove(tx, segment.start, &row);
     }
+    holds::take(tx, from.iter().map(|segment| segment.extent))?;
     let known = bring_in(tx, session, extents)?;
     check_extents(tx, &known, to)?;
     for segment in to {

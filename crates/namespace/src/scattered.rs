@@ -4,6 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use types::{BLOCK, EXTENT_MAX, ExtentId, Ino, VolumeId};
 
+use crate::backups::{self, holds::may_name, rows::Totals};
 use crate::keys::{self, kind};
 use crate::map;
 use crate::query::{Answer, Scattered};
@@ -44,9 +45,9 @@ pub(crate) fn scattered(rows: &dyn Rows, volume: VolumeId, from: (Ino, u64), loo
             windows.pop();
         }
     }
-    let mut answers = Vec::new();
+    let (mut answers, backups) = (Vec::new(), backups::rows::totals(rows)?);
     for window in windows {
-        answers.extend(weigh(rows, volume, lineage.as_ref(), window)?);
+        answers.extend(weigh(rows, volume, lineage.as_ref(), &backups, window)?);
     }
     if stored::is_replicated(rows, volume)? {
         answers.iter_mut().for_each(|window| window.needless_rows /= REPLICATED_ROWS);
@@ -81,11 +82,12 @@ fn some_rows(
     Ok(found)
 }
 
-/// What a window has; `None` if there is nothing of an extent in it.
+/// What a window has; `None` if there is nothing of an extent in it, or if a rewrite would be refused for the sake of a backup.
 fn weigh(
     rows: &dyn Rows,
     volume: VolumeId,
     lineage: Option<&Lineage>,
+    backups: &Totals,
     window: &[(Ino, u64, Map)],
 ) -> Result<Option<Scattered>, RowsError> {
     let Some((ino, ..)) = window.first() else { return Ok(None) };
@@ -119,6 +121,10 @@ fn weigh(
     let (mut waste, mut frees, mut duplicated): (u64, u64, u64) = (0, 0, 0);
     for (id, (mine, is_shared)) in extents {
         let Some(extent) = row::get::<Extent>(rows, &keys::extent(id))? else { continue };
+        let is_in_backup = may_name(rows, backups.newest, id)?;
+        if is_in_backup && backups.refuses(rows, id)? {
+            return Ok(None);
+        }
         // The rest of a row that was split is new, but its extent is counted in the old version too.
         // Rewriting data that is only in the bucket would bring it back to the disks.
         if is_shared
@@ -130,7 +136,7 @@ fn weigh(
         }
         let beside = u64::from(extent.plain_len).saturating_sub(extent.live) + BLOCK;
         waste += beside * mine / extent.live.max(1);
-        if mine >= extent.live {
+        if mine >= extent.live && !is_in_backup {
             frees += u64::from(extent.plain_len).next_multiple_of(BLOCK) + BLOCK;
         }
     }

@@ -1,5 +1,6 @@
 //! The state machine as its callers see it.
 
+mod backups;
 mod data;
 mod deletion;
 mod footprint;
@@ -19,6 +20,7 @@ mod service;
 mod shared;
 mod snapshots;
 mod time;
+mod uses;
 
 use alloc::collections::BTreeMap;
 use alloc::vec;

@@ -6,9 +6,10 @@ mod paths;
 mod reduction;
 mod redundancy;
 mod report;
+pub(crate) mod space;
 mod tier;
 
-use status::admin::{AdminAnswer, AdminCall, AdminRequest, JobState};
+use status::admin::{AdminAnswer, AdminCall, AdminRequest, ExpectedJob, JobKind, JobState};
 use store::DiskId;
 use types::ByteSize;
 
@@ -57,7 +58,10 @@ impl Driver {
             }
             AdminRequest::PauseJob { id } => self.control_job(id, JobState::Paused, by).await,
             AdminRequest::ResumeJob { id } => self.control_job(id, JobState::Running, by).await,
-            AdminRequest::CancelJob { id } => self.control_job(id, JobState::Canceled, by).await,
+            AdminRequest::CancelJob { id, expected } => {
+                expected.map_or(Ok(()), |expected| self.check_job(id, &expected))?;
+                self.control_job(id, JobState::Canceled, by).await
+            }
             AdminRequest::SetRateLimit { bytes_per_second } => self.set_rate_limit(bytes_per_second).await,
             AdminRequest::DrainDisk { disk } => self.drain_disk(id(disk), false, by).await,
             AdminRequest::RemoveDisk { disk } => self.drain_disk(id(disk), true, by).await,
@@ -86,6 +90,7 @@ impl Driver {
             AdminRequest::Volume(_)
             | AdminRequest::Snapshot(_)
             | AdminRequest::Conflict(_)
+            | AdminRequest::Backups(_)
             | AdminRequest::Policy { .. }
             | AdminRequest::Scrub(_) => {
                 Err(Refusal::Invalid("the placement driver does not handle this request".into()))
@@ -101,12 +106,33 @@ impl Driver {
             AdminRequest::Token(_) | AdminRequest::Ca(_) => Err(Refusal::Invalid(
                 "one machine has no CA; `holdfast metadata serve --init` starts a cluster".into(),
             )),
-            AdminRequest::Check { cursor } => {
+            AdminRequest::Check { cursor, extended, without_disk } => {
                 let parsed = cursor.as_deref().map_or(Some(Cursor::default()), Cursor::parse);
                 let cursor =
                     parsed.ok_or_else(|| Refusal::Invalid("invalid cursor; start the check again".into()))?;
-                Ok(AdminAnswer::Checked(check::page(self, cursor).await?))
+                let page = check::page(self, cursor, without_disk.map(id)).await?;
+                match page.skipped.first() {
+                    _ if extended => Ok(AdminAnswer::Checked(page)),
+                    Some(what) => Err(Refusal::Later(format!("cannot check {what}"))),
+                    None => Ok(AdminAnswer::Checked(check::for_old_command(page))),
+                }
             }
+        }
+    }
+
+    /// Refuses if the job does something else than the caller expects.
+    fn check_job(&self, id: u64, expected: &ExpectedJob) -> Result<(), Refusal> {
+        // An older client cannot name a kind that is newer than itself.
+        let is_kind = |kind: JobKind| [kind, JobKind::Unknown].contains(&expected.kind);
+        match self.records().jobs.get(&id).map(|job| &job.report) {
+            Some(job) if !is_kind(job.kind) || job.target != expected.target => {
+                let what = format!("{} {}", job.kind, job.target);
+                Err(Refusal::Invalid(format!(
+                    "job {id} ({}) is not the job that the request names; `holdfast job list` shows the jobs",
+                    what.trim_end()
+                )))
+            }
+            _ => Ok(()),
         }
     }
 

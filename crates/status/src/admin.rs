@@ -40,6 +40,9 @@ pub enum AdminRequest {
     CancelJob {
         /// The job.
         id: u64,
+        /// The request is refused if the job does something else.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        expected: Option<ExpectedJob>,
     },
     /// Limits the rate of all jobs together: [`AdminAnswer::Done`]. Rebuilds are not limited.
     SetRateLimit {
@@ -125,6 +128,13 @@ pub enum AdminRequest {
     Check {
         /// [`CheckPage::next`] of the previous page, or `None` to start.
         cursor: Option<String>,
+        /// The caller knows [`FaultyFile::snapshots`] and [`CheckPage::skipped`]. Otherwise the file of a snapshot has the volume
+        /// `VOLUME@SNAPSHOT`, and a page that would skip something is refused.
+        #[serde(default)]
+        extended: bool,
+        /// Answer as if this disk had been retired, unless it works.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        without_disk: Option<Uuid>,
     },
     /// Shows the storage policy of a volume: [`AdminAnswer::Policy`].
     Policy {
@@ -148,6 +158,8 @@ pub enum AdminRequest {
     Replication(crate::replication::ReplicationRequest),
     /// Lists or resolves conflicts of two-way replication: [`AdminAnswer::Conflicts`].
     Conflict(crate::conflict::ConflictRequest),
+    /// Lists or changes the protected metadata backups: [`AdminAnswer::Backups`].
+    Backups(crate::backup::BackupRequest),
     /// Lists the partitions of the metadata, or begins to add some: [`AdminAnswer::Partitions`].
     Partitions {
         /// The number of partitions to grow to, or `None` to only list them.
@@ -191,6 +203,8 @@ pub enum AdminAnswer {
     Sites(crate::replication::SitesReport),
     /// Conflicts of two-way replication.
     Conflicts(crate::conflict::ConflictPage),
+    /// Protected metadata backups.
+    Backups(crate::backup::ProtectedBackups),
     /// The partitions of the metadata.
     Partitions(crate::partitions::PartitionsReport),
     /// A page of a check.
@@ -292,8 +306,10 @@ states! {
     }
     /// Why a file cannot be read in full.
     FileFault {
-        /// No disk has some of its data. Reads of that part fail with `EIO`.
+        /// No disk has some of its data, and nothing is left to search. Reads of that part fail with `EIO`.
         Lost = "lost",
+        /// Reads of some of its data fail with `EIO`, but the data may return; [`CheckPage::may_return`] says why.
+        Missing = "missing",
         /// Some of its data is only on unavailable disks. Reads of that part wait.
         Unavailable = "unavailable",
     }
@@ -309,7 +325,7 @@ impl JobState {
 /// A job.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct JobReport {
-    /// Its number, which is never reused.
+    /// Its number. Only a restore from a backup makes numbers repeat.
     pub id: u64,
     /// What it does.
     pub kind: JobKind,
@@ -327,6 +343,15 @@ pub struct JobReport {
     pub message: Option<String>,
     /// Its audit trail, oldest first.
     pub history: Vec<JobEvent>,
+}
+
+/// What a caller takes a job to do.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ExpectedJob {
+    /// Its [`JobReport::kind`].
+    pub kind: JobKind,
+    /// Its [`JobReport::target`].
+    pub target: String,
 }
 
 /// An entry in a job's audit trail.
@@ -384,13 +409,26 @@ pub struct NodeReport {
 
 /// The result of checking a part of all files.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct CheckPage {
-    /// References from files to extents that were checked.
+    /// The extents that were checked.
     pub extents: u64,
     /// Of these, the ones that can be read but lack a copy.
     pub degraded: u64,
-    /// Files that cannot be read in full. A large file can appear on consecutive pages.
+    /// Files that cannot be read in full. A file can appear on several pages.
     pub files: Vec<FaultyFile>,
+    /// The snapshots with such files. They can appear on several pages too.
+    pub snapshots: Vec<crate::damage::DamagedSnapshot>,
+    /// The extents that only the bucket has. They were not read.
+    pub offloaded: u64,
+    /// Why the data of files with the fault [`FileFault::Missing`] may return.
+    pub may_return: Vec<String>,
+    /// What could not be checked, and why.
+    pub skipped: Vec<String>,
+    /// The metadata was restored at some time, so it does not know a disk that was added after the backup and is still offline.
+    pub may_have_unknown_disks: bool,
+    /// Whether the server checks snapshots and knows when data may return. Release 0.2 does neither.
+    pub is_extended: bool,
     /// The cursor of the next page, or `None` at the end.
     pub next: Option<String>,
 }
@@ -406,8 +444,11 @@ pub struct FaultyFile {
     pub path: Option<String>,
     /// What is wrong.
     pub fault: FileFault,
-    /// The affected bytes.
+    /// The affected bytes; in snapshots, of all versions together.
     pub bytes: u64,
+    /// The snapshots in which the file has this fault, or `None` for the present. The path is that in the last of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshots: Option<crate::damage::SnapshotRange>,
 }
 
 /// The placement section of the status document.
@@ -449,6 +490,9 @@ pub struct Policy {
     pub key_version: Option<u32>,
     /// The volume's data, once it was measured.
     pub data_size: Option<crate::volume::DataSize>,
+    /// How its data is actually stored, once that was checked.
+    #[serde(default)]
+    pub stored: Option<crate::damage::StoredData>,
 }
 
 /// The policy of a directory or a file, in the text forms of its options. What is `None` is inherited.

@@ -29,6 +29,12 @@ pub struct WhoAmI {
     pub command: String,
     /// The flags after it that select this installation, quoted for a shell. May be empty.
     pub flags: String,
+    /// The kubeconfig file with which `holdfast console` reaches the cluster. Only that command sets it.
+    #[serde(default)]
+    pub kubeconfig: Option<String>,
+    /// The same for the context.
+    #[serde(default)]
+    pub context: Option<String>,
 }
 
 /// One page of a list.
@@ -54,6 +60,9 @@ pub struct Problem {
 pub struct Eviction {
     /// The session's ID.
     pub id: String,
+    /// The session's node. The request is refused if the session belongs to another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
 }
 
 /// A request for the inode number of a path.
@@ -74,6 +83,9 @@ pub struct BackupFile {
     pub created: u64,
     /// The last log entry in it.
     pub entry: u64,
+    /// Its ID among the protected backups; `None` if compaction and deduplication may free its data.
+    #[serde(default)]
+    pub protection_id: Option<u64>,
     /// Its size.
     pub bytes: u64,
 }

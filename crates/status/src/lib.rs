@@ -8,6 +8,8 @@
 //! | `report` | the status document, [`Report`] |
 //! | `overview`, `members` | claims, nodes and disks in one document; what each process reports to the leader |
 //! | `api`, `finding` | the envelopes of the JSON API; the findings of `holdfast doctor` |
+//! | `backup` | the protection of metadata backups |
+//! | `damage` | what can be read, and with how many copies |
 //! | `bucket` | the state of the bucket, and the temperature of data |
 //! | `certificate` | the state of a process's certificate |
 //! | `network` | the connections of a process, and their transports |
@@ -32,10 +34,12 @@ mod states;
 pub mod access;
 pub mod admin;
 pub mod api;
+pub mod backup;
 pub mod bucket;
 pub mod ca;
 mod certificate;
 pub mod conflict;
+pub mod damage;
 pub mod finding;
 mod leases;
 mod locks;

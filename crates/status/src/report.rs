@@ -279,7 +279,8 @@ pub struct QuotaReport {
 /// How safe the files' data is.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct DataReport {
-    /// How many copies there should be: the lowest redundancy of any volume; on a client, of any mounted volume.
+    /// How many copies the files of `copies_now` should have. While none is missing, that is the lowest redundancy of any volume
+    /// with data; on a client, of any mounted volume.
     pub copies: u64,
     /// How many every file has at least.
     pub copies_now: u64,
@@ -316,6 +317,9 @@ pub struct DataReport {
     pub recent_bad_copies: Vec<BadCopyReport>,
     /// Extents that nothing names any more and whose bytes were freed since the start.
     pub reclaimed: u64,
+    /// What cannot be read. Only the process that places the data reports it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub readability: Option<crate::damage::Readability>,
 }
 
 /// A copy that a read or the scrub has found bad.
@@ -339,13 +343,16 @@ pub struct DiskReport {
     /// The node that has it, if that is another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// Where it is, or was last; empty if that is not known.
+    /// Where it is on this machine, or was last; empty if that is not known. Commands accept it in place of the ID.
     pub path: PathBuf,
+    /// Where its agent last had it. It is not in `path`, because many nodes have a `/dev/sdb`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub device: Option<String>,
     /// What it lacks.
     pub state: DiskState,
     /// Bytes that fragments may take.
     pub data_bytes: u64,
-    /// Of these, bytes that are free.
+    /// Of these, bytes that are free. While the disk is away, 0 means that this is not known.
     pub free_bytes: u64,
     /// Of these, bytes withheld from use because corruption was found there.
     pub withheld_bytes: u64,
@@ -373,6 +380,9 @@ pub struct MetadataReport {
     /// Why the last scheduled backup failed; `None` if it succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_error: Option<String>,
+    /// The protected backups, and the space that they hold. Only the leader knows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_protection: Option<crate::backup::BackupProtection>,
     /// Log index of the last entry in the rows.
     pub applied: u64,
     /// Log index up to which the rows are durable by themselves.

@@ -1,5 +1,6 @@
 //! Stage `backup`: the metadata are backed up under load and restored over the same disks, twice.
 
+mod compaction;
 mod dumps;
 mod files;
 
@@ -24,6 +25,7 @@ const RECLAIMED_WITHIN: Duration = Duration::from_secs(60);
 /// Runs the stage.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let scratch = run.scratch("backup")?;
+    tally.test("backup", "a backup outlasts compaction", || compaction::run(&scratch.join("compaction")));
     let up = Up::in_folder(&scratch, "1GiB");
     let (early, late) = (scratch.join("early.backup"), scratch.join("late.backup"));
 

@@ -20,6 +20,8 @@ pub struct Admin {
     pub(super) leases: Option<Arc<dyn MetaService>>,
     pub(super) scrub: ScrubControl,
     pub(super) meter: Arc<volumes::Meter>,
+    pub(super) protector: Option<Arc<crate::protection::Protector>>,
+    pub(super) readability: Arc<placement::check::Monitor>,
     pub(super) site: Site,
 }
 
@@ -38,10 +40,19 @@ impl Admin {
     async fn dispatch(self, call: AdminCall) -> AdminAnswer {
         match call.request {
             AdminRequest::Scrub(request) => self.scrub.handle(&call.by, request).await,
+            AdminRequest::Backups(request) => match &self.protector {
+                Some(protector) => protector.handle(&call.by, request).await,
+                None => AdminAnswer::later("the server is starting; try again"),
+            },
             AdminRequest::Volume(request) => self.volume(&call.by, request).await,
             AdminRequest::Snapshot(request) => {
                 let service = self.service().await;
-                SnapshotAdmin { service: service.as_ref(), site: &self.site }.handle(&call.by, request).await
+                let admin = SnapshotAdmin { service: service.as_ref(), site: &self.site };
+                let mut answer = admin.handle(&call.by, request).await;
+                if let AdminAnswer::Snapshots { snapshots } = &mut answer {
+                    self.readability.describe(snapshots);
+                }
+                answer
             }
             AdminRequest::Conflict(request) => {
                 let service = self.service().await;
@@ -71,7 +82,8 @@ impl Admin {
         };
         let service = self.service().await;
         let (site, default_copies) = (&self.site, self.driver.default_copies());
-        VolumeAdmin { service: service.as_ref(), site, default_copies, failure_domains }
+        let disks = super::leases::disk_space(&self.driver);
+        VolumeAdmin { service: service.as_ref(), site, default_copies, failure_domains, disks }
             .handle(by, request)
             .await
     }
@@ -90,12 +102,16 @@ impl Admin {
             cold_redundancy: options.cold_redundancy.map(|redundancy| redundancy.to_string()),
             key_version: codec::version_of(&wrapped),
             data_size: self.meter.of(volume.id),
+            stored: self.readability.stored(volume.id),
         }
     }
 
     async fn policy(&self, name: &str) -> AdminAnswer {
         match volumes::volume_named(self.service().await.as_ref(), name).await {
-            Ok(Some(volume)) if volume.holds_data() => AdminAnswer::Policy(self.policy_of(&volume)),
+            Ok(Some(volume)) if volume.holds_data() => {
+                self.readability.refresh(&volume).await;
+                AdminAnswer::Policy(self.policy_of(&volume))
+            }
             Ok(_) => AdminAnswer::refused(format!("volume {name} does not exist")),
             Err(error) => AdminAnswer::later(format!("{error:#}")),
         }

@@ -39,11 +39,9 @@ pub async fn placed(
         disk.node = nodes.get(&disk.uuid).map(|name| (*name).clone());
     }
     let groups = demand.relevant(&all, &disks);
-    let copies = demand
-        .copies()
-        .or_else(|| groups.iter().map(|group| group.redundancy().as_copies().width()).min())
-        .unwrap_or(0);
-    let mut data = data(&groups, copies as u64, backend.background.figures());
+    let copies = demand.fewest_copies(&groups, &backend.driver.redundancies_with_data());
+    let mut data = data(&groups, copies, backend.background.figures());
+    data.readability = Some(backend.readability.monitor.report());
     (data.groups, data.slots_stuck) =
         (all.len() as u64, (backend.driver.stuck_slots() as u64).min(data.slots_absent));
     let warning = safety::at_risk(&data, &groups, placement.groups_colocated);
@@ -139,6 +137,7 @@ fn disk(slots: &[&Slot], row: &DiskRow, open: Option<&DiskReport>) -> DiskReport
             uuid,
             node: None,
             path: PathBuf::new(),
+            device: None,
             state,
             data_bytes: row.bytes,
             // With all that a growing file may still take.
@@ -151,12 +150,11 @@ fn disk(slots: &[&Slot], row: &DiskRow, open: Option<&DiskReport>) -> DiskReport
     DiskReport { state, ..known }
 }
 
-/// How safe the files' data is, as the groups tell. `copies`: how many there should be. Only a placement driver knows which slots are stuck.
-fn data(groups: &[Group], copies: u64, figures: &placement::Figures) -> DataReport {
+/// How safe the files' data is, as the groups tell. Only a placement driver knows which slots are stuck.
+fn data(groups: &[Group], (copies_now, copies): (u64, u64), figures: &placement::Figures) -> DataReport {
     let counts = figures.counts();
     let slots = |state: SlotState| groups.iter().flat_map(|g| &g.slots).filter(|s| s.state == state).count();
     let lacking = |group: &&Group| group.held() < group.slots.len();
-    let copies_now = groups.iter().map(Group::copies_held).min().unwrap_or(0) as u64;
     DataReport {
         copies,
         copies_now,
@@ -175,6 +173,7 @@ fn data(groups: &[Group], copies: u64, figures: &placement::Figures) -> DataRepo
         repaired: counts.repaired,
         recent_bad_copies: figures.recent_bad_copies(),
         reclaimed: counts.dead_extents,
+        readability: None,
     }
 }
 
@@ -198,6 +197,7 @@ pub fn metadata(dir: &DataDir, figures: &Figures, replica: Option<&Replica>) -> 
         backup_interval_seconds: None,
         backup_failures: 0,
         backup_error: None,
+        backup_protection: None,
         applied: figures.applied.map_or(0, |position| position.index),
         synced: figures.synced.map_or(0, |position| position.index),
         log_used_bytes: figures.log_used,
@@ -232,6 +232,7 @@ pub fn with_volumes(report: MetadataReport, backend: &Backend) -> MetadataReport
         leases,
         snapshots: backend.snapshots.summary(),
         data_size: backend.meter.total(),
+        backup_protection: backend.protector().and_then(|protector| protector.summary()),
         fenced_sessions: report.fenced_sessions + fenced,
         ..report
     }

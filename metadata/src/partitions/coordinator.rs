@@ -129,6 +129,11 @@ impl Coordinator {
         Router::new(main, &self.routes, access, Some(self.driver()))
     }
 
+    /// The partitions from 1 on that can have volumes, each as a service of its own.
+    pub(crate) fn services(&self) -> Vec<Arc<dyn MetaService>> {
+        self.routes.in_use().iter().map(|link| link.service(false)).collect()
+    }
+
     /// The partitions, if this volume is not in partition 0.
     pub(crate) fn elsewhere(&self, volume: types::VolumeId) -> Option<namespace::Partitions> {
         Some(self.routes.division()).filter(|division| division.of(volume) != 0)

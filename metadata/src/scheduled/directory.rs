@@ -63,11 +63,16 @@ impl Directory {
         written.with_context(cannot)?;
         partial.as_file().sync_all().with_context(cannot)?;
         verify(partial.path()).with_context(|| format!("cannot verify the backup in {}", dir.display()))?;
-        let path = dir.join(format!("{PREFIX}{}{SUFFIX}", head.time()));
+        let path = self.path_of(&head);
         partial.persist(&path).map_err(|failed| failed.error).with_context(cannot)?;
         sync_dir(dir)?;
         self.prune(&head)?;
         Ok(path)
+    }
+
+    /// Where a backup is once it is complete.
+    pub(super) fn path_of(&self, head: &Head) -> PathBuf {
+        self.schedule.dir.join(format!("{PREFIX}{}{SUFFIX}", head.time()))
     }
 
     fn check_space(&self, bytes: u64) -> io::Result<()> {
@@ -134,6 +139,12 @@ impl Directory {
         };
         list().with_context(|| format!("cannot use the backup directory {}", dir.display()))
     }
+}
+
+/// The [`Head::taken`] of those of these backups whose files are certainly gone.
+pub(super) fn gone(backups: Vec<(Head, PathBuf)>) -> Vec<u64> {
+    let is_gone = |path: &Path| path.try_exists().is_ok_and(|exists| !exists);
+    backups.into_iter().filter(|(_, path)| is_gone(path)).map(|(head, _)| head.taken()).collect()
 }
 
 fn verify(path: &Path) -> Result<(), ReadError> {

@@ -1,5 +1,6 @@
 //! Lists the scheduled backups of this replica, and streams one to a caller.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -11,20 +12,21 @@ use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use types::Nanos;
 
-use super::ScheduledBackups;
-use crate::Head;
+use super::{ScheduledBackups, leader};
+use crate::{Head, Replica};
 
 const PART: u64 = 1 << 20;
 
 impl ScheduledBackups {
-    /// The backups, newest first.
-    pub(crate) async fn list(&self) -> anyhow::Result<Vec<BackupFile>> {
-        Ok(self.files().await?.into_iter().map(|(file, _)| file).collect())
+    /// The backups, newest first, with their protection as this replica knows it.
+    pub(crate) async fn list(&self, replica: &Replica) -> anyhow::Result<Vec<BackupFile>> {
+        let ids = leader::records(replica).into_iter().map(|record| (record.taken, record.id)).collect();
+        Ok(self.files(ids).await?.into_iter().map(|(file, _)| file).collect())
     }
 
     /// The content of a backup. The name is compared with the list, and never used as a path.
     pub(crate) async fn open(&self, name: String) -> anyhow::Result<Streamed> {
-        let found = self.files().await?.into_iter().find(|(file, _)| file.name == name);
+        let found = self.files(BTreeMap::new()).await?.into_iter().find(|(file, _)| file.name == name);
         let (_, path) = found
             .with_context(|| format!("backup {name} not found; `holdfast metadata backups` lists them"))?;
         let (parts, body) = streamed();
@@ -36,13 +38,21 @@ impl ScheduledBackups {
         Ok(body)
     }
 
-    async fn files(&self) -> anyhow::Result<Vec<(BackupFile, PathBuf)>> {
-        let why = "no backups are scheduled; set --backup-dir, or the chart value cluster.metadata.backup";
+    /// `ids` are those of the protected backups, by [`Head::taken`].
+    async fn files(&self, ids: BTreeMap<u64, u64>) -> anyhow::Result<Vec<(BackupFile, PathBuf)>> {
+        let why = "no backups are scheduled; set --backup-dir, or the chart value cluster.metadata.backup; \
+                   `holdfast metadata backups --protected` lists manual ones";
         let directory = self.directory.clone().context(why)?;
-        let describe = |(head, path): (Head, PathBuf)| {
+        let describe = move |(head, path): (Head, PathBuf)| {
             let (name, bytes) = (path.file_name()?.to_str()?.to_owned(), path.metadata().ok()?.len());
             Some((
-                BackupFile { name, created: head.made.secs() as u64, entry: head.position.index, bytes },
+                BackupFile {
+                    name,
+                    created: head.made.secs() as u64,
+                    entry: head.position.index,
+                    bytes,
+                    protection_id: ids.get(&head.taken()).copied(),
+                },
                 path,
             ))
         };

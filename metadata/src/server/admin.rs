@@ -152,7 +152,7 @@ impl Manager for MetadataPages {
     }
 
     fn backups(&self) -> Managed<'_, Vec<BackupFile>> {
-        Box::pin(self.backups.list())
+        Box::pin(self.backups.list(&self.replica))
     }
 
     fn open_backup(&self, name: String) -> Managed<'_, Streamed> {

@@ -122,7 +122,8 @@ impl Leading {
             clock,
             tuning,
         );
-        let backend = backend.with_partitions(Arc::clone(&partitions));
+        let backend =
+            backend.with_partitions(Arc::clone(&partitions)).with_protection(dir.path(), clock).await;
         let asked = match backend.service_for_mounts().await {
             Ok(asked) => asked,
             Err(error) => {

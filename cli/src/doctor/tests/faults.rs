@@ -38,6 +38,15 @@ pub const ALL: &[Fault] = &[
         (w.report().state, w.report().data.copies_now) = (UpState::Failed, 0);
         (w.overview.claims[1].health, w.overview.claims[1].lacks_copies) = (Health::Failed, true);
     }),
+    ("readability Failure [db]", "holdfast fsck", |w| damage(w, "lost")),
+    ("readability Failure [db]", "holdfast fsck", |w| damage(w, "missing")),
+    ("readability Warning [db]", "holdfast fsck", |w| damage(w, "unavailable")),
+    ("readability Warning [web]", "policy get apps/web", |w| {
+        w.overview.claims[1].policy = parsed(json!({
+            "redundancy": "replica:3", "compression": "", "encryption": "", "dedupe": false, "tier": "local",
+            "stored": {"redundancies": ["replica:1"], "is_below_policy": true},
+        }))
+    }),
     ("copies Warning []", "holdfast fsck", |w| {
         let data = &mut w.report().data;
         (data.at_risk, data.slots_filling, data.unfillable) = (true, 1, 1);
@@ -109,13 +118,17 @@ pub const ALL: &[Fault] = &[
     ("mounts Failure [db]", "-n apps delete pod db-0", |w| w.mount().session_lost = true),
     ("mounts Warning [db]", "-n apps delete pod db-0", |w| w.mount().lost_files = 1),
     ("mounts Warning [db]", "describe pod db-7", |w| fail_mount(w, "no engine")),
+    ("mounts Warning [db]", "delete pod db-7", |w| {
+        fail_mount(w, "a tenant's event about a mount that works");
+        w.kubernetes.failed_mounts[0].is_lost = true;
+    }),
     ("mounts Failure [db]", "delete pod db-7", |w| {
         fail_mount(w, "fenced");
         (w.kubernetes.failed_mounts[0].is_lost, w.mount().session_lost) = (true, true);
     }),
     ("full-claims Warning [db]", r#"{"storage":"200Mi"}"#, |w| w.volume().used_bytes = 90 << 20),
-    ("full-claims Failure [db]", "--inodes 200 --in apps/db", |w| w.volume().inodes = 100),
-    ("full-claims Failure [db]", "--bytes none", |w| w.volume().limit_bytes = 1 << 20),
+    ("full-claims Warning [db]", "--inodes 200 --in apps/db", |w| w.volume().inodes = 100),
+    ("full-claims Warning [db]", "--bytes none", |w| w.volume().limit_bytes = 1 << 20),
     ("certificates Warning [db]", "--role client --node n1", |w| {
         certificate(w).warnings.push("use `holdfast cert create`".into())
     }),
@@ -129,6 +142,9 @@ pub const ALL: &[Fault] = &[
     ("backup Warning [db web]", "--set cluster.metadata.backup.hostPath=", |w| {
         let metadata = w.metadata();
         (metadata.copies, metadata.backup_interval_seconds, metadata.backup_age_seconds) = (1, None, None);
+    }),
+    ("backup Warning []", "metadata backups --protected", |w| {
+        w.metadata().backup_protection.get_or_insert_default().rewrites_paused = true;
     }),
     ("backup Warning [db]", "volume set apps/db --snapshot-limit 2MiB", |w| {
         w.metadata().snapshots.failing_schedules.push("db: too large".into());
@@ -159,13 +175,13 @@ pub const ALL: &[Fault] = &[
         w.client().kernel = "6.6".into();
         w.overview.claims[0].mounts.push(parsed(json!({"node": "n2"})));
     }),
-    ("fuse Failure [db]", "csi --field-selector spec.nodeName=n1", |w| {
+    ("fuse Warning [db]", "csi --field-selector spec.nodeName=n1", |w| {
         fail_mount(w, "cannot open /dev/fuse")
     }),
     ("kubelet-dir Failure []", "--set kubeletDir=/var/lib/k0s/kubelet", |w| {
         w.kubernetes.nodes[0].lacks_driver = true
     }),
-    ("kubelet-dir Failure [db]", "--set kubeletDir=", |w| fail_mount(w, "pass it as --kubelet-dir")),
+    ("kubelet-dir Warning [db]", "--set kubeletDir=", |w| fail_mount(w, "pass it as --kubelet-dir")),
     ("pending-claims Warning [new]", "rollout restart", |w| {
         [60, 61].into_iter().for_each(|seconds| pend(w, seconds, None))
     }),
@@ -196,6 +212,12 @@ fn unready(name: &str, reason: &str) -> Unready {
 
 fn stop(world: &mut World, component: &str) {
     world.kubernetes.pods.get_or_insert_default().retain(|pod| pod.component != component);
+}
+
+/// Only a snapshot of `db` has the fault.
+fn damage(world: &mut World, fault: &str) {
+    let volume = json!({"volume": "db", "fault": fault, "files": 0, "snapshots": ["s"], "snapshot_count": 1});
+    world.report().data.readability = parsed(json!({"volumes": [volume], "may_return": ["a disk is away"]}));
 }
 
 fn lose_disk(world: &mut World) {

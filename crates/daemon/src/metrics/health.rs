@@ -30,6 +30,28 @@ pub(super) fn register(gauges: &mut Gauges<'_>, report: &Report) {
         "partition",
         metadata.backup_interval_seconds,
     );
+    if let Some(protection) = metadata.backup_protection {
+        let help = "Metadata backups whose data compaction and deduplication do not free";
+        single("metadata_backups_protected", help, None, "partition", Some(protection.backups));
+        let help = "Rewritten data that is kept for metadata backups, before redundancy";
+        single("metadata_backup_held", help, Some(Unit::Bytes), "partition", Some(protection.held_bytes));
+        let help = "The most data that may be kept for metadata backups";
+        single(
+            "metadata_backup_held_limit",
+            help,
+            Some(Unit::Bytes),
+            "partition",
+            Some(protection.limit_bytes),
+        );
+        let help = "1 while the data of metadata backups is not compacted or deduplicated, for lack of space";
+        single(
+            "metadata_backup_rewrites_paused",
+            help,
+            None,
+            "partition",
+            Some(protection.rewrites_paused.into()),
+        );
+    }
     let period = report.scrub.as_ref().map(|scrub| scrub.period_seconds);
     single("scrub_period", "Intended time between two scrub passes", Some(Unit::Seconds), "node", period);
     if is_leader {

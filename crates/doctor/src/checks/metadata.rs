@@ -1,8 +1,9 @@
 //! Checks of the metadata service: whether it has answered, its quorum, its backups, and snapshot schedules.
 
+use status::backup::BackupProtection;
 use status::finding::Severity::{Failure, Warning};
 use status::partitions::{PartitionReport, PartitionState};
-use status::text::{listed, shell_word, span};
+use status::text::{count, listed, shell_word, span};
 use status::{ReplicaReport, ReplicaState, UpState};
 
 use super::{Problem, failure_if};
@@ -184,6 +185,8 @@ pub(super) fn host_of(replica: &ReplicaReport) -> &str {
 pub(super) fn backup(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     let (Some(report), Some(metadata)) = (facts.leader(), facts.metadata()) else { return };
     found.extend(metadata.snapshots.failing_schedules.iter().map(|why| failing_schedule(facts, why)));
+    let protection = metadata.backup_protection.filter(|protection| protection.rewrites_paused);
+    found.extend(protection.map(|protection| paused_rewrites(facts, protection)));
     let (age, back_up) =
         (metadata.backup_age_seconds, facts.holdfast("metadata backup holdfast-metadata.backup"));
     let is_only_copy =
@@ -215,6 +218,22 @@ pub(super) fn backup(facts: &Facts<'_>, found: &mut Vec<Problem>) {
         command,
         claims: facts.all_claims(),
     });
+}
+
+fn paused_rewrites(facts: &Facts<'_>, protection: BackupProtection) -> Problem {
+    Problem {
+        severity: Warning,
+        summary: "compaction is paused for the data that metadata backups need".into(),
+        cause: format!(
+            "it would keep the old copies for {}, and the disks have no room for more of those",
+            count(protection.backups, "protected backup")
+        ),
+        advice:
+            "add disks, delete files, or end the protection of old backups with `holdfast metadata release`"
+                .into(),
+        command: facts.holdfast("metadata backups --protected"),
+        claims: Vec::new(),
+    }
 }
 
 /// `why` begins with the volume's name.

@@ -7,6 +7,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use types::VolumeId;
 
+use crate::backups::rows::{Totals, totals_key};
 use crate::keys::{self, KeyReader, NAMESPACE_TABLE, kind};
 use crate::merged::Merged;
 use crate::row;
@@ -47,6 +48,10 @@ pub fn combine_row(
         (kind::COUNTERS, Some(known)) => {
             let (known, other): (Counters, Counters) = (row::parse(key, &known)?, row::parse(key, &value)?);
             Some(row::value(&Counters { volume: known.volume.max(other.volume), ..known }))
+        }
+        (kind::BACKUP, Some(known)) if key == totals_key() => {
+            let (known, other): (Totals, Totals) = (row::parse(key, &known)?, row::parse(key, &value)?);
+            Some(row::value(&Totals { bytes: known.bytes.saturating_add(other.bytes), ..known }))
         }
         (_, known) => known,
     })

@@ -63,6 +63,7 @@ pub(crate) fn apply(over: &mut Overlay<'_>, change: &PlacementChange) -> Outcome
         PlacementChange::Relabel { extents } => path_policies::relabel(over, extents)?,
         PlacementChange::Bucket(change) => crate::bucket::change::apply(over, change)?,
         PlacementChange::Partitions(change) => partitions::apply(over, *change)?,
+        PlacementChange::Backups(change) => return crate::backups::apply(over, *change),
         PlacementChange::AddCodedGroup { disks, needed } => return groups::add_group(over, disks, *needed),
     }
     Ok(Reply::Done)

@@ -28,6 +28,7 @@ wire_enum!(PlacementChange {
     16 => Relabel { extents },
     17 => Bucket(change),
     18 => Partitions(change),
+    32 => Backups(change),
 });
 
 wire_enum!(PlacementQuery {
@@ -37,6 +38,8 @@ wire_enum!(PlacementQuery {
     4 => Extents { volume, after, look },
     5 => Parts { volume, from, look },
     6 => ChangedVolumes { since },
+    7 => Uses { volume, from, look },
+    8 => Path { volume, ino, snapshot },
 });
 
 wire_enum!(PlacementAnswer {
@@ -46,4 +49,6 @@ wire_enum!(PlacementAnswer {
     4 => Extents { rows, next },
     5 => Parts { parts, next },
     6 => ChangedVolumes(partitions),
+    7 => Uses { uses, next },
+    8 => Path(path),
 });

@@ -58,7 +58,7 @@ pub(crate) struct Extent {
     pub(crate) plain_len: u32,
     pub(crate) stored_len: u32,
     pub(crate) content_crc: u32,
-    /// Map rows that name it; at 0 it is dead for good, and listed as such.
+    /// Map rows that name it, and holds of backups; at 0 it is dead for good, and listed as such.
     pub(crate) refs: u32,
     /// Bytes of those rows.
     pub(crate) live: u64,

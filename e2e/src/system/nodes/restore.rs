@@ -57,6 +57,8 @@ fn back_up(lab: &mut Lab, backup: &Path) -> anyhow::Result<()> {
     for name in REPLICAS {
         let files = scheduled(lab, name)?;
         ensure!(files.len() == 1, "{name} has written {files:?} within one interval");
+        let listed: Value = serde_json::from_str(&lab.command(name, &["metadata", "backups", "--json"])?)?;
+        ensure!(listed[0]["protection_id"].is_u64(), "the backup of {name} is not protected: {listed}");
     }
     fs::copy(&scheduled(lab, REPLICAS[2])?[0], backup).context("copy the backup")?;
     shell::read(Command::new(tree::holdfast()).args(["metadata", "verify"]).arg(backup)).map(drop)

@@ -51,6 +51,10 @@ pub(super) fn restore(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
         })?;
         settle(lab)?;
     }
+    until(DEADLINE, "all partitions protect the backups", || {
+        let listed = lab.ask_leader(&["metadata", "backups", "--protected"])?;
+        Ok(listed.matches("holdfast-metadata-").count() == REPLICAS.len())
+    })?;
     lab.ask_leader(&["metadata", "backup", "--scheduled=latest", backup.to_str().context("a path")?])?;
     for name in REPLICAS {
         lab.stop(&target(name)?)?;

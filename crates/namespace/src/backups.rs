@@ -1,0 +1,122 @@
+//! Holds that keep metadata backups restorable, from feature level 2 on.
+//!
+//! Compaction and deduplication move unchanged bytes to other extents, but a backup still names the old ones. A *hold* is one more
+//! reference to such an extent, so that everything else treats it as alive. Overwrites and deletions take no holds.
+//!
+//! A backup is *open* from before its rows are read until afterwards. It names only extents that were committed before it was
+//! closed. To tell those apart, each session's first commit after that leaves a *mark*: a counter above all its older extents.
+//! Without a mark, an extent counts as named, so a missing mark costs space but never data.
+//!
+//! Holds and marks belong to the newest backup. When a backup is released, the previous one takes over its marks, and the holds of
+//! the extents that it names too. The other holds end. Each partition has these rows for its own volumes.
+
+pub(crate) mod holds;
+pub(crate) mod release;
+pub(crate) mod rows;
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use types::Errno;
+
+use self::rows::{BackupState, Totals, class};
+use crate::bucket::Lookup;
+use crate::command::Reply;
+use crate::overlay::Overlay;
+use crate::query::Query;
+use crate::row::placement::Record;
+use crate::tx::Outcome;
+use crate::wire::wire_enum;
+use crate::{keys, level, row};
+
+/// The feature level that has holds.
+pub const BACKUP_HOLDS_LEVEL: u32 = 2;
+
+/// The most backups that may be protected at once: five replicas with 1,000 each, and as many manual ones as one of them.
+pub const PROTECTED_BACKUPS_MAX: usize = 6_000;
+
+/// The prefix of the leader's records about protected backups. A restore deletes them.
+pub const BACKUP_RECORDS: &str = "backup/";
+
+/// A change of the backups that a partition protects. All are idempotent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BackupChange {
+    /// A backup is about to be taken. `ESTALE` unless its number is higher than all before.
+    Open(u64),
+    /// Its rows have been read, so it names no extent that is committed from now on.
+    Close(u64),
+    /// Ends its protection, and deals with some of its holds: `Left` with 1 until all are done.
+    Release(u64),
+    /// Sets the bytes from which no further holds are taken. Rewrites that need one then fail with `EAGAIN`.
+    SetLimit(u64),
+}
+
+wire_enum!(BackupChange {
+    1 => Open(number),
+    2 => Close(number),
+    3 => Release(number),
+    4 => SetLimit(bytes),
+});
+
+/// The backups of one partition.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BackupHolds {
+    /// By number.
+    pub backups: BTreeMap<u64, BackupState>,
+    /// The highest number that was ever opened.
+    pub last: u64,
+    /// The bytes of all holds, before redundancy.
+    pub bytes: u64,
+    /// See [`BackupChange::SetLimit`].
+    pub limit: u64,
+}
+
+/// Looks up the backups of a partition.
+pub fn lookup_backup_holds() -> Lookup<BackupHolds> {
+    (Query::Rows { from: rows::totals_key(), to: rows::prefix(class::MARK), max: 8_192 }, |found| {
+        let mut holds = BackupHolds::default();
+        for (key, value) in found {
+            if *key == rows::totals_key() {
+                let totals: Totals = row::parse(key, value)?;
+                (holds.last, holds.bytes, holds.limit) = (totals.last, totals.bytes, totals.limit);
+            } else {
+                holds.backups.insert(keys::last_u64(key), row::parse(key, value)?);
+            }
+        }
+        Ok(holds)
+    })
+}
+
+/// Looks up the values of the records under [`BACKUP_RECORDS`].
+pub fn lookup_backup_records() -> Lookup<Vec<Vec<u8>>> {
+    let from = keys::record(BACKUP_RECORDS.as_bytes());
+    (Query::Rows { to: keys::after(&from), from, max: 8_192 }, |found| {
+        found.iter().map(|(key, value)| Ok(row::parse::<Record>(key, value)?.value)).collect()
+    })
+}
+
+pub(crate) fn apply(over: &mut Overlay<'_>, change: BackupChange) -> Outcome<Reply> {
+    if level::feature_level(over)? < BACKUP_HOLDS_LEVEL {
+        return Err(Errno::EOPNOTSUPP.into());
+    }
+    let (mut totals, mut reply) = (rows::totals(over)?, Reply::Done);
+    match change {
+        BackupChange::Open(number) if rows::state(over, number)? == Some(BackupState::Open) => {}
+        BackupChange::Open(number) if number <= totals.last => return Err(Errno::ESTALE.into()),
+        BackupChange::Open(number) => {
+            over.put(rows::backup_key(number), row::value(&BackupState::Open));
+            (totals.last, totals.newest, totals.open) = (number, number, totals.open + 1);
+        }
+        BackupChange::Close(number) => {
+            if rows::state(over, number)? == Some(BackupState::Open) {
+                over.put(rows::backup_key(number), row::value(&BackupState::Closed));
+                totals.open = totals.open.saturating_sub(1);
+            }
+        }
+        BackupChange::Release(number) => {
+            reply = Reply::Left(u32::from(release::step(over, &mut totals, number)?));
+        }
+        BackupChange::SetLimit(bytes) => totals.limit = bytes,
+    }
+    over.put(rows::totals_key(), row::value(&totals));
+    Ok(reply)
+}

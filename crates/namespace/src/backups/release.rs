@@ -1,0 +1,133 @@
+//! The end of holds: when a backup is released, and in rows that were restored.
+
+use alloc::format;
+use alloc::vec::Vec;
+use types::ExtentId;
+
+use super::BACKUP_RECORDS;
+use super::holds::may_name;
+use super::rows::{self, BackupState, Totals, class};
+use crate::bucket::rebuild::RowsMut;
+use crate::keys::{self, kind};
+use crate::overlay::Overlay;
+use crate::reclaim::{STEPS_MAX, drop_extents};
+use crate::row::{self, data::Extent};
+use crate::rows::{Rows, RowsError};
+use crate::tx::Fail;
+
+/// Ends the protection of a backup, and deals with its next marks and holds. Returns whether it has more.
+pub(super) fn step(over: &mut Overlay<'_>, totals: &mut Totals, number: u64) -> Result<bool, RowsError> {
+    let Some(state) = rows::state(over, number)? else { return Ok(false) };
+    let previous = protected_before(over, number)?;
+    totals.open = totals.open.saturating_sub(u32::from(state == BackupState::Open));
+    if totals.newest == number {
+        totals.newest = previous;
+    }
+    let marks = first_rows(over, &rows::of_backup(class::MARK, number), STEPS_MAX)?;
+    for (key, value) in &marks {
+        if previous > 0 {
+            let (mark, taken_over) = (row::parse::<u64>(key, value)?, rows::mark_key_for(previous, key));
+            let lowest = row::get(over, &taken_over)?.map_or(mark, |own: u64| own.min(mark));
+            over.put(taken_over, row::value(&lowest));
+        }
+        over.delete(key.clone());
+    }
+    let holds = first_rows(over, &rows::of_backup(class::HOLD, number), STEPS_MAX - marks.len())?;
+    for (key, value) in &holds {
+        over.delete(key.clone());
+        let Some(id) = rows::held_extent(key) else { continue };
+        let taken_over = rows::hold_key(previous, id);
+        if may_name(over, previous, id)? && over.get(&taken_over)?.is_none() {
+            over.put(taken_over, value.clone());
+        } else {
+            totals.bytes = totals.bytes.saturating_sub(row::parse(key, value)?);
+            drop_reference(over, id)?;
+        }
+    }
+    let has_more = marks.len() + holds.len() == STEPS_MAX;
+    match has_more {
+        true => over.put(rows::backup_key(number), row::value(&BackupState::Released)),
+        false => over.delete(rows::backup_key(number)),
+    }
+    Ok(has_more)
+}
+
+/// The newest backup before this one that is not released, or 0.
+fn protected_before(rows: &dyn Rows, number: u64) -> Result<u64, RowsError> {
+    let mut found = 0;
+    let (from, to) = (rows::prefix(class::BACKUP), rows::backup_key(number));
+    row::scan(rows, &from, &to, true, &mut |key, state: BackupState| {
+        if state != BackupState::Released {
+            found = keys::last_u64(key);
+        }
+        found == 0
+    })?;
+    Ok(found)
+}
+
+/// A key and its value.
+type Stored = (Vec<u8>, Vec<u8>);
+
+fn first_rows(rows: &dyn Rows, prefix: &[u8], max: usize) -> Result<Vec<Stored>, RowsError> {
+    let mut found = Vec::new();
+    if max > 0 {
+        rows.scan(prefix, &keys::after(prefix), false, &mut |key, value| {
+            found.push((key.to_vec(), value.to_vec()));
+            found.len() < max
+        })?;
+    }
+    Ok(found)
+}
+
+/// Takes the reference of a hold from its extent. Returns whether the extent has died of that.
+fn drop_reference(over: &mut Overlay<'_>, id: ExtentId) -> Result<bool, RowsError> {
+    let key = keys::extent(id);
+    // The extents of a purged volume die whatever refers to them, unless clones may share them.
+    let Some(extent) = row::get::<Extent>(over, &key)?.filter(|extent| extent.refs > 0) else {
+        return Ok(false);
+    };
+    over.put(key, row::value(&Extent { refs: extent.refs - 1, ..extent }));
+    if extent.refs == 1 {
+        over.put(keys::dead_extent(id), row::value(&row::Empty));
+    }
+    Ok(extent.refs == 1)
+}
+
+/// Removes all protection of backups from rows that are being restored.
+///
+/// Some of their holds have ended since, and those extents are on no disk. Extents that only holds refer to lose their rows without
+/// being reclaimed. Their fragments therefore stay as long as those that were written after the backup.
+///
+/// # Errors
+/// The rows cannot be read or written.
+pub fn forget_backups(rows: &mut dyn RowsMut) -> Result<(), RowsError> {
+    let holds = rows::prefix(class::HOLD);
+    for prefix in [keys::prefix(keys::CLUSTER, kind::BACKUP), keys::record(BACKUP_RECORDS.as_bytes())] {
+        let (mut from, end) = (prefix.clone(), keys::after(&prefix));
+        loop {
+            let mut found = Vec::new();
+            rows.scan(&from, &end, false, &mut |key, _| {
+                found.push(key.to_vec());
+                found.len() < STEPS_MAX
+            })?;
+            let Some(last) = found.last() else { break };
+            from.clone_from(last);
+            let (mut over, mut dead) = (Overlay::once(rows), Vec::new());
+            for key in found {
+                if let Some(id) = rows::held_extent(&key).filter(|_| key.starts_with(&holds))
+                    && drop_reference(&mut over, id)?
+                {
+                    dead.push(id);
+                }
+                over.delete(key);
+            }
+            drop_extents(&mut over, &dead).map_err(|failure| match failure {
+                Fail::Rows(error) => error,
+                Fail::Errno(_) | Fail::Fenced => RowsError(format!("cannot drop the held extents {dead:?}")),
+            })?;
+            let batch = over.into_batch();
+            rows.write(batch)?;
+        }
+    }
+    Ok(())
+}
