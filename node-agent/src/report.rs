@@ -18,6 +18,7 @@ fn report(disk: &Disk) -> DiskReport {
         uuid: Uuid::from_bytes(disk.store().disk().0),
         node: None,
         path: status.path,
+        device: None,
         state: if status.failed { DiskState::Failed } else { DiskState::Ok },
         data_bytes: status.bytes,
         free_bytes: status.free,

@@ -174,6 +174,7 @@ fn counters(agent: &RwLock<Option<NodeAgent>>) -> Vec<DiskCounters> {
         fragments: disk.fragments,
         withheld: disk.withheld_bytes,
         checkpoints: disk.checkpoints,
+        path: std::path::absolute(&disk.path).as_ref().unwrap_or(&disk.path).to_string_lossy().into_owned(),
     };
     disks.iter().flatten().map(of).collect()
 }

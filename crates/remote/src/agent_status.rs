@@ -19,6 +19,9 @@ pub struct DiskCounters {
     /// Checkpoints of its index since the agent started.
     #[prost(uint64, tag = "4")]
     pub checkpoints: u64,
+    /// Its device or file; empty from an agent of release 0.2.
+    #[prost(string, tag = "5")]
+    pub path: String,
 }
 
 /// The agent's side of the exchange.

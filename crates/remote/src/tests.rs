@@ -2,6 +2,7 @@
 
 mod access;
 mod clones;
+mod devices;
 mod fetch;
 mod levels;
 mod on_demand;
