@@ -233,7 +233,7 @@ pub struct ClusterStatus {
     /// Raw capacity of all disks, before replication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capacity: Option<String>,
-    /// Raw space in use on all disks, including all copies.
+    /// Raw space in use on the disks that are not away, including all copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used: Option<String>,
     /// Names of up to 20 volumes that have no Volume resource. Their data is kept; create a Volume with the

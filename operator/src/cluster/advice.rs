@@ -8,7 +8,8 @@ use crate::cluster::report::{Disk, Report};
 
 /// A warning if the disks are nearly full, and whether writes are about to fail.
 pub fn capacity_warning(report: &Report) -> Option<(String, bool)> {
-    let sum = |of: fn(&Disk) -> u64| report.disks.iter().map(of).sum::<u64>();
+    let sum =
+        |of: fn(&Disk) -> u64| report.disks.iter().filter(|disk| disk.is_measured()).map(of).sum::<u64>();
     doctor::capacity_warning(sum(|disk| disk.free_bytes), sum(|disk| disk.data_bytes))
 }
 

@@ -97,6 +97,13 @@ pub struct Disk {
     pub free_bytes: u64,
 }
 
+impl Disk {
+    /// Whether its usage is known. A disk that is away reports no free space, but is not full.
+    pub fn is_measured(&self) -> bool {
+        self.state != Some(DiskState::Away) || self.free_bytes > 0
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -105,6 +112,18 @@ mod tests {
     use uuid::Uuid;
 
     use super::{Data, Disk, Placement, Report};
+
+    #[test]
+    fn a_disk_that_is_away_does_not_count_as_full() {
+        let warning = |state: &str| {
+            let disks = json!([{"state": "ok", "data_bytes": 1 << 30, "free_bytes": 1 << 29},
+                {"state": state, "data_bytes": 1u64 << 40, "free_bytes": 0}]);
+            let report = serde_json::from_value(json!({"version": "0", "state": "ready", "disks": disks}));
+            crate::cluster::advice::capacity_warning(&report.expect("a report"))
+        };
+        assert!(warning("ok").is_some());
+        assert_eq!(warning("away"), None);
+    }
 
     #[test]
     fn the_subsets_use_the_field_names_of_the_full_report() {
@@ -125,6 +144,7 @@ mod tests {
             uuid: Uuid::nil(),
             node: Some("a".into()),
             path: "/dev/sdb".into(),
+            device: None,
             state: DiskState::Filling,
             data_bytes: 9,
             free_bytes: 4,

@@ -145,7 +145,9 @@ pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
             .or(before.metadata_partitions),
         nodes: (all > 0).then(|| format!("{here}/{all}")),
         capacity: sum(|disk| disk.data_bytes),
-        used: sum(|disk| disk.data_bytes.saturating_sub(disk.free_bytes)),
+        used: sum(
+            |disk| if disk.is_measured() { disk.data_bytes.saturating_sub(disk.free_bytes) } else { 0 },
+        ),
         unmanaged_volumes: match &observed.unmanaged {
             Some(unmanaged) => unmanaged.iter().take(UNMANAGED_MAX).cloned().collect(),
             None if observed.erasing.is_some() => Vec::new(),
