@@ -33,7 +33,7 @@ pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
     let report = plan.run(&stop, &mut |step| progress.at(step.done, step.all))?;
     drop(progress);
     if json {
-        print_line(serde_json::to_string(&report).context("cannot encode the results")?)?;
+        print_line(admin_api::exact::to_string(&report).context("cannot encode the results")?)?;
     } else {
         print(for_people(&report))?;
     }

@@ -40,7 +40,7 @@ pub fn run(args: &BenchCommitsArgs) -> anyhow::Result<ExitCode> {
         p50_us: place(50),
         p99_us: place(99),
     };
-    print_line(serde_json::to_string(&figures).context("cannot encode the results")?)?;
+    print_line(admin_api::exact::to_string(&figures).context("cannot encode the results")?)?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -27,7 +27,8 @@ pub fn run(args: &DumpArgs) -> anyhow::Result<ExitCode> {
         bail!("specify either one format or --map; `holdfast dump --help` lists the formats");
     }
     if let Some(DumpWhat::Cluster) = args.what {
-        print_line(serde_json::to_string_pretty(DataDir::open(&args.data)?.identity())?)?;
+        let identity = serde_json::to_string_pretty(DataDir::open(&args.data)?.identity())?;
+        print_line(admin_api::exact::add(&identity))?;
         return Ok(ExitCode::SUCCESS);
     }
     let dir = DataDir::open_whole(&args.data)?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use daemon::runtime::on_this_thread;
-use status::admin::{AdminRequest, JobEvent, JobReport, JobState};
+use status::admin::{AdminRequest, ExpectedJob, JobEvent, JobReport, JobState};
 use types::ByteSize;
 
 use crate::args::{JobArgs, JobWhat};
@@ -31,7 +31,11 @@ pub fn run(args: &JobArgs) -> anyhow::Result<ExitCode> {
             JobWhat::Show { id, json: false } => print(details(&find(server.jobs().await?.0, id)?)),
             JobWhat::Pause { id } => change(&server, AdminRequest::PauseJob { id }).await,
             JobWhat::Resume { id } => change(&server, AdminRequest::ResumeJob { id }).await,
-            JobWhat::Cancel { id } => change(&server, AdminRequest::CancelJob { id }).await,
+            JobWhat::Cancel { id } => {
+                let JobReport { kind, target, .. } = find(server.jobs().await?.0, id)?;
+                let expected = Some(ExpectedJob { kind, target });
+                change(&server, AdminRequest::CancelJob { id, expected }).await
+            }
             JobWhat::Wait { id } => follow(&server, find(server.jobs().await?.0, id)?, true).await,
             JobWhat::Limit { rate } => {
                 if let Some(rate) = rate {

@@ -19,7 +19,7 @@ pub fn run(args: &LockArgs) -> anyhow::Result<ExitCode> {
     let locks: Vec<LockReport> = runtime.block_on(server.fetch(routes::LOCKS))?;
     match args.what {
         LockWhat::List { json: true } => {
-            print_line(serde_json::to_string(&locks).context("cannot encode the lock list")?)?;
+            print_line(admin_api::exact::to_string(&locks).context("cannot encode the lock list")?)?;
         }
         LockWhat::List { json: false } => print(
             runtime.block_on(server.with_claims(for_people(&locks), locks.iter().map(|one| &one.volume)))?,

@@ -33,13 +33,20 @@ struct Stderr {
 impl Write for Stderr {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let with_id = RequestId::current().and_then(|id| with_request_id(line, id, self.is_json));
-        io::stderr().write_all(with_id.as_ref().map_or(line, String::as_bytes))?;
+        let event = with_id.as_ref().map_or(line, String::as_bytes);
+        io::stderr().write_all(with_exact_forms(event).as_ref().map_or(event, String::as_bytes))?;
         Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
         io::stderr().flush()
     }
+}
+
+/// Adds the exact forms to a JSON line that may contain an integer of 2^53 or more, which has at least 16 digits.
+fn with_exact_forms(line: &[u8]) -> Option<String> {
+    line.split(|byte| !byte.is_ascii_digit()).find(|digits| digits.len() >= 16)?;
+    Some(admin_api::exact::add(str::from_utf8(line).ok()?).into_owned())
 }
 
 /// Appends the field `request_id` to a line. `None` if the event has that field already.
@@ -59,7 +66,13 @@ mod tests {
 
     use request_id::RequestId;
 
-    use super::with_request_id;
+    use super::{with_exact_forms, with_request_id};
+
+    #[test]
+    fn a_large_number_in_an_event_gets_its_exact_form() {
+        let line = with_exact_forms(b"{\"a\":9007199254740993}\n");
+        assert_eq!(line.as_deref(), Some("{\"a\":9007199254740993,\"a_exact\":\"9007199254740993\"}\n"));
+    }
 
     #[test]
     fn an_event_gets_the_request_id_once() {

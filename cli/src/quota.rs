@@ -88,7 +88,7 @@ pub fn run(args: &QuotaArgs) -> anyhow::Result<ExitCode> {
                 bail!("{} has no quota", place.name);
             }
             if *json {
-                print_line(serde_json::to_string(&found[0]).context("cannot encode the quota")?)?;
+                print_line(admin_api::exact::to_string(&found[0]).context("cannot encode the quota")?)?;
             } else {
                 print(for_people(found))?;
             }
@@ -102,7 +102,9 @@ pub fn run(args: &QuotaArgs) -> anyhow::Result<ExitCode> {
             }
             let page = runtime.block_on(send(&place, What::List))?;
             if *json {
-                print_line(serde_json::to_string(&page.quotas).context("cannot encode the quota list")?)?;
+                print_line(
+                    admin_api::exact::to_string(&page.quotas).context("cannot encode the quota list")?,
+                )?;
             } else {
                 print(for_people(&page.quotas))?;
                 owners::print_quotas(&page.owners)?;

@@ -20,9 +20,9 @@ pub fn list(server: &ServerArg, json: bool) -> anyhow::Result<ExitCode> {
         "this process does not store metadata; use the --data directory of `holdfast metadata serve`",
     )?;
     match json {
-        true => {
-            print_line(serde_json::to_string(&metadata.replicas).context("cannot encode the replica list")?)?
-        }
+        true => print_line(
+            admin_api::exact::to_string(&metadata.replicas).context("cannot encode the replica list")?,
+        )?,
         false => print(replica_table(&metadata.replicas))?,
     }
     Ok(ExitCode::SUCCESS)
@@ -48,6 +48,7 @@ pub fn recover(data: &Path) -> anyhow::Result<ExitCode> {
         data.display(),
         last.index
     ))?;
+    print_line(crate::restore::NOT_CHECKED)?;
     print_line(
         "start it as before; then delete the data directories of the other replicas and start them, so \
          that they rejoin",

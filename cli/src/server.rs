@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use admin_api::routes::{STATUS, V1};
-use admin_api::{shell_word, url_part};
+use admin_api::{exact, shell_word, url_part};
 use anyhow::{Context, bail};
 use clap::error::ErrorKind;
 use daemon::admin_client::{self, is_served, read_response, text_of};
@@ -162,7 +162,10 @@ impl Server {
             Server::Local(data) => {
                 explained(data, admin_client::admin(&admin_socket(data), request).await).await
             }
-            Server::Kubernetes(_) => self.call(&format!("{V1}admin"), &request).await,
+            Server::Kubernetes(_) => {
+                let answer = self.post(&format!("{V1}admin"), exact::to_string(&request)?).await?;
+                serde_json::from_str(&answer).context(UNEXPECTED)
+            }
         }
     }
 
@@ -207,7 +210,7 @@ async fn explained<T>(data: &Path, answer: anyhow::Result<T>) -> anyhow::Result<
     answer
 }
 
-/// Prints a value as one line of JSON.
+/// Prints a value as one line of JSON, with the exact forms of its integers.
 pub fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
-    print_line(serde_json::to_string(value).context("cannot encode the output as JSON")?)
+    print_line(exact::to_string(value).context("cannot encode the output as JSON")?)
 }

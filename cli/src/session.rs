@@ -4,9 +4,12 @@ use std::io::{IsTerminal, stdin};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use daemon::routes::{EVICT, SESSIONS};
+use daemon::admin_client::OldServer;
+use daemon::routes::{EVICT, SESSIONS, V1};
 use daemon::runtime::on_this_thread;
 use status::SessionReport;
+use status::admin::AdminAnswer;
+use status::api::Eviction;
 
 use crate::args::{SessionArgs, SessionWhat};
 use crate::output::{print, print_line};
@@ -20,8 +23,8 @@ pub fn run(args: &SessionArgs) -> anyhow::Result<ExitCode> {
     let sessions: Vec<SessionReport> =
         serde_json::from_str(&text).context("cannot parse the session list")?;
     match &args.what {
-        // Print the response unchanged: a newer server may report fields that this binary does not know.
-        SessionWhat::List { json: true, .. } => print_line(text)?,
+        // The response is not parsed: a newer server may report fields that this binary does not know.
+        SessionWhat::List { json: true, .. } => print_line(admin_api::exact::add(&text))?,
         SessionWhat::List { .. } => {
             print(
                 runtime
@@ -39,8 +42,7 @@ pub fn run(args: &SessionArgs) -> anyhow::Result<ExitCode> {
             if !yes && !is_confirmed(session)? {
                 bail!("canceled; the session was not evicted");
             }
-            let page = format!("{EVICT}{id}");
-            runtime.block_on(server.post(&page, String::new()))?;
+            runtime.block_on(evict(&server, session))?;
             if session.node.ends_with(identity::GATEWAY_SUFFIX) {
                 print_line(format_args!("{id}: evicted; if {} is running, it restarts", session.node))?;
                 return Ok(ExitCode::SUCCESS);
@@ -54,6 +56,16 @@ pub fn run(args: &SessionArgs) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+async fn evict(server: &Server, SessionReport { id, node, .. }: &SessionReport) -> anyhow::Result<()> {
+    let request = Eviction { id: id.clone(), node: Some(node.clone()) };
+    match server.call::<AdminAnswer>(&format!("{V1}sessions/evict"), &request).await {
+        Err(error) if error.is::<OldServer>() => {
+            server.post(&format!("{EVICT}{id}"), String::new()).await.map(drop)
+        }
+        answer => answer.map(drop),
+    }
 }
 
 fn table(sessions: &[SessionReport]) -> Table {

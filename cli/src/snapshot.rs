@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use anyhow::{Context, bail, ensure};
 use daemon::runtime::on_this_thread;
 use status::admin::{AdminAnswer, AdminRequest};
+use status::damage::SnapshotData;
 use status::snapshot::{ChangedFile, SnapshotReport, SnapshotRequest};
 use types::{ByteSize, calendar};
 
@@ -36,6 +37,11 @@ pub fn run(args: &SnapshotArgs) -> anyhow::Result<ExitCode> {
             }
             SnapshotWhat::List { volume, json } => {
                 let listed = snapshots(&server, SnapshotRequest::List { volume: volume.clone() }).await?;
+                let unchecked = listed.iter().filter(|one| !one.deleted && one.data == SnapshotData::Unchecked).count();
+                if unchecked > 0 && !json {
+                    let (snapshots, fsck) = (count(unchecked as u64, "snapshot"), server.command("fsck"));
+                    note(format_args!("not checked yet: whether {snapshots} can be read; {fsck} checks that now"));
+                }
                 show(&server, &listed, *json).await
             }
             SnapshotWhat::Diff { from, to, json } => diff(&server, from, to.as_deref(), *json).await,
@@ -53,6 +59,13 @@ async fn snapshots(server: &Server, request: SnapshotRequest) -> anyhow::Result<
     }
 }
 
+async fn find(server: &Server, snapshot: &SnapshotName) -> anyhow::Result<SnapshotReport> {
+    let all = snapshots(server, SnapshotRequest::List { volume: Some(snapshot.volume.clone()) }).await?;
+    all.into_iter().find(|found| found.name == snapshot.name && !found.deleted).with_context(|| {
+        format!("snapshot {snapshot} does not exist; {} shows the snapshots", server.command("snapshot list"))
+    })
+}
+
 async fn show(server: &Server, snapshots: &[SnapshotReport], json: bool) -> anyhow::Result<()> {
     if json {
         return print_json(&snapshots);
@@ -61,6 +74,9 @@ async fn show(server: &Server, snapshots: &[SnapshotReport], json: bool) -> anyh
     for snapshot in snapshots {
         let note = match snapshot {
             SnapshotReport { deleted: true, .. } => "deleted; kept for its clones",
+            SnapshotReport { data: SnapshotData::Lost, .. } => "damaged: some data is lost",
+            SnapshotReport { data: SnapshotData::Missing, .. } => "some data is not found yet",
+            SnapshotReport { data: SnapshotData::Unavailable, .. } => "some data is unavailable",
             SnapshotReport { flushed: false, .. } => "only synced writes",
             _ => "-",
         };
@@ -137,9 +153,12 @@ async fn roll_back(server: &Server, snapshot: &SnapshotName, bypass_kubernetes: 
         now.subsec_millis()
     );
     let SnapshotName { volume, name } = snapshot.clone();
+    let found = find(server, snapshot).await?;
     let request = SnapshotRequest::Rollback {
         volume: volume.clone(),
         snapshot: name,
+        number: Some(found.number),
+        created: Some(found.created),
         saved_as: saved_as.clone(),
         bypass_kubernetes,
     };
@@ -165,14 +184,13 @@ async fn delete(
     dry_run: bool,
     bypass_kubernetes: bool,
 ) -> anyhow::Result<()> {
-    let all = snapshots(server, SnapshotRequest::List { volume: Some(snapshot.volume.clone()) }).await?;
-    let Some(found) = all.iter().find(|found| found.name == snapshot.name && !found.deleted) else {
-        bail!("snapshot {snapshot} does not exist; {} shows the snapshots", server.command("snapshot list"));
-    };
+    let found = find(server, snapshot).await?;
     if !dry_run {
         let request = SnapshotRequest::Delete {
             volume: snapshot.volume.clone(),
             number: found.number,
+            name: Some(found.name.clone()),
+            created: Some(found.created),
             bypass_kubernetes,
         };
         server.ask(AdminRequest::Snapshot(request)).await?;

@@ -46,6 +46,8 @@ impl idle::Resource for Snapshot {
                 status.observed_generation == self.metadata.generation
                     && holds(&status.conditions, "Ready")
                     && status.members.len() == 1
+                    // Release 0.2 wrote no exact form.
+                    && status.members.iter().all(|one| one.number < 1 << 53 || one.number_exact.is_some())
             })
     }
 
@@ -108,7 +110,12 @@ async fn reconcile(snapshot: Arc<Snapshot>, operator: Arc<Operator>) -> Result<A
         labelled.map_err(|why| ApiError::new::<Snapshot>("label", &name, why))?;
     }
     let cluster = service.map(|service| service.cluster_id()).unwrap_or_default();
-    set_status(&api, snapshot.as_ref(), &status(&snapshot, &done, &cluster)).await?;
+    let mut status = status(&snapshot, &done, &cluster);
+    // An outdated CRD would reject the whole status.
+    if operator.unknown_fields().await.iter().any(|field| field == "Snapshot.status.members.numberExact") {
+        status.members.iter_mut().for_each(|member| member.number_exact = None);
+    }
+    set_status(&api, snapshot.as_ref(), &status).await?;
     Ok(match &done {
         Ok(members) if members.len() == 1 => Action::await_change(),
         Ok(_) => Action::requeue(RESYNC_INTERVAL),
@@ -192,6 +199,7 @@ fn member(cluster: &str, snapshot: &volume_api::Snapshot) -> SnapshotMember {
         handle: handle::format(cluster, snapshot.volume, Some(snapshot.number)),
         volume_id: snapshot.volume.into(),
         number: snapshot.number as i64,
+        number_exact: Some(snapshot.number.to_string()),
         capacity_bytes: i64::try_from(snapshot.bytes).unwrap_or(i64::MAX),
         flushed: snapshot.is_flushed,
     }

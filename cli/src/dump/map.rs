@@ -89,8 +89,12 @@ fn disk_kind(kind: store::describe::UsedKind) -> &'static str {
 /// Writes a line per range, or a JSON array.
 pub fn write(map: &[Range], json: bool, out: &mut impl Write) -> anyhow::Result<()> {
     if json {
-        serde_json::to_writer(&mut *out, map).context("cannot print the map")?;
-        writeln!(out)?;
+        write!(out, "[")?;
+        for (index, range) in map.iter().enumerate() {
+            let range = admin_api::exact::to_string(range).context("cannot print the map")?;
+            write!(out, "{}{range}", if index > 0 { "," } else { "" })?;
+        }
+        writeln!(out, "]")?;
         return Ok(());
     }
     for Range { file, at, len, kind, fragment, .. } in map {

@@ -62,7 +62,7 @@ pub(super) async fn get(place: &Target, owner: Owner, json: bool) -> anyhow::Res
     let found = page.owners.into_iter().find(|found| found.owner == owner && found.has_quota);
     let found = found.with_context(|| format!("{owner} has no quota"))?;
     if json {
-        print_line(serde_json::to_string(&found).context("cannot encode the quota")?)?;
+        print_line(admin_api::exact::to_string(&found).context("cannot encode the quota")?)?;
     } else {
         print(table(&[found]))?;
     }
@@ -85,7 +85,7 @@ pub(super) async fn list(
         }
     }
     if json {
-        print_line(serde_json::to_string(&all).context("cannot encode the quota list")?)?;
+        print_line(admin_api::exact::to_string(&all).context("cannot encode the quota list")?)?;
     } else if all.is_empty() {
         print_line(
             "Usage is counted only while a user or group has a quota. To count without a limit, set one with `--user 0 --bytes none`.",

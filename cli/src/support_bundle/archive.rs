@@ -51,7 +51,7 @@ impl Archive {
             Ok(Content::Text(text)) => redact::text(&text),
             Ok(Content::Document(mut document)) => {
                 redact::document(&mut document);
-                format!("{document:#}\n")
+                admin_api::exact::add(&format!("{document:#}\n")).into_owned()
             }
             Err(why) => {
                 self.written.missing.push(escaped(&format!("{path}: {why}")));

@@ -8,11 +8,13 @@
 //! | `api` | authorization, the audit trail, and the server's plain routes |
 //! | `v1`, `paging` | the routes under `/api/v1`; their parameters and pages |
 //! | `rights` | what each request needs, and what a viewer does not see |
+//! | `exact` | integers as strings, for readers that would round them |
 //! | `history` | the last hour, for graphs |
 //! | `routes`, `message`, `stream` | URL paths; calls, replies and failures; streamed bodies |
 //! | `forward` | calls and replies of any size as RPC messages |
 
 mod api;
+pub mod exact;
 pub mod forward;
 mod history;
 mod message;

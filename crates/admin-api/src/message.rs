@@ -1,5 +1,6 @@
 //! Calls, replies and failures, and the quoting of names in them.
 
+use std::borrow::Cow;
 use std::time::{Duration, SystemTime};
 
 use http_body_util::{BodyExt, Either, Full};
@@ -10,7 +11,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use status::api::Problem;
 
+use crate::exact;
 use crate::stream::Streamed;
+
+const JSON: &str = "application/json";
 
 /// The largest body of a request, in bytes, and how long it may take to arrive.
 const BODY_MAX: usize = 1 << 20;
@@ -67,12 +71,21 @@ impl Call {
 
     /// Parses the body.
     pub fn document<T: DeserializeOwned>(&self) -> Result<T, Failure> {
-        serde_json::from_slice(&self.body).map_err(|error| {
-            Failure::malformed(format!(
-                "cannot parse the request: {error}; check that the server runs the same release"
-            ))
-        })
+        serde_json::from_slice(&self.body).map_err(|error| unparsed(&error))
     }
+
+    /// Parses a body from a program that may round numbers; see [`exact::resolve`].
+    pub(crate) fn exact_document<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+        let mut request = self.document()?;
+        exact::resolve(&mut request)?;
+        serde_json::from_value(request).map_err(|error| unparsed(&error))
+    }
+}
+
+fn unparsed(error: &serde_json::Error) -> Failure {
+    Failure::malformed(format!(
+        "cannot parse the request: {error}; check that the server runs the same release"
+    ))
 }
 
 /// Why a request has no answer.
@@ -117,9 +130,15 @@ impl Failure {
     }
 }
 
-/// A response with this content type.
+/// A response with this content type. JSON gets its [`exact`] forms.
 pub fn reply(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Reply {
-    let mut reply = Response::new(Either::Left(Full::new(body.into())));
+    let mut body = body.into();
+    if kind == JSON
+        && let Ok(Cow::Owned(text)) = str::from_utf8(&body).map(exact::add)
+    {
+        body = text.into();
+    }
+    let mut reply = Response::new(Either::Left(Full::new(body)));
     *reply.status_mut() = status;
     for (name, value) in
         [(CONTENT_TYPE, kind), (CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")]
@@ -132,7 +151,7 @@ pub fn reply(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> 
 /// A successful response with a JSON document.
 pub fn json(document: &impl Serialize) -> Reply {
     match serde_json::to_vec(document) {
-        Ok(body) => reply(StatusCode::OK, "application/json", body),
+        Ok(body) => reply(StatusCode::OK, JSON, body),
         // A path that is not UTF-8 causes this.
         Err(error) => Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error).into_reply(),
     }

@@ -187,3 +187,30 @@ async fn a_forwarded_reply_arrives_whole_or_breaks_off() {
         assert_eq!(got.ok().map(|got| got == body), (!is_repeated).then_some(true));
     }
 }
+
+#[tokio::test]
+async fn a_number_reaches_the_server_exactly_or_not_at_all() {
+    let (api, first) = (Api::new(Table::default()), 125_000_003u64 << 31);
+    let delete = |field: &str, number: Value| {
+        let request = json!({"type": "snapshot", "action": "delete", "volume": "a", field: number,
+            "bypass_kubernetes": false});
+        ask(&api, Access::Admin, Call::post("/api/v1/admin", &request))
+    };
+    assert_eq!(delete("number", json!(first)).await.unwrap_err().status, StatusCode::CONFLICT);
+    assert!(api.backend().calls.lock().unwrap().is_empty());
+    let answer = delete("number_exact", json!((first + 1).to_string())).await.unwrap();
+    assert_eq!(answer["jobs"][0]["id_exact"], "1");
+    let sent: Value = api.backend().calls.lock().unwrap()[0].document().unwrap();
+    assert_eq!(sent["request"]["number"], first + 1);
+}
+
+#[tokio::test]
+async fn only_a_session_of_the_named_node_is_evicted() {
+    let api = Api::new(Table::default());
+    for (id, node, is_evicted) in [("a/1", "other", false), ("a/2", "n", false), ("a/1", "n", true)] {
+        let call = Call::post("/api/v1/sessions/evict", &json!({"id": id, "node": node}));
+        assert_eq!(ask(&api, Access::Admin, call).await.is_ok(), is_evicted);
+        let calls = api.backend().calls.lock().unwrap();
+        assert_eq!(calls.iter().any(|call| call.path.starts_with(routes::EVICT)), is_evicted);
+    }
+}

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hyper::{Method, StatusCode};
 use status::admin::{AdminAnswer, AdminRequest};
-use status::api::{Eviction, WhoAmI};
+use status::api::{Access, Eviction, WhoAmI};
 use status::finding::Severity;
 use status::overview::Overview;
 use status::snapshot::SnapshotRequest;
@@ -18,9 +18,12 @@ use crate::routes::{EVICT, LOCKS, OVERVIEW_OF, SESSIONS};
 impl<B: Backend> Api<B> {
     pub(crate) async fn v1(&self, caller: &Caller, route: &str, call: &Call) -> Result<Reply, Failure> {
         match (&call.method, route) {
-            (&Method::POST, "admin") => Ok(json(&self.admin(caller, call.document()?).await?)),
+            (&Method::POST, "admin") => Ok(json(&self.admin(caller, call.exact_document()?).await?)),
             (&Method::POST, "sessions/evict") => {
-                let Eviction { id } = call.document()?;
+                let Eviction { id, node } = call.document()?;
+                if let Some(node) = node.filter(|_| caller.access == Access::Admin) {
+                    self.check_session(&id, &node).await?;
+                }
                 self.plain(caller, Call::post(&format!("{EVICT}{id}"), &())).await?;
                 Ok(json(&AdminAnswer::Done))
             }
@@ -30,6 +33,17 @@ impl<B: Backend> Api<B> {
             },
             _ => Err(no_route(call)),
         }
+    }
+
+    /// Refuses if the session belongs to another node. A new volume with the same name uses the same session IDs.
+    async fn check_session(&self, id: &str, node: &str) -> Result<(), Failure> {
+        let sessions: Vec<SessionReport> = self.fetch(SESSIONS).await?;
+        let why = match sessions.iter().find(|session| session.id == id) {
+            Some(session) if session.node == node => return Ok(()),
+            Some(session) => format!("session {id} belongs to {}, not to {node}", session.node),
+            None => format!("session {id} not found"),
+        };
+        Err(Failure::refused(format!("{why}; `holdfast session list` shows the open sessions")))
     }
 
     async fn claim(&self, name: &str) -> Result<Reply, Failure> {
@@ -76,6 +90,8 @@ impl<B: Backend> Api<B> {
                     version,
                     command,
                     flags,
+                    kubeconfig: None,
+                    context: None,
                 })
             }
             "overview" if asked.claims => json(&*self.overview(asked.fresh).await),

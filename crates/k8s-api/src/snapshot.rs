@@ -89,8 +89,11 @@ pub struct SnapshotMember {
     /// ID of the volume.
     #[serde(rename = "volumeID")]
     pub volume_id: i64,
-    /// Number of the snapshot in its volume.
+    /// Number of the snapshot in its volume. After a restore it exceeds 2^53, which JavaScript and jq round.
     pub number: i64,
+    /// The same number as a string, which no reader rounds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub number_exact: Option<String>,
     /// Capacity that the volume had, in bytes. A clone needs at least as much.
     pub capacity_bytes: i64,
     /// False if a node did not respond. The snapshot then lacks the writes that this node had not synced.

@@ -60,3 +60,35 @@ fn the_definitions_can_be_applied_with_kubectl() {
         assert!(!text.contains("\\n"), "{text}");
     }
 }
+
+/// Kubernetes serves the resources, so nothing adds exact forms to them on the way out.
+#[test]
+fn each_64_bit_integer_in_a_status_is_small_or_has_an_exact_form() {
+    /// Counters that start at 0 or 1, 32-bit IDs, and amounts.
+    const SMALL: [&str; 10] = [
+        "behind",
+        "capacityBytes",
+        "clockSkewSeconds",
+        "conflicts",
+        "epoch",
+        "id",
+        "keyVersion",
+        "metadataPartitions",
+        "observedGeneration",
+        "volumeID",
+    ];
+    fn check(schema: &serde_json::Value) {
+        for (name, field) in schema["properties"].as_object().into_iter().flatten() {
+            let is_exact = schema["properties"][format!("{name}Exact")]["type"] == "string";
+            assert!(
+                field["format"] != "int64" || is_exact || SMALL.contains(&name.as_str()),
+                "add the string {name}Exact, or list {name} here if it stays below 2^53"
+            );
+            check(field);
+            check(&field["items"]);
+        }
+    }
+    for definition in definitions().map(|definition| serde_json::json!(definition)) {
+        check(&definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["status"]);
+    }
+}

@@ -26,6 +26,12 @@ pub enum SnapshotRequest {
         volume: String,
         /// Its number, so that a repeated request spares a new snapshot with the same name.
         number: u64,
+        /// Its name. The request is refused if the name and the number belong to different snapshots.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        name: Option<String>,
+        /// Its `created`, which tells it from a snapshot of an earlier volume with the same name.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        created: Option<u64>,
         /// Delete it even if Kubernetes manages the volumes.
         bypass_kubernetes: bool,
     },
@@ -46,6 +52,12 @@ pub enum SnapshotRequest {
         volume: String,
         /// The snapshot's name.
         snapshot: String,
+        /// Its number. The request is refused if the snapshot with that name has another one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        number: Option<u64>,
+        /// Its `created`, which must match too.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        created: Option<u64>,
         /// The name for a snapshot of the present. If it exists, the request has been carried out before.
         saved_as: String,
         /// Roll back even if Kubernetes manages the volumes.
@@ -78,6 +90,9 @@ pub struct SnapshotReport {
     pub inodes: u64,
     /// The data that nothing else holds, which deleting it would free.
     pub exclusive_bytes: u64,
+    /// Whether its files can be read, as of the leader's last check.
+    #[serde(default = "crate::damage::SnapshotData::unchecked")]
+    pub data: crate::damage::SnapshotData,
 }
 
 /// A file that differs between two states of a volume. Bytes of a path that are not UTF-8 are replaced.

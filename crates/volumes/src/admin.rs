@@ -15,6 +15,7 @@ use crate::sessions;
 use crate::size::{FixedSizes, capacity_for, in_blocks, set_size, size_of};
 use crate::snapshots::catalog::Entry;
 use crate::snapshots::clones::{self, NewClone};
+use crate::snapshots::early_purge::DiskSpace;
 use crate::snapshots::taking::has_level;
 use crate::snapshots::{text, trash};
 
@@ -44,6 +45,8 @@ pub struct VolumeAdmin<'a> {
     pub default_copies: u8,
     /// The number of nodes with disks, or of disks on one machine.
     pub failure_domains: usize,
+    /// The state of the disks.
+    pub disks: DiskSpace,
 }
 
 impl VolumeAdmin<'_> {
@@ -272,7 +275,12 @@ impl VolumeAdmin<'_> {
     }
 
     async fn delete(&self, name: &str, id: VolumeId, purge: bool) -> anyhow::Result<()> {
-        let Some(volume) = volume_named(self.service, name).await? else { return Ok(()) };
+        let Some(volume) = volume_named(self.service, name).await? else {
+            // A repeated request finds its volume deleted.
+            let live = Entry::get(self.service, id).await?.filter(|entry| !entry.volume.is_deleted());
+            let Some(live) = live else { return Ok(()) };
+            bail!("nothing was deleted: the volume with ID {id} is called {}, not {name}", live.name());
+        };
         ensure!(
             volume.id == id,
             "volume {name} was deleted and created again in the meantime; the new volume is unchanged"
@@ -328,6 +336,8 @@ impl VolumeAdmin<'_> {
     /// The report without `held_bytes`, which takes time to measure.
     async fn describe(&self, entry: &Entry) -> anyhow::Result<VolumeReport> {
         let Entry { volume, catalog } = entry;
+        let trash_retention_seconds = if has_level(self.service).await? { entry.trash_seconds() } else { 0 };
+        let uses_trash = catalog.trashed.is_some() || !volume.is_deleted() && trash_retention_seconds > 0;
         Ok(VolumeReport {
             read_only: volume.options.is_read_only,
             snapshots: entry.snapshots().count() as u64,
@@ -338,7 +348,8 @@ impl VolumeAdmin<'_> {
             rolling_back: catalog.is_rolling_back,
             snapshot_schedule: entry.schedule().to_string(),
             snapshot_limit_bytes: catalog.retention.held_limit,
-            trash_retention_seconds: if has_level(self.service).await? { entry.trash_seconds() } else { 0 },
+            trash_retention_seconds,
+            early_purge: self.disks.outlook(volume).filter(|_| uses_trash),
             deleted_at: catalog.trashed.map(|trashed| trashed.since.secs().max(0) as u64),
             trash_seconds_left: catalog.trashed.map(|trashed| trashed.seconds_left),
             name: String::from_utf8_lossy(&volume.name).into_owned(),

@@ -88,6 +88,7 @@ async fn plan(operator: &Operator, request: &mut AdminRequest) -> Result<Edit, F
             volume,
             number,
             bypass_kubernetes: bypass @ false,
+            ..
         }) => {
             *bypass = true;
             check_snapshot(operator, volume, *number).await.map(|()| Edit::Nothing)

@@ -174,7 +174,7 @@ pub(super) async fn interrupt_job(world: Arc<World>) {
         };
         if world.percent(50) {
             world.state().event("jobs canceled", id);
-            admin(&world, AdminRequest::CancelJob { id }).await;
+            admin(&world, AdminRequest::CancelJob { id, expected: None }).await;
         } else {
             world.state().event("jobs paused", id);
             admin(&world, AdminRequest::PauseJob { id }).await;

@@ -31,8 +31,10 @@ impl Bench {
     }
 
     async fn ask(&self, request: VolumeRequest) -> AdminAnswer {
-        let admin =
-            VolumeAdmin { service: &self.service, site: &self.site, default_copies: 1, failure_domains: 2 };
+        let available = store::Space { total: 512 * MIB, free: 512 * MIB };
+        let disks = crate::DiskSpace { available, has_all_disks: true, stalled: [].into() };
+        let (service, site) = (&self.service, &self.site);
+        let admin = VolumeAdmin { service, site, default_copies: 1, failure_domains: 2, disks };
         admin.handle("test", request).await
     }
 
@@ -95,6 +97,7 @@ async fn a_mounted_volume_grows_but_is_neither_shrunk_nor_deleted() {
     bench.refuses("v", Resize { bytes: Some(MIB) }, "mounted on n7").await;
     bench.refuses("v", Delete { id, purge: false }, "mounted on n7").await;
     bench.service.run(Command::RegisterNode { node: 7, incarnation: 2 });
+    bench.refuses("w", Delete { id, purge: false }, "is called v").await;
     assert_eq!(bench.change("v", Delete { id, purge: false }).await, AdminAnswer::Done);
     assert_eq!(bench.list().await, []);
     bench.volume("v", create(None, None)).await;

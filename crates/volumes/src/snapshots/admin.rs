@@ -55,19 +55,24 @@ impl SnapshotAdmin<'_> {
             }
             SnapshotRequest::List { volume: None } => self.list(Entry::all(service).await?).await,
             SnapshotRequest::Create { name, volumes } => self.create(name, volumes).await,
-            SnapshotRequest::Delete { volume, number, .. } => {
-                let id =
-                    SnapshotId { volume: Entry::named(service, volume).await?.volume.id, number: *number };
+            SnapshotRequest::Delete { volume, number, name, created, .. } => {
+                let entry = Entry::named(service, volume).await?;
+                let named = || entry.snapshot_named(name.as_deref()?).ok();
+                // If neither exists, the request has been carried out before.
+                if let Some(found) = entry.snapshot_numbered(*number).ok().or_else(named) {
+                    check_target(&entry, found, name.as_deref(), Some(*number), *created)?;
+                }
+                let id = SnapshotId { volume: entry.volume.id, number: *number };
                 taking::delete(service, id).await.map(|()| AdminAnswer::Done)
             }
             SnapshotRequest::Diff { volume, from, to, cursor } => {
                 self.diff(&Entry::named(service, volume).await?, from, to.as_deref(), cursor).await
             }
-            SnapshotRequest::Rollback { volume, snapshot, saved_as, .. } => {
+            SnapshotRequest::Rollback { volume, snapshot, number, created, saved_as, .. } => {
                 let entry = Entry::named(service, volume).await?;
-                taking::roll_back(service, &entry, entry.snapshot_named(snapshot)?, saved_as)
-                    .await
-                    .map(|()| AdminAnswer::Done)
+                let found = entry.snapshot_named(snapshot)?;
+                check_target(&entry, found, None, *number, *created)?;
+                taking::roll_back(service, &entry, found, saved_as).await.map(|()| AdminAnswer::Done)
             }
         }
     }
@@ -128,18 +133,51 @@ impl SnapshotAdmin<'_> {
     }
 }
 
+/// Refuses unless all that a request says about its snapshot is true of `found`.
+fn check_target(
+    entry: &Entry,
+    found: &SnapshotInfo,
+    name: Option<&str>,
+    number: Option<u64>,
+    created: Option<u64>,
+) -> Done<()> {
+    let difference = match (name, number, created) {
+        (Some(name), ..) if name.as_bytes() != found.name => {
+            format!("has the number {}, but the request names {name:?}", found.number)
+        }
+        (_, Some(number), _) if number != found.number => {
+            format!("has the number {}, not {number}", found.number)
+        }
+        (.., Some(created)) if created != creation_time(found) => {
+            "was taken at another time than the request says".to_owned()
+        }
+        _ => return Ok(()),
+    };
+    let why = format!(
+        "nothing was changed: snapshot {}@{} {difference}; list the snapshots again",
+        entry.name(),
+        text(&found.name)
+    );
+    Err(Refusal::new(Kind::Invalid, why))
+}
+
+fn creation_time(snapshot: &SnapshotInfo) -> u64 {
+    snapshot.time.secs().max(0) as u64
+}
+
 fn report(entry: &Entry, snapshot: &SnapshotInfo, held: &HeldSpace) -> SnapshotReport {
     SnapshotReport {
         volume: entry.name(),
         name: text(&snapshot.name),
         number: snapshot.number,
-        created: snapshot.time.secs().max(0) as u64,
+        created: creation_time(snapshot),
         flushed: snapshot.is_flushed,
         deleted: snapshot.is_deleted,
         clones: snapshot.clones,
         size_bytes: snapshot.size,
         used_bytes: snapshot.used,
         inodes: snapshot.inodes,
+        data: status::damage::SnapshotData::Unchecked,
         exclusive_bytes: held.exclusive.get(&snapshot.number).copied().unwrap_or(0),
     }
 }
@@ -154,3 +192,6 @@ fn changed_file(change: FileChange) -> ChangedFile {
         modified: change.is_modified,
     }
 }
+
+#[cfg(test)]
+mod tests;
