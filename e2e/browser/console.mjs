@@ -104,6 +104,73 @@ test("markup stays text, also in the names that Kubernetes adds", async (t) => {
   }
 });
 
+test("every page names the cluster, and every command keeps its context", async (t) => {
+  const { page } = await openConsole(t, DATA);
+  const user = { platform: "kubernetes", command: "kubectl holdfast", flags: "--namespace storage" };
+  const found = { check: "space", severity: "warning", cause: "", claims: [] };
+  const findings = [
+    { ...found, summary: "logs is 94% full", advice: "run `kubectl delete node a`", command: "helm upgrade holdfast" },
+    { ...found, summary: "a is away", advice: "run `holdfast fsck`", command: "ssh a true" },
+  ];
+  const reached = { ...user, kubeconfig: "/my config", context: "west's" };
+  await alterAnswers(page, (field, value) => (field === "" && "access" in value ? { ...value, ...reached } : value));
+  await page.route("**/api/v1/findings", (route) => route.fulfill({ json: { items: findings, next: null } }));
+  await page.reload();
+  const flags = `--kubeconfig '/my config' --context 'west'\\''s'`;
+  await sees(page, "94% full");
+  assert.deepEqual(await page.locator(".finding h3").allTextContents(), ["logs is 94% full", "a is away"]);
+  assert.deepEqual(await page.locator(".finding code").allTextContents(), [
+    `kubectl delete node a ${flags}`,
+    `helm upgrade holdfast ${flags.replace("--context", "--kube-context")}`,
+    `kubectl holdfast fsck --namespace storage ${flags}`,
+    "ssh a true",
+  ]);
+  await inspect(page, "context");
+  for (const path of [...PAGES, "sites", "jobs"]) {
+    await visit(page, path);
+    assert.equal(await page.innerText(".cluster strong"), "west's");
+    assert.match(await page.title(), /west's/);
+  }
+  await button(page, "Pause the scrub").click();
+  assert.equal(await page.textContent("dialog code"), `kubectl holdfast scrub pause --namespace storage ${flags}`);
+});
+
+test("a disk that is away shows its device, and is not shown as full", async (t) => {
+  const { page } = await openConsole(t, DATA);
+  const away = { state: "away", free_bytes: 0, path: "", device: "/dev/disk/by-id/wwn-0x5000c500a1b2c3d4" };
+  const alter = ([first, ...others]) => (first?.uuid ? [{ ...first, ...away }, ...others] : [first, ...others]);
+  await alterAnswers(page, (field, value) => (field === "disks" && value.length ? alter(value) : value));
+  await visit(page, "nodes");
+  const row = page.locator("tr", { hasText: away.device });
+  assert.equal(await row.locator("[data-label=Used]").textContent(), "–");
+  await inspect(page, "away");
+});
+
+test("files that lack a copy never look complete", async (t) => {
+  const { page } = await openConsole(t, DATA);
+  const data = { copies_now: 1, copies: 1, at_risk: true };
+  await alterAnswers(page, (field, value) => (field === "data" ? { ...value, ...data } : value));
+  await sees(page, "1; some files are at risk");
+});
+
+test("the named snapshot is deleted, although JavaScript rounds its number", async (t) => {
+  const { page } = await openConsole(t, DATA);
+  const items = ["monday", "tuesday", "wednesday"].map((name, index) => {
+    const number = (1n << 58n) + BigInt(index);
+    const [first] = JSON.parse(ask("snapshot list --json"));
+    return { ...first, name, number: Number(number), number_exact: String(number) };
+  });
+  await page.route("**/api/v1/snapshots", (route) => route.fulfill({ json: { items, next: null } }));
+  await visit(page, "snapshots");
+  await button(page, "Delete snapshot default@tuesday").click();
+  await page.fill("dialog input", "tuesday");
+  const sent = page.waitForRequest((call) => call.postData()?.includes('"delete"'));
+  await page.click("dialog .primary");
+  const { number, number_exact, name } = (await sent).postDataJSON();
+  assert.deepEqual([number, number_exact, name], [undefined, items[1].number_exact, "tuesday"]);
+  await closed(page);
+});
+
 test("the keyboard alone takes and deletes a snapshot", async (t) => {
   const { page } = await openConsole(t, DATA);
   const { keyboard } = page;

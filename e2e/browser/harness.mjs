@@ -15,7 +15,9 @@ const WIDE = { width: 1360, height: 860 };
 const NARROW = { width: 375, height: 760 };
 
 /** The fields that the API may leave out, and the names that JavaScript itself looks up. */
-const OPTIONAL = ["bucket", "contended", "metadata", "placement", "replication", "scrub", "silent_seconds", "then"];
+const OPTIONAL = "bucket contended device metadata node_name placement replication scrub silent_seconds then".split(
+  " ",
+);
 
 /** The exceptions in all pages, including those of `reportFaults`. */
 export const faults = new Set();

@@ -113,6 +113,22 @@ impl Tunnel {
         self.options.flags()
     }
 
+    /// The options with the file and the context that are in use now, for a command that is run later or in another shell.
+    /// A `KUBECONFIG` with several files has no equivalent flag.
+    pub fn pinned(&self) -> KubeOptions {
+        let KubeOptions { kubeconfig, context, namespace } = self.options.clone();
+        let from_env = || {
+            let files = std::env::var_os("KUBECONFIG")?;
+            let mut files = std::env::split_paths(&files).filter(|file| !file.as_os_str().is_empty());
+            files.next().filter(|_| files.next().is_none())
+        };
+        KubeOptions {
+            kubeconfig: kubeconfig.or_else(from_env).map(|file| std::path::absolute(&file).unwrap_or(file)),
+            context: context.or_else(|| self.kubeconfig.as_ref()?.current_context.clone()),
+            namespace,
+        }
+    }
+
     /// A client for the API server, with the user's own rights.
     pub async fn client(&self) -> anyhow::Result<Client> {
         let create = || async {

@@ -1,6 +1,7 @@
 // Buttons that change something. Each opens a dialog that explains the change and shows its command line.
 
 import { change } from "./api.js";
+import { cluster, lacksContext } from "./cluster.js";
 import { h, render } from "./dom.js";
 import { refresh, watch } from "./store.js";
 import { command, commandLine, notice, prose, toast } from "./widgets.js";
@@ -15,6 +16,7 @@ let current;
  * - `about`: what will happen.
  * - `words`: the arguments of the equivalent command. `line` gives the whole line of another program instead.
  * - `request`, `route`: what to send, by default to `/admin`. Without a request, the dialog only shows the command.
+ *   It names its target, and has identifiers only in their exact forms.
  * - `confirm`: the name that the user must type, if the change cannot be undone.
  * - `field`: `{ label, value, pattern }` for a value to ask for. `words` and `request` are then functions of it.
  */
@@ -58,10 +60,14 @@ function draw(changes) {
     h(
       "form.stack",
       { onsubmit },
-      h("h2", { id: "dialog-title" }, title(spec)),
+      h("div", h("h2", { id: "dialog-title" }, title(spec)), h("small", cluster()?.name)),
       spec.confirm ? notice("bad", spec.about) : h("p", spec.about),
       canSend && prompt && h("label", h("span", prompt), input),
-      h("div", h("small", "On the command line"), command(spec.line ?? commandLine(...filled(spec.words)))),
+      h(
+        "div",
+        h("small", "On the command line", lacksContext() && ", with this cluster as the current context"),
+        command(spec.line ?? commandLine(...filled(spec.words))),
+      ),
       spec.request && !canSend && notice("plain", "You are signed in as a viewer. This change needs an admin."),
       error && h("div", { role: "alert" }, notice("bad", prose(error))),
       h(
@@ -85,7 +91,7 @@ async function send(state, request) {
   try {
     const answer = await change(state.spec.route ?? "admin", request);
     if (isShown()) closeDialog();
-    toast(answer.type === "job" ? `Job ${answer.id}: ${answer.state}` : `Done: ${title(state.spec)}`);
+    toast(answer.type === "job" ? `Job ${answer.id_exact}: ${answer.state}` : `Done: ${title(state.spec)}`);
   } catch (error) {
     if (isShown()) draw({ isBusy: false, error: error.message });
     else toast(`Failed: ${error.message}`);

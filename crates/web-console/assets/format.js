@@ -15,8 +15,8 @@ export const share = (part, whole) => (whole > 0 ? Math.min(1, part / whole) : 0
 export const percent = (part, whole) => `${Math.floor(100 * share(part, whole))}%`;
 export const sum = (items, value) => items.reduce((total, item) => total + value(item), 0);
 
-/** Capitalizes a message of the server, unless it begins with a name such as `shop/data` or `node-1`. */
-export const sentence = (text) => (/^[a-z]+ /.test(text) ? capital(text) : text);
+/** All digits of an integer field. From 2^53 on, the field itself is rounded. */
+export const digits = (row, field) => (`${field}_exact` in row ? row[`${field}_exact`] : String(row[field]));
 
 export function bytes(value) {
   if (value === null) return NONE;

@@ -4,6 +4,7 @@
 
 import { closeDialog } from "./actions.js";
 import { refusal, signInWithCode } from "./api.js";
+import { cluster } from "./cluster.js";
 import { redraw, render } from "./dom.js";
 import { capital } from "./format.js";
 import { claimPage } from "./pages/claim.js";
@@ -42,8 +43,8 @@ function view() {
   const all = pages();
   const page = all.find(({ id }) => path === `#/${id}`) ?? all[0];
   const name = page.detail && new URLSearchParams(query).get("name");
-  document.title = `${name || page.title} · Holdfast`;
   const overview = watch("overview");
+  document.title = [name || page.title, cluster()?.name, "Holdfast"].filter(Boolean).join(" · ");
   if (!overview || !watch("whoami")) return shell(all, page, [heading(page.title), pending()]);
   return shell(all, page, name ? page.detail(name) : page.view(overview));
 }

@@ -1,6 +1,7 @@
 // What surrounds every page: the navigation, the theme, and the messages about failed calls.
 
 import { signOut } from "./api.js";
+import { cluster } from "./cluster.js";
 import { h } from "./dom.js";
 import { clock, plural } from "./format.js";
 import { icon } from "./icons.js";
@@ -37,6 +38,7 @@ export function shell(pages, current, content) {
       "header.sidebar",
       h("button.skip", { onclick: focusContent }, "Skip to the content"),
       brand(),
+      clusterName(),
       h("nav", pages.map(link)),
       account(),
     ),
@@ -47,6 +49,11 @@ export function shell(pages, current, content) {
       h(".stack", { key: location.hash, class: isStale() && "stale" }, content),
     ),
   );
+}
+
+function clusterName() {
+  const known = cluster();
+  return known && h(".cluster", h("strong", known.name), h("small", known.detail));
 }
 
 function findingCount() {

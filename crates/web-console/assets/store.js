@@ -22,6 +22,9 @@ export function watch(route, body) {
   return source.value;
 }
 
+/** The latest answer of a route that is watched already. It never starts a call. */
+export const peek = (route) => watched.get(JSON.stringify([route, undefined]))?.value;
+
 async function load(source) {
   if (source.isLoading) return;
   source.isLoading = true;

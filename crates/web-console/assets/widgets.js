@@ -1,7 +1,8 @@
 // The small parts that pages are made of.
 
+import { inContext } from "./cluster.js";
 import { h } from "./dom.js";
-import { bytes, capital, count, dateTime, duration, quote, sentence, share } from "./format.js";
+import { bytes, capital, count, dateTime, duration, quote, share } from "./format.js";
 import { icon } from "./icons.js";
 import { errors, findClaim, titleOf, watch } from "./store.js";
 
@@ -17,11 +18,8 @@ export const toneOf = (state) => Object.keys(TONES).find((tone) => TONES[tone].i
 
 export const badge = (state) => h("span.badge", { class: toneOf(state) }, state === "ok" ? "OK" : capital(state));
 
-/** A message of the server, in which backticks enclose commands. */
-export const prose = (text) =>
-  sentence(text)
-    .split("`")
-    .map((part, index) => (index % 2 ? h("code", part) : part));
+/** A message of the server, in which backticks enclose commands. It is not capitalized: it may begin with a name. */
+export const prose = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", inContext(part)) : part));
 
 export const notice = (tone, ...content) =>
   h("aside.notice", { class: tone, role: "note" }, icon(tone), h("div", content));
@@ -93,7 +91,9 @@ export const command = (line) =>
     ".command",
     h(
       "code",
-      line.split(/( )/).map((word) => (word === " " ? word : h("span", word))),
+      inContext(line)
+        .split(/( )/)
+        .map((word) => (word === " " ? word : h("span", word))),
     ),
     h("button.quiet", { type: "button", title: "Copy the command", onclick: copy }, icon("copy")),
   );

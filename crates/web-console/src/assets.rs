@@ -17,6 +17,7 @@ static FILES: &[(&str, &str)] = embed![
     "actions.js",
     "api.js",
     "chart.js",
+    "cluster.js",
     "dom.js",
     "format.js",
     "icons.js",

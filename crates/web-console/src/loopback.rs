@@ -36,6 +36,9 @@ pub trait Backend: Send + Sync + 'static {
         body: Bytes,
     ) -> impl Future<Output = Result<Response<Incoming>, String>> + Send;
 
+    /// Adds to the body of an answer what the API has left out.
+    fn complete(&self, path_and_query: &str, answer: Bytes) -> Bytes;
+
     /// Shows the user a link that signs in one browser: at the start, and whenever the previous link has been used.
     fn show_link(&self, link: &str);
 }
@@ -154,7 +157,7 @@ impl<B: Backend> Console<B> {
         // A 401 concerns the command's credentials, and must not sign the browser out.
         let status =
             if head.status == StatusCode::UNAUTHORIZED { StatusCode::BAD_GATEWAY } else { head.status };
-        Ok(answer(status, JSON, body))
+        Ok(answer(status, JSON, self.backend.complete(target, body)))
     }
 }
 

@@ -98,7 +98,7 @@ const jobTable = (jobs) =>
   table({
     name: "jobs",
     rows: jobs?.toSorted((a, b) => isActive(b) - isActive(a)),
-    key: (job) => job.id,
+    key: (job) => job.id_exact,
     columns: [
       { title: "Job", cell: describe, sort: (job) => job.id },
       { title: "State", cell: (job) => badge(job.state), sort: (job) => job.state },
@@ -114,7 +114,7 @@ function describe(job) {
     ? ` disk ${shortId(job.target)}`
     : job.target && [" of ", claimLink(job.target)];
   return [
-    h("span.name", h("span.muted", `#${job.id} `), capital(job.kind), target),
+    h("span.name", h("span.muted", `#${job.id_exact} `), capital(job.kind), target),
     job.message && h("small", prose(job.message)),
     auditTrail(job.history),
   ];
@@ -136,19 +136,20 @@ const auditTrail = (events) =>
     events.map((event) => h("small", `${dateTime(event.at)} · ${event.by} · ${event.action}`)),
   );
 
-function jobActions({ id, kind, state }) {
-  const button = (verb, about) =>
+function jobActions({ id_exact, kind, target, state }) {
+  const button = (verb, about, options) =>
     action({
       label: capital(verb),
-      subject: `job ${id}`,
+      subject: `job ${id_exact}`,
       about,
-      words: ["job", verb, id],
-      request: { type: `${verb}-job`, id },
+      words: ["job", verb, id_exact],
+      request: { type: `${verb}-job`, id_exact, ...options },
     });
   return [
     state === "paused"
       ? button("resume", "Continues where the job was paused.")
       : button("pause", "Stops moving data until the job is resumed."),
-    kind !== "redundancy" && button("cancel", "Ends the job. Data that has moved stays where it is."),
+    kind !== "redundancy" &&
+      button("cancel", "Ends the job. Data that has moved stays where it is.", { expected: { kind, target } }),
   ];
 }

@@ -10,7 +10,11 @@ import { badge, card, empty, heading, prose, usage } from "../widgets.js";
 
 const REPLICA_ROLES = { leads: "leader", follows: "follower", learns: "learner" };
 
-const taken = (disk) => disk.data_bytes - disk.free_bytes;
+/** `null` if it is not known: a disk that is away reports no free space. */
+const taken = ({ state, data_bytes, free_bytes }) =>
+  !data_bytes || (state === "away" && !free_bytes) ? null : data_bytes - free_bytes;
+
+const pathOf = (disk) => disk.device ?? disk.path;
 
 /** The start of a disk's ID, which is enough for people. */
 export const shortId = (uuid) => uuid.slice(0, 8);
@@ -128,7 +132,7 @@ const diskTable = (rows, blank) =>
     columns: [
       {
         title: "Disk",
-        cell: ({ disk }) => [h("span.name", { title: disk.uuid }, shortId(disk.uuid)), h("small", disk.path)],
+        cell: ({ disk }) => [h("span.name", { title: disk.uuid }, shortId(disk.uuid)), h("small", pathOf(disk))],
       },
       { title: "Node", cell: ({ node }) => node.name, sort: ({ node }) => node.name },
       {
@@ -139,8 +143,8 @@ const diskTable = (rows, blank) =>
       {
         title: "Used",
         kind: "text",
-        cell: ({ disk }) => (disk.data_bytes ? usage(taken(disk), disk.data_bytes) : null),
-        sort: ({ disk }) => share(taken(disk), disk.data_bytes),
+        cell: ({ disk }) => (taken(disk) === null ? null : usage(taken(disk), disk.data_bytes)),
+        sort: ({ disk }) => share(taken(disk) ?? 0, disk.data_bytes),
       },
       { title: "Actions", kind: "buttons", cell: diskActions },
     ],

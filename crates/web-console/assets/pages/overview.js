@@ -45,13 +45,11 @@ function judge({ health, report, totals }, findings) {
 function verdict(overview, findings) {
   const [tone, headline] = judge(overview, findings);
   const why = !isStale() && overview.report?.why;
-  const place = { standalone: "One machine", kubernetes: `Kubernetes · ${overview.namespace}` }[overview.platform];
   return h(
     "header.verdict",
     { class: tone },
     icon(tone),
     h("div", h("h1", headline), h("p", why ? prose(why) : checks(findings))),
-    h("small", place ?? "Cluster"),
   );
 }
 
@@ -131,13 +129,17 @@ function fullest(claims) {
   return ranking("Fullest", leaders(claims, (claim) => share(...sizes(claim))).map(row), "No data yet");
 }
 
+/** The files with the fewest copies may have all that they should, while others lack some. */
+const fewestCopies = ({ copies_now, copies, at_risk }) =>
+  at_risk && copies_now >= copies ? `${copies_now}; some files are at risk` : `${copies_now} of ${copies}`;
+
 function protection({ data, metadata, scrub, bucket, placement }) {
   const age = (seconds) => (seconds === null ? "none" : `${duration(seconds)} ago`);
   return card(
     "Protection",
     null,
     facts({
-      "Fewest copies of any file": data.groups > 0 && `${data.copies_now} of ${data.copies}`,
+      "Fewest copies of any file": data.groups > 0 && fewestCopies(data),
       "Survives the loss of a zone": { true: "yes", false: "no" }[placement?.survives_zone_loss],
       "Metadata replicas": metadata && count(metadata.copies),
       "Last metadata backup": metadata && age(metadata.backup_age_seconds),

@@ -2,7 +2,7 @@
 
 import { action } from "../actions.js";
 import { h } from "../dom.js";
-import { capital, count, duration } from "../format.js";
+import { capital, count, digits, duration } from "../format.js";
 import { claimNoun, volumeTitle, watch } from "../store.js";
 import { table } from "../table.js";
 import { badge, card, claimLink, empty, heading } from "../widgets.js";
@@ -68,7 +68,7 @@ const evict = ({ id, node, volume }) =>
     confirm: volumeTitle(volume),
     words: ["session", "evict", id],
     route: "sessions/evict",
-    request: { id },
+    request: { id, node },
   });
 
 const holder = (lock) => lock.node_name ?? lock.node;
@@ -77,9 +77,9 @@ const lockTable = (locks) =>
   table({
     name: "locks",
     rows: locks,
-    key: (lock) => [lock.volume, lock.ino, lock.node, lock.pid, lock.start].join(),
+    key: (lock) => [lock.volume, lock.ino_exact, lock.node, lock.pid, digits(lock, "start")].join(),
     columns: [
-      { title: "File", cell: (lock) => fileName(lock.file, lock.ino), sort: (lock) => lock.file ?? "" },
+      { title: "File", cell: (lock) => fileName(lock.file, lock.ino_exact), sort: (lock) => lock.file ?? "" },
       claimColumn(),
       { title: "State", cell: (lock) => badge(lock.waits ? "waiting" : "held"), sort: (lock) => lock.waits },
       {
@@ -92,16 +92,18 @@ const lockTable = (locks) =>
     blank: empty("lock", "No locks", h("p", "Only the locks on shared mounts appear here.")),
   });
 
-const range = ({ start, last }) =>
-  start === 0 && last === null ? "whole file" : `bytes ${start} to ${last ?? "the end"}`;
+function range(lock) {
+  if (lock.start === 0 && lock.last === null) return "whole file";
+  return `bytes ${digits(lock, "start")} to ${lock.last === null ? "the end" : digits(lock, "last")}`;
+}
 
 const contentionTable = (rows) =>
   table({
     name: "contended files",
     rows,
-    key: ({ volume, file }) => `${volume} ${file.ino}`,
+    key: ({ volume, file }) => `${volume} ${file.ino_exact}`,
     columns: [
-      { title: "File", cell: ({ file }) => fileName(file.path, file.ino) },
+      { title: "File", cell: ({ file }) => fileName(file.path, file.ino_exact) },
       claimColumn(),
       { title: "Lease recalls", kind: "number", cell: ({ file }) => count(file.recalls) },
     ],

@@ -10,7 +10,7 @@ import { badge, card, claimLink, empty, heading, meter, moment, notice, prose, s
 export function sitesPage({ report }) {
   if (!report?.placement) return [heading("Sites"), h("p.empty", "Not available without the metadata leader")];
   if (!report.replication) {
-    const hint = prose("to replicate volumes to another cluster, begin with `holdfast site export`.");
+    const hint = prose("To replicate volumes to another cluster, begin with `holdfast site export`.");
     return [heading("Sites"), h(".card", empty("sites", "No other sites", h("p", hint)))];
   }
   const { replicator, sites, replications } = report.replication;
@@ -46,7 +46,7 @@ const replicationTable = (rows) =>
       { title: "Actions", kind: "buttons", cell: (row) => [changeRole(row), pauseOrResume(row)] },
     ],
     search: (row) => [row.name, row.site, ...row.volumes.map(volumeTitle)],
-    blank: empty("sites", "No replications", h("p", prose("run `holdfast replication create` at both sites."))),
+    blank: empty("sites", "No replications", h("p", prose("Run `holdfast replication create` at both sites."))),
   });
 
 const DIRECTIONS = { primary: "to", secondary: "from" };

@@ -32,7 +32,7 @@ export function snapshotTable(snapshots, claim) {
   return table({
     name: claim ? `snapshots of this ${claimNoun()}` : "snapshots",
     rows: snapshots?.toSorted((a, b) => b.created - a.created),
-    key: (row) => `${row.volume}@${row.number}`,
+    key: (row) => `${row.volume}@${row.number_exact}`,
     columns: [
       {
         title: "Snapshot",
@@ -76,26 +76,31 @@ export const takeSnapshot = ({ volume }) =>
     request: (name) => ({ type: "snapshot", action: "create", name, volumes: [volume] }),
   });
 
-const deleteSnapshot = ({ volume, name, number, exclusive_bytes }) =>
+const deleteSnapshot = ({ volume, name, number_exact, created, exclusive_bytes }) =>
   action({
     label: "Delete",
     subject: `snapshot ${volume}@${name}`,
     about: `Deleting it frees ${bytes(exclusive_bytes)} and cannot be undone. Its clones are not affected.`,
     confirm: name,
     words: ["snapshot", "delete", `${volume}@${name}`],
-    request: { type: "snapshot", action: "delete", volume, number, bypass_kubernetes: false },
+    request: { type: "snapshot", action: "delete", volume, name, number_exact, created, bypass_kubernetes: false },
   });
+
+function timeInTrash({ trash_seconds_left, early_purge }) {
+  if (early_purge === "imminent") return "moments: the disks are full";
+  return duration(trash_seconds_left) + (early_purge ? ", or until writes need its space" : "");
+}
 
 const trashTable = (rows) =>
   table({
     name: "deleted volumes",
     rows,
-    key: (volume) => volume.id,
+    key: (volume) => volume.id_exact,
     columns: [
       { title: "Volume", cell: (volume) => h("span.name", volume.name) },
       number("Deleted", "deleted_at", moment),
       number("Files", "inodes", count),
       number("Data", "used_bytes", bytes),
-      number("Recoverable for", "trash_seconds_left", duration),
+      { ...number("Recoverable for", "trash_seconds_left", duration), cell: timeInTrash },
     ],
   });
