@@ -4,6 +4,7 @@
 //! - A *stray* belongs to a live extent, but is not where the row says: its slot has moved, its extent was relocated, or a put
 //!   or a move failed. It is deleted only after every copy at the row's location was read and found right. A copy that is
 //!   missing there is made from the stray, which also brings back data that has moved since a restored backup was taken.
+//!   Without space for that copy the stray is *homeless*, and the job `restore` gives its extent another group.
 //! - Everything else stays.
 //!
 //! The metadata service is always asked after the fragments were listed.
@@ -24,6 +25,7 @@ use types::{ExtentId, FragmentId, FragmentKind, GroupId, LayoutId};
 use crate::copies;
 use crate::driver::{Driver, DriverError};
 use crate::figures::{Figures, add};
+use crate::view::above_reserve;
 
 /// Fragments that are listed per step.
 const LISTED: usize = 512;
@@ -53,6 +55,16 @@ pub enum SweepError {
     /// The driver could not read or change its rows.
     #[error(transparent)]
     Driver(#[from] DriverError),
+}
+
+impl SweepError {
+    /// The message of a job whose step has failed.
+    pub(crate) fn as_obstacle(&self) -> String {
+        match std::error::Error::source(self) {
+            Some(cause) => format!("{self}: {cause}; retrying"),
+            None => format!("{self}; retrying"),
+        }
+    }
 }
 
 /// Listed fragments, as the metadata service knows their extents. Those in neither list may still be committed, or are
@@ -91,7 +103,17 @@ pub(crate) enum Scope<'a> {
     Gather(&'a BTreeSet<GroupId>),
 }
 
+/// Whether a fragment is still of use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Use {
+    Redundant,
+    Needed,
+    /// Its row's location lacks a copy and cannot take it.
+    Homeless,
+}
+
 /// The result of a step.
+#[derive(Default)]
 pub(crate) struct Examined {
     /// The cursor, or `None` at the end of the group.
     pub(crate) last: Option<FragmentId>,
@@ -99,6 +121,8 @@ pub(crate) struct Examined {
     pub(crate) has_left_some: bool,
     /// The fragments that were not examined, because their metadata partition has no leader.
     pub(crate) skipped: usize,
+    /// The strays whose row's location lacks a copy and cannot take it.
+    pub(crate) homeless: Vec<(FragmentId, ExtentRow)>,
 }
 
 /// The fragments of one group on one disk.
@@ -114,7 +138,7 @@ impl Cleanup<'_> {
     /// Deals with the next fragments. An interrupted step leaves nothing to undo.
     pub(crate) async fn step(&self, after: Option<FragmentId>) -> Result<Examined, SweepError> {
         let store = self.driver.presence().store(self.disk).filter(|store| !store.has_failed());
-        let Some(store) = store else { return Ok(Examined { last: None, has_left_some: false, skipped: 0 }) };
+        let Some(store) = store else { return Ok(Examined::default()) };
         // Read before the successor: setting that raises the epoch, which then makes the deletion fail.
         let group = self.driver.group(self.group);
         let own_slot = self.own_slot(group.as_ref());
@@ -131,7 +155,7 @@ impl Cleanup<'_> {
         }
         let skipped = count - listed.len();
         if listed.is_empty() {
-            return Ok(Examined { last, has_left_some: skipped > 0, skipped });
+            return Ok(Examined { last, has_left_some: skipped > 0, skipped, homeless: Vec::new() });
         }
         // Read before the rows: no row moves to a layout that is closed by now.
         let open = self.driver.open_layout().await?;
@@ -156,21 +180,25 @@ impl Cleanup<'_> {
             live.truncate(COMPARED);
             last = live.last().map(|(fragment, _)| fragment.id);
         }
-        let mut replaced = Vec::new();
+        let (mut replaced, mut homeless) = (Vec::new(), Vec::new());
         for some in live.chunks(AT_ONCE) {
             let compared =
-                join_all(some.iter().map(|(fragment, row)| self.is_redundant(&store, fragment.id, row)))
-                    .await;
-            for ((fragment, row), is_redundant) in some.iter().zip(compared) {
-                if !is_redundant? || is_home(fragment.id, row) {
-                    continue;
-                }
-                if copies::is_at(fragment.id, row) {
-                    replaced.push(*fragment);
-                } else if self.is_closed(fragment.id.layout, row, open) {
-                    orphans.push(*fragment);
+                join_all(some.iter().map(|(fragment, row)| self.use_of(&store, fragment.id, row))).await;
+            for ((fragment, row), compared) in some.iter().zip(compared) {
+                match compared? {
+                    Use::Needed => {}
+                    _ if is_home(fragment.id, row) => {}
+                    Use::Homeless => homeless.push((fragment.id, *row)),
+                    Use::Redundant if copies::is_at(fragment.id, row) => replaced.push(*fragment),
+                    Use::Redundant => {
+                        orphans.extend(self.is_closed(fragment.id.layout, row, open).then_some(*fragment))
+                    }
                 }
             }
+        }
+        if !matches!(self.scope, Scope::Gather(_)) && homeless.iter().any(|(id, row)| id.layout > row.layout)
+        {
+            self.driver.hints().has_homeless = true;
         }
         let ids =
             |fragments: &[FragmentInfo]| fragments.iter().map(|fragment| fragment.id).collect::<Vec<_>>();
@@ -189,7 +217,7 @@ impl Cleanup<'_> {
         }
         let has_left_some = skipped > 0
             || live.iter().any(|(fragment, row)| !is_home(fragment.id, row) && !orphans.contains(fragment));
-        Ok(Examined { last, has_left_some, skipped })
+        Ok(Examined { last, has_left_some, skipped, homeless })
     }
 
     /// The index of the slot that the disk has, or is the successor of.
@@ -287,17 +315,27 @@ impl Cleanup<'_> {
         layout <= row.layout || layout < open || planted_bugs::is(planted_bugs::Bug::SweepOpenLayout)
     }
 
-    /// Makes the copies that the row's location lacks from `fragment`, and returns whether that is of no further use.
-    async fn is_redundant(
+    /// Whether a disk should not be given a copy that is made from `stray`. Data that returns from a later layout leaves the
+    /// reserve free, through which `recovery/rehome.rs` moves the rest.
+    fn lacks_space(&self, disk: DiskId, stray: FragmentId, row: &ExtentRow) -> bool {
+        let (now, presence) = (self.driver.elapsed(), self.driver.presence());
+        presence.is_full(disk, now)
+            || stray.layout > row.layout && above_reserve(presence.space(disk)) < row.stored_len.into()
+    }
+
+    /// Makes the copies that the row's location lacks from `fragment`, and returns whether that is of further use.
+    async fn use_of(
         &self,
         store: &Arc<dyn FragmentStore>,
         fragment: FragmentId,
         row: &ExtentRow,
-    ) -> Result<bool, SweepError> {
+    ) -> Result<Use, SweepError> {
         let Some(home) = self.driver.group(row.group) else {
             // After a restore, the row may name a blob that was deleted once the extent had returned to the disks.
             let is_older = fragment.layout <= row.layout;
-            return Ok(row.is_offloaded() && (is_older || self.driver.read_blob(row, 1).await.is_ok()));
+            let is_in_bucket =
+                row.is_offloaded() && (is_older || self.driver.read_blob(row, 1).await.is_ok());
+            return Ok(if is_in_bucket { Use::Redundant } else { Use::Needed });
         };
         let (is_whole, gathers) = (home.held() == home.slots.len(), self.gathers(home.id));
         // The old shard of a moved slot is of no use beside its copy, even if the extent is lost.
@@ -307,13 +345,13 @@ impl Cleanup<'_> {
                 && let (Ok(new), Ok(old)) = (new.check(fragment).await, store.check(fragment).await)
                 && new == old
             {
-                return Ok(true);
+                return Ok(Use::Redundant);
             }
         }
         let wanted = home.present().filter(|(_, slot)| slot.state == SlotState::In || gathers);
         let mut wanted: Vec<(usize, DiskId)> = wanted.map(|(index, slot)| (index, slot.disk)).collect();
         wanted.extend(self.successor(home.id).filter(|_| gathers));
-        let (mut has_all, mut is_damaged) = (is_whole, false);
+        let (mut has_all, mut is_damaged, mut is_homeless) = (is_whole, false, false);
         for (index, disk) in wanted {
             let to = self.driver.presence().store(disk).filter(|store| !store.has_failed());
             let Some(to) = to else {
@@ -332,6 +370,10 @@ impl Cleanup<'_> {
                 has_all &= is_there;
                 continue;
             }
+            if !gathers && self.lacks_space(disk, fragment, row) {
+                (has_all, is_homeless) = (false, true);
+                continue;
+            }
             let (stored_len, content_crc) = (row.stored_len, Some(row.content_crc));
             let recode = Recode { id, epoch: home.epoch, stored_len, content_crc, replaces: true };
             match self.recover(to, recode, (Arc::clone(store), fragment)).await {
@@ -340,11 +382,15 @@ impl Cleanup<'_> {
                     add(&self.figures.recovered_bytes, u64::from(stored_len));
                     continue;
                 }
-                Err(FetchError::Put(error)) if gathers && self.driver.presence().works(disk) => {
+                Err(FetchError::Put(error)) if self.driver.presence().works(disk) => {
                     if matches!(error, PutError::NoSpace(_)) {
                         self.driver.presence().set_full(disk, self.driver.elapsed());
                     }
-                    return Err(SweepError::Put(disk, error));
+                    if gathers {
+                        return Err(SweepError::Put(disk, error));
+                    }
+                    (has_all, is_homeless) = (false, true);
+                    continue;
                 }
                 Err(FetchError::Read(ReadError::Io(device::IoError::Gone)))
                     if matches!(self.scope, Scope::Gather(_)) =>
@@ -358,8 +404,15 @@ impl Cleanup<'_> {
                 Err(_) => {}
             }
             has_all = false;
-            self.driver.bad_copy(BadCopy { row: *row, index, disk });
+            // The disk is not at fault if the data has moved since a restored backup.
+            if fragment.layout <= row.layout || !self.driver.is_restoring() {
+                self.driver.bad_copy(BadCopy { row: *row, index, disk });
+            }
         }
-        Ok(has_all || (is_whole && is_damaged))
+        Ok(match () {
+            () if has_all || (is_whole && is_damaged) => Use::Redundant,
+            () if is_homeless => Use::Homeless,
+            () => Use::Needed,
+        })
     }
 }

@@ -1,7 +1,9 @@
 //! The work that has to search all disks or all extents: salvaging groups that have no complete slot on a working disk, finding
 //! moved data after a restore, and removing empty groups. A step can take long, and may be dropped at any time.
 
+mod rehome;
 mod removal;
+mod restore;
 mod salvage;
 
 use std::collections::BTreeSet;
@@ -14,10 +16,11 @@ use store::DiskId;
 use types::{ByteSize, GroupId, VolumeId};
 
 use crate::cleanup::SweepError;
-use crate::driver::{BY_CLUSTER, Driver, DriverError, Progress};
+use crate::driver::{Driver, DriverError};
 use crate::figures::Figures;
 use crate::presence::Successors;
-use crate::records::{Goal, Job, RESTORE, RESTORE_COMPLETE};
+use crate::records::{Goal, Job};
+use crate::relocate::Relocator;
 use crate::view::{DiskView, GroupView, View};
 use salvage::{Salvage, Salvaged};
 
@@ -36,15 +39,23 @@ pub(crate) struct Recovery {
     /// The last attempt that left groups stranded: when, which, and with which working disks.
     failed: Option<(Duration, BTreeSet<GroupId>, Vec<DiskId>)>,
     removal: removal::State,
+    relocator: Relocator,
+    rest: Option<restore::Rest>,
 }
 
 impl Recovery {
     pub(crate) fn new(driver: Arc<Driver>, figures: Arc<Figures>) -> Recovery {
-        Recovery { driver, figures, failed: None, removal: removal::State::default() }
+        let relocator = Relocator::new(Arc::clone(&driver), Arc::clone(&figures));
+        Recovery { driver, figures, failed: None, removal: removal::State::default(), relocator, rest: None }
     }
 
     /// Does what is due. One part that fails does not hold up the others.
     pub(crate) async fn step(&mut self) -> Result<(), SweepError> {
+        // A backup of one machine may be from before its first job, which has raised the level and moved data.
+        let has_homeless = self.driver.hints().has_homeless;
+        if has_homeless && self.driver.state().restored != 0 && !self.driver.presence().is_cluster() {
+            self.driver.require_level().await?;
+        }
         if self.driver.level() == 0 {
             return Ok(());
         }
@@ -65,7 +76,7 @@ impl Recovery {
                 _ => continue,
             };
             if let Err(error) = &done {
-                self.wait(job, format!("{error}; retrying")).await?;
+                self.driver.note_obstacle(job.id(), error.as_obstacle()).await?;
             }
             outcome = outcome.and(done);
         }
@@ -76,66 +87,6 @@ impl Recovery {
         Salvage { driver: &self.driver, figures: &self.figures }
     }
 
-    async fn wait(&self, job: &Job, why: String) -> Result<(), DriverError> {
-        let progress =
-            Progress { done: job.report.done_bytes, remaining: 0, cursor: None, waits_for: Some(why) };
-        self.driver.note_progress(job.id(), progress).await
-    }
-
-    async fn start_restore(&self) -> Result<(), DriverError> {
-        let restored = self.driver.state().restored;
-        if self.driver.record(RESTORE).unwrap_or(0) == restored {
-            return Ok(());
-        }
-        let _changing = self.driver.lock_changes().await;
-        for job in self
-            .driver
-            .active_jobs()
-            .into_iter()
-            .filter(|job| matches!(job.goal, Goal::Restore | Goal::Fail { .. }))
-        {
-            let why = Some("the metadata was restored from a backup".into());
-            self.driver.set_job_state(job, JobState::Canceled, BY_CLUSTER, why).await?;
-        }
-        self.driver.start_job(Goal::Restore, String::new(), 0, (BY_CLUSTER, "started".into())).await?;
-        self.driver.put_record(RESTORE, &restored).await
-    }
-
-    /// Brings every copy that has moved since the backup to where the restored rows expect it.
-    async fn restore(&self, job: &Job) -> Result<(), SweepError> {
-        let view = self.driver.view();
-        if !view.disks.iter().any(|disk| disk.works) && !view.groups.is_empty() {
-            return Ok(self.wait(job, "no disk has reported yet".into()).await?);
-        }
-        let stranded =
-            view.groups.iter().filter(|group| view.is_stranded(group)).map(|group| group.id).collect();
-        let before = self.figures.counts().recovered_bytes;
-        let Salvaged { missing, without_target, .. } = self.salvage().run(&stranded, true, &|| false).await?;
-        let done = job.report.done_bytes + (self.figures.counts().recovered_bytes - before);
-        self.driver
-            .note_progress(job.id(), Progress { done, remaining: 0, cursor: None, waits_for: None })
-            .await?;
-        let (now, is_incomplete) = (self.driver.view(), missing > 0 || without_target > 0);
-        // An erasure code gets one slot back in each round, and is readable only with enough of them.
-        let is_regaining = |group: &GroupView| {
-            let before = view.find_group(group.id).map(|before| view.sources(before).count());
-            now.is_stranded(group) && before.is_some_and(|before| before < now.sources(group).count())
-        };
-        if now.groups.iter().any(is_regaining) {
-            return Ok(());
-        }
-        if !is_incomplete {
-            self.driver.put_record(RESTORE_COMPLETE, &self.driver.state().restored).await?;
-        }
-        let message = match is_incomplete {
-            true => "some data is only on unavailable disks; `holdfast fsck` lists the files",
-            false => {
-                "all disks were searched; `holdfast fsck` lists files that were deleted or overwritten after the backup"
-            }
-        };
-        Ok(self.driver.end_job(job.id(), JobState::Done, Some(message.into())).await?)
-    }
-
     /// Retires a disk that holds the last complete slot of some groups.
     async fn fail(&self, job: &Job, disk: DiskId, accept_data_loss: bool) -> Result<(), SweepError> {
         let view = self.driver.view();
@@ -144,8 +95,8 @@ impl Recovery {
         };
         let groups: BTreeSet<GroupId> = view.groups.iter().filter(is_last).map(|group| group.id).collect();
         let accepts = || accept_data_loss && self.driver.running_job(job.id()).is_some();
-        let Salvaged { missing, missing_bytes, without_target } =
-            self.salvage().run(&groups, false, &accepts).await?;
+        let Salvaged { missing, missing_bytes, without_target, .. } =
+            self.salvage().run(&groups, None, &accepts).await?;
         let loss = format!("{missing} extents ({})", ByteSize(missing_bytes));
         if missing > 0 && !accept_data_loss {
             let why = format!(
@@ -194,7 +145,7 @@ impl Recovery {
         if groups.is_empty() || was_tried {
             return Ok(());
         }
-        let salvaged = self.salvage().run(&groups, false, &|| false).await?;
+        let salvaged = self.salvage().run(&groups, None, &|| false).await?;
         self.failed = (salvaged.missing > 0 || salvaged.without_target > 0)
             .then(|| (self.driver.elapsed(), groups, working));
         Ok(())

@@ -13,9 +13,8 @@ use device::IoError;
 use extents::Group;
 use futures_util::future::join_all;
 use namespace::{BucketChange, ExtentRow, PlacementChange, SlotState};
-use store::{BucketError, DiskId, Fetch, FetchError, FragmentStore, PutError, ReadError, Recode};
-use tokio::sync::Mutex;
-use types::{BLOCK, Errno, FragmentId, FragmentKind, GroupId, LayoutId};
+use store::{BucketError, DiskId, Fetch, FetchError, FragmentStore, PutError, ReadError, Recode, Source};
+use types::{BLOCK, Errno, FragmentId, FragmentKind, GroupId, LayoutId, Redundancy};
 
 use crate::copies;
 use crate::driver::{Driver, DriverError};
@@ -43,60 +42,123 @@ enum Copied {
     Deferred,
 }
 
-/// The space that one copy of an extent takes on a disk, at most.
-pub(crate) fn footprint(row: &ExtentRow) -> u64 {
-    BLOCK + u64::from(row.stored_len).next_multiple_of(BLOCK)
+impl Copied {
+    /// The outcome for an extent, given those of its fragments.
+    fn worst(all: &[Copied]) -> Copied {
+        [Copied::Deferred, Copied::Lost].into_iter().find(|one| all.contains(one)).unwrap_or(Copied::Done)
+    }
 }
 
-/// Relocates extents. There is one for each driver.
+/// The space that an extent takes on each disk of a group of this redundancy, at most.
+pub(crate) fn footprint(row: &ExtentRow, scheme: Redundancy) -> u64 {
+    BLOCK + u64::from(scheme.fragment_len(row.stored_len)).next_multiple_of(BLOCK)
+}
+
+/// Relocates extents.
 pub(crate) struct Relocator {
     driver: Arc<Driver>,
     figures: Arc<Figures>,
-    /// The layout that this has opened, unless it may be closed by now.
-    layout: Mutex<Option<LayoutId>>,
 }
 
 impl Relocator {
     pub(crate) fn new(driver: Arc<Driver>, figures: Arc<Figures>) -> Relocator {
-        Relocator { driver, figures, layout: Mutex::new(None) }
+        Relocator { driver, figures }
     }
 
-    /// Closes the open layout if it may have leftovers, so that those can be deleted. No relocation may be running.
+    /// Closes the open layout if it may have leftovers, so that those can be deleted. A running relocation is deferred by that.
     pub(crate) async fn tidy(&self) -> Result<(), DriverError> {
         // If this fails, the cleanup finds those fragments again.
         let Some(unsettled) = self.driver.hints().unsettled_layout.take() else { return Ok(()) };
         if self.driver.open_layout().await? <= unsettled {
-            *self.layout.lock().await = Some(self.driver.close_layout(unsettled).await?);
+            let mut layout = self.driver.relocation_layout.lock().await;
+            *layout = Some(self.driver.close_layout(unsettled).await?);
         }
         Ok(())
     }
 
-    /// An open layout that is higher than those of the rows.
-    async fn layout_for(&self, rows: &[ExtentRow]) -> Result<LayoutId, DriverError> {
-        let mut layout = self.layout.lock().await;
-        match layout.take().filter(|layout| rows.iter().all(|row| row.layout < *layout)) {
-            Some(open) => Ok(*layout.insert(open)),
-            None => Ok(*layout.insert(self.driver.close_layout(self.driver.open_layout().await?).await?)),
+    /// An open layout that is higher than `highest`.
+    async fn layout_above(&self, highest: LayoutId) -> Result<LayoutId, DriverError> {
+        let mut layout = self.driver.relocation_layout.lock().await;
+        if let Some(open) = layout.take().filter(|layout| highest < *layout) {
+            return Ok(*layout.insert(open));
         }
+        let open = self.driver.open_layout().await?;
+        Ok(*layout.insert(self.driver.close_layout(open.max(highest)).await?))
     }
 
-    /// Moves extents to a whole, open group. An extent must not be in two calls at once.
+    /// Moves extents to a whole, open group. Of two calls for one extent, the second leaves strays.
     pub(crate) async fn relocate(&self, rows: &[ExtentRow], to: &Group) -> Result<Relocated, DriverError> {
-        if rows.is_empty() {
-            return Ok(Relocated::default());
-        }
-        let layout = self.layout_for(rows).await?;
+        let Some(highest) = rows.iter().map(|row| row.layout).max() else { return Ok(Relocated::default()) };
+        let layout = self.layout_above(highest).await?;
         let relocated = self.move_under(layout, rows, to).await;
         if !matches!(relocated, Ok((_, true))) {
-            let groups = rows.iter().filter_map(|row| self.driver.group(row.group)).chain([to.clone()]);
-            let slots: Vec<_> = groups
-                .flat_map(|group| group.slots.into_iter().map(move |slot| (slot.disk, group.id)))
-                .collect();
-            let mut hints = self.driver.hints();
-            hints.unclean.extend(slots);
-            hints.unsettled_layout = hints.unsettled_layout.max(Some(layout));
+            self.note_leftovers(layout, rows, to);
         }
         relocated.map(|(relocated, _)| relocated)
+    }
+
+    /// Moves an extent to a whole, open group from `strays`, which are the fragments of one other location, and deletes those.
+    pub(crate) async fn relocate_strays(
+        &self,
+        row: &ExtentRow,
+        strays: Vec<Source>,
+        to: &Group,
+    ) -> Result<Relocated, DriverError> {
+        // The new fragments must not have the name of a stray, whose group ID may be in use again.
+        let highest = strays.iter().map(|(_, id)| id.layout).fold(row.layout, Ord::max);
+        let (layout, strays) = (self.layout_above(highest).await?, &strays);
+        let copies = to.slots.iter().enumerate().map(|(index, slot)| async move {
+            let Some(store) = &slot.store else { return Copied::Deferred };
+            let (id, content_crc) = (to.fragment(row.id, layout, index), Some(row.content_crc));
+            let recode =
+                Recode { id, epoch: to.epoch, stored_len: row.stored_len, content_crc, replaces: true };
+            match Arc::clone(store).recode(recode, strays.clone()).await {
+                Ok(()) => Copied::Done,
+                Err(FetchError::Put(error)) => self.refused(slot.disk, &error),
+                Err(FetchError::Read(ReadError::Io(IoError::Gone))) => Copied::Deferred,
+                Err(_) => Copied::Lost,
+            }
+        });
+        let copied = Copied::worst(&join_all(copies).await);
+        if copied == Copied::Done {
+            self.commit(layout, vec![*row], to).await?;
+        }
+        let now = copies::live_rows(self.driver.service(), [row.id].into_iter()).await?;
+        if now.get(&row.id).is_none_or(|now| (now.group, now.layout) != (to.id, layout)) {
+            self.note_leftovers(layout, &[*row], to);
+            let is_lost = copied == Copied::Lost;
+            return Ok(Relocated { bytes: 0, lost: is_lost.into(), deferred: (!is_lost).into() });
+        }
+        // The sweep deletes what these leave behind.
+        join_all(strays.iter().map(|(store, id)| store.delete(vec![*id]))).await;
+        self.delete_old(row.group, &[*row]).await;
+        add(&self.figures.recovered_bytes, row.stored_len.into());
+        Ok(Relocated { bytes: row.stored_len.into(), ..Relocated::default() })
+    }
+
+    /// Has the disks of a relocation cleaned.
+    fn note_leftovers(&self, layout: LayoutId, rows: &[ExtentRow], to: &Group) {
+        let groups = rows.iter().filter_map(|row| self.driver.group(row.group)).chain([to.clone()]);
+        let slots: Vec<_> =
+            groups.flat_map(|group| group.slots.into_iter().map(move |slot| (slot.disk, group.id))).collect();
+        let mut hints = self.driver.hints();
+        hints.unclean.extend(slots);
+        hints.unsettled_layout = hints.unsettled_layout.max(Some(layout));
+    }
+
+    /// Points the rows to their new copies, unless the layout, the group or a row has changed.
+    async fn commit(&self, layout: LayoutId, extents: Vec<ExtentRow>, to: &Group) -> Result<(), DriverError> {
+        match self
+            .driver
+            .change(PlacementChange::Relocate { layout, group: to.id, epoch: to.epoch, extents })
+            .await
+        {
+            Err(DriverError::Refused(Errno::ESTALE)) => {
+                self.driver.relocation_layout.lock().await.take_if(|open| *open == layout);
+                Ok(())
+            }
+            done => done,
+        }
     }
 
     /// Deletes the fragments of extents that are in the bucket, after their rows have let go of them. `false` if some rows have changed.
@@ -131,14 +193,7 @@ impl Relocator {
         let copied = rows.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == Copied::Done);
         let extents: Vec<ExtentRow> = copied.map(|(row, _)| *row).collect();
         if !extents.is_empty() {
-            match self
-                .driver
-                .change(PlacementChange::Relocate { layout, group: to.id, epoch: to.epoch, extents })
-                .await
-            {
-                Err(DriverError::Refused(Errno::ESTALE)) => *self.layout.lock().await = None,
-                done => done?,
-            }
+            self.commit(layout, extents, to).await?;
         }
         let now = copies::live_rows(self.driver.service(), rows.iter().map(|row| row.id)).await?;
         let (mut relocated, mut moved) = (Relocated::default(), BTreeMap::<GroupId, Vec<ExtentRow>>::new());
@@ -210,11 +265,7 @@ impl Relocator {
                 self.unless_changed(from, outcome)
             }
         });
-        let copies = join_all(copies).await;
-        [Copied::Deferred, Copied::Lost]
-            .into_iter()
-            .find(|outcome| copies.contains(outcome))
-            .unwrap_or(Copied::Done)
+        Copied::worst(&join_all(copies).await)
     }
 
     /// Has the disk of one slot of the target compute its fragment.

@@ -8,7 +8,7 @@ use extents::{Group, Slot};
 use namespace::{PlacementState, SlotState};
 use status::admin::{JobState, NodeState};
 use store::{DiskId, FragmentStore, Space};
-use types::{Epoch, GroupId, Redundancy};
+use types::{BLOCK, EXTENT_MAX, Epoch, GroupId, Redundancy};
 
 use crate::presence::{Presence, Successors, Usage};
 use crate::records::{Goal, NodeRecord, Records};
@@ -16,6 +16,11 @@ use crate::records::{Goal, NodeRecord, Records};
 /// Moves leave this fraction of a disk free for applications, but at most [`RESERVE_MAX`].
 const RESERVE_DIVISOR: u64 = 32;
 const RESERVE_MAX: u64 = 16 << 30;
+
+/// The free bytes of a disk that are not left for applications.
+pub(crate) fn above_reserve(space: Space) -> u64 {
+    space.free.saturating_sub((space.total / RESERVE_DIVISOR).min(RESERVE_MAX))
+}
 
 /// The cluster at one moment. Disks, nodes and groups refer to each other by their indexes here.
 pub(crate) struct View {
@@ -404,8 +409,12 @@ impl DiskView {
 
     /// The bytes that moves and rebuilds may still assign to it.
     pub(crate) fn room(&self) -> u64 {
-        let reserve = (self.space.total / RESERVE_DIVISOR).min(RESERVE_MAX);
-        if self.is_full { 0 } else { self.space.free.saturating_sub(reserve + self.incoming) }
+        if self.is_full { 0 } else { above_reserve(self.space).saturating_sub(self.incoming) }
+    }
+
+    /// Whether so many bytes are enough for any extent. A tiny disk is taken to hold small extents.
+    pub(crate) fn fits_extent(&self, room: u64) -> bool {
+        room >= (self.space.total / (4 * RESERVE_DIVISOR)).clamp(1, EXTENT_MAX + 2 * BLOCK)
     }
 }
 
@@ -421,6 +430,10 @@ impl GroupView {
 
     pub(crate) fn disks(&self) -> impl Iterator<Item = usize> + Clone {
         self.slots.iter().map(|slot| slot.disk)
+    }
+
+    pub(crate) fn has_disk(&self, disk: usize) -> bool {
+        self.disks().any(|own| own == disk)
     }
 
     /// The disks of all slots but one.

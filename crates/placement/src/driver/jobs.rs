@@ -87,6 +87,9 @@ impl Driver {
         message: Option<String>,
     ) -> Result<JobReport, DriverError> {
         let report = &mut job.report;
+        // Such a job is done before any data has moved.
+        let is_recorded = state == JobState::Done && report.kind == JobKind::Tier;
+        let message = message.or_else(|| is_recorded.then(|| "the data follows in the background".into()));
         let action = match (state, &message) {
             (JobState::Running, _) => "resumed".to_owned(),
             (state, Some(message)) => format!("{state}: {message}"),
@@ -147,6 +150,14 @@ impl Driver {
         }
         self.records().jobs.insert(id, job);
         Ok(())
+    }
+
+    /// Sets what a running job is waiting for, until it next reports progress.
+    pub(crate) async fn note_obstacle(&self, id: u64, why: String) -> Result<(), DriverError> {
+        let Some(job) = self.running_job(id) else { return Ok(()) };
+        let JobReport { done_bytes: done, total_bytes, .. } = job.report;
+        let (remaining, cursor) = (total_bytes.saturating_sub(done), job.cursor());
+        self.note_progress(id, Progress { done, remaining, cursor, waits_for: Some(why) }).await
     }
 
     pub(crate) fn running_job(&self, id: u64) -> Option<Job> {

@@ -7,7 +7,7 @@ use super::{Jobs, JobsStep};
 use crate::cleanup::SweepError;
 use crate::copies::{self, fragments};
 use crate::driver::Progress;
-use crate::plan::targets::{Purpose, Targets, best_group};
+use crate::plan::targets::{Purpose, Targets, group_instead_of};
 use crate::records::Job;
 use crate::view::{DiskView, GroupView, View};
 
@@ -15,11 +15,13 @@ use crate::view::{DiskView, GroupView, View};
 const LISTED: usize = 512;
 
 impl Jobs {
+    /// `trouble` is why no extents could be relocated out of groups whose slots fit on no disk.
     pub(super) async fn drain(
         &mut self,
         view: &View,
         job: &Job,
         retire: bool,
+        trouble: Option<String>,
     ) -> Result<JobsStep, SweepError> {
         let at =
             job.goal.disk().and_then(|disk| view.find_disk(disk)).filter(|at| !view.disks[*at].is_retired);
@@ -49,7 +51,7 @@ impl Jobs {
         };
         let remaining: u64 = groups.iter().map(left).sum();
         let waits_for = match groups.is_empty() {
-            false => obstacle(view, at, &groups),
+            false => obstacle(view, at, &groups).or(trouble),
             true => self.leftovers(view, disk).await?,
         };
         let is_done = disk.slots == 0 && waits_for.is_none();
@@ -59,8 +61,13 @@ impl Jobs {
             if retire {
                 self.driver.retire(disk.id).await?;
             }
-            let result =
-                if retire { "the disk is retired and can be detached" } else { "the disk holds no data" };
+            let result = match (retire, disk.works) {
+                (true, _) => "the disk is retired and can be detached",
+                (false, true) => "the disk holds no data",
+                (false, false) => {
+                    "the disk is unavailable and was not erased, but other disks have replaced it"
+                }
+            };
             self.driver.end_job(job.id(), JobState::Done, Some(result.into())).await?;
         }
         Ok(JobsStep::Idle)
@@ -120,7 +127,7 @@ fn obstacle(view: &View, at: usize, groups: &[&GroupView]) -> Option<String> {
         let is_going = group.successor.is_some() || (group.is_closed && group.bytes == 0);
         !is_going
             && targets.find(group, index, Purpose::Move).is_none()
-            && best_group(view, group.redundancy()).is_none()
+            && group_instead_of(view, group).is_none()
     };
     groups.iter().find(is_stuck).map(|group| {
         match (view.is_cluster, group.slots.len(), fragments(group.redundancy())) {

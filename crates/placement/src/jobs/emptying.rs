@@ -58,8 +58,9 @@ impl Emptying {
             if let Some(row) =
                 rows.get(&fragment.id.extent).filter(|row| copies::is_at(fragment.id, row)).copied()
             {
-                if footprint(&row) <= left {
-                    left -= footprint(&row);
+                let bytes = footprint(&row, to.redundancy());
+                if bytes <= left {
+                    left -= bytes;
                     chosen.extend(rows.remove(&row.id));
                 } else if !chosen.is_empty() {
                     break;

@@ -1,21 +1,28 @@
 //! The rebalance job: evens out the usage of disks, merges surplus groups, and waits for misplaced slots to move.
+//!
+//! It is done only when no move would help. It waits for disks that are away, and fails if data should move but cannot.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use namespace::{Command, PlacementChange, Successor};
 use status::admin::JobState;
+use store::DiskId;
+use types::GroupId;
 
 use super::{Jobs, JobsStep, STEP_BYTES};
 use crate::cleanup::SweepError;
 use crate::driver::{BY_CLUSTER, Progress};
-use crate::plan::{balance, moves};
+use crate::plan::balance::{self, Obstacle, SlotMove};
+use crate::plan::moves::{self, Reason};
 use crate::records::{Goal, Job, RATE_LIMIT};
 use crate::view::View;
 
 /// The interval at which the cluster checks whether it needs a rebalance.
 const CHECK_EVERY: Duration = Duration::from_secs(15);
 
-/// No rebalance starts by itself for this many seconds after one was canceled, or ended without moving anything.
+/// No rebalance starts by itself for this many seconds after one was canceled, or was in vain and no disk was added since.
 const AFTER_CANCEL: u64 = 86_400;
 const AFTER_IDLE: u64 = 600;
 
@@ -23,14 +30,65 @@ const AFTER_IDLE: u64 = 600;
 const REPORT_DELAY: Duration = Duration::from_millis(1_500);
 const SAFE_BYTES: u64 = 4 << 30;
 
+/// How long the job waits for space, or for data to become movable. It outlasts the time for which a disk counts as full.
+const PATIENCE: Duration = Duration::from_secs(45);
+
 pub(super) struct State {
     next_check: Duration,
     next_step: Duration,
+    /// The job that has been unable to move anything, and since when.
+    stalled: Option<(u64, Duration)>,
+    /// For each group whose slot is moving, the new disk and the bytes on it that were counted as progress.
+    moving: BTreeMap<GroupId, (DiskId, u64)>,
+    /// The disks in use when the last job ended.
+    disks_at_end: Option<usize>,
 }
 
 impl State {
     pub(super) fn new(now: Duration) -> State {
-        State { next_check: now + CHECK_EVERY, next_step: now }
+        let next_check = now + CHECK_EVERY;
+        State { next_check, next_step: now, stalled: None, moving: BTreeMap::new(), disks_at_end: None }
+    }
+
+    /// Follows the slots that move for this job, and returns the bytes that were copied since the last call.
+    fn follow_slots(&mut self, view: &View) -> u64 {
+        let mut copied = 0;
+        self.moving.retain(|id, (disk, counted)| {
+            let Some((group, at)) = view.find_group(*id).zip(view.find_disk(*disk)) else { return false };
+            let has =
+                if group.has_disk(at) { group.bytes } else { view.disks[at].bytes_of(*id).unwrap_or(0) };
+            copied += has.saturating_sub(*counted);
+            *counted = has.max(*counted);
+            group.successor.is_some_and(|successor| successor.disk == at)
+        });
+        for (group, successor) in view.groups.iter().filter_map(|group| Some((group, group.successor?))) {
+            if moves::reason(view, group, successor.index) == Some(Reason::Spread) {
+                let disk = &view.disks[successor.disk];
+                self.moving.entry(group.id).or_insert((disk.id, disk.bytes_of(group.id).unwrap_or(0)));
+            }
+        }
+        copied
+    }
+}
+
+fn disks_in_use(view: &View) -> usize {
+    view.disks.iter().filter(|disk| disk.works && view.is_in_use(disk)).count()
+}
+
+fn explain(obstacle: Obstacle) -> String {
+    match obstacle {
+        Obstacle::Away(disk) => format!("disk {disk} is unavailable; bring it back or replace it"),
+        Obstacle::Unsteady => {
+            "some data lacks copies or is on a drained node; `holdfast status` says what to do".into()
+        }
+        Obstacle::NoSpace => {
+            "no space to move data through the full disks; delete a few MiB of files, or add more disks".into()
+        }
+        Obstacle::Immovable => {
+            "the data on the fullest disks cannot be moved: it is unreadable, or deleted and not yet freed; run \
+             `holdfast fsck`, and try again later"
+                .into()
+        }
     }
 }
 
@@ -67,8 +125,10 @@ impl Jobs {
             let ago = self.driver.wall().abs_diff(last.history.last().map_or(0, |event| event.at));
             match last.state {
                 JobState::Canceled => ago < AFTER_CANCEL,
-                JobState::Done => {
-                    last.done_bytes == 0 && ago < AFTER_IDLE && moves::misplaced(view).next().is_none()
+                JobState::Done if last.done_bytes > 0 => false,
+                JobState::Done | JobState::Failed => {
+                    let has_grown = self.rebalance.disks_at_end.is_some_and(|then| then < disks_in_use(view));
+                    ago < AFTER_IDLE && !has_grown && moves::misplaced(view).next().is_none()
                 }
                 state => state.is_active(),
             }
@@ -85,9 +145,21 @@ impl Jobs {
             return Ok(JobsStep::Idle);
         }
         let exhausted = self.emptying.exhausted();
-        let mut transfers = if is_in_flux(view) { Vec::new() } else { balance::transfers(view, &exhausted) };
+        let (mut is_busy, copied) = (is_in_flux(view), self.rebalance.follow_slots(view));
+        let mut transfers = if is_busy { Vec::new() } else { balance::transfers(view, &exhausted) };
+        // During the search after a restore, a slot may be full of data that no row names and that cannot be deleted yet.
+        let wants_slot = !is_busy
+            && transfers.iter().all(|transfer| transfer.is_tight(view))
+            && !self.driver.is_restoring();
+        if let Some(SlotMove { group, index, to }) = wants_slot.then(|| balance::slot_move(view)).flatten() {
+            let successor = Some(Successor { index: index as u8, disk: to.id.0 });
+            let close = PlacementChange::CloseGroup { group: group.id, successor };
+            self.driver.try_change(Command::Placement(close)).await?;
+            self.rebalance.moving.insert(group.id, (to.id, to.bytes_of(group.id).unwrap_or(0)));
+            (transfers, is_busy) = (Vec::new(), true);
+        }
         let is_delicate = transfers.iter().any(|transfer| transfer.bytes < SAFE_BYTES);
-        if transfers.is_empty() {
+        if transfers.is_empty() && self.rebalance.moving.is_empty() {
             transfers.extend(balance::merge(view, &exhausted));
         }
         if self.driver.record::<u64>(RATE_LIMIT).is_some() {
@@ -109,15 +181,34 @@ impl Jobs {
             self.rebalance.next_step = self.driver.elapsed() + REPORT_DELAY;
         }
         let spreading: Vec<u64> = moves::misplaced(view).map(|group| group.bytes).collect();
-        let is_waiting = transfers.is_empty() && is_in_flux(view);
-        let waits_for =
-            (is_waiting && spreading.is_empty()).then(|| "rebuilds and drains go first".to_owned());
-        let uneven = if transfers.is_empty() { 0 } else { balance::excess(view) };
-        let (done, remaining) = (job.report.done_bytes + moved, uneven + spreading.iter().sum::<u64>());
+        let has_moves = !(transfers.is_empty() && spreading.is_empty() && self.rebalance.moving.is_empty());
+        let obstacle = if has_moves || is_busy { None } else { balance::obstacle(view) };
+        let waits_for = match obstacle {
+            None if is_busy && !has_moves => Some("rebuilds and drains go first".to_owned()),
+            obstacle => obstacle.map(explain),
+        };
+        let is_done = !has_moves && waits_for.is_none();
+        let uneven = if is_done { 0 } else { balance::excess(view) };
+        let done = job.report.done_bytes + moved + copied;
+        let remaining = uneven + spreading.iter().sum::<u64>();
         self.driver.note_progress(job.id(), Progress { done, remaining, cursor: None, waits_for }).await?;
-        if transfers.is_empty() && spreading.is_empty() && !is_waiting {
-            self.driver.end_job(job.id(), JobState::Done, None).await?;
-        }
+        // Attempts that move nothing do not end a stall.
+        let (now, is_stuck) =
+            (self.driver.elapsed(), matches!(obstacle, Some(Obstacle::NoSpace | Obstacle::Immovable)));
+        let stalled = &mut self.rebalance.stalled;
+        stalled.take_if(|(id, _)| *id != job.id() || moved > 0 || !is_stuck && transfers.is_empty());
+        let end = if is_stuck && now >= stalled.get_or_insert((job.id(), now)).1 + PATIENCE {
+            (JobState::Failed, obstacle.map(explain))
+        } else if is_done {
+            let rest = balance::large_spread(view).map(|points| {
+                format!("the usage of the disks still differs by {points} percentage points, which no move would reduce")
+            });
+            (JobState::Done, rest)
+        } else {
+            return Ok(step);
+        };
+        self.rebalance.disks_at_end = Some(disks_in_use(view));
+        self.driver.end_job(job.id(), end.0, end.1).await?;
         Ok(step)
     }
 }

@@ -3,12 +3,17 @@
 //! The load of a group is the sum of the fullness of its disks. Moving data to a group with a lower load evens out the
 //! disks, whatever their sizes and whichever disks the two groups share. So the work ends when all loads are close, even if
 //! the disks cannot be equally full.
+//!
+//! When one disk joins a full cluster, each of its groups has full partners. Two moves still work. A whole slot needs room only
+//! on its new disk. And a disk that is in both groups of a transfer gets back what it is given, so it needs room for one step only.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use namespace::GROUPS_MAX;
+use types::Redundancy;
 
-use super::targets::{best_group, receiving_groups};
+use super::targets::{Purpose, Targets, best_group, open_groups, room_in_exchange};
 use crate::view::{DiskView, GroupView, View};
 
 /// The difference in fullness at which rebalancing starts by itself, and the one at which it stops.
@@ -21,12 +26,42 @@ const CLOSED_MIN: usize = 64;
 /// The most transfers at a time.
 const TRANSFERS_MAX: usize = 32;
 
+/// The most slots for which a disk is sought at a time.
+const SLOTS_TRIED: usize = 256;
+
 /// Extents to be relocated.
 pub(crate) struct Transfer<'a> {
     pub(crate) from: &'a GroupView,
     pub(crate) to: &'a GroupView,
     /// Moving more than this at once would overshoot.
     pub(crate) bytes: u64,
+}
+
+impl Transfer<'_> {
+    /// Whether it uses the reserve of a disk, and so takes small steps.
+    pub(crate) fn is_tight(&self, view: &View) -> bool {
+        room_in_exchange(view, self.to, |_| false) == 0
+    }
+}
+
+/// A slot that is to leave a full disk.
+pub(crate) struct SlotMove<'a> {
+    pub(crate) group: &'a GroupView,
+    pub(crate) index: usize,
+    pub(crate) to: &'a DiskView,
+}
+
+/// Why the disks are uneven although nothing is being moved.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Obstacle {
+    /// This disk does not work, so its usage is unknown.
+    Away(store::DiskId),
+    /// Some data lacks copies, or is on a disk or node that is being drained.
+    Unsteady,
+    /// The groups that should get data have no room.
+    NoSpace,
+    /// Nothing could be taken out of the groups that should give data.
+    Immovable,
 }
 
 fn balanced_disks(view: &View) -> impl Iterator<Item = &DiskView> {
@@ -39,9 +74,34 @@ fn spread(view: &View) -> f64 {
     (fullness().fold(0.0, f64::max) - fullness().fold(1.0, f64::min)).max(0.0)
 }
 
-/// Whether the disks differ enough to start.
+/// Whether the disks differ enough to start, and some move would help.
 pub(crate) fn is_uneven(view: &View) -> bool {
-    spread(view) >= START && !transfers_above(view, START, &BTreeSet::new()).is_empty()
+    spread(view) >= START
+        && (!transfers_above(view, START, &BTreeSet::new()).is_empty() || slot_move(view).is_some())
+}
+
+/// The difference in percentage points, if it is large enough to start.
+pub(crate) fn large_spread(view: &View) -> Option<u64> {
+    Some(spread(view)).filter(|spread| *spread >= START).map(|spread| (spread * 100.0).round() as u64)
+}
+
+/// For a cluster without [`transfers`]: `None` if it is as even as its redundancies and nodes allow.
+pub(crate) fn obstacle(view: &View) -> Option<Obstacle> {
+    if let Some(disk) = view.disks.iter().find(|disk| !disk.works && disk.slots > 0 && view.is_in_use(disk)) {
+        return Some(Obstacle::Away(disk.id));
+    }
+    large_spread(view)?;
+    if view.groups.iter().any(|group| group.bytes > 0 && !is_steady(view, group)) {
+        return Some(Obstacle::Unsteady);
+    }
+    if !transfers_above(view, START, &BTreeSet::new()).is_empty() {
+        return Some(Obstacle::Immovable);
+    }
+    let would_gain = |scheme: &Redundancy| {
+        let (givers, takers) = (givers(view, *scheme), takers(view, *scheme));
+        givers.first().zip(takers.first()).is_some_and(|((high, _), (low, _))| high - low > START)
+    };
+    view.schemes.iter().any(would_gain).then_some(Obstacle::NoSpace)
 }
 
 /// An estimate of the bytes that have yet to be copied.
@@ -58,49 +118,93 @@ pub(crate) fn transfers<'a>(view: &'a View, exhausted: &BTreeSet<types::GroupId>
     if spread(view) <= STOP { Vec::new() } else { transfers_above(view, STOP, exhausted) }
 }
 
+fn is_steady(view: &View, group: &GroupView) -> bool {
+    view.is_whole(group) && group.disks().all(|disk| view.is_in_use(&view.disks[disk]))
+}
+
+fn has_movable_data(view: &View, group: &GroupView) -> bool {
+    group.bytes > 0 && group.successor.is_none() && is_steady(view, group)
+}
+
+fn with_load<'a>(view: &View, group: &'a GroupView) -> (f64, &'a GroupView) {
+    (group.disks().map(|disk| &view.disks[disk]).map(|disk| disk.fullness(disk.incoming)).sum(), group)
+}
+
+/// The groups that can give extents, the highest load first.
+fn givers(view: &View, scheme: Redundancy) -> Vec<(f64, &GroupView)> {
+    let groups =
+        view.groups.iter().filter(|group| group.redundancy() == scheme && has_movable_data(view, group));
+    let mut givers: Vec<_> = groups.map(|group| with_load(view, group)).collect();
+    givers.sort_by(|a, b| b.0.total_cmp(&a.0));
+    givers
+}
+
+/// The groups that can take extents if they have room, the lowest load first.
+fn takers(view: &View, scheme: Redundancy) -> Vec<(f64, &GroupView)> {
+    let groups = open_groups(view, scheme)
+        .filter(|group| is_steady(view, group) && view.misplaced_slot(group).is_none());
+    let mut takers: Vec<_> = groups.map(|group| with_load(view, group)).collect();
+    takers.sort_by(|a, b| a.0.total_cmp(&b.0));
+    takers
+}
+
 fn transfers_above<'a>(
     view: &'a View,
     gain_min: f64,
     exhausted: &BTreeSet<types::GroupId>,
 ) -> Vec<Transfer<'a>> {
-    let disks = |group: &'a GroupView| group.disks().map(|disk| &view.disks[disk]);
-    let load = |group: &'a GroupView| disks(group).map(|disk| disk.fullness(disk.incoming)).sum::<f64>();
-    let is_steady =
-        |group: &&'a GroupView| view.is_whole(group) && disks(group).all(|disk| view.is_in_use(disk));
     let (mut transfers, mut busy) = (Vec::new(), BTreeSet::new());
     for scheme in &view.schemes {
-        let gives = |group: &&GroupView| {
-            group.redundancy() == *scheme
-                && group.bytes > 0
-                && group.successor.is_none()
-                && !exhausted.contains(&group.id)
-        };
-        let mut givers: Vec<(f64, &GroupView)> =
-            view.groups.iter().filter(gives).filter(is_steady).map(|group| (load(group), group)).collect();
-        let takers = receiving_groups(view, *scheme)
-            .filter(|(group, _)| is_steady(group) && view.misplaced_slot(group).is_none());
-        let mut takers: Vec<(f64, &GroupView, u64)> =
-            takers.map(|(group, room)| (load(group), group, room)).collect();
-        givers.sort_by(|a, b| b.0.total_cmp(&a.0));
-        takers.sort_by(|a, b| a.0.total_cmp(&b.0));
-        for (high, from) in givers {
+        let takers = takers(view, *scheme);
+        for (high, from) in givers(view, *scheme) {
             let is_free = |group: &GroupView| group.disks().all(|disk| !busy.contains(&disk));
-            if !is_free(from) {
+            if !is_free(from) || exhausted.contains(&from.id) || transfers.len() >= TRANSFERS_MAX {
                 continue;
             }
-            let taker =
-                takers.iter().find(|(_, to, _)| is_free(to)).filter(|(low, ..)| high - low > gain_min);
-            let Some((low, to, room)) = taker.filter(|_| transfers.len() < TRANSFERS_MAX) else { break };
-            let changed = from
-                .disks()
-                .chain(to.disks())
-                .filter(|disk| from.disks().any(|d| d == *disk) != to.disks().any(|d| d == *disk));
+            let taker = takers
+                .iter()
+                .take_while(|(low, _)| high - low > gain_min)
+                .filter(|(_, to)| is_free(to))
+                .map(|(low, to)| (*low, *to, room_in_exchange(view, to, |disk| from.has_disk(disk))))
+                .find(|(.., room)| *room > 0);
+            let Some((low, to, room)) = taker else { continue };
+            let changed =
+                from.disks().chain(to.disks()).filter(|disk| from.has_disk(*disk) != to.has_disk(*disk));
             let per_byte: f64 = changed.map(|disk| 1.0 / view.disks[disk].space.total.max(1) as f64).sum();
-            transfers.push(Transfer { from, to, bytes: (((high - low) / per_byte) as u64).min(*room) });
+            transfers.push(Transfer { from, to, bytes: (((high - low) / per_byte) as u64).min(room) });
             busy.extend(from.disks().chain(to.disks()));
         }
     }
     transfers
+}
+
+/// The largest slot of a full disk whose new disk stays clearly emptier than the old one was, so that no slot moves back.
+pub(crate) fn slot_move(view: &View) -> Option<SlotMove<'_>> {
+    let is_full = |disk: &DiskView| !disk.fits_extent(disk.room());
+    let most = balanced_disks(view).map(DiskView::room).max()?;
+    let groups = view.groups.iter().filter(|group| group.is_measured && group.bytes <= most);
+    let mut slots: Vec<(&GroupView, usize)> = groups
+        .filter(|group| has_movable_data(view, group))
+        .flat_map(|group| (0..group.slots.len()).map(move |index| (group, index)))
+        .filter(|(group, index)| is_full(&view.disks[group.slots[*index].disk]))
+        .collect();
+    slots.sort_by_key(|(group, _)| Reverse(group.bytes));
+    let targets = Targets::new(view);
+    slots.into_iter().take(SLOTS_TRIED).find_map(|(group, index)| {
+        let to = &view.disks[targets.find(group, index, Purpose::Spread)?];
+        let after = to.fullness(to.incoming + to.lacks(group.id, group.bytes));
+        let gain = fullness_without_strays(view, group.slots[index].disk) - after;
+        (gain > START).then_some(SlotMove { group, index, to })
+    })
+}
+
+/// The fullness of a disk once the copies of the slots that it has lost are deleted.
+fn fullness_without_strays(view: &View, at: usize) -> f64 {
+    let disk = &view.disks[at];
+    let is_lost = |id: types::GroupId| view.find_group(id).is_some_and(|group| !group.has_disk(at));
+    let usage = disk.usage.iter().flat_map(|usage| usage.iter());
+    let strays: u64 = usage.filter(|(id, _)| is_lost(**id)).map(|(_, bytes)| bytes).sum();
+    disk.used().saturating_sub(strays) as f64 / disk.space.total.max(1) as f64
 }
 
 fn closed_with_data(view: &View) -> impl Iterator<Item = &GroupView> {

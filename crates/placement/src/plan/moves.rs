@@ -23,7 +23,7 @@ pub(crate) enum Reason {
     Node,
     /// Its disk is draining.
     Disk,
-    /// It shares a node, or a zone with too many others.
+    /// It shares a node, or a zone with too many others, or the rebalance job is moving it off a full disk.
     Spread,
     /// The job that wants it moved is paused.
     Paused,
@@ -55,7 +55,13 @@ pub(crate) fn reason(view: &View, group: &GroupView, index: usize) -> Option<Rea
     if disk.is_draining {
         return Some(unless_paused(disk.job.map(|(_, state)| state), Reason::Disk));
     }
-    let is_spread = view.rebalance.is_some() && view.misplaced_slot(group) == Some(index);
+    // The job sets such a successor itself; see `balance::slot_move`.
+    let relieves = |successor: SuccessorView| {
+        let is_emptier = view.disks[successor.disk].fullness(0) < disk.fullness(0);
+        successor.index == index && view.is_in_use(disk) && is_emptier
+    };
+    let is_spread = view.rebalance.is_some()
+        && (view.misplaced_slot(group) == Some(index) || group.successor.is_some_and(relieves));
     is_spread.then(|| unless_paused(view.rebalance, Reason::Spread))
 }
 

@@ -106,8 +106,8 @@ impl<'a> Targets<'a> {
     }
 }
 
-/// The open groups of a redundancy to which extents may be relocated, each with the bytes that it can take.
-pub(crate) fn receiving_groups(view: &View, scheme: Redundancy) -> impl Iterator<Item = (&GroupView, u64)> {
+/// The open groups of a redundancy to which extents may be relocated if they have room.
+pub(crate) fn open_groups(view: &View, scheme: Redundancy) -> impl Iterator<Item = &GroupView> {
     // With several copies, an open group has at most one on a drained node.
     let may_hold = move |disk: &DiskView| !disk.is_leaving() && (scheme.width() > 1 || view.is_in_use(disk));
     let receives = move |group: &&GroupView| {
@@ -117,8 +117,46 @@ pub(crate) fn receiving_groups(view: &View, scheme: Redundancy) -> impl Iterator
             && group.disks().all(|disk| may_hold(&view.disks[disk]))
             && view.colocated_slot(group).is_none()
     };
+    view.groups.iter().filter(receives)
+}
+
+/// The [`open_groups`] that have room, each with the bytes that it can take.
+pub(crate) fn receiving_groups(view: &View, scheme: Redundancy) -> impl Iterator<Item = (&GroupView, u64)> {
     let room = |group: &GroupView| group.disks().map(|disk| view.disks[disk].room()).min().unwrap_or(0);
-    view.groups.iter().filter(receives).map(move |group| (group, room(group))).filter(|(_, room)| *room > 0)
+    open_groups(view, scheme).map(move |group| (group, room(group))).filter(|(_, room)| *room > 0)
+}
+
+/// The bytes that a group can take at once, or 0 if an extent may not fit. `frees` are the disks on which the relocation
+/// deletes as much as it writes. They may use their reserve, or no data could leave a full disk for a group with full partners.
+pub(crate) fn room_in_exchange(view: &View, to: &GroupView, frees: impl Fn(usize) -> bool) -> u64 {
+    let room = |at: usize| {
+        let disk = &view.disks[at];
+        let room = if frees(at) { disk.space.free.saturating_sub(disk.incoming) } else { disk.room() };
+        if disk.fits_extent(room) { room } else { 0 }
+    };
+    to.disks().map(room).min().unwrap_or(0)
+}
+
+/// The open group on nodes that stay with the most [`room_in_exchange`], if possible without a disk that has just refused a copy.
+pub(crate) fn roomiest_group(
+    view: &View,
+    scheme: Redundancy,
+    frees: impl Fn(usize) -> bool,
+) -> Option<(&GroupView, u64)> {
+    open_groups(view, scheme)
+        .filter(|group| group.disks().all(|disk| view.is_in_use(&view.disks[disk])))
+        .map(|group| (group, room_in_exchange(view, group, &frees)))
+        .filter(|(_, room)| *room > 0)
+        .max_by_key(|(group, room)| (group.disks().all(|disk| !view.disks[disk].is_full), *room))
+}
+
+/// The group that gets the extents of `from` in its own redundancy.
+pub(crate) fn group_instead_of<'a>(view: &'a View, from: &GroupView) -> Option<(&'a GroupView, u64)> {
+    let best = best_group(view, from.redundancy());
+    let is_ample = |(to, room): &(&GroupView, u64)| {
+        *room >= from.bytes || to.disks().all(|disk| view.disks[disk].fits_extent(*room))
+    };
+    best.filter(is_ample).or_else(|| roomiest_group(view, from.redundancy(), |disk| from.has_disk(disk)))
 }
 
 /// The best of the [`receiving_groups`]: on nodes that stay, and with the emptiest disks.

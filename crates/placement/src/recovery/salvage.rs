@@ -12,6 +12,7 @@ use store::{DiskId, FragmentStore};
 use types::GroupId;
 
 use super::each_extent_in;
+use super::rehome::{Unplaced, rehome};
 use crate::cleanup::{Cleanup, Scope, SweepError};
 use crate::copies;
 use crate::driver::Driver;
@@ -19,16 +20,26 @@ use crate::figures::Figures;
 use crate::plan::targets::{Purpose, Targets};
 use crate::presence::Successors;
 use crate::records::RESTORE_COMPLETE;
+use crate::relocate::Relocator;
 use crate::view::View;
 
 /// The result of a salvage.
-#[derive(Clone, Copy, Default, Debug)]
+#[derive(Default, Debug)]
 pub(super) struct Salvaged {
     /// Extents that were found on no disk, and their stored bytes.
     pub(super) missing: u64,
     pub(super) missing_bytes: u64,
     /// Groups for which there is no disk.
     pub(super) without_target: usize,
+    pub(super) search: Search,
+}
+
+/// How far a search of the disks got.
+#[derive(Default, Debug)]
+pub(super) struct Search {
+    /// The disks of which nothing was left out.
+    pub(super) disks: BTreeSet<DiskId>,
+    pub(super) unplaced: Unplaced,
 }
 
 /// The disk that receives a group's copies.
@@ -45,13 +56,15 @@ pub(super) struct Salvage<'a> {
 }
 
 impl Salvage<'_> {
-    /// Salvages `groups`. With `search_all`, the strays of all other groups are looked at too. `accepts_loss` is asked at the end.
+    /// Salvages `groups`. With a `relocator`, the strays of all other groups are looked at too, and homeless ones get
+    /// another group. `accepts_loss` is asked at the end.
     pub(super) async fn run(
         &self,
         groups: &BTreeSet<GroupId>,
-        search_all: bool,
+        relocator: Option<&Relocator>,
         accepts_loss: &(dyn Fn() -> bool + Sync),
     ) -> Result<Salvaged, SweepError> {
+        let search_all = relocator.is_some();
         if groups.is_empty() && !search_all {
             return Ok(Salvaged::default());
         }
@@ -69,9 +82,10 @@ impl Salvage<'_> {
         // Until all data was found after a restore, copies may lie in any group.
         let has_moved =
             search_all || self.driver.record(RESTORE_COMPLETE).unwrap_or(0) != self.driver.state().restored;
-        self.gather(&view, &targets.keys().copied().collect(), has_moved).await?;
+        let search = self.gather(&view, &targets.keys().copied().collect(), has_moved, relocator).await?;
         let missing = self.count_missing(&targets).await?;
-        let mut salvaged = Salvaged { without_target: groups.len() - targets.len(), ..Salvaged::default() };
+        let mut salvaged =
+            Salvaged { without_target: groups.len() - targets.len(), search, ..Salvaged::default() };
         for (id, Target { group, disk, .. }) in &targets {
             let (extents, bytes) = missing.get(id).copied().unwrap_or_default();
             (salvaged.missing, salvaged.missing_bytes) =
@@ -123,9 +137,14 @@ impl Salvage<'_> {
         view: &View,
         groups: &BTreeSet<GroupId>,
         everywhere: bool,
-    ) -> Result<(), SweepError> {
-        for disk in self.driver.stores().into_keys() {
-            let searched: Vec<GroupId> = match self.driver.measure_disk(disk).await {
+        relocator: Option<&Relocator>,
+    ) -> Result<Search, SweepError> {
+        let mut search = Search::default();
+        for (disk, store) in self.driver.stores() {
+            let usage = self.driver.measure_disk(disk).await;
+            // Without its usage, the groups that were created after a backup are unknown.
+            let mut is_complete = usage.is_some();
+            let searched: Vec<GroupId> = match usage {
                 Some(usage) => {
                     usage.keys().copied().filter(|group| everywhere || groups.contains(group)).collect()
                 }
@@ -146,23 +165,34 @@ impl Salvage<'_> {
                 };
                 let mut after = None;
                 loop {
-                    after = match cleanup.step(after).await {
-                        Ok(examined) => examined.last,
+                    let examined = match cleanup.step(after).await {
+                        Ok(examined) => examined,
                         Err(SweepError::List(_) | SweepError::Read(_) | SweepError::Delete(_))
                             if is_optional =>
                         {
-                            None
+                            is_complete = false;
+                            break;
                         }
                         Err(error) => return Err(error),
                     };
+                    // A step skips a disk that has left or failed.
+                    let now = self.driver.presence().store(disk);
+                    is_complete &= now.is_some_and(|now| Arc::ptr_eq(&now, &store) && !now.has_failed());
+                    if let Some(relocator) = relocator {
+                        for stray in examined.homeless {
+                            rehome(self.driver, relocator, stray, &mut search.unplaced).await?;
+                        }
+                    }
                     tokio::task::yield_now().await;
+                    after = examined.last;
                     if after.is_none() {
                         break;
                     }
                 }
             }
+            search.disks.extend(is_complete.then_some(disk));
         }
-        Ok(())
+        Ok(search)
     }
 
     /// For each group, the live extents that its target and the bucket lack, and their bytes.

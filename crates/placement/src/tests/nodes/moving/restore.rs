@@ -1,0 +1,161 @@
+//! The search for data that has moved since a restored backup was taken.
+
+use std::sync::Arc;
+
+use namespace::{Command, ExtentRow, Reply};
+use status::admin::{AdminAnswer, AdminRequest, JobKind, JobState};
+use store::{FragmentStore, Recode};
+use types::{Epoch, ExtentId, FragmentId, FragmentKind, GroupId, LayoutId, Nanos, Redundancy, VolumeId};
+
+use super::full::{COPY, DISK, says};
+use super::{LEN, MINUTE, Mount, Nodes, SECOND, id};
+use crate::copies;
+use crate::records::uuid;
+use crate::tests::put;
+
+impl Nodes {
+    /// Small disks with 20 files.
+    async fn with_small_disks(copies: usize, disks: &[u8]) -> (Nodes, Mount, Vec<ExtentRow>) {
+        let (mut nodes, mount, mut rows) = Nodes::with_files(copies, &[], 0).await;
+        for disk in disks {
+            nodes.add(*disk, DISK).await;
+        }
+        for n in 0..20 {
+            rows.push(mount.seal().await);
+            mount.file(&format!("f{n}"), &rows[n]).await;
+        }
+        (nodes, mount, rows)
+    }
+
+    /// Moves the extents to a group of these disks that the rows do not know, as a job after the backup has done.
+    async fn move_unrecorded(&self, rows: &[ExtentRow], disks: &[u8], needed: u8) {
+        for row in rows {
+            let sources =
+                copies::sources_in(&self.driver.group(row.group).expect("its group"), row.id, row.layout);
+            for (disk, index) in disks.iter().zip(0..) {
+                let kind = FragmentKind::needing(needed);
+                let id = FragmentId { group: GroupId(77), extent: row.id, layout: LayoutId(5), index, kind };
+                let (stored_len, content_crc) = (row.stored_len, Some(row.content_crc));
+                let recode = Recode { id, epoch: Epoch(1), stored_len, content_crc, replaces: false };
+                Arc::clone(&self.disks[disk]).recode(recode, sources.clone()).await.expect("moved");
+            }
+            for (store, id) in sources {
+                store.delete(vec![id]).await.expect("deleted");
+            }
+        }
+    }
+
+    /// Fills all disks up to `left` bytes with fragments that no task deletes.
+    async fn crowd(&self, row: &ExtentRow, left: u64) {
+        for disk in self.disks.values() {
+            for counter in 0..disk.space().free.saturating_sub(left) / (8 << 10) {
+                let extent = ExtentId { volume: VolumeId(9_999), counter, ..row.id };
+                let id = FragmentId { extent, ..crate::tests::fragment(GroupId(78), row) };
+                let (put, data) = put(id, Epoch(1), &[1; 100]);
+                disk.put(put, data).await.expect("stored");
+            }
+        }
+    }
+
+    fn mark_restored(&self) {
+        let restored =
+            Command::Restored { epoch: Epoch(1), sessions: Vec::new(), keep_until: Nanos(i64::MAX) };
+        assert_eq!(self.cluster.service.run(restored), Reply::Done);
+    }
+}
+
+#[tokio::test]
+async fn on_full_disks_data_returns_in_the_redundancy_in_which_it_was_found() {
+    let (mut nodes, mount, rows) = Nodes::with_small_disks(3, &[10, 20, 30]).await;
+    nodes.move_unrecorded(&rows, &[10, 20, 30], 2).await;
+    nodes.crowd(&rows[0], COPY).await;
+    nodes.mark_restored();
+    nodes.run(10 * SECOND).await;
+    let job = nodes.latest(JobKind::Restore);
+    assert!(says(&job, JobState::Done, "searched 3 disks;"), "{job:?}");
+    assert_eq!(nodes.assert_complete(&mount, &rows).await, [Redundancy::coded(2, 1).expect("a code"); 20]);
+    assert!(nodes.bad.try_recv().is_err(), "no disk is blamed");
+}
+
+#[tokio::test]
+async fn without_any_space_the_search_waits_and_uses_new_disks() {
+    let (mut nodes, mount, rows) = Nodes::with_small_disks(2, &[10, 20]).await;
+    nodes.move_unrecorded(&rows, &[10, 20], 1).await;
+    nodes.crowd(&rows[0], 0).await;
+    nodes.mark_restored();
+    nodes.run(20 * SECOND).await;
+    let job = nodes.latest(JobKind::Restore);
+    assert!(
+        says(&job, JobState::Running, &format!("no space for about {}", types::ByteSize(20 * LEN as u64))),
+        "{job:?}"
+    );
+    assert!(nodes.bad.try_recv().is_err(), "no disk is blamed");
+
+    // A canceled search is taken up again after a day.
+    assert!(matches!(
+        nodes.ask(AdminRequest::CancelJob { id: job.id, expected: None }).await,
+        AdminAnswer::Job(_)
+    ));
+    nodes.run(5 * SECOND).await;
+    assert_eq!(nodes.latest(JobKind::Restore).state, JobState::Canceled);
+    nodes.clock.advance(24 * 60 * MINUTE);
+    nodes.add(30, DISK).await;
+    nodes.add(40, DISK).await;
+    nodes.run(10 * SECOND).await;
+    assert_eq!(nodes.latest(JobKind::Restore).state, JobState::Done);
+    assert_eq!(nodes.assert_complete(&mount, &rows).await, [Redundancy::copies(2); 20]);
+}
+
+#[tokio::test]
+async fn the_search_waits_for_a_disk_only_while_that_may_hold_missing_data() {
+    for (has_moved, returns) in [(false, false), (true, true), (true, false)] {
+        let (mut nodes, mount, rows) = Nodes::with_small_disks(2, &[10, 20]).await;
+        nodes.add(30, DISK).await;
+        nodes.move_unrecorded(if has_moved { &rows } else { &[] }, &[30], 1).await;
+        nodes.driver.left(id(30));
+        nodes.mark_restored();
+        nodes.run(20 * SECOND).await;
+        let job = nodes.latest(JobKind::Restore);
+        if !has_moved {
+            assert!(says(&job, JobState::Done, "searched 2 disks and skipped 1 unavailable disk"), "{job:?}");
+            continue;
+        }
+        assert!(says(&job, JobState::Running, "is unavailable and may hold 20 extents"), "{job:?}");
+        match returns {
+            true => nodes.arrive(30).await,
+            false => {
+                _ = nodes.ask(AdminRequest::FailDisk { disk: uuid(id(30)), accept_data_loss: false }).await
+            }
+        }
+        nodes.run(10 * SECOND).await;
+        assert_eq!(nodes.latest(JobKind::Restore).state, JobState::Done);
+        if returns {
+            nodes.assert_complete(&mount, &rows).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn data_on_disks_that_the_backup_does_not_know_returns_when_they_do() {
+    let (mut nodes, mount, rows) = Nodes::with_small_disks(2, &[10, 20]).await;
+    nodes.move_unrecorded(&rows, &[10], 1).await;
+    let late = Arc::new(nodes.disks[&10].duplicate());
+    let strays = late.list(GroupId(77), None, 100).await.expect("listed");
+    nodes.disks[&10].delete(strays.into_iter().map(|stray| stray.id).collect()).await.expect("deleted");
+    nodes.crowd(&rows[0], 0).await;
+    nodes.mark_restored();
+    nodes.run(5 * SECOND).await;
+    let first = nodes.latest(JobKind::Restore);
+    assert!(
+        says(&first, JobState::Done, "until every disk that was added after the backup is online"),
+        "{first:?}"
+    );
+
+    nodes.disks.insert(30, late);
+    nodes.arrive(30).await;
+    nodes.add(40, DISK).await;
+    nodes.run(10 * SECOND).await;
+    let second = nodes.latest(JobKind::Restore);
+    assert!(second.id > first.id && second.state == JobState::Done, "{second:?}");
+    assert_eq!(nodes.assert_complete(&mount, &rows).await, [Redundancy::copies(2); 20]);
+}
