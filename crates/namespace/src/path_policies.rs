@@ -13,7 +13,7 @@ use crate::overlay::Overlay;
 use crate::placement::change::set_options;
 use crate::query::Query;
 use crate::row::{self, data::Extent, volume::Volume};
-use crate::rows::RowsError;
+use crate::rows::{Rows, RowsError};
 use crate::tx::Outcome;
 
 /// The most directories and files of a volume that have a policy of their own.
@@ -52,6 +52,12 @@ pub fn path_policies(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<PathPolicies, RowsEr
     Ok(list.into_iter().flatten().collect())
 }
 
+/// The inodes of a volume that have a policy, deleted ones included.
+pub(crate) fn inodes(rows: &dyn Rows, volume: VolumeId) -> Result<Vec<Ino>, RowsError> {
+    let policies: Option<Vec<(Ino, PathPolicy)>> = row::get(rows, &key(volume))?;
+    Ok(policies.into_iter().flatten().map(|(ino, _)| ino).collect())
+}
+
 /// Replaces all path policies of a volume, and their summary in its options.
 pub(crate) fn set(over: &mut Overlay<'_>, volume: VolumeId, policies: &[(Ino, PathPolicy)]) -> Outcome<()> {
     if policies.len() > PATH_POLICIES_MAX {
@@ -67,11 +73,16 @@ pub(crate) fn set(over: &mut Overlay<'_>, volume: VolumeId, policies: &[(Ino, Pa
 }
 
 pub(crate) fn relabel(over: &mut Overlay<'_>, changes: &[Relabel]) -> Outcome<()> {
+    let forgets_fingerprints = crate::level::feature_level(over)? >= 2;
     for change in changes {
         let key = keys::extent(change.extent);
         let Some(extent) = row::get::<Extent>(over, &key)? else { continue };
         if extent.refs > 0 && change.references.is_none_or(|references| references == extent.refs) {
             let codec = extent.codec.labeled(Redundancy::from_bits(change.label));
+            // A fingerprint includes the label, so new data that asks for the old one would share this extent.
+            if forgets_fingerprints && codec != extent.codec {
+                crate::fingerprints::forget(over, change.extent)?;
+            }
             over.put(key, row::value(&Extent { codec, ..extent }));
         }
     }

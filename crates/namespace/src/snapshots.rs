@@ -11,12 +11,13 @@
 //! | `layered`, `merge` | reading a snapshot or a clone |
 //! | `versions` | changing a row that snapshots may see |
 //! | `background`, `prune`, `flatten`, `rollback` | the work that `Reclaim` does in steps |
-//! | `answer`, `diff`, `held` | the queries |
+//! | `answer`, `deleted_paths`, `diff`, `held` | the queries |
 
 pub(crate) mod answer;
 pub(crate) mod background;
 pub(crate) mod catalog;
 pub(crate) mod change;
+mod deleted_paths;
 mod diff;
 mod encoding;
 mod flatten;
@@ -188,6 +189,10 @@ pub enum SnapshotQuery {
         /// How many versions to look at.
         look: u32,
     },
+    /// The inodes of a volume that have a path policy, but no name any more. Release 0.2 cannot decode this query.
+    DeletedPaths(VolumeId),
+    /// Whether any file has got or lost extents since a snapshot, which may be deleted. Release 0.2 cannot decode this query.
+    HasDataChanged(SnapshotId),
     /// A query of one-way replication.
     Replication(ReplicationQuery),
     /// A query of two-way replication.
@@ -220,6 +225,10 @@ pub enum SnapshotAnswer {
         /// The cursor of the next page, if there is one.
         next: Option<Vec<u8>>,
     },
+    /// To `DeletedPaths`.
+    DeletedPaths(Vec<DeletedPath>),
+    /// To `HasDataChanged`.
+    HasDataChanged(bool),
     /// To `Replication`.
     Replication(ReplicationAnswer),
     /// To `TwoWay`.
@@ -272,6 +281,15 @@ pub struct SnapshotInfo {
     pub used: u64,
     /// Its inodes.
     pub inodes: u64,
+}
+
+/// A deleted directory or file that has a path policy.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DeletedPath {
+    /// Its inode.
+    pub ino: Ino,
+    /// The name of the oldest snapshot that contains it, and its path there.
+    pub snapshot: Option<(Vec<u8>, Vec<u8>)>,
 }
 
 /// A file that differs between two states of a volume. At least one path is set.

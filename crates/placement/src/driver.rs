@@ -62,6 +62,8 @@ pub struct Driver {
     published: watch::Sender<Arc<Vec<Group>>>,
     /// Held while groups or records are changed.
     changing: Mutex<()>,
+    /// The layout that was opened for relocations, unless it may be closed by now.
+    pub(crate) relocation_layout: Mutex<Option<types::LayoutId>>,
     bad_copies: mpsc::Sender<BadCopy>,
     /// Counts reads and writes, to see whether there is foreground I/O.
     served: AtomicU64,
@@ -76,6 +78,14 @@ pub(crate) struct Schemes {
     wanted: BTreeSet<Redundancy>,
     /// The options of all volumes.
     pub(crate) volumes: BTreeMap<VolumeId, types::VolumeOptions>,
+    /// The volumes whose extents each clone may share.
+    pub(crate) ancestors: BTreeMap<VolumeId, Vec<VolumeId>>,
+    /// The volumes whose ancestors could not be read yet.
+    pub(crate) unread: BTreeSet<VolumeId>,
+    /// For each source, the labels that its clones ask for. They are also among the paths of its options.
+    pub(crate) of_clones: BTreeMap<VolumeId, BTreeSet<Redundancy>>,
+    /// Rises with each change of the above.
+    pub(crate) version: u64,
     /// See [`Driver::mirrored`].
     pub(crate) mirrored: BTreeSet<VolumeId>,
     pub(crate) tiers: options::Tiers,
@@ -161,6 +171,7 @@ impl Driver {
             groups: Lock::default(),
             published: watch::Sender::default(),
             changing: Mutex::new(()),
+            relocation_layout: Mutex::new(None),
             bad_copies,
             served: AtomicU64::new(0),
             served_elsewhere: AtomicU64::new(0),

@@ -4,10 +4,11 @@
 
 mod drain;
 mod emptying;
-mod labels;
+pub(crate) mod labels;
 mod rebalance;
 mod redundancy;
 mod tiering;
+mod upkeep;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,10 +19,10 @@ use crate::cleanup::SweepError;
 use crate::driver::Driver;
 use crate::figures::Figures;
 use crate::plan::moves;
-use crate::plan::targets::{Targets, best_group};
+use crate::plan::targets::{Targets, best_group, group_instead_of};
 use crate::records::Goal;
 use crate::relocate::Relocator;
-use crate::view::View;
+use crate::view::{GroupView, View};
 use emptying::Emptying;
 
 /// Bytes that one step relocates to one group.
@@ -45,6 +46,7 @@ pub(crate) struct Jobs {
     rebalance: rebalance::State,
     passes: BTreeMap<u64, redundancy::Pass>,
     tiering: tiering::State,
+    upkeep: upkeep::State,
 }
 
 impl Jobs {
@@ -55,6 +57,7 @@ impl Jobs {
             rebalance: rebalance::State::new(driver.elapsed()),
             passes: BTreeMap::new(),
             tiering: tiering::State::default(),
+            upkeep: upkeep::State::default(),
             driver,
         }
     }
@@ -72,14 +75,17 @@ impl Jobs {
         self.emptying.expire(&view, self.driver.elapsed());
         self.start_rebalance(&view).await?;
         self.start_redundancy().await?;
-        let mut outcomes =
-            vec![self.make_room(&view).await, self.tier(&view).await.map_err(SweepError::from)];
+        let emptied = self.make_room(&view).await;
+        let trouble = emptied.as_ref().err().map(SweepError::as_obstacle);
+        let mut outcomes = vec![emptied, self.tier(&view).await.map_err(SweepError::from)];
+        outcomes.push(self.prune_policies().await.map_err(SweepError::from));
+        outcomes.push(self.review_policies().await.map_err(SweepError::from));
         let jobs = self.driver.active_jobs();
         self.passes.retain(|id, _| jobs.iter().any(|job| job.id() == *id));
         for job in jobs.iter().filter(|job| job.is_running()) {
             let view = self.driver.view();
-            outcomes.push(match job.goal {
-                Goal::Drain { retire, .. } => self.drain(&view, job, retire).await,
+            let outcome = match job.goal {
+                Goal::Drain { retire, .. } => self.drain(&view, job, retire, trouble.clone()).await,
                 Goal::Rebalance => self.rebalance(&view, job).await,
                 Goal::Redundancy { volume, to, .. } => {
                     self.redundancy(&view, job, types::VolumeId(volume), to).await
@@ -89,7 +95,11 @@ impl Jobs {
                     continue;
                 }
                 Goal::Fail { .. } | Goal::Restore => continue,
-            });
+            };
+            if let Err(error) = &outcome {
+                self.driver.note_obstacle(job.id(), error.as_obstacle()).await?;
+            }
+            outcomes.push(outcome);
         }
         if outcomes.contains(&Ok(JobsStep::More)) {
             return Ok(JobsStep::More);
@@ -101,15 +111,17 @@ impl Jobs {
     async fn make_room(&mut self, view: &View) -> Result<JobsStep, SweepError> {
         let (targets, exhausted) = (Targets::new(view), self.emptying.exhausted());
         let is_throttled = self.driver.is_throttled();
-        let is_drain = |group: &crate::view::GroupView| {
+        let is_drain = |group: &GroupView| {
             (0..group.slots.len()).any(|index| moves::reason(view, group, index) == Some(moves::Reason::Disk))
         };
         let stuck = view.groups.iter().filter(|group| group.is_closed && !exhausted.contains(&group.id));
         let stuck = stuck.filter(|group| {
             moves::needs_emptying(view, &targets, group) && !(is_throttled && is_drain(group))
         });
-        let mut stuck: Vec<_> =
-            stuck.filter_map(|from| Some((from, best_group(view, from.redundancy())?))).collect();
+        // Small extents may fit where a large one does not.
+        let target =
+            |from: &GroupView| group_instead_of(view, from).or_else(|| best_group(view, from.redundancy()));
+        let mut stuck: Vec<_> = stuck.filter_map(|from| Some((from, target(from)?))).collect();
         stuck.sort_by_key(|(from, _)| view.copies_held(from));
         stuck.truncate(EMPTIED_MAX);
         let share = stuck.len() as u64;

@@ -10,7 +10,7 @@
 //! | `driver`, `records` | the placement driver; what it stores about disks, nodes and jobs |
 //! | `presence`, `view` | failure detection; a snapshot of the cluster for decisions |
 //! | `plan` | the decisions: groups, rebuilds, moves, node drains, balance and tiers |
-//! | `paths` | the policies of directories and files |
+//! | `paths`, `family` | the policies of directories and files; the redundancy of data that clones share |
 //! | `offload`, `temperature` | the border to the keeper of the bucket; the temperature of extents |
 //! | `providing` | groups for the redundancy of new volumes |
 //! | `fill`, `audit` | rebuilds and slot moves; the comparison of complete slots after a restart |
@@ -19,15 +19,16 @@
 //! | `scrub`, `repair` | scrub: every copy is read within a period, to find bit rot; bad copies are replaced by good ones |
 //! | `reclaim`, `cleanup`, `sweep`, `strays` | garbage collection: dead extents; which other fragments may go; the tasks that look for those |
 //! | `background`, `figures` | the background tasks and their rate limits; their counters |
-//! | `check`, `verify`, `copies` | fsck of a running and of a stopped cluster; finding and comparing stored copies |
+//! | `check`, `verify`, `copies` | what can be read, and with how many copies; the checksums of a stopped machine; finding and comparing stored copies |
 
 mod admin;
 mod audit;
 mod background;
-mod check;
+pub mod check;
 mod cleanup;
 mod copies;
 mod driver;
+mod family;
 mod figures;
 mod fill;
 mod jobs;

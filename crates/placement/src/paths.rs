@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use namespace::{Answer, PathPolicies, Query};
+use namespace::{Answer, DeletedPath, PathPolicies, Query, SnapshotAnswer, SnapshotQuery};
 use types::{Ino, PathPolicy, VolumeId};
 
 use crate::driver::{Driver, DriverError};
@@ -66,11 +66,40 @@ impl<'a> Paths<'a> {
         Ok(Some(at))
     }
 
+    /// The policies that are set, without those of deleted paths that no snapshot contains.
+    pub(crate) async fn in_use(self) -> Result<PathPolicies, DriverError> {
+        let mut policies = self.own;
+        for path in
+            self.driver.deleted_paths(self.volume).await?.iter().filter(|path| path.snapshot.is_none())
+        {
+            policies.remove(&path.ino);
+        }
+        Ok(policies)
+    }
+
     /// The path of an inode, unless it was removed.
     pub(crate) async fn path(&self, ino: Ino) -> Result<Option<String>, DriverError> {
         Ok(match self.driver.service().read(Query::Path { volume: self.volume, ino }).await? {
             Answer::Bytes(path) => Some(String::from_utf8_lossy(&path).into_owned()),
             _ => None,
         })
+    }
+}
+
+impl Driver {
+    /// Below feature level 2, another metadata partition may have a leader that does not know the query.
+    pub(crate) fn knows_deleted_paths(&self, volume: VolumeId) -> bool {
+        self.level() >= 2 || self.service().partition_of(volume) == 0
+    }
+
+    /// The deleted directories and files of a volume that have a policy, as far as they are known.
+    pub(crate) async fn deleted_paths(&self, volume: VolumeId) -> Result<Vec<DeletedPath>, DriverError> {
+        if !self.knows_deleted_paths(volume) {
+            return Ok(Vec::new());
+        }
+        match self.service().read(Query::Snapshots(SnapshotQuery::DeletedPaths(volume))).await? {
+            Answer::Snapshots(SnapshotAnswer::DeletedPaths(paths)) => Ok(paths),
+            _ => Err(DriverError::Protocol),
+        }
     }
 }

@@ -60,12 +60,18 @@ impl Providing {
                 }
                 _ => driver.require_level().await.is_ok(),
             };
+            let rolls_back = match &change {
+                SnapshotChange::Rollback { to, .. } => Some(to.volume),
+                _ => None,
+            };
             let envelope = Envelope { slot: None, command: Command::Snapshot(change) };
-            match (is_supported, is_promised) {
+            let reply = match (is_supported, is_promised) {
                 (false, _) => Ok(Reply::Failed(Errno::EOPNOTSUPP)),
                 (true, false) => service.call(envelope).await,
                 (true, true) => service.call_promised(envelope).await,
-            }
+            };
+            driver.hints().rolled_back.extend(rolls_back);
+            reply
         })
     }
 }

@@ -87,10 +87,14 @@ impl Query {
             | Query::DeadExtents { volume, .. }
             | Query::Scattered { volume, .. }
             | Query::Placement(
-                PlacementQuery::Extents { volume, .. } | PlacementQuery::Parts { volume, .. },
+                PlacementQuery::Extents { volume, .. }
+                | PlacementQuery::Parts { volume, .. }
+                | PlacementQuery::Uses { volume, .. }
+                | PlacementQuery::Path { volume, .. },
             )
             | Query::Snapshots(
                 SnapshotQuery::Catalog(volume)
+                | SnapshotQuery::DeletedPaths(volume)
                 | SnapshotQuery::Held { volume, .. }
                 | SnapshotQuery::TwoWay(volume, _)
                 | SnapshotQuery::CloneSession { volume, .. }
@@ -100,6 +104,7 @@ impl Query {
                     | ReplicationQuery::LastComplete(volume),
                 ),
             ) => Some(*volume),
+            Query::Snapshots(SnapshotQuery::HasDataChanged(since)) => Some(since.volume),
             Query::Snapshots(SnapshotQuery::Changes { from, .. }) => Some(from.volume),
             Query::Rows { from, .. } => volume_of_range(from, from),
             Query::RowsAt { keys } => keys.iter().find_map(|key| volume_of_range(key, key)),

@@ -19,6 +19,14 @@ pub(crate) fn answer(rows: &dyn Rows, query: &SnapshotQuery) -> Outcome<Snapshot
         SnapshotQuery::Changes { from, to, cursor, look } => {
             diff::page(rows, *from, *to, cursor, *look as usize)
         }
+        SnapshotQuery::DeletedPaths(volume) => {
+            super::deleted_paths::list(rows, *volume).map(SnapshotAnswer::DeletedPaths)
+        }
+        SnapshotQuery::HasDataChanged(since) => {
+            let numbers = (since.number, layered::PRESENT);
+            let page = super::index::page(rows, since.volume, &[kind::MAP], numbers, &[], 1)?;
+            Ok(SnapshotAnswer::HasDataChanged(!page.entries.is_empty()))
+        }
         SnapshotQuery::Replication(query) => {
             crate::replication::answer::answer(rows, query).map(SnapshotAnswer::Replication)
         }

@@ -1,8 +1,8 @@
 //! The commands, queries and answers about snapshots as bytes.
 
 use super::{
-    Catalog, FileChange, OldReference, Retention, SnapshotAnswer, SnapshotChange, SnapshotId, SnapshotInfo,
-    SnapshotQuery, Trashed,
+    Catalog, DeletedPath, FileChange, OldReference, Retention, SnapshotAnswer, SnapshotChange, SnapshotId,
+    SnapshotInfo, SnapshotQuery, Trashed,
 };
 use crate::wire::{wire_enum, wire_struct};
 
@@ -11,6 +11,7 @@ wire_struct!(Retention { schedule, held_limit, trash_seconds });
 wire_struct!(Trashed { since, seconds_left });
 wire_struct!(SnapshotInfo { number, name, time, is_flushed, is_deleted, clones, size, used, inodes });
 wire_struct!(FileChange { ino, kind, old_path, new_path, is_renamed, is_modified });
+wire_struct!(DeletedPath { ino, snapshot });
 wire_struct!(OldReference { extent, refs, bytes, born, died });
 wire_struct!(Catalog {
     snapshots,
@@ -45,6 +46,8 @@ wire_enum!(SnapshotQuery {
     4 => CloneSession { volume, node },
     5 => Replication(query),
     6 => TwoWay(volume, query),
+    20 => DeletedPaths(volume),
+    21 => HasDataChanged(since),
 });
 
 wire_enum!(SnapshotAnswer {
@@ -54,4 +57,6 @@ wire_enum!(SnapshotAnswer {
     4 => CloneSession(session),
     5 => Replication(answer),
     6 => TwoWay(answer),
+    20 => DeletedPaths(paths),
+    21 => HasDataChanged(has_changed),
 });

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use namespace::{PATH_POLICIES_MAX, PlacementChange, VolumeInfo};
+use namespace::{DeletedPath, PATH_POLICIES_MAX, PathPolicies, PlacementChange, VolumeInfo};
 use status::admin::{AdminAnswer, JobState, PathRule};
 use types::{Compression, Ino, PathPolicy, Redundancy};
 
@@ -28,11 +28,31 @@ fn parse(rule: &PathRule) -> Result<PathPolicy, Refusal> {
     })
 }
 
+/// A deleted path as `@SNAPSHOT/PATH`, if a snapshot contains it.
+fn in_snapshot(deleted: &DeletedPath) -> Option<String> {
+    let (snapshot, path) = deleted.snapshot.as_ref()?;
+    Some(format!("@{}{}", String::from_utf8_lossy(snapshot), String::from_utf8_lossy(path)))
+}
+
+fn with_policy(mut policies: PathPolicies, ino: Ino, policy: PathPolicy) -> PathPolicies {
+    match policy == PathPolicy::INHERIT {
+        true => policies.remove(&ino),
+        false => policies.insert(ino, policy),
+    };
+    policies
+}
+
 impl Driver {
     pub(super) async fn path_policies(&self, name: &str) -> Answered {
-        let (paths, mut rules) = (Paths::of(self, self.volume_named(name).await?.id).await?, Vec::new());
+        let volume = self.volume_named(name).await?.id;
+        let (paths, mut rules) = (Paths::of(self, volume).await?, Vec::new());
+        let deleted = self.deleted_paths(volume).await?;
         for (ino, policy) in &paths.own {
-            rules.extend(paths.path(*ino).await?.map(|path| PathRule {
+            let path = match deleted.iter().find(|deleted| deleted.ino == *ino) {
+                Some(deleted) => in_snapshot(deleted),
+                None => paths.path(*ino).await?,
+            };
+            rules.extend(path.map(|path| PathRule {
                 path,
                 redundancy: policy.redundancy.map(|redundancy| redundancy.to_string()),
                 compression: policy.compression.map(|method| method.to_string()),
@@ -47,7 +67,14 @@ impl Driver {
     pub(super) async fn set_path_policy(&self, name: &str, rule: &PathRule, by: &str) -> Answered {
         let (asked, volume) = (parse(rule)?, self.volume_named(name).await?);
         let mut paths = Paths::of(self, volume.id).await?;
-        let ino = self.await_path(&paths, name, &rule.path).await?;
+        let deleted = match asked == PathPolicy::INHERIT {
+            true => self.find_deleted(&paths, &volume, &rule.path).await?,
+            false => None,
+        };
+        let ino = match deleted {
+            Some(ino) => ino,
+            None => self.await_path(&paths, name, &rule.path).await?,
+        };
         let changed = |old: PathPolicy| if asked == PathPolicy::INHERIT { asked } else { asked.or(old) };
         let old = paths.own.get(&ino).copied().unwrap_or_default();
         if changed(old) == old && asked.redundancy.is_none() {
@@ -57,9 +84,11 @@ impl Driver {
         let outer = paths.policy(paths.parent(ino).await?).await?.redundancy.unwrap_or(own);
         let (from, to) = (old.redundancy.unwrap_or(outer), changed(old).redundancy.unwrap_or(outer));
         let moves_data = asked.redundancy.is_some() || old.redundancy != changed(old).redundancy;
+        let mut bytes = 0;
         if moves_data {
-            self.check_relatives(&volume, from, to).await?;
-            self.check_redundancy(0, from, to).await?;
+            self.check_sharing(&volume, from, to).await?;
+            self.check_redundancy(to).await?;
+            bytes = self.check_space(volume.id, (own, with_policy(paths.own, ino, changed(old))), to).await?;
         }
         if let Some(why) = options_blocker(self).await {
             return Err(Refusal::Later(format!("cannot change the policy yet: {why}")));
@@ -67,24 +96,22 @@ impl Driver {
         self.provide(to).await?;
 
         let changing = self.lock_changes().await;
-        let (paths, mut policies) = (Paths::of(self, volume.id).await?, Vec::new());
-        for (other, policy) in paths.own.iter().filter(|(other, _)| **other != ino) {
-            policies.extend(paths.path(*other).await?.map(|_| (*other, *policy)));
-        }
-        let old = paths.own.get(&ino).copied().unwrap_or_default();
-        policies.extend(Some((ino, changed(old))).filter(|(_, new)| *new != PathPolicy::INHERIT));
+        let policies = Paths::of(self, volume.id).await?.in_use().await?;
+        let old = policies.get(&ino).copied().unwrap_or_default();
+        let policies = Vec::from_iter(with_policy(policies, ino, changed(old)));
         if policies.len() > PATH_POLICIES_MAX {
             return Err(Refusal::Invalid(format!(
                 "volume {name} already has {PATH_POLICIES_MAX} path policies; set one on a common directory instead"
             )));
         }
         // The job comes first: a leader that fails in between leaves no change without one.
-        let action = format!("/{}: {old} to {}", rule.path.trim_start_matches('/'), changed(old));
+        let root = if deleted.is_some() && rule.path.starts_with('@') { "" } else { "/" };
+        let action = format!("{root}{}: {old} to {}", rule.path.trim_start_matches('/'), changed(old));
         let goal = match moves_data {
             true => self.replace_conversion(&volume, own, by).await?,
             false => Goal::Reduction { volume: volume.id.0 },
         };
-        let job = self.start_job(goal, name.to_owned(), 0, (by, action)).await?;
+        let job = self.start_job(goal, name.to_owned(), bytes, (by, action)).await?;
         self.change(PlacementChange::SetPathPolicies { volume: volume.id, policies }).await?;
         self.learn_schemes().await?;
         drop(changing);
@@ -94,6 +121,23 @@ impl Driver {
         }
         self.end_job(job.id, JobState::Done, None).await?;
         Ok(AdminAnswer::Done)
+    }
+
+    /// The deleted inode that a snapshot has at this path, unless the path exists now. It may also be given as [`in_snapshot`] shows it.
+    async fn find_deleted(
+        &self,
+        paths: &Paths<'_>,
+        volume: &VolumeInfo,
+        path: &str,
+    ) -> Result<Option<Ino>, Refusal> {
+        let (exists, wanted) = (paths.find(path).await?.is_some(), path.trim_matches('/'));
+        let is_meant = |deleted: &DeletedPath| {
+            in_snapshot(deleted).is_some_and(|shown| {
+                shown == wanted || shown.split_once('/').is_some_and(|(_, former)| former == wanted)
+            })
+        };
+        let deleted = if exists { Vec::new() } else { self.deleted_paths(volume.id).await? };
+        Ok(deleted.into_iter().find(is_meant).map(|deleted| deleted.ino))
     }
 
     async fn await_path(&self, paths: &Paths<'_>, volume: &str, path: &str) -> Result<Ino, Refusal> {

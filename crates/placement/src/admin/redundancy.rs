@@ -1,14 +1,15 @@
 //! The request to change the redundancy of a volume.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use namespace::{PlacementChange, VolumeInfo};
 use status::admin::{AdminAnswer, JobState};
-use types::{ByteSize, Redundancy};
+use types::Redundancy;
 
 use super::{Answered, Refusal};
 use crate::copies::fragments;
 use crate::driver::Driver;
+use crate::paths::Paths;
 use crate::records::Goal;
 
 impl Driver {
@@ -35,8 +36,10 @@ impl Driver {
             _ => {}
         }
         let from = self.redundancy_or_default(&volume);
-        self.check_relatives(&volume, from, wanted).await?;
-        self.check_redundancy(volume.used, from, wanted).await?;
+        self.check_sharing(&volume, from, wanted).await?;
+        self.check_redundancy(wanted).await?;
+        let policies = Paths::of(self, volume.id).await?.own;
+        let bytes = self.check_space(volume.id, (wanted, policies), wanted).await?;
         self.require_level().await?;
         let changing = self.lock_changes().await;
         self.learn_schemes().await?;
@@ -45,7 +48,7 @@ impl Driver {
         }
         let goal = Goal::Redundancy { volume: volume.id.0, from, to: wanted };
         let started = (by, format!("started: {from} to {wanted}"));
-        let job = self.start_job(goal, name.to_owned(), volume.used, started).await?;
+        let job = self.start_job(goal, name.to_owned(), bytes, started).await?;
         drop(changing);
         // Mounts need groups of the new redundancy as soon as they see the change.
         self.provide(wanted).await?;
@@ -56,7 +59,17 @@ impl Driver {
         Ok(AdminAnswer::Job(job))
     }
 
-    /// Shared data has the redundancy of the volume that wrote it, so no clone may ask to survive more losses than that.
+    /// A job gives shared data the highest redundancy that is asked of it. Below feature level 2, a leader of release 0.2 could undo that.
+    pub(super) async fn check_sharing(
+        &self,
+        volume: &VolumeInfo,
+        from: Redundancy,
+        to: Redundancy,
+    ) -> Result<(), Refusal> {
+        if self.level() >= 2 { Ok(()) } else { self.check_relatives(volume, from, to).await }
+    }
+
+    /// Refuses a change after which a clone would ask to survive more losses than the volume that wrote its data.
     pub(super) async fn check_relatives(
         &self,
         volume: &VolumeInfo,
@@ -87,13 +100,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Whether the cluster can convert so many bytes.
-    pub(super) async fn check_redundancy(
-        &self,
-        bytes: u64,
-        from: Redundancy,
-        to: Redundancy,
-    ) -> Result<(), Refusal> {
+    /// Whether the clients and the nodes allow a redundancy.
+    pub(super) async fn check_redundancy(&self, to: Redundancy) -> Result<(), Refusal> {
         let old_clients = self.old_clients().await.join(", ");
         if !old_clients.is_empty() {
             return Err(Refusal::Later(format!(
@@ -101,25 +109,15 @@ impl Driver {
             )));
         }
         let view = self.view();
-        let mut free: BTreeMap<Option<usize>, u64> = BTreeMap::new();
-        for disk in view.disks.iter().filter(|disk| disk.works && view.is_in_use(disk)) {
-            *free.entry(disk.node).or_default() += disk.room();
-        }
+        let disks = view.disks.iter().filter(|disk| disk.works && view.is_in_use(disk));
+        let count = disks.map(|disk| disk.node).collect::<BTreeSet<_>>().len();
         // Until there are groups of the new redundancy, the volume could not be written.
-        if free.len() < to.width() {
-            let (count, unit) = (free.len(), if view.is_cluster { "nodes with disks" } else { "disks" });
+        if count < to.width() {
+            let unit = if view.is_cluster { "nodes with disks" } else { "disks" };
             return Err(Refusal::Later(format!(
                 "{} need {} {unit}, but {count} are available; add some or request a lower redundancy",
                 fragments(to),
                 to.width()
-            )));
-        }
-        let (needed, free) =
-            (to.raw_bytes(bytes).saturating_sub(from.raw_bytes(bytes)), free.values().sum::<u64>());
-        if needed > free {
-            let (needed, free) = (ByteSize(needed), ByteSize(free));
-            return Err(Refusal::Later(format!(
-                "the additional copies need {needed}, but the disks have {free} free; add disks"
             )));
         }
         Ok(())

@@ -43,7 +43,7 @@ impl Driver {
         if let Some(cold) = new.cold_redundancy.filter(|cold| volume.options.cold_redundancy != Some(*cold)) {
             let usual = self.redundancy_or_default(&volume);
             self.check_relatives(&volume, usual, cold).await?;
-            self.check_redundancy(0, usual, cold).await?;
+            self.check_redundancy(cold).await?;
         }
         if let Some(why) = options_blocker(self).await {
             return Err(Refusal::Later(format!("cannot change the policy yet: {why}")));

@@ -17,12 +17,18 @@ const BURST: Duration = Duration::from_secs(1);
 /// The time in which all live clients have called a new leader.
 const CLIENTS_REPORT: Duration = Duration::from_secs(3);
 
+type Meter = Box<dyn Fn(VolumeId) -> Option<u64> + Send>;
+
 #[derive(Default)]
 pub(crate) struct Hints {
     /// Disks with the groups of which they may have fragments that do not belong there.
     pub(crate) unclean: BTreeSet<(DiskId, GroupId)>,
     /// Disks with the groups in which they have no slot, and were found to hold no live extent.
     pub(crate) cleaned: BTreeSet<(DiskId, GroupId)>,
+    /// A disk that has arrived is being searched for fragments that belong elsewhere.
+    pub(crate) is_searching_disk: bool,
+    /// Volumes of which a read has missed a fragment that could not be replaced.
+    pub(crate) lacks_fragments: BTreeSet<VolumeId>,
     /// Slots that were lost by changes that are not published yet.
     pub(super) lost_slots: Vec<(DiskId, GroupId)>,
     /// Groups whose complete slots have to be compared, each with the number of its latest request.
@@ -35,6 +41,14 @@ pub(crate) struct Hints {
     pub(crate) unsettled_layout: Option<LayoutId>,
     /// Volumes with extents in groups of another redundancy than they ask for.
     pub(crate) wrong_redundancy: BTreeSet<VolumeId>,
+    /// Volumes whose files may have older labels now.
+    pub(crate) rolled_back: BTreeSet<VolumeId>,
+    /// See [`Driver::set_meter`].
+    pub(crate) meter: Option<Meter>,
+    /// Outside a search, data that has moved since a restored backup was found, and its group has no space for it.
+    pub(crate) has_homeless: bool,
+    /// The redundancies in which the job `restore` has found such data. They have groups while it is active.
+    pub(crate) found_schemes: BTreeSet<types::Redundancy>,
     /// Live clients below feature level 1.
     old_clients: Vec<String>,
     /// The metadata service has room for intents.
@@ -73,6 +87,11 @@ impl Driver {
     /// Sets the nodes with a live client below feature level 1. Such a client would not follow a change of redundancy.
     pub fn set_old_clients(&self, nodes: Vec<String>) {
         self.hints().old_clients = nodes;
+    }
+
+    /// Sets the source of the disk space that each volume takes. It serves for volumes that are too large to measure on request.
+    pub fn set_meter(&self, stored_bytes: impl Fn(VolumeId) -> Option<u64> + Send + 'static) {
+        self.hints().meter = Some(Box::new(stored_bytes));
     }
 
     /// Sets whether the metadata service has room for intents.

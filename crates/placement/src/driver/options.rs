@@ -3,12 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use meta_client::VolumeWatch;
 use namespace::{PlacementChange, VolumeInfo};
 use types::{Errno, Redundancy, Tier, VolumeId, VolumeOptions};
 
 use super::{Driver, DriverError, Schemes};
 use crate::records::Goal;
+
+/// The volumes whose ancestors are read concurrently.
+const READS_AT_ONCE: usize = 64;
 
 /// The tier and the cold redundancy of volumes, as they apply to the extents that each has written.
 pub(crate) type TierMap = BTreeMap<VolumeId, (Tier, Option<Redundancy>)>;
@@ -25,8 +29,10 @@ pub(crate) struct Tiers {
 #[derive(Default)]
 pub(super) struct Followed {
     watch: VolumeWatch,
-    /// Their options, and their ancestors if the options apply to shared extents too.
+    /// Their options and their ancestors, which never change.
     volumes: BTreeMap<VolumeId, (VolumeOptions, Vec<VolumeId>)>,
+    /// Those whose ancestors have yet to be read.
+    unread: BTreeSet<VolumeId>,
     /// Those that have no redundancy of their own and may have to get one.
     unset: BTreeSet<VolumeId>,
     /// All their redundancies; `None` is the default.
@@ -42,11 +48,11 @@ impl Driver {
         // of which nothing can be read.
         let mut followed = std::mem::take(&mut self.schemes().followed);
         self.follow(&mut followed).await?;
-        let wanted = self.wanted(&followed);
+        let (wanted, default) = (self.wanted(&followed), Redundancy::copies(self.default_copies()));
         let mut schemes = self.schemes();
         schemes.wanted = wanted;
         if std::mem::take(&mut followed.is_ahead) {
-            followed.publish(&mut schemes);
+            followed.publish(&mut schemes, default);
         }
         schemes.followed = followed;
         Ok(())
@@ -57,10 +63,9 @@ impl Driver {
         for (id, volume) in followed.watch.changed(self.service()).await? {
             let mut now = None;
             if let Some(VolumeInfo { options, .. }) = volume.filter(VolumeInfo::holds_data) {
-                let is_inherited = options.tier.uploads_all() || !options.paths.schemes.is_empty();
-                // A volume whose partition is down is listed again when that returns.
-                let needs_ancestors = is_inherited && self.service().is_reachable(id);
-                now = Some((options, if needs_ancestors { self.ancestors(id).await? } else { Vec::new() }));
+                let ancestors = followed.volumes.get(&id).map(|(_, ancestors)| ancestors.clone());
+                followed.unread.extend(ancestors.is_none().then_some(id));
+                now = Some((options, ancestors.unwrap_or_default()));
             }
             followed.is_ahead |= followed.volumes.get(&id) != now.as_ref();
             match now.as_ref().is_some_and(|(options, _)| options.redundancy.is_none()) {
@@ -73,12 +78,36 @@ impl Driver {
             };
             followed.watch.done(id);
         }
+        self.read_ancestors(followed).await?;
         if self.patience.is_none() && self.level() > 0 {
             self.set_defaults(followed).await?;
         }
         if followed.is_ahead {
             followed.redundancies =
                 followed.volumes.values().flat_map(|(options, _)| options.redundancies()).collect();
+        }
+        Ok(())
+    }
+
+    /// Reads the ancestors of new volumes. Those of a partition that is down are read when it returns.
+    async fn read_ancestors(&self, followed: &mut Followed) -> Result<(), DriverError> {
+        let Followed { volumes, unread, is_ahead, .. } = followed;
+        // There are no clones below feature level 1.
+        unread.retain(|id| volumes.contains_key(id) && self.level() > 0);
+        let ids: Vec<_> = unread.iter().copied().filter(|id| self.service().is_reachable(*id)).collect();
+        for ids in ids.chunks(READS_AT_ONCE) {
+            let answers = join_all(ids.iter().map(|id| self.ancestors(*id))).await;
+            for (id, answer) in ids.iter().zip(answers) {
+                let Some((options, ancestors)) = volumes.get_mut(id) else { continue };
+                match answer {
+                    Ok(answer) => *ancestors = answer,
+                    // Tiering would take the shared data of a mirror out of the bucket.
+                    Err(error) if options.tier.uploads_all() => return Err(error),
+                    Err(_) => continue,
+                }
+                unread.remove(id);
+                *is_ahead = true;
+            }
         }
         Ok(())
     }
@@ -108,6 +137,9 @@ impl Driver {
         if self.patience.is_none() && (self.level() == 0 || wanted.is_empty()) {
             wanted.insert(Redundancy::of_group(self.copies, 1));
         }
+        if self.is_restoring() {
+            wanted.extend(&self.hints().found_schemes);
+        }
         // Mounts write with the old redundancy until they notice a change.
         for job in self.records().active_jobs() {
             if let Goal::Redundancy { from, to, .. } = job.goal {
@@ -119,20 +151,32 @@ impl Driver {
 }
 
 impl Followed {
-    fn publish(&self, schemes: &mut Schemes) {
+    fn publish(&self, schemes: &mut Schemes, default: Redundancy) {
         schemes.volumes = self.volumes.iter().map(|(id, (options, _))| (*id, options.clone())).collect();
+        (schemes.unread, schemes.version) = (self.unread.clone(), schemes.version + 1);
         schemes.mirrored.clear();
+        schemes.ancestors.clear();
+        schemes.of_clones.clear();
         for (id, (options, ancestors)) in &self.volumes {
             if options.tier.uploads_all() {
                 schemes.mirrored.extend(ancestors.iter().chain([id]));
             }
-            // Shared extents keep their label for as long as a path of a clone asks for it.
-            for ancestor in ancestors.iter().filter(|_| !options.paths.schemes.is_empty()) {
-                if let Some(ancestor) = schemes.volumes.get_mut(ancestor) {
-                    ancestor.paths.schemes.extend(&options.paths.schemes);
-                    ancestor.paths.schemes.sort();
-                    ancestor.paths.schemes.dedup();
-                }
+            schemes.ancestors.extend((!ancestors.is_empty()).then(|| (*id, ancestors.clone())));
+            // Shared extents keep their label while a path of a clone asks for it, or a clone that has more than their owner.
+            let own = options.redundancy.unwrap_or(default);
+            for (ancestor, (theirs, _)) in ancestors.iter().filter_map(|id| self.volumes.get_key_value(id)) {
+                let mut unlabeled =
+                    theirs.cold_redundancy.into_iter().chain([theirs.redundancy.unwrap_or(default)]);
+                let has_more = unlabeled.any(|theirs| theirs.tolerated() < own.tolerated());
+                let labels = schemes.of_clones.entry(*ancestor).or_default();
+                labels.extend(options.paths.schemes.iter().copied().chain(has_more.then_some(own)));
+            }
+        }
+        for (id, labels) in &schemes.of_clones {
+            if let Some(options) = schemes.volumes.get_mut(id) {
+                options.paths.schemes.extend(labels);
+                options.paths.schemes.sort();
+                options.paths.schemes.dedup();
             }
         }
         let tier = |(id, options): (&VolumeId, &VolumeOptions)| {

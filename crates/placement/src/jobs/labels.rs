@@ -1,4 +1,6 @@
-//! Labels a volume's extents with the redundancy that their files ask for, before a job moves them.
+//! Labels extents with the redundancy that their files ask for, before a job moves them.
+//!
+//! The job's volume comes first, and may lower the labels of its own extents. Its clones then raise those that they share.
 
 use std::collections::BTreeMap;
 
@@ -6,37 +8,41 @@ use namespace::{ExtentRow, PlacementAnswer, PlacementChange, PlacementQuery, Rel
 use types::{ExtentId, Ino, Redundancy, VolumeId};
 
 use crate::driver::{Driver, DriverError};
+use crate::family::{Rules, Walk};
 use crate::paths::Paths;
 
 /// Map rows that are read per step.
 const LOOK: u32 = 2_048;
 
-/// What the map rows of one step ask of an extent.
-struct Wish {
-    row: ExtentRow,
-    /// The highest redundancy among their files.
-    label: Option<Redundancy>,
+/// The inode and offset of a map row.
+pub(crate) type Position = (Ino, u64);
+
+/// Where a walk begins.
+pub(crate) const START: Position = (Ino(0), 0);
+
+/// What the map rows of one page ask of an extent.
+pub(crate) struct Wish {
+    pub(crate) row: ExtentRow,
+    /// The highest redundancy among their files; `None` is that of the volume.
+    pub(crate) label: Option<Redundancy>,
     references: u32,
 }
 
-/// Labels the extents of the map rows from `from` on. `own` is the volume's redundancy. Returns where to go on.
-///
-/// An extent that other files or snapshots share never gets a lower redundancy this way.
-pub(super) async fn step(
+/// The wishes of a page of map rows, and the next page. `own` is the volume's redundancy.
+pub(crate) async fn wishes(
     driver: &Driver,
     (volume, own): (VolumeId, Redundancy),
-    from: (Ino, u64),
-) -> Result<Option<(Ino, u64)>, DriverError> {
+    paths: &mut Paths<'_>,
+    from: Position,
+) -> Result<(Vec<Wish>, Option<Position>), DriverError> {
     let PlacementAnswer::Parts { parts, next } =
         driver.ask(PlacementQuery::Parts { volume, from, look: LOOK }).await?
     else {
         return Err(DriverError::Protocol);
     };
-    let (summary, mut paths) = (driver.paths_of(volume), Paths::of(driver, volume).await?);
-    let tolerated = |label: Option<Redundancy>| summary.current(label).unwrap_or(own).tolerated();
+    let tolerated = |label: Option<Redundancy>| label.unwrap_or(own).tolerated();
     let mut wishes = BTreeMap::<ExtentId, Wish>::new();
-    // A clone's inherited extents follow the volume that wrote them.
-    for part in parts.iter().filter(|part| part.extent.id.volume == volume) {
+    for part in parts {
         let label = paths.policy(part.ino).await?.redundancy;
         let wish = wishes.entry(part.extent.id).or_insert(Wish { row: part.extent, label, references: 0 });
         wish.references += 1;
@@ -44,16 +50,77 @@ pub(super) async fn step(
             wish.label = label;
         }
     }
-    let changed = wishes.into_values().filter(|wish| wish.label != wish.row.codec.label());
-    let extents: Vec<Relabel> = changed
-        .map(|Wish { row, label, references }| Relabel {
-            extent: row.id,
-            label: Redundancy::to_bits(label),
-            references: (tolerated(label) < tolerated(row.codec.label())).then_some(references),
-        })
-        .collect();
-    if !extents.is_empty() {
-        driver.change(PlacementChange::Relabel { extents }).await?;
+    Ok((wishes.into_values().collect(), next))
+}
+
+/// The labels that have to change in a page of a walk, and the next page.
+pub(super) async fn corrections(
+    driver: &Driver,
+    walk: &Walk,
+    from: Position,
+) -> Result<(Vec<Relabel>, Option<Position>), DriverError> {
+    let mut paths = Paths::of(driver, walk.volume).await?;
+    let (wishes, next) = wishes(driver, (walk.volume, walk.rules.own), &mut paths, from).await?;
+    let correction = |wish: &Wish| match wish.row.id.volume {
+        owner if owner == walk.volume && walk.is_target => exactly(&walk.rules, wish),
+        owner => at_least(walk, walk.owners.get(&owner)?, wish),
+    };
+    Ok((wishes.iter().filter_map(correction).collect(), next))
+}
+
+/// Gives an extent the label that its files ask for. One that other map rows share never gets a lower redundancy this way.
+fn exactly(rules: &Rules, Wish { row, label, references }: &Wish) -> Option<Relabel> {
+    let is_lower = rules.scheme(*label).tolerated() < rules.scheme(row.codec.label()).tolerated();
+    (*label != row.codec.label()).then(|| Relabel {
+        extent: row.id,
+        label: Redundancy::to_bits(*label),
+        references: is_lower.then_some(*references),
+    })
+}
+
+/// Changes the label of an extent only if it survives fewer losses than its files ask for.
+fn at_least(walk: &Walk, owner: &Rules, wish: &Wish) -> Option<Relabel> {
+    let wanted = wish.label.unwrap_or(walk.rules.own);
+    let is_enough = |label: Option<Redundancy>| {
+        owner.scheme(label).tolerated() >= wanted.tolerated()
+            && (!walk.is_target || owner.tolerated_cold(label) >= walk.rules.tolerated_cold(wish.label))
+    };
+    let label = if is_enough(wish.label) { wish.label } else { Some(wanted) };
+    (!is_enough(wish.row.codec.label())).then(|| Relabel {
+        extent: wish.row.id,
+        label: Redundancy::to_bits(label),
+        references: None,
+    })
+}
+
+/// How far a job has come with its walks. A walk whose rules have changed is repeated.
+#[derive(Default)]
+pub(super) struct Labeling {
+    done: BTreeMap<VolumeId, Walk>,
+    current: Option<(Walk, Position)>,
+}
+
+impl Labeling {
+    /// The first of the walks that is not done.
+    pub(super) fn next<'a>(&self, walks: &'a [Walk]) -> Option<&'a Walk> {
+        walks.iter().find(|walk| self.done.get(&walk.volume) != Some(walk))
     }
-    Ok(next)
+
+    /// Labels the next page of a walk. Returns whether any label had to change.
+    pub(super) async fn step(&mut self, driver: &Driver, walk: &Walk) -> Result<bool, DriverError> {
+        if walk.is_target {
+            self.done.clear();
+        }
+        let from = self.current.as_ref().filter(|(current, _)| current == walk).map_or(START, |(_, at)| *at);
+        let (extents, next) = corrections(driver, walk, from).await?;
+        let has_changes = !extents.is_empty();
+        if has_changes {
+            driver.change(PlacementChange::Relabel { extents }).await?;
+        }
+        self.current = next.map(|next| (walk.clone(), next));
+        if next.is_none() {
+            self.done.insert(walk.volume, walk.clone());
+        }
+        Ok(has_changes)
+    }
 }

@@ -2,22 +2,28 @@
 //!
 //! It ends with a pass over the volume's extents that finds nothing to move, begun after the mounts have had time to notice
 //! the change. Extents of a mount that was even slower are found by the sweep, which starts another job.
+//!
+//! The pass of a clone includes the extents of its sources, which it only ever gives a higher redundancy. Only the owner's job lowers
+//! one, and only after all its clones have labeled what they need.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use namespace::{ExtentRow, PlacementAnswer, PlacementChange, PlacementQuery};
+use namespace::{ExtentRow, PlacementAnswer, PlacementChange, PlacementQuery, VolumeInfo};
 use status::admin::JobState;
-use types::{Errno, Ino, Redundancy, VolumeId};
+use types::{Errno, ExtentId, Redundancy, SessionId, VolumeId};
 
-use super::{Jobs, JobsStep, STEP_BYTES, labels};
+use super::labels::Labeling;
+use super::{Jobs, JobsStep, STEP_BYTES};
+use crate::admin::space::{FILLED_MAX_PERCENT, room_for_copies, stored_size};
 use crate::cleanup::SweepError;
 use crate::copies::fragments;
-use crate::driver::{BY_CLUSTER, DriverError, Progress};
-use crate::plan::targets::best_groups;
+use crate::driver::{BY_CLUSTER, Driver, DriverError, Progress};
+use crate::family::Family;
+use crate::plan::targets::{best_groups, roomiest_group};
 use crate::records::{Goal, Job, RATE_LIMIT};
 use crate::relocate::{Relocated, footprint};
-use crate::view::View;
+use crate::view::{GroupView, View};
 
 /// Extent rows that are read per step.
 const LOOK: u32 = 2_048;
@@ -32,20 +38,37 @@ const MOUNTS_FOLLOW: Duration = Duration::from_secs(10);
 const AFTER_LOSS: u64 = 86_400;
 
 /// The current pass of a job.
+#[derive(Default)]
 pub(super) struct Pass {
-    /// When this leader began to run the job.
-    first_step: Duration,
+    /// The generation of the volume's path policies, and since when this leader runs the job for it.
+    since: Option<(u32, Duration)>,
     /// The job ends with this pass unless it finds something.
     is_final: bool,
     lost: usize,
     deferred: usize,
-    /// The generation of the volume's path policies, and the next map row to label for it.
-    labels: (u32, Option<(Ino, u64)>),
+    labeling: Labeling,
 }
 
-impl Pass {
-    fn new(first_step: Duration) -> Pass {
-        Pass { first_step, is_final: false, lost: 0, deferred: 0, labels: (0, None) }
+/// What one step has done.
+struct Moved {
+    relocated: Relocated,
+    /// The cursor of the next step; `None` at the end of the pass.
+    next: Option<ExtentId>,
+    /// Why nothing could be moved.
+    obstacle: Option<String>,
+}
+
+impl Driver {
+    /// Starts a job that changes no policy. The caller holds `changing`.
+    pub(super) async fn start_correction(
+        &self,
+        volume: &VolumeInfo,
+        redundancy: Redundancy,
+    ) -> Result<(), DriverError> {
+        let goal = Goal::Redundancy { volume: volume.id.0, from: redundancy, to: redundancy };
+        let started =
+            (BY_CLUSTER, "started: some extents do not have the redundancy of their policy".to_owned());
+        self.start_job(goal, String::from_utf8_lossy(&volume.name).into(), 0, started).await.map(drop)
     }
 }
 
@@ -74,12 +97,7 @@ impl Jobs {
                 !report.state.is_active() && (!was_in_vain || ago >= AFTER_LOSS)
             });
             if let Some(wanted) = volume.options.redundancy.filter(|_| is_needed) {
-                let goal = Goal::Redundancy { volume: volume.id.0, from: wanted, to: wanted };
-                let started = (
-                    BY_CLUSTER,
-                    "started: some extents do not have the redundancy of their policy".to_owned(),
-                );
-                self.driver.start_job(goal, String::from_utf8_lossy(&volume.name).into(), 0, started).await?;
+                self.driver.start_correction(&volume, wanted).await?;
             }
         }
         Ok(())
@@ -95,80 +113,147 @@ impl Jobs {
         if self.driver.is_throttled() || !self.apply_policy(job, volume, wanted).await? {
             return Ok(JobsStep::Idle);
         }
-        let (paths, now) = (self.driver.paths_of(volume), self.driver.elapsed());
-        let pass = self.passes.entry(job.id()).or_insert(Pass::new(now));
-        if pass.labels.0 != paths.generation {
-            *pass = Pass { labels: (paths.generation, Some((Ino(0), 0))), ..Pass::new(now) };
-        }
-        if let Some(from) = pass.labels.1 {
-            if now.saturating_sub(pass.first_step) < MOUNTS_FOLLOW {
+        let Some(family) = self.driver.family(volume) else { return Ok(JobsStep::Idle) };
+        let (generation, now) = (self.driver.paths_of(volume).generation, self.driver.elapsed());
+        let pass = self.passes.entry(job.id()).or_default();
+        let since = pass.since.filter(|(seen, _)| *seen == generation).map_or(now, |(_, since)| since);
+        pass.since = Some((generation, since));
+        let have_mounts_followed = now.saturating_sub(since) >= MOUNTS_FOLLOW;
+        if let Some(walk) = pass.labeling.next(&family.walks) {
+            pass.is_final &= !walk.is_target;
+            if !have_mounts_followed {
                 return Ok(JobsStep::Idle);
             }
-            pass.labels.1 = labels::step(&self.driver, (volume, wanted), from).await?;
+            // Before the step, which may fail after it has changed labels.
+            let was_final = std::mem::take(&mut pass.is_final);
+            pass.is_final = !pass.labeling.step(&self.driver, walk).await? && was_final;
             return Ok(JobsStep::More);
         }
-        let query = PlacementQuery::Extents { volume, after: job.cursor(), look: LOOK };
-        let PlacementAnswer::Extents { mut rows, mut next } = self.driver.ask(query).await? else {
-            return Err(DriverError::Protocol.into());
+        // The job of a source lowers labels before it raises them again for its clones.
+        let is_of_source = |other: &Job| {
+            other.goal.volume().is_some_and(|id| id != volume && family.owners.contains_key(&id))
         };
-        let scheme_of =
-            |row: &ExtentRow| paths.current(row.codec.label()).unwrap_or(wanted).for_extent(row.stored_len);
+        if let Some(other) =
+            self.driver.active_jobs().into_iter().find(is_of_source).filter(|_| pass.is_final)
+        {
+            let (id, source) = (other.id(), other.report.target);
+            let why = format!("waiting for job {id} of volume {source}, whose data this volume shares");
+            self.note(job, 0, None, Some(why)).await?;
+            return Ok(JobsStep::Idle);
+        }
+
+        let Moved { relocated, next, obstacle } = self.move_next(view, job, volume, &family).await?;
+        self.driver.charge(relocated.bytes);
+        let pass = self.passes.entry(job.id()).or_default();
+        let is_blocked = obstacle.is_some();
+        pass.is_final &= relocated.bytes == 0 && relocated.deferred == 0 && !is_blocked;
+        (pass.lost, pass.deferred) = (pass.lost + relocated.lost, pass.deferred + relocated.deferred);
+        let (is_end, is_final, lost) = (next.is_none() && !is_blocked, pass.is_final, pass.lost);
+        let away = (is_end && pass.deferred > 0).then(|| "some extents are on unavailable disks".to_owned());
+        let is_sought = is_end && lost > 0 && self.driver.is_restoring();
+        let away = away.or(is_sought.then(|| "the job `restore` has not found all extents yet".to_owned()));
+        if is_end {
+            (pass.is_final, pass.lost, pass.deferred) = (have_mounts_followed, 0, 0);
+        }
+        self.note(job, relocated.bytes, if is_blocked { job.cursor() } else { next }, obstacle.or(away))
+            .await?;
+        if is_end && is_final && !is_sought {
+            let why = format!(
+                "{lost} extents have no readable copy, and all others are converted; `holdfast fsck` lists their files"
+            );
+            let state = if lost > 0 { JobState::Failed } else { JobState::Done };
+            self.driver.end_job(job.id(), state, (lost > 0).then_some(why)).await?;
+        }
+        Ok(if is_end || is_blocked { JobsStep::Idle } else { JobsStep::More })
+    }
+
+    async fn note(
+        &self,
+        job: &Job,
+        moved: u64,
+        cursor: Option<ExtentId>,
+        waits_for: Option<String>,
+    ) -> Result<(), DriverError> {
+        let done = job.report.done_bytes + moved;
+        let remaining = job.report.total_bytes.saturating_sub(done);
+        self.driver.note_progress(job.id(), Progress { done, remaining, cursor, waits_for }).await
+    }
+
+    /// Moves those of the next extents that have the wrong redundancy. A pass goes through the owners in the order of their IDs.
+    async fn move_next(
+        &self,
+        view: &View,
+        job: &Job,
+        volume: VolumeId,
+        family: &Family,
+    ) -> Result<Moved, DriverError> {
+        let mut owners = family.owners.range(job.cursor().map_or(VolumeId(0), |cursor| cursor.volume)..);
+        let Some((&owner, rules)) = owners.next() else {
+            return Ok(Moved { relocated: Relocated::default(), next: None, obstacle: None });
+        };
+        let after = job.cursor().filter(|cursor| cursor.volume == owner);
+        let PlacementAnswer::Extents { mut rows, next } =
+            self.driver.ask(PlacementQuery::Extents { volume: owner, after, look: LOOK }).await?
+        else {
+            return Err(DriverError::Protocol);
+        };
+        // No extent has the counter 0.
+        let before_first =
+            |(volume, _): (&VolumeId, _)| ExtentId { volume: *volume, session: SessionId(0), counter: 0 };
+        let mut next = next.or(owners.next().map(before_first));
+        let scheme_of = |row: &ExtentRow| rules.scheme(row.codec.label()).for_extent(row.stored_len);
+        let has = |row: &ExtentRow| self.driver.group(row.group).map(|group| group.redundancy());
         rows.retain(|row| {
-            let has = self.driver.group(row.group).map(|group| group.redundancy());
+            let differs = |has: Redundancy| match owner == volume {
+                true => has != scheme_of(row),
+                false => has.tolerated() < scheme_of(row).tolerated(),
+            };
             !row.is_offloaded()
-                && has.is_none_or(|has| has != scheme_of(row) && !self.driver.is_cold_scheme(row, has))
+                && has(row).is_none_or(|has| differs(has) && !self.driver.is_cold_scheme(row, has))
         });
         // A page may have small extents, which become copies, and large ones. Each step moves only those that are like its first.
-        let scheme = rows.first().map_or(wanted, scheme_of);
+        let scheme = rows.first().map_or(rules.own, scheme_of);
         let other = rows.iter().position(|row| scheme_of(row) != scheme).map(|at| rows[at - 1].id);
         rows.retain(|row| scheme_of(row) == scheme);
+        let grows = rows
+            .iter()
+            .any(|row| has(row).is_some_and(|has| stored_size(row, has) < stored_size(row, scheme)));
         let most = if self.driver.record::<u64>(RATE_LIMIT).is_some() { 1 } else { TARGETS_MAX };
+        let targets = if rows.is_empty() { Vec::new() } else { best_groups(view, scheme, most) };
         let (mut batches, mut rest) = (Vec::new(), rows.as_slice());
-        for (to, room) in if rest.is_empty() { Vec::new() } else { best_groups(view, scheme, most) } {
+        for &(to, room) in &targets {
+            let limits = to.disks().filter(|_| grows).map(|disk| room_for_copies(&view.disks[disk]));
             let batch;
-            (batch, rest) = rest.split_at(count_within(rest, room.min(STEP_BYTES)));
+            (batch, rest) =
+                rest.split_at(count_within(rest, scheme, limits.fold(room.min(STEP_BYTES), u64::min)));
             batches.extend((!batch.is_empty()).then(|| (batch, view.joined(to))));
         }
+        if batches.is_empty()
+            && !grows
+            && let Some((count, to)) = exchange(view, rest, scheme)
+        {
+            batches.push((&rest[..count], view.joined(to)));
+            rest = &rest[count..];
+        }
         let unit = if view.is_cluster { "nodes" } else { "disks" };
-        let mut waits_for = (batches.is_empty() && !rest.is_empty()).then(|| {
-            format!("{} need {} available {unit} with free space", fragments(scheme), scheme.width())
+        let obstacle = (batches.is_empty() && !rest.is_empty()).then(|| match grows && !targets.is_empty() {
+            true => format!(
+                "no space for the additional copies, which may fill a disk to {FILLED_MAX_PERCENT}%; add disks, free \
+                 space, or change the policy back"
+            ),
+            false => format!("{} need {} available {unit} with free space", fragments(scheme), scheme.width()),
         });
         if let Some((batch, _)) = batches.last().filter(|_| !rest.is_empty()) {
             next = batch.last().map(|row| row.id);
         }
-        next = [next, other].into_iter().flatten().min();
         let mut relocated = Relocated::default();
         for batch in join_all(batches.iter().map(|(batch, to)| self.relocator.relocate(batch, to))).await {
-            let Relocated { bytes, lost, deferred } = batch?;
-            relocated = Relocated {
-                bytes: relocated.bytes + bytes,
-                lost: relocated.lost + lost,
-                deferred: relocated.deferred + deferred,
-            };
+            let batch = batch?;
+            relocated.bytes += batch.bytes;
+            relocated.lost += batch.lost;
+            relocated.deferred += batch.deferred;
         }
-        self.driver.charge(relocated.bytes);
-        let now = self.driver.elapsed();
-        let pass = self.passes.entry(job.id()).or_insert(Pass::new(now));
-        pass.is_final &= relocated.bytes == 0 && relocated.deferred == 0 && waits_for.is_none();
-        (pass.lost, pass.deferred) = (pass.lost + relocated.lost, pass.deferred + relocated.deferred);
-        let is_blocked = waits_for.is_some();
-        let is_end = next.is_none() && !is_blocked;
-        if is_end && pass.deferred > 0 {
-            waits_for = Some("some extents are on unavailable disks".into());
-        }
-        let (done, cursor) =
-            (job.report.done_bytes + relocated.bytes, if is_blocked { job.cursor() } else { next });
-        let remaining = job.report.total_bytes.saturating_sub(done);
-        self.driver.note_progress(job.id(), Progress { done, remaining, cursor, waits_for }).await?;
-        if is_end && pass.is_final {
-            let lost =
-                format!("{} extents have no readable copy; `holdfast fsck` lists their files", pass.lost);
-            self.driver.end_job(job.id(), JobState::Done, (pass.lost > 0).then_some(lost)).await?;
-        } else if is_end {
-            let is_final = now.saturating_sub(pass.first_step) >= MOUNTS_FOLLOW;
-            *pass = Pass { is_final, lost: 0, deferred: 0, ..*pass };
-        }
-        Ok(if is_end || is_blocked { JobsStep::Idle } else { JobsStep::More })
+        Ok(Moved { relocated, next: [next, other].into_iter().flatten().min(), obstacle })
     }
 
     /// Makes the volume ask for `wanted`, which the leader that started the job may not have done. `false` if the job is over.
@@ -193,15 +278,27 @@ impl Jobs {
                     .await?;
                 Ok(false)
             }
-            done => done.map(|()| true),
+            Err(error) => Err(error),
+            Ok(()) => self.driver.learn_schemes().await.map(|()| true),
         }
     }
 }
 
+/// On full disks, how many of the first rows can move, and where, because their old fragments free as much as the new ones take.
+fn exchange<'a>(view: &'a View, rows: &[ExtentRow], scheme: Redundancy) -> Option<(usize, &'a GroupView)> {
+    let from = view.find_group(rows.first()?.group)?;
+    let frees = |row: &&ExtentRow| {
+        row.group == from.id && footprint(row, scheme) <= footprint(row, from.redundancy())
+    };
+    let (to, room) = roomiest_group(view, scheme, |disk| from.has_disk(disk))?;
+    let count = count_within(&rows[..rows.iter().take_while(frees).count()], scheme, room.min(STEP_BYTES));
+    (count > 0).then_some((count, to))
+}
+
 /// How many of the rows fit into `bytes`.
-fn count_within(rows: &[ExtentRow], bytes: u64) -> usize {
+fn count_within(rows: &[ExtentRow], scheme: Redundancy, bytes: u64) -> usize {
     let totals = rows.iter().scan(0, |total, row| {
-        *total += footprint(row);
+        *total += footprint(row, scheme);
         Some(*total)
     });
     totals.take_while(|total| *total <= bytes).count()

@@ -77,7 +77,7 @@ pub(super) fn override_the_volume(dir: &Path) -> anyhow::Result<()> {
         has(&file(name), &content(seed, SIZE))?;
     }
     up.ask("volume clone mixed twin")?;
-    refused(up.ask("policy unset mixed --path /coded"), "lower the redundancy of twin first")?;
+    ensure!(up.ask("policy get twin")?.contains("\n/coded "), "the clone lacks the path policy");
     served.stop()?;
     up.fsck()
 }

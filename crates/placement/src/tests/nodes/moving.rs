@@ -1,5 +1,11 @@
 //! Feature level 1: data moves off disks and nodes, and second faults have a way out.
 
+mod policies;
+
+mod full;
+mod readability;
+mod restore;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -242,9 +248,7 @@ async fn the_last_copy_is_given_up_only_on_purpose_and_its_files_are_listed() {
     {
         let fail = AdminRequest::FailDisk { disk: uuid(id(10)), accept_data_loss };
         assert_eq!(nodes.job(fail, 3 * SECOND).await.state, state);
-        let AdminAnswer::Checked(page) = nodes.ask(AdminRequest::Check { cursor: None }).await else {
-            panic!("no page")
-        };
+        let page = nodes.check(None).await;
         assert!(page.files.iter().all(|file| file.fault == fault), "{page:?}");
         assert_eq!(page.files.into_iter().filter_map(|file| file.path).collect::<Vec<_>>(), expected);
     }

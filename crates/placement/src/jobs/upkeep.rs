@@ -1,0 +1,118 @@
+//! Keeps path policies and the data in agreement where no request does.
+//!
+//! A rollback, a clone of an old snapshot, or a job of release 0.2 can leave files with fewer copies than their policy says. So each
+//! leader reviews the volumes in which that is possible: once, and again after their policies have changed or they were rolled back.
+//! It also removes the policies of deleted directories and files.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use meta_client::VolumeWatch;
+use namespace::{Answer, PlacementChange, Query, SnapshotAnswer, SnapshotQuery, VolumeInfo};
+use types::VolumeId;
+
+use super::labels::{self, Position, START};
+use super::{Jobs, JobsStep};
+use crate::driver::{Driver, DriverError};
+use crate::family::Walk;
+use crate::paths::Paths;
+
+/// The time between two searches for the policies of deleted paths.
+const PRUNE_EVERY: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct State {
+    /// The version of the volumes' options from which `walks` was derived.
+    version: Option<u64>,
+    walks: BTreeMap<VolumeId, Walk>,
+    /// The walks that are not done.
+    pending: BTreeMap<VolumeId, Position>,
+    watch: VolumeWatch,
+    next_prune: Duration,
+}
+
+impl Jobs {
+    /// Reviews a page of one volume, and starts a job if its files have too few copies.
+    pub(super) async fn review_policies(&mut self) -> Result<JobsStep, DriverError> {
+        let (driver, state) = (&self.driver, &mut self.upkeep);
+        let version = driver.schemes().version;
+        if state.version.replace(version) != Some(version) {
+            let old = std::mem::replace(&mut state.walks, driver.reviews());
+            let changed = state.walks.iter().filter(|(volume, walk)| old.get(volume) != Some(walk));
+            state.pending.extend(changed.map(|(volume, _)| (*volume, START)));
+        }
+        let rolled_back = std::mem::take(&mut driver.hints().rolled_back);
+        state.pending.extend(rolled_back.into_iter().map(|volume| (volume, START)));
+        state.pending.retain(|volume, _| state.walks.contains_key(volume));
+
+        // A job of the volume or of a source is changing the labels.
+        let busy: Vec<VolumeId> = driver.active_jobs().iter().filter_map(|job| job.goal.volume()).collect();
+        let is_ready = |walk: &Walk| {
+            driver.service().is_reachable(walk.volume) && !busy.iter().any(|id| walk.owners.contains_key(id))
+        };
+        let mut pending = state.pending.iter().map(|(volume, from)| (&state.walks[volume], *from));
+        let Some((walk, from)) = pending.find(|(walk, _)| is_ready(walk)) else { return Ok(JobsStep::Idle) };
+        if is_rolling_back(driver, walk.volume).await? {
+            return Ok(JobsStep::Idle);
+        }
+        let (corrections, next) = labels::corrections(driver, walk, from).await?;
+        if !corrections.is_empty() {
+            let _changing = driver.lock_changes().await;
+            let Answer::Volume(volume) = driver.service().read(Query::Volume { volume: walk.volume }).await?
+            else {
+                return Ok(JobsStep::Idle);
+            };
+            if !driver.active_jobs().iter().any(|job| job.goal.volume() == Some(volume.id)) {
+                driver.start_correction(&volume, volume.options.redundancy.unwrap_or(walk.rules.own)).await?;
+            }
+        }
+        match next.filter(|_| corrections.is_empty()) {
+            Some(next) => state.pending.insert(walk.volume, next),
+            None => state.pending.remove(&walk.volume),
+        };
+        Ok(JobsStep::More)
+    }
+
+    /// Removes the policies of deleted paths that no snapshot contains, so that their redundancy needs no groups any more.
+    pub(super) async fn prune_policies(&mut self) -> Result<JobsStep, DriverError> {
+        let (driver, state) = (&self.driver, &mut self.upkeep);
+        if driver.elapsed() < state.next_prune {
+            return Ok(JobsStep::Idle);
+        }
+        state.next_prune = driver.elapsed() + PRUNE_EVERY;
+        if driver.schemes().volumes.values().all(|options| options.paths.generation == 0) {
+            return Ok(JobsStep::Idle);
+        }
+        let mut outcome = Ok(JobsStep::Idle);
+        for (id, volume) in state.watch.changed(driver.service()).await? {
+            let volume = volume.filter(|volume| volume.holds_data() && volume.options.paths.generation > 0);
+            let pruned = match volume {
+                Some(_) if !driver.service().is_reachable(id) || !driver.knows_deleted_paths(id) => continue,
+                Some(volume) => prune(driver, &volume).await,
+                None => Ok(()),
+            };
+            match pruned {
+                Ok(()) => state.watch.done(id),
+                Err(error) => outcome = Err(error),
+            }
+        }
+        outcome
+    }
+}
+
+async fn prune(driver: &Driver, volume: &VolumeInfo) -> Result<(), DriverError> {
+    if driver.deleted_paths(volume.id).await?.iter().all(|path| path.snapshot.is_some()) {
+        return Ok(());
+    }
+    let _changing = driver.lock_changes().await;
+    let policies = Paths::of(driver, volume.id).await?.in_use().await?.into_iter().collect();
+    driver.change(PlacementChange::SetPathPolicies { volume: volume.id, policies }).await?;
+    let name = String::from_utf8_lossy(&volume.name);
+    tracing::info!(volume = %name, "removed the policies of deleted paths");
+    driver.learn_schemes().await
+}
+
+async fn is_rolling_back(driver: &Driver, volume: VolumeId) -> Result<bool, DriverError> {
+    let answer = driver.service().read(Query::Snapshots(SnapshotQuery::Catalog(volume))).await?;
+    Ok(matches!(answer, Answer::Snapshots(SnapshotAnswer::Catalog(catalog)) if catalog.is_rolling_back))
+}
