@@ -3,7 +3,7 @@
 use std::io::{IsTerminal, stdin};
 
 use anyhow::{Context, bail, ensure};
-use status::volume::{VolumeChange, VolumeReport};
+use status::volume::{EarlyPurge, VolumeChange, VolumeReport};
 use types::ByteSize;
 
 use super::{change, find, list, snapshots};
@@ -29,13 +29,25 @@ pub(super) async fn delete(server: &Server, target: &VolumeTarget, yes: bool) ->
     }
     change(server, target, VolumeChange::Delete { id: volume.id, purge: false }).await?;
     let deleted = find(server, &format!("{name}~{}", volume.id)).await?;
-    match deleted.and_then(|deleted| deleted.trash_seconds_left) {
-        Some(left) => print_line(format_args!(
-            "{name}: moved to the trash for {}; {} recovers it",
-            span(left),
-            server.command(&format!("volume undelete {name}"))
+    match deleted.and_then(|deleted| Some((deleted.trash_seconds_left?, deleted.early_purge))) {
+        Some((left, early_purge)) => print_line(format_args!(
+            "{name}: moved to the trash {}; {} recovers it{}",
+            stay(left, early_purge),
+            server.command(&format!("volume undelete {name}")),
+            if early_purge.is_some() { " until then" } else { "" }
         )),
         None => print_gone(&volume),
+    }
+}
+
+/// How long a volume stays in the trash, in words.
+fn stay(seconds: u64, early_purge: Option<EarlyPurge>) -> String {
+    match early_purge {
+        None => format!("for {}", span(seconds)),
+        Some(EarlyPurge::WhenNeeded) => {
+            format!("for {}, or until writes need its space (the disks are short of space)", span(seconds))
+        }
+        Some(EarlyPurge::Imminent) => "until it is purged, at any moment (the disks are full)".to_owned(),
     }
 }
 
@@ -101,7 +113,12 @@ fn confirm(volume: &VolumeReport, name: &str, is_final: bool) -> anyhow::Result<
         stdin().is_terminal(),
         "cannot ask for confirmation without a terminal; add --yes to delete volume {name} and all its files"
     );
-    let outlook = if is_final { "This cannot be undone." } else { "It moves to the trash." };
+    let outlook = match is_final {
+        true => "This cannot be undone.".to_owned(),
+        false => {
+            format!("It moves to the trash {}.", stay(volume.trash_retention_seconds, volume.early_purge))
+        }
+    };
     print(format_args!(
         "Delete volume {name} and all its files ({})? {outlook} Type the volume's name to confirm: ",
         ByteSize(volume.used_bytes)
@@ -116,7 +133,7 @@ pub(super) fn table(volumes: &[VolumeReport]) -> Table {
     let mut table = Table::new(&["VOLUME", "ID", "USED", "SNAPSHOTS", "DELETED", "STATE"]);
     for volume in volumes {
         let state = match (volume.trash_seconds_left, volume.snapshots) {
-            (Some(left), _) => format!("in the trash for {}", span(left)),
+            (Some(left), _) => format!("in the trash {}", stay(left, volume.early_purge)),
             (None, 1..) => "gone, except for its snapshots".to_owned(),
             (None, 0) => "gone, except for data that clones use".to_owned(),
         };

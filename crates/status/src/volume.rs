@@ -138,6 +138,19 @@ pub struct VolumeReport {
     pub deleted_at: Option<u64>,
     /// If it is in the trash: about how long it still stays there.
     pub trash_seconds_left: Option<u64>,
+    /// Set while the disks are so full that it would not get all its time in the trash.
+    #[serde(default)]
+    pub early_purge: Option<EarlyPurge>,
+}
+
+/// When a volume in the trash is purged before its time because the disks are short of space.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum EarlyPurge {
+    /// As soon as writes need its space.
+    WhenNeeded,
+    /// At any moment, because the disks are full.
+    Imminent,
 }
 
 /// The data of a volume, or of all volumes, at the leader's last measurement.

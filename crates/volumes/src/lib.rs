@@ -37,7 +37,8 @@ pub use lifecycle::{Volumes, failed};
 pub use meter::Meter;
 pub use size::{FixedSizes, capacity_for, set_size, size_of};
 pub use snapshots::admin::SnapshotAdmin;
-pub use snapshots::keeper::{DiskSpace, Keeper};
+pub use snapshots::early_purge::DiskSpace;
+pub use snapshots::keeper::Keeper;
 
 /// The name of the volume API's socket in the directory of `--run`.
 pub const SOCKET: &str = "client.sock";

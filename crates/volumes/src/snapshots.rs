@@ -6,10 +6,12 @@
 //! | `taking`, `clones`, `trash` | the operations, with the reasons for which they are refused |
 //! | `admin`, `requests` | the requests of `holdfast snapshot`, and those of the volume API |
 //! | `keeper`, `schedule`, `tended` | what the leader does by itself, and for which volumes |
+//! | `early_purge` | when the trash gives way to writes |
 
 pub(crate) mod admin;
 pub(crate) mod catalog;
 pub(crate) mod clones;
+pub(crate) mod early_purge;
 pub(crate) mod keeper;
 pub(crate) mod requests;
 mod schedule;

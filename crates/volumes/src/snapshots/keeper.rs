@@ -1,6 +1,6 @@
 //! What the leader does by itself: it takes scheduled snapshots, empties the trash, flattens clones, and measures what snapshots hold.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use futures_util::stream::FuturesUnordered;
 use meta_client::MetaService;
 use namespace::{SnapshotChange, SnapshotId};
 use status::snapshot::SnapshotSummary;
-use store::Space;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
-use types::{Tier, VolumeId};
+use tokio::time::{Instant, sleep};
+use types::VolumeId;
 
 use super::catalog::Entry;
 use super::clones::{self, TEMPORARY, TEMPORARY_MAX};
+use super::early_purge::{self, DiskSpace};
 use super::tended::Tended;
 use super::{Done, run, schedule, taking};
 
@@ -27,16 +27,8 @@ const IDLE_FACTOR: u32 = 50;
 /// The longest pause of the schedules. A look can also be slow because it has waited for an election.
 const PASS_MAX: Duration = Duration::from_secs(10);
 
-/// How often the free space is checked, and how often while the trash was empty at the last look.
-const SPACE_CHECK: Duration = Duration::from_millis(200);
-const IDLE_SPACE_CHECK: Duration = Duration::from_millis(500);
-
-/// How long the space of a purged volume is waited for, and how long when half of the reserve is used up.
-const FREEING: Duration = Duration::from_secs(600);
-const FREEING_WHEN_URGENT: Duration = Duration::from_secs(3);
-
-/// On small disks the trash gives way at this much free space, or at half, because a fifth is written in a moment.
-const RESERVE: u64 = 2 << 30;
+/// The pause before the next look while some schedules wait for their turn.
+const SCHEDULES_AGAIN: Duration = Duration::from_millis(200);
 
 /// How often the remaining time of a volume in the trash is recorded for the next leader.
 const RECORD_EVERY: u64 = 300;
@@ -46,16 +38,6 @@ const FLATTEN_AFTER: Duration = Duration::from_secs(3_600);
 
 /// Volumes whose schedules run at once. One with an unresponsive mount takes seconds.
 const SCHEDULES_MAX: usize = 64;
-
-/// The state of the disks, which decides when the trash gives way.
-pub struct DiskSpace {
-    /// The space of the available disks.
-    pub available: Space,
-    /// Whether those are all disks that hold data.
-    pub has_all_disks: bool,
-    /// The volumes with data that stays on the disks because uploads to the bucket fail.
-    pub stalled: BTreeSet<VolumeId>,
-}
 
 /// See the module.
 #[derive(Default)]
@@ -88,10 +70,12 @@ impl Keeper {
         self.task.get_or_init(|| {
             tokio::spawn(async move {
                 let service = service.as_ref();
+                let has_trash = || figures.state().summary.trashed_volumes > 0;
+                let purged = || figures.state().summary.purged_early += 1;
                 tokio::join!(
                     keep(service, &figures),
                     measure(service, &figures),
-                    make_room(service, &figures, space)
+                    early_purge::make_room(service, space, has_trash, purged)
                 );
             })
         });
@@ -153,7 +137,7 @@ async fn keep(service: &dyn MetaService, figures: &Figures) {
         for entry in entries.into_iter().filter(|entry| schedule::has_work(entry, now)) {
             let (volume, name) = (entry.volume.id, entry.name());
             if running.len() >= SCHEDULES_MAX {
-                next = Instant::now() + SPACE_CHECK;
+                next = Instant::now() + SCHEDULES_AGAIN;
             } else if running.insert(volume) {
                 let entry = entry.clone();
                 schedules
@@ -279,50 +263,4 @@ async fn measure(service: &dyn MetaService, figures: &Figures) {
         }
         sleep(PASS.max(began.elapsed() * IDLE_FACTOR)).await;
     }
-}
-
-/// Purges the oldest volumes in the trash while space is short, so that no write fails for their sake.
-async fn make_room(service: &dyn MetaService, figures: &Figures, space: impl Fn() -> DiskSpace) {
-    let (mut checks, mut purged) = (interval(SPACE_CHECK), Vec::<(Instant, u64)>::new());
-    let mut tended = Tended::default();
-    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        checks.tick().await;
-        if figures.state().summary.trashed_volumes == 0 {
-            sleep(IDLE_SPACE_CHECK).await;
-        }
-
-        purged.retain(|(at, _)| at.elapsed() < FREEING);
-        let DiskSpace { available: Space { total, free }, has_all_disks, stalled } = space();
-        // A node that reboots takes its free space along, which must not cost the trash.
-        let wanted = RESERVE.min(total / 2).max(if has_all_disks { total / 5 } else { 0 });
-        let patience = if free < wanted / 2 { FREEING_WHEN_URGENT } else { FREEING };
-        let coming: u64 =
-            purged.iter().filter(|(at, _)| at.elapsed() < patience).map(|(_, bytes)| bytes).sum();
-        if free + coming < wanted
-            && tended.refresh(service).await.is_ok()
-            && let Some(oldest) = oldest_in_trash(service, &tended, &stalled)
-            && let Ok(Ok(_)) = run(service, SnapshotChange::Purge(oldest.volume.id)).await
-        {
-            tracing::warn!(
-                volume = oldest.name(),
-                "purged a volume from the trash early because space is short"
-            );
-            figures.state().summary.purged_early += 1;
-            purged.push((Instant::now(), oldest.volume.used));
-            checks.reset_immediately();
-        }
-    }
-}
-
-fn oldest_in_trash<'a>(
-    service: &dyn MetaService,
-    tended: &'a Tended,
-    stalled: &BTreeSet<VolumeId>,
-) -> Option<&'a Entry> {
-    let trashed = tended.entries.values().filter(|Entry { volume, catalog }| {
-        let takes_space = volume.options.tier != Tier::S3Only || stalled.contains(&volume.id);
-        catalog.trashed.is_some() && volume.used > 0 && takes_space && service.is_reachable(volume.id)
-    });
-    trashed.min_by_key(|entry| entry.catalog.trashed.map(|trashed| trashed.since))
 }

@@ -280,22 +280,65 @@ async fn the_time_in_the_trash_is_counted_across_leaders() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_oldest_volume_in_the_trash_gives_way_when_space_is_short() {
-    let (world, free) = (World::new(), Arc::new(AtomicU64::new(20 << 30)));
+async fn the_oldest_volume_in_the_trash_gives_way_only_when_writes_need_the_space() {
+    let (world, free) = (World::new(), Arc::new(AtomicU64::new(6 << 30)));
     let (newer, older) = (world.used_volume("a").await, world.used_volume("b").await);
     for volume in [older, newer] {
         assert_eq!(world.ask(Request::Delete { volume }).await, Ok(Answer::Done));
     }
     let keeper = world.keeper(&free);
-    for (missing, expected) in [(0, (true, true)), (MIB / 2, (false, true))] {
-        free.store((20 << 30) - missing, Ordering::Relaxed);
+    let trashed = async || (world.is_trashed(older).await, world.is_trashed(newer).await);
+    for written in [0, MIB, MIB] {
+        free.fetch_sub(written, Ordering::Relaxed);
         sleep(Duration::from_secs(60)).await;
-        assert_eq!((world.is_trashed(older).await, world.is_trashed(newer).await), expected);
+        assert_eq!(trashed().await, (true, true), "slow writes have space for hours");
     }
+    // At this rate, the writes of the next minute would take half a MiB of the last 5 GiB.
+    free.fetch_sub((1023 * MIB - MIB / 2) / 21, Ordering::Relaxed);
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(trashed().await, (false, true));
     assert_eq!(keeper.summary().purged_early, 1, "the space of the first is still expected");
-    free.store(9 << 30, Ordering::Relaxed);
+    free.store(2 << 30, Ordering::Relaxed);
     sleep(Duration::from_secs(2)).await;
-    assert!(!world.is_trashed(newer).await);
+    assert_eq!(trashed().await, (false, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_volume_whose_purge_would_free_nothing_stays_in_the_trash() {
+    let world = World::new();
+    let (source, plain) = (world.used_volume("source").await, world.used_volume("plain").await);
+    assert_eq!(world.take("kept", &[source]).await, Ok(true));
+    let number = world.entry(source).await.expect("the volume").snapshots().map(|one| one.number).next();
+    let Ok(Answer::Volume(copy)) = world.ask(clone(source, number, "copy", 8 * MIB)).await else {
+        panic!("no clone")
+    };
+    for volume in [source, copy.id, plain] {
+        assert_eq!(world.ask(Request::Delete { volume }).await, Ok(Answer::Done));
+    }
+    let _keeper = world.keeper(&Arc::new(AtomicU64::new(0)));
+    sleep(Duration::from_secs(60)).await;
+    for volume in [source, copy.id, plain] {
+        assert_eq!(world.is_trashed(volume).await, volume != plain, "volume {volume}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_list_says_whether_a_volume_would_get_its_time_in_the_trash() {
+    use status::admin::AdminAnswer;
+    use status::volume::{EarlyPurge, VolumeRequest};
+
+    let world = World::new();
+    world.used_volume("a").await;
+    let site = crate::Site { fixed_sizes: None, is_kubernetes: false, node_name: Box::new(|_| None) };
+    for (gib, expected) in [(20, None), (19, Some(EarlyPurge::WhenNeeded)), (4, Some(EarlyPurge::Imminent))] {
+        let (service, disks) = (world.service.as_ref(), disks(gib << 30, true));
+        let admin = crate::VolumeAdmin { service, site: &site, default_copies: 1, failure_domains: 1, disks };
+        let answer = admin.handle("test", VolumeRequest::List).await;
+        assert!(
+            matches!(&answer, AdminAnswer::Volumes { volumes } if volumes[0].early_purge == expected),
+            "{answer:?}"
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]
