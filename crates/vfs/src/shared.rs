@@ -59,6 +59,11 @@ impl Vfs {
         &self.volume.session
     }
 
+    /// The key of an encrypted volume.
+    pub fn volume_key(&self) -> Option<&extents::VolumeKey> {
+        self.volume.extents.key()
+    }
+
     /// Runs a query. `Answer::Failed` is an error here.
     pub async fn ask(&self, query: Query) -> Result<Answer, Errno> {
         self.volume.ask(query).await
