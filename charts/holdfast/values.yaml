@@ -280,6 +280,9 @@ seLinux:
 networkPolicy:
   # Create policies that allow only the traffic that Holdfast needs. Required if the namespace denies traffic by default.
   create: false
+  # Who may read the metrics, which name claims and directories: a list of NetworkPolicy peers, for example
+  # `[{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]`. If empty, everybody may.
+  metricsFrom: []
 
 # The ServiceMonitor for the Prometheus Operator.
 serviceMonitor:

@@ -148,7 +148,7 @@ impl Context<'_> {
     async fn serve(self, exports: &[Exported], observed: &mut Observed) -> Result<(), SyncError> {
         let (Context { gateway, operator, .. }, server) = (self, server(self.gateway));
         let service = apply_owned(operator, gateway, network::service(gateway)).await?;
-        apply_owned(operator, gateway, network::policy(gateway, &server)).await?;
+        apply_owned(operator, gateway, network::policy(gateway, &server, &operator.settings)).await?;
         let pods = observe::pods(operator, &server).await?;
         let addresses = observe::addresses(&service, &pods);
         observed.address = addresses.first().cloned();
@@ -213,7 +213,7 @@ impl Context<'_> {
     ) -> Result<(), SyncError> {
         let (Context { gateway, installation, operator }, servers) = (self, data_servers(self.gateway));
         let service = apply_owned(operator, gateway, network::data_service(gateway)).await?;
-        apply_owned(operator, gateway, network::policy(gateway, &servers)).await?;
+        apply_owned(operator, gateway, network::policy(gateway, &servers, &operator.settings)).await?;
         let (server, port) = observe::cluster_address(server)
             .zip(observe::node_port(&service))
             .ok_or_else(|| SyncError::blocked("NoAddress", "the Services have no addresses yet"))?;

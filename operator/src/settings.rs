@@ -29,6 +29,8 @@ pub struct Settings {
     pub failover: bool,
     /// Whether drains wait until the data and the metadata survive the loss of the node.
     pub drain_protection: bool,
+    /// Whether the chart's NetworkPolicies admit only some scrapers to the metrics.
+    pub restricted_metrics: bool,
 }
 
 impl Settings {
@@ -67,6 +69,7 @@ impl Settings {
             pod: get("POD_NAME").unwrap_or_else(|| uuid::Uuid::new_v4().to_string()),
             failover: switch("HOLDFAST_FAILOVER")?,
             drain_protection: switch("HOLDFAST_DRAIN_PROTECTION")?,
+            restricted_metrics: switch("HOLDFAST_RESTRICTED_METRICS")?,
         })
     }
 }

@@ -30,8 +30,14 @@ spec:
   ingress: []
   {{- else }}
   ingress:
+    {{- with $.Values.networkPolicy.metricsFrom }}
+    - ports: [{port: 7490, protocol: TCP}]
+      from:
+        {{- toYaml . | nindent 8 }}
+    {{- else }}
     # Prometheus can run in any namespace, or outside the cluster.
     - ports: [{port: 7490, protocol: TCP}]
+    {{- end }}
     {{- if eq $part.component "operator" }}
     # So can an Ingress controller. The API needs a token.
     - ports: [{port: 7443, protocol: TCP}]

@@ -258,6 +258,9 @@ spec:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: HOLDFAST_FAILOVER, value: {{ $failover | quote }}}
             - {name: HOLDFAST_DRAIN_PROTECTION, value: {{ $drainProtection | quote }}}
+            {{- if (.Values.networkPolicy).metricsFrom }}
+            - {name: HOLDFAST_RESTRICTED_METRICS, value: "true"}
+            {{- end }}
             # Settings for the pods that the operator creates.
             - {name: HOLDFAST_IMAGE, value: {{ include "holdfast.image" (dict "root" . "image" .Values.image) | quote }}}
             - {name: HOLDFAST_SAMBA_IMAGE, value: {{ include "holdfast.sambaImage" . | quote }}}

@@ -16,3 +16,6 @@ before other templates can fail with a less helpful error.
 {{- fail (printf "the value %s is empty; set it, or remove the key to use the default" $path) }}
 {{- end }}
 {{- end }}
+{{- if and (.Values.networkPolicy).metricsFrom (not .Values.networkPolicy.create) }}
+{{- fail "networkPolicy.metricsFrom has no effect without policies; also set networkPolicy.create=true" }}
+{{- end }}

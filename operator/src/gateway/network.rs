@@ -11,6 +11,7 @@ use kube::api::ObjectMeta;
 
 use super::{data_servers, has_pnfs, server};
 use crate::cluster::METRICS_PORT;
+use crate::settings::Settings;
 use crate::workload::Kind;
 use crate::workload::objects::Workload;
 
@@ -46,8 +47,10 @@ pub fn data_service(gateway: &Gateway) -> Service {
     data_servers(gateway).service(&exposure, (DATA_PORT, DATA_PORT), &networks(gateway))
 }
 
-/// Admits the allowed networks and the data servers to the protocol's port, and anybody to the metrics.
-pub fn policy(gateway: &Gateway, workload: &Workload) -> NetworkPolicy {
+/// Admits the allowed networks and the data servers to the protocol's port.
+///
+/// Policies add up, so it opens the metrics to anybody only if the chart's policies do not restrict them.
+pub fn policy(gateway: &Gateway, workload: &Workload, settings: &Settings) -> NetworkPolicy {
     let block =
         |cidr| NetworkPolicyPeer { ip_block: Some(IPBlock { cidr, except: None }), ..Default::default() };
     let mut peers: Vec<NetworkPolicyPeer> = networks(gateway).into_iter().map(block).collect();
@@ -58,10 +61,11 @@ pub fn policy(gateway: &Gateway, workload: &Workload) -> NetworkPolicy {
         });
     }
     let port = if workload.kind == Kind::DataServer { DATA_PORT } else { ports(gateway).1 };
+    let metrics = (!settings.restricted_metrics).then(|| rule(METRICS_PORT, Vec::new()));
     let spec = NetworkPolicySpec {
         pod_selector: Some(workload.selector()),
         policy_types: Some(vec!["Ingress".into()]),
-        ingress: Some(vec![rule(port, peers), rule(METRICS_PORT, Vec::new())]),
+        ingress: Some([rule(port, peers)].into_iter().chain(metrics).collect()),
         egress: None,
     };
     NetworkPolicy {
@@ -83,4 +87,23 @@ fn rule(port: u16, peers: Vec<NetworkPolicyPeer>) -> NetworkPolicyIngressRule {
         end_port: None,
     };
     NetworkPolicyIngressRule { from: Some(peers).filter(|peers| !peers.is_empty()), ports: Some(vec![port]) }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::{Settings, policy, server};
+
+    #[test]
+    fn a_gateway_does_not_open_restricted_metrics() {
+        let spec = json!({"protocol": "NFS", "networks": ["192.0.2.0/24"], "exports": []});
+        let gateway = json!({"metadata": {"name": "files", "namespace": "storage"}, "spec": spec});
+        let gateway = serde_json::from_value(gateway).expect("a gateway");
+        for restricted_metrics in [false, true] {
+            let settings = Settings { restricted_metrics, ..Settings::default() };
+            let policy = json!(policy(&gateway, &server(&gateway), &settings)).to_string();
+            assert_eq!(policy.contains("7490"), !restricted_metrics, "{policy}");
+        }
+    }
 }

@@ -14,6 +14,11 @@ const TEMPLATE_MAX: Duration = Duration::from_secs(30);
 /// Values as people type them, and what has to stand in Helm's complaint.
 const REFUSED: &[(&str, &[&str])] = &[
     ("kubeletdir: /x", &["kubeletdir"]),
+    ("networkPolicy: {metricsFrom: [{namespace: a}]}", &["/networkPolicy/metricsFrom", "'namespace'"]),
+    (
+        "networkPolicy: {metricsFrom: [{podSelector: {}}]}",
+        &["networkPolicy.metricsFrom", "networkPolicy.create"],
+    ),
     ("sambaImage: {name: x}", &["/sambaImage", "'name'"]),
     ("cluster: {replicator: {service: {type: Ingress}}}", &["/cluster/replicator/service/type"]),
     ("operator: {nodeselector: {a: b}}", &["/operator", "nodeselector"]),
@@ -109,10 +114,21 @@ pub fn run(cluster: &Cluster, _image: &str) -> anyhow::Result<Outcome> {
         ensure!(is_same, "`{one}` and `{other}` are not the same to the chart");
     }
     check_shared_class(cluster)?;
+    check_scrapers(cluster)?;
     let pods = reach_all(&template(cluster, FOR_ALL)?)?;
     println!("values: the same ones reach {pods} kinds of pods, and those that the operator makes");
     println!("values: {} refused by name, {} read as they are meant", REFUSED.len(), SAME.len());
     Ok(Outcome::Passed)
+}
+
+/// Checks that no policy opens the metrics to anybody but the listed scrapers.
+fn check_scrapers(cluster: &Cluster) -> anyhow::Result<()> {
+    let values = "networkPolicy: {create: true, metricsFrom: [{ipBlock: {cidr: 192.0.2.0/24}}]}";
+    let rendered = template(cluster, values)?;
+    let count = |text: &str| rendered.matches(text).count();
+    let (rules, limited) = (count("{port: 7490, protocol: TCP}"), count("cidr: 192.0.2.0/24"));
+    ensure!(rules > 0 && rules == limited, "{limited} of {rules} rules for the metrics name the scrapers");
+    Ok(())
 }
 
 /// Checks that the class for shared volumes can be renamed and disabled, and never becomes the default.
