@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use doctor::kubernetes as facts;
 use k8s_api::Cluster;
 use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::api::storage::v1::CSINode;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
@@ -117,14 +117,28 @@ pub fn pending(
 }
 
 /// The failed mount that an event reports, if it still applies to one of the pods.
+///
+/// A tenant can write any event in its namespace, including the source. These checks only drop what no kubelet would report,
+/// so a finding needs other evidence before it counts as a failure.
 pub fn failed_mount(pods: &[Pod], event: &Event, claim: String) -> Option<facts::FailedMount> {
     let pod = pods.iter().find(|pod| pod.metadata.uid == event.involved_object.uid && is_alive(pod))?;
-    let message = event.message.clone()?;
-    let is_lost = message.contains(LOST_MOUNT);
-    (is_lost || waits_for_volumes(pod)).then_some(facts::FailedMount {
-        namespace: pod.namespace()?,
+    let (spec, namespace, message) = (pod.spec.as_ref()?, pod.namespace()?, event.message.clone()?);
+    let source = event.source.as_ref().and_then(|source| source.component.as_deref());
+    let is_claim = |volume: &Volume| {
+        let name = match &volume.persistent_volume_claim {
+            Some(source) => source.claim_name.clone(),
+            // The claim of a generic ephemeral volume.
+            None => format!("{}-{}", pod.name_any(), volume.name),
+        };
+        claim == format!("{namespace}/{name}")
+    };
+    let is_plausible = source == Some("kubelet") && spec.volumes.iter().flatten().any(is_claim);
+    let is_waiting = waits_for_volumes(pod);
+    let is_lost = !is_waiting && message.contains(LOST_MOUNT);
+    (is_plausible && (is_lost || is_waiting)).then_some(facts::FailedMount {
+        namespace,
         pod: pod.name_any(),
-        node: pod.spec.as_ref()?.node_name.clone()?,
+        node: spec.node_name.clone()?,
         claim,
         is_lost,
         message,

@@ -19,9 +19,16 @@ async fn only_current_problems_of_our_claims_are_gathered() {
         ("lost", "Running", "volume \"ours\" : this pod's mount of the volume is lost"),
         ("ended", "Failed", "volume \"ours\" : this pod's mount of the volume is lost"),
         ("foreign", "Pending", "volume \"theirs\" : no engine"),
+        ("not-by-kubelet", "Pending", "volume \"ours\" : no engine"),
+        ("without-the-claim", "Running", "volume \"ours\" : this pod's mount of the volume is lost"),
     ] {
-        events.push(json!({"metadata": {}, "involvedObject": named(pod), "message": message}));
-        pods.push(json!({"metadata": named(pod), "spec": {"nodeName": "n", "containers": []}, "status": {"phase": phase}}));
+        let source = json!({"component": if pod == "not-by-kubelet" { "tenant" } else { "kubelet" }});
+        let claim = json!({"claimName": if pod == "without-the-claim" { "other" } else { "data" }});
+        let spec = json!({"nodeName": "n", "containers": [], "volumes": [{"name": "v", "persistentVolumeClaim": claim}]});
+        events.push(
+            json!({"metadata": {}, "involvedObject": named(pod), "message": message, "source": source}),
+        );
+        pods.push(json!({"metadata": named(pod), "spec": spec, "status": {"phase": phase}}));
     }
     api.list("events", json!(events));
     api.list("namespaces/apps/pods", json!(pods));

@@ -36,10 +36,15 @@ pub(super) fn mounts(facts: &Facts<'_>, found: &mut Vec<Problem>) {
                 ("cannot mount its volume", "remove the cause; Kubernetes retries the mount", "describe")
             }
         };
+        // The pod's owner can forge the event, but not the figures of the node's engine.
+        let claims = facts.overview.claims.iter().filter(|claim| claim.title() == mount.claim);
+        let is_served = claims.flat_map(|claim| &claim.mounts).any(|served| {
+            served.node == mount.node && served.figures.as_ref().is_some_and(|figures| !figures.session_lost)
+        });
         found.push(Problem {
-            severity: failure_if(mount.is_lost),
+            severity: failure_if(mount.is_lost && !is_served),
             summary: format!("pod {}/{} on {} {what}", mount.namespace, mount.pod, mount.node),
-            cause: mount.message.clone(),
+            cause: format!("an event of the pod says: {}", mount.message),
             advice: advice.into(),
             command: kubectl(&mount.namespace, &format!("{verb} pod {}", shell_word(&mount.pod))),
             claims: vec![mount.claim.clone()],
@@ -150,7 +155,8 @@ pub(super) fn full(facts: &Facts<'_>, found: &mut Vec<Problem>) {
             ),
         };
         found.push(Problem {
-            severity: failure_if(used >= FULL),
+            // A tenant that fills its own claim is no failure of the cluster.
+            severity: failure_if(used >= FULL && claim.namespace.is_none()),
             summary: format!("{title} is {used}% full"),
             cause: match inodes > bytes {
                 true => format!("it has {} of at most {} inodes", volume.inodes, volume.limit_inodes),

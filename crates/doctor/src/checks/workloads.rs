@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use status::finding::Severity::{Failure, Warning};
+use status::finding::Severity::{self, Failure, Warning};
 use status::text::{listed, shell_word};
 
 use super::{Problem, failure_if};
@@ -36,13 +36,16 @@ pub(super) fn is_about_kubelet_dir(message: &str) -> bool {
         .any(|phrase| message.contains(phrase))
 }
 
-/// One matching error for each node, of Holdfast's pods or of the mounts of applications.
-fn errors_by_node(kubernetes: &Kubernetes, matches: fn(&str) -> bool) -> BTreeMap<&str, &str> {
+/// One matching error for each node, of Holdfast's pods or else of the mounts of applications.
+///
+/// The latter are events that a tenant could have written, so they are only warnings.
+fn errors_by_node(kubernetes: &Kubernetes, matches: fn(&str) -> bool) -> BTreeMap<&str, (Severity, &str)> {
     let of_pods =
         kubernetes.pods.iter().flatten().filter_map(|pod| Some((&pod.node, &pod.problem.as_ref()?.message)));
     let of_mounts = kubernetes.failed_mounts.iter().map(|mount| (&mount.node, &mount.message));
-    let all = of_pods.chain(of_mounts).map(|(node, message)| (node.as_str(), message.as_str()));
-    all.filter(|(_, message)| matches(message)).collect()
+    let all = of_mounts.map(|error| (Warning, error)).chain(of_pods.map(|error| (Failure, error)));
+    let all = all.map(|(severity, (node, message))| (node.as_str(), (severity, message.as_str())));
+    all.filter(|(_, (_, message))| matches(message)).collect()
 }
 
 fn claims_waiting_on(kubernetes: &Kubernetes, node: &str) -> Vec<String> {
@@ -56,9 +59,9 @@ fn claims_waiting_on(kubernetes: &Kubernetes, node: &str) -> Vec<String> {
 
 pub(super) fn fuse(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     let Some(kubernetes) = facts.kubernetes else { return };
-    for (node, error) in errors_by_node(kubernetes, is_about_fuse) {
+    for (node, (severity, error)) in errors_by_node(kubernetes, is_about_fuse) {
         found.push(Problem {
-            severity: Failure,
+            severity,
             summary: format!("{node} cannot mount volumes without FUSE"),
             cause: error.into(),
             advice: format!(
@@ -76,14 +79,15 @@ pub(super) fn kubelet_dir(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     let mut errors = errors_by_node(kubernetes, is_about_kubelet_dir);
     for pod in kubernetes.pods_of("csi").filter(|pod| pod.ready_seconds >= Some(REGISTRATION_SECONDS)) {
         if kubernetes.node(&pod.node).is_some_and(|node| node.is_ready && node.lacks_driver) {
-            errors.entry(&pod.node).or_insert("the driver runs, but kubelet has not found its socket");
+            let error = "the driver runs, but kubelet has not found its socket";
+            errors.entry(&pod.node).or_insert((Failure, error)).0 = Failure;
         }
     }
-    let Some((first, error)) = errors.first_key_value() else { return };
+    let Some((first, (_, error))) = errors.first_key_value() else { return };
     let usual = kubernetes.node(first).map(|node| node.usual_kubelet_dir.as_str());
     let dir = usual.filter(|dir| *dir != kubernetes.kubelet_dir).unwrap_or("DIR");
     found.push(Problem {
-        severity: Failure,
+        severity: super::failure_if(errors.values().any(|(severity, _)| *severity == Failure)),
         summary: format!("pods on {} cannot mount volumes", listed(errors.keys())),
         cause: format!("kubelet's directory does not seem to be {}: {error}", kubernetes.kubelet_dir),
         advice: "set the chart value `kubeletDir` to kubelet's --root-dir".into(),
