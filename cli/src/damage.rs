@@ -1,53 +1,229 @@
-//! Data loss by file name: files whose bytes are not on any disk any more.
+//! The files and snapshots that cannot be read, and what to do about them, in the same words for every command.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::Context;
-use namespace::{Answer, Query, Rows, query};
-use types::{ByteSize, ExtentId, VolumeId};
+use node_agent::NodeAgent;
+use placement::check::offline::Faults;
+use serde::Serialize;
+use status::admin::{CheckPage, FaultyFile, FileFault};
+use status::damage::DamagedSnapshot;
+use status::text::listed;
+use types::{ByteSize, ExtentId};
 
-use crate::text::escaped;
+use crate::text::{count, escaped};
 
-/// A file that lacks some of its bytes.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Damaged {
-    /// One of its names, from the root of its volume.
-    pub path: String,
-    /// How many of its bytes cannot be read.
-    pub bytes: u64,
+/// The result of a check.
+#[derive(Clone, PartialEq, Debug, Default, Serialize)]
+pub struct Damage {
+    /// By volume and inode, with one entry for each fault and range of snapshots.
+    pub files: Vec<FaultyFile>,
+    /// Each snapshot with such a file.
+    pub snapshots: Vec<DamagedSnapshot>,
+    /// Why missing data may return.
+    pub may_return: Vec<String>,
+    /// What could not be checked.
+    pub skipped: Vec<String>,
+    /// The check may not have known of a disk that has the lost data.
+    #[serde(skip)]
+    may_have_unknown_disks: bool,
 }
 
-impl std::fmt::Display for Damaged {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}: {} of its data cannot be read", escaped(&self.path), ByteSize(self.bytes))
+impl From<CheckPage> for Damage {
+    /// Takes the lists of all pages, in which a file or a snapshot can appear several times.
+    fn from(all: CheckPage) -> Damage {
+        let CheckPage { mut files, may_return, mut skipped, may_have_unknown_disks, .. } = all;
+        fn key(file: &FaultyFile) -> impl Ord {
+            (&file.volume, file.ino, &file.snapshots, file.fault.severity())
+        }
+        files.sort_by(|a, b| key(a).cmp(&key(b)));
+        files.dedup_by(|next, kept| {
+            let is_same = key(next) == key(kept);
+            kept.bytes += if is_same { next.bytes } else { 0 };
+            is_same
+        });
+        let (mut snapshots, mut known) = (Vec::<DamagedSnapshot>::new(), BTreeMap::new());
+        for snapshot in all.snapshots {
+            let at =
+                *known.entry((snapshot.volume.clone(), snapshot.name.clone())).or_insert(snapshots.len());
+            match snapshots.get_mut(at) {
+                Some(kept) => kept.fault = kept.fault.worse(snapshot.fault),
+                None => snapshots.push(snapshot),
+            }
+        }
+        if !all.is_extended {
+            skipped.push("snapshots, because the server runs an older release".to_owned());
+        }
+        let unique = |texts: Vec<String>| BTreeSet::from_iter(texts).into_iter().collect();
+        Damage {
+            files,
+            snapshots,
+            may_return: unique(may_return),
+            skipped: unique(skipped),
+            may_have_unknown_disks,
+        }
     }
 }
 
-/// The files of a volume that reference any of `extents`, excluding deleted files that await reclaim.
-pub fn files(
-    rows: &dyn Rows,
-    volume: VolumeId,
-    extents: &BTreeSet<ExtentId>,
-) -> anyhow::Result<Vec<Damaged>> {
-    if extents.is_empty() {
-        return Ok(Vec::new());
+/// The word before the line of a file.
+fn label(fault: FileFault) -> &'static str {
+    match fault {
+        FileFault::Lost => "damaged",
+        FileFault::Missing => "missing",
+        FileFault::Unavailable | FileFault::Unknown => "unavailable",
     }
-    let mut lacking = BTreeMap::new();
-    namespace::maps(rows, volume, &mut |ino, extent, bytes| {
-        if extents.contains(&extent) {
-            *lacking.entry(ino).or_insert(0) += bytes;
-        }
-        true
-    })
-    .context("cannot read the extent maps of files")?;
-    let mut files = Vec::new();
-    for (ino, bytes) in lacking {
-        // Without a path it was deleted: it cannot be read any more.
-        if let Answer::Bytes(path) =
-            query(rows, &Query::Path { volume, ino }).context("cannot read file names")?
-        {
-            files.push(Damaged { path: String::from_utf8_lossy(&path).into_owned(), bytes });
-        }
+}
+
+/// A file with its volume or its snapshots first, safe for terminals.
+pub fn by_volume(file: &FaultyFile) -> String {
+    let (volume, bytes) = (&file.volume, ByteSize(file.bytes));
+    let place = match &file.snapshots {
+        None => format!("volume {volume}"),
+        Some(range) if range.count == 1 => format!("snapshot {volume}@{}", range.last),
+        Some(range) => format!("snapshots {volume}@{} to {volume}@{}", range.first, range.last),
+    };
+    let path = file.path.clone().unwrap_or_else(|| format!("inode {} (deleted but still open)", file.ino));
+    escaped(&format!("{place}: {path}: {bytes} {}", file.fault.phrase()))
+}
+
+/// The same as the offline commands print it: a present file begins with its path.
+pub fn by_path(file: &FaultyFile) -> String {
+    match &file.snapshots {
+        None => format!("{} (volume {})", without_volume(file), escaped(&file.volume)),
+        Some(_) => by_volume(file),
     }
-    Ok(files)
+}
+
+/// A present file in a list that is about one volume.
+pub fn without_volume(file: &FaultyFile) -> String {
+    let path = escaped(file.path.as_deref().unwrap_or_default());
+    format!("{path}: {} of its data cannot be read", ByteSize(file.bytes))
+}
+
+/// The whole line of a file.
+pub fn line(file: &FaultyFile, describe: fn(&FaultyFile) -> String) -> String {
+    format!("{}: {}", label(file.fault), describe(file))
+}
+
+impl Damage {
+    /// The present files that have lost data.
+    pub fn lost_files(&self) -> impl Iterator<Item = &FaultyFile> {
+        self.files.iter().filter(|file| file.fault == FileFault::Lost && file.snapshots.is_none())
+    }
+
+    /// A line for each file, and then the [notes](Damage::notes).
+    pub fn lines(&self, describe: fn(&FaultyFile) -> String) -> Vec<String> {
+        let skipped = self.skipped.iter().map(|what| escaped(&format!("not checked: {what}")));
+        self.files.iter().map(|file| line(file, describe)).chain(self.notes()).chain(skipped).collect()
+    }
+
+    /// The affected snapshots, and why data may return.
+    pub fn notes(&self) -> Vec<String> {
+        let snapshots =
+            [FileFault::Lost, FileFault::Missing, FileFault::Unavailable].into_iter().filter_map(|fault| {
+                let affected = self.snapshots.iter().filter(|snapshot| snapshot.fault == fault);
+                let names = listed(affected.map(|snapshot| format!("{}@{}", snapshot.volume, snapshot.name)));
+                (!names.is_empty())
+                    .then(|| format!("snapshots with data that is {}: {names}", fault.phrase()))
+            });
+        let reasons = self.may_return.iter().map(|why| format!("missing data may return: {why}"));
+        snapshots.chain(reasons).map(|line| escaped(&line)).collect()
+    }
+
+    /// How many present files and snapshots have a fault, such as `2 files and 1 snapshot`; `None` if none has.
+    pub fn affected(&self, fault: FileFault) -> Option<String> {
+        let files = self.files.iter().filter(|file| file.fault == fault && file.snapshots.is_none()).count();
+        let snapshots = self.snapshots.iter().filter(|snapshot| snapshot.fault == fault).count();
+        let counts = [(files, "file"), (snapshots, "snapshot")].into_iter().filter(|(number, _)| *number > 0);
+        counts
+            .map(|(number, noun)| count(number as u64, noun))
+            .reduce(|files, more| format!("{files} and {more}"))
+    }
+
+    /// What to do about lost and missing data. Deleting is advised only if the data cannot return.
+    pub fn advice(&self) -> Vec<String> {
+        let lost = self.affected(FileFault::Lost).map(|what| {
+            if self.may_have_unknown_disks {
+                return format!(
+                    "data of {what} is on no disk that the cluster knows; a disk that was added after the restored backup \
+                     may have it, so delete nothing until every agent runs and another check still lists it"
+                );
+            }
+            let advice = match (self.lost_files().next(), self.may_return.is_empty() && self.skipped.is_empty()) {
+                (_, false) => "this check was incomplete, so repeat it before you give any data up",
+                (Some(_), true) => "delete the damaged files, or restore them from a file backup",
+                (None, true) => "the other files of those snapshots can still be read",
+            };
+            format!("data of {what} is lost; {advice}")
+        });
+        let missing = self.affected(FileFault::Missing);
+        let missing =
+            missing.map(|what| format!("data of {what} is not found yet, and may return; delete nothing"));
+        lost.into_iter().chain(missing).collect()
+    }
+}
+
+/// Looks on all disks for the faulty extents, which may have moved. Those that `is_corrupt` are left out: an index would find their
+/// bad copies.
+pub fn search_disks(faults: &mut Faults, agent: &NodeAgent, is_corrupt: impl Fn(ExtentId) -> bool) {
+    if faults.is_empty() {
+        return;
+    }
+    for disk in agent.disks() {
+        disk.store().each_fragment(&mut |id, _| {
+            if !is_corrupt(id.extent) {
+                faults.note_fragment(*id);
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use status::damage::SnapshotRange;
+
+    use super::{CheckPage, Damage, DamagedSnapshot, FaultyFile, FileFault, by_path, by_volume};
+
+    pub(crate) fn file(ino: u64, fault: FileFault) -> FaultyFile {
+        FaultyFile { volume: "v".into(), ino, path: Some("/a\nb".into()), fault, bytes: 5, snapshots: None }
+    }
+
+    pub(crate) fn page(files: Vec<FaultyFile>) -> CheckPage {
+        CheckPage { files, is_extended: true, ..CheckPage::default() }
+    }
+
+    #[test]
+    fn files_and_snapshots_that_span_pages_are_listed_once() {
+        let range = SnapshotRange { first: "mon".into(), last: "wed".into(), count: 3 };
+        let old = FaultyFile { snapshots: Some(range), ..file(7, FileFault::Lost) };
+        let (lost, waits) = (file(7, FileFault::Lost), file(7, FileFault::Unavailable));
+        let snapshot = |fault| DamagedSnapshot { volume: "v".into(), name: "mon".into(), fault };
+        let damage = Damage::from(CheckPage {
+            snapshots: [FileFault::Unavailable, FileFault::Lost, FileFault::Missing].map(snapshot).into(),
+            ..page(vec![lost.clone(), old.clone(), waits, file(8, FileFault::Lost), lost, old])
+        });
+        assert_eq!(
+            damage.lines(by_volume),
+            [
+                "unavailable: volume v: /a\\nb: 5 B only on unavailable disks",
+                "damaged: volume v: /a\\nb: 10 B lost",
+                "damaged: snapshots v@mon to v@wed: /a\\nb: 10 B lost",
+                "damaged: volume v: /a\\nb: 5 B lost",
+                "snapshots with data that is lost: v@mon",
+            ]
+        );
+        assert_eq!(damage.affected(FileFault::Lost).as_deref(), Some("2 files and 1 snapshot"));
+        assert_eq!(by_path(&damage.files[1]), "/a\\nb: 10 B of its data cannot be read (volume v)");
+    }
+
+    #[test]
+    fn deleting_is_advised_only_if_the_data_cannot_return() {
+        let advises = |page: CheckPage| Damage::from(page).advice().concat().contains("delete the damaged");
+        let lost = || page(vec![file(7, FileFault::Lost)]);
+        assert!(advises(lost()));
+        assert!(!advises(page(vec![file(7, FileFault::Missing)])));
+        assert!(!advises(page(vec![file(7, FileFault::Unavailable)])));
+        assert!(!advises(CheckPage { may_return: vec!["a disk is away".into()], ..lost() }));
+        assert!(!advises(CheckPage { may_have_unknown_disks: true, ..lost() }));
+        assert!(!advises(CheckPage { is_extended: false, ..lost() }), "an older server does not know");
+    }
 }

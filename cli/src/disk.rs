@@ -8,16 +8,16 @@ use daemon::admin_client::OldServer;
 use daemon::routes::FAIL_DISK;
 use daemon::runtime::on_this_thread;
 use status::admin::{AdminRequest, FileFault};
-use status::{DiskReport, Report};
+use status::{DiskReport, DiskState, Report};
 use uuid::Uuid;
 
 use crate::args::{DiskArgs, DiskWhat};
 use crate::check;
+use crate::damage::{Damage, by_volume};
 use crate::job::follow;
 use crate::output::{note, print, print_line};
 use crate::server::{Server, print_json};
 use crate::status::{disk_table, follower_notice};
-use crate::text::count;
 
 /// Runs a subcommand of `disk`.
 pub fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
@@ -45,14 +45,31 @@ pub fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
             DiskWhat::Remove { disk, wait } => {
                 remove(&server, disk.parse().or_else(|_| in_use(&report, disk))?, *wait).await
             }
-            DiskWhat::Fail { disk, accept_data_loss: false } => {
-                fail(&server, in_use(&report, disk)?, false).await
+            DiskWhat::Fail { disk, dry_run: true, json, .. } => {
+                let damage = Damage::from(check::all(&server, Some(in_use(&report, disk)?)).await?);
+                if *json { print_json(&damage) } else { print(prediction(&damage)) }
             }
-            DiskWhat::Fail { disk, accept_data_loss: true } => {
+            DiskWhat::Fail { disk, accept_data_loss: false, .. } => {
+                let disk = in_use(&report, disk)?;
+                let outcome = fail(&server, disk, false).await;
+                let is_gone = |one: &DiskReport| {
+                    one.uuid == disk && matches!(one.state, DiskState::Away | DiskState::Failed)
+                };
+                // The refusal matters more than a check that fails.
+                if outcome.is_err()
+                    && report.disks.iter().any(is_gone)
+                    && let Ok(checked) = check::all(&server, Some(disk)).await
+                {
+                    print(prediction(&checked.into()))?;
+                }
+                outcome
+            }
+            DiskWhat::Fail { disk, accept_data_loss: true, .. } => {
                 fail(&server, disk.parse().or_else(|_| in_use(&report, disk))?, true).await?;
-                list_losses(&server)
-                    .await
-                    .context("the disk is retired; `holdfast fsck` lists the files that lost data")
+                let checked = check::all(&server, None).await;
+                print(losses(
+                    &checked.context("the disk is retired; `holdfast fsck` lists what has lost data")?.into(),
+                ))
             }
             DiskWhat::Rebalance { wait } => match server.start(AdminRequest::Rebalance).await? {
                 Some(job) => follow(&server, job, *wait).await,
@@ -85,19 +102,40 @@ async fn fail(server: &Server, disk: Uuid, accept_data_loss: bool) -> anyhow::Re
     print_line(format_args!("{disk}: retired; `holdfast status` shows the progress of the rebuild"))
 }
 
-async fn list_losses(server: &Server) -> anyhow::Result<()> {
-    let files = check::all(server).await?.files;
-    check::print_files(&files)?;
-    match files.iter().filter(|file| file.fault == FileFault::Lost).count() as u64 {
-        0 if files.is_empty() => print_line("no file lost data"),
-        0 => {
-            print_line("no file has lost data yet, but the files above need other disks that are unavailable")
-        }
-        lost => print_line(format_args!(
-            "{} lost data; reading the lost parts fails with EIO until you restore or delete those files",
-            count(lost, "file")
-        )),
-    }
+/// The files and snapshots that cannot be read, followed by these sentences.
+fn listing(damage: &Damage, summary: impl IntoIterator<Item = String>) -> String {
+    damage.lines(by_volume).into_iter().chain(summary).map(|line| line + "\n").collect()
+}
+
+/// What retiring a disk would cost.
+fn prediction(damage: &Damage) -> String {
+    let lost = damage
+        .affected(FileFault::Lost)
+        .map(|what| format!("without this disk, {what} would have lost data"));
+    let at_stake = damage.files.iter().any(|file| file.fault != FileFault::Lost).then(|| {
+        "some of the data above may be on other disks; make them available before you give this one up"
+            .to_owned()
+    });
+    let none =
+        damage.files.is_empty().then(|| format!("no file or snapshot{} would lose data", scope(damage)));
+    let heading = if damage.files.is_empty() {
+        ""
+    } else {
+        "the disk is not retired; if it were, fsck would report:\n"
+    };
+    heading.to_owned() + &listing(damage, [lost, at_stake, none].into_iter().flatten())
+}
+
+/// What retiring a disk has cost.
+fn losses(damage: &Damage) -> String {
+    let waits = damage.affected(FileFault::Unavailable);
+    let waits = waits.map(|what| format!("data of {what} is on other disks that are unavailable"));
+    let none = damage.files.is_empty().then(|| format!("no file or snapshot{} lost data", scope(damage)));
+    listing(damage, damage.advice().into_iter().chain(waits).chain(none))
+}
+
+fn scope(damage: &Damage) -> &'static str {
+    if damage.skipped.is_empty() { "" } else { " that was checked" }
 }
 
 /// The ID of a disk that is not retired.
@@ -124,9 +162,25 @@ fn same_path(known: &Path, meant: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::find;
+    use super::{Damage, find, losses, prediction};
+    use crate::damage::tests::{file, page};
+    use status::admin::{CheckPage, FileFault};
     use status::{DiskReport, DiskState};
     use uuid::Uuid;
+
+    #[test]
+    fn no_loss_is_claimed_only_for_what_was_checked() {
+        let complete = Damage::from(page(Vec::new()));
+        assert_eq!(prediction(&complete), "no file or snapshot would lose data\n");
+        let partial =
+            Damage::from(CheckPage { skipped: vec!["volume v: it is down".into()], ..page(Vec::new()) });
+        assert_eq!(
+            losses(&partial),
+            "not checked: volume v: it is down\nno file or snapshot that was checked lost data\n"
+        );
+        let text = prediction(&page(vec![file(5, FileFault::Lost)]).into());
+        assert!(text.starts_with("the disk is not retired") && !text.contains("delete"), "{text}");
+    }
 
     #[test]
     fn a_disk_is_found_by_its_id_and_by_its_path() {
@@ -134,6 +188,7 @@ mod tests {
             node: None,
             uuid: Uuid::from_u128(n),
             path: path.into(),
+            device: None,
             state: DiskState::Ok,
             data_bytes: 0,
             free_bytes: 0,

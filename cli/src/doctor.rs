@@ -56,15 +56,33 @@ fn report(args: &DoctorArgs) -> anyhow::Result<Option<Severity>> {
         anyhow::bail!("the check {name} applies only on Kubernetes; run it without --data");
     }
     checks.retain(|check| args.check.is_empty() || args.check.iter().any(|name| name == check));
-    let mut findings = on_this_thread()?.block_on(diagnose(&server, &args.server)).findings;
+    let Diagnosis { overview, mut findings, .. } =
+        on_this_thread()?.block_on(diagnose(&server, &args.server));
+    let not_checked = checks.contains(&"readability").then(|| readability_gap(&overview)).flatten();
     findings.retain(|found| {
         args.check.is_empty() || args.check.contains(&found.check) || found.check == INCOMPLETE
     });
     match args.json {
-        true => print_json(&serde_json::json!({"checks": checks, "findings": findings}))?,
-        false => print(for_people(&checks, &findings))?,
+        true => print_json(
+            &serde_json::json!({"checks": checks, "findings": findings, "not_checked": not_checked}),
+        )?,
+        false => {
+            let gap = not_checked.map(|what| format!("not checked: {what}\n")).unwrap_or_default();
+            print(gap + &for_people(&checks, &findings))?;
+        }
     }
     Ok(findings.iter().map(|finding| finding.severity).max())
+}
+
+/// What the check `readability` could not see. A leader's check takes a moment after each change of the disks, so it is no finding.
+fn readability_gap(overview: &Overview) -> Option<String> {
+    match overview.report.as_ref().and_then(|report| report.data.readability.as_ref()) {
+        Some(all) => all.gap(),
+        None => Some(
+            "whether all files and snapshots can be read, because no leader of this release has answered"
+                .into(),
+        ),
+    }
 }
 
 /// The names of the checks that apply to an installation.
@@ -89,7 +107,10 @@ pub(crate) async fn diagnose(server: &Server, arg: &ServerArg) -> Diagnosis {
     let findings = match server.kubernetes() {
         Some(tunnel) => {
             let mut findings = on_kubernetes(server, tunnel, &overview, unreachable.is_none()).await;
-            findings.iter_mut().for_each(|finding| keep_context(&mut finding.command, arg));
+            for finding in &mut findings {
+                keep_context(&mut finding.command, arg);
+                keep_context_in_text(&mut finding.advice, arg);
+            }
             findings
         }
         None => {
@@ -156,6 +177,13 @@ fn keep_context(command: &mut String, arg: &ServerArg) {
             .map(|file| format!(" --kubeconfig {}", shell_word(&file.to_string_lossy()))),
     );
     command.extend(options.context.iter().map(|context| format!(" {context_flag} {}", shell_word(context))));
+}
+
+/// The same for each command that a text has in backticks.
+fn keep_context_in_text(text: &mut String, arg: &ServerArg) {
+    let mut parts: Vec<String> = text.split('`').map(String::from).collect();
+    parts.iter_mut().skip(1).step_by(2).for_each(|command| keep_context(command, arg));
+    *text = parts.join("`");
 }
 
 /// The findings as text, with a summary in the last line.

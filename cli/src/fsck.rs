@@ -2,7 +2,7 @@
 //!
 //! It reads a stopped data directory as the next start would find it, with the log's tail applied in memory and the
 //! disks' journals replayed in memory, and changes nothing. In a cluster, a directory holds only the rows or only disks;
-//! [`online`] compares the two through the running leader.
+//! [`online`] compares the two through the running leader, or through a running `holdfast up`.
 
 mod online;
 
@@ -18,24 +18,34 @@ use metadata::Offline;
 use metadata::owner::{self, Owner};
 use namespace::{Answer, ExtentRow, Query, Rows, query};
 use node_agent::{NodeAgent, offline};
+use placement::check::offline::Faults;
 use placement::verify::Problem;
 use serde::Serialize;
 use store::DiskId;
 use types::{ByteSize, ExtentId, VolumeId};
 
 use crate::args::FsckArgs;
-use crate::damage;
+use crate::damage::{self, Damage};
 use crate::output::{print, print_line};
 use crate::progress::Progress;
 use crate::server::Server;
 
 /// What a check found.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize)]
 pub struct Findings {
     /// One sentence per problem; empty if there are none.
     pub problems: Vec<String>,
-    /// Files with data that has no intact copy. Each entry begins with the path, or in a cluster with the volume.
+    /// Present files with lost data. Each entry begins with the path, or in an online check with the volume.
     pub damaged_files: Vec<String>,
+    /// All files and snapshots that cannot be read.
+    #[serde(flatten)]
+    pub damage: Damage,
+    /// The text about them, as far as it is not among the problems.
+    #[serde(skip)]
+    lines: Vec<String>,
+    /// Some data has a copy in the bucket.
+    #[serde(skip)]
+    uses_bucket: bool,
     /// Volumes whose rows were checked.
     pub volumes: u64,
     /// Extents that files use, each of which was read.
@@ -50,7 +60,7 @@ pub struct Findings {
     pub garbage_bytes: u64,
     /// Extents that are only in the bucket, and were not read.
     pub offloaded_extents: u64,
-    /// In a cluster: what this check did not cover, and how to check it.
+    /// What this kind of check does not cover, and how to check it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub not_checked: Option<String>,
 }
@@ -64,23 +74,21 @@ pub fn run(args: &FsckArgs) -> anyhow::Result<ExitCode> {
     let tuning = Tuning::from_env()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.context("cannot start a runtime")?;
-    let is_running_replica = |data| {
+    let is_running = |data| {
         anyhow::Ok(match inspect(data)? {
             Found::Ours(identity) => {
-                owner::of(data, &identity) == Owner::Replica
+                matches!(owner::of(data, &identity), Owner::Replica | Owner::OneMachine)
                     && runtime.block_on(is_served(&admin_socket(data)))
             }
             Found::Blank => false,
         })
     };
     let findings = match args.server.data() {
-        Some(data) if !is_running_replica(data)? => {
-            runtime.block_on(check(&DataDir::open(data)?, &tuning))?
-        }
+        Some(data) if !is_running(data)? => runtime.block_on(check(&DataDir::open(data)?, &tuning))?,
         _ => runtime.block_on(online::check(&Server::of(&args.server)?))?,
     };
     if args.json {
-        print_line(serde_json::to_string(&findings).context("cannot encode the results")?)?;
+        print_line(admin_api::exact::to_string(&findings).context("cannot encode the results")?)?;
     } else {
         print(for_people(&findings))?;
     }
@@ -89,11 +97,8 @@ pub fn run(args: &FsckArgs) -> anyhow::Result<ExitCode> {
 
 fn for_people(findings: &Findings) -> String {
     let mut text = String::new();
-    for problem in &findings.problems {
-        text.push_str(&format!("{problem}\n"));
-    }
-    for file in &findings.damaged_files {
-        text.push_str(&format!("damaged: {file}\n"));
+    for line in findings.problems.iter().chain(&findings.lines) {
+        text.push_str(&format!("{line}\n"));
     }
     let Findings { volumes, extents, fragments, .. } = *findings;
     match &findings.not_checked {
@@ -117,8 +122,15 @@ fn for_people(findings: &Findings) -> String {
         text.push_str(&format!(
             "not checked: {extents} that only the bucket has; `holdfast rebuild --rehearse` looks for them\n"
         ));
+    } else if findings.uses_bucket {
+        text.push_str(
+            "not checked: the copies in the bucket; `holdfast rebuild --rehearse` looks for them\n",
+        );
     }
     text.push_str(&match findings.problems.len() {
+        0 if findings.not_checked.is_some() || findings.uses_bucket => {
+            "no problems in what was checked\n".to_string()
+        }
         0 => "clean\n".to_string(),
         1 => "1 problem\n".to_string(),
         problems => format!("{problems} problems\n"),
@@ -162,7 +174,7 @@ async fn check(dir: &DataDir, tuning: &Tuning) -> anyhow::Result<Findings> {
         anyhow::bail!("unexpected result of the placement group query");
     };
     let groups = agent.groups(group_rows);
-    check_extents(rows, &groups, &mut findings).await?;
+    check_extents(rows, &agent, &groups, &mut findings).await?;
     agent.close().await.context("cannot close the disks")?;
     Ok(findings)
 }
@@ -248,14 +260,21 @@ async fn check_disks(agent: &NodeAgent, findings: &mut Findings) -> anyhow::Resu
     Ok(())
 }
 
-async fn check_extents(rows: &dyn Rows, groups: &[Group], findings: &mut Findings) -> anyhow::Result<()> {
+async fn check_extents(
+    rows: &dyn Rows,
+    agent: &NodeAgent,
+    groups: &[Group],
+    findings: &mut Findings,
+) -> anyhow::Result<()> {
     let (mut lacking, mut out_of_reach) = (BTreeMap::<DiskId, u64>::new(), BTreeMap::<DiskId, u64>::new());
-    // In the order of their IDs, so that a clone follows the volumes whose extents it shares.
-    let mut lost = BTreeSet::new();
-    for volume in volumes(rows)?.into_iter().collect::<BTreeSet<_>>() {
+    let open: Vec<DiskId> = agent.disks().iter().map(|disk| disk.store().disk()).collect();
+    let mut faults = Faults::of_machine(rows, &open, &[]).context("cannot read the disk list")?;
+    let mut corrupt = BTreeSet::new();
+    for volume in volumes(rows)? {
         let mut progress = Progress::new("extents");
         let mut live: Vec<ExtentRow> = Vec::new();
         namespace::extents(rows, volume, &mut |row, alive| {
+            findings.uses_bucket |= alive && row.blob.is_some();
             match alive {
                 true if row.is_offloaded() => findings.offloaded_extents += 1,
                 true => live.push(row),
@@ -267,10 +286,13 @@ async fn check_extents(rows: &dyn Rows, groups: &[Group], findings: &mut Finding
         for (done, row) in live.iter().enumerate() {
             progress.at(done as u64, live.len() as u64);
             let problems = placement::verify::extent(groups, row).await;
-            let group = groups.iter().find(|group| group.id == row.group);
-            if row.blob.is_none() && problems.len() > group.map_or(0, |group| group.redundancy().tolerated())
-            {
-                lost.insert(row.id);
+            if row.blob.is_none() && !problems.is_empty() {
+                let group = groups.iter().find(|group| group.id == row.group);
+                let (needed, slots) = group.map_or((1, 0), |group| (group.needed.into(), group.slots.len()));
+                let silent =
+                    problems.iter().filter(|problem| matches!(problem, Problem::Away { .. })).count();
+                faults.note(row.id, needed, slots.saturating_sub(problems.len()), silent);
+                corrupt.extend(problems.iter().any(Problem::is_corruption).then_some(row.id));
             }
             for problem in problems {
                 match problem {
@@ -282,9 +304,11 @@ async fn check_extents(rows: &dyn Rows, groups: &[Group], findings: &mut Finding
             }
             findings.extents += 1;
         }
-        let damaged = damage::files(rows, volume, &lost)?;
-        findings.damaged_files.extend(damaged.iter().map(ToString::to_string));
     }
+    damage::search_disks(&mut faults, agent, |extent| corrupt.contains(&extent));
+    findings.damage = faults.list(rows).context("cannot list the damaged files")?.into();
+    findings.damaged_files = findings.damage.lost_files().map(damage::by_path).collect();
+    findings.lines = findings.damage.lines(damage::by_path);
     let lacks =
         |(disk, count): (&DiskId, &u64)| format!("disk {disk} is missing its copies of {count} extents");
     findings.problems.extend(lacking.iter().map(lacks));

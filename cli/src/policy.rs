@@ -6,6 +6,7 @@ use anyhow::bail;
 use daemon::runtime::on_this_thread;
 use serde::Serialize;
 use status::admin::{AdminAnswer, AdminRequest, JobKind, JobReport, PathRule, Policy};
+use status::damage::StoredData;
 
 use crate::args::{PolicyArgs, PolicyWhat};
 use crate::job::{follow, job_table};
@@ -175,8 +176,18 @@ async fn get(server: &Server, volume: &str, json: bool) -> anyhow::Result<()> {
     if json {
         return print_json(&Shown { volume, policy, paths, job });
     }
-    let Policy { redundancy, compression, encryption, dedupe, tier, cold_redundancy, key_version, data_size } =
-        policy;
+    let actual = stored_text(policy.stored.as_ref());
+    let Policy {
+        redundancy,
+        compression,
+        encryption,
+        dedupe,
+        tier,
+        cold_redundancy,
+        key_version,
+        data_size,
+        ..
+    } = policy;
     let redundancy = cold_redundancy.map_or(redundancy.clone(), |cold| format!("{redundancy}, cold {cold}"));
     let encryption = key_version.map_or(encryption.clone(), |version| format!("{encryption}, key {version}"));
     let mut table = Table::new(&[
@@ -203,10 +214,34 @@ async fn get(server: &Server, volume: &str, json: bool) -> anyhow::Result<()> {
         stored,
     ]);
     print(table)?;
+    print(format_args!("\n{actual}"))?;
     if !paths.is_empty() {
         print(format_args!("\n{}", path_table(paths)))?;
     }
     job.map_or(Ok(()), |job| print(format_args!("\n{}", job_table(&[job]))))
+}
+
+/// How a volume's data is actually stored, beside what its policies want.
+fn stored_text(stored: Option<&StoredData>) -> String {
+    let Some(stored) = stored else { return "not checked: how the existing data is stored\n".to_owned() };
+    let mut table = Table::new(&["STORED AS", "FEWEST COPIES", "WANTED", "CHECKED"]);
+    let places =
+        stored.redundancies.iter().map(String::as_str).chain(stored.has_offloaded.then_some("bucket"));
+    let places = places.collect::<Vec<_>>().join(", ");
+    table.row([
+        if places.is_empty() { "-".to_owned() } else { places },
+        stored.fewest_copies.map_or("-".to_owned(), |copies| copies.to_string()),
+        stored.wanted_copies.to_string(),
+        time(stored.checked_at),
+    ]);
+    let notes = [
+        stored.damage.as_ref().map(|damage| escaped(&format!("{damage}; `holdfast fsck` lists the files"))),
+        stored.is_below_policy.then(|| {
+            "some data has a lower redundancy than the policy, and no job is converting it".to_owned()
+        }),
+        (!stored.is_current).then(|| "the disks have changed since that check".to_owned()),
+    ];
+    notes.into_iter().flatten().fold(table.to_string(), |text, note| text + &note + "\n")
 }
 
 fn history(jobs: &[JobReport]) -> Table {

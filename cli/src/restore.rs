@@ -6,7 +6,7 @@
 
 mod cluster;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufReader, Write};
 use std::path::Path;
@@ -24,17 +24,25 @@ use metadata::owner::{self, Owner};
 use metadata::{Head, Offline, Reader, Restored, Service};
 use namespace::{Answer, Command, Envelope, ExtentRow, Query, Reply, Rows, SlotState, query};
 use node_agent::{NodeAgent, OpenError, offline};
-use types::{Epoch, ExtentId, FragmentId, Nanos, SessionId, VolumeId};
+use placement::check::offline::Faults;
+use status::admin::FileFault;
+use store::DiskId;
+use types::{Epoch, Nanos, SessionId, VolumeId};
 use uuid::Uuid;
 
 use crate::args::RestoreArgs;
 use crate::backup::{STANDARD_STREAM, verify};
-use crate::damage::{self, Damaged};
+use crate::damage::{self, Damage};
 use crate::output::{print_line, write};
 use crate::progress::Progress;
+use crate::text::count;
 
 /// How long data written since the backup stays on the disks: long enough to notice that the wrong backup was restored.
 const KEEP: Duration = Duration::from_secs(24 * 3600);
+
+/// What a restore or a recovery says that cannot see the disks.
+pub(crate) const NOT_CHECKED: &str = "not checked: the data of files and snapshots, which is on the agents' disks; delete nothing \
+     until every agent runs, the job `restore` has ended, and `holdfast fsck` on the leader lists the file as damaged";
 
 /// The node of a new directory until `metadata serve` reads the real one from its certificate.
 pub(crate) const NO_NODE: u64 = 0;
@@ -59,7 +67,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let (head, totals) = verify(&args.file)?;
     must_be_of_cluster(args, &head, &dir)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let damaged =
+    let (damage, moved) =
         runtime.context("cannot start a runtime")?.block_on(restore(&dir, &args.file, head, &tuning))?;
     write(|out| {
         writeln!(out, "restored {} rows up to log entry {}", totals.rows, head.position.index)?;
@@ -69,16 +77,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
              another backup",
             KEEP.as_secs() / 3600
         )?;
-        for file in &damaged {
-            writeln!(out, "damaged: {file}")?;
-        }
-        if !damaged.is_empty() {
-            writeln!(
-                out,
-                "with a bucket, the next start finds data that has moved there; run `holdfast fsck` after it before you delete a file"
-            )?;
-        }
-        Ok(writeln!(out, "{}", summary(damaged.len()))?)
+        Ok(write!(out, "{}", report(&damage, moved))?)
     })?;
     Ok(ExitCode::SUCCESS)
 }
@@ -94,15 +93,36 @@ fn must_be_of_cluster(args: &RestoreArgs, head: &Head, dir: &DataDir) -> anyhow:
     Ok(())
 }
 
-fn summary(damaged: usize) -> String {
-    match damaged {
-        0 => "no file is missing data".to_string(),
-        1 => "1 file is missing data that was freed since the backup".to_string(),
-        files => format!("{files} files are missing data that was freed since the backup"),
+/// What the restored metadata lacks. `moved` extents are on the disks, but not where it expects them.
+fn report(damage: &Damage, moved: usize) -> String {
+    let mut lines = damage.lines(damage::by_path);
+    lines.push("not checked: checksums, which `holdfast fsck` verifies, and any bucket".to_owned());
+    if moved > 0 {
+        lines.push(format!(
+            "data in {} has moved since the backup, and can be read once the job `restore` has ended after the next start",
+            count(moved as u64, "extent")
+        ));
     }
+    if !damage.files.is_empty() {
+        lines.push(
+            "the next start searches all disks and any bucket; delete nothing until `holdfast fsck` after it lists the file as damaged"
+                .to_owned(),
+        );
+    }
+    let faults = [FileFault::Lost, FileFault::Missing, FileFault::Unavailable].into_iter();
+    lines.extend(faults.filter_map(|fault| {
+        let state =
+            if fault == FileFault::Lost { "missing; it was freed since the backup" } else { fault.phrase() };
+        Some(format!("data of {} is {state}", damage.affected(fault)?))
+    }));
+    if damage.files.is_empty() && damage.skipped.is_empty() {
+        lines.push("no file is missing data, in any volume or snapshot".to_owned());
+    }
+    lines.join("\n") + "\n"
 }
 
-async fn restore(dir: &DataDir, file: &Path, head: Head, tuning: &Tuning) -> anyhow::Result<Vec<Damaged>> {
+async fn restore(dir: &DataDir, file: &Path, head: Head, tuning: &Tuning) -> anyhow::Result<(Damage, usize)> {
+    let mut unavailable = Vec::new();
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let agent = offline::open_disks(
         dir,
@@ -111,6 +131,7 @@ async fn restore(dir: &DataDir, file: &Path, head: Head, tuning: &Tuning) -> any
         OpenError::is_broken,
         |record, error| {
             tracing::warn!(error, disk = %record.uuid, "a disk is unavailable; data stored only on that disk is not checked");
+            unavailable.push(DiskId(record.uuid.into_bytes()));
         },
     )
     .await?;
@@ -142,7 +163,7 @@ async fn restore(dir: &DataDir, file: &Path, head: Head, tuning: &Tuning) -> any
     ensure!(stopped.closed, "the restored metadata service failed: {stopped}");
     drop(service);
     let offline = Offline::open(restored.path()).context("cannot read the restored metadata")?;
-    let damaged = compare(&offline, &agent)?;
+    let damaged = compare(&offline, &agent, &unavailable)?;
     drop(offline);
     agent.close().await.context("cannot close the disks")?;
     if let Some(replaced) = restored.install()? {
@@ -207,25 +228,24 @@ pub(crate) async fn pass_over(service: &Service, seen: Seen, now: Nanos) -> anyh
     Ok(())
 }
 
-/// The files whose data is missing from the disks.
-fn compare(rows: &dyn Rows, agent: &NodeAgent) -> anyhow::Result<Vec<Damaged>> {
+/// The files and snapshots whose data is missing from the disks, and the number of extents that have only moved.
+fn compare(rows: &dyn Rows, agent: &NodeAgent, unavailable: &[DiskId]) -> anyhow::Result<(Damage, usize)> {
     let Answer::Groups(groups) = query(rows, &Query::Groups).context("cannot read the placement groups")?
     else {
         bail!("unexpected result of the placement group query");
     };
     let groups = agent.groups(groups);
-    let Answer::Volumes(mut volumes) = query(rows, &Query::Volumes).context("cannot read the volumes")?
-    else {
+    let Answer::Volumes(volumes) = query(rows, &Query::Volumes).context("cannot read the volumes")? else {
         bail!("unexpected result of the volume query");
     };
-    volumes.sort_by_key(|volume| volume.id);
-    let mut lost = BTreeSet::<ExtentId>::new();
+    let open: Vec<DiskId> = agent.disks().iter().map(|disk| disk.store().disk()).collect();
+    let mut faults = Faults::of_machine(rows, &open, unavailable).context("cannot read the disk list")?;
     let mut progress = Progress::new("extents checked");
     let mut done = 0;
     for volume in &volumes {
         namespace::extents(rows, volume.id, &mut |row, alive| {
-            if alive && row.blob.is_none() && is_lost(&row, &groups, agent) {
-                lost.insert(row.id);
+            if alive && row.blob.is_none() {
+                note_extent(&mut faults, &row, &groups, agent);
             }
             done += 1;
             progress.at(done, done);
@@ -233,38 +253,21 @@ fn compare(rows: &dyn Rows, agent: &NodeAgent) -> anyhow::Result<Vec<Damaged>> {
         })
         .context("cannot read the extents")?;
     }
-    remove_moved(&mut lost, agent);
-    let mut damaged = Vec::new();
-    for volume in &volumes {
-        damaged.extend(damage::files(rows, volume.id, &lost)?);
-    }
-    Ok(damaged)
+    damage::search_disks(&mut faults, agent, |_| false);
+    let moved = faults.take_moved();
+    Ok((faults.list(rows).context("cannot list the damaged files")?.into(), moved))
 }
 
-/// Removes the extents that a job has moved since the backup. The next start finds them at their new locations.
-fn remove_moved(lost: &mut BTreeSet<ExtentId>, agent: &NodeAgent) {
-    let mut locations = BTreeMap::<FragmentId, BTreeSet<u8>>::new();
-    for disk in agent.disks() {
-        disk.store().each_fragment(&mut |id, _| {
-            if lost.contains(&id.extent) {
-                locations.entry(FragmentId { index: 0, ..*id }).or_default().insert(id.index);
-            }
-        });
-    }
-    for (location, indexes) in locations {
-        if indexes.len() >= location.kind.needed().into() {
-            lost.remove(&location.extent);
+/// Looks for an extent in the indexes of the disks that should have it.
+fn note_extent(faults: &mut Faults, row: &ExtentRow, groups: &[Group], agent: &NodeAgent) {
+    let Some(group) = extents::find_group(groups, row.group) else { return faults.note(row.id, 1, 0, 0) };
+    let (mut found, mut silent) = (0, 0);
+    for (index, slot) in group.slots.iter().enumerate().filter(|(_, slot)| slot.state == SlotState::In) {
+        let fragment = group.fragment(row.id, row.layout, index);
+        match agent.disks().iter().find(|disk| disk.store().disk() == slot.disk) {
+            Some(disk) => found += usize::from(disk.store().entry(&fragment).is_some()),
+            None => silent += 1,
         }
     }
-}
-
-/// Whether too few of the disks that should have the extent have it, or are not here to tell.
-fn is_lost(row: &ExtentRow, groups: &[Group], agent: &NodeAgent) -> bool {
-    let Some(group) = groups.iter().find(|group| group.id == row.group) else { return true };
-    let slots = group.slots.iter().enumerate().filter(|(_, slot)| slot.state == SlotState::In);
-    let may_have = slots.filter(|(index, slot)| {
-        let here = agent.disks().iter().find(|disk| disk.store().disk() == slot.disk);
-        here.is_none_or(|disk| disk.store().entry(&group.fragment(row.id, row.layout, *index)).is_some())
-    });
-    may_have.count() < group.needed.into()
+    faults.note(row.id, group.needed.into(), found, silent);
 }

@@ -151,6 +151,18 @@ groups:
             Run `holdfast doctor --data DIR --check space`.
           runbook_url: docs/operate/runbooks.md#holdfastnearfull
 
+      - alert: HoldfastDataLost
+        expr: |
+          max by (job) (holdfast_data_unreadable_files{fault=~"lost|missing"} > 0 or holdfast_data_damaged_snapshots > 0)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Some files or snapshots cannot be read.
+          description: >-
+            No available disk has some of their data. It may still return, so delete nothing yet.
+            Run `holdfast doctor --data DIR --check readability`.
+          runbook_url: docs/operate/runbooks.md#holdfastdatalost
+
       - alert: HoldfastCorruption
         expr: max by (job) (increase(holdfast_data_found_bad_copies_total[1h]) > 0 or holdfast_scrub_bad > 0)
         labels: {severity: warning}

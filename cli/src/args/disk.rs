@@ -63,11 +63,19 @@ pub enum DiskWhat {
         /// ID or path of the disk, as shown by `holdfast disk list`.
         disk: String,
 
-        /// Retire the disk even if data is lost, and list the affected files.
+        /// Retire the disk even if data is lost, and list the affected files and snapshots.
         ///
         /// Reading the lost parts of those files fails with EIO. All other data stays readable.
         #[arg(long)]
         accept_data_loss: bool,
+
+        /// Change nothing, and list the files and snapshots that could not be read without the disk.
+        #[arg(long)]
+        dry_run: bool,
+
+        /// Print the list of --dry-run as JSON.
+        #[arg(long, requires = "dry_run")]
+        json: bool,
     },
     /// Move data from fuller disks to emptier ones.
     ///

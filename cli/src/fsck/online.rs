@@ -1,44 +1,46 @@
-//! `holdfast fsck` of a running cluster: the metadata leader checks that every file has its copies.
+//! `holdfast fsck` of a running server: it checks that every file and every snapshot has its copies.
 
-use status::admin::{CheckPage, FileFault};
+use status::admin::{CheckPage, FaultyFile, FileFault};
 
 use super::Findings;
-use crate::check::{all, describe};
+use crate::check::all;
+use crate::damage::{Damage, by_volume, line};
 use crate::server::Server;
-use crate::text::count;
+use crate::text::{count, escaped};
 
-/// Checks all files through the leader.
+/// Checks everything through the process that places the data.
 pub(super) async fn check(server: &Server) -> anyhow::Result<Findings> {
-    all(server).await.map(|checked| findings(&checked))
+    all(server, None).await.map(findings)
 }
 
-fn findings(checked: &CheckPage) -> Findings {
-    let (mut problems, mut damaged_files) = (Vec::new(), Vec::new());
-    for file in &checked.files {
-        match file.fault {
-            FileFault::Lost => damaged_files.push(describe(file)),
-            FileFault::Unavailable | FileFault::Unknown => {
-                problems.push(format!("unavailable: {}", describe(file)))
-            }
-        }
-    }
-    if !damaged_files.is_empty() {
-        let files = count(damaged_files.len() as u64, "file");
-        problems.push(format!(
-            "data of {files} is lost; delete the damaged files, or restore them from a file backup"
-        ));
-    }
-    if checked.degraded > 0 {
-        let extents = count(checked.degraded, "readable extent");
+fn findings(checked: CheckPage) -> Findings {
+    let CheckPage { extents, degraded, offloaded, is_extended, .. } = checked;
+    let damage = Damage::from(checked);
+    let (lost, others): (Vec<&FaultyFile>, Vec<_>) =
+        damage.files.iter().partition(|file| file.fault == FileFault::Lost);
+    let mut problems: Vec<String> = others.into_iter().map(|file| line(file, by_volume)).collect();
+    problems.extend(damage.advice());
+    if degraded > 0 {
+        let extents = count(degraded, "readable extent");
         problems.push(format!("copies of {extents} are missing; `holdfast status` shows the rebuild"));
     }
-    let rest = "checksums, which the scrub verifies, and the consistency of the metadata, which `holdfast fsck` \
-         checks on a stopped replica";
+    let mut rest =
+        "checksums, which the scrub verifies, any bucket, and the consistency of the metadata, which \
+                    `holdfast fsck` checks on a stopped data directory"
+            .to_owned();
+    match is_extended {
+        true => problems.extend(damage.skipped.iter().map(|what| escaped(&format!("cannot check {what}")))),
+        // That is no fault of the cluster, so the exit code stays as it was in that release.
+        false => rest.extend(damage.skipped.iter().map(|what| format!("; {what}"))),
+    }
     Findings {
         problems,
-        damaged_files,
-        extents: checked.extents,
-        not_checked: Some(rest.to_owned()),
+        damaged_files: damage.lost_files().map(by_volume).collect(),
+        lines: lost.into_iter().map(|file| line(file, by_volume)).chain(damage.notes()).collect(),
+        extents,
+        offloaded_extents: offloaded,
+        not_checked: Some(rest),
+        damage,
         ..Findings::default()
     }
 }
@@ -46,29 +48,40 @@ fn findings(checked: &CheckPage) -> Findings {
 #[cfg(test)]
 mod tests {
     use status::admin::{CheckPage, FaultyFile, FileFault};
+    use status::damage::{DamagedSnapshot, SnapshotRange};
 
     use super::findings;
+    use crate::damage::tests::{file, page};
+    use crate::fsck::for_people;
 
     #[test]
     fn every_fault_is_a_problem_but_only_lost_data_is_damage() {
-        let counts = |faults: &[FileFault], degraded| {
-            let file = |fault: &FileFault| FaultyFile {
-                volume: "v".into(),
-                ino: 5,
-                path: None,
-                fault: *fault,
-                bytes: 1,
-            };
-            let found = findings(&CheckPage {
-                degraded,
-                files: faults.iter().map(file).collect(),
-                ..CheckPage::default()
-            });
+        let counts = |page: CheckPage| {
+            let found = findings(page);
             (found.problems.len(), found.damaged_files.len())
         };
-        assert_eq!(counts(&[], 0), (0, 0));
-        assert_eq!(counts(&[], 3), (1, 0));
-        assert_eq!(counts(&[FileFault::Unavailable], 0), (1, 0));
-        assert_eq!(counts(&[FileFault::Lost, FileFault::Lost], 0), (1, 2));
+        assert_eq!(counts(page(vec![])), (0, 0));
+        assert_eq!(counts(CheckPage { degraded: 3, ..page(vec![]) }), (1, 0));
+        assert_eq!(
+            counts(CheckPage { skipped: vec!["volume v: it is down".into()], ..page(vec![]) }),
+            (1, 0)
+        );
+        assert_eq!(counts(page(vec![file(5, FileFault::Unavailable)])), (1, 0));
+        assert_eq!(counts(page(vec![file(5, FileFault::Missing)])), (2, 0));
+        assert_eq!(counts(page(vec![file(5, FileFault::Lost), file(6, FileFault::Lost)])), (1, 2));
+        let range = SnapshotRange { first: "s".into(), last: "s".into(), count: 1 };
+        let files = vec![FaultyFile { snapshots: Some(range), ..file(5, FileFault::Lost) }];
+        let snapshots =
+            vec![DamagedSnapshot { volume: "v".into(), name: "s".into(), fault: FileFault::Lost }];
+        assert_eq!(counts(CheckPage { snapshots, ..page(files) }), (1, 0), "the present file is intact");
+    }
+
+    #[test]
+    fn a_check_that_left_something_out_does_not_say_clean() {
+        let text = for_people(&findings(CheckPage::default()));
+        assert!(
+            !text.contains("clean") && text.contains("checksums") && text.contains("snapshots"),
+            "{text}"
+        );
     }
 }

@@ -1,17 +1,18 @@
 //! What a recovery point brings back, and what it lacks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
 
 use anyhow::{Context, bail};
 use bucket::Recovery;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use namespace::{Answer, ObjectState, Query, Rows, query};
+use placement::check::offline::Faults;
 use serde::Serialize;
 use types::{ByteSize, ObjectId, VolumeId};
 use uuid::Uuid;
 
-use crate::damage;
+use crate::damage::{self, Damage};
 use crate::progress::Progress;
 use crate::table::Table;
 use crate::text::{count, escaped, time};
@@ -32,6 +33,8 @@ pub(super) struct Outcome {
     missing_blobs: usize,
     /// Inconsistencies of the metadata.
     problems: Vec<String>,
+    #[serde(flatten)]
+    damage: Damage,
 }
 
 #[derive(Serialize)]
@@ -55,9 +58,8 @@ impl Outcome {
         let Answer::Volumes(mut all) = query(rows, &Query::Volumes)? else {
             bail!("unexpected result of the volume query")
         };
-        // A clone follows the volumes whose extents it shares.
         all.sort_by_key(|volume| volume.id);
-        let (mut volumes, mut lost, mut problems) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let (mut volumes, mut faults, mut problems) = (Vec::new(), Faults::default(), Vec::new());
         for id in all.iter().map(|volume| volume.id).chain([VolumeId(0)]) {
             problems.extend(
                 namespace::check(rows, id, &mut |_| ())?
@@ -69,7 +71,7 @@ impl Outcome {
             let mut lost_bytes = 0;
             namespace::extents(rows, volume.id, &mut |row, is_alive| {
                 if is_alive && row.blob.is_none_or(|blob| missing.contains(&blob.object)) {
-                    lost.insert(row.id);
+                    faults.note(row.id, 1, 0, 0);
                     lost_bytes += u64::from(row.stored_len);
                 }
                 true
@@ -81,11 +83,16 @@ impl Outcome {
                 used_bytes: volume.used,
                 is_covered: root.covered.contains(&volume.id.0),
                 lost_bytes,
-                damaged_files: damage::files(rows, volume.id, &lost)?
-                    .iter()
-                    .map(ToString::to_string)
-                    .collect(),
+                damaged_files: Vec::new(),
             });
+        }
+        let damage = Damage::from(faults.list(rows).context("cannot list the damaged files")?);
+        let mut lost: HashMap<&str, Vec<String>> = HashMap::new();
+        damage
+            .lost_files()
+            .for_each(|file| lost.entry(&file.volume).or_default().push(damage::without_volume(file)));
+        for volume in &mut volumes {
+            volume.damaged_files = lost.remove(volume.name.as_str()).unwrap_or_default();
         }
         Ok(Outcome {
             cluster: root.cluster,
@@ -93,6 +100,7 @@ impl Outcome {
             volumes,
             missing_blobs: missing.len(),
             problems,
+            damage,
         })
     }
 
@@ -126,6 +134,11 @@ impl Outcome {
                     .then(|| format!("volume {} has more damaged files; --json lists all", escaped(name))),
             );
         }
+        lines.extend(self.damage.notes());
+        lines.extend(self.damage.skipped.iter().map(|what| escaped(&format!("not checked: {what}"))));
+        lines.push(
+            "not checked: the checksums of file data in the bucket, which every read verifies".to_owned(),
+        );
         lines.extend(
             (self.missing_blobs > 0)
                 .then(|| format!("the bucket lacks {}", count(self.missing_blobs as u64, "blob"))),

@@ -80,6 +80,7 @@ pub(super) fn run(args: &RestoreArgs, tuning: &Tuning) -> anyhow::Result<ExitCod
              another backup",
             KEEP.as_secs() / 3600
         )?;
+        writeln!(out, "{}", super::NOT_CHECKED)?;
         writeln!(out, "{} is now the only metadata replica; next:", args.data.display())?;
         writeln!(out, "  1. start it, and then start any other replicas with empty data directories")?;
         writeln!(out, "  2. restart all clients")?;

@@ -261,6 +261,21 @@ fn registry(report: &Report) -> Registry {
     gauges.each("data_copies", "Lowest number of copies of any file", None, "groups", &data, |d| {
         all(d.copies_now)
     });
+    let checked = report.data.readability.as_ref().filter(|all| all.checked_at.is_some());
+    let unreadable = checked.iter().flat_map(|all| {
+        [("lost", all.lost_files), ("missing", all.missing_files), ("unavailable", all.unavailable_files)]
+    });
+    let unreadable: Vec<_> = unreadable.collect();
+    gauges.each(
+        "data_unreadable_files",
+        "Files that cannot be read in full",
+        None,
+        "fault",
+        &unreadable,
+        |one| (one.0.to_string(), one.1),
+    );
+    let (help, checked) = ("Snapshots with files that cannot be read in full", Vec::from_iter(checked));
+    gauges.each("data_damaged_snapshots", help, None, "groups", &checked, |one| all(one.damaged_snapshots));
     gauges.each(
         "data_at_risk",
         "1 if files lack copies or have two copies on one node",

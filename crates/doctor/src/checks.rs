@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `metadata` | whether the facts are complete, the quorum, backups |
 //! | `data` | copies, disks, space, corruption |
+//! | `readability` | files and snapshots that cannot be read; data below its policy |
 //! | `background` | the scrub, jobs, the bucket |
 //! | `replication` | other sites, recovery points, conflicts |
 //! | `gateways` | Gateway resources that are not ready |
@@ -17,6 +18,7 @@ mod data;
 mod gateways;
 mod metadata;
 mod nodes;
+mod readability;
 mod replication;
 mod workloads;
 
@@ -56,6 +58,7 @@ pub const CHECKS: &[Check] = &[
     everywhere("quorum", metadata::quorum),
     everywhere(INCOMPLETE, metadata::api),
     everywhere("copies", data::copies),
+    everywhere("readability", readability::readability),
     everywhere("disks", data::disks),
     everywhere("nodes", nodes::silent),
     everywhere("space", data::space),

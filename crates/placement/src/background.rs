@@ -273,7 +273,7 @@ impl Loops {
             let Some(bad) = heard else { return };
             let outcome = repair.mend(bad).await;
             // A copy that is reported twice before it is replaced counts once.
-            if outcome != Ok(Repaired::NotNeeded) {
+            if !matches!(outcome, Ok(Repaired::NotNeeded | Repaired::Absent)) {
                 self.figures.note_bad_copy(status::BadCopyReport {
                     at: u64::try_from(self.clock.now().secs()).unwrap_or(0),
                     volume: bad.row.id.volume.0,

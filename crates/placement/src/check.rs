@@ -1,168 +1,271 @@
-//! Checks, a page at a time, that the files of a running cluster have their copies. It reads only the disks' indexes.
+//! What can be read, and with how many copies: the one check behind `fsck`, `status`, `doctor`, `disk fail` and the restores.
+//!
+//! A volume is checked in two parts. First the disks are asked for each of its live extents, whoever uses it: a file, a snapshot, a
+//! clone or the trash. Only if an extent of the volume or of one of its ancestors is faulty, its stored map rows are walked to name the
+//! files and snapshots. A healthy cluster therefore costs one visit of each extent row, however many snapshots and clones it has.
+//!
+//! | module | has |
+//! |---|---|
+//! | this one | the pages of a check of a running cluster |
+//! | `health` | the verdict on an extent, and the reasons why missing data may return |
+//! | `files` | the files and snapshots that use faulty extents |
+//! | `monitor`, `tally` | the leader's check in the background; its result for one volume |
+//! | [`offline`] | the same answers for rows and disks that no server has open |
 
-use std::collections::{BTreeMap, BTreeSet};
+mod files;
+mod health;
+pub(crate) mod monitor;
+pub mod offline;
+mod tally;
 
-use namespace::{Answer, ExtentRow, FilePart, PlacementAnswer, PlacementQuery, Query, SlotState, VolumeInfo};
-use status::admin::{CheckPage, FaultyFile, FileFault};
+use std::collections::BTreeMap;
+
+use namespace::{
+    Answer, Catalog, ExtentUse, MapPosition, PlacementAnswer, PlacementQuery, Query, SnapshotAnswer,
+    SnapshotQuery, VolumeInfo,
+};
+use serde::{Deserialize, Serialize};
+use status::admin::{CheckPage, FileFault};
+use store::DiskId;
 use types::{ExtentId, Ino, VolumeId};
 
-use crate::copies;
+use self::files::Names;
+pub(crate) use self::health::is_search_unfinished;
+use self::health::{Health, Probe};
+pub use self::monitor::{Monitor, Monitoring};
 use crate::driver::{Driver, DriverError};
 
-/// Map rows that are read per page.
+/// Rows that are read per query. A page ends after about as many.
 const LOOK: u32 = 4_096;
 
-/// A page ends once its paths have this many bytes, so that it fits into a message.
-const PATH_BYTES_MAX: usize = 128 << 10;
+/// A query counts as at least this many rows.
+const QUERY_ROWS: usize = 64;
 
-/// Where a check goes on.
-#[derive(Clone, Copy, Default)]
+/// A page ends once its lists have this many bytes, so that it fits into a message.
+const LIST_BYTES_MAX: usize = if cfg!(test) { 8 << 10 } else { 512 << 10 };
+
+/// What an entry of a list takes besides its names.
+const ENTRY_BYTES: usize = 384;
+
+/// Where a check continues. It holds all of the check's state, so a new leader can take over.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct Cursor {
     volume: u32,
-    ino: u64,
-    offset: u64,
+    /// The last extent that was checked.
+    after: Option<[u8; 16]>,
+    /// The fields of a [`MapPosition`], once all extents of the volume are checked.
+    files: Option<(bool, u64, u64, u64)>,
+    /// A Bloom filter of the volumes with faulty extents. A false match costs only time.
+    faulty: u64,
 }
 
 impl Cursor {
     pub(crate) fn parse(text: &str) -> Option<Cursor> {
-        let mut numbers = text.split(':');
-        let (volume, ino, offset) =
-            (numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?);
-        numbers.next().is_none().then_some(Cursor { volume, ino, offset })
+        serde_json::from_str(text).ok()
     }
 
-    fn text(volume: VolumeId, (ino, offset): (Ino, u64)) -> String {
-        format!("{}:{}:{offset}", volume.0, ino.0)
+    /// The modulus is prime, because the IDs of a partition's volumes have a common step.
+    fn bit(volume: VolumeId) -> u64 {
+        1 << (volume.0 % 61)
+    }
+
+    fn go_to(&mut self, position: Option<MapPosition>) {
+        match position {
+            Some(MapPosition { is_old, ino, start, died }) => self.files = Some((is_old, ino.0, start, died)),
+            None => self.start_at(self.volume.saturating_add(1)),
+        }
+    }
+
+    fn start_at(&mut self, volume: u32) {
+        (self.volume, self.after, self.files) = (volume, None, None);
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Health {
-    Whole,
-    Degraded,
-    Faulty(FileFault),
-}
-
-/// Checks the next files.
-pub(crate) async fn page(driver: &Driver, cursor: Cursor) -> Result<CheckPage, DriverError> {
-    let volume = driver.volume_after(VolumeId(cursor.volume.saturating_sub(1))).await?;
-    let Some(volume) = volume else { return Ok(CheckPage::default()) };
-    let from = if volume.id.0 == cursor.volume { (Ino(cursor.ino), cursor.offset) } else { (Ino(0), 0) };
-    let query = PlacementQuery::Parts { volume: volume.id, from, look: LOOK };
-    let PlacementAnswer::Parts { parts, next } = driver.ask(query).await? else {
-        return Err(DriverError::Protocol);
-    };
-    let next = match next {
-        Some(next) => Some(Cursor::text(volume.id, next)),
-        None => driver.volume_after(volume.id).await?.map(|volume| Cursor::text(volume.id, (Ino(0), 0))),
-    };
-    let mut health = of_extents(driver, parts.iter().map(|part| part.extent).collect()).await;
-    // An extent may have been deleted or moved since its row was read.
-    let doubtful: Vec<ExtentId> =
-        health.iter().filter(|(_, health)| **health != Health::Whole).map(|(id, _)| *id).collect();
-    health = of_extents(
-        driver,
-        copies::live_rows(driver.service(), doubtful.into_iter()).await?.into_values().collect(),
-    )
-    .await;
-    let (mut page, mut path_bytes) = (CheckPage { next, ..CheckPage::default() }, 0);
-    let files: Vec<&[FilePart]> = parts.chunk_by(|a, b| a.ino == b.ino).collect();
-    for parts in files {
-        if path_bytes > PATH_BYTES_MAX {
-            page.next = Some(Cursor::text(volume.id, (parts[0].ino, 0)));
+/// Checks the next extents and files. With `without`, it predicts the result of retiring that disk.
+pub(crate) async fn page(
+    driver: &Driver,
+    cursor: Cursor,
+    without: Option<DiskId>,
+) -> Result<CheckPage, DriverError> {
+    let is_after_restore = driver.state().restored != 0 && driver.presence().is_cluster();
+    let page =
+        CheckPage { is_extended: true, may_have_unknown_disks: is_after_restore, ..CheckPage::default() };
+    let mut check =
+        Check { probe: Probe::new(driver, without), cursor, page, known: None, rows: 0, bytes: 0 };
+    while let Some(volume) = check.volume().await? {
+        if check.rows >= LOOK as usize || check.bytes > LIST_BYTES_MAX {
+            check.page.next = Some(serde_json::to_string(&check.cursor).map_err(|_| DriverError::Protocol)?);
             break;
         }
-        let with = |wanted: Health| {
-            parts.iter().filter(|part| health.get(&part.extent.id) == Some(&wanted)).collect::<Vec<_>>()
-        };
-        page.extents += parts.len() as u64;
-        page.degraded += with(Health::Degraded).len() as u64;
-        for fault in [FileFault::Lost, FileFault::Unavailable] {
-            let bytes = with(Health::Faulty(fault)).iter().map(|part| part.len).sum();
-            if bytes > 0 {
-                let file = describe(driver, &volume, parts[0].ino, fault, bytes).await?;
-                path_bytes +=
-                    size_of::<FaultyFile>() + file.volume.len() + file.path.as_ref().map_or(0, String::len);
-                page.files.push(file);
-            }
-        }
+        check.step(&volume).await;
     }
-    Ok(page)
+    if check.page.files.iter().any(|file| file.fault == FileFault::Missing) {
+        check.page.may_return = check.probe.reasons();
+    }
+    Ok(check.page)
 }
 
-async fn describe(
-    driver: &Driver,
-    volume: &VolumeInfo,
-    ino: Ino,
-    fault: FileFault,
-    bytes: u64,
-) -> Result<FaultyFile, DriverError> {
-    let path = match driver.service().read(Query::Path { volume: volume.id, ino }).await? {
-        Answer::Bytes(path) => Some(String::from_utf8_lossy(&path).into_owned()),
-        _ => None,
+/// A page for a command of release 0.2, which would take the file of a snapshot for a present one.
+pub(crate) fn for_old_command(mut page: CheckPage) -> CheckPage {
+    for file in &mut page.files {
+        file.volume.extend(file.snapshots.take().map(|range| format!("@{}", range.last)));
+    }
+    page
+}
+
+/// The work on one page.
+struct Check<'a> {
+    probe: Probe<'a>,
+    cursor: Cursor,
+    page: CheckPage,
+    /// The volumes as far as they are known, while a partition does not answer.
+    known: Option<Vec<VolumeInfo>>,
+    rows: usize,
+    bytes: usize,
+}
+
+impl Check<'_> {
+    /// The volume of the cursor, or else the next one, to which the cursor moves.
+    async fn volume(&mut self) -> Result<Option<VolumeInfo>, DriverError> {
+        let (driver, mut next) = (self.probe.driver, None);
+        if self.known.is_none() {
+            match driver.volume_after(VolumeId(self.cursor.volume.saturating_sub(1))).await {
+                Ok(volume) => next = volume,
+                Err(_) => {
+                    self.known = Some(driver.volumes().await?);
+                    self.page.skipped.push("the volumes of a metadata partition that does not answer".into());
+                }
+            }
+        }
+        if let Some(known) = &self.known {
+            next = known.get(known.partition_point(|volume| volume.id.0 < self.cursor.volume)).cloned();
+        }
+        if let Some(volume) = next.as_ref().filter(|volume| volume.id.0 != self.cursor.volume) {
+            self.cursor.start_at(volume.id.0);
+        }
+        Ok(next)
+    }
+
+    async fn step(&mut self, volume: &VolumeInfo) {
+        self.rows += QUERY_ROWS;
+        let done = match self.cursor.files {
+            _ if !self.probe.driver.service().is_reachable(volume.id) => {
+                self.skip(volume, "its metadata partition has no leader");
+                self.cursor.go_to(None);
+                return;
+            }
+            None => self.extents(volume).await,
+            Some((is_old, ino, start, died)) => {
+                self.files(volume, MapPosition { is_old, ino: Ino(ino), start, died }).await
+            }
+        };
+        if let Err(error) = done {
+            self.skip(volume, &error.to_string());
+            self.cursor.faulty |= Cursor::bit(volume.id);
+            self.cursor.go_to(None);
+            // The failure may have taken long.
+            self.rows += LOOK as usize;
+        }
+    }
+
+    fn skip(&mut self, volume: &VolumeInfo, why: &str) {
+        self.page.skipped.push(format!("volume {}: {why}", String::from_utf8_lossy(&volume.name)));
+    }
+
+    async fn extents(&mut self, volume: &VolumeInfo) -> Result<(), DriverError> {
+        let after = self.cursor.after.as_ref().map(ExtentId::from_bytes);
+        let (health, next) = next_extents(&self.probe, volume.id, after).await?;
+        self.rows += health.len();
+        for health in health.into_values() {
+            self.page.extents += 1;
+            self.page.degraded += u64::from(health.is_degraded());
+            self.page.offloaded += u64::from(matches!(health, Health::InBucket { .. }));
+            self.cursor.faulty |= health.fault().map_or(0, |_| Cursor::bit(volume.id));
+        }
+        self.cursor.after = next.map(|id| id.to_bytes());
+        if next.is_none() {
+            let faulty = self.cursor.faulty;
+            let ancestors =
+                if faulty == 0 { Vec::new() } else { self.probe.driver.ancestors(volume.id).await? };
+            let is_affected =
+                ancestors.into_iter().chain([volume.id]).any(|id| faulty & Cursor::bit(id) != 0);
+            self.cursor.go_to(is_affected.then_some(MapPosition::START));
+        }
+        Ok(())
+    }
+
+    async fn files(&mut self, volume: &VolumeInfo, from: MapPosition) -> Result<(), DriverError> {
+        let driver = self.probe.driver;
+        let catalog = catalog(driver, volume.id).await?;
+        if catalog.is_rolling_back && from == MapPosition::START {
+            self.skip(volume, "it is being rolled back, so only its snapshots were checked");
+        }
+        let Uses { uses, health, mut next } = next_uses(&self.probe, volume.id, from).await?;
+        self.rows += uses.len();
+        let (names, mut snapshots) = (Names::new(volume, &catalog), BTreeMap::new());
+        let faulty = files::faulty(&uses, |id| health.get(&id)?.fault());
+        let files: Vec<_> = faulty.chunk_by(|a, b| a.ino == b.ino).collect();
+        for (index, of_file) in files.into_iter().enumerate() {
+            if index > 0 && self.bytes > LIST_BYTES_MAX {
+                next = Some(MapPosition { is_old: from.is_old, ino: of_file[0].ino, ..MapPosition::START });
+                break;
+            }
+            for used in of_file {
+                let Some(query) = names.path_query(used) else { continue };
+                let PlacementAnswer::Path(path) = driver.ask(query).await? else {
+                    return Err(DriverError::Protocol);
+                };
+                // It may have been deleted meanwhile.
+                let Some(path) = path else { continue };
+                self.bytes += ENTRY_BYTES + path.len();
+                self.page.files.push(names.file(used, &path));
+            }
+        }
+        names.note_snapshots(&faulty, &mut snapshots);
+        self.bytes += ENTRY_BYTES * snapshots.len();
+        self.page.snapshots.extend(names.damaged(&snapshots));
+        self.cursor.go_to(next);
+        Ok(())
+    }
+}
+
+/// The health of the next live extents that a volume has written, and the cursor unless this is the end.
+async fn next_extents(
+    probe: &Probe<'_>,
+    volume: VolumeId,
+    after: Option<ExtentId>,
+) -> Result<(BTreeMap<ExtentId, Health>, Option<ExtentId>), DriverError> {
+    let query = PlacementQuery::Extents { volume, after, look: LOOK };
+    let PlacementAnswer::Extents { rows, next } = probe.driver.ask(query).await? else {
+        return Err(DriverError::Protocol);
     };
-    Ok(FaultyFile {
-        volume: String::from_utf8_lossy(&volume.name).into_owned(),
-        ino: ino.0,
-        path,
-        fault,
-        bytes,
+    // The rows are read on this thread.
+    tokio::task::yield_now().await;
+    Ok((probe.health(rows).await?, next))
+}
+
+/// Some uses of extents by the files and snapshots of a volume.
+struct Uses {
+    uses: Vec<ExtentUse>,
+    /// It lacks the extents that have died meanwhile.
+    health: BTreeMap<ExtentId, Health>,
+    next: Option<MapPosition>,
+}
+
+async fn next_uses(probe: &Probe<'_>, volume: VolumeId, from: MapPosition) -> Result<Uses, DriverError> {
+    let query = PlacementQuery::Uses { volume, from, look: LOOK };
+    let PlacementAnswer::Uses { uses, next } = probe.driver.ask(query).await? else {
+        return Err(DriverError::Protocol);
+    };
+    tokio::task::yield_now().await;
+    let health = probe.health(uses.iter().map(|used| used.extent).collect()).await?;
+    Ok(Uses { uses, health, next })
+}
+
+async fn catalog(driver: &Driver, volume: VolumeId) -> Result<Catalog, DriverError> {
+    Ok(match driver.service().read(Query::Snapshots(SnapshotQuery::Catalog(volume))).await? {
+        Answer::Snapshots(SnapshotAnswer::Catalog(catalog)) => catalog,
+        // It is gone.
+        _ => Catalog::default(),
     })
-}
-
-async fn of_extents(driver: &Driver, mut rows: Vec<ExtentRow>) -> BTreeMap<ExtentId, Health> {
-    rows.sort_by_key(|row| (row.group, row.id));
-    rows.dedup();
-    let groups: Vec<&[ExtentRow]> = rows.chunk_by(|a, b| a.group == b.group).collect();
-    let checked = futures_util::future::join_all(groups.into_iter().map(|rows| of_group(driver, rows))).await;
-    let mut health: BTreeMap<ExtentId, Health> = checked.into_iter().flatten().collect();
-    for row in rows.iter().filter(|row| row.blob.is_some()) {
-        if let Some(health @ Health::Faulty(_)) = health.get_mut(&row.id) {
-            *health = in_bucket(driver, row).await;
-        }
-    }
-    health
-}
-
-/// The health of an extent that no disk can serve. The bucket is read only where it is known to have damage.
-async fn in_bucket(driver: &Driver, row: &ExtentRow) -> Health {
-    let is_suspect = {
-        let offload = driver.offload();
-        !offload.is_configured || row.blob.is_some_and(|blob| offload.damaged.contains(&blob.object))
-    };
-    match if is_suspect { driver.read_blob(row, 1).await.err() } else { None } {
-        None if row.is_offloaded() => Health::Whole,
-        None => Health::Degraded,
-        Some(store::BucketError::Lost(_)) => Health::Faulty(FileFault::Lost),
-        Some(store::BucketError::Unavailable(_)) => Health::Faulty(FileFault::Unavailable),
-    }
-}
-
-/// The health of extents of one group.
-async fn of_group(driver: &Driver, rows: &[ExtentRow]) -> Vec<(ExtentId, Health)> {
-    let Some(group) = driver.group(rows[0].group) else {
-        return rows.iter().map(|row| (row.id, Health::Faulty(FileFault::Lost))).collect();
-    };
-    let (mut copies, mut silent) = (vec![0; rows.len()], BTreeSet::new());
-    for (index, slot) in group.present() {
-        let ids = rows.iter().map(|row| group.fragment(row.id, row.layout, index)).collect();
-        let there = match slot.store.as_ref().filter(|store| !store.has_failed()) {
-            Some(store) => store.have(ids).await.ok(),
-            None => None,
-        };
-        match there {
-            Some(there) => {
-                copies.iter_mut().zip(there).for_each(|(copies, there)| *copies += usize::from(there))
-            }
-            None if slot.state == SlotState::In => _ = silent.insert(index),
-            None => {}
-        }
-    }
-    let health = |copies: usize| match copies {
-        copies if copies + silent.len() < group.needed.into() => Health::Faulty(FileFault::Lost),
-        copies if copies < group.needed.into() => Health::Faulty(FileFault::Unavailable),
-        copies if copies < group.slots.len() => Health::Degraded,
-        _ => Health::Whole,
-    };
-    rows.iter().zip(copies).map(|(row, copies)| (row.id, health(copies))).collect()
 }

@@ -265,6 +265,11 @@ impl Presence {
         Some(*disk)
     }
 
+    /// Whether [`Presence::take_unclean`] would find a disk.
+    pub(crate) fn has_unclean(&self) -> bool {
+        self.disks.values().any(|seen| seen.is_unclean && seen.works())
+    }
+
     /// It may have fragments of slots that are not its own.
     pub(crate) fn set_unclean(&mut self, disk: DiskId) {
         if let Some(seen) = self.disks.get_mut(&disk) {

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use extents::BadCopy;
 use meta_client::{CallError, MetaService};
 use namespace::{Answer, ExtentRow, Query};
-use store::{Fetch, FetchError, FragmentStore, PutError, Recode};
+use store::{Fetch, FetchError, FragmentStore, PutError, ReadError, Recode};
 use types::{Epoch, FragmentId, FragmentKind};
 
-use crate::copies;
 use crate::driver::Driver;
 use crate::figures::{Figures, add};
+use crate::{check, copies};
 
 /// Why a bad copy was not repaired. The next read finds it again.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -35,6 +35,8 @@ pub enum Repaired {
     NotNeeded,
     /// No other good copy can be reached.
     NoSource,
+    /// The copy is not corrupt but absent, and the disk is not to blame: the data is lost, or a restore expects it in the wrong place.
+    Absent,
 }
 
 /// Repairs bad copies.
@@ -66,6 +68,7 @@ impl Repair {
         let Some(store) = &slot.store else { return Ok(Repaired::NotNeeded) };
         // Reads the disk, not the cache: a header may be bad on the disk and good in memory.
         let there = store.check(group.fragment(row.id, row.layout, index)).await;
+        let is_absent = matches!(there, Err(ReadError::NotFound(_)));
         let is_good = there.is_ok_and(|copy| copies::is_of(&copy, group, &row))
             && !copies::wrong_shards(group, &row).await.contains(&index);
         if is_good || self.current(&row).await?.is_none() {
@@ -74,13 +77,24 @@ impl Repair {
         let id = group.fragment(row.id, row.layout, index);
         let mut others = copies::sources_in(group, row.id, row.layout);
         others.retain(|(_, other)| *other != id);
-        let is_written = self.write_from(others, store, id, group.epoch, &row).await?
-            || self
-                .write_from(copies::anywhere(&self.driver, id).await, store, id, group.epoch, &row)
-                .await?
-            || row.blob.is_some() && self.driver.recall(&row, group, row.layout, &[index]).await.is_ok();
-        if !is_written {
-            return Ok(Repaired::NoSource);
+        let is_expected = is_absent && check::is_search_unfinished(&self.driver);
+        let written = async {
+            let anywhere = copies::anywhere(&self.driver, id);
+            Ok::<_, RepairError>(
+                self.write_from(others, store, id, group.epoch, &row).await?
+                    || self.write_from(anywhere.await, store, id, group.epoch, &row).await?
+                    || row.blob.is_some()
+                        && self.driver.recall(&row, group, row.layout, &[index]).await.is_ok(),
+            )
+        };
+        match written.await {
+            _ if is_expected => return Ok(Repaired::Absent),
+            Ok(false) if is_absent => {
+                self.driver.hints().lacks_fragments.insert(row.id.volume);
+                return Ok(Repaired::Absent);
+            }
+            Ok(false) => return Ok(Repaired::NoSource),
+            written => _ = written?,
         }
         add(&self.figures.repaired, 1);
         tracing::info!(extent = %row.id, %disk, "repaired a bad copy");

@@ -98,7 +98,10 @@ impl StrayFragments {
         );
         self.later.retain(|pair, _| !suspects.contains(pair));
         self.queue = suspects.into_iter().map(|(disk, group)| (disk, group, true)).collect();
-        let arrived = self.driver.presence().take_unclean();
+        // Set first, so that a check never finds the disk neither waiting nor being searched.
+        let has_arrived = self.driver.presence().has_unclean();
+        self.driver.hints().is_searching_disk = has_arrived;
+        let arrived = has_arrived.then(|| self.driver.presence().take_unclean()).flatten();
         if let Some(disk) = arrived {
             let groups: Vec<GroupId> = match self.driver.measure_disk(disk).await {
                 Some(usage) => usage.keys().copied().collect(),

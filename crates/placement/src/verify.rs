@@ -58,6 +58,17 @@ pub enum Problem {
     },
 }
 
+impl Problem {
+    /// Whether a fragment is there, but cannot be used.
+    pub fn is_corruption(&self) -> bool {
+        match self {
+            Problem::Unreadable { source, .. } => !matches!(source, ReadError::NotFound(_)),
+            Problem::OtherContent { .. } => true,
+            Problem::NoGroup { .. } | Problem::Lacks { .. } | Problem::Away { .. } => false,
+        }
+    }
+}
+
 /// Garbage: fragments that no live extent needs, of dead extents or of writers that died. It is reclaimed when the cluster runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Garbage {

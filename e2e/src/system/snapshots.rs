@@ -1,6 +1,7 @@
 //! Snapshots, clones, rollback and the trash under real mounts, by the commands of the manual.
 
 pub(super) mod cluster;
+mod damage;
 mod file_cache;
 
 use std::fs::{self, File};
@@ -33,6 +34,7 @@ const TESTS: &[Test] = &[
     ("a deleted volume is recovered, and gives way when its space is needed", trash),
     ("an exclusive mount of a read-only clone uses the file cache across a failover", file_cache::exclusive),
     ("a shared mount of a read-only clone uses the file cache across a failover", file_cache::shared),
+    ("every tool names a snapshot that has lost data", damage::after_a_restore),
 ];
 
 /// Runs the tests on one machine.

@@ -129,6 +129,9 @@ fn health(report: &Report) -> Health {
         {
             Health::Degraded
         }
+        UpState::Ready if report.data.readability.as_ref().is_some_and(|all| all.fault().is_some()) => {
+            Health::Degraded
+        }
         UpState::Ready if report.data.at_risk || replicas.any(|one| one.state == ReplicaState::Away) => {
             Health::Degraded
         }

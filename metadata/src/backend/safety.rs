@@ -1,5 +1,6 @@
 //! How safe the files' data is, and what to do about it.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use extents::Group;
@@ -42,9 +43,20 @@ impl Demand {
         }
     }
 
-    /// The lowest redundancy of any volume; `None` without volumes.
-    pub fn copies(&self) -> Option<usize> {
-        self.schemes.keys().next().map(|scheme| scheme.as_copies().width())
+    /// The fewest copies of any file, and how many that file should have. `groups` are the [relevant](Demand::relevant) ones, and
+    /// `stored` the redundancies that have fragments. A redundancy without data counts only if it lacks copies, or none has data.
+    pub fn fewest_copies(&self, groups: &[Group], stored: &BTreeSet<Redundancy>) -> (u64, u64) {
+        let width = |scheme: Redundancy| scheme.as_copies().width();
+        let has_data = |scheme: Redundancy| {
+            stored.contains(&scheme) && (self.converting || self.schemes.get(&scheme) == Some(&true))
+        };
+        let counts = |group: &&Group| has_data(group.redundancy()) || group.held() < group.slots.len();
+        let rank = |group: &Group| (group.copies_held(), Reverse(width(group.redundancy())));
+        let worst = groups.iter().filter(counts).map(rank).min().or_else(|| groups.iter().map(rank).min());
+        // During a conversion to more copies, all volumes may want more than the worst group has.
+        let lowest = self.schemes.keys().copied().map(width).min().unwrap_or(0);
+        let (now, Reverse(wanted)) = worst.unwrap_or((0, Reverse(0)));
+        (now as u64, wanted.max(lowest) as u64)
     }
 
     /// The groups whose state matters to files. `disks` are the disks that are not retired.
@@ -79,7 +91,7 @@ pub(super) fn no_copy(disks: &[DiskReport]) -> String {
         None => "all copies of some files are on unreachable disks".to_string(),
     };
     format!(
-        "{what}; `holdfast fsck` lists those files; bring a disk back, or if it is lost for good, run `holdfast disk \
+        "{what}; `holdfast fsck` lists those files and snapshots; bring a disk back, or if it is lost for good, run `holdfast disk \
          fail`, which first searches the other disks for its data"
     )
 }
@@ -146,6 +158,7 @@ mod tests {
             uuid: Uuid::nil(),
             node: None,
             path: "".into(),
+            device: None,
             state: DiskState::Ok,
             data_bytes: 0,
             free_bytes: 0,
@@ -169,6 +182,26 @@ mod tests {
         assert_eq!(ids(&[(1, false), (3, false)], false, &groups, &disks), [2, 4]);
         assert_eq!(ids(&[(1, true)], false, &groups, &disks), [1, 2]);
         assert_eq!(ids(&[(1, false)], false, &groups[..1], &disks), [1], "nothing can be written");
+    }
+
+    #[test]
+    fn the_fewest_copies_are_those_of_a_file_and_not_of_an_empty_volume() {
+        let fewest = |single_has_data, stored: &[u8], groups: &[Group]| {
+            let copies = types::Redundancy::copies;
+            let demand = Demand {
+                schemes: [(copies(1), single_has_data), (copies(2), true)].into(),
+                converting: false,
+            };
+            demand.fewest_copies(groups, &stored.iter().copied().map(copies).collect())
+        };
+        let (whole, degraded) = ([group(1, 1, 1), group(2, 2, 2)], [group(1, 1, 1), group(2, 2, 1)]);
+        assert_eq!(fewest(false, &[1, 2], &whole), (2, 2), "the volume with one copy is empty");
+        assert_eq!(fewest(true, &[2], &whole), (2, 2), "the path with one copy is empty");
+        assert_eq!(fewest(true, &[1, 2], &whole), (1, 1));
+        assert_eq!(fewest(false, &[2], &degraded), (1, 2));
+        assert_eq!(fewest(true, &[1, 2], &degraded), (1, 2));
+        assert_eq!(fewest(false, &[], &whole), (1, 1), "nothing is stored yet");
+        assert_eq!(fewest(false, &[], &[]), (0, 1));
     }
 
     #[test]

@@ -102,6 +102,7 @@ fn full() -> Report {
         uuid: Uuid::nil(),
         node: None,
         path: "disk".into(),
+        device: None,
         state: DiskState::Ok,
         data_bytes: 1,
         free_bytes: 1,
@@ -162,6 +163,10 @@ fn full() -> Report {
         mounts: vec![mount],
         disks: vec![disk],
         placement: Some(placement),
+        data: status::DataReport {
+            readability: Some(status::damage::Readability { checked_at: Some(9), ..Default::default() }),
+            ..Default::default()
+        },
         scrub,
         ..blank_report()
     }

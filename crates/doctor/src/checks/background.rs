@@ -108,7 +108,7 @@ pub(super) fn bucket(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     let (summary, advice, command) = match (bucket.state, bucket.recovery_point_age_seconds) {
         _ if bucket.damaged_blobs > 0 => (
             "data in the bucket is missing or damaged".into(),
-            "put the objects back, or list the files that lack data and delete them",
+            "put the objects back; otherwise list the files and snapshots that lack data",
             facts.holdfast("fsck"),
         ),
         (BucketState::Refused, _) => (

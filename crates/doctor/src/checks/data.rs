@@ -22,7 +22,10 @@ fn is_unavailable(disk: &&DiskReport) -> bool {
 
 fn name_of(disk: &DiskReport) -> String {
     match &disk.node {
-        Some(node) => format!("disk {} on {node}", disk.uuid),
+        Some(node) => {
+            let device = disk.device.as_ref().map(|device| format!(" ({device})")).unwrap_or_default();
+            format!("disk {}{device} on {node}", disk.uuid)
+        }
         None if disk.path.as_os_str().is_empty() => format!("disk {}", disk.uuid),
         None => format!("disk {}", disk.path.display()),
     }
@@ -83,7 +86,7 @@ pub(super) fn copies(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     let (advice, command) = match unavailable().next() {
         Some(disk) => remedy(facts, disk),
         None if is_lost || (data.slots_filling > 0 && data.unfillable > 0) => (
-            "list the files without a good copy, and restore or delete them; on one machine, stop `holdfast up` first".into(),
+            "list the files without a good copy; to verify checksums too on one machine, stop `holdfast up` first".into(),
             facts.holdfast("fsck"),
         ),
         None if data.slots_filling > 0 => ("stop no node until the rebuild has finished".into(), facts.holdfast("status")),
@@ -250,7 +253,7 @@ pub(super) fn corruption(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     let (outcome, advice) = match (is_lost, is_unexplained) {
         (true, _) => (
             "some data may have no good copy",
-            "restore or delete the files whose reads fail with EIO, and then verify all data",
+            "bring back any disk that is away, restore the files whose reads still fail with EIO, and verify all data",
         ),
         (false, true) => ("their repair is not confirmed", verify),
         (false, false) => ("all were repaired from good copies", verify),

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use types::{ExtentId, Ino, LayoutId, VolumeId};
 
-use super::{FilePart, PlacementAnswer, PlacementQuery, PlacementState};
+use super::{FilePart, PlacementAnswer, PlacementQuery, PlacementState, uses};
 use crate::keys::{self, kind};
 use crate::row::data::{Extent, Map, MapData};
 use crate::row::placement::{Closed, OpenLayout, Record};
@@ -25,6 +25,10 @@ pub(crate) fn answer(rows: &dyn Rows, query: &PlacementQuery) -> Result<Placemen
         }
         PlacementQuery::Extents { volume, after, look } => extents(rows, *volume, *after, *look as usize),
         PlacementQuery::Parts { volume, from, look } => parts(rows, *volume, *from, *look as usize),
+        PlacementQuery::Uses { volume, from, look } => uses::page(rows, *volume, *from, *look as usize),
+        PlacementQuery::Path { volume, ino, snapshot } => {
+            uses::path(rows, *volume, *ino, *snapshot).map(PlacementAnswer::Path)
+        }
         PlacementQuery::ChangedVolumes { .. } => {
             Ok(PlacementAnswer::ChangedVolumes(Vec::from([crate::VolumeChanges::default()])))
         }

@@ -1,7 +1,10 @@
 //! The placement section of the status document.
 
+use std::collections::BTreeSet;
+
 use namespace::SlotState;
 use status::admin::{NodeReport, NodeState, PlacementReport};
+use types::Redundancy;
 
 use crate::driver::Driver;
 use crate::records::uuid;
@@ -29,6 +32,16 @@ impl Driver {
             groups_colocated: with_data().filter(|group| view.colocated_slot(group).is_some()).count() as u64,
             survives_zone_loss: (view.zones.len() > 1).then(|| with_data().all(survives)),
         }
+    }
+
+    /// The redundancies of the groups that may have fragments.
+    pub fn redundancies_with_data(&self) -> BTreeSet<Redundancy> {
+        let view = self.view();
+        view.groups
+            .iter()
+            .filter(|group| !group.is_measured || group.bytes > 0)
+            .map(GroupView::redundancy)
+            .collect()
     }
 
     pub(super) fn node_reports(&self, view: &View) -> Vec<NodeReport> {

@@ -163,11 +163,12 @@ pub(super) async fn check_files(world: &Arc<World>) -> Result<(), String> {
 async fn listed_as_lost(world: &World) -> Result<BTreeSet<(String, u64)>, String> {
     let (mut listed, mut cursor) = (BTreeSet::new(), None);
     loop {
-        let page = match admin(world, AdminRequest::Check { cursor }).await {
+        let request = AdminRequest::Check { cursor, extended: false, without_disk: None };
+        let page = match admin(world, request).await {
             AdminAnswer::Checked(page) => page,
             other => return Err(format!("the check was answered with {other:?}")),
         };
-        if let Some(file) = page.files.iter().find(|file| file.fault != FileFault::Lost) {
+        if let Some(file) = page.files.iter().find(|file| file.fault == FileFault::Unavailable) {
             return Err(format!("the check of a whole cluster reports {file:?}"));
         }
         listed.extend(page.files.into_iter().map(|file| (file.volume, file.ino)));

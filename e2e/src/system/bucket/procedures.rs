@@ -37,7 +37,7 @@ fn restore(dir: &Path, s3: &S3) -> anyhow::Result<()> {
     served.stop()?;
 
     let said = up.ask(&format!("metadata restore {}", backup.display()))?;
-    ensure!(said.contains("damaged:"), "the disk still has the file: {said}");
+    ensure!(said.contains(": /file: "), "the disk still has the file: {said}");
     let served = up.start()?;
     catch_up(&served)?;
     has(&mount.join("file"), &bytes)?;

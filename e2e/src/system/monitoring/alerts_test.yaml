@@ -186,6 +186,18 @@ tests:
       - {expr: *firing, eval_time: 5m, exp_samples: [{labels: '{alertname="HoldfastCorruption"}', value: 1}]}
       - {expr: *firing, eval_time: 66m}
 
+  - name: a snapshot has lost data
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_data_unreadable_files{job="holdfast", instance="m0", fault="unavailable"}', values: 1x20}
+      - {series: 'holdfast_data_damaged_snapshots{job="holdfast", instance="m0"}', values: 0x4 1x9 0}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m}
+      - {expr: *firing, eval_time: 10m, exp_samples: [{labels: '{alertname="HoldfastDataLost"}', value: 1}]}
+      - {expr: *firing, eval_time: 15m}
+
   - name: the scrub finds a bad copy
     interval: 1m
     input_series:

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use status::admin::{JobKind, Policy};
+use status::admin::{FileFault, JobKind, Policy};
+use status::damage::StoredData;
 use status::members::{Member, MemberRole, MountFigures, STALLED_SECONDS};
 use status::overview::{Claim, ClaimMount, Health};
 use status::volume::VolumeReport;
@@ -11,6 +12,18 @@ use types::Redundancy;
 
 use super::{Copies, is_down, partitions, verdict};
 use crate::backend::safety::share;
+
+/// What the leader's background check has found in a volume. The state of the groups already shows unavailable data.
+fn stored_problem(stored: &StoredData) -> Option<(Health, String)> {
+    match stored.damage.as_ref().filter(|damage| damage.fault != FileFault::Unavailable) {
+        Some(damage) => {
+            Some((if damage.files > 0 { Health::Failed } else { Health::Degraded }, damage.to_string()))
+        }
+        None => stored.is_below_policy.then(|| {
+            (Health::Degraded, "some of its data has a lower redundancy than its policy".to_owned())
+        }),
+    }
+}
 
 /// What is known about the cluster, indexed for many volumes.
 pub(super) struct Facts<'a> {
@@ -48,6 +61,7 @@ impl<'a> Facts<'a> {
         let mounts = self.mounts_of(&details);
         let mut problems = Vec::from_iter(self.data_problem(&details.name, schemes));
         let lacks_copies = !problems.is_empty();
+        problems.extend(policy.stored.as_ref().and_then(stored_problem));
         problems.extend(mounts.iter().filter_map(|mount| self.mount_problem(mount)));
         if self.report.state == UpState::ReadOnly {
             problems.push((Health::Failed, "the metadata is read-only".to_owned()));

@@ -1,0 +1,48 @@
+//! The check of what can be read, and of how it is stored. It shows the results of the leader's background check.
+
+use status::admin::FileFault;
+use status::finding::Severity::Warning;
+use status::text::{listed, shell_word};
+
+use super::{Problem, failure_if};
+use crate::Facts;
+
+pub(super) fn readability(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+    let Some(all) = facts.leader().and_then(|report| report.data.readability.as_ref()) else { return };
+    for damage in &all.volumes {
+        let (cause, advice) = match damage.fault {
+            FileFault::Lost => (
+                "no known disk has the data: its last copy was lost, or it was freed after a backup that was restored".into(),
+                "list the files, and follow the advice at the end of the list",
+            ),
+            FileFault::Missing => (all.may_return.join("; "), "delete nothing, because the data may return; list the files"),
+            _ => ("the disks that have the data do not answer".into(), "bring those disks back; list the files"),
+        };
+        found.push(Problem {
+            // The check `copies` reports unavailable disks as a failure already.
+            severity: failure_if(damage.fault != FileFault::Unavailable),
+            summary: damage.to_string(),
+            cause,
+            advice: advice.into(),
+            command: facts.holdfast("fsck"),
+            claims: facts.claims(|claim| claim.volume == damage.volume),
+        });
+    }
+    for claim in &facts.overview.claims {
+        let stored = claim.policy.as_ref().and_then(|policy| policy.stored.as_ref());
+        let Some(stored) = stored.filter(|stored| stored.is_below_policy) else { continue };
+        let name = shell_word(&claim.title());
+        found.push(Problem {
+            severity: Warning,
+            summary: format!("some data of {} has a lower redundancy than its policy", claim.title()),
+            cause: format!(
+                "its data is stored as {}, and no job is converting it",
+                listed(&stored.redundancies)
+            ),
+            advice: "finish any upgrade, and wait for the job that converts it; for a path, set its redundancy again"
+                .into(),
+            command: facts.holdfast(&format!("policy get {name}")),
+            claims: vec![claim.title()],
+        });
+    }
+}

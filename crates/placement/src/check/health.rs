@@ -1,0 +1,207 @@
+//! Whether an extent can be read, with how many copies, and whether data that no disk has may still return.
+
+use std::collections::BTreeMap;
+
+use namespace::{ExtentRow, SlotState};
+use status::admin::{FileFault, JobState};
+use status::text::listed;
+use store::{BucketError, DiskId};
+use types::{ExtentId, Redundancy};
+
+use crate::driver::{Driver, DriverError};
+use crate::records::{Goal, RESTORE, RESTORE_COMPLETE};
+use crate::{Ownership, copies};
+
+/// The reason why data that is in the bucket, or has moved there, may return.
+pub(super) const BUCKET_UNKNOWN: &str =
+    "the bucket is not configured, or has not been reconciled with the metadata yet";
+
+/// The state of an extent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Health {
+    /// The disks can serve it. `copies` is one more than the number of further losses that it survives.
+    OnDisks {
+        redundancy: Redundancy,
+        copies: usize,
+    },
+    /// Only the bucket has it. `is_intended` is false if the disks should have it too.
+    InBucket {
+        is_intended: bool,
+    },
+    Faulty(FileFault),
+}
+
+impl Health {
+    pub(super) fn fault(self) -> Option<FileFault> {
+        match self {
+            Health::Faulty(fault) => Some(fault),
+            _ => None,
+        }
+    }
+
+    /// Whether it can be read, but lacks a copy or a shard.
+    pub(super) fn is_degraded(self) -> bool {
+        match self {
+            Health::OnDisks { redundancy, copies } => copies < redundancy.as_copies().width(),
+            Health::InBucket { is_intended } => !is_intended,
+            Health::Faulty(_) => false,
+        }
+    }
+}
+
+/// The fault of an extent that needs so many fragments, of which some were `found` and some may be on `silent` disks.
+pub(super) fn verdict(needed: usize, found: usize, silent: usize, may_return: bool) -> Option<FileFault> {
+    match (found >= needed, found + silent >= needed) {
+        (true, _) => None,
+        (false, true) => Some(FileFault::Unavailable),
+        (false, false) if may_return => Some(FileFault::Missing),
+        (false, false) => Some(FileFault::Lost),
+    }
+}
+
+/// The reason why data may return from these disks.
+pub(super) fn away(disks: &[DiskId]) -> Option<String> {
+    let what = if disks.len() == 1 { "this disk is" } else { "these disks are" };
+    (!disks.is_empty()).then(|| format!("{what} unavailable and could not be searched: {}", listed(disks)))
+}
+
+/// Whether the search after a restore has yet to start, is running, was stopped, or has to run again.
+pub(crate) fn is_search_unfinished(driver: &Driver) -> bool {
+    let restored = driver.state().restored;
+    if restored == 0 {
+        return false;
+    }
+    let last =
+        driver.records().jobs.values().rfind(|job| job.goal == Goal::Restore).map(|job| job.report.state);
+    let is_open = match last {
+        None | Some(JobState::Done) => false,
+        Some(state) => state.is_active() || driver.record(RESTORE_COMPLETE) != Some(restored),
+    };
+    is_open || driver.record(RESTORE) != Some(restored) || driver.hints().has_homeless
+}
+
+/// Asks the disks of a running cluster for extents. It reads only their indexes.
+pub(super) struct Probe<'a> {
+    pub(super) driver: &'a Driver,
+    /// An unavailable disk that counts as retired.
+    without: Option<DiskId>,
+    /// Why data that is not where it belongs may still be found. They are noted before any disk is asked, so a search that ends
+    /// meanwhile does not turn an earlier answer into a loss.
+    pub(super) may_return: Vec<String>,
+}
+
+impl<'a> Probe<'a> {
+    pub(super) fn new(driver: &'a Driver, without: Option<DiskId>) -> Probe<'a> {
+        // The data of a disk that works is copied before it is retired.
+        let without = without.filter(|disk| !driver.presence().works(*disk));
+        let state = driver.state();
+        let disks = state.disks.iter().filter(|row| !row.retired).map(|row| DiskId(row.disk));
+        let absent: Vec<DiskId> =
+            disks.filter(|disk| Some(*disk) != without && !driver.presence().works(*disk)).collect();
+        let has_unclean = driver.presence().has_unclean();
+        let is_searching = has_unclean || driver.hints().is_searching_disk;
+        let is_bucket_unknown = {
+            let offload = driver.offload();
+            state.restored != 0 && offload.is_configured && offload.ownership != Ownership::Owned
+        };
+        let reasons = [
+            is_search_unfinished(driver)
+                .then(|| "the job `restore` has not finished; see `holdfast job list`".to_owned()),
+            away(&absent),
+            is_searching.then(|| "a disk that has just arrived is still being searched".to_owned()),
+            is_bucket_unknown.then(|| BUCKET_UNKNOWN.to_owned()),
+        ];
+        Probe { driver, without, may_return: reasons.into_iter().flatten().collect() }
+    }
+
+    /// Why the data that was found missing may return.
+    pub(super) fn reasons(&self) -> Vec<String> {
+        // Without any other reason, only an extent in the bucket counts as missing.
+        if self.may_return.is_empty() { vec![BUCKET_UNKNOWN.to_owned()] } else { self.may_return.clone() }
+    }
+
+    /// The health of those extents that are still alive.
+    pub(super) async fn health(
+        &self,
+        rows: Vec<ExtentRow>,
+    ) -> Result<BTreeMap<ExtentId, Health>, DriverError> {
+        let mut health = self.on_disks(rows).await;
+        // An extent may have been deleted or moved since its row was read.
+        let is_doubtful = |health: &Health| health.fault().is_some() || health.is_degraded();
+        let doubtful: Vec<ExtentId> =
+            health.iter().filter(|(_, health)| is_doubtful(health)).map(|(id, _)| *id).collect();
+        if doubtful.is_empty() {
+            return Ok(health);
+        }
+        health.retain(|_, health| !is_doubtful(health));
+        let rows = copies::live_rows(self.driver.service(), doubtful.into_iter()).await?;
+        for (id, again) in self.on_disks(rows.values().copied().collect()).await {
+            let again = match again {
+                Health::Faulty(fault) if rows[&id].blob.is_some() => self.in_bucket(&rows[&id], fault).await,
+                again => again,
+            };
+            health.insert(id, again);
+        }
+        Ok(health)
+    }
+
+    async fn on_disks(&self, mut rows: Vec<ExtentRow>) -> BTreeMap<ExtentId, Health> {
+        rows.sort_by_key(|row| (row.group, row.id));
+        rows.dedup();
+        let groups: Vec<&[ExtentRow]> = rows.chunk_by(|a, b| a.group == b.group).collect();
+        let checked =
+            futures_util::future::join_all(groups.into_iter().map(|rows| self.of_group(rows))).await;
+        checked.into_iter().flatten().collect()
+    }
+
+    /// The health of extents of one group.
+    async fn of_group(&self, rows: &[ExtentRow]) -> Vec<(ExtentId, Health)> {
+        let may_return = !self.may_return.is_empty();
+        let Some(group) = self.driver.group(rows[0].group) else {
+            let health = |row: &ExtentRow| match row.is_offloaded() && !self.is_blob_suspect(row) {
+                true => Health::InBucket { is_intended: true },
+                false => Health::Faulty(if may_return { FileFault::Missing } else { FileFault::Lost }),
+            };
+            return rows.iter().map(|row| (row.id, health(row))).collect();
+        };
+        let (mut found, mut silent) = (vec![0; rows.len()], 0);
+        for (index, slot) in group.present().filter(|(_, slot)| Some(slot.disk) != self.without) {
+            let ids = rows.iter().map(|row| group.fragment(row.id, row.layout, index)).collect();
+            let there = match slot.store.as_ref().filter(|store| !store.has_failed()) {
+                Some(store) => store.have(ids).await.ok(),
+                None => None,
+            };
+            match there {
+                Some(there) => {
+                    found.iter_mut().zip(there).for_each(|(found, there)| *found += usize::from(there))
+                }
+                None => silent += usize::from(slot.state == SlotState::In),
+            }
+        }
+        let needed = usize::from(group.needed);
+        let health = |found: usize| match verdict(needed, found, silent, may_return) {
+            Some(fault) => Health::Faulty(fault),
+            None => Health::OnDisks { redundancy: group.redundancy(), copies: found + 1 - needed },
+        };
+        rows.iter().zip(found).map(|(row, found)| (row.id, health(found))).collect()
+    }
+
+    fn is_blob_suspect(&self, row: &ExtentRow) -> bool {
+        let offload = self.driver.offload();
+        !offload.is_configured || row.blob.is_some_and(|blob| offload.damaged.contains(&blob.object))
+    }
+
+    /// The health of an uploaded extent that has this fault on the disks. The bucket is read only where it is known to have damage.
+    async fn in_bucket(&self, row: &ExtentRow, on_disks: FileFault) -> Health {
+        let read = if self.is_blob_suspect(row) { self.driver.read_blob(row, 1).await.err() } else { None };
+        let is_right_bucket = self.driver.offload().ownership == Ownership::Owned;
+        match read {
+            None => Health::InBucket { is_intended: row.is_offloaded() },
+            Some(BucketError::Unavailable(_)) => Health::Faulty(FileFault::Unavailable),
+            Some(BucketError::Lost(_)) if on_disks == FileFault::Lost && !is_right_bucket => {
+                Health::Faulty(FileFault::Missing)
+            }
+            Some(BucketError::Lost(_)) => Health::Faulty(on_disks),
+        }
+    }
+}

@@ -1,0 +1,304 @@
+//! The leader's check in the background, whose results `status`, `doctor`, `snapshot list` and `policy get` show at no cost.
+//!
+//! A pass checks the volumes whose rows have changed, and all of them if the disks have. The pause after it grows with the rows that it
+//! has read, so it takes a small share of the leader's time. Every result says whether the disks have changed since.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use extents::Group;
+use meta_client::VolumeWatch;
+use namespace::VolumeInfo;
+use status::admin::FileFault;
+use status::damage::{Readability, SnapshotData, StoredData, VolumeDamage};
+use status::snapshot::SnapshotReport;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+use types::{ObjectId, VolumeId};
+
+use super::health::Probe;
+use super::tally::{self, Checked};
+use crate::driver::{Driver, DriverError, locked};
+use crate::offload::Ownership;
+
+/// The pause after a pass: at least this long, and this much more for each row. It ends after a tenth if the disks change.
+const PAUSE: Duration = Duration::from_secs(5);
+const PAUSE_PER_ROW: Duration = Duration::from_millis(1);
+const URGENT_DIVISOR: u32 = 10;
+
+/// How often a pause looks whether the disks have changed.
+const POLL: Duration = Duration::from_secs(1);
+
+/// A volume counts as this many more rows.
+const VOLUME_ROWS: usize = 20;
+
+/// A request checks a volume on the spot, unless that has more rows or takes longer than this.
+const ON_DEMAND_ROWS_MAX: usize = 200_000;
+const ON_DEMAND_TIME: Duration = Duration::from_secs(2);
+
+/// The damaged volumes that the status lists.
+const LISTED_MAX: usize = 32;
+
+/// Everything besides its rows that the result for a volume depends on.
+struct Situation {
+    groups: Arc<Vec<Group>>,
+    may_return: Vec<String>,
+    bucket: (bool, Ownership, BTreeSet<ObjectId>),
+}
+
+#[derive(Default)]
+struct State {
+    situation: Option<Situation>,
+    /// Counts the changes of the situation.
+    generation: u64,
+    /// Each result with the generation in which its check began.
+    volumes: BTreeMap<VolumeId, (u64, Checked)>,
+    by_name: HashMap<String, VolumeId>,
+    last_pass: Option<Pass>,
+}
+
+#[derive(Clone, Copy)]
+struct Pass {
+    began: u64,
+    generation: u64,
+    skipped: u64,
+    /// Every metadata partition has listed its volumes.
+    knew_all_volumes: bool,
+}
+
+impl State {
+    fn forget(&mut self, id: VolumeId) {
+        if let Some((_, old)) = self.volumes.remove(&id)
+            && self.by_name.get(&old.name) == Some(&id)
+        {
+            self.by_name.remove(&old.name);
+        }
+    }
+
+    fn is_due(&self, id: VolumeId, suspects: &BTreeSet<VolumeId>) -> bool {
+        let Some((generation, checked)) = self.volumes.get(&id) else { return true };
+        let has_changed = |(ancestor, then): &(VolumeId, Option<tally::Tally>)| {
+            suspects.contains(ancestor)
+                || self.volumes.get(ancestor).map(|(_, now)| &now.own) != then.as_ref()
+        };
+        *generation != self.generation
+            || checked.may_improve
+            || suspects.contains(&id)
+            || checked.ancestors.iter().any(has_changed)
+    }
+}
+
+/// Whether a fault is still reported. That data was unavailable means nothing once the disks have changed.
+fn is_shown(fault: FileFault, is_current: bool) -> bool {
+    is_current || fault != FileFault::Unavailable
+}
+
+/// What one pass leaves to the next.
+#[derive(Default)]
+pub(crate) struct Backlog {
+    watch: VolumeWatch,
+    volumes: BTreeMap<VolumeId, VolumeInfo>,
+    changed: BTreeSet<VolumeId>,
+}
+
+/// The latest results for all volumes.
+pub struct Monitor {
+    driver: Arc<Driver>,
+    state: Mutex<State>,
+}
+
+/// A [`Monitor`] with its task, which ends when this is dropped.
+pub struct Monitoring {
+    /// The results.
+    pub monitor: Arc<Monitor>,
+    task: JoinHandle<()>,
+}
+
+impl Monitoring {
+    /// Starts the task in the current tokio runtime.
+    pub fn start(driver: Arc<Driver>) -> Monitoring {
+        let monitor = Arc::new(Monitor::new(driver));
+        Monitoring { task: tokio::spawn(Arc::clone(&monitor).run()), monitor }
+    }
+
+    /// Ends the task, and waits until it no longer uses the disks.
+    pub async fn stop(mut self) {
+        self.task.abort();
+        // The error only says that it was aborted.
+        let _ = (&mut self.task).await;
+    }
+}
+
+impl Drop for Monitoring {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Monitor {
+    pub(crate) fn new(driver: Arc<Driver>) -> Monitor {
+        Monitor { driver, state: Mutex::default() }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        locked(&self.state)
+    }
+
+    async fn run(self: Arc<Self>) {
+        let (mut backlog, mut pause) = (Backlog::default(), Duration::ZERO);
+        loop {
+            let began = Instant::now();
+            sleep(POLL.max(pause / URGENT_DIVISOR)).await;
+            while began.elapsed() < pause && self.is_current() {
+                sleep(POLL).await;
+            }
+            let rows = self.pass(&mut backlog).await.unwrap_or_else(|error| {
+                tracing::debug!(%error, "cannot check the volumes; retrying");
+                self.state().last_pass.iter_mut().for_each(|pass| pass.knew_all_volumes = false);
+                0
+            });
+            pause = PAUSE.max(PAUSE_PER_ROW * u32::try_from(rows).unwrap_or(u32::MAX));
+        }
+    }
+
+    /// Looks at the disks as the driver knows them, and returns the current generation.
+    fn observe(&self) -> u64 {
+        let (groups, may_return) = (self.driver.snapshot(), Probe::new(&self.driver, None).may_return);
+        let bucket = {
+            let offload = self.driver.offload();
+            (offload.is_configured, offload.ownership, offload.damaged.clone())
+        };
+        let mut state = self.state();
+        let is_same = |known: &Situation| {
+            Arc::ptr_eq(&known.groups, &groups) && known.may_return == may_return && known.bucket == bucket
+        };
+        if !state.situation.as_ref().is_some_and(is_same) {
+            state.situation = Some(Situation { groups, may_return, bucket });
+            state.generation += 1;
+        }
+        state.generation
+    }
+
+    fn is_current(&self) -> bool {
+        let generation = self.observe();
+        self.state().last_pass.is_some_and(|pass| pass.generation == generation && pass.knew_all_volumes)
+    }
+
+    /// Checks the volumes that are due, ancestors before their clones. Returns the rows that it has read.
+    pub(crate) async fn pass(&self, backlog: &mut Backlog) -> Result<usize, DriverError> {
+        let (began, generation, service) = (self.driver.wall(), self.observe(), self.driver.service());
+        for (id, volume) in backlog.watch.changed(service).await? {
+            backlog.watch.done(id);
+            if let Some(volume) = volume.filter(VolumeInfo::holds_data) {
+                backlog.volumes.insert(id, volume);
+                backlog.changed.insert(id);
+            } else {
+                backlog.volumes.remove(&id);
+                backlog.changed.remove(&id);
+                self.state().forget(id);
+            }
+        }
+        let suspects = std::mem::take(&mut self.driver.hints().lacks_fragments);
+        let (mut rows, mut skipped) = (0, 0);
+        for (id, volume) in &backlog.volumes {
+            if self.state().is_due(*id, &suspects) {
+                backlog.changed.insert(*id);
+            }
+            if !service.is_reachable(*id) {
+                skipped += 1;
+            } else if backlog.changed.contains(id) {
+                match self.check(volume, false).await {
+                    Ok(read) => {
+                        rows += read + VOLUME_ROWS;
+                        backlog.changed.remove(id);
+                    }
+                    Err(error) => {
+                        tracing::debug!(volume = %id, %error, "cannot check a volume; retrying");
+                        skipped += 1;
+                    }
+                }
+            }
+        }
+        // A partition that this leader has never reached lists no volumes, but makes this query fail.
+        let knew_before = self.state().last_pass.is_some_and(|pass| pass.knew_all_volumes);
+        let knew_all_volumes = knew_before || self.driver.volume_after(VolumeId(u32::MAX)).await.is_ok();
+        self.state().last_pass = Some(Pass { began, generation, skipped, knew_all_volumes });
+        Ok(rows)
+    }
+
+    async fn check(&self, volume: &VolumeInfo, is_exact: bool) -> Result<usize, DriverError> {
+        let (generation, probe) = (self.state().generation, Probe::new(&self.driver, None));
+        let tally_of = |id: VolumeId| self.state().volumes.get(&id).map(|(_, checked)| checked.own.clone());
+        let checked = tally::check(&probe, volume, tally_of, is_exact).await?;
+        let (rows, mut state) = (checked.rows, self.state());
+        state.forget(volume.id);
+        state.by_name.insert(checked.name.clone(), volume.id);
+        state.volumes.insert(volume.id, (generation, checked));
+        Ok(rows)
+    }
+
+    /// Checks a volume now if that is quick. Otherwise its last result stays.
+    pub async fn refresh(&self, volume: &VolumeInfo) {
+        self.observe();
+        let known = self.state().volumes.get(&volume.id).map(|(_, checked)| checked.rows);
+        if known.is_none_or(|rows| rows <= ON_DEMAND_ROWS_MAX)
+            && let Ok(Err(error)) = timeout(ON_DEMAND_TIME, self.check(volume, true)).await
+        {
+            tracing::debug!(volume = %volume.id, %error, "cannot check a volume");
+        }
+    }
+
+    /// The last result for a volume.
+    pub fn stored(&self, volume: VolumeId) -> Option<StoredData> {
+        let state = self.state();
+        let (generation, checked) = state.volumes.get(&volume)?;
+        let is_current = *generation == state.generation;
+        let damage = checked.stored.damage.clone().filter(|damage| is_shown(damage.fault, is_current));
+        Some(StoredData { is_current, damage, ..checked.stored.clone() })
+    }
+
+    /// Fills in whether these snapshots can be read.
+    pub fn describe(&self, snapshots: &mut [SnapshotReport]) {
+        let (now, state) = (self.observe(), self.state());
+        for snapshot in snapshots.iter_mut().filter(|snapshot| !snapshot.deleted) {
+            let found = state.by_name.get(&snapshot.volume).and_then(|id| state.volumes.get(id));
+            let Some((generation, checked)) = found else { continue };
+            // A newer snapshot contains the files that were checked, and data that was written since.
+            let is_covered = snapshot.number <= checked.newest || checked.stored.damage.is_none();
+            snapshot.data = match checked.snapshots.get(&snapshot.number) {
+                Some(fault) if is_shown(*fault, *generation == now) => (*fault).into(),
+                None if is_covered && *generation == now => SnapshotData::Readable,
+                _ => SnapshotData::Unchecked,
+            };
+        }
+    }
+
+    /// The sums over all volumes. It reads no rows and asks no disk.
+    pub fn report(&self) -> Readability {
+        let (is_current, state) = (self.is_current(), self.state());
+        let mut report = Readability {
+            checked_at: state.last_pass.map(|pass| pass.began),
+            is_current,
+            skipped_volumes: state.last_pass.map_or(0, |pass| pass.skipped),
+            ..Readability::default()
+        };
+        let (mut damaged, mut reasons) = (Vec::new(), BTreeSet::new());
+        for (generation, checked) in state.volumes.values() {
+            let shown = |damage: &&VolumeDamage| is_shown(damage.fault, *generation == state.generation);
+            let Some(damage) = checked.stored.damage.as_ref().filter(shown) else { continue };
+            let [lost, missing, unavailable] = checked.files;
+            report.lost_files += lost;
+            report.missing_files += missing;
+            report.unavailable_files += unavailable;
+            report.damaged_snapshots += damage.snapshot_count;
+            reasons.extend(&checked.may_return);
+            damaged.push(damage);
+        }
+        damaged.sort_by_key(|damage| Reverse(damage.fault.severity()));
+        report.volumes = damaged.into_iter().take(LISTED_MAX).cloned().collect();
+        report.may_return = reasons.into_iter().cloned().collect();
+        report
+    }
+}

@@ -1,0 +1,156 @@
+//! The check of rows and disks that no server has open: for `fsck` of a stopped machine, a restore and a rebuild.
+//!
+//! Each of them finds the unreadable extents in its own way, and notes them in [`Faults`]. The verdicts and the names of files and
+//! snapshots are those of a running cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use namespace::{
+    Answer, MapPosition, PlacementAnswer, PlacementQuery, Query, Rows, RowsError, SnapshotAnswer,
+    SnapshotQuery, VolumeInfo, query,
+};
+use status::admin::{CheckPage, FileFault};
+use store::DiskId;
+use types::{ExtentId, FragmentId, VolumeId};
+
+use super::LOOK;
+use super::files::{self, Names};
+use super::health::{BUCKET_UNKNOWN, away, verdict};
+
+/// The reason why data that has moved since a backup returns.
+const MOVED: &str =
+    "some data is on the disks, but not where the metadata expects it; the next start puts it back";
+
+/// The extents that cannot be read.
+#[derive(Default)]
+pub struct Faults {
+    extents: BTreeMap<ExtentId, FileFault>,
+    may_return: Vec<String>,
+    /// The slots of the fragments of those extents that were found on any disk, by location.
+    elsewhere: BTreeMap<FragmentId, BTreeSet<u8>>,
+}
+
+fn unexpected() -> RowsError {
+    RowsError("unexpected result of a query".into())
+}
+
+fn ask(rows: &dyn Rows, question: PlacementQuery) -> Result<PlacementAnswer, RowsError> {
+    match query(rows, &Query::Placement(question))? {
+        Answer::Placement(answer) => Ok(answer),
+        _ => Err(unexpected()),
+    }
+}
+
+impl Faults {
+    /// For a machine on which only the disks `open` can be searched. The rows need not know the `unavailable` ones.
+    pub fn of_machine(rows: &dyn Rows, open: &[DiskId], unavailable: &[DiskId]) -> Result<Faults, RowsError> {
+        let PlacementAnswer::State(state) = ask(rows, PlacementQuery::State)? else {
+            return Err(unexpected());
+        };
+        let mut absent: BTreeSet<DiskId> = state.disks.iter().map(|row| DiskId(row.disk)).collect();
+        absent.extend(unavailable);
+        let is_retired = |disk: &DiskId| state.disks.iter().any(|row| row.retired && row.disk == disk.0);
+        let absent: Vec<DiskId> =
+            absent.into_iter().filter(|disk| !open.contains(disk) && !is_retired(disk)).collect();
+        let (question, parse) = namespace::bucket_counters();
+        let Answer::Rows(found) = query(rows, &question)? else { return Err(unexpected()) };
+        let counters = parse(&found)?;
+        let is_bucket_unknown =
+            counters != namespace::BucketCounters::default() && counters.generation < state.restored;
+        let may_return =
+            away(&absent).into_iter().chain(is_bucket_unknown.then(|| BUCKET_UNKNOWN.to_owned()));
+        Ok(Faults { may_return: may_return.collect(), ..Faults::default() })
+    }
+
+    /// Notes an extent that needs so many fragments, of which some were `found` intact and some may be on `silent` disks.
+    pub fn note(&mut self, extent: ExtentId, needed: usize, found: usize, silent: usize) {
+        if let Some(fault) = verdict(needed, found, silent, !self.may_return.is_empty()) {
+            self.extents.insert(extent, fault);
+        }
+    }
+
+    /// Whether every extent can be read.
+    pub fn is_empty(&self) -> bool {
+        self.extents.is_empty()
+    }
+
+    /// Notes a fragment that some disk has, after all extents were noted.
+    pub fn note_fragment(&mut self, fragment: FragmentId) {
+        if self.extents.contains_key(&fragment.extent) {
+            self.elsewhere.entry(FragmentId { index: 0, ..fragment }).or_default().insert(fragment.index);
+        }
+    }
+
+    /// The extents that the noted fragments can restore.
+    fn moved(&self) -> BTreeSet<ExtentId> {
+        let complete =
+            self.elsewhere.iter().filter(|(at, slots)| slots.len() >= usize::from(at.kind.needed()));
+        complete.map(|(at, _)| at.extent).collect()
+    }
+
+    /// Forgets the extents that have only moved, and returns their number.
+    pub fn take_moved(&mut self) -> usize {
+        let moved = self.moved();
+        self.elsewhere.clear();
+        self.extents.retain(|id, _| !moved.contains(id));
+        moved.len()
+    }
+
+    /// Names the files and snapshots. Files without a name are left out, because no process can have them open.
+    pub fn list(mut self, rows: &dyn Rows) -> Result<CheckPage, RowsError> {
+        let moved = self.moved();
+        self.may_return.extend((!moved.is_empty()).then(|| MOVED.to_owned()));
+        self.extents.extend(moved.into_iter().map(|id| (id, FileFault::Missing)));
+        let mut page = CheckPage { is_extended: true, ..CheckPage::default() };
+        let owners: BTreeSet<VolumeId> = self.extents.keys().map(|id| id.volume).collect();
+        let Answer::Volumes(mut volumes) = query(rows, &Query::Volumes)? else { return Err(unexpected()) };
+        volumes.retain(|volume| volume.holds_data() && !owners.is_empty());
+        volumes.sort_by_key(|volume| volume.id);
+        for volume in &volumes {
+            self.list_volume(rows, volume, &owners, &mut page)?;
+        }
+        if page.files.iter().any(|file| file.fault == FileFault::Missing) {
+            page.may_return = self.may_return;
+        }
+        Ok(page)
+    }
+
+    fn list_volume(
+        &self,
+        rows: &dyn Rows,
+        volume: &VolumeInfo,
+        owners: &BTreeSet<VolumeId>,
+        page: &mut CheckPage,
+    ) -> Result<(), RowsError> {
+        let question = Query::Snapshots(SnapshotQuery::Catalog(volume.id));
+        let Answer::Snapshots(SnapshotAnswer::Catalog(catalog)) = query(rows, &question)? else {
+            return Err(unexpected());
+        };
+        if !catalog.ancestors.iter().chain([&volume.id]).any(|id| owners.contains(id)) {
+            return Ok(());
+        }
+        let (names, mut snapshots) = (Names::new(volume, &catalog), BTreeMap::new());
+        if catalog.is_rolling_back {
+            let name = &names.volume;
+            page.skipped
+                .push(format!("volume {name}: it is being rolled back, so only its snapshots were checked"));
+        }
+        let mut position = Some(MapPosition::START);
+        while let Some(from) = position {
+            let PlacementAnswer::Uses { uses, next } =
+                ask(rows, PlacementQuery::Uses { volume: volume.id, from, look: LOOK })?
+            else {
+                return Err(unexpected());
+            };
+            let faulty = files::faulty(&uses, |id| self.extents.get(&id).copied());
+            for (used, question) in faulty.iter().filter_map(|used| Some((used, names.path_query(used)?))) {
+                let PlacementAnswer::Path(path) = ask(rows, question)? else { return Err(unexpected()) };
+                page.files.extend(path.filter(|path| !path.is_empty()).map(|path| names.file(used, &path)));
+            }
+            names.note_snapshots(&faulty, &mut snapshots);
+            position = next;
+        }
+        page.snapshots.extend(names.damaged(&snapshots));
+        Ok(())
+    }
+}

@@ -1,0 +1,161 @@
+//! The check of one whole volume, summed up without the names of its files.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use namespace::{MapPosition, VolumeInfo};
+use status::admin::FileFault;
+use status::damage::{StoredData, VolumeDamage};
+use types::{Redundancy, VolumeId};
+
+use super::files::{self, Names};
+use super::health::{Health, Probe};
+use super::{Uses, catalog, next_extents, next_uses};
+use crate::driver::DriverError;
+use crate::records::Goal;
+
+/// The damaged snapshots of a volume that are named.
+const NAMED_MAX: usize = 8;
+
+/// How some extents are stored.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Tally {
+    /// The fewest reachable copies of the readable extents of each redundancy.
+    copies: BTreeMap<Redundancy, usize>,
+    has_offloaded: bool,
+    has_faults: bool,
+}
+
+impl Tally {
+    fn add(&mut self, health: Health) {
+        match health {
+            Health::OnDisks { redundancy, copies } => {
+                let fewest = self.copies.entry(redundancy).or_insert(copies);
+                *fewest = copies.min(*fewest);
+            }
+            Health::InBucket { .. } => self.has_offloaded = true,
+            Health::Faulty(_) => self.has_faults = true,
+        }
+    }
+
+    fn join(&mut self, other: &Tally) {
+        for (&redundancy, &copies) in &other.copies {
+            self.add(Health::OnDisks { redundancy, copies });
+        }
+        self.has_offloaded |= other.has_offloaded;
+    }
+}
+
+/// The result for a volume.
+#[derive(Clone, Debug)]
+pub(super) struct Checked {
+    pub(super) name: String,
+    /// The extents that it has written.
+    pub(super) own: Tally,
+    /// The volumes whose extents it may share, with their tallies at the time.
+    pub(super) ancestors: Vec<(VolumeId, Option<Tally>)>,
+    pub(super) stored: StoredData,
+    /// Its present files that are lost, missing and unavailable.
+    pub(super) files: [u64; 3],
+    /// Its damaged snapshots, by number.
+    pub(super) snapshots: BTreeMap<u64, FileFault>,
+    /// The number of its newest snapshot; 0 without any.
+    pub(super) newest: u64,
+    pub(super) may_return: Vec<String>,
+    /// Whether the result can improve although neither its rows nor the groups change.
+    pub(super) may_improve: bool,
+    /// The rows that were read.
+    pub(super) rows: usize,
+}
+
+/// Checks a volume. `tally_of` gives the own tally of an ancestor, if that still exists.
+///
+/// Unless `is_exact`, a clone's files are not walked while its ancestors have no faults and only the clone's own redundancy. It then
+/// gets their fewest copies, even if it no longer uses those extents.
+pub(super) async fn check(
+    probe: &Probe<'_>,
+    volume: &VolumeInfo,
+    tally_of: impl Fn(VolumeId) -> Option<Tally>,
+    is_exact: bool,
+) -> Result<Checked, DriverError> {
+    let (driver, checked_at) = (probe.driver, probe.driver.wall());
+    let catalog = catalog(driver, volume.id).await?;
+    let is_related = |id: VolumeId| id == volume.id || catalog.ancestors.contains(&id);
+    let converts = |goal: Goal| goal.volume().is_some_and(is_related);
+    let is_converting = driver.records().active_jobs().any(|job| converts(job.goal));
+    let (mut own, mut rows, mut after) = (Tally::default(), 0, None);
+    loop {
+        let (health, next) = next_extents(probe, volume.id, after).await?;
+        rows += health.len();
+        health.into_values().for_each(|health| own.add(health));
+        after = next;
+        if after.is_none() {
+            break;
+        }
+    }
+
+    let default = Redundancy::copies(driver.default_copies());
+    let wanted = volume.options.redundancy.unwrap_or(default);
+    let ancestors: Vec<_> = catalog.ancestors.iter().map(|id| (*id, tally_of(*id))).collect();
+    let inherited = || ancestors.iter().filter_map(|(_, tally)| tally.as_ref());
+    let differs = |tally: &Tally| {
+        tally.has_faults || tally.copies.keys().any(|has| ![wanted, wanted.as_copies()].contains(has))
+    };
+    let names = Names::new(volume, &catalog);
+    let (mut used, mut faults, mut snapshots) = (Tally::default(), BTreeMap::new(), BTreeMap::new());
+    let mut from = (own.has_faults || (is_exact && !ancestors.is_empty()) || inherited().any(differs))
+        .then_some(MapPosition::START);
+    if from.is_none() {
+        inherited().chain([&own]).for_each(|tally| used.join(tally));
+    }
+    while let Some(position) = from {
+        let Uses { uses, health, next } = next_uses(probe, volume.id, position).await?;
+        health.values().for_each(|health| used.add(*health));
+        let faulty = files::faulty(&uses, |id| health.get(&id)?.fault());
+        for one in faulty.iter().filter(|one| one.snapshots.is_none()) {
+            let known: &mut FileFault = faults.entry(one.ino).or_insert(one.fault);
+            *known = known.worse(one.fault);
+        }
+        names.note_snapshots(&faulty, &mut snapshots);
+        (rows, from) = (rows + uses.len(), next);
+    }
+
+    let all_faults = || faults.values().chain(snapshots.values()).copied();
+    let damage = all_faults().reduce(FileFault::worse).map(|fault| VolumeDamage {
+        volume: names.volume.clone(),
+        fault,
+        files: faults.len() as u64,
+        snapshots: names.damaged(&snapshots).into_iter().take(NAMED_MAX).map(|one| one.name).collect(),
+        snapshot_count: snapshots.len() as u64,
+    });
+    let allowed: BTreeSet<usize> =
+        volume.options.redundancies().map(|one| one.unwrap_or(default).as_copies().width()).collect();
+    let wanted_copies = allowed.first().copied().unwrap_or(1);
+    // The default rises with the widest group, which promises nothing for existing data.
+    let is_below = volume.options.redundancy.is_some()
+        && used.copies.keys().any(|has| has.as_copies().width() < wanted_copies);
+    let is_degraded = used.copies.iter().any(|(has, copies)| *copies < has.as_copies().width());
+    let is_missing = all_faults().any(|fault| fault == FileFault::Missing);
+    let fewest = if damage.is_some() { Some(0) } else { used.copies.values().min().copied() };
+    Ok(Checked {
+        may_improve: own.has_faults || damage.is_some() || is_below || is_degraded,
+        stored: StoredData {
+            checked_at,
+            is_current: true,
+            redundancies: used.copies.keys().map(ToString::to_string).collect(),
+            fewest_copies: fewest.map(|copies| copies as u64),
+            wanted_copies: wanted_copies as u64,
+            is_below_policy: is_below && !is_converting,
+            has_offloaded: used.has_offloaded,
+            damage,
+        },
+        files: [FileFault::Lost, FileFault::Missing, FileFault::Unavailable]
+            .map(|fault| faults.values().filter(|has| **has == fault).count() as u64),
+        may_return: if is_missing { probe.reasons() } else { Vec::new() },
+        newest: names.snapshots.last().map_or(0, |snapshot| snapshot.number),
+        name: names.volume,
+        own,
+        ancestors,
+        snapshots,
+        rows,
+    })
+}

@@ -1,0 +1,231 @@
+//! The check names the files and snapshots that cannot be read, and knows when their data may return.
+
+use std::sync::Arc;
+
+use extents::BadCopy;
+use namespace::{Command, ExtentRow, Reply, SnapshotChange, SnapshotId};
+use status::admin::{AdminAnswer, AdminRequest, CheckPage, FileFault, JobState};
+use store::FragmentStore;
+use types::{Epoch, Ino, Nanos, VolumeId, VolumeOptions};
+
+use super::{Mount, Nodes, SECOND, id};
+use crate::check::Monitor;
+use crate::check::monitor::Backlog;
+use crate::records::uuid;
+use crate::tests::CRED;
+use crate::{Repair, Repaired};
+
+impl Nodes {
+    /// The lists of all pages of a check.
+    pub(super) async fn check(&self, without: Option<u8>) -> CheckPage {
+        let (mut all, mut cursor, without_disk) =
+            (CheckPage::default(), None, without.map(|disk| uuid(id(disk))));
+        loop {
+            let answer = self.ask(AdminRequest::Check { cursor, extended: true, without_disk }).await;
+            let AdminAnswer::Checked(page) = answer else { panic!("{answer:?}") };
+            all.files.extend(page.files);
+            all.snapshots.extend(page.snapshots);
+            all.may_return.extend(page.may_return);
+            all.skipped.extend(page.skipped);
+            cursor = page.next;
+            if cursor.is_none() {
+                return all;
+            }
+        }
+    }
+
+    fn change_snapshots(&self, change: SnapshotChange) -> Reply {
+        let reply = self.cluster.service.run(Command::Snapshot(change));
+        assert!(!matches!(reply, Reply::Failed(_)), "{reply:?}");
+        reply
+    }
+
+    fn snapshot_as(&self, name: &str) {
+        self.change_snapshots(SnapshotChange::Create {
+            name: name.into(),
+            volumes: vec![(self.cluster.volume, true)],
+        });
+    }
+
+    fn clone_as(&self, name: &str, number: u64, copies: u8) -> VolumeId {
+        let (source, options) =
+            (SnapshotId { volume: self.cluster.volume, number }, VolumeOptions::with_copies(Some(copies)));
+        let reply = self.change_snapshots(SnapshotChange::Clone {
+            source,
+            name: name.into(),
+            limit: 1 << 40,
+            options,
+        });
+        let Reply::Volume(clone) = reply else { panic!("{reply:?}") };
+        clone
+    }
+
+    /// Deletes the first copy of an extent behind the cluster's back.
+    async fn drop_copy(&self, row: &ExtentRow) -> BadCopy {
+        let group = self.driver.group(row.group).expect("its group");
+        let disk = group.slots[0].disk;
+        self.disks[&disk.0[0]].delete(vec![group.fragment(row.id, row.layout, 0)]).await.expect("deleted");
+        BadCopy { row: *row, index: 0, disk }
+    }
+
+    async fn faults(&self, without: Option<u8>) -> Vec<FileFault> {
+        self.check(without).await.files.iter().map(|file| file.fault).collect()
+    }
+}
+
+/// Each file as `VOLUME[@FIRST-LAST] PATH`, sorted.
+fn named(page: &CheckPage) -> Vec<String> {
+    let name = |file: &status::admin::FaultyFile| {
+        let range = file.snapshots.as_ref().map(|range| format!("@{}-{}", range.first, range.last));
+        format!("{}{} {}", file.volume, range.unwrap_or_default(), file.path.as_deref().unwrap_or("(open)"))
+    };
+    let mut names: Vec<String> = page.files.iter().map(name).collect();
+    names.sort();
+    names
+}
+
+/// A cluster of one disk. `f0` is in the snapshots `a` and `b`, `f1` in `a` to `c` and open but unlinked, and `f2` everywhere.
+async fn with_snapshots() -> (Nodes, Mount, Vec<ExtentRow>) {
+    let (nodes, mount, rows) = Nodes::with_files(1, &[10], 3).await;
+    nodes.snapshot_as("a");
+    nodes.snapshot_as("b");
+    mount.remove(&nodes.cluster, "f0").await;
+    nodes.snapshot_as("c");
+    let unlink = Command::Unlink { parent: Ino::ROOT, name: "f1".into(), pinned: true, cred: CRED };
+    mount.session.call(unlink).await.expect("unlinked");
+    nodes.snapshot_as("d");
+    (nodes, mount, rows)
+}
+
+#[tokio::test]
+async fn snapshots_clones_the_trash_and_open_files_are_named() {
+    let (nodes, _mount, rows) = with_snapshots().await;
+    nodes.clone_as("early", 1, 1);
+    nodes.clone_as("late", 4, 1);
+    let trashed = nodes.clone_as("old", 3, 1);
+    nodes.change_snapshots(SnapshotChange::Trash { volume: trashed, seconds: 1_000 });
+    assert_eq!(nodes.check(None).await, CheckPage::default());
+
+    nodes.drop_copy(&rows[0]).await;
+    let page = nodes.check(None).await;
+    assert_eq!(named(&page), ["early /f0", "v@a-b /f0"]);
+    let damaged: Vec<_> = page.snapshots.iter().map(|one| (one.name.as_str(), one.fault)).collect();
+    assert_eq!(damaged, [("a", FileFault::Lost), ("b", FileFault::Lost)]);
+
+    let answer = nodes.ask(AdminRequest::Check { cursor: None, extended: false, without_disk: None }).await;
+    let AdminAnswer::Checked(old) = answer else { panic!("{answer:?}") };
+    assert_eq!(named(&old), ["early /f0", "v@b /f0"], "an old command must not blame the present");
+
+    nodes.drop_copy(&rows[1]).await;
+    nodes.change_snapshots(SnapshotChange::Delete(SnapshotId { volume: nodes.cluster.volume, number: 1 }));
+    let in_trash = format!("old~{trashed} /f1");
+    assert_eq!(
+        named(&nodes.check(None).await),
+        ["early /f0", "early /f1", &in_trash, "v (open)", "v@b-b /f0", "v@b-c /f1"]
+    );
+}
+
+#[tokio::test]
+async fn a_long_list_is_paged_without_gaps_or_repeats() {
+    let (nodes, _mount, _) = Nodes::with_files(1, &[10], 50).await;
+    nodes.snapshot_as("a");
+    nodes.destroy(10);
+    let first = nodes.ask(AdminRequest::Check { cursor: None, extended: true, without_disk: None }).await;
+    assert!(matches!(first, AdminAnswer::Checked(CheckPage { next: Some(_), .. })));
+    let mut expected: Vec<String> =
+        (0..50).flat_map(|n| [format!("v /f{n}"), format!("v@a-a /f{n}")]).collect();
+    expected.sort();
+    assert_eq!(named(&nodes.check(None).await), expected);
+}
+
+#[tokio::test]
+async fn the_loss_of_a_disk_is_predicted_as_it_turns_out() {
+    let (mut nodes, _mount, _) = with_snapshots().await;
+    nodes.add(20, 64 << 20).await;
+    nodes.run(SECOND).await;
+    assert_eq!(nodes.faults(Some(10)).await, [], "a disk that works is copied first");
+    nodes.destroy(10);
+    assert_eq!(nodes.faults(None).await, [FileFault::Unavailable; 5]);
+    let predicted = nodes.check(Some(10)).await;
+    assert_eq!(nodes.faults(Some(10)).await, [FileFault::Lost; 5]);
+    let fail = AdminRequest::FailDisk { disk: uuid(id(10)), accept_data_loss: true };
+    assert_eq!(nodes.job(fail, 3 * SECOND).await.state, JobState::Done);
+    assert_eq!(nodes.check(None).await, predicted);
+}
+
+#[tokio::test]
+async fn data_is_not_lost_while_it_may_return_and_no_disk_is_blamed() {
+    let (mut nodes, _mount, rows) = Nodes::with_files(1, &[10], 1).await;
+    nodes.add(20, 64 << 20).await;
+    let bad = nodes.drop_copy(&rows[0]).await;
+    assert_eq!(nodes.faults(None).await, [FileFault::Missing], "the new disk was not searched");
+    nodes.run(SECOND).await;
+    assert_eq!(nodes.faults(None).await, [FileFault::Lost]);
+
+    nodes.driver.left(id(20));
+    assert!(nodes.check(None).await.may_return.concat().contains(&id(20).to_string()));
+    nodes.arrive(20).await;
+    nodes.run(SECOND).await;
+
+    let restored = Command::Restored { epoch: Epoch(1), sessions: Vec::new(), keep_until: Nanos(i64::MAX) };
+    assert_eq!(nodes.cluster.service.run(restored), Reply::Done);
+    nodes.restart(1).await;
+    nodes.arrive_all().await;
+    crate::StrayFragments::new(Arc::clone(&nodes.driver), Arc::default()).round().await.expect("cleaned");
+    assert_eq!(nodes.faults(None).await, [FileFault::Missing], "the job has not run");
+    nodes.run(10 * SECOND).await;
+    assert_eq!(nodes.faults(None).await, [FileFault::Lost]);
+    let repair = Repair::new(Arc::clone(&nodes.driver), nodes.cluster.service(), Arc::default());
+    assert_eq!(repair.mend(bad).await, Ok(Repaired::Absent));
+
+    nodes.driver.offload().is_configured = true;
+    assert_eq!(nodes.faults(None).await, [FileFault::Missing], "the bucket is not reconciled");
+}
+
+#[tokio::test]
+async fn the_monitor_follows_the_disks_and_spares_idle_volumes() {
+    let (nodes, _mount, rows) = with_snapshots().await;
+    let clone = nodes.clone_as("copy", 1, 2);
+    let (monitor, mut backlog) = (Monitor::new(Arc::clone(&nodes.driver)), Backlog::default());
+    assert!(monitor.report().gap().is_some());
+    monitor.pass(&mut backlog).await.expect("checked");
+    assert_eq!((monitor.report().gap(), monitor.report().fault()), (None, None));
+    let stored = monitor.stored(clone).expect("checked");
+    assert_eq!((stored.fewest_copies, stored.wanted_copies, stored.is_below_policy), (Some(1), 2, true));
+    assert_eq!(nodes.cluster.service.run(Command::DeleteVolume { volume: clone }), Reply::Done);
+    monitor.pass(&mut backlog).await.expect("checked");
+    assert_eq!(monitor.pass(&mut backlog).await, Ok(0));
+
+    // A read misses the copy, and nothing else changes.
+    let repair = Repair::new(Arc::clone(&nodes.driver), nodes.cluster.service(), Arc::default());
+    assert_eq!(repair.mend(nodes.drop_copy(&rows[0]).await).await, Ok(Repaired::Absent));
+    monitor.pass(&mut backlog).await.expect("checked");
+    let report = monitor.report();
+    assert_eq!((report.lost_files, report.damaged_snapshots), (0, 2));
+    assert_eq!(report.volumes[0].to_string(), "data of 2 snapshots (a, b) of volume v is lost");
+
+    nodes.destroy(10);
+    assert!(!monitor.report().is_current);
+    monitor.pass(&mut backlog).await.expect("checked");
+    let report = monitor.report();
+    assert_eq!((report.is_current, report.unavailable_files, report.damaged_snapshots), (true, 2, 4));
+    nodes.disks[&10].set_broken(false);
+    nodes.arrive(10).await;
+    assert_eq!(monitor.report().unavailable_files, 0, "the disk is back");
+}
+
+#[tokio::test]
+async fn what_cannot_be_checked_is_said_and_the_rest_is_checked() {
+    let (nodes, _mount, rows) = Nodes::with_files(1, &[10], 1).await;
+    nodes.drop_copy(&rows[0]).await;
+    // The complete list of volumes needs every partition.
+    nodes.cluster.service.lose_reads(1);
+    let page = nodes.check(None).await;
+    assert_eq!((named(&page), page.skipped.len()), (vec!["v /f0".to_owned()], 1));
+    nodes.cluster.service.lose_reads(1);
+    let old = nodes.ask(AdminRequest::Check { cursor: None, extended: false, without_disk: None }).await;
+    assert!(
+        matches!(old, AdminAnswer::Refused { temporary: true, .. }),
+        "an old command would say clean: {old:?}"
+    );
+}

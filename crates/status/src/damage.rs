@@ -1,0 +1,182 @@
+//! What can be read, and with how many copies: the results of a check, and of the leader's check in the background.
+
+use serde::{Deserialize, Serialize};
+
+use crate::admin::FileFault;
+use crate::text::{count, listed};
+
+states! {
+    /// Whether the files of a snapshot can be read. The faults are those of [`FileFault`].
+    SnapshotData {
+        /// All of them can.
+        Readable = "readable",
+        /// Some data is lost.
+        Lost = "lost",
+        /// Some data is missing, but may return.
+        Missing = "missing",
+        /// Some data is only on unavailable disks.
+        Unavailable = "unavailable",
+        /// It has not been checked since it was taken, or since the disks changed.
+        Unchecked = "unchecked",
+    }
+}
+
+impl SnapshotData {
+    /// What a report of an older server means.
+    pub(crate) fn unchecked() -> SnapshotData {
+        SnapshotData::Unchecked
+    }
+}
+
+impl From<FileFault> for SnapshotData {
+    fn from(fault: FileFault) -> SnapshotData {
+        match fault {
+            FileFault::Lost => SnapshotData::Lost,
+            FileFault::Missing => SnapshotData::Missing,
+            FileFault::Unavailable => SnapshotData::Unavailable,
+            FileFault::Unknown => SnapshotData::Unknown,
+        }
+    }
+}
+
+impl FileFault {
+    /// Orders faults: the worst one has the highest number.
+    pub fn severity(self) -> u8 {
+        match self {
+            FileFault::Unknown => 0,
+            FileFault::Unavailable => 1,
+            FileFault::Missing => 2,
+            FileFault::Lost => 3,
+        }
+    }
+
+    /// The worse of two faults.
+    pub fn worse(self, other: FileFault) -> FileFault {
+        if other.severity() > self.severity() { other } else { self }
+    }
+
+    /// What it says about data, as in "some data is lost".
+    pub fn phrase(self) -> &'static str {
+        match self {
+            FileFault::Lost => "lost",
+            FileFault::Missing => "not found yet",
+            FileFault::Unavailable => "only on unavailable disks",
+            FileFault::Unknown => "unreadable",
+        }
+    }
+}
+
+/// Consecutive snapshots of a volume.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct SnapshotRange {
+    /// The name of the oldest one.
+    pub first: String,
+    /// The name of the newest one.
+    pub last: String,
+    /// How many they are.
+    pub count: u64,
+}
+
+/// A snapshot with a file that cannot be read in full.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DamagedSnapshot {
+    /// The volume's name.
+    pub volume: String,
+    /// The snapshot's name.
+    pub name: String,
+    /// The worst fault of its files.
+    pub fault: FileFault,
+}
+
+/// The result of the leader's background check of all volumes. It verifies no checksums, and does not read the bucket.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Readability {
+    /// When the last finished pass began, in seconds since 1970; `None` before this leader's first one.
+    pub checked_at: Option<u64>,
+    /// Whether that pass saw the disks as they are now.
+    pub is_current: bool,
+    /// Files of volumes, clones and the trash that have lost data. Each file is counted once, by its worst fault.
+    pub lost_files: u64,
+    /// Files with data that is missing, but may return.
+    pub missing_files: u64,
+    /// Files with data that is only on unavailable disks.
+    pub unavailable_files: u64,
+    /// Snapshots with any such file.
+    pub damaged_snapshots: u64,
+    /// The first few affected volumes, worst first.
+    pub volumes: Vec<VolumeDamage>,
+    /// Why missing data may return.
+    pub may_return: Vec<String>,
+    /// Volumes that could not be checked, usually because their metadata partition is down.
+    pub skipped_volumes: u64,
+}
+
+impl Readability {
+    /// The worst fault of any file or snapshot.
+    pub fn fault(&self) -> Option<FileFault> {
+        self.volumes.first().map(|volume| volume.fault)
+    }
+
+    /// Why the figures may be wrong, as the end of a sentence that begins with "not checked:".
+    pub fn gap(&self) -> Option<String> {
+        let why = match (self.checked_at, self.skipped_volumes) {
+            (None, _) => "the leader's first check has not finished".to_owned(),
+            (Some(_), 0) if self.is_current => return None,
+            (Some(_), 0) => {
+                "the disks or the metadata partitions have changed since the last check".to_owned()
+            }
+            (Some(_), skipped) => format!("the last check skipped {}", count(skipped, "volume")),
+        };
+        Some(format!("whether all files and snapshots can be read, because {why}"))
+    }
+}
+
+/// What cannot be read in a volume.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct VolumeDamage {
+    /// The volume's name.
+    pub volume: String,
+    /// The worst fault of its files and snapshots.
+    pub fault: FileFault,
+    /// The affected files of its present state.
+    pub files: u64,
+    /// The names of the first few affected snapshots.
+    pub snapshots: Vec<String>,
+    /// The number of all affected snapshots.
+    pub snapshot_count: u64,
+}
+
+impl std::fmt::Display for VolumeDamage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let more = if self.snapshot_count > self.snapshots.len() as u64 { ", ..." } else { "" };
+        let files = (self.files > 0).then(|| count(self.files, "file"));
+        let snapshots = (self.snapshot_count > 0).then(|| {
+            format!("{} ({}{more})", count(self.snapshot_count, "snapshot"), listed(&self.snapshots))
+        });
+        let what = files.into_iter().chain(snapshots).collect::<Vec<_>>().join(" and ");
+        write!(f, "data of {what} of volume {} is {}", self.volume, self.fault.phrase())
+    }
+}
+
+/// How the data of a volume and its snapshots is actually stored, including the data that a clone inherits.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoredData {
+    /// When it was checked, in seconds since 1970.
+    pub checked_at: u64,
+    /// Whether the check saw the disks as they are now.
+    pub is_current: bool,
+    /// The redundancies of its data on the disks.
+    pub redundancies: Vec<String>,
+    /// The fewest reachable copies of any of that data; a code `K+M` counts as `M + 1`. `None` without data on the disks.
+    pub fewest_copies: Option<u64>,
+    /// The fewest copies that the policies of the volume, its paths and its cold data allow.
+    pub wanted_copies: u64,
+    /// Some data has a lower redundancy than that, and no job is converting it.
+    pub is_below_policy: bool,
+    /// Some data is only in the bucket, which was not read.
+    pub has_offloaded: bool,
+    /// What cannot be read.
+    pub damage: Option<VolumeDamage>,
+}
