@@ -8,6 +8,7 @@ use anyhow::Context;
 use daemon::data_dir::DataDir;
 use daemon::tuning::Tuning;
 use metadata::Offline;
+use metadata::owner::{self, Owner};
 use serde::Serialize;
 use types::FragmentId;
 
@@ -51,8 +52,10 @@ pub async fn read(dir: &DataDir, tuning: &Tuning) -> anyhow::Result<Vec<Range>> 
     let cluster = dir.path().join("cluster.json");
     let len = std::fs::metadata(&cluster).context("cannot read the size of cluster.json")?.len();
     let mut map = vec![Range::new(dir, &cluster, (0, len), "identity")];
-    for used in Offline::used(dir.path()).context("cannot read the metadata")? {
-        map.push(Range::new(dir, &used.path, (used.at, used.len), metadata_kind(used.kind)));
+    if matches!(owner::of(dir.path(), dir.identity()), Owner::OneMachine | Owner::Replica) {
+        for used in Offline::used(dir.path()).context("cannot read the metadata")? {
+            map.push(Range::new(dir, &used.path, (used.at, used.len), metadata_kind(used.kind)));
+        }
     }
     for (path, disk) in super::disks(dir, tuning)? {
         let superblock = store::describe::superblocks(&disk).await.1;
