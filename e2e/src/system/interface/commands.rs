@@ -35,6 +35,12 @@ pub fn collect(programs: &[&Path], name: &str, hidden: &[&str]) -> anyhow::Resul
     Ok(facts)
 }
 
+/// The subcommands that the help of one command lists.
+pub fn subcommands(program: &Path, words: &[&str]) -> anyhow::Result<Vec<String>> {
+    let help = shell::read(Command::new(program).args(words).arg("-h"))?;
+    Ok(read_help("", &help, &mut Facts::default()))
+}
+
 /// Adds the facts in the short help of one command, and returns its subcommands.
 fn read_help(command: &str, help: &str, facts: &mut Facts) -> Vec<String> {
     facts.add(command, "exists");

@@ -6,9 +6,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use rustix::process::{Pid, Signal, kill_process};
 use tooling::shell;
 
-use super::{BESIDE, LEADER, Lab, PORT, Part, Shape, Target, address, disk, replicas};
+use super::{BESIDE, LEADER, Lab, PORT, Part, Shape, Target, address, disk, gone, replicas};
 use crate::harness::wait::until_some;
 
 /// On a busy machine, an election can happen without a fault.
@@ -133,6 +134,36 @@ impl Lab {
             .chain(self.state.shape.flags[1].clone())
             .collect();
         self.add(&name, &args, &more)
+    }
+
+    /// Starts a client that mounts each volume in a directory of its name below [`Lab::mount`]. If the client has run before, it
+    /// must be stopped, and keeps its node and its data directory.
+    pub fn start_client(&mut self, number: u8, volumes: &[String], flags: &[String]) -> anyhow::Result<()> {
+        let name = format!("client-{number}");
+        match self.state.parts.iter().position(|part| part.name == name) {
+            Some(at) => ensure!(self.state.parts.remove(at).pid == 0, "{name} is still running"),
+            None => _ = self.prepare(&name, "client", number, 0)?,
+        }
+        let mut more = flags.to_vec();
+        for volume in volumes {
+            let mount = self.mount(number).join(volume);
+            fs::create_dir_all(&mount).context("create a mount point")?;
+            more.push(format!("--mount={volume}={}", mount.display()));
+        }
+        let (data, service) = (self.text(&format!("{name}/data")), self.service());
+        self.add(&name, &["up", "--data", &data, "--metadata", &service], &more)
+    }
+
+    /// SIGTERM, and no new start.
+    pub fn shut_down(&mut self, target: &Target) -> anyhow::Result<()> {
+        for at in self.find_parts(target)? {
+            let part = &mut self.state.parts[at];
+            let pid = Pid::from_raw(part.pid as i32).context("it does not run")?;
+            kill_process(pid, Signal::TERM).context("stop a process")?;
+            gone(part, pid)?;
+            part.pid = 0;
+        }
+        self.save()
     }
 
     /// Uses this binary for all later commands and starts. Running processes keep theirs.

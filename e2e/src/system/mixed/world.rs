@@ -1,0 +1,342 @@
+//! The cluster under test together with its model, and the means that all actions share.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use random::Random;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use status::admin::{JobReport, PathRule};
+use status::{DiskState, Report, SessionReport};
+use tooling::{shell, tree};
+
+use super::model::{Model, State};
+use super::reports::{Key, Reports};
+use crate::harness::cluster::{Lab, Shape, Target};
+use crate::harness::s3::{self, S3};
+use crate::harness::served;
+use crate::system::shared::nodes::target;
+
+/// The deadline of any command or condition. It is generous because other tests run at the same time.
+const DEADLINE: Duration = Duration::from_secs(120);
+
+/// The pause between two looks at a condition, each of which starts a process.
+const LOOK: Duration = Duration::from_millis(150);
+
+/// The fewest storage nodes between two actions, which the widest erasure code needs.
+pub const NODES: usize = 4;
+
+pub const METADATA: &str = "metadata-1";
+
+/// The number of the only client, which no agent reaches.
+const CLIENT: u8 = 250;
+
+const BUCKET_SERVER: Ipv4Addr = Ipv4Addr::new(10, 77, 9, 1);
+
+/// What `policy get` promises for a volume.
+#[derive(Deserialize)]
+pub struct Policy {
+    pub redundancy: String,
+    pub paths: Vec<PathRule>,
+    /// What the check of its data has found.
+    #[serde(default)]
+    pub stored: serde_json::Value,
+}
+
+pub struct World {
+    pub lab: Lab,
+    pub dir: PathBuf,
+    pub model: Model,
+    /// The model at the time of the metadata backup, if there is one.
+    pub backup: Option<Model>,
+    /// For each family of clones, the fewest lost nodes that any of its policies has ever tolerated.
+    pub weakest: BTreeMap<String, usize>,
+    /// The most disks that were destroyed at once.
+    pub worst_loss: usize,
+    /// The numbers of the running agents, oldest first. Each is a node with one disk.
+    pub agents: Vec<u8>,
+    pub bucket: Option<S3>,
+    /// The choices of the current step.
+    pub random: Random,
+    /// The seed and the number of the current step, for the output.
+    pub step: String,
+    /// The command lines that the current step has run.
+    pub commands: Vec<String>,
+    /// How often each action was done, and what audits and faults have seen.
+    pub seen: BTreeMap<&'static str, u64>,
+    /// What the tools said at the last audit, and what could not be read.
+    pub last_audit: Option<(Reports, BTreeSet<Key>)>,
+    mounted: BTreeSet<String>,
+    last_agent: u8,
+    last_number: u32,
+}
+
+impl World {
+    /// Starts a cluster with one storage node.
+    pub fn start(dir: &Path, has_bucket: bool) -> anyhow::Result<World> {
+        let address = SocketAddr::from((BUCKET_SERVER, 9_000));
+        let mut shape = Shape {
+            agents: 1,
+            clients: 0,
+            plain_disks: true,
+            capacity: 256 << 20,
+            tuning: "cold_ms=8000,raft_log_bytes=16777216,journal_bytes=8388608,segment_bytes=1048576".into(),
+            ..Shape::for_tests()
+        };
+        if has_bucket {
+            let (store, key) = s3::flags(&dir.join("s3"), address)?;
+            shape.flags = [[store.clone(), vec![key, "--rpo-seconds=4".into()]].concat(), store];
+        }
+        fs::write(dir.join("keys"), format!("1:{}", "k".repeat(32))).context("write the key file")?;
+        let lab = Lab::start(&dir.join("lab"), &tree::holdfast(), &shape)?;
+        let start_bucket =
+            || S3::start_in(&dir.join("s3"), &lab.add_outsider(BUCKET_SERVER)?, address, false);
+        let world = World {
+            bucket: has_bucket.then(start_bucket).transpose()?,
+            lab,
+            dir: dir.to_owned(),
+            model: Model::default(),
+            backup: None,
+            weakest: BTreeMap::new(),
+            worst_loss: 0,
+            agents: vec![1],
+            random: Random::new(0),
+            step: String::new(),
+            commands: Vec::new(),
+            seen: BTreeMap::new(),
+            last_audit: None,
+            mounted: BTreeSet::new(),
+            last_agent: 1,
+            last_number: 0,
+        };
+        world.await_agents().map(|()| world)
+    }
+
+    /// Prints what the current step does.
+    pub fn note(&self, what: impl Display) {
+        println!("mixed: {}: {what}", self.step);
+    }
+
+    pub fn count(&mut self, what: &'static str, times: usize) {
+        *self.seen.entry(what).or_default() += times as u64;
+    }
+
+    /// A number for a new file or name.
+    pub fn number(&mut self) -> u32 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    pub fn below(&mut self, bound: usize) -> usize {
+        self.random.below(bound as u64) as usize
+    }
+
+    pub fn choose<T>(&mut self, from: impl IntoIterator<Item = T>) -> Option<T> {
+        let mut all: Vec<T> = from.into_iter().collect();
+        (!all.is_empty()).then(|| all.swap_remove(self.below(all.len())))
+    }
+
+    pub fn choose_volume(&mut self, state: State) -> Option<String> {
+        self.choose(self.model.names(|volume| volume.state == state))
+    }
+
+    /// Runs a command on a data directory, whatever its exit code. The words are separated by spaces.
+    pub fn output_on(&self, part: &str, line: &str) -> anyhow::Result<Output> {
+        let mut command = Command::new("timeout");
+        command.arg(DEADLINE.as_secs().to_string()).arg(tree::holdfast()).args(line.split(' '));
+        let output = shell::output(command.arg("--data").arg(self.lab.data(part)?))?;
+        let is_orderly = matches!(output.status.code(), Some(0..=2));
+        ensure!(is_orderly, "`{line}` hangs or crashes: {}\n{}", output.status, shell::printed(&output));
+        Ok(output)
+    }
+
+    /// Runs a command that must succeed, without printing it.
+    pub fn ask(&self, line: &str) -> anyhow::Result<String> {
+        let output = self.output_on(METADATA, line)?;
+        ensure!(output.status.success(), "`{line}` failed: {}", shell::printed(&output));
+        Ok(String::from_utf8(output.stdout)?)
+    }
+
+    pub fn json<T: DeserializeOwned>(&self, line: &str) -> anyhow::Result<T> {
+        serde_json::from_str(&self.ask(&format!("{line} --json"))?).with_context(|| format!("parse `{line}`"))
+    }
+
+    /// Runs a command of the history, which must succeed.
+    pub fn run(&mut self, line: &str) -> anyhow::Result<String> {
+        self.note(line);
+        self.commands.push(line.to_owned());
+        self.ask(line)
+    }
+
+    /// Runs a command of the history that the cluster may refuse. Returns its output if it succeeds.
+    pub fn attempt(&mut self, line: &str) -> anyhow::Result<Option<String>> {
+        self.note(line);
+        self.commands.push(line.to_owned());
+        let output = self.output_on(METADATA, line)?;
+        let printed = shell::printed(&output);
+        ensure!(output.status.code() != Some(2), "`{line}` is not a valid command: {printed}");
+        if !output.status.success() {
+            self.note(format_args!("refused: {}", printed.lines().last().unwrap_or_default()));
+        }
+        Ok(output.status.success().then_some(printed))
+    }
+
+    /// Repeats `look` until it succeeds. Its last error says what is missing at the deadline.
+    pub fn eventually<T>(&self, mut look: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+        let began = Instant::now();
+        loop {
+            match look() {
+                Err(error) if began.elapsed() > DEADLINE => bail!("after {DEADLINE:?}: {error:#}"),
+                Err(_) => std::thread::sleep(LOOK),
+                found => return found,
+            }
+        }
+    }
+
+    pub fn status(&self) -> anyhow::Result<Report> {
+        self.json("status")
+    }
+
+    /// The ID of an agent's disk.
+    pub fn disk(&self, agent: u8) -> anyhow::Result<String> {
+        let disk = self.status()?.disks.into_iter().find(|disk| disk.node == Some(node(agent)));
+        disk.map(|disk| disk.uuid.to_string()).with_context(|| format!("{} has no disk", node(agent)))
+    }
+
+    /// Starts new storage nodes until there are `count`.
+    pub fn grow_to(&mut self, count: usize) -> anyhow::Result<()> {
+        while self.agents.len() < count {
+            self.last_agent += 1;
+            self.note(format_args!("add {}", node(self.last_agent)));
+            self.lab.add_agent(self.last_agent)?;
+            self.agents.push(self.last_agent);
+        }
+        self.await_agents()
+    }
+
+    /// Kills an agent and erases its disk.
+    pub fn erase(&mut self, number: u8) -> anyhow::Result<()> {
+        self.note(format_args!("erase {}", node(number)));
+        self.agents.retain(|other| *other != number);
+        self.lab.stop(&agent(number)?)?;
+        self.lab.wipe(&agent(number)?)
+    }
+
+    /// Waits until the leader serves, and uses the disks of exactly the running agents.
+    pub fn await_agents(&self) -> anyhow::Result<()> {
+        let running: BTreeSet<String> = self.agents.iter().copied().map(node).collect();
+        self.eventually(|| {
+            let Report { disks, metadata, .. } = self.status()?;
+            ensure!(metadata.is_some_and(|metadata| metadata.feature_level > 0), "the feature level is 0");
+            let working =
+                disks.into_iter().filter(|disk| matches!(disk.state, DiskState::Ok | DiskState::Filling));
+            let working: BTreeSet<String> = working.filter_map(|disk| disk.node).collect();
+            ensure!(working == running, "the disks of {working:?} work, but {running:?} are running");
+            Ok(())
+        })
+    }
+
+    /// Waits for the end of all rebuilds.
+    pub fn await_copies(&self) -> anyhow::Result<()> {
+        self.await_agents()?;
+        self.eventually(|| {
+            let data = self.status()?.data;
+            ensure!(data.slots_absent + data.slots_filling == 0, "the rebuild has not ended: {data:?}");
+            Ok(())
+        })
+    }
+
+    /// The output of `policy get`.
+    pub fn policy(&self, volume: &str) -> anyhow::Result<Policy> {
+        self.json(&format!("policy get {volume}"))
+    }
+
+    pub fn active_jobs(&self) -> anyhow::Result<Vec<JobReport>> {
+        let jobs: Vec<JobReport> = self.json("job list")?;
+        Ok(jobs.into_iter().filter(|job| job.state.is_active()).collect())
+    }
+
+    pub fn await_jobs(&self) -> anyhow::Result<()> {
+        self.eventually(|| {
+            let jobs = self.active_jobs()?;
+            ensure!(jobs.is_empty(), "these jobs have not ended: {jobs:?}");
+            Ok(())
+        })
+    }
+
+    pub fn mount_point(&self, volume: &str) -> PathBuf {
+        self.lab.mount(CLIENT).join(volume)
+    }
+
+    /// Mounts exactly these volumes in a new client, whose caches are empty.
+    pub fn mount(&mut self, volumes: Vec<String>) -> anyhow::Result<()> {
+        self.unmount()?;
+        if !volumes.is_empty() {
+            let key = format!("--key-file={}", self.dir.join("keys").display());
+            self.lab.start_client(CLIENT, &volumes, &[key])?;
+        }
+        self.mounted = volumes.into_iter().collect();
+        Ok(())
+    }
+
+    /// The volumes whose files may be changed now.
+    pub fn usable(&self) -> Vec<String> {
+        self.model.names(|volume| volume.state == State::Live && !volume.has_logged_writes)
+    }
+
+    /// Returns the mount point of a usable volume, and mounts it if necessary.
+    pub fn mounted(&mut self, volume: &str) -> anyhow::Result<PathBuf> {
+        if !self.mounted.contains(volume) {
+            self.mount(self.usable())?;
+        }
+        Ok(self.mount_point(volume))
+    }
+
+    /// Stops the client if it has this volume mounted.
+    pub fn release(&mut self, volume: &str) -> anyhow::Result<()> {
+        if self.mounted.contains(volume) { self.unmount() } else { Ok(()) }
+    }
+
+    pub fn unmount(&mut self) -> anyhow::Result<()> {
+        if std::mem::take(&mut self.mounted).is_empty() { Ok(()) } else { self.lab.shut_down(&client()?) }
+    }
+
+    /// Makes all writes durable, so that the model is exact after a crash.
+    pub fn sync(&self) -> anyhow::Result<()> {
+        self.mounted.iter().try_for_each(|volume| {
+            shell::read(Command::new(tree::holdfast()).arg("sync").arg(self.mount_point(volume))).map(drop)
+        })
+    }
+
+    pub fn kill_client(&mut self) -> anyhow::Result<()> {
+        self.lab.stop(&client()?)?;
+        std::mem::take(&mut self.mounted).iter().for_each(|volume| served::detach(&self.mount_point(volume)));
+        Ok(())
+    }
+
+    /// Ends the sessions of a client that is gone, instead of waiting for their timeout.
+    pub fn evict_sessions(&mut self) -> anyhow::Result<()> {
+        let sessions: Vec<SessionReport> = self.json("session list")?;
+        sessions
+            .iter()
+            .try_for_each(|session| self.attempt(&format!("session evict {} --yes", session.id)).map(drop))
+    }
+}
+
+pub fn node(number: u8) -> String {
+    format!("node-{number}")
+}
+
+pub fn agent(number: u8) -> anyhow::Result<Target> {
+    target(&format!("agent-{number}"))
+}
+
+fn client() -> anyhow::Result<Target> {
+    target(&format!("client-{CLIENT}"))
+}
