@@ -49,6 +49,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     site.eventually("volume create photos --size 8388607TiB")?;
     drop(leader);
     site.ask("metadata recover --give-up-others")?;
+    let identity: Value = serde_json::from_str(&site.holdfast("dump --data m cluster")?)?;
     let leader = site.lead()?;
     for name in ["monday", "tuesday", "wednesday"] {
         site.eventually(&format!("snapshot create {name} photos"))?;
@@ -56,7 +57,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     site.eventually("policy set photos --compression lz4")?;
 
     tally.test("identifiers", "every large integer has its exact form", || {
-        let mut large = count_large(&serde_json::from_str(&site.holdfast("dump --data m cluster")?)?)?;
+        let mut large = count_large(&identity)?;
         for command in COMMANDS {
             large += count_large(&site.json(command)?).context(command)?;
         }
