@@ -17,7 +17,7 @@ use status::volume::VolumeReport;
 use status::{MetadataReport, Report, ScrubReport};
 use uuid::Uuid;
 
-use super::{for_people, keep_context};
+use super::{for_people, keep_context, keep_context_in_text};
 use crate::args::{Args, Command};
 
 const NOW: u64 = 1_000_000_000;
@@ -250,4 +250,7 @@ fn suggested_commands_act_on_the_cluster_that_was_checked() {
         commands,
         ["kubectl drain n --context prod", "helm upgrade --kube-context prod", "ssh n true"]
     );
+    let mut advice = "set `kubeletDir`, or run `kubectl delete node n`".to_owned();
+    keep_context_in_text(&mut advice, &args.server);
+    assert_eq!(advice, "set `kubeletDir`, or run `kubectl delete node n --context prod`");
 }
