@@ -8,6 +8,11 @@ use super::{Problem, failure_if};
 use crate::Facts;
 
 pub(super) fn readability(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+    unreadable(facts, found);
+    below_policy(facts, found);
+}
+
+fn unreadable(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     let Some(all) = facts.leader().and_then(|report| report.data.readability.as_ref()) else { return };
     for damage in &all.volumes {
         let (cause, advice) = match damage.fault {
@@ -28,6 +33,9 @@ pub(super) fn readability(facts: &Facts<'_>, found: &mut Vec<Problem>) {
             claims: facts.claims(|claim| claim.volume == damage.volume),
         });
     }
+}
+
+fn below_policy(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     for claim in &facts.overview.claims {
         let stored = claim.policy.as_ref().and_then(|policy| policy.stored.as_ref());
         let Some(stored) = stored.filter(|stored| stored.is_below_policy) else { continue };

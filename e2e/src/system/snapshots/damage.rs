@@ -34,10 +34,10 @@ pub(super) fn after_a_restore(dir: &Path) -> anyhow::Result<()> {
     let mut up = Up::in_folder(dir, "512MiB");
     let (mount, backup) = (up.also_mount("home")?, dir.join("backup"));
     let served = up.start()?;
+    up.ask("snapshot create intact home")?;
     fs::write(mount.join("old"), content(1, MIB))?;
     up.ask("snapshot create precious home")?;
     fs::remove_file(mount.join("old"))?;
-    up.ask("snapshot create intact home")?;
     up.ask(&format!("metadata backup {}", backup.display()))?;
     up.ask("snapshot delete home@precious")?;
     until(BACKGROUND_MAX, "the snapshot's data freed", || Ok(fragments(&served)? == 0))?;
@@ -61,7 +61,7 @@ pub(super) fn after_a_restore(dir: &Path) -> anyhow::Result<()> {
             && volume["snapshots"] == json!(["precious"]))
     })?;
     let listed = document(&up, &["snapshot", "list"])?;
-    ensure!(listed[0]["data"] == "lost" && listed[1]["data"] == "readable", "{listed}");
+    ensure!(listed[0]["data"] == "readable" && listed[1]["data"] == "lost", "{listed}");
     let policy = document(&up, &["policy", "get", "home"])?;
     ensure!(policy["stored"]["fewest_copies"] == 0, "{policy}");
     let findings = document(&up, &["doctor", "--check", "readability,corruption"])?["findings"].take();
