@@ -709,7 +709,7 @@ spec:
                   type: string
                 type: array
               used:
-                description: Raw space in use on all disks, including all copies.
+                description: Raw space in use on the disks that are not away, including all copies.
                 nullable: true
                 type: string
               version:
@@ -1518,9 +1518,13 @@ spec:
                       description: Value for a Volume's `spec.source` or `spec.rollbackTo`, and for `snapshotHandle` in a VolumeSnapshotContent.
                       type: string
                     number:
-                      description: Number of the snapshot in its volume.
+                      description: Number of the snapshot in its volume. After a restore it exceeds 2^53, which JavaScript and jq round.
                       format: int64
                       type: integer
+                    numberExact:
+                      description: The same number as a string, which no reader rounds.
+                      nullable: true
+                      type: string
                     volumeID:
                       description: ID of the volume.
                       format: int64
@@ -1633,7 +1637,7 @@ spec:
                 maxLength: 64
                 x-kubernetes-int-or-string: true
               claim:
-                description: The PersistentVolumeClaim for which the volume was provisioned, as `namespace/name`.
+                description: The PersistentVolumeClaim that is bound to the volume, or was last, as `namespace/name`. The operator keeps it current.
                 nullable: true
                 type: string
               coldRedundancy:
@@ -1665,7 +1669,7 @@ spec:
                 pattern: (?i)^ *(none|aes-256-gcm) *$
                 type: string
               erase:
-                description: Set to true to move the volume to the trash and then delete this resource. After `trashRetention`, the data is gone for good. Deleting only the resource keeps the volume.
+                description: Set to true to move the volume to the trash and then delete this resource. After `trashRetention`, the data is gone for good. Deleting only the resource keeps the volume. The operator removes the field while a PersistentVolume uses the volume.
                 type: boolean
               readOnly:
                 description: Set to true, with `source`, for a clone that cannot be changed. It skips the trash. Immutable.

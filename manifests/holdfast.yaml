@@ -1,4 +1,4 @@
-# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 35b89ccc
+# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum c8ac628e
 ---
 apiVersion: v1
 kind: Namespace

@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 104c83a8
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum aa2843c3
 ---
 apiVersion: v1
 kind: Namespace

@@ -708,7 +708,7 @@ spec:
                   type: string
                 type: array
               used:
-                description: Raw space in use on all disks, including all copies.
+                description: Raw space in use on the disks that are not away, including all copies.
                 nullable: true
                 type: string
               version:

@@ -124,9 +124,13 @@ spec:
                       description: Value for a Volume's `spec.source` or `spec.rollbackTo`, and for `snapshotHandle` in a VolumeSnapshotContent.
                       type: string
                     number:
-                      description: Number of the snapshot in its volume.
+                      description: Number of the snapshot in its volume. After a restore it exceeds 2^53, which JavaScript and jq round.
                       format: int64
                       type: integer
+                    numberExact:
+                      description: The same number as a string, which no reader rounds.
+                      nullable: true
+                      type: string
                     volumeID:
                       description: ID of the volume.
                       format: int64

@@ -63,7 +63,7 @@ spec:
                 maxLength: 64
                 x-kubernetes-int-or-string: true
               claim:
-                description: The PersistentVolumeClaim for which the volume was provisioned, as `namespace/name`.
+                description: The PersistentVolumeClaim that is bound to the volume, or was last, as `namespace/name`. The operator keeps it current.
                 nullable: true
                 type: string
               coldRedundancy:
@@ -95,7 +95,7 @@ spec:
                 pattern: (?i)^ *(none|aes-256-gcm) *$
                 type: string
               erase:
-                description: Set to true to move the volume to the trash and then delete this resource. After `trashRetention`, the data is gone for good. Deleting only the resource keeps the volume.
+                description: Set to true to move the volume to the trash and then delete this resource. After `trashRetention`, the data is gone for good. Deleting only the resource keeps the volume. The operator removes the field while a PersistentVolume uses the volume.
                 type: boolean
               readOnly:
                 description: Set to true, with `source`, for a clone that cannot be changed. It skips the trash. Immutable.
