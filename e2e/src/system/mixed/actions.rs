@@ -88,7 +88,7 @@ pub const ACTIONS: &[Action] = &[
     row("crash the metadata service", 1, &[], faults::crash_metadata),
     row("crash an agent", 1, &[], faults::crash_agent),
     row("read during an outage", 1, &[], outage::read_during_outage),
-    row("corrupt a disk", 1, &["scrub start"], faults::rot),
+    row("corrupt a disk", 1, &[], faults::rot),
     row("destroy disks", 2, &["disk fail"], faults::destroy),
     row("destroy the oldest disk", 1, &["disk fail"], faults::destroy_oldest),
     row("audit", 2, &[], audit::audit),

@@ -15,10 +15,10 @@ use tooling::shell;
 use super::actions::Outcome::{Done, Skipped};
 use super::actions::Played;
 use super::files::{self, Spot};
-use super::model::{Condition, Model, Place, State, directory_of};
-use super::placement::any_agent;
+use super::model::{Condition, Model, Place, State, Volume, directory_of};
+use super::placement::{any_agent, scrub_pass};
 use super::reports::{Listing, Precision, fsck};
-use super::volumes::tolerated;
+use super::volumes::{create_with, tolerated};
 use super::world::{METADATA, NODES, World, agent, node};
 use super::{audit, outage};
 use crate::harness::wait::until;
@@ -107,8 +107,17 @@ struct Range {
 /// Only copies are damaged because no tool of a running cluster promises to name the files of a corrupt last copy.
 pub fn rot(world: &mut World) -> Played {
     let number = any_agent(world);
+    let has_copies =
+        |world: &World, volume: &Volume| world.weakest[&volume.family] >= world.worst_loss.max(1);
+    let targets = world.model.names(|volume| volume.state == State::Live && has_copies(world, volume));
+    // With a bucket, their data may have left the disks.
+    if targets.is_empty() || world.bucket.is_some() {
+        create_with(world, "ec:2+2", "")?;
+    }
     world.unmount()?;
     world.await_copies()?;
+    // Shards that an earlier loss has taken count as bad copies for good.
+    let bad_before = scrub_pass(world)?;
     outage::begin(world, &[number])?;
     let part = format!("agent-{number}");
     let map = world.output_on(&part, "dump --map --json")?;
@@ -117,7 +126,7 @@ pub fn rot(world: &mut World) -> Played {
     for range in map.iter().filter(|range| range.kind == "fragment data") {
         let id = range.extent.as_deref().and_then(|extent| extent.split('.').next()?.parse().ok());
         let volume = world.model.volumes.values().find(|volume| Some(volume.id) == id);
-        if volume.is_some_and(|volume| world.weakest[&volume.family] >= world.worst_loss.max(1)) {
+        if volume.is_some_and(|volume| has_copies(world, volume)) {
             let (disk, mut byte) = (files::open(&world.lab.data(&part)?.join(&range.file))?, [0]);
             let at = range.at + world.random.below(range.len);
             disk.read_exact_at(&mut byte, at)?;
@@ -132,10 +141,11 @@ pub fn rot(world: &mut World) -> Played {
     );
     outage::end(world, &[number])?;
     world.await_copies()?;
-    world.run("scrub set --intensity high")?;
-    // The first pass may have begun before the bits were flipped.
-    world.attempt("scrub start --wait")?;
-    world.eventually(|| world.ask("scrub start --wait"))?;
+    world.eventually(|| {
+        let bad = scrub_pass(world)?;
+        ensure!(bad <= bad_before, "the scrub still finds {bad} bad copies instead of {bad_before}");
+        Ok(())
+    })?;
     world.count("corrupt fragments", flipped);
     Ok(if flipped == 0 { Skipped } else { Done })
 }

@@ -1,12 +1,13 @@
 //! Actions that move data between disks and nodes without losing any.
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use status::admin::JobKind;
+use tooling::shell;
 
 use super::actions::Outcome::Done;
 use super::actions::Played;
 use super::files;
-use super::world::{NODES, World, agent, node};
+use super::world::{METADATA, NODES, World, agent, node};
 
 pub fn any_agent(world: &mut World) -> u8 {
     let agents = world.agents.clone();
@@ -83,10 +84,21 @@ pub fn rebalance(world: &mut World) -> Played {
     world.run("disk rebalance --wait").map(|_| Done)
 }
 
-/// No bytes are corrupt between two actions, so the scrub must find nothing.
+/// Runs a whole pass of the scrub, and returns the number of bad copies.
+pub fn scrub_pass(world: &World) -> anyhow::Result<u64> {
+    world.ask("scrub set --intensity high")?;
+    let output = world.output_on(METADATA, "scrub start --wait")?;
+    let bad = world.status()?.scrub.context("the status has no scrub")?.bad;
+    ensure!(output.status.success() == (bad == 0), "with {bad} bad copies: {}", shell::printed(&output));
+    Ok(bad)
+}
+
+/// No bytes are corrupt between two actions. The scrub may only miss shards that were lost with two disks at once.
 pub fn scrub(world: &mut World) -> Played {
+    world.await_copies()?;
     world.run("scrub set --intensity high")?;
-    world.run("scrub start --wait").map(|_| Done)
+    let line = "scrub start --wait";
+    if world.worst_loss < 2 { world.run(line).map(|_| Done) } else { world.attempt(line).map(|_| Done) }
 }
 
 /// Later volumes take turns between the two partitions. A restore merges them again.
