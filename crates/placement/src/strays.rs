@@ -84,11 +84,26 @@ impl StrayFragments {
         self.driver.group(group).is_none_or(|group| group.held() == group.slots.len())
     }
 
+    /// Forgets that a disk was cleaned of a group once both the group and its fragments are gone.
+    ///
+    /// After a restore, disks keep fragments of groups that the backup does not know, and new groups get the same numbers. Nothing
+    /// would look at those fragments again, so a drain of their node would wait for as long as they are kept.
+    fn forget_removed_groups(&self) {
+        let groups = self.driver.snapshot();
+        let is_removed = |(_, id): &&(DiskId, GroupId)| extents::find_group(&groups, *id).is_none();
+        let removed: Vec<_> = self.driver.hints().cleaned.iter().filter(is_removed).copied().collect();
+        for (disk, group) in removed {
+            let usage = self.driver.presence().usage(disk);
+            if !usage.is_some_and(|usage| usage.contains_key(&group)) {
+                self.driver.hints().cleaned.remove(&(disk, group));
+            }
+        }
+    }
+
     /// Chooses what to look at next: `false` if there is nothing.
     async fn begin(&mut self) -> bool {
         let now = self.driver.elapsed();
-        let groups = self.driver.snapshot();
-        self.driver.hints().cleaned.retain(|(_, id)| extents::find_group(&groups, *id).is_some());
+        self.forget_removed_groups();
         let mut suspects = std::mem::take(&mut self.driver.hints().unclean);
         suspects.extend(
             self.later

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use namespace::{Command, ExtentRow, Reply};
-use status::admin::{AdminAnswer, AdminRequest, JobKind, JobState};
+use status::admin::{AdminAnswer, AdminRequest, JobKind, JobState, NodeState};
 use store::{FragmentStore, Recode};
 use types::{Epoch, ExtentId, FragmentId, FragmentKind, GroupId, LayoutId, Nanos, Redundancy, VolumeId};
 
@@ -158,4 +158,25 @@ async fn data_on_disks_that_the_backup_does_not_know_returns_when_they_do() {
     let second = nodes.latest(JobKind::Restore);
     assert!(second.id > first.id && second.state == JobState::Done, "{second:?}");
     assert_eq!(nodes.assert_complete(&mount, &rows).await, [Redundancy::copies(2); 20]);
+}
+
+#[tokio::test]
+async fn a_drain_does_not_wait_for_newer_fragments_whose_group_number_is_used_again() {
+    let (mut nodes, _mount, rows) = Nodes::with_files(1, &[10], 1).await;
+    let next = GroupId(rows[0].group.0 + 1);
+    let extent = ExtentId { volume: VolumeId(9_999), ..rows[0].id };
+    let (put, data) =
+        put(FragmentId { extent, ..crate::tests::fragment(next, &rows[0]) }, Epoch(1), &[1; 100]);
+    nodes.disks[&10].put(put, data).await.expect("stored");
+    nodes.restart(1).await;
+    nodes.arrive_all().await;
+    nodes.run(2 * SECOND).await;
+
+    nodes.add(20, DISK).await;
+    nodes.run(2 * SECOND).await;
+    assert_eq!(nodes.driver.group(next).expect("a new group").slots[0].disk, id(20));
+    nodes.drain(1).await;
+    nodes.run(10 * SECOND).await;
+    assert_eq!(nodes.update(1, None, None).await, (NodeState::Drained, None));
+    assert_eq!(nodes.disks[&10].fragments(), 1, "the newer fragment is kept");
 }
