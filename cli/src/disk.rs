@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 use daemon::admin_client::OldServer;
 use daemon::routes::FAIL_DISK;
 use daemon::runtime::on_this_thread;
-use status::admin::{AdminRequest, FileFault};
+use status::admin::{AdminRequest, CheckPage, FileFault};
 use status::{DiskReport, DiskState, Report};
 use uuid::Uuid;
 
@@ -18,6 +18,10 @@ use crate::job::follow;
 use crate::output::{note, print, print_line};
 use crate::server::{Server, print_json};
 use crate::status::{disk_table, follower_notice};
+
+/// Without this, "no file would lose data" reads as if the disk could be pulled.
+const STILL_WORKS: &str = "this disk still works and may have the only copy of some data, which `disk fail` \
+                           would copy first; keep it connected until it is retired";
 
 /// Runs a subcommand of `disk`.
 pub fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
@@ -46,21 +50,22 @@ pub fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
                 remove(&server, disk.parse().or_else(|_| in_use(&report, disk))?, *wait).await
             }
             DiskWhat::Fail { disk, dry_run: true, json, .. } => {
-                let damage = Damage::from(check::all(&server, Some(in_use(&report, disk)?)).await?);
+                let disk = in_use(&report, disk)?;
+                let damage = predicted(check::all(&server, Some(disk)).await?)?;
+                if !is_gone(&report.disks, disk) {
+                    note(STILL_WORKS);
+                }
                 if *json { print_json(&damage) } else { print(prediction(&damage)) }
             }
             DiskWhat::Fail { disk, accept_data_loss: false, .. } => {
                 let disk = in_use(&report, disk)?;
                 let outcome = fail(&server, disk, false).await;
-                let is_gone = |one: &DiskReport| {
-                    one.uuid == disk && matches!(one.state, DiskState::Away | DiskState::Failed)
-                };
                 // The refusal matters more than a check that fails.
                 if outcome.is_err()
-                    && report.disks.iter().any(is_gone)
-                    && let Ok(checked) = check::all(&server, Some(disk)).await
+                    && is_gone(&report.disks, disk)
+                    && let Ok(damage) = check::all(&server, Some(disk)).await.and_then(predicted)
                 {
-                    print(prediction(&checked.into()))?;
+                    print(prediction(&damage))?;
                 }
                 outcome
             }
@@ -105,6 +110,20 @@ async fn fail(server: &Server, disk: Uuid, accept_data_loss: bool) -> anyhow::Re
 /// The files and snapshots that cannot be read, followed by these sentences.
 fn listing(damage: &Damage, summary: impl IntoIterator<Item = String>) -> String {
     damage.lines(by_volume).into_iter().chain(summary).map(|line| line + "\n").collect()
+}
+
+fn is_gone(disks: &[DiskReport], disk: Uuid) -> bool {
+    disks.iter().any(|one| one.uuid == disk && matches!(one.state, DiskState::Away | DiskState::Failed))
+}
+
+/// The result of a check without a disk. Release 0.2 ignores that disk's ID, and reports the present instead.
+fn predicted(checked: CheckPage) -> anyhow::Result<Damage> {
+    anyhow::ensure!(
+        checked.is_extended,
+        "the server runs an older release, which cannot predict losses; `holdfast fsck` lists the files that \
+         cannot be read now"
+    );
+    Ok(checked.into())
 }
 
 /// What retiring a disk would cost.
@@ -162,7 +181,7 @@ fn same_path(known: &Path, meant: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{Damage, find, losses, prediction};
+    use super::{Damage, find, losses, predicted, prediction};
     use crate::damage::tests::{file, page};
     use status::admin::{CheckPage, FileFault};
     use status::{DiskReport, DiskState};
@@ -180,6 +199,12 @@ mod tests {
         );
         let text = prediction(&page(vec![file(5, FileFault::Lost)]).into());
         assert!(text.starts_with("the disk is not retired") && !text.contains("delete"), "{text}");
+    }
+
+    #[test]
+    fn the_answer_of_an_older_server_is_no_prediction() {
+        assert!(predicted(CheckPage { is_extended: true, ..page(Vec::new()) }).is_ok());
+        assert!(predicted(CheckPage { is_extended: false, ..page(Vec::new()) }).is_err());
     }
 
     #[test]

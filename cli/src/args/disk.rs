@@ -69,7 +69,7 @@ pub enum DiskWhat {
         #[arg(long)]
         accept_data_loss: bool,
 
-        /// Change nothing, and list the files and snapshots that could not be read without the disk.
+        /// Change nothing, and list the files and snapshots that this command would leave unreadable.
         #[arg(long)]
         dry_run: bool,
 
