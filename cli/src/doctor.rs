@@ -15,7 +15,8 @@ use status::finding::{Finding, Severity};
 use status::overview::{Overview, Platform};
 use status::text::{count, listed, shell_word};
 
-use crate::args::{DoctorArgs, ServerArg};
+use crate::advice::{keep_context, keep_context_in_text};
+use crate::args::DoctorArgs;
 use crate::output::{note, print};
 use crate::sentence;
 use crate::server::{Server, print_json};
@@ -56,8 +57,7 @@ fn report(args: &DoctorArgs) -> anyhow::Result<Option<Severity>> {
         anyhow::bail!("the check {name} applies only on Kubernetes; run it without --data");
     }
     checks.retain(|check| args.check.is_empty() || args.check.iter().any(|name| name == check));
-    let Diagnosis { overview, mut findings, .. } =
-        on_this_thread()?.block_on(diagnose(&server, &args.server));
+    let Diagnosis { overview, mut findings, .. } = on_this_thread()?.block_on(diagnose(&server));
     let not_checked = checks.contains(&"readability").then(|| readability_gap(&overview)).flatten();
     findings.retain(|found| {
         args.check.is_empty() || args.check.contains(&found.check) || found.check == INCOMPLETE
@@ -100,7 +100,7 @@ pub(crate) async fn answer<T>(request: impl Future<Output = anyhow::Result<T>>) 
 }
 
 /// Runs the checks on whatever can be reached.
-pub(crate) async fn diagnose(server: &Server, arg: &ServerArg) -> Diagnosis {
+pub(crate) async fn diagnose(server: &Server) -> Diagnosis {
     let answered = answer(overview(server)).await;
     let unreachable = answered.as_ref().err().cloned();
     let overview = answered.unwrap_or_else(|why| without_overview(server, why));
@@ -108,8 +108,9 @@ pub(crate) async fn diagnose(server: &Server, arg: &ServerArg) -> Diagnosis {
         Some(tunnel) => {
             let mut findings = on_kubernetes(server, tunnel, &overview, unreachable.is_none()).await;
             for finding in &mut findings {
-                keep_context(&mut finding.command, arg);
-                keep_context_in_text(&mut finding.advice, arg);
+                keep_context(&mut finding.command, tunnel.options());
+                keep_context_in_text(&mut finding.cause, tunnel.options());
+                keep_context_in_text(&mut finding.advice, tunnel.options());
             }
             findings
         }
@@ -160,30 +161,6 @@ async fn on_kubernetes(
     };
     let flags = format!("-n {}", shell_word(namespace));
     examine(&Facts { overview, kubernetes: Some(&kubernetes), command: "kubectl holdfast", flags: &flags })
-}
-
-/// Adds the user's `--kubeconfig` and `--context`, so that a suggested command does not act on another cluster.
-fn keep_context(command: &mut String, arg: &ServerArg) {
-    let context_flag = match command.split(' ').next() {
-        Some("kubectl") => "--context",
-        Some("helm") => "--kube-context",
-        _ => return,
-    };
-    let options = arg.kube.options();
-    command.extend(
-        options
-            .kubeconfig
-            .iter()
-            .map(|file| format!(" --kubeconfig {}", shell_word(&file.to_string_lossy()))),
-    );
-    command.extend(options.context.iter().map(|context| format!(" {context_flag} {}", shell_word(context))));
-}
-
-/// The same for each command that a text has in backticks.
-fn keep_context_in_text(text: &mut String, arg: &ServerArg) {
-    let mut parts: Vec<String> = text.split('`').map(String::from).collect();
-    parts.iter_mut().skip(1).step_by(2).for_each(|command| keep_context(command, arg));
-    *text = parts.join("`");
 }
 
 /// The findings as text, with a summary in the last line.

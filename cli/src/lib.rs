@@ -21,12 +21,14 @@
 //! | `bucket`, `heat`, `rebuild` | the commands of these names; the flags of a bucket as options |
 //! | `fsck`, `dump`, `damage` | offline checks, stored formats as text, unreadable files and snapshots as text |
 //! | `doctor`, `support_bundle` | the commands that diagnose an installation |
+//! | `advice` | the user's context in suggested commands |
 //! | `check` | the online check for files that cannot be read |
 //! | `output`, `table`, `text`, `progress`, `logging` | standard output, tables, times and escaped names, progress bars, logs |
 
 // Both panic when their reader has gone away: see `output`.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+pub mod advice;
 pub mod args;
 pub mod backup;
 pub mod bench;

@@ -18,6 +18,7 @@ use status::Report;
 use status::admin::{AdminAnswer, AdminRequest, JobReport};
 use status::overview::{Claim, Overview};
 
+use crate::advice::keep_context_in_error;
 use crate::args::ServerArg;
 use crate::output::print_line;
 use crate::status::not_serving;
@@ -82,12 +83,12 @@ impl Server {
 
     /// The body of a route.
     pub async fn get(&self, route: &str) -> anyhow::Result<String> {
-        text_of(self.send(Method::GET, route, Bytes::new()).await?).await
+        self.in_context(async { text_of(self.send(Method::GET, route, Bytes::new()).await?).await }).await
     }
 
     /// Posts to a route, and returns the body of the response.
     pub async fn post(&self, route: &str, body: String) -> anyhow::Result<String> {
-        text_of(self.send(Method::POST, route, body.into()).await?).await
+        self.in_context(async { text_of(self.send(Method::POST, route, body.into()).await?).await }).await
     }
 
     /// Streams the body of a route, passing each chunk to `take`.
@@ -96,7 +97,16 @@ impl Server {
         route: &str,
         take: &mut dyn FnMut(&[u8]) -> std::io::Result<()>,
     ) -> anyhow::Result<()> {
-        read_response(self.send(Method::GET, route, Bytes::new()).await?, take).await
+        let reading = async { read_response(self.send(Method::GET, route, Bytes::new()).await?, take).await };
+        self.in_context(reading).await
+    }
+
+    /// Awaits a request. The operator does not know the user's context, so the commands in its errors get it here.
+    async fn in_context<T>(&self, request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+        request.await.map_err(|error| match self.kubernetes() {
+            Some(tunnel) => keep_context_in_error(error, tunnel.options()),
+            None => error,
+        })
     }
 
     /// The document of a route.

@@ -65,7 +65,7 @@ pub fn run(args: &SupportBundleArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn collect(server: &Server, args: &SupportBundleArgs, archive: &mut Archive) -> anyhow::Result<()> {
-    let Diagnosis { overview, unreachable, findings } = diagnose(server, &args.server).await;
+    let Diagnosis { overview, unreachable, findings } = diagnose(server).await;
     archive.add("version.txt", Ok(Content::Text(format!("holdfast {}\n", env!("CARGO_PKG_VERSION")))))?;
     archive.add("findings.txt", Ok(Content::Text(for_people(&applicable(server), &findings))))?;
     archive.add("findings.json", Ok(Content::Document(json!(findings))))?;

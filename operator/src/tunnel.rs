@@ -108,6 +108,11 @@ impl Tunnel {
         self.options.namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE)
     }
 
+    /// The options that the user gave.
+    pub fn options(&self) -> &KubeOptions {
+        &self.options
+    }
+
     /// The flags that select this installation.
     pub fn flags(&self) -> String {
         self.options.flags()

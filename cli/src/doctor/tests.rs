@@ -17,8 +17,8 @@ use status::volume::VolumeReport;
 use status::{MetadataReport, Report, ScrubReport};
 use uuid::Uuid;
 
-use super::{for_people, keep_context, keep_context_in_text};
-use crate::args::{Args, Command};
+use super::for_people;
+use crate::args::Args;
 
 const NOW: u64 = 1_000_000_000;
 const NODES: [&str; 3] = ["n0", "n1", "n2"];
@@ -237,20 +237,4 @@ fn names_stay_text_in_the_terminal_and_in_the_shell() {
     let findings = world.elsewhere(Platform::Standalone);
     assert_eq!(findings[0].command, "holdfast volume resize 'a'\\''; b\x1b' --size 200MiB --data d");
     assert!(!for_people(&[], &findings).contains('\x1b'));
-}
-
-#[test]
-fn suggested_commands_act_on_the_cluster_that_was_checked() {
-    let Command::Doctor(args) = Args::parse_from(["holdfast", "doctor", "--context=prod"]).command else {
-        panic!()
-    };
-    let mut commands = ["kubectl drain n", "helm upgrade", "ssh n true"].map(String::from);
-    commands.iter_mut().for_each(|command| keep_context(command, &args.server));
-    assert_eq!(
-        commands,
-        ["kubectl drain n --context prod", "helm upgrade --kube-context prod", "ssh n true"]
-    );
-    let mut advice = "set `kubeletDir`, or run `kubectl delete node n`".to_owned();
-    keep_context_in_text(&mut advice, &args.server);
-    assert_eq!(advice, "set `kubeletDir`, or run `kubectl delete node n --context prod`");
 }

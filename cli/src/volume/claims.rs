@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail};
 use serde::Serialize;
 use status::admin::AdminAnswer;
 use status::volume::{VolumeChange, VolumeReport};
 use types::ByteSize;
 
 use super::{change, deleted, find, list, table};
+use crate::advice::keep_context;
 use crate::args::VolumeTarget;
 use crate::job::Watch;
 use crate::output::print;
@@ -76,10 +77,11 @@ pub(super) async fn resize(
             if let Some(grown) = volume.filter(|volume| volume.size_bytes >= bytes) {
                 return Ok(AdminAnswer::Volume(grown));
             }
-            ensure!(
-                began.elapsed() < EXPANDED_WITHIN,
-                "the claim was edited, but has not grown yet; see `kubectl -n {namespace} describe pvc {claim}`"
-            );
+            if began.elapsed() >= EXPANDED_WITHIN {
+                let mut describe = format!("kubectl -n {namespace} describe pvc {claim}");
+                keep_context(&mut describe, tunnel.options());
+                bail!("the claim was edited, but has not grown yet; see `{describe}`");
+            }
         }
     }
     change(server, target, VolumeChange::Resize { bytes }).await
