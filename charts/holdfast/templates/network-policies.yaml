@@ -9,6 +9,7 @@
   (dict "component" "gateway")
   (dict "component" "pnfs")
   (dict "component" "smb")
+  (dict "component" "smb-probe")
   (dict "component" "replicator")
   (dict "component" "csi")
   (dict "component" "csi-controller") }}
@@ -26,7 +27,7 @@ spec:
     matchLabels:
       {{- include "holdfast.labels" $part | nindent 6 }}
   policyTypes: [Ingress, Egress]
-  {{- if has $part.component (list "smb" "csi" "csi-controller") }}
+  {{- if has $part.component (list "smb" "smb-probe" "csi" "csi-controller") }}
   ingress: []
   {{- else }}
   ingress:
@@ -63,7 +64,7 @@ spec:
   egress:
     # Allow all egress, because no pod selector can match the S3 server.
     - {}
-  {{- else if has $part.component (list "smb" "csi") }}
+  {{- else if has $part.component (list "smb" "smb-probe" "csi") }}
   egress: []
   {{- else }}
   egress:
