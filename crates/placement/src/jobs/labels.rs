@@ -1,10 +1,14 @@
 //! Labels extents with the redundancy that their files ask for, before a job moves them.
 //!
-//! The job's volume comes first, and may lower the labels of its own extents. Its clones then raise those that they share.
+//! The job's volume comes first, and may lower the labels of its own extents. Its clones then raise those that they share,
+//! in their files and in their snapshots.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use namespace::{ExtentRow, PlacementAnswer, PlacementChange, PlacementQuery, Relabel};
+use namespace::{
+    Answer, ExtentRow, MapPosition, PlacementAnswer, PlacementChange, PlacementQuery, Query, Relabel,
+    SnapshotAnswer, SnapshotQuery,
+};
 use types::{ExtentId, Ino, Redundancy, VolumeId};
 
 use crate::driver::{Driver, DriverError};
@@ -14,11 +18,17 @@ use crate::paths::Paths;
 /// Map rows that are read per step.
 const LOOK: u32 = 2_048;
 
-/// The inode and offset of a map row.
-pub(crate) type Position = (Ino, u64);
+/// A position in a walk.
+#[derive(Clone, Copy)]
+pub(crate) enum Position {
+    /// The inode and offset of a present map row.
+    Files(Ino, u64),
+    /// Among the map rows of a clone's snapshots, which follow.
+    Snapshots(MapPosition),
+}
 
 /// Where a walk begins.
-pub(crate) const START: Position = (Ino(0), 0);
+pub(crate) const START: Position = Position::Files(Ino(0), 0);
 
 /// What the map rows of one page ask of an extent.
 pub(crate) struct Wish {
@@ -35,22 +45,81 @@ pub(crate) async fn wishes(
     paths: &mut Paths<'_>,
     from: Position,
 ) -> Result<(Vec<Wish>, Option<Position>), DriverError> {
-    let PlacementAnswer::Parts { parts, next } =
-        driver.ask(PlacementQuery::Parts { volume, from, look: LOOK }).await?
-    else {
-        return Err(DriverError::Protocol);
+    let (labels, next) = match from {
+        Position::Files(ino, offset) => of_files(driver, volume, paths, (ino, offset)).await?,
+        Position::Snapshots(from) => of_snapshots(driver, volume, paths, from).await?,
     };
     let tolerated = |label: Option<Redundancy>| label.unwrap_or(own).tolerated();
     let mut wishes = BTreeMap::<ExtentId, Wish>::new();
-    for part in parts {
-        let label = paths.policy(part.ino).await?.redundancy;
-        let wish = wishes.entry(part.extent.id).or_insert(Wish { row: part.extent, label, references: 0 });
+    for (row, label) in labels {
+        let wish = wishes.entry(row.id).or_insert(Wish { row, label, references: 0 });
         wish.references += 1;
         if tolerated(label) > tolerated(wish.label) {
             wish.label = label;
         }
     }
     Ok((wishes.into_values().collect(), next))
+}
+
+/// The extent of each map row of a page with the label that the row asks for, and the next page.
+type Page = (Vec<(ExtentRow, Option<Redundancy>)>, Option<Position>);
+
+async fn of_files(
+    driver: &Driver,
+    volume: VolumeId,
+    paths: &mut Paths<'_>,
+    from: (Ino, u64),
+) -> Result<Page, DriverError> {
+    let PlacementAnswer::Parts { parts, next } =
+        driver.ask(PlacementQuery::Parts { volume, from, look: LOOK }).await?
+    else {
+        return Err(DriverError::Protocol);
+    };
+    let mut labels = Vec::new();
+    for part in parts {
+        labels.push((part.extent, paths.policy(part.ino).await?.redundancy));
+    }
+    let next = match next {
+        Some((ino, offset)) => Some(Position::Files(ino, offset)),
+        None if has_snapshots_to_walk(driver, volume).await? => Some(Position::Snapshots(MapPosition::START)),
+        None => None,
+    };
+    Ok((labels, next))
+}
+
+/// Only a clone has. The extents that a volume wrote itself follow its redundancy without a label.
+async fn has_snapshots_to_walk(driver: &Driver, volume: VolumeId) -> Result<bool, DriverError> {
+    let answer = driver.service().read(Query::Snapshots(SnapshotQuery::Catalog(volume))).await?;
+    let Answer::Snapshots(SnapshotAnswer::Catalog(catalog)) = answer else { return Ok(false) };
+    // Below feature level 2, another metadata partition may have a leader that does not know the query.
+    let is_known = driver.level() >= 2 || driver.service().partition_of(volume) == 0;
+    Ok(is_known && !catalog.ancestors.is_empty() && !catalog.snapshots.is_empty())
+}
+
+/// The inherited extents that only the snapshots of a clone read.
+async fn of_snapshots(
+    driver: &Driver,
+    volume: VolumeId,
+    paths: &mut Paths<'_>,
+    from: MapPosition,
+) -> Result<Page, DriverError> {
+    let PlacementAnswer::Uses { uses, next } =
+        driver.ask(PlacementQuery::Uses { volume, from, look: LOOK }).await?
+    else {
+        return Err(DriverError::Protocol);
+    };
+    let present: BTreeSet<ExtentId> =
+        uses.iter().filter(|used| used.snapshots.is_none()).map(|used| used.extent.id).collect();
+    let of_paths: BTreeSet<Redundancy> = paths.own.values().filter_map(|policy| policy.redundancy).collect();
+    let mut labels = Vec::new();
+    for used in uses {
+        if used.extent.id.volume != volume && !present.contains(&used.extent.id) {
+            // The directory of a deleted file is unknown, so its data keeps a label that some path asks for.
+            let kept = used.extent.codec.label().filter(|label| of_paths.contains(label));
+            labels.push((used.extent, paths.policy(used.ino).await?.redundancy.or(kept)));
+        }
+    }
+    Ok((labels, next.map(Position::Snapshots)))
 }
 
 /// The labels that have to change in a page of a walk, and the next page.

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use meta_client::MetaService;
+use extents::Extents;
+use meta_client::{MetaService, Session};
 use namespace::{
     Answer, Command, Envelope, ExtentRow, FallocateMode, PlacementChange, PolicyChange, Reply,
     SnapshotChange, SnapshotId,
@@ -72,6 +73,19 @@ impl Nodes {
             Reply::Volume(clone) => clone,
             other => panic!("{other:?}"),
         }
+    }
+
+    /// Takes a snapshot of a clone, and then removes its file `f0` and empties `f1`.
+    async fn leave_to_snapshot(&self, clone: VolumeId) {
+        self.snapshot(clone);
+        let session = Session::open(self.cluster.service(), clone, 1, 1).await.expect("a session");
+        let extents = Extents::new(clone, session.info().session, 1, self.driver.clone(), None);
+        let mount = Mount { session, extents };
+        let mode = FallocateMode::PunchHole;
+        let punch = Command::Fallocate { ino: Ino(3), mode, offset: 0, len: 1 << 20, kill_priv: false };
+        assert!(matches!(mount.session.call(punch).await, Ok(Reply::Attr(_))));
+        mount.remove(&self.cluster, "f0").await;
+        self.reclaim(clone);
     }
 
     fn reclaim(&self, volume: VolumeId) {
@@ -163,6 +177,25 @@ async fn shared_data_has_the_most_copies_that_any_volume_asks_for() {
         nodes.run(20 * SECOND).await;
         assert_eq!(nodes.copies_of(&rows).await, expected);
     }
+}
+
+#[tokio::test]
+async fn the_snapshot_of_a_clone_has_the_redundancy_of_the_clone() {
+    for (before, changed, to) in [(1, "copy", "replica:3"), (3, "v", "replica:1")] {
+        let (nodes, _mount, rows) = Nodes::with_volume(before).await;
+        nodes.leave_to_snapshot(nodes.clone_of(nodes.snapshot(nodes.cluster.volume), "copy", before)).await;
+        nodes.change(set(changed, to)).await;
+        assert_eq!(nodes.copies_of(&rows).await, [3, 3], "after {changed} got {to}");
+    }
+}
+
+#[tokio::test]
+async fn the_snapshot_of_a_clone_keeps_the_lower_redundancy_of_its_paths() {
+    let (nodes, _mount, rows) = Nodes::with_volume(3).await;
+    nodes.change(set_path("v", "/f0", Some("replica:1"))).await;
+    nodes.leave_to_snapshot(nodes.clone_of(nodes.snapshot(nodes.cluster.volume), "copy", 3)).await;
+    nodes.run(20 * SECOND).await;
+    assert_eq!(nodes.copies_of(&rows).await, [1, 3]);
 }
 
 #[tokio::test]
