@@ -149,11 +149,17 @@ impl Driver {
             return Err(Refusal::Invalid(format!("job {id} has already ended: it is {}", job.report.state)));
         }
         match job.goal {
-            Goal::Redundancy { from, to, .. } if state == JobState::Canceled => {
+            Goal::Redundancy { volume, from, to } if state == JobState::Canceled => {
+                // A volume that has gone to the trash has another name than the job's target.
+                let now = self.volume_after(types::VolumeId(volume.saturating_sub(1))).await?;
+                let name = match now.filter(|now| now.id.0 == volume) {
+                    Some(now) => String::from_utf8_lossy(&now.name).into_owned(),
+                    None => job.report.target,
+                };
                 let back = if from == to {
-                    "change the policy back".to_owned()
+                    format!("change the policy of volume {name} back")
                 } else {
-                    format!("set the volume back to {from}")
+                    format!("set volume {name} back to {from}")
                 };
                 return Err(Refusal::Invalid(format!(
                     "a change of redundancy cannot stop halfway; pause the job, or {back}"

@@ -303,7 +303,13 @@ async fn a_job_that_runs_short_of_space_leaves_some_and_says_why() {
     for space in nodes.disks.values().map(|disk| disk.space()) {
         assert!(space.free * 100 >= space.total * 9, "{space:?}");
     }
-    nodes.change(set("v", "replica:1")).await;
+    nodes.unmount(&mount);
+    nodes.snapshots(SnapshotChange::Trash { volume: nodes.cluster.volume, seconds: 3_600 });
+    let in_trash = format!("v~{}", nodes.cluster.volume.0);
+    let answer = nodes.ask(AdminRequest::CancelJob { id: job.id, expected: None }).await;
+    let advice = format!("set volume {in_trash} back to replica:1");
+    assert!(matches!(&answer, AdminAnswer::Refused { why, .. } if why.contains(&advice)), "{answer:?}");
+    nodes.change(set(&in_trash, "replica:1")).await;
 }
 
 #[tokio::test]
