@@ -52,7 +52,7 @@ const CASES: &[Case] = &[
     Case(
         "no number of copies",
         Apply("{kind: Cluster, metadata: {name: wrong}, spec: {redundancy: 'replica:9'}}"),
-        "should match '^replica:[1-8]$'",
+        "spec.redundancy in body should match",
     ),
     Case(
         "no size",
