@@ -78,12 +78,16 @@ pub(crate) struct Protector {
     /// The result of the last round of the upkeep.
     summary: Mutex<Option<BackupProtection>>,
     changed: Notify,
+    /// When it was created, in seconds since 1970.
+    started: u64,
 }
 
 impl Protector {
     pub(crate) fn new(installation: impl Installation + 'static, clock: Arc<dyn Clock>) -> Arc<Protector> {
         let (turn, summary, changed) = Default::default();
-        Arc::new(Protector { installation: Box::new(installation), clock, turn, summary, changed })
+        let (installation, started) =
+            (Box::new(installation), u64::try_from(clock.now().secs()).unwrap_or(0));
+        Arc::new(Protector { installation, clock, turn, summary, changed, started })
     }
 
     /// The figures for the status; `None` below the feature level, and before the first round.

@@ -9,6 +9,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use types::{Errno, ExtentId, VolumeId};
 
+use crate::backups;
 use crate::cluster::{self, is_volume_name};
 use crate::command::Reply;
 use crate::keys::{self, class, kind};
@@ -113,6 +114,13 @@ pub(crate) fn delete(over: &mut Overlay<'_>, id: VolumeId) -> Outcome<Reply> {
 pub(crate) fn reclaim(over: &mut Overlay<'_>, id: VolumeId, steps: u32) -> Outcome<Option<Reply>> {
     let Some(mut deletion) = row::get::<Deletion>(over, &keys::deletion(id))? else { return Ok(None) };
     let mut left = (steps as usize).min(STEPS_MAX);
+    // Before the first extent, so that the backups are not visited in every step.
+    if deletion.phase == DeletionPhase::Extents && deletion.cursor.is_empty() && !has_data(over, id)? {
+        left -= backups::release::end_holds_in(over, id, left)?;
+        if left == 0 {
+            return Ok(Some(Reply::Left(1)));
+        }
+    }
     if deletion.phase == DeletionPhase::Extents {
         left -= bury_extents(over, id, &mut deletion, left)?;
     }

@@ -12,7 +12,7 @@ use store::Space;
 use types::Nanos;
 
 use super::record::{BEGUN_FOR, DAY, SCHEDULED_FOR};
-use super::upkeep::limit;
+use super::upkeep::{REPORTS_WITHIN, limit};
 use super::{Installation, ProtectionError, Protector, deferred, holds_of};
 use crate::{Head, Position};
 
@@ -130,6 +130,20 @@ async fn a_scheduled_backup_is_protected_until_it_is_deleted_or_its_replica_is_l
     bench.report(&[3], &[1, 2]).await;
     assert_eq!(bench.after(SCHEDULED_FOR - 1).await, [2, 3]);
     assert_eq!(bench.after(1).await, [2]);
+}
+
+#[tokio::test]
+async fn scheduled_backups_stay_protected_through_a_long_shutdown() {
+    let mut bench = Bench::new();
+    for taken in 1..=2 {
+        bench.protector.begin(taken).await.unwrap();
+    }
+    bench.report(&[1, 2], &[]).await;
+    bench.clock.advance(Duration::from_secs(2 * SCHEDULED_FOR));
+    bench.protector = Protector::new(Arc::clone(&bench.cluster), bench.clock.clone());
+    assert_eq!(bench.after(1).await, [1, 2]);
+    bench.report(&[2], &[]).await;
+    assert_eq!(bench.after(REPORTS_WITHIN).await, [2]);
 }
 
 #[tokio::test]

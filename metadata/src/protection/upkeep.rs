@@ -19,6 +19,9 @@ use super::{ProtectionError, Protector, TIMEOUT, change, holds_of};
 const IDLE: Duration = Duration::from_secs(2);
 const BUSY: Duration = Duration::from_millis(20);
 
+/// A new leader gives the replicas this many seconds to report their scheduled backups, since the cluster may have been off for long.
+pub(super) const REPORTS_WITHIN: u64 = 900;
+
 /// Holds may take this fraction of the disks, and leave as much free.
 const SHARE_DIVISOR: u64 = 10;
 
@@ -90,6 +93,7 @@ impl Protector {
             let lacks = |holds: &BackupHolds| {
                 holds.backups.get(&id).is_none_or(|state| *state == BackupState::Released)
             };
+            let is_awaited = record.scheduled_until.is_some() && self.now() < self.started + REPORTS_WITHIN;
             if found.iter().take(record.partitions).flatten().any(lacks) {
                 self.delete(&record).await?;
                 tracing::warn!(
@@ -97,7 +101,7 @@ impl Protector {
                     name,
                     "a metadata backup is not protected, because a partition does not know it"
                 );
-            } else if record.until() <= self.now() {
+            } else if record.until() <= self.now() && !is_awaited {
                 self.delete(&record).await?;
                 tracing::info!(id, name, "the protection of a metadata backup has expired");
             } else {

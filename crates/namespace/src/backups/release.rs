@@ -1,8 +1,8 @@
-//! The end of holds: when a backup is released, and in rows that were restored.
+//! The end of holds: when a backup is released, when their volume is purged, and in rows that were restored.
 
 use alloc::format;
 use alloc::vec::Vec;
-use types::ExtentId;
+use types::{ExtentId, VolumeId};
 
 use super::BACKUP_RECORDS;
 use super::holds::may_name;
@@ -50,6 +50,28 @@ pub(super) fn step(over: &mut Overlay<'_>, totals: &mut Totals, number: u64) -> 
         false => over.delete(rows::backup_key(number)),
     }
     Ok(has_more)
+}
+
+/// Ends up to `max` holds on the extents of a purged volume, which die whatever refers to them. Returns how many it has ended.
+pub(crate) fn end_holds_in(over: &mut Overlay<'_>, volume: VolumeId, max: usize) -> Result<usize, RowsError> {
+    let (mut totals, mut ended) = (rows::totals(over)?, 0);
+    if totals.bytes == 0 {
+        return Ok(0);
+    }
+    for (backup, _) in first_rows(over, &rows::prefix(class::BACKUP), usize::MAX)? {
+        for (key, value) in first_rows(over, &rows::holds_in(keys::last_u64(&backup), volume), max - ended)? {
+            totals.bytes = totals.bytes.saturating_sub(row::parse(&key, &value)?);
+            if let Some(id) = rows::held_extent(&key) {
+                drop_reference(over, id)?;
+            }
+            over.delete(key);
+            ended += 1;
+        }
+    }
+    if ended > 0 {
+        over.put(rows::totals_key(), row::value(&totals));
+    }
+    Ok(ended)
 }
 
 /// The newest backup before this one that is not released, or 0.

@@ -241,7 +241,10 @@ fn the_holds_of_a_purged_volume_end_without_harm() {
     world.compact(ino).unwrap();
     done(world.service(Command::CloseSession { volume: VOLUME, session: world.session.session })).unwrap();
     done(world.service(Command::DeleteVolume { volume: VOLUME })).unwrap();
-    while world.reclaim(1_000) > 0 {}
+    while world.reclaim(1) > 0 {
+        world.assert_sound();
+    }
+    assert_eq!(world.backup_holds().bytes, 0, "they must not pause the compaction of other volumes");
     let ids = world.dead()[..1].to_vec();
     done(world.service(Command::DropExtents { ids })).unwrap();
     world.assert_sound();
