@@ -18,6 +18,7 @@ pub async fn all(server: &Server, without_disk: Option<Uuid>) -> anyhow::Result<
         };
         sum.extents += page.extents;
         sum.degraded += page.degraded;
+        sum.unreadable += page.unreadable;
         sum.offloaded += page.offloaded;
         sum.is_extended &= page.is_extended;
         sum.may_have_unknown_disks |= page.may_have_unknown_disks;

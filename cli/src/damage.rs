@@ -26,12 +26,16 @@ pub struct Damage {
     /// The check may not have known of a disk that has the lost data.
     #[serde(skip)]
     may_have_unknown_disks: bool,
+    /// The extents that cannot be read, if no file or snapshot uses any of them.
+    #[serde(skip)]
+    unused_extents: u64,
 }
 
 impl From<CheckPage> for Damage {
     /// Takes the lists of all pages, in which a file or a snapshot can appear several times.
     fn from(all: CheckPage) -> Damage {
         let CheckPage { mut files, may_return, mut skipped, may_have_unknown_disks, .. } = all;
+        let unused_extents = if files.is_empty() && skipped.is_empty() { all.unreadable } else { 0 };
         fn key(file: &FaultyFile) -> impl Ord {
             (&file.volume, file.ino, &file.snapshots, file.fault.severity())
         }
@@ -60,6 +64,7 @@ impl From<CheckPage> for Damage {
             may_return: unique(may_return),
             skipped: unique(skipped),
             may_have_unknown_disks,
+            unused_extents,
         }
     }
 }
@@ -116,7 +121,7 @@ impl Damage {
         self.files.iter().map(|file| line(file, describe)).chain(self.notes()).chain(skipped).collect()
     }
 
-    /// The affected snapshots, and why data may return.
+    /// The affected snapshots and backups, and why data may return.
     pub fn notes(&self) -> Vec<String> {
         let snapshots =
             [FileFault::Lost, FileFault::Missing, FileFault::Unavailable].into_iter().filter_map(|fault| {
@@ -126,7 +131,14 @@ impl Damage {
                     .then(|| format!("snapshots with data that is {}: {names}", fault.phrase()))
             });
         let reasons = self.may_return.iter().map(|why| format!("missing data may return: {why}"));
-        snapshots.chain(reasons).map(|line| escaped(&line)).collect()
+        let backups = (self.unused_extents > 0).then(|| {
+            format!(
+                "no available disk has {} that no file or snapshot uses; existing metadata backups may need that data, so \
+                 take a new one",
+                count(self.unused_extents, "extent")
+            )
+        });
+        snapshots.chain(reasons).chain(backups).map(|line| escaped(&line)).collect()
     }
 
     /// How many present files and snapshots have a fault, such as `2 files and 1 snapshot`; `None` if none has.
@@ -213,6 +225,13 @@ pub(crate) mod tests {
         );
         assert_eq!(damage.affected(FileFault::Lost).as_deref(), Some("2 files and 1 snapshot"));
         assert_eq!(by_path(&damage.files[1]), "/a\\nb: 10 B of its data cannot be read (volume v)");
+    }
+
+    #[test]
+    fn data_that_only_backups_can_need_is_mentioned() {
+        let notes = |files| Damage::from(CheckPage { unreadable: 3, ..page(files) }).notes().concat();
+        assert!(notes(Vec::new()).contains("3 extents that no file or snapshot uses"));
+        assert_eq!(notes(vec![file(7, FileFault::Lost)]), "");
     }
 
     #[test]

@@ -8,10 +8,12 @@
 //! |---|---|
 //! | this one | the pages of a check of a running cluster |
 //! | `health` | the verdict on an extent, and the reasons why missing data may return |
+//! | `corrupt` | the corrupt fragments that could not be replaced |
 //! | `files` | the files and snapshots that use faulty extents |
 //! | `monitor`, `tally` | the leader's check in the background; its result for one volume |
 //! | [`offline`] | the same answers for rows and disks that no server has open |
 
+pub(crate) mod corrupt;
 mod files;
 mod health;
 pub(crate) mod monitor;
@@ -179,6 +181,7 @@ impl Check<'_> {
         for health in health.into_values() {
             self.page.extents += 1;
             self.page.degraded += u64::from(health.is_degraded());
+            self.page.unreadable += u64::from(health.fault().is_some());
             self.page.offloaded += u64::from(matches!(health, Health::InBucket { .. }));
             self.cursor.faulty |= health.fault().map_or(0, |_| Cursor::bit(volume.id));
         }

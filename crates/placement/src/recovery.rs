@@ -100,7 +100,7 @@ impl Recovery {
         let loss = format!("{missing} extents ({})", ByteSize(missing_bytes));
         if missing > 0 && !accept_data_loss {
             let why = format!(
-                "disk {disk} holds the only complete copy of some files: {loss} are on no other available disk. Bring the disk \
+                "disk {disk} holds the only complete copy of some data: {loss} are on no other available disk. Bring the disk \
                  back, or list the files with `holdfast fsck` and give them up with `holdfast disk fail --accept-data-loss`"
             );
             return Ok(self.driver.end_job(job.id(), JobState::Failed, Some(why)).await?);

@@ -67,14 +67,16 @@ impl Repair {
         };
         let Some(store) = &slot.store else { return Ok(Repaired::NotNeeded) };
         // Reads the disk, not the cache: a header may be bad on the disk and good in memory.
-        let there = store.check(group.fragment(row.id, row.layout, index)).await;
+        let id = group.fragment(row.id, row.layout, index);
+        let there = store.check(id).await;
+        let is_corrupt = check::corrupt::is_proven(&there, group, &row);
         let is_absent = matches!(there, Err(ReadError::NotFound(_)));
         let is_good = there.is_ok_and(|copy| copies::is_of(&copy, group, &row))
             && !copies::wrong_shards(group, &row).await.contains(&index);
         if is_good || self.current(&row).await?.is_none() {
+            self.driver.hints().corrupt.forget(disk, id);
             return Ok(Repaired::NotNeeded);
         }
-        let id = group.fragment(row.id, row.layout, index);
         let mut others = copies::sources_in(group, row.id, row.layout);
         others.retain(|(_, other)| *other != id);
         let is_expected = is_absent && check::is_search_unfinished(&self.driver);
@@ -93,9 +95,16 @@ impl Repair {
                 self.driver.hints().lacks_fragments.insert(row.id.volume);
                 return Ok(Repaired::Absent);
             }
+            Ok(false) if is_corrupt => {
+                let (now, mut hints) = (self.driver.elapsed(), self.driver.hints());
+                hints.corrupt.note(disk, id, now);
+                hints.lacks_fragments.insert(row.id.volume);
+                return Ok(Repaired::NoSource);
+            }
             Ok(false) => return Ok(Repaired::NoSource),
             written => _ = written?,
         }
+        self.driver.hints().corrupt.forget(disk, id);
         add(&self.figures.repaired, 1);
         tracing::info!(extent = %row.id, %disk, "repaired a bad copy");
         Ok(Repaired::Written)

@@ -57,8 +57,8 @@ pub enum Scrubbed {
 /// Reads every copy of every live extent and compares header, blocks and content with the extent's row, step by step,
 /// again and again.
 ///
-/// A bad copy is logged with its extent, once in a pass, and so is a copy that is missing from a complete slot. If there are
-/// other copies it is reported to the placement, which repairs it. Fragments without a row are left to
+/// A bad copy is logged with its extent, once in a pass, and so is a copy that is missing from a complete slot. It is reported
+/// to the placement, which repairs it, or else names its files in the check. Fragments without a row are left to
 /// [`Sweep`](crate::Sweep): their extent may just be committed.
 ///
 /// A disk that cannot be read is deferred to a second round at the end of the pass, so it does not hold up the others. If it
@@ -310,9 +310,7 @@ impl Scrub {
         }
         self.state.bad_in_pass += 1;
         tracing::error!(extent = %row.id, group = %row.group, %disk, %why, "a stored copy is bad");
-        if group.present().count() > group.needed.into() {
-            self.placement.bad_copy(copy);
-        }
+        self.placement.bad_copy(copy);
         Ok(())
     }
 

@@ -415,6 +415,8 @@ pub struct CheckPage {
     pub extents: u64,
     /// Of these, the ones that can be read but lack a copy.
     pub degraded: u64,
+    /// The extents that cannot be read, including those that only a metadata backup needs.
+    pub unreadable: u64,
     /// Files that cannot be read in full. A file can appear on several pages.
     pub files: Vec<FaultyFile>,
     /// The snapshots with such files. They can appear on several pages too.

@@ -236,7 +236,7 @@ pub(super) fn corruption(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     if scrub.bad == 0 && recent.is_empty() {
         return;
     }
-    // Nothing tries to repair an only copy, so only the scrub counts it. Its count also outlives the leader's counters.
+    // The scrub's count outlives the leader's counters. In release 0.2, nothing else counts an only copy.
     let is_unexplained = scrub.bad > data.bad_copies;
     let volumes: BTreeSet<u32> = recent.iter().map(|copy| copy.volume).collect();
     let mut claims =

@@ -8,6 +8,7 @@ use status::text::listed;
 use store::{BucketError, DiskId};
 use types::{ExtentId, Redundancy};
 
+use super::corrupt;
 use crate::driver::{Driver, DriverError};
 use crate::records::{Goal, RESTORE, RESTORE_COMPLETE};
 use crate::{Ownership, copies};
@@ -80,7 +81,7 @@ pub(crate) fn is_search_unfinished(driver: &Driver) -> bool {
     is_open || driver.record(RESTORE) != Some(restored) || driver.hints().has_homeless
 }
 
-/// Asks the disks of a running cluster for extents. It reads only their indexes.
+/// Asks the disks of a running cluster for extents. It reads only their indexes, and fragments that were found corrupt.
 pub(super) struct Probe<'a> {
     pub(super) driver: &'a Driver,
     /// An unavailable disk that counts as retired.
@@ -173,7 +174,10 @@ impl<'a> Probe<'a> {
             };
             match there {
                 Some(there) => {
-                    found.iter_mut().zip(there).for_each(|(found, there)| *found += usize::from(there))
+                    for ((row, found), there) in rows.iter().zip(&mut found).zip(there) {
+                        *found +=
+                            usize::from(there && !corrupt::is_known(self.driver, &group, row, index).await);
+                    }
                 }
                 None => silent += usize::from(slot.state == SlotState::In),
             }

@@ -23,7 +23,8 @@ use super::tally::{self, Checked};
 use crate::driver::{Driver, DriverError, locked};
 use crate::offload::Ownership;
 
-/// The pause after a pass: at least this long, and this much more for each row. It ends after a tenth if the disks change.
+/// The pause after a pass: at least this long, and this much more for each row. It ends after a tenth if the disks change,
+/// or if a fragment cannot be repaired.
 const PAUSE: Duration = Duration::from_secs(5);
 const PAUSE_PER_ROW: Duration = Duration::from_millis(1);
 const URGENT_DIVISOR: u32 = 10;
@@ -151,7 +152,10 @@ impl Monitor {
         loop {
             let began = Instant::now();
             sleep(POLL.max(pause / URGENT_DIVISOR)).await;
-            while began.elapsed() < pause && self.is_current() {
+            while began.elapsed() < pause
+                && self.is_current()
+                && self.driver.hints().lacks_fragments.is_empty()
+            {
                 sleep(POLL).await;
             }
             let rows = self.pass(&mut backlog).await.unwrap_or_else(|error| {

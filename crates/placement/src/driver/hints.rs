@@ -27,8 +27,9 @@ pub(crate) struct Hints {
     pub(crate) cleaned: BTreeSet<(DiskId, GroupId)>,
     /// A disk that has arrived is being searched for fragments that belong elsewhere.
     pub(crate) is_searching_disk: bool,
-    /// Volumes of which a read has missed a fragment that could not be replaced.
+    /// Volumes with an absent or corrupt fragment that could not be replaced.
     pub(crate) lacks_fragments: BTreeSet<VolumeId>,
+    pub(crate) corrupt: crate::check::corrupt::Corrupt,
     /// Slots that were lost by changes that are not published yet.
     pub(super) lost_slots: Vec<(DiskId, GroupId)>,
     /// Groups whose complete slots have to be compared, each with the number of its latest request.

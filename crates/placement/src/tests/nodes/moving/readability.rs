@@ -10,10 +10,11 @@ use types::{Epoch, Ino, Nanos, VolumeId, VolumeOptions};
 
 use super::{Mount, Nodes, SECOND, id};
 use crate::check::Monitor;
+use crate::check::corrupt::TRUSTED_FOR;
 use crate::check::monitor::Backlog;
 use crate::records::uuid;
 use crate::tests::CRED;
-use crate::{Repair, Repaired};
+use crate::{Repair, Repaired, Scrub, ScrubState, Scrubbed};
 
 impl Nodes {
     /// The lists of all pages of a check.
@@ -228,4 +229,31 @@ async fn what_cannot_be_checked_is_said_and_the_rest_is_checked() {
         matches!(old, AdminAnswer::Refused { temporary: true, .. }),
         "an old command would say clean: {old:?}"
     );
+}
+
+#[tokio::test]
+async fn the_files_of_a_corrupt_only_copy_are_named_until_it_is_good_again() {
+    let (mut nodes, _mount, rows) = with_snapshots().await;
+    let (monitor, mut backlog) = (Monitor::new(Arc::clone(&nodes.driver)), Backlog::default());
+    monitor.pass(&mut backlog).await.expect("checked");
+    let fragment =
+        nodes.driver.group(rows[2].group).expect("its group").fragment(rows[2].id, rows[2].layout, 0);
+    nodes.disks[&10].rot(fragment, 100);
+    let mut scrub = Scrub::new(nodes.driver.clone(), nodes.cluster.service(), ScrubState::default());
+    while scrub.step(1).await.expect("a step") != Scrubbed::Pass {}
+    let repair = Repair::new(Arc::clone(&nodes.driver), nodes.cluster.service(), Arc::default());
+    assert_eq!(repair.mend(nodes.bad.try_recv().expect("reported")).await, Ok(Repaired::NoSource));
+    monitor.pass(&mut backlog).await.expect("checked");
+    assert_eq!((monitor.report().lost_files, monitor.report().damaged_snapshots), (1, 4));
+    for _ in 0..2 {
+        assert_eq!(named(&nodes.check(None).await), ["v /f2", "v@a-d /f2"]);
+        nodes.clock.advance(TRUSTED_FOR);
+    }
+    let page = nodes.ask(AdminRequest::Check { cursor: None, extended: true, without_disk: None }).await;
+    assert!(matches!(page, AdminAnswer::Checked(CheckPage { unreadable: 1, .. })), "{page:?}");
+
+    // The same bit flips back.
+    nodes.disks[&10].rot(fragment, 100);
+    nodes.clock.advance(TRUSTED_FOR);
+    assert_eq!(nodes.faults(None).await, []);
 }
