@@ -85,7 +85,7 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
         }
         Command::DropExtents { ids } => reclaim::drop_extents(over, ids),
         Command::Restored { epoch, sessions, keep_until } => {
-            restored::restored(over, *epoch, sessions, *keep_until)
+            restored::restored(over, now, *epoch, sessions, *keep_until)
         }
         Command::SetLimit { volume, limit } => with(over, now, *volume, |tx| {
             if tx.volume.is_deleted() {

@@ -33,6 +33,7 @@ pub(crate) const VOLUMES: u32 = 1 << 8;
 /// What the disks showed, with a margin, becomes the past. `ENOSPC`, and nothing changes, if a number would run out.
 pub(crate) fn restored(
     over: &mut Overlay<'_>,
+    now: Nanos,
     epoch: Epoch,
     seen: &[(VolumeId, SessionId)],
     keep_until: Nanos,
@@ -53,6 +54,12 @@ pub(crate) fn restored(
     let mut floor = epoch.max(row(over)?.map_or(Epoch(0), |before| before.first_epoch));
     let groups = crate::groups::all(over)?;
     floor = groups.iter().map(|(_, group)| group.epoch).fold(floor, Epoch::max);
+    // A recovery takes its epoch from the clock. If the margin came on top of that of a recent restore, the epochs would be
+    // ahead of the clock, and the next restore would get a lower generation.
+    let is_by_clock = crate::epoch_by_clock(now) == Some(epoch) && floor.0 - epoch.0 < EPOCHS;
+    if is_by_clock && crate::feature_level(over)? >= 2 {
+        floor = epoch;
+    }
     let floor = Epoch(floor.0.checked_add(EPOCHS).ok_or(Errno::ENOSPC)?);
     for (id, group) in groups {
         over.put(keys::group(id), row::value(&Group { epoch: floor, ..group }));

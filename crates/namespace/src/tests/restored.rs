@@ -156,6 +156,24 @@ fn each_restore_of_a_cluster_continues_above_the_previous_one() {
 }
 
 #[test]
+fn a_recovery_just_after_a_restore_stays_below_the_next_restore() {
+    let mut old = World::new();
+    assert_eq!(old.service(Command::Placement(crate::PlacementChange::RaiseLevel { level: 2 })), Reply::Done);
+    let (mut world, first) = restore_in_cluster(&old.rows, 0);
+    let backup = world.rows.clone();
+    world.time = Nanos((1_798_761_600 + 10) * 1_000_000_000);
+    let epoch = crate::epoch_by_clock(world.time).unwrap();
+    assert_eq!(
+        world.service(Command::Restored { epoch, sessions: Vec::new(), keep_until: Nanos(0) }),
+        Reply::Done
+    );
+    let (_, later) = restore_in_cluster(&backup, 20);
+    for (at, epoch) in [(3, groups(&world)[0].epoch), (4, crate::generation(&world.rows).unwrap())] {
+        assert!((first[at] + 1..later[at]).contains(&u64::from(epoch.0)), "{epoch:?}");
+    }
+}
+
+#[test]
 fn a_recovery_continues_between_an_earlier_and_a_later_restore() {
     let mut old = World::new();
     let backup = old.rows.clone();
