@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum aa2843c3
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 60552d57
 ---
 apiVersion: v1
 kind: Namespace
