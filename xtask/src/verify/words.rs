@@ -88,7 +88,7 @@ fn any_line(line: &str) -> Option<String> {
     if let Some(path) = MACHINE_PATHS.iter().find(|path| line.contains(*path)) {
         return Some(format!("{path} is a path of one machine"));
     }
-    let host = line.split("https://").chain(line.split("http://")).skip(1).map(|rest| {
+    let host = line.split("https://").skip(1).chain(line.split("http://").skip(1)).map(|rest| {
         rest.split(|c: char| c == '/' || c == '"' || c.is_whitespace()).next().unwrap_or_default()
     });
     host.into_iter()
