@@ -18,6 +18,9 @@ pub fn state(cluster: &Cluster) -> anyhow::Result<String> {
     let specs = "--output=jsonpath={range .items[*]}{.kind} {.metadata.name} {.spec}{.data}{\"\\n\"}{end}";
     let names = "--output=jsonpath={.items[*].metadata.name}";
     let ours = cluster.ask(&["get", kinds, "--namespace", NAMESPACE, specs])?;
+    // A claim that was accepted and then deleted leaves its record in the trash.
+    let is_kept = |line: &&str| !line.starts_with("ConfigMap holdfast-deleted-volume-");
+    let ours = ours.lines().filter(is_kept).collect::<Vec<_>>().join("\n");
     let releases =
         cluster.ask(&["get", "secrets", "--namespace", NAMESPACE, "--selector=owner=helm", names])?;
     let volumes = cluster.ask(&["get", "persistentvolumes", names])?;
