@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 use core::fmt::Debug;
 use types::SessionId;
 
-use crate::intent::Intent;
 use crate::backups::rows as backup_rows;
+use crate::intent::Intent;
 use crate::keys::{KeyReader, class, kind};
 use crate::locks::keys::LockKey;
 use crate::owners::rows::{is_index_key, owner_of_key};

@@ -10,7 +10,7 @@
 //! | `schemas` | chart values and resource fields |
 //! | `source` | the operator's metrics and routes, StorageClass parameters, environment variables |
 
-pub(super) mod commands;
+pub mod commands;
 mod facts;
 mod output;
 mod running;
