@@ -59,7 +59,7 @@ fn without_operator(cluster: &Cluster, doctor: &Doctor) -> anyhow::Result<()> {
         ("resources/persistentvolumeclaims.json", "example.com/note"),
         ("resources/events.json", "/dev/fuse"),
         ("resources/clusters.json", "clusterID"),
-        ("logs/holdfast-agent-", "INFO"),
+        ("logs/holdfast-agent-", "ready:"),
         ("metrics/holdfast-metadata-0", "holdfast_ready"),
     ];
     let files = doctor.bundle("", &secrets)?;
