@@ -2,14 +2,12 @@
 
 use tonic::Status;
 use types::ByteSize;
+use volume_api::SIZE_STEP;
 
 use crate::proto::csi::CapacityRange;
 
 /// The capacity of a volume whose request has no range.
 const DEFAULT: u64 = 1 << 30;
-
-/// Sizes are rounded up to a multiple of this.
-const STEP: u64 = 1 << 20;
 
 /// A capacity range, rounded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,9 +30,9 @@ impl Size {
             (0, 0) => {
                 return Err(Status::invalid_argument("the volume size must not be 0; request 1Mi or more"));
             }
-            (0, most) => (DEFAULT.min(most / STEP * STEP).max(STEP), most),
-            (least, 0) => (least.next_multiple_of(STEP), i64::MAX as u64),
-            (least, most) => (least.next_multiple_of(STEP), most),
+            (0, most) => (DEFAULT.min(most / SIZE_STEP * SIZE_STEP).max(SIZE_STEP), most),
+            (least, 0) => (least.next_multiple_of(SIZE_STEP), i64::MAX as u64),
+            (least, most) => (least.next_multiple_of(SIZE_STEP), most),
         };
         if bytes > most {
             return Err(Status::out_of_range(format!(

@@ -22,3 +22,6 @@ pub const SHARED: &str = "shared";
 
 /// The attribute of a PersistentVolume that is `true` for a read-only clone. Every pod then gets a read-only mount.
 pub const READ_ONLY: &str = "readOnly";
+
+/// The CSI driver rounds the size of a volume up to a multiple of this.
+pub const SIZE_STEP: u64 = 1 << 20;

@@ -9,7 +9,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
-use volume_api::{Answer, Kind, Refusal};
+use volume_api::{Answer, Kind, Refusal, SIZE_STEP};
 
 use super::deletion::Origin;
 use super::{Provisioner, Reconciled, api_failure, refusal_in, resource_name};
@@ -19,9 +19,6 @@ use crate::snapshot::label;
 
 /// The most snapshots in one reply, which must fit in one packet.
 const LISTED_MAX: u32 = 256;
-
-/// The CSI driver rounds the size of a volume up to a multiple of this.
-const CSI_STEP: u64 = 1 << 20;
 
 /// The annotation whose change makes the operator check a group again.
 const MEMBER_DELETED: &str = "holdfast.io/member-deleted";
@@ -63,7 +60,7 @@ impl Provisioner {
     async fn restore_size(&self, volume: u32, bytes: u64) -> u64 {
         let requested = self.requested_bytes(volume).await;
         requested
-            .filter(|requested| requested.checked_next_multiple_of(CSI_STEP) == Some(bytes))
+            .filter(|requested| requested.checked_next_multiple_of(SIZE_STEP) == Some(bytes))
             .unwrap_or(bytes)
     }
 
