@@ -6,8 +6,10 @@
 //! only when it exceeds its guaranteed share, and can continue after releasing some of its own memory.
 
 mod plan;
+mod sizing;
 
 pub use plan::{DISKS, MOUNTS, MemoryPlan};
+pub use sizing::{Sizing, sizing};
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -50,6 +50,13 @@ impl MemoryPlan {
         }
     }
 
+    /// Scales a limit that suits the default plan in proportion to this plan. The result is from `base` to `max`.
+    pub const fn scale(&self, base: u64, max: u64) -> u64 {
+        let scaled = base as u128 * self.ceiling as u128 / MemoryPlan::DEFAULT.ceiling as u128;
+        let capped = if scaled > max as u128 { max } else { scaled as u64 };
+        if capped > base { capped } else { base }
+    }
+
     /// The most bytes of extents that one mount caches: a quarter, so that several readers find room.
     pub const fn read_ahead_of_mount(&self) -> u64 {
         self.read_ahead / 4
@@ -77,6 +84,12 @@ impl Default for MemoryPlan {
 #[cfg(test)]
 mod tests {
     use super::{DISKS, MOUNTS, MemoryPlan};
+
+    #[test]
+    fn a_limit_grows_with_the_plan_between_its_bounds() {
+        let scaled = |ceiling| MemoryPlan::new(ceiling).scale(100, 1000);
+        assert_eq!([64 << 20, 520 << 20, 2080 << 20, u64::MAX].map(scaled), [100, 100, 400, 1000]);
+    }
 
     #[test]
     fn one_mount_and_sixty_four_stay_under_the_ceiling_on_one_disk_and_on_eight() {
