@@ -1,35 +1,96 @@
 //! Buffers that a disk can read and write without a copy.
 
+mod pool;
+
+use std::ops::Range;
 use std::sync::Arc;
 
-/// Bytes in whole blocks, aligned to a block: what O_DIRECT asks for. Clones share the bytes until one of them is changed.
+use bytes::Bytes;
+
+/// Bytes in whole blocks, aligned to a block as O_DIRECT requires. Clones share the bytes until one of them is changed. Large
+/// buffers come from a pool, and return to it with their last clone or slice.
 #[derive(Clone)]
 pub struct IoBuf {
-    blocks: Arc<Vec<Block>>,
+    blocks: Arc<Blocks>,
 }
 
 #[derive(Clone, Copy)]
 #[repr(C, align(4096))]
 struct Block([u8; 4096]);
 
+/// Memory that returns to the pool when it is dropped.
+struct Blocks(Vec<Block>);
+
+impl Blocks {
+    /// No blocks, with capacity for `count`.
+    fn with_capacity(count: usize) -> Blocks {
+        let mut blocks = pool::take(count);
+        blocks.clear();
+        Blocks(blocks)
+    }
+}
+
+impl Clone for Blocks {
+    fn clone(&self) -> Blocks {
+        let mut copy = Blocks::with_capacity(self.0.len());
+        copy.0.extend_from_slice(&self.0);
+        copy
+    }
+}
+
+impl Drop for Blocks {
+    fn drop(&mut self) {
+        pool::give_back(std::mem::take(&mut self.0));
+    }
+}
+
 impl IoBuf {
     /// A buffer of zeros that holds at least `bytes`, rounded up to whole blocks.
     pub fn zeroed(bytes: usize) -> IoBuf {
-        IoBuf { blocks: Arc::new(vec![Block([0; 4096]); bytes.div_ceil(4096)]) }
+        let count = bytes.div_ceil(4096);
+        let mut blocks = Blocks::with_capacity(count);
+        blocks.0.resize(count, Block([0; 4096]));
+        IoBuf { blocks: Arc::new(blocks) }
+    }
+
+    /// As [`IoBuf::zeroed`], but the buffer may contain earlier data of any volume. Use it only for a read that fills every
+    /// block or fails, and drop it if the read fails.
+    ///
+    /// Debug builds fill it with a pattern, so that tests notice bytes that were not overwritten.
+    pub fn for_overwrite(bytes: usize) -> IoBuf {
+        let count = bytes.div_ceil(4096);
+        let mut blocks = Blocks(pool::take(count));
+        if cfg!(debug_assertions) {
+            blocks.0.clear();
+        }
+        blocks.0.resize(count, Block([0xdb; 4096]));
+        IoBuf { blocks: Arc::new(blocks) }
     }
 
     /// A buffer that holds `bytes`, padded with zeros to whole blocks.
     pub fn from_bytes(bytes: &[u8]) -> IoBuf {
         // Not zeros first: a large write would touch its memory twice.
         let (whole, rest) = bytes.as_chunks();
-        let mut blocks = Vec::with_capacity(bytes.len().div_ceil(4096));
-        blocks.extend(whole.iter().map(|block| Block(*block)));
+        let mut blocks = Blocks::with_capacity(bytes.len().div_ceil(4096));
+        blocks.0.extend(whole.iter().map(|block| Block(*block)));
         if !rest.is_empty() {
             let mut last = Block([0; 4096]);
             last.0[..rest.len()].copy_from_slice(rest);
-            blocks.push(last);
+            blocks.0.push(last);
         }
         IoBuf { blocks: Arc::new(blocks) }
+    }
+
+    /// The bytes of `range`, without a copy. They keep the whole buffer in memory. `None` if the range is not within it.
+    pub fn slice(&self, range: Range<usize>) -> Option<Bytes> {
+        self.get(range.clone())?;
+        Some(Bytes::from_owner(self.clone()).slice(range))
+    }
+}
+
+impl AsRef<[u8]> for IoBuf {
+    fn as_ref(&self) -> &[u8] {
+        self
     }
 }
 
@@ -40,14 +101,14 @@ impl std::ops::Deref for IoBuf {
     fn deref(&self) -> &[u8] {
         // SAFETY: Block is repr(C) around a byte array whose size is its alignment, so a slice of blocks is one
         // initialised run of bytes without padding.
-        unsafe { std::slice::from_raw_parts(self.blocks.as_ptr().cast(), self.blocks.len() * 4096) }
+        unsafe { std::slice::from_raw_parts(self.blocks.0.as_ptr().cast(), self.blocks.0.len() * 4096) }
     }
 }
 
 #[allow(unsafe_code)]
 impl std::ops::DerefMut for IoBuf {
     fn deref_mut(&mut self) -> &mut [u8] {
-        let blocks = Arc::make_mut(&mut self.blocks);
+        let blocks = &mut Arc::make_mut(&mut self.blocks).0;
         // SAFETY: as in `deref`; every byte pattern is a valid Block, and `blocks` is an exclusive reference.
         unsafe { std::slice::from_raw_parts_mut(blocks.as_mut_ptr().cast(), blocks.len() * 4096) }
     }
@@ -70,5 +131,28 @@ mod tests {
         assert_eq!(first.as_ptr(), second.as_ptr());
         second[0] = 2;
         assert_eq!((first[0], second[0], second[1]), (1, 2, 1));
+    }
+
+    #[test]
+    fn a_reused_buffer_shows_nothing_of_its_last_user() {
+        // No other test uses this size class, so the same memory is reused.
+        const BYTES: usize = 204 * 4096;
+        let leave_secret = || IoBuf::from_bytes(&vec![7; BYTES]).as_ptr();
+        let (address, zeroed) = (leave_secret(), IoBuf::zeroed(BYTES - 4096));
+        assert_eq!((zeroed.as_ptr(), zeroed.len()), (address, BYTES - 4096));
+        assert!(zeroed.iter().all(|byte| *byte == 0));
+        let (address, padded) = (leave_secret(), IoBuf::from_bytes(&vec![1; BYTES - 5000]));
+        assert_eq!((padded.as_ptr(), padded.len()), (address, BYTES - 4096));
+        assert!(padded[BYTES - 5000..].iter().all(|byte| *byte == 0));
+    }
+
+    #[test]
+    fn a_slice_shares_the_bytes_and_keeps_them() {
+        let mut buf = IoBuf::from_bytes(&[1; 5000]);
+        let slice = buf.slice(4999..5001).unwrap();
+        assert_eq!(slice.as_ptr(), buf[4999..].as_ptr());
+        assert!(buf.slice(0..8193).is_none());
+        buf.fill(2);
+        assert_eq!(slice[..], [1, 0]);
     }
 }

@@ -6,7 +6,7 @@
 //! | `ring`, `threads`, `call` | the io_uring backend; the thread backend; its system calls |
 //! | `request`, `later`, `oneshot` | an operation in flight; a short write that the caller performs inline; a result |
 //! | `hang` | detection of hung operations |
-//! | `buf` | buffers aligned for O_DIRECT |
+//! | `buf` | buffers aligned for O_DIRECT, and their pool |
 //! | `room` | preallocation of disk files that grow |
 //! | `sim` | a simulated disk: power cuts, torn writes, bit rot, I/O errors |
 
@@ -24,6 +24,7 @@ mod sim;
 mod threads;
 
 pub use buf::IoBuf;
+pub use bytes::Bytes;
 pub use file_disk::{Backend, FileDisk};
 pub use open::{
     CreateError, OpenError, OpenOptions, create_disk_file, create_growing_disk_file, grow_disk_file,

@@ -5,7 +5,8 @@ use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use device::{IoError, IoVec};
+use device::{Bytes, IoError, IoVec};
+use futures_util::future::join_all;
 use heat::Temperature;
 use types::{Epoch, FragmentId, GroupId};
 
@@ -88,6 +89,14 @@ impl Verified {
             at += block.len();
         }
         (self.range.end <= at).then_some(bytes)
+    }
+
+    /// As [`Verified::to_vec`], without a copy if the range lies in one buffer, as it does after every read of a store.
+    pub fn into_bytes(self) -> Option<Bytes> {
+        match &self.blocks[..] {
+            [buffer] => buffer.slice(self.range),
+            _ => self.to_vec().map(Bytes::from),
+        }
     }
 }
 
@@ -228,6 +237,15 @@ pub trait FragmentStore: Send + Sync + 'static {
 
     /// Reads `range` of a fragment's stored bytes, verified.
     fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>>;
+
+    /// Reads many ranges, and returns one result for each, in their order. Each range is verified and can fail alone. A remote
+    /// disk gets them in as few calls as fit, and their results share buffers. The caller limits the total size.
+    fn read_many(
+        &self,
+        reads: Vec<(FragmentId, Range<u32>)>,
+    ) -> StoreFuture<Vec<Result<Verified, ReadError>>> {
+        Box::pin(join_all(reads.into_iter().map(|(id, range)| self.read(id, range))))
+    }
 
     /// Counts an application's read for the heat of a fragment. The agent of a remote disk does that itself.
     fn note_read(&self, _id: FragmentId) {}
