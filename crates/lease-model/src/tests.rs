@@ -75,7 +75,9 @@ const SHOWN: &[(Bug, Scripts, Faults, &str)] = &[
 #[test]
 fn each_planted_bug_shows() {
     let _alone = PLANTING.write().unwrap_or_else(PoisonError::into_inner);
-    assert!(Bug::ALL.into_iter().filter(|bug| bug.is_in_leases()).eq(SHOWN.iter().map(|shown| shown.0)));
+    assert!(
+        Bug::ALL.into_iter().filter(|bug| bug.is_in_lease_protocol()).eq(SHOWN.iter().map(|shown| shown.0))
+    );
     for (bug, scripts, faults, property) in SHOWN.iter().copied() {
         planted_bugs::plant(Some(bug));
         let found = HasDiscoveries::AllOf(BTreeSet::from([property]));

@@ -90,11 +90,13 @@ pub enum Bug {
     RejectionNotSent = 40,
     /// The peer's winning ranges are written over the losing file, not over the common version.
     MergeMixesBytes = 41,
+    /// A mount keeps the cached map of a file when it loses the file's lease.
+    MapOutlivesLease = 42,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 41] = [
+    pub const ALL: [Bug; 42] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -136,6 +138,7 @@ impl Bug {
         Bug::MergeWithoutGuard,
         Bug::RejectionNotSent,
         Bug::MergeMixesBytes,
+        Bug::MapOutlivesLease,
     ];
 
     /// Whether it takes several replicas of a Raft group to show.
@@ -153,8 +156,13 @@ impl Bug {
         (Bug::IntentAfterItsCommit as u8..=Bug::SyncTrustsFlush as u8).contains(&(self as u8))
     }
 
-    /// Whether it is in the lease protocol, and takes several shared mounts to show.
+    /// Whether it takes several shared mounts to show.
     pub fn is_in_leases(self) -> bool {
+        self.is_in_lease_protocol() || self == Bug::MapOutlivesLease
+    }
+
+    /// Whether it is in the lease protocol itself. The crate `lease-model` catches those too.
+    pub fn is_in_lease_protocol(self) -> bool {
         (Bug::GrantDuringChange as u8..=Bug::WriterNotFenced as u8).contains(&(self as u8))
     }
 
