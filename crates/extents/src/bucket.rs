@@ -12,6 +12,15 @@ use crate::placement::Placement;
 /// The gateways that one read tries.
 const TRIED: usize = 3;
 
+/// The extents that begin in one span of this many bytes of a blob are read through the same agent, and can share a GET.
+const SPAN: u32 = 8 << 20;
+
+/// The blob of an extent that is only in the bucket, and the number of its span there. A stream should read all extents of a span
+/// with one call of [`Extents::read_ranges`](crate::Extents::read_ranges).
+pub fn bucket_span(row: &ExtentRow) -> Option<(types::ObjectId, u32)> {
+    row.blob.filter(|_| row.is_offloaded()).map(|at| (at.object, at.offset / SPAN))
+}
+
 /// What is needed to verify an extent.
 pub fn checksummed(row: &ExtentRow) -> Checksummed {
     Checksummed { id: row.id, stored_len: row.stored_len, content_crc: row.content_crc }

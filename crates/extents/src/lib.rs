@@ -9,6 +9,7 @@
 //! | `extents`, `counters`, `pieces` | sealing, reading and discarding extents; their IDs; short extents for fragmented disks |
 //! | `placement` | placement groups, and the interface to the placement driver |
 //! | `targets`, `packing` | which groups take new extents; how to spread data over them, and how much fits |
+//! | `selector` | which copy serves a read: locality, slow disks, probes and hedges |
 //! | `bucket` | reads of extents that are in the bucket |
 //! | `sharing` | how clients share the free space |
 //! | [`memory`] | a store and a placement for tests |
@@ -20,10 +21,11 @@ pub mod memory;
 mod packing;
 mod pieces;
 mod placement;
+mod selector;
 mod sharing;
 mod targets;
 
-pub use bucket::{checksummed, read_from_bucket};
+pub use bucket::{bucket_span, checksummed, read_from_bucket};
 pub use codec::VolumeKey;
 pub use extents::{CurrentRow, Extents, ReadExtentError, SealError};
 pub use packing::capacity;
@@ -31,4 +33,5 @@ pub use placement::{
     BadCopy, Discarded, FixedPlacement, Group, MetadataFeatures, Placement, Slot, Stores, find_group, join,
     min_present,
 };
+pub use selector::Access;
 pub use sharing::{Sharing, margin_of};

@@ -7,7 +7,8 @@ use std::ops::Range;
 
 use checksum::{block_crcs, content_crc};
 use codec::{DecodeError, Frames};
-use device::IoError;
+use device::{Bytes, IoError};
+use futures_util::future::join_all;
 use namespace::{ExtentRow, SlotState};
 use store::{BucketError, DiskId, ReadError, Reader};
 use types::ExtentId;
@@ -60,19 +61,19 @@ impl Extents {
     ///
     /// It fails only if the extent cannot be read with its current row and the current groups, or was
     /// [freed](ReadExtentError::Freed).
-    pub async fn read_following<F: Future<Output = CurrentRow>>(
+    pub async fn read_following<T: From<Bytes>, F: Future<Output = CurrentRow>>(
         &self,
         row: &ExtentRow,
         range: Range<u32>,
         current_row: impl Fn() -> F,
-    ) -> Result<Vec<u8>, ReadExtentError> {
+    ) -> Result<T, ReadExtentError> {
         let mut row = *row;
         // The group as it was after the last refresh, if there was one for this row.
         let mut refreshed = None;
         loop {
             let groups = self.placement.groups();
             let Unread { error, passes } = match self.read_now(&groups, &row, &range).await {
-                Ok(bytes) => return Ok(bytes),
+                Ok(bytes) => return Ok(Bytes::from(bytes).into()),
                 Err(unread) => unread,
             };
             match current_row().await {
@@ -87,7 +88,7 @@ impl Extents {
             let mut awaits_bucket = row.is_offloaded() && passes;
             if row.blob.is_some() && !row.is_offloaded() {
                 match Box::pin(self.read_instead_of_disks(&groups, &row, &range)).await {
-                    Ok(bytes) => return Ok(bytes),
+                    Ok(bytes) => return Ok(Bytes::from(bytes).into()),
                     Err(unread) => awaits_bucket = unread.passes,
                 }
             }
@@ -112,6 +113,18 @@ impl Extents {
             }
             refreshed = Some(now);
         }
+    }
+
+    /// Reads many ranges of plaintext, and returns one result for each. It does not wait for absent disks or for the bucket; use
+    /// [`Extents::read_following`] for a range that fails.
+    pub async fn read_ranges(
+        &self,
+        ranges: &[(ExtentRow, Range<u32>)],
+        _access: crate::Access,
+    ) -> Vec<Result<Bytes, ReadExtentError>> {
+        let groups = self.placement.groups();
+        let reads = join_all(ranges.iter().map(|(row, range)| self.read_now(&groups, row, range))).await;
+        reads.into_iter().map(|read| read.map(Bytes::from).map_err(|unread| unread.error)).collect()
     }
 
     /// Asks each slot that may have the extent once.
