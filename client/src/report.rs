@@ -40,6 +40,7 @@ pub async fn mount_report(mounts: &Mounts, one: &Mounted, volume: Option<&Volume
         file_cache_files: figures.file_cache.files,
         file_cache_bytes: figures.file_cache.bytes,
         file_cache_opens: figures.file_cache.opens,
+        map_misses: figures.files.map_misses,
         nodes: figures.files.nodes,
         flush_failures: figures.files.flush_failures,
         lost: figures.files.lost,

@@ -432,6 +432,8 @@ fn counters(registry: &mut Registry, report: &Report) {
     );
     counter("client_failed_flushes", "Failed flushes", None, "volume", mounts(|m| m.flush_failures));
     counter("client_intents", "Syncs served by the intent log", None, "volume", mounts(|m| m.intents));
+    let help = "Lookups of a file's map that waited for the metadata service";
+    counter("client_map_misses", help, None, "volume", mounts(|m| m.map_misses));
     let help = "Opens served by the node's file cache";
     counter("client_file_cache_opens", help, None, "volume", mounts(|m| m.file_cache_opens));
     let help = "Files that lost unflushed writes";

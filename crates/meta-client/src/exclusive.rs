@@ -17,6 +17,7 @@
 //! | `queue`, `sender` | commands on their way to the service: order, batches (group commit), backpressure |
 //! | `about` | the read and write sets of commands and queries |
 //! | `read` | queries, from the cache or the service |
+//! | `maps`, `read_map` | the cache of file maps; queries for maps, their misses and prefetches |
 //! | `shared` | shared mounts: which commands and queries their leases cover, and the way of the others to the service |
 //! | `resume` | failover: the next engine sends what the last one had not |
 
@@ -25,9 +26,11 @@ mod beside;
 mod cache;
 mod command_log;
 mod fetch;
+mod maps;
 mod queue;
 mod ranges;
 mod read;
+mod read_map;
 mod resume;
 mod sender;
 mod shared;
@@ -35,6 +38,7 @@ mod view;
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use arena::CommandJournal;
 use budget::Budget;
@@ -49,6 +53,8 @@ use self::about::{content_of, fresh_extents, inode_with_map, inodes_of, released
 use self::cache::{Cache, Seq};
 use self::command_log::CommandLog;
 use self::fetch::Fetched;
+use self::maps::Maps;
+pub use self::maps::Prefetch;
 use self::queue::{Queue, Withdrawn, weight};
 pub use self::resume::ResumeError;
 use self::shared::{Plan, Shared};
@@ -85,6 +91,9 @@ pub struct WriteBackClient {
     clock: Arc<dyn Clock>,
     /// Held while a command is run and put into the order. Rows are fetched beside it.
     state: Mutex<State>,
+    /// Readers use it without `state`.
+    maps: Arc<Maps>,
+    map_misses: AtomicU64,
     sender: JoinHandle<()>,
     /// What a shared mount has in addition.
     shared: Option<Shared>,
@@ -134,16 +143,25 @@ impl WriteBackClient {
         options: WriteBackOptions,
         last: Nanos,
     ) -> WriteBackClient {
-        let sender = sender::run(Arc::clone(&session), Arc::clone(&queue), log.clone(), Arc::clone(&clock));
+        let maps = Arc::new(Maps::new(options.budget.join()));
+        let sender = sender::run(
+            Arc::clone(&session),
+            Arc::clone(&queue),
+            log.clone(),
+            Arc::clone(&maps),
+            Arc::clone(&clock),
+        );
         let sender = tokio::spawn(Helped::new(sender));
-        let state =
-            Mutex::new(State { cache: Cache::new(options.budget.join()), last, unknown: 0, reserved: 0..0 });
+        let cache = Cache::new(options.budget.join(), Arc::clone(&maps));
+        let state = Mutex::new(State { cache, last, unknown: 0, reserved: 0..0 });
         WriteBackClient {
             session,
             queue,
             log,
             clock,
             state,
+            maps,
+            map_misses: AtomicU64::new(0),
             sender,
             shared: None,
             names_changed: std::sync::Mutex::default(),
@@ -152,6 +170,7 @@ impl WriteBackClient {
 
     /// Forgets rows that others need the memory of. To be called now and then: a mount that is in use does it by itself.
     pub async fn trim(&self) {
+        self.maps.trim();
         let mut state = self.lock().await;
         if self.shared.is_some() {
             // A mount that held no lease when a quota was set has got no recall.
@@ -305,10 +324,15 @@ impl WriteBackClient {
                     let journaled = Journaled { time, expected, command };
                     let seq = self.log.append(unique, &journaled, Some(&reply)).await;
                     self.queue.push(seq, unique, journaled, None);
-                    state.cache.change(seq, batch);
-                    released.iter().for_each(|ino| state.cache.block(*ino, seq));
                     if let Some(ino) = content_of {
                         state.cache.changed_content(ino, seq);
+                    }
+                    let mapped = self.mapped_files_in(&batch);
+                    state.cache.change(seq, batch);
+                    self.update_mapped_files(&state, mapped);
+                    for ino in &released {
+                        state.cache.block(*ino, seq);
+                        state.cache.unmap(*ino, seq);
                     }
                     state.cache.evict(self.queue.acked());
                     if state.cache.is_overfull() && Box::pin(self.queue.wait(seq)).await.is_ok() {
@@ -326,6 +350,8 @@ impl WriteBackClient {
                     state.last = time;
                     let journaled = Journaled { time, expected: Expected::Reply, command };
                     let seq = self.log.append(unique, &journaled, None).await;
+                    // Before the push, after which the reply may come at any time.
+                    state.cache.prepare_maps(seq, &journaled.command);
                     self.queue.push(seq, unique, journaled, Some(waiter));
                     match inodes {
                         Some(inodes) => inodes.into_iter().for_each(|ino| state.cache.block(ino, seq)),

@@ -11,7 +11,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `exclusive` | metadata write-back: cache, command log, batches, failover; `exclusive.rs` has a table of its modules |
+//! | `exclusive` | metadata write-back: caches of rows and file maps, command log, batches, failover; `exclusive.rs` has a table of its modules |
 //! | `leasing` | the leases of a shared mount, and its requests about them |
 //! | `session`, `slots` | sessions, exclusive and shared; idempotence: a command slot applies each command once |
 //! | `service`, `protocol`, `remote` | the interface of the metadata service; its messages; the client for a service in another process |
@@ -31,7 +31,7 @@ mod session;
 mod slots;
 mod watch;
 
-pub use exclusive::{LogPosition, Precondition, ResumeError, WriteBackClient, WriteBackOptions};
+pub use exclusive::{LogPosition, Precondition, Prefetch, ResumeError, WriteBackClient, WriteBackOptions};
 pub use leasing::{Leases, Polled, Returning};
 pub use remote::{Remote, Wire, WireError, WireFuture};
 pub use run_to_end::RunToEnd;

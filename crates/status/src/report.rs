@@ -198,6 +198,9 @@ pub struct MountReport {
     /// Opens that the file cache has served since the engine started.
     #[serde(default)]
     pub file_cache_opens: u64,
+    /// Lookups of a file's map that waited for the metadata service, since the engine started.
+    #[serde(default)]
+    pub map_misses: u64,
     /// Inodes that are remembered.
     pub nodes: u64,
     /// Flushes of a file that failed since the mount; their data waits for the next.

@@ -1,22 +1,44 @@
-//! Reads of extents that may have been moved or freed since their file's map was read.
+//! Keeps cached file maps useful: they are fetched ahead of streams, and corrected when an extent was moved or freed.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use extents::{CurrentRow, Extents, ReadExtentError};
-use meta_client::Session;
+use meta_client::{Session, WriteBackClient};
 use namespace::{Answer, ExtentRow, live_extent, row_of_extent};
-use types::ExtentId;
+use types::{ExtentId, Ino};
+
+use crate::volume::Volume;
+
+impl Volume {
+    /// Starts to fetch the map ahead of a stream at `offset`, unless enough of it is cached. Does not wait.
+    pub(crate) fn prefetch_map(&self, ino: Ino, offset: u64) {
+        if let Ok(runtime) = tokio::runtime::Handle::try_current()
+            && let Some(prefetch) = self.session.begin_map_prefetch(ino, offset)
+        {
+            let client = Arc::clone(&self.session);
+            runtime.spawn(async move { client.prefetch_map(prefetch).await });
+        }
+    }
+}
 
 /// Reads a range of an extent, wherever it is stored by now. After [`ReadExtentError::Freed`], the caller must read the file's
-/// map again. Dropping the future is safe.
+/// map again, which then bypasses the outdated segment. Dropping the future is safe.
 pub(crate) async fn read_extent(
     extents: &Extents,
-    session: &Session,
+    client: &WriteBackClient,
     row: &ExtentRow,
     range: Range<u32>,
 ) -> Result<Vec<u8>, ReadExtentError> {
+    let follow = || async move {
+        let now = current_row(client.session(), row.id).await;
+        if now != CurrentRow::Live(*row) && now != CurrentRow::Unknown {
+            client.note_outdated_extent(row);
+        }
+        now
+    };
     // On the heap, because few reads need it.
-    extents.read_following(row, range, || Box::pin(current_row(session, row.id))).await
+    extents.read_following(row, range, || Box::pin(follow())).await
 }
 
 pub(crate) async fn current_row(session: &Session, id: ExtentId) -> CurrentRow {

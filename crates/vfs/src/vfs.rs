@@ -60,6 +60,8 @@ pub struct Figures {
     pub intents: u64,
     /// Bytes in the intent log that are not flushed yet.
     pub intent_bytes: u64,
+    /// Lookups of a file's map that waited for the metadata service.
+    pub map_misses: u64,
     /// Flushes of one file that succeeded.
     pub flushes: u64,
     /// Flushes of one file that failed; their data waits for the next.
@@ -268,6 +270,7 @@ impl Vfs {
             intent_bytes,
             nodes: self.table.len() as u64,
             dirty_bytes: self.arena.dirty_bytes(),
+            map_misses: self.volume.session.map_misses(),
             flushes: self.flusher.flushes.load(Ordering::Relaxed),
             flush_failures: self.flusher.failures.load(Ordering::Relaxed),
             lost: self.flusher.lost.load(Ordering::Relaxed),

@@ -8,7 +8,7 @@ use extents::{Extents, ReadExtentError};
 use meta_client::{SessionError, WriteBackClient};
 use namespace::{Answer, Command, ExtentRow, Query, Reply};
 use tokio::sync::Notify;
-use types::{Errno, Nanos, VolumeId};
+use types::{Errno, Ino, Nanos, VolumeId};
 
 use crate::allowances::Allowances;
 use crate::errno;
@@ -72,7 +72,16 @@ impl Volume {
 
     /// Asks the rows. `Answer::Failed` is an error here.
     pub(crate) async fn ask(&self, query: Query) -> Result<Answer, Errno> {
-        match self.session.read(query).await {
+        self.answered(self.session.read(query).await)
+    }
+
+    /// A file's current attributes and inline bytes; see [`WriteBackClient::read_file_head`].
+    pub(crate) async fn file_head(&self, ino: Ino) -> Result<Answer, Errno> {
+        self.answered(self.session.read_file_head(ino).await)
+    }
+
+    fn answered(&self, answer: Result<Answer, SessionError>) -> Result<Answer, Errno> {
+        match answer {
             Ok(Answer::Failed(errno)) => Err(errno),
             Ok(answer) => Ok(answer),
             Err(error) => Err(self.session_failed(&error)),
@@ -81,7 +90,7 @@ impl Volume {
 
     /// Reads a range of an extent; see [`read_extent`].
     pub(crate) async fn read(&self, row: &ExtentRow, range: Range<u32>) -> Result<Vec<u8>, ReadExtentError> {
-        read_extent(&self.extents, self.session.session(), row, range).await
+        read_extent(&self.extents, &self.session, row, range).await
     }
 
     /// Waits for a service that refuses changes. For reads that met `ENOSPC`: the service lacks a change that it has

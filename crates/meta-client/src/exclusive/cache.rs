@@ -7,13 +7,17 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use budget::Share;
-use namespace::{Batch, Home, Write};
+use namespace::{Batch, Command, Home, Write};
+use planted_bugs::Bug;
 use rustc_hash::FxHashMap;
 use types::Ino;
 
+use super::about::inodes_of;
 use super::beside::InFlightReads;
+use super::maps::{Edit, Maps};
 use super::ranges::Ranges;
 
 /// Bytes that a row costs beside its key and value.
@@ -48,6 +52,8 @@ pub(super) struct Group {
     /// A journaled command whose effect on it is not known here; 0: there is none. The rows are those before it: worth
     /// nothing, unless it is withdrawn.
     pub(super) blocked: Seq,
+    /// The last journaled command until whose reply its map cannot be cached.
+    pub(super) unmapped: Seq,
     /// A name in it was looked up whose inode was not known here.
     pub(super) is_looked_up: Cell<bool>,
     /// The cookie of the last name whose inode was prefetched, on a shared mount.
@@ -70,14 +76,16 @@ pub(super) struct Cache {
     clock: Cell<u64>,
     /// Rows that are on their way here.
     pub(super) readings: InFlightReads,
+    /// File maps are cached apart from the rows, and dropped together with them.
+    maps: Arc<Maps>,
 }
 
 impl Cache {
     /// An empty one that tries to take no more memory than it may.
-    pub(super) fn new(share: Share) -> Cache {
+    pub(super) fn new(share: Share, maps: Arc<Maps>) -> Cache {
         let (groups, shared) = (FxHashMap::default(), BTreeMap::new());
         let (clock, readings) = (Cell::new(0), InFlightReads::default());
-        Cache { groups, shared, bytes: 0, share, look_above: 0, clock, readings }
+        Cache { groups, shared, bytes: 0, share, look_above: 0, clock, readings, maps }
     }
 
     /// What is known of an inode; it counts as used. While it is blocked it is there, and says so.
@@ -133,7 +141,7 @@ impl Cache {
                         self.shared.remove(&key);
                     }
                 },
-                // Never known: reclaim changes them too.
+                // Never cached as rows: reclaim changes them too.
                 Home::Map(_) | Home::Extent(_) | Home::Reclaim => {}
             }
         }
@@ -167,6 +175,23 @@ impl Cache {
     /// The journaled command `seq` may have changed the data or the size of an inode.
     pub(super) fn changed_content(&mut self, ino: Ino, seq: Seq) {
         self.groups.entry(ino).or_default().content = seq;
+        self.maps.forget(ino);
+    }
+
+    /// The journaled command `seq`, which only the service can run, is about to be sent.
+    pub(super) fn prepare_maps(&mut self, seq: Seq, command: &Command) {
+        match (Edit::of(command), inodes_of(command)) {
+            (Some(edit), _) => self.maps.submit(seq, edit),
+            (None, Some(inodes)) => inodes.into_iter().for_each(|ino| self.unmap(ino, seq)),
+            // No query runs until such a command is answered.
+            (None, None) => self.maps.forget_all(),
+        }
+    }
+
+    /// Drops the map of an inode that the journaled command `seq` blocks.
+    pub(super) fn unmap(&mut self, ino: Ino, seq: Seq) {
+        self.groups.entry(ino).or_default().unmapped = seq;
+        self.maps.forget(ino);
     }
 
     /// The effect of the journaled command `seq` on an inode is not known until it is answered.
@@ -191,6 +216,11 @@ impl Cache {
 
     /// The rows of an inode, or of all, may be changed by someone else from now on.
     pub(super) fn invalidate(&mut self, ino: Ino, acked: Seq) {
+        match ino {
+            _ if planted_bugs::is(Bug::MapOutlivesLease) => {}
+            namespace::WHOLE_VOLUME => self.maps.forget_all(),
+            ino => self.maps.forget(ino),
+        }
         if ino == namespace::WHOLE_VOLUME {
             self.forget_acked(acked);
             self.forget_owner_quotas();
@@ -214,8 +244,8 @@ impl Cache {
     fn empty(&mut self, ino: Ino) -> &mut Group {
         let group = self.groups.entry(ino).or_default();
         self.bytes = self.bytes.saturating_sub(group.bytes);
-        let Group { changed, content, blocked, .. } = *group;
-        *group = Group { changed, content, blocked, ..Group::default() };
+        let Group { changed, content, blocked, unmapped, .. } = *group;
+        *group = Group { changed, content, blocked, unmapped, ..Group::default() };
         group
     }
 
@@ -340,13 +370,13 @@ impl Group {
 
 #[cfg(test)]
 mod tests {
-    use super::{Cache, Ino};
-    use budget::Budget;
+    use super::{Arc, Cache, Ino, Maps};
+    use budget::{Budget, Share};
 
     #[test]
     fn what_was_only_read_counts_and_goes_when_it_is_too_much() {
         let budget = 64 << 10;
-        let mut cache = Cache::new(Budget::alone(budget).join());
+        let mut cache = Cache::new(Budget::alone(budget).join(), Arc::new(Maps::new(Share::default())));
         for ino in 1..=100_u8 {
             // As the names of a directory come: 100 rows of about 200 bytes each.
             let rows = (0..100).map(|n| (vec![ino, n], vec![n; 100])).collect();

@@ -1,11 +1,10 @@
 //! Queries: answered from the cache, which is filled as needed, or by the service.
 
-use namespace::{Answer, Attr, Query};
-
-use types::Ino;
+use namespace::{Answer, Query};
 
 use super::about::is_of_service;
 use super::fetch::Fetched;
+use super::maps::MapRange;
 use super::view::{Missing, View};
 use super::{Look, State, WriteBackClient, look};
 use crate::{CallError, SessionError};
@@ -16,6 +15,9 @@ const ACQUISITIONS_MAX: u32 = 3;
 impl WriteBackClient {
     /// Runs a query, with the effect of every command that was answered before.
     pub async fn read(&self, query: Query) -> Result<Answer, SessionError> {
+        if let Query::Map { ino, start, end, max, .. } = query {
+            return self.read_map(MapRange { ino, range: start..end, max }).await;
+        }
         let Some((_, ino)) = query.target() else {
             if !is_of_service(&query) {
                 match Box::pin(self.sync()).await {
@@ -48,8 +50,7 @@ impl WriteBackClient {
                 }
                 Look::Missing(Missing::Unleased(of)) => {
                     acquisitions += 1;
-                    // A map is read at the service in any case.
-                    let is_worth_it = acquisitions <= ACQUISITIONS_MAX && !matches!(query, Query::Map { .. });
+                    let is_worth_it = acquisitions <= ACQUISITIONS_MAX;
                     let siblings = if is_worth_it && of != ino {
                         self.siblings(&state, &query, &mut fetched)?
                     } else {
@@ -60,22 +61,13 @@ impl WriteBackClient {
                         return Box::pin(self.read_directly(ino, query)).await;
                     }
                 }
-                // Maps are read at the service, which has to know what was done to the file here. What it does itself
-                // at this moment may be in the answer or not: both are correct. Inline bytes that are not here come
-                // from there too.
-                Look::Missing(missing)
-                    if missing == Missing::Foreign || matches!(query, Query::Map { .. }) =>
-                {
-                    let group = state.cache.group(ino, self.queue.acked());
-                    let needed = group.map_or(0, |group| match query {
-                        // Only the map is missing, so the file is there.
-                        Query::Map { .. } if missing == Missing::Foreign => group.content,
-                        _ => group.changed,
-                    });
+                // The service has to know what was done to the inode here. What it does itself at this moment may be in
+                // the answer or not: both are correct.
+                Look::Missing(Missing::Foreign) => {
+                    let needed = state.cache.group(ino, self.queue.acked()).map_or(0, |group| group.changed);
                     drop(state);
                     Box::pin(self.queue.wait(needed)).await?;
-                    let answer = Box::pin(self.read_inode(ino, query)).await?;
-                    return Ok(self.with_newer_attr(ino, answer).await);
+                    return Box::pin(self.read_inode(ino, query)).await;
                 }
                 // What a name stands for.
                 Look::Missing(Missing::Rows(of, key, _))
@@ -86,24 +78,6 @@ impl WriteBackClient {
                 Look::Missing(missing) => Box::pin(self.fetch(state, missing, &mut fetched)).await?,
             }
         }
-    }
-
-    /// A map with the attributes that the file has here, where only they are newer.
-    async fn with_newer_attr(&self, ino: Ino, mut answer: Answer) -> Answer {
-        if let Answer::Map { attr, .. } | Answer::Inline { attr, .. } = &mut answer {
-            let volume = self.info().volume;
-            let mut state = self.lock().await;
-            if state.barrier(&self.queue).is_none()
-                && let Ok(Look::Found(Answer::Attr(here))) =
-                    self.answer(&state, &Query::GetAttr { volume, ino }, &[])
-                && here.change >= attr.change
-                && here.size == attr.size
-            {
-                // What reclaim gave back shows only there.
-                *attr = Attr { allocated: attr.allocated, ..here };
-            }
-        }
-        answer
     }
 
     /// Runs a query over the cache.

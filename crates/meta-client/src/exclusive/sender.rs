@@ -8,6 +8,7 @@ use namespace::{Command, Reply};
 use request_id::{RequestId, SLOW, warn_limited};
 
 use super::command_log::CommandLog;
+use super::maps::Maps;
 use super::queue::{Queue, Taken};
 use crate::{CallError, Session, SessionError};
 
@@ -20,7 +21,13 @@ const RETRY: Duration = Duration::from_millis(250);
 /// Runs until the session is over. One batch is in flight at a time: its slot makes it apply once, and the next comes
 /// after it. Without an answer it is repeated by the session; what a dropped future leaves behind is lost, as by a
 /// death of the process.
-pub(super) async fn run(session: Arc<Session>, queue: Arc<Queue>, log: CommandLog, clock: Arc<dyn Clock>) {
+pub(super) async fn run(
+    session: Arc<Session>,
+    queue: Arc<Queue>,
+    log: CommandLog,
+    maps: Arc<Maps>,
+    clock: Arc<dyn Clock>,
+) {
     loop {
         let (any, wanted) = queue.due();
         if !any {
@@ -49,6 +56,7 @@ pub(super) async fn run(session: Arc<Session>, queue: Arc<Queue>, log: CommandLo
                 let asked = wanting.iter().zip(&replies).filter(|((_, unique), _)| *unique != 0);
                 let asked: Vec<_> = asked.map(|((seq, _), reply)| (*seq, reply.clone())).collect();
                 log.acked(seq, last, &asked).await;
+                wanting.iter().zip(&replies).for_each(|((seq, _), reply)| maps.complete(*seq, reply));
                 queue.ack(last, replies, session.read_only());
             }
             Ok(other) => {

@@ -1,0 +1,367 @@
+//! The cache of file maps, which lets reads proceed without the metadata service.
+//!
+//! A cached map shows the file after all commands that have been answered. Lookups take only a shard's read lock, never the
+//! client's `state`, which a command may hold while it waits for the service. These rules keep a map current:
+//!
+//! - A commit, rewrite or write through the journal is an [`Edit`]. It is applied to the map when its reply arrives, in the
+//!   journal's order and before its caller is woken.
+//! - Any other change of content, and the loss of a lease, drops the file's map. A change of attributes alone updates them.
+//! - The service's answer may or may not include the edits that are in flight beside it, so a [`Fill`] leaves out their ranges.
+//!   A fill is discarded if the file's map was dropped since it began.
+//! - The service moves and frees extents without telling the mount. Extents never change, so an old row cannot yield wrong
+//!   bytes. The read fails instead, and reports the row with [`Maps::note_outdated`].
+
+mod edit;
+mod pieces;
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+
+use budget::Share;
+use namespace::{Answer, Attr, ExtentRow, MapSegment, Reply};
+use rustc_hash::FxHashMap;
+use types::{ExtentId, Ino};
+
+pub(super) use self::edit::Edit;
+use self::pieces::{PIECE_BYTES, Pieces};
+use super::cache::Seq;
+
+const SHARDS: usize = 16;
+
+/// The memory that a file takes beside its pieces and inline bytes, mostly for the first node of its B-tree.
+const FILE_BYTES: u64 = 1_536;
+
+/// What an overfull cache keeps, in eighths of its budget.
+const KEEP_EIGHTHS: u64 = 7;
+
+/// The segments that are prefetched for a stream at first, and at most. The number doubles with each prefetch.
+const AHEAD_MIN: u32 = 256;
+const AHEAD_MAX: u32 = 4_096;
+
+/// The most outdated rows that are collected before their segments are removed.
+const OUTDATED_MAX: usize = 4_096;
+
+/// Segments that are only in the bucket are forgotten once in so many calls of [`Maps::trim`]. Reading them still succeeds after
+/// their extents have returned to the disks, so nothing else would reveal that.
+const OFFLOADED_TRIMS: u64 = 60;
+
+/// The first `max` segments that touch a range of a file.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct MapRange {
+    pub(super) ino: Ino,
+    pub(super) range: Range<u64>,
+    pub(super) max: u32,
+}
+
+impl MapRange {
+    /// The segments of this range among `segments`, which answer `fetched`. `None` if they do not cover it.
+    pub(super) fn select(&self, fetched: &MapRange, segments: &[MapSegment]) -> Option<Vec<MapSegment>> {
+        Pieces::from_answer(&fetched.range, fetched.max, segments).segments(&self.range, self.max)
+    }
+}
+
+/// A part of a map that a stream will need. The file gets no other prefetch until this is dropped.
+#[derive(Debug)]
+pub struct Prefetch {
+    pub(super) range: MapRange,
+    _running: Arc<()>,
+}
+
+/// A query at the service whose answer is to be cached.
+pub(super) struct Fill<'a> {
+    maps: &'a Maps,
+    ino: Ino,
+    id: u64,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Maps {
+    shards: [Shard; SHARDS],
+    /// The edits without a reply, in the journal's order.
+    pending: Mutex<VecDeque<(Seq, Edit)>>,
+    /// Rows that reads have found outdated, and that segments may still contain.
+    outdated: RwLock<FxHashMap<ExtentId, ExtentRow>>,
+    has_outdated: AtomicBool,
+    share: Mutex<Share>,
+    bytes: AtomicU64,
+    /// Counts fills. It is also the time for eviction, so that a lookup seldom writes to shared memory.
+    clock: AtomicU64,
+    trims: AtomicU64,
+}
+
+/// Aligned so that the locks of two shards are not in one cache line.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+struct Shard(RwLock<FxHashMap<Ino, File>>);
+
+#[derive(Debug, Default)]
+struct File {
+    attr: Option<Attr>,
+    /// As in [`Answer::Map`]; `None` until the first fill has ended.
+    prefix: Option<Vec<u8>>,
+    pieces: Pieces,
+    /// The fills in flight, each with the ranges of the edits that were in flight beside it.
+    fills: Vec<(u64, Vec<Range<u64>>)>,
+    used: AtomicU64,
+    /// The segments of the last prefetch.
+    ahead: u32,
+    prefetch: Weak<()>,
+}
+
+impl File {
+    fn bytes(&self) -> u64 {
+        FILE_BYTES + self.prefix.as_ref().map_or(0, Vec::len) as u64 + self.pieces.len() as u64 * PIECE_BYTES
+    }
+
+    /// What to prefetch for a stream at `offset`, if less than half of that amount is known.
+    fn next_prefetch(&self, ino: Ino, offset: u64) -> Option<MapRange> {
+        let size = self.attr.filter(|_| self.prefix.is_some() && self.prefetch.strong_count() == 0)?.size;
+        let max = (self.ahead * 2).clamp(AHEAD_MIN, AHEAD_MAX);
+        let start = self.pieces.first_unknown(&(offset..size), max / 2)?;
+        Some(MapRange { ino, range: start..u64::MAX, max })
+    }
+}
+
+impl Maps {
+    pub(super) fn new(share: Share) -> Maps {
+        Maps {
+            shards: Default::default(),
+            pending: Mutex::default(),
+            outdated: RwLock::default(),
+            has_outdated: AtomicBool::new(false),
+            share: Mutex::new(share),
+            bytes: AtomicU64::new(0),
+            clock: AtomicU64::new(0),
+            trims: AtomicU64::new(0),
+        }
+    }
+
+    /// The answer to a query, if all of it is cached. On a shared mount the caller must have checked the lease.
+    pub(super) fn lookup(&self, wanted: &MapRange) -> Option<Answer> {
+        let files = read(self.shard(wanted.ino));
+        let file = files.get(&wanted.ino)?;
+        let segments = file.pieces.segments(&wanted.range, wanted.max)?;
+        if self.has_outdated.load(Relaxed) {
+            let outdated = read(&self.outdated);
+            let mut rows = segments.iter().filter_map(|segment| segment.data.as_ref());
+            if rows.any(|(row, _)| outdated.get(&row.id) == Some(row)) {
+                return None;
+            }
+        }
+        let now = self.clock.load(Relaxed);
+        if file.used.load(Relaxed) != now {
+            file.used.store(now, Relaxed);
+        }
+        Some(Answer::Map { prefix: file.prefix.clone()?, segments, attr: file.attr? })
+    }
+
+    pub(super) fn contains(&self, ino: Ino) -> bool {
+        read(self.shard(ino)).contains_key(&ino)
+    }
+
+    /// What to fetch for a stream at `offset` of a file whose map is partly cached.
+    pub(super) fn begin_prefetch(&self, ino: Ino, offset: u64) -> Option<Prefetch> {
+        let mut range = read(self.shard(ino)).get(&ino)?.next_prefetch(ino, offset)?;
+        // More would evict the segments that other streams are about to use.
+        if lock(&self.share).room() < 8 * u64::from(range.max) * PIECE_BYTES {
+            range.max /= 2;
+        }
+        let running = Arc::new(());
+        let is_first = self.update(ino, |file| {
+            let is_first = file.prefetch.strong_count() == 0;
+            if is_first {
+                (file.ahead, file.prefetch) = (range.max, Arc::downgrade(&running));
+            }
+            is_first
+        })?;
+        is_first.then_some(Prefetch { range, _running: running })
+    }
+
+    /// Call this before the query is sent, while no command can enter the journal. `attr` has the file's current attributes;
+    /// without them, the query must wait for all commands that have changed them.
+    pub(super) fn begin_fill(&self, ino: Ino, attr: Option<Attr>) -> Fill<'_> {
+        let edited = {
+            let pending = lock(&self.pending);
+            pending.iter().filter(|(_, edit)| edit.ino == ino).flat_map(|(_, edit)| edit.ranges()).collect()
+        };
+        let id = self.clock.fetch_add(1, Relaxed) + 1;
+        let mut files = write(self.shard(ino));
+        let file = files.entry(ino).or_insert_with(|| {
+            self.bytes.fetch_add(FILE_BYTES, Relaxed);
+            File::default()
+        });
+        file.attr = file.attr.or(attr);
+        file.fills.push((id, edited));
+        file.used.store(id, Relaxed);
+        Fill { maps: self, ino, id }
+    }
+
+    /// Notes an edit that is about to enter the journal at `seq`.
+    pub(super) fn submit(&self, seq: Seq, edit: Edit) {
+        self.update(edit.ino, |file| {
+            file.fills.iter_mut().for_each(|(_, edited)| edited.extend(edit.ranges()));
+            // Otherwise a reader could get the new bytes from the service, and a later one the old bytes from here.
+            if edit.is_visible {
+                edit.ranges().for_each(|range| file.pieces.forget(&range));
+            }
+        });
+        lock(&self.pending).push_back((seq, edit));
+    }
+
+    /// Applies the reply to the command at `seq`. Call it for each reply, in order.
+    pub(super) fn complete(&self, seq: Seq, reply: &Reply) {
+        let Some((_, edit)) = lock(&self.pending).pop_front_if(|(first, _)| *first == seq) else { return };
+        let is_applied = self.update(edit.ino, |file| {
+            let keeps_prefix = !edit.touches_first_block() || file.prefix.as_ref().is_some_and(Vec::is_empty);
+            if keeps_prefix {
+                edit.apply(reply, &mut file.pieces, &mut file.attr);
+            }
+            keeps_prefix
+        });
+        match is_applied {
+            Some(true) => self.evict(),
+            Some(false) => self.forget(edit.ino),
+            None => {}
+        }
+    }
+
+    /// Notes a change of a file that leaves its content as it is.
+    pub(super) fn set_attr(&self, ino: Ino, attr: Attr) {
+        self.update(ino, |file| file.attr = Some(attr));
+    }
+
+    pub(super) fn forget(&self, ino: Ino) {
+        self.remove_if(ino, |_| true);
+    }
+
+    pub(super) fn forget_all(&self) {
+        for shard in &self.shards {
+            let files = std::mem::take(&mut *write(&shard.0));
+            self.bytes.fetch_sub(files.values().map(File::bytes).sum(), Relaxed);
+        }
+    }
+
+    /// Notes that an extent was freed, or no longer has this row. Lookups that would return the row miss from now on.
+    ///
+    /// Nothing leads from an extent to its segments, so they are removed later, for many rows in one pass.
+    pub(super) fn note_outdated(&self, row: &ExtentRow) {
+        if read(&self.outdated).len() >= OUTDATED_MAX {
+            self.sweep(false);
+        }
+        let mut outdated = write(&self.outdated);
+        outdated.insert(row.id, *row);
+        self.has_outdated.store(true, Relaxed);
+    }
+
+    /// Removes outdated segments, and returns memory that others need. Call it about once a second.
+    pub(super) fn trim(&self) {
+        let ends_period = (self.trims.fetch_add(1, Relaxed) + 1).is_multiple_of(OFFLOADED_TRIMS);
+        if ends_period || self.has_outdated.load(Relaxed) {
+            self.sweep(ends_period);
+        }
+        self.evict();
+    }
+
+    fn sweep(&self, includes_offloaded: bool) {
+        let outdated = {
+            let mut outdated = write(&self.outdated);
+            self.has_outdated.store(false, Relaxed);
+            std::mem::take(&mut *outdated)
+        };
+        let is_swept =
+            |row: &ExtentRow| outdated.get(&row.id) == Some(row) || includes_offloaded && row.is_offloaded();
+        for shard in &self.shards {
+            for file in write(&shard.0).values_mut() {
+                self.account(file, |file| file.pieces.forget_extents(is_swept));
+            }
+        }
+    }
+
+    /// Makes room if the budget is used up. The least recently used files go, and of the last one only as much as is needed.
+    fn evict(&self) {
+        let mut share = lock(&self.share);
+        if self.bytes.load(Relaxed) > share.room() {
+            let mut files = Vec::new();
+            for shard in &self.shards {
+                files.extend(read(&shard.0).iter().map(|(ino, file)| (file.used.load(Relaxed), *ino)));
+            }
+            files.sort_unstable();
+            let kept = share.room() / 8 * KEEP_EIGHTHS;
+            for (_, ino) in files {
+                let excess = self.bytes.load(Relaxed).saturating_sub(kept);
+                if excess == 0 {
+                    break;
+                }
+                self.update(ino, |file| file.pieces.forget_first(excess.div_ceil(PIECE_BYTES) as usize));
+                self.remove_if(ino, |file| file.pieces.len() == 0);
+            }
+        }
+        share.hold(self.bytes.load(Relaxed));
+    }
+
+    /// Changes a file, if it is cached.
+    fn update<T>(&self, ino: Ino, change: impl FnOnce(&mut File) -> T) -> Option<T> {
+        write(self.shard(ino)).get_mut(&ino).map(|file| self.account(file, change))
+    }
+
+    fn account<T>(&self, file: &mut File, change: impl FnOnce(&mut File) -> T) -> T {
+        let before = file.bytes();
+        let result = change(file);
+        // The sum wraps, so this also subtracts.
+        self.bytes.fetch_add(file.bytes().wrapping_sub(before), Relaxed);
+        result
+    }
+
+    fn remove_if(&self, ino: Ino, condition: impl FnOnce(&File) -> bool) {
+        let mut files = write(self.shard(ino));
+        if files.get(&ino).is_some_and(condition)
+            && let Some(file) = files.remove(&ino)
+        {
+            // Freeing a long map takes a while.
+            drop(files);
+            self.bytes.fetch_sub(file.bytes(), Relaxed);
+        }
+    }
+
+    fn shard(&self, ino: Ino) -> &RwLock<FxHashMap<Ino, File>> {
+        &self.shards[ino.0 as usize % SHARDS].0
+    }
+}
+
+impl Fill<'_> {
+    /// Caches the service's answer to `fetched`.
+    pub(super) fn finish(self, fetched: &MapRange, answer: &Answer) {
+        let Answer::Map { prefix, segments, attr } = answer else { return };
+        let mut pieces = Pieces::from_answer(&fetched.range, fetched.max, segments);
+        self.maps.update(self.ino, |file| {
+            let Some((_, edited)) = file.fills.iter().find(|(id, _)| *id == self.id) else { return };
+            edited.iter().for_each(|range| pieces.forget(range));
+            file.pieces.merge(pieces);
+            file.attr.get_or_insert(*attr);
+            file.prefix.get_or_insert_with(|| prefix.clone());
+        });
+        self.maps.evict();
+    }
+}
+
+impl Drop for Fill<'_> {
+    fn drop(&mut self) {
+        self.maps.update(self.ino, |file| file.fills.retain(|(id, _)| *id != self.id));
+        self.maps.remove_if(self.ino, |file| file.prefix.is_none() && file.fills.is_empty());
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn read<T>(lock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
+    lock.read().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn write<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
+    lock.write().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,172 @@
+//! Queries for file maps: answered from the cache of maps, which misses and prefetches fill.
+
+use std::sync::atomic::Ordering;
+
+use namespace::{Answer, Attr, Batch, ExtentRow, Home, Query};
+use types::{BLOCK, EXTENT_MAX, Ino};
+
+use super::maps::{MapRange, Prefetch};
+use super::view::Missing;
+use super::{Look, State, WriteBackClient};
+use crate::SessionError;
+
+/// The segments that a miss fetches beyond those that were asked for.
+const EXTRA_SEGMENTS: u32 = 16;
+
+/// Why a map is read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// A reader waits for it.
+    Miss,
+    Prefetch,
+    /// The answer is not to be cached.
+    Uncached,
+}
+
+impl WriteBackClient {
+    /// Answers a [`Query::Map`].
+    pub(super) async fn read_map(&self, wanted: MapRange) -> Result<Answer, SessionError> {
+        self.check()?;
+        // The lease comes first: whatever the cache contains after this check was current at some time since.
+        if self.may_cache(wanted.ino)
+            && let Some(answer) = self.maps.lookup(&wanted)
+        {
+            // Another node may have taken the volume, and changed the file.
+            self.session.check_open()?;
+            return Ok(answer);
+        }
+        Box::pin(self.fetch_map(&wanted, Purpose::Miss)).await
+    }
+
+    /// A file's attributes and inline bytes, as the answer to a [`Query::Map`] for its first byte, without the cache of maps.
+    /// A cached [`Attr::allocated`] may include space that reclaim has freed since; this one does not.
+    ///
+    /// # Errors
+    /// If the session is over.
+    pub async fn read_file_head(&self, ino: Ino) -> Result<Answer, SessionError> {
+        Box::pin(self.fetch_map(&MapRange { ino, range: 0..1, max: 1 }, Purpose::Uncached)).await
+    }
+
+    /// What to pass to [`WriteBackClient::prefetch_map`] for a stream at `offset`. `None` if enough is cached, or nothing can be.
+    pub fn begin_map_prefetch(&self, ino: Ino, offset: u64) -> Option<Prefetch> {
+        self.may_cache(ino).then(|| self.maps.begin_prefetch(ino, offset))?
+    }
+
+    /// Caches a part of a map. A failure is left to the read that needs the part.
+    pub async fn prefetch_map(&self, prefetch: Prefetch) {
+        let _ = self.fetch_map(&prefetch.range, Purpose::Prefetch).await;
+    }
+
+    /// Notes that an extent was freed, or no longer has this row, so that cached maps stop returning the row.
+    pub fn note_outdated_extent(&self, row: &ExtentRow) {
+        self.maps.note_outdated(row);
+    }
+
+    /// How many lookups of a map have waited for the service.
+    pub fn map_misses(&self) -> u64 {
+        self.map_misses.load(Ordering::Relaxed)
+    }
+
+    /// Answers from the cached rows if the file has no map, and otherwise from the service.
+    async fn fetch_map(&self, wanted: &MapRange, purpose: Purpose) -> Result<Answer, SessionError> {
+        let (ino, query) = (wanted.ino, self.query_for(wanted));
+        let count_miss = || self.map_misses.fetch_add((purpose == Purpose::Miss).into(), Ordering::Relaxed);
+        let mut may_acquire = purpose == Purpose::Miss;
+        let (needed, attr, fill) = loop {
+            let mut state = self.lock().await;
+            self.check()?;
+            if let Some(barrier) = state.barrier(&self.queue) {
+                drop(state);
+                self.queue.wait(barrier).await?;
+                continue;
+            }
+            let missing = match self.answer(&state, &query, &[])? {
+                Look::Found(answer) => return Ok(answer),
+                Look::Missing(missing) => missing,
+            };
+            if let Missing::Unleased(_) = missing {
+                drop(state);
+                if std::mem::take(&mut may_acquire) && self.lease_for_reading(ino, &[]).await? {
+                    continue;
+                }
+                count_miss();
+                return self.read_directly(ino, query).await;
+            }
+            // The service must have the commands that were answered here. Those that it is running for this mount have not
+            // been answered, so its answer is correct with or without them.
+            let (acked, attr) = (self.queue.acked(), self.cached_attr(&state, ino));
+            let (needed, unmapped) = state.cache.group(ino, acked).map_or((0, 0), |group| {
+                let lacks_only_map = missing == Missing::Foreign && attr.is_some();
+                (if lacks_only_map { group.content } else { group.changed }, group.unmapped)
+            });
+            let is_cached = purpose != Purpose::Uncached && unmapped <= acked;
+            break (needed, attr, is_cached.then(|| self.maps.begin_fill(ino, attr)));
+        };
+        count_miss();
+        self.queue.wait(needed).await?;
+        if let Some(fill) = fill {
+            let fetched = if purpose == Purpose::Miss { widened(wanted) } else { wanted.clone() };
+            let mut answer = self.read_inode(ino, self.query_for(&fetched)).await?;
+            fill.finish(&fetched, &answer);
+            let is_complete = match &mut answer {
+                Answer::Map { segments, .. } => {
+                    wanted.select(&fetched, segments).map(|selected| *segments = selected).is_some()
+                }
+                _ => true,
+            };
+            if is_complete {
+                return Ok(with_newer_attr(answer, attr));
+            }
+        }
+        Ok(with_newer_attr(self.read_inode(ino, query).await?, attr))
+    }
+
+    /// The files with cached maps whose rows a predicted command changes.
+    pub(super) fn mapped_files_in(&self, batch: &Batch) -> Vec<Ino> {
+        let mapped = |key: &[u8]| match namespace::home(key) {
+            Home::Inode(ino) if self.maps.contains(ino) => Some(ino),
+            _ => None,
+        };
+        batch.iter().filter_map(|(key, _)| mapped(key)).collect()
+    }
+
+    /// Copies the attributes of files from the cached rows to their cached maps.
+    pub(super) fn update_mapped_files(&self, state: &State, inos: Vec<Ino>) {
+        for ino in inos {
+            match self.cached_attr(state, ino) {
+                Some(attr) => self.maps.set_attr(ino, attr),
+                None => self.maps.forget(ino),
+            }
+        }
+    }
+
+    fn cached_attr(&self, state: &State, ino: Ino) -> Option<Attr> {
+        match self.answer(state, &Query::GetAttr { volume: self.info().volume, ino }, &[]) {
+            Ok(Look::Found(Answer::Attr(attr))) => Some(attr),
+            _ => None,
+        }
+    }
+
+    fn query_for(&self, MapRange { ino, range, max }: &MapRange) -> Query {
+        Query::Map { volume: self.info().volume, ino: *ino, start: range.start, end: range.end, max: *max }
+    }
+}
+
+/// What a miss fetches. It covers the wanted range unless that consists of segments shorter than a block.
+fn widened(MapRange { ino, range, max }: &MapRange) -> MapRange {
+    let blocks = u32::try_from(range.end.saturating_sub(range.start) / BLOCK).unwrap_or(u32::MAX);
+    let end = range.end.saturating_add(u64::from(EXTRA_SEGMENTS) * EXTENT_MAX);
+    let max = blocks.saturating_add(EXTRA_SEGMENTS).min(*max).max(EXTRA_SEGMENTS);
+    MapRange { ino: *ino, range: range.start..end, max }
+}
+
+/// An answer of the service with the mount's own attributes of the file, if only those are newer.
+fn with_newer_attr(mut answer: Answer, own: Option<Attr>) -> Answer {
+    if let Answer::Map { attr, .. } | Answer::Inline { attr, .. } = &mut answer
+        && let Some(own) = own.filter(|own| own.change >= attr.change && own.size == attr.size)
+    {
+        // Only the service knows what reclaim has freed.
+        *attr = Attr { allocated: attr.allocated, ..own };
+    }
+    answer
+}
