@@ -108,8 +108,14 @@ impl Source {
             Source::Served(Server::Local(data), _) => last_backup::write(data, head, file),
             Source::Served(server, _) => {
                 let (name, created) = (file.display().to_string(), head.made.secs() as u64);
-                let stored =
-                    BackupFile { name, created, entry: head.position.index, bytes, protection_id: None };
+                let stored = BackupFile {
+                    name,
+                    created,
+                    entry: head.position.index,
+                    bytes,
+                    protection_id: None,
+                    fault: None,
+                };
                 runtime
                     .block_on(server.call(routes::BACKUPS, &stored))
                     .context("the backup is complete, but the leader has not recorded it")
@@ -167,8 +173,12 @@ fn to_standard_output(args: &BackupArgs, runtime: &Runtime) -> anyhow::Result<Ex
 pub fn list(server: &ServerArg, json: bool) -> anyhow::Result<ExitCode> {
     let all: Vec<BackupFile> = on_this_thread()?.block_on(Server::of(server)?.fetch(routes::BACKUPS))?;
     let mut table = Table::new(&["BACKUP", "TAKEN", "LOG ENTRY", "SIZE", "PROTECTED"]);
-    for BackupFile { name, created, entry, bytes, protection_id } in all.clone() {
-        let protected = protection_id.map_or("no".to_owned(), |id| format!("yes, ID {id}"));
+    for BackupFile { name, created, entry, bytes, protection_id, fault } in all.clone() {
+        let protected = match (protection_id, fault) {
+            (None, _) => "no".to_owned(),
+            (Some(id), None) => format!("yes, ID {id}"),
+            (Some(id), Some(fault)) => format!("ID {id}, but kept data is {}", fault.phrase()),
+        };
         table.row([name, time(created), entry.to_string(), ByteSize(bytes).to_string(), protected]);
     }
     if json { print_json(&all) } else { print(table) }.map(|()| ExitCode::SUCCESS)

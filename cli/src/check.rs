@@ -24,6 +24,7 @@ pub async fn all(server: &Server, without_disk: Option<Uuid>) -> anyhow::Result<
         sum.may_have_unknown_disks |= page.may_have_unknown_disks;
         sum.files.extend(page.files);
         sum.snapshots.extend(page.snapshots);
+        sum.backups.extend(page.backups);
         sum.may_return.extend(page.may_return);
         sum.skipped.extend(page.skipped);
         cursor = page.next;

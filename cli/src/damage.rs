@@ -6,7 +6,7 @@ use node_agent::NodeAgent;
 use placement::check::offline::Faults;
 use serde::Serialize;
 use status::admin::{CheckPage, FaultyFile, FileFault};
-use status::damage::DamagedSnapshot;
+use status::damage::{DamagedBackup, DamagedSnapshot, LOST_BACKUP_ADVICE};
 use status::text::listed;
 use types::{ByteSize, ExtentId};
 
@@ -19,6 +19,8 @@ pub struct Damage {
     pub files: Vec<FaultyFile>,
     /// Each snapshot with such a file.
     pub snapshots: Vec<DamagedSnapshot>,
+    /// The protected metadata backups whose kept data cannot be read, newest first.
+    pub backups: Vec<DamagedBackup>,
     /// Why missing data may return.
     pub may_return: Vec<String>,
     /// What could not be checked.
@@ -26,7 +28,7 @@ pub struct Damage {
     /// The check may not have known of a disk that has the lost data.
     #[serde(skip)]
     may_have_unknown_disks: bool,
-    /// The extents that cannot be read, if no file or snapshot uses any of them.
+    /// The extents that cannot be read, if no file, snapshot or backup was found to use any of them.
     #[serde(skip)]
     unused_extents: u64,
 }
@@ -35,7 +37,9 @@ impl From<CheckPage> for Damage {
     /// Takes the lists of all pages, in which a file or a snapshot can appear several times.
     fn from(all: CheckPage) -> Damage {
         let CheckPage { mut files, may_return, mut skipped, may_have_unknown_disks, .. } = all;
-        let unused_extents = if files.is_empty() && skipped.is_empty() { all.unreadable } else { 0 };
+        let backups = DamagedBackup::merged(all.backups);
+        let is_unused = files.is_empty() && backups.is_empty() && skipped.is_empty();
+        let unused_extents = if is_unused { all.unreadable } else { 0 };
         fn key(file: &FaultyFile) -> impl Ord {
             (&file.volume, file.ino, &file.snapshots, file.fault.severity())
         }
@@ -61,6 +65,7 @@ impl From<CheckPage> for Damage {
         Damage {
             files,
             snapshots,
+            backups,
             may_return: unique(may_return),
             skipped: unique(skipped),
             may_have_unknown_disks,
@@ -131,14 +136,15 @@ impl Damage {
                     .then(|| format!("snapshots with data that is {}: {names}", fault.phrase()))
             });
         let reasons = self.may_return.iter().map(|why| format!("missing data may return: {why}"));
-        let backups = (self.unused_extents > 0).then(|| {
+        let backups = DamagedBackup::summaries(&self.backups).map(|(_, summary)| summary);
+        let unused = (self.unused_extents > 0).then(|| {
             format!(
                 "no available disk has {} that no file or snapshot uses; existing metadata backups may need that data, so \
                  take a new one",
                 count(self.unused_extents, "extent")
             )
         });
-        snapshots.chain(reasons).chain(backups).map(|line| escaped(&line)).collect()
+        snapshots.chain(backups).chain(reasons).chain(unused).map(|line| escaped(&line)).collect()
     }
 
     /// How many present files and snapshots have a fault, such as `2 files and 1 snapshot`; `None` if none has.
@@ -170,7 +176,10 @@ impl Damage {
         let missing = self.affected(FileFault::Missing);
         let missing =
             missing.map(|what| format!("data of {what} is not found yet, and may return; delete nothing"));
-        lost.into_iter().chain(missing).collect()
+        let backups = self.backups.iter().any(|backup| backup.fault == FileFault::Lost).then(|| {
+            format!("a restore of a damaged metadata backup would lose data that is intact now; {LOST_BACKUP_ADVICE}")
+        });
+        lost.into_iter().chain(missing).chain(backups).collect()
     }
 }
 
@@ -193,7 +202,9 @@ pub fn search_disks(faults: &mut Faults, agent: &NodeAgent, is_corrupt: impl Fn(
 pub(crate) mod tests {
     use status::damage::SnapshotRange;
 
-    use super::{CheckPage, Damage, DamagedSnapshot, FaultyFile, FileFault, by_path, by_volume};
+    use super::{
+        CheckPage, Damage, DamagedBackup, DamagedSnapshot, FaultyFile, FileFault, by_path, by_volume,
+    };
 
     pub(crate) fn file(ino: u64, fault: FileFault) -> FaultyFile {
         FaultyFile { volume: "v".into(), ino, path: Some("/a\nb".into()), fault, bytes: 5, snapshots: None }
@@ -232,6 +243,13 @@ pub(crate) mod tests {
         let notes = |files| Damage::from(CheckPage { unreadable: 3, ..page(files) }).notes().concat();
         assert!(notes(Vec::new()).contains("3 extents that no file or snapshot uses"));
         assert_eq!(notes(vec![file(7, FileFault::Lost)]), "");
+
+        let backups = [(5, FileFault::Unavailable), (5, FileFault::Lost), (6, FileFault::Lost)]
+            .map(|(id, fault)| DamagedBackup { id, fault });
+        let damage =
+            Damage::from(CheckPage { backups: backups.into(), ..page(vec![file(7, FileFault::Lost)]) });
+        assert_eq!(damage.notes(), ["data that was kept for 2 metadata backups (6, 5) is lost"]);
+        assert!(damage.advice().concat().contains("take a new metadata backup"));
     }
 
     #[test]

@@ -183,8 +183,12 @@ fn level_text(metadata: &MetadataReport) -> Option<String> {
 fn readability_text(all: &status::damage::Readability) -> String {
     let damaged = all.volumes.iter().map(|volume| format!("{volume}; `holdfast fsck` lists the files"));
     let reasons = all.may_return.iter().map(|why| format!("missing data may return: {why}"));
+    let backups = status::damage::DamagedBackup::summaries(&all.backups).map(|(_, summary)| summary);
+    let has_damage = !all.volumes.is_empty() || !all.backups.is_empty();
+    let checked = all.checked_at.filter(|_| has_damage).map(crate::text::time);
+    let age = checked.map(|time| format!("this damage is as of {time}; `holdfast fsck` checks it now"));
     let gap = all.gap().map(|what| format!("not checked: {what}"));
-    damaged.chain(reasons).chain(gap).map(|line| escaped(&line) + "\n").collect()
+    damaged.chain(backups).chain(reasons).chain(age).chain(gap).map(|line| escaped(&line) + "\n").collect()
 }
 
 /// The space that snapshots and the trash hold, and the schedules that fail.

@@ -27,6 +27,7 @@ use namespace::{
 };
 use status::admin::AdminAnswer;
 use status::backup::{BackupProtection, BackupRequest, ProtectedBackups};
+use status::damage::DamagedBackup;
 use tokio::sync::Notify;
 use types::Errno;
 
@@ -46,6 +47,9 @@ pub(crate) trait Installation: Send + Sync {
 
     /// The space of the disks, before redundancy.
     fn space(&self) -> store::Space;
+
+    /// The backups whose kept data cannot be read. `None` while the background check is not up to date.
+    fn damaged_backups(&self) -> Option<Vec<DamagedBackup>>;
 }
 
 /// Why a backup is not protected, or a request had no effect.

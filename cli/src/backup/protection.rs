@@ -7,7 +7,7 @@ use anyhow::{bail, ensure};
 use clock::{Clock, SystemClock};
 use daemon::runtime::on_this_thread;
 use metadata::{Head, deferred};
-use status::admin::{AdminAnswer, AdminRequest};
+use status::admin::{AdminAnswer, AdminRequest, FileFault};
 use status::backup::{BackupProtection, BackupRequest, ProtectedBackups};
 use status::text::count;
 use tokio::runtime::Runtime;
@@ -87,10 +87,11 @@ pub fn list(server: &ServerArg, json: bool) -> anyhow::Result<ExitCode> {
     if json {
         return print_json(&all).map(|()| ExitCode::SUCCESS);
     }
-    let mut table = Table::new(&["ID", "TAKEN", "PROTECTED UNTIL", "FILE"]);
+    let mut table = Table::new(&["ID", "TAKEN", "PROTECTED UNTIL", "DAMAGE", "FILE"]);
     for backup in &all.backups {
         let until = if backup.scheduled { "it is rotated out".to_owned() } else { time(backup.until) };
-        table.row([backup.id.to_string(), time(backup.created), until, escaped(&backup.name)]);
+        let damage = backup.fault.map_or("-", FileFault::phrase).to_owned();
+        table.row([backup.id.to_string(), time(backup.created), until, damage, escaped(&backup.name)]);
     }
     print(table)?;
     let protection = BackupProtection { backups: all.backups.len() as u64, ..all.protection };

@@ -213,6 +213,13 @@ pub enum PlacementQuery {
         /// The number of a snapshot, or `None` for the present.
         snapshot: Option<u64>,
     },
+    /// [`PlacementAnswer::Backups`]: the protected backups for which any of these extents is held. It needs feature level 2.
+    Backups {
+        /// The volume that wrote the extents.
+        volume: VolumeId,
+        /// The extents, in order.
+        extents: Vec<ExtentId>,
+    },
 }
 
 /// The answer to a [`PlacementQuery`].
@@ -249,6 +256,8 @@ pub enum PlacementAnswer {
     },
     /// One of a file's paths. It is empty if the file is open but unlinked, and `None` if the file is gone.
     Path(Option<Vec<u8>>),
+    /// The numbers of backups, newest first.
+    Backups(Vec<u64>),
 }
 
 /// The groups and disks of a cluster at one moment.

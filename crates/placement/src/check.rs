@@ -2,7 +2,8 @@
 //!
 //! A volume is checked in two parts. First the disks are asked for each of its live extents, whoever uses it: a file, a snapshot, a
 //! clone or the trash. Only if an extent of the volume or of one of its ancestors is faulty, its stored map rows are walked to name the
-//! files and snapshots. A healthy cluster therefore costs one visit of each extent row, however many snapshots and clones it has.
+//! files and snapshots, and the holds are searched to name the metadata backups. A healthy cluster therefore costs one visit of each
+//! extent row, however many snapshots and clones it has.
 //!
 //! | module | has |
 //! |---|---|
@@ -28,6 +29,7 @@ use namespace::{
 };
 use serde::{Deserialize, Serialize};
 use status::admin::{CheckPage, FileFault};
+use status::damage::DamagedBackup;
 use store::DiskId;
 use types::{ExtentId, Ino, VolumeId};
 
@@ -48,6 +50,9 @@ const LIST_BYTES_MAX: usize = if cfg!(test) { 8 << 10 } else { 512 << 10 };
 
 /// What an entry of a list takes besides its names.
 const ENTRY_BYTES: usize = 384;
+
+/// What the entry of a backup takes.
+const BACKUP_BYTES: usize = 48;
 
 /// Where a check continues. It holds all of the check's state, so a new leader can take over.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -101,10 +106,16 @@ pub(crate) async fn page(
         }
         check.step(&volume).await;
     }
-    if check.page.files.iter().any(|file| file.fault == FileFault::Missing) {
+    if has_missing(&check.page) {
         check.page.may_return = check.probe.reasons();
     }
     Ok(check.page)
+}
+
+/// Whether the page needs the reasons why data may return.
+fn has_missing(page: &CheckPage) -> bool {
+    let of_backups = page.backups.iter().map(|backup| backup.fault);
+    page.files.iter().map(|file| file.fault).chain(of_backups).any(|fault| fault == FileFault::Missing)
 }
 
 /// A page for a command of release 0.2, which would take the file of a snapshot for a present one.
@@ -178,6 +189,9 @@ impl Check<'_> {
         let after = self.cursor.after.as_ref().map(ExtentId::from_bytes);
         let (health, next) = next_extents(&self.probe, volume.id, after).await?;
         self.rows += health.len();
+        let backups = damaged_backups(self.probe.driver, volume.id, &health).await?;
+        self.bytes += BACKUP_BYTES * backups.len();
+        self.page.backups.extend(backups);
         for health in health.into_values() {
             self.page.extents += 1;
             self.page.degraded += u64::from(health.is_degraded());
@@ -245,6 +259,41 @@ async fn next_extents(
     // The rows are read on this thread.
     tokio::task::yield_now().await;
     Ok((probe.health(rows).await?, next))
+}
+
+/// The protected backups for which any faulty one of these extents is held.
+async fn damaged_backups(
+    driver: &Driver,
+    volume: VolumeId,
+    health: &BTreeMap<ExtentId, Health>,
+) -> Result<Vec<DamagedBackup>, DriverError> {
+    let mut backups = Vec::new();
+    // A partition whose leader runs an older release could not decode the query.
+    if driver.level() >= namespace::BACKUP_HOLDS_LEVEL {
+        let faulty = health.iter().filter_map(|(id, health)| Some((*id, health.fault()?)));
+        for (fault, query) in backup_queries(volume, faulty) {
+            let PlacementAnswer::Backups(ids) = driver.ask(query).await? else {
+                return Err(DriverError::Protocol);
+            };
+            backups.extend(ids.into_iter().map(|id| DamagedBackup { id, fault }));
+        }
+    }
+    Ok(DamagedBackup::merged(backups))
+}
+
+/// A query for each fault among these sorted extents of a volume.
+fn backup_queries(
+    volume: VolumeId,
+    faulty: impl Iterator<Item = (ExtentId, FileFault)>,
+) -> Vec<(FileFault, PlacementQuery)> {
+    let mut by_fault: BTreeMap<u8, (FileFault, Vec<ExtentId>)> = BTreeMap::new();
+    for (id, fault) in faulty {
+        by_fault.entry(fault.severity()).or_insert((fault, Vec::new())).1.push(id);
+    }
+    by_fault
+        .into_values()
+        .map(|(fault, extents)| (fault, PlacementQuery::Backups { volume, extents }))
+        .collect()
 }
 
 /// Some uses of extents by the files and snapshots of a volume.

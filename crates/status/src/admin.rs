@@ -421,6 +421,8 @@ pub struct CheckPage {
     pub files: Vec<FaultyFile>,
     /// The snapshots with such files. They can appear on several pages too.
     pub snapshots: Vec<crate::damage::DamagedSnapshot>,
+    /// The protected metadata backups whose kept data cannot be read. They can appear on several pages too.
+    pub backups: Vec<crate::damage::DamagedBackup>,
     /// The extents that only the bucket has. They were not read.
     pub offloaded: u64,
     /// Why the data of files with the fault [`FileFault::Missing`] may return.

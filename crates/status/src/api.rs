@@ -86,6 +86,9 @@ pub struct BackupFile {
     /// Its ID among the protected backups; `None` if compaction and deduplication may free its data.
     #[serde(default)]
     pub protection_id: Option<u64>,
+    /// Why some of the data that is kept for it cannot be read.
+    #[serde(default)]
+    pub fault: Option<crate::admin::FileFault>,
     /// Its size.
     pub bytes: u64,
 }

@@ -63,6 +63,9 @@ pub struct ProtectedBackup {
     pub scheduled: bool,
     /// When its protection ends unless it is renewed, in seconds since 1970.
     pub until: u64,
+    /// Why some of the data that is kept for it cannot be read.
+    #[serde(default)]
+    pub fault: Option<crate::admin::FileFault>,
 }
 
 /// The space that protected backups hold.

@@ -88,6 +88,39 @@ pub struct DamagedSnapshot {
     pub fault: FileFault,
 }
 
+/// A protected metadata backup whose kept data cannot be read. Its restore would damage files that are intact now.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DamagedBackup {
+    /// Its ID.
+    pub id: u64,
+    /// The worst fault of its kept data.
+    pub fault: FileFault,
+}
+
+impl DamagedBackup {
+    /// Each of these backups once, with its worst fault, newest first.
+    pub fn merged(all: impl IntoIterator<Item = DamagedBackup>) -> Vec<DamagedBackup> {
+        let mut all = Vec::from_iter(all);
+        all.sort_by_key(|backup| std::cmp::Reverse((backup.id, backup.fault.severity())));
+        all.dedup_by_key(|backup| backup.id);
+        all
+    }
+
+    /// A sentence for each fault that some of these backups have, worst first.
+    pub fn summaries(all: &[DamagedBackup]) -> impl Iterator<Item = (FileFault, String)> {
+        [FileFault::Lost, FileFault::Missing, FileFault::Unavailable].into_iter().filter_map(|fault| {
+            let ids: Vec<u64> = all.iter().filter(|one| one.fault == fault).map(|one| one.id).collect();
+            let backups = count(ids.len() as u64, "metadata backup");
+            let text = format!("data that was kept for {backups} ({}) is {}", listed(&ids), fault.phrase());
+            (!ids.is_empty()).then_some((fault, text))
+        })
+    }
+}
+
+/// What to do about backups whose kept data is lost.
+pub const LOST_BACKUP_ADVICE: &str =
+    "take a new metadata backup, then release the damaged ones with `holdfast metadata release`";
+
 /// The result of the leader's background check of all volumes. It verifies no checksums, and does not read the bucket.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -104,6 +137,8 @@ pub struct Readability {
     pub unavailable_files: u64,
     /// Snapshots with any such file.
     pub damaged_snapshots: u64,
+    /// The protected metadata backups whose kept data cannot be read.
+    pub backups: Vec<DamagedBackup>,
     /// The first few affected volumes, worst first.
     pub volumes: Vec<VolumeDamage>,
     /// Why missing data may return.

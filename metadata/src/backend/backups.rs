@@ -9,7 +9,9 @@ use daemon::data_dir::DataDir;
 use daemon::stream::{Parts, Streamed, streamed};
 use meta_client::MetaService;
 use placement::Driver;
+use placement::check::Monitor;
 use status::backup::PROTECTED_DAYS;
+use status::damage::DamagedBackup;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
 
@@ -22,6 +24,7 @@ use crate::{Backup, Service};
 struct Components {
     service: Arc<Service>,
     driver: Arc<Driver>,
+    monitor: Arc<Monitor>,
     partitions: Option<Arc<Coordinator>>,
 }
 
@@ -38,6 +41,11 @@ impl Installation for Components {
     fn space(&self) -> store::Space {
         self.driver.usable_space().0
     }
+
+    fn damaged_backups(&self) -> Option<Vec<DamagedBackup>> {
+        let checked = self.monitor.report();
+        checked.gap().is_none().then_some(checked.backups)
+    }
 }
 
 /// The protector of a backend, with its task. Dropping it stops the task.
@@ -50,7 +58,8 @@ impl Backend {
     /// Begins to protect backups. Call it before mounts are served, and once it has its partitions.
     pub async fn with_protection(self, data: &Path, clock: &Arc<dyn Clock>) -> Backend {
         let (service, driver) = (Arc::clone(&self.service), Arc::clone(&self.driver));
-        let components = Components { service, driver, partitions: self.partitions.clone() };
+        let monitor = Arc::clone(&self.readability.monitor);
+        let components = Components { service, driver, monitor, partitions: self.partitions.clone() };
         let (protector, mut upkeep) = (Protector::new(components, Arc::clone(clock)), JoinSet::new());
         protector.adopt_deferred(data).await;
         upkeep.spawn(Arc::clone(&protector).run());

@@ -1,6 +1,7 @@
 //! The record of a protected backup. Times are seconds since 1970.
 
 use serde::{Deserialize, Serialize};
+use status::admin::FileFault;
 use status::backup::ProtectedBackup;
 
 pub(crate) const DAY: u64 = 86_400;
@@ -30,12 +31,24 @@ pub(crate) struct Record {
     pub(super) scheduled_until: Option<u64>,
     /// It is kept for a file that an administrator has stored.
     pub(super) manual_until: Option<u64>,
+    /// Why some of its kept data cannot be read. It is in the record so that every replica can list it.
+    #[serde(default)]
+    pub(crate) fault: Option<FileFault>,
 }
 
 impl Record {
     pub(super) fn begun(id: u64, taken: u64, partitions: usize, now: u64) -> Record {
         let (name, begun_until) = (String::new(), now + BEGUN_FOR);
-        Record { id, taken, name, partitions, begun_until, scheduled_until: None, manual_until: None }
+        Record {
+            id,
+            taken,
+            name,
+            partitions,
+            begun_until,
+            scheduled_until: None,
+            manual_until: None,
+            fault: None,
+        }
     }
 
     pub(super) fn key(&self) -> Vec<u8> {
@@ -72,6 +85,7 @@ impl Record {
             created: self.taken / 1_000_000,
             scheduled: self.scheduled_until.is_some(),
             until: self.until(),
+            fault: self.fault,
         }
     }
 }

@@ -1,13 +1,14 @@
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clock::{Clock, SimClock};
 use meta_client::MetaService;
 use meta_client::memory::MemoryService;
 use namespace::{BackupChange, BackupHolds, BackupState, Command, PlacementChange};
-use status::admin::AdminAnswer;
+use status::admin::{AdminAnswer, FileFault};
 use status::backup::BackupRequest;
+use status::damage::DamagedBackup;
 use store::Space;
 use types::Nanos;
 
@@ -23,6 +24,7 @@ struct Cluster {
     partitions: [Arc<MemoryService>; 2],
     level: AtomicU32,
     free: AtomicU64,
+    damaged: Mutex<Option<Vec<DamagedBackup>>>,
 }
 
 impl Installation for Arc<Cluster> {
@@ -36,6 +38,10 @@ impl Installation for Arc<Cluster> {
 
     fn space(&self) -> Space {
         Space { total: TOTAL, free: self.free.load(Ordering::Relaxed) }
+    }
+
+    fn damaged_backups(&self) -> Option<Vec<DamagedBackup>> {
+        self.damaged.lock().unwrap().clone()
     }
 }
 
@@ -55,7 +61,12 @@ impl Bench {
         for (partition, level) in partitions.iter().zip(levels) {
             partition.run(Command::Placement(PlacementChange::RaiseLevel { level }));
         }
-        let cluster = Arc::new(Cluster { partitions, level: AtomicU32::new(2), free: AtomicU64::new(TOTAL) });
+        let cluster = Arc::new(Cluster {
+            partitions,
+            level: AtomicU32::new(2),
+            free: AtomicU64::new(TOTAL),
+            damaged: Mutex::default(),
+        });
         let clock = Arc::new(SimClock::new(Nanos(1_800_000_000_000_000_000)));
         Bench { protector: Protector::new(Arc::clone(&cluster), clock.clone()), cluster, clock }
     }
@@ -113,6 +124,23 @@ async fn a_manual_backup_is_protected_for_its_days_and_an_abandoned_one_briefly(
     assert_eq!(bench.after(DAY).await, [0; 0]);
     let late = bench.ask(BackupRequest::Keep { taken: 1, name: "file".into(), days: 1 }).await;
     assert!(matches!(late, AdminAnswer::Refused { .. }), "its data may be gone: {late:?}");
+}
+
+#[tokio::test]
+async fn the_list_shows_damage_until_a_current_check_finds_none() {
+    let bench = Bench::new();
+    let (id, fault) = (bench.take(1, 2).await, FileFault::Missing);
+    bench.take(2, 2).await;
+    for (checked, listed) in [
+        (Some(vec![DamagedBackup { id, fault }]), Some(fault)),
+        (None, Some(fault)),
+        (Some(Vec::new()), None),
+    ] {
+        *bench.cluster.damaged.lock().unwrap() = checked;
+        assert_eq!(bench.after(1).await, [1, 2]);
+        let AdminAnswer::Backups(all) = bench.ask(BackupRequest::List).await else { panic!("no list") };
+        assert_eq!(Vec::from_iter(all.backups.iter().map(|backup| backup.fault)), [None, listed]);
+    }
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Brings the partitions in line with the records: closes and releases backups, and sets the limit on held space.
+//! Closes and releases backups as their records say, notes their damage, and sets the limit on held space.
 //!
 //! A lack of space never ends a protection. It lowers the limit, which pauses the rewrites that would need further holds.
 
@@ -62,6 +62,7 @@ impl Protector {
         let found = join_all(partitions.iter().map(|partition| holds_of(partition.as_ref()))).await;
         let found: Vec<Option<BackupHolds>> = found.into_iter().map(Result::ok).collect();
         let protected = self.drop_ended(records, &found).await?;
+        self.note_damage(&protected).await?;
 
         let held: u64 = found.iter().flatten().map(|holds| holds.bytes).sum();
         let (space, is_complete) = (self.installation.space(), found.iter().all(Option::is_some));
@@ -78,6 +79,18 @@ impl Protector {
             *self.summary.lock().unwrap_or_else(PoisonError::into_inner) = Some(summary);
         }
         aligned.into_iter().try_fold(false, |has_more, one| Ok(has_more | one?))
+    }
+
+    async fn note_damage(&self, protected: &BTreeMap<u64, Record>) -> Result<(), ProtectionError> {
+        let Some(damaged) = self.installation.damaged_backups() else { return Ok(()) };
+        let faults: BTreeMap<_, _> = damaged.into_iter().map(|backup| (backup.id, backup.fault)).collect();
+        for (id, record) in protected {
+            let fault = faults.get(id).copied();
+            if record.fault != fault {
+                self.store(&Record { fault, ..record.clone() }).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Deletes the records that have expired, or that a partition does not protect. Returns the others by ID.

@@ -13,6 +13,7 @@ use tokio::task::spawn_blocking;
 use types::Nanos;
 
 use super::{ScheduledBackups, leader};
+use crate::protection::record::Record;
 use crate::{Head, Replica};
 
 const PART: u64 = 1 << 20;
@@ -20,8 +21,8 @@ const PART: u64 = 1 << 20;
 impl ScheduledBackups {
     /// The backups, newest first, with their protection as this replica knows it.
     pub(crate) async fn list(&self, replica: &Replica) -> anyhow::Result<Vec<BackupFile>> {
-        let ids = leader::records(replica).into_iter().map(|record| (record.taken, record.id)).collect();
-        Ok(self.files(ids).await?.into_iter().map(|(file, _)| file).collect())
+        let records = leader::records(replica).into_iter().map(|record| (record.taken, record)).collect();
+        Ok(self.files(records).await?.into_iter().map(|(file, _)| file).collect())
     }
 
     /// The content of a backup. The name is compared with the list, and never used as a path.
@@ -38,20 +39,22 @@ impl ScheduledBackups {
         Ok(body)
     }
 
-    /// `ids` are those of the protected backups, by [`Head::taken`].
-    async fn files(&self, ids: BTreeMap<u64, u64>) -> anyhow::Result<Vec<(BackupFile, PathBuf)>> {
+    /// `records` are those of the protected backups, by [`Head::taken`].
+    async fn files(&self, records: BTreeMap<u64, Record>) -> anyhow::Result<Vec<(BackupFile, PathBuf)>> {
         let why = "no backups are scheduled; set --backup-dir, or the chart value cluster.metadata.backup; \
                    `holdfast metadata backups --protected` lists manual ones";
         let directory = self.directory.clone().context(why)?;
         let describe = move |(head, path): (Head, PathBuf)| {
             let (name, bytes) = (path.file_name()?.to_str()?.to_owned(), path.metadata().ok()?.len());
+            let record = records.get(&head.taken());
             Some((
                 BackupFile {
                     name,
                     created: head.made.secs() as u64,
                     entry: head.position.index,
                     bytes,
-                    protection_id: ids.get(&head.taken()).copied(),
+                    protection_id: record.map(|record| record.id),
+                    fault: record.and_then(|record| record.fault),
                 },
                 path,
             ))

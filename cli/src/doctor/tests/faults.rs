@@ -41,6 +41,9 @@ pub const ALL: &[Fault] = &[
     ("readability Failure [db]", "holdfast fsck", |w| damage(w, "lost")),
     ("readability Failure [db]", "holdfast fsck", |w| damage(w, "missing")),
     ("readability Warning [db]", "holdfast fsck", |w| damage(w, "unavailable")),
+    ("readability Warning []", "metadata backups --protected", |w| {
+        w.report().data.readability = parsed(json!({"backups": [{"id": 7, "fault": "lost"}]}))
+    }),
     ("readability Warning [web]", "policy get apps/web", |w| {
         w.overview.claims[1].policy = parsed(json!({
             "redundancy": "replica:3", "compression": "", "encryption": "", "dedupe": false, "tier": "local",

@@ -1,6 +1,7 @@
 //! The check of what can be read, and of how it is stored. It shows the results of the leader's background check.
 
 use status::admin::FileFault;
+use status::damage::{DamagedBackup, LOST_BACKUP_ADVICE};
 use status::finding::Severity::Warning;
 use status::text::{listed, shell_word};
 
@@ -31,6 +32,20 @@ fn unreadable(facts: &Facts<'_>, found: &mut Vec<Problem>) {
             advice: advice.into(),
             command: facts.holdfast("fsck"),
             claims: facts.claims(|claim| claim.volume == damage.volume),
+        });
+    }
+    for (fault, summary) in DamagedBackup::summaries(&all.backups) {
+        let advice = match fault {
+            FileFault::Lost => LOST_BACKUP_ADVICE,
+            _ => "take a new metadata backup, which does not need that data",
+        };
+        found.push(Problem {
+            severity: Warning,
+            summary,
+            cause: "files were compacted or deduplicated after these backups, and their old copies cannot be read".into(),
+            advice: advice.into(),
+            command: facts.holdfast("metadata backups --protected"),
+            claims: Vec::new(),
         });
     }
 }

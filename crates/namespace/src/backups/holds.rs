@@ -1,9 +1,10 @@
 //! Which extents a protected backup may name, and the holds that a rewrite takes on them.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
 use types::{BLOCK, Errno, ExtentId};
 
-use super::rows;
+use super::rows::{self, BackupState, class};
 use crate::keys;
 use crate::row;
 use crate::row::data::Extent;
@@ -13,6 +14,37 @@ use crate::tx::{Outcome, Tx};
 /// Whether this backup, which is 0 for none, may name an extent.
 pub(crate) fn may_name(rows: &dyn Rows, number: u64, id: ExtentId) -> Result<bool, RowsError> {
     Ok(number > 0 && row::get::<u64>(rows, &rows::mark_key(number, id))?.is_none_or(|mark| id.counter < mark))
+}
+
+/// The protected backups for which any of these sorted extents is held, newest first.
+///
+/// A hold belongs to one backup, and also serves the older ones up to the first whose mark excludes the extent. So the backups are
+/// visited from the newest on, with the lowest counter that is still served in each session.
+pub(crate) fn backups_holding(rows: &dyn Rows, extents: &[ExtentId]) -> Result<Vec<u64>, RowsError> {
+    let (Some(first), Some(last)) = (extents.first(), extents.last()) else { return Ok(Vec::new()) };
+    let (prefix, mut backups) = (rows::prefix(class::BACKUP), Vec::new());
+    row::scan(rows, &prefix, &keys::after(&prefix), true, &mut |key, state: BackupState| {
+        backups.push((keys::last_u64(key), state));
+        true
+    })?;
+    let (mut served, mut holding) = (BTreeMap::new(), Vec::new());
+    for (number, state) in backups {
+        let (from, to) = (rows::hold_key(number, *first), keys::after(&rows::hold_key(number, *last)));
+        rows.scan(&from, &to, false, &mut |key, _| {
+            if let Some(id) = rows::held_extent(key).filter(|id| extents.binary_search(id).is_ok()) {
+                let lowest: &mut ExtentId = served.entry((id.volume, id.session)).or_insert(id);
+                *lowest = id.min(*lowest);
+            }
+            true
+        })?;
+        for (session, id) in core::mem::take(&mut served) {
+            if may_name(rows, number, id)? {
+                served.insert(session, id);
+            }
+        }
+        holding.extend((state != BackupState::Released && !served.is_empty()).then_some(number));
+    }
+    Ok(holding)
 }
 
 impl rows::Totals {

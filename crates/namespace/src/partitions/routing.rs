@@ -90,7 +90,8 @@ impl Query {
                 PlacementQuery::Extents { volume, .. }
                 | PlacementQuery::Parts { volume, .. }
                 | PlacementQuery::Uses { volume, .. }
-                | PlacementQuery::Path { volume, .. },
+                | PlacementQuery::Path { volume, .. }
+                | PlacementQuery::Backups { volume, .. },
             )
             | Query::Snapshots(
                 SnapshotQuery::Catalog(volume)

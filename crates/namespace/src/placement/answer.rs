@@ -9,7 +9,7 @@ use crate::row::data::{Extent, Map, MapData};
 use crate::row::placement::{Closed, OpenLayout, Record};
 use crate::rows::{Rows, RowsError};
 use crate::tx::live_inode;
-use crate::{answer, deletion, level, map, restored, row};
+use crate::{answer, backups, deletion, level, map, restored, row};
 
 pub(crate) fn answer(rows: &dyn Rows, query: &PlacementQuery) -> Result<PlacementAnswer, RowsError> {
     match query {
@@ -28,6 +28,9 @@ pub(crate) fn answer(rows: &dyn Rows, query: &PlacementQuery) -> Result<Placemen
         PlacementQuery::Uses { volume, from, look } => uses::page(rows, *volume, *from, *look as usize),
         PlacementQuery::Path { volume, ino, snapshot } => {
             uses::path(rows, *volume, *ino, *snapshot).map(PlacementAnswer::Path)
+        }
+        PlacementQuery::Backups { extents, .. } => {
+            backups::holds::backups_holding(rows, extents).map(PlacementAnswer::Backups)
         }
         PlacementQuery::ChangedVolumes { .. } => {
             Ok(PlacementAnswer::ChangedVolumes(Vec::from([crate::VolumeChanges::default()])))

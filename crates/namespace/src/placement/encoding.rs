@@ -40,6 +40,7 @@ wire_enum!(PlacementQuery {
     6 => ChangedVolumes { since },
     7 => Uses { volume, from, look },
     8 => Path { volume, ino, snapshot },
+    9 => Backups { volume, extents },
 });
 
 wire_enum!(PlacementAnswer {
@@ -51,4 +52,5 @@ wire_enum!(PlacementAnswer {
     6 => ChangedVolumes(partitions),
     7 => Uses { uses, next },
     8 => Path(path),
+    9 => Backups(numbers),
 });

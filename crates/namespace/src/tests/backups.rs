@@ -7,8 +7,9 @@ use types::{Errno, ExtentId, Ino, VolumeId, VolumeOptions};
 use super::{ROOT, World, done};
 use crate::backups::rows::{self, class};
 use crate::{
-    Answer, BackupChange, BackupHolds, Command, Envelope, Fault, PlacementChange, Query, Reply, Segment,
-    SnapshotChange, SnapshotId, check, encode_envelope, forget_backups, lookup_backup_holds,
+    Answer, BackupChange, BackupHolds, Command, Envelope, Fault, PlacementAnswer, PlacementChange,
+    PlacementQuery, Query, Reply, Segment, SnapshotChange, SnapshotId, check, encode_envelope,
+    forget_backups, lookup_backup_holds,
 };
 
 const VOLUME: VolumeId = VolumeId(1);
@@ -188,6 +189,32 @@ fn each_extent_lasts_as_long_as_the_backups_that_name_it_in_any_order_of_release
         }
         assert!(!world.rows.0.keys().any(|key| key.starts_with(&rows::prefix(class::MARK))), "{order:?}");
     }
+}
+
+#[test]
+fn a_held_extent_is_traced_to_the_backups_that_name_it() {
+    let mut world = World::protecting();
+    let [(a, first), (b, second), (_, unheld)] = [(1, "a"), (2, "b"), (3, "c")].map(|(number, name)| {
+        let file = world.in_pieces(name, 2);
+        world.back_up(number);
+        file
+    });
+    world.compact(a).unwrap();
+    world.compact(b).unwrap();
+    world.back_up(4);
+    let holding = |world: &World, extents: &[ExtentId]| {
+        let query = PlacementQuery::Backups { volume: VOLUME, extents: extents.to_vec() };
+        let Answer::Placement(PlacementAnswer::Backups(numbers)) = world.ask(Query::Placement(query)) else {
+            panic!("no backups")
+        };
+        numbers
+    };
+    assert_eq!(holding(&world, &first[1..]), [3, 2, 1]);
+    assert_eq!(holding(&world, &second), [3, 2]);
+    assert_eq!(holding(&world, &[first[0], second[1], unheld[0]]), [3, 2, 1]);
+    assert_eq!(holding(&world, &unheld), [0; 0]);
+    world.release_backup(3);
+    assert_eq!(holding(&world, &second), [2]);
 }
 
 #[test]

@@ -2,6 +2,9 @@
 //!
 //! A pass checks the volumes whose rows have changed, and all of them if the disks have. The pause after it grows with the rows that it
 //! has read, so it takes a small share of the leader's time. Every result says whether the disks have changed since.
+//!
+//! Between two changes of the disks, new rows name only data that was just made durable. So a result without faults stays true, and
+//! only a result with faults can be outdated, by a deletion or a repair. Those are checked again sooner.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -12,7 +15,7 @@ use extents::Group;
 use meta_client::VolumeWatch;
 use namespace::VolumeInfo;
 use status::admin::FileFault;
-use status::damage::{Readability, SnapshotData, StoredData, VolumeDamage};
+use status::damage::{DamagedBackup, Readability, SnapshotData, StoredData, VolumeDamage};
 use status::snapshot::SnapshotReport;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -24,7 +27,7 @@ use crate::driver::{Driver, DriverError, locked};
 use crate::offload::Ownership;
 
 /// The pause after a pass: at least this long, and this much more for each row. It ends after a tenth if the disks change,
-/// or if a fragment cannot be repaired.
+/// or if a fragment cannot be repaired. While any volume has a fault, a row counts a tenth.
 const PAUSE: Duration = Duration::from_secs(5);
 const PAUSE_PER_ROW: Duration = Duration::from_millis(1);
 const URGENT_DIVISOR: u32 = 10;
@@ -163,8 +166,15 @@ impl Monitor {
                 self.state().last_pass.iter_mut().for_each(|pass| pass.knew_all_volumes = false);
                 0
             });
-            pause = PAUSE.max(PAUSE_PER_ROW * u32::try_from(rows).unwrap_or(u32::MAX));
+            pause = self.pause_after(rows);
         }
+    }
+
+    /// How long to wait after a pass that has read so many rows.
+    pub(crate) fn pause_after(&self, rows: usize) -> Duration {
+        let has_faults = self.state().volumes.values().any(|(_, checked)| checked.may_improve);
+        let per_row = if has_faults { PAUSE_PER_ROW / URGENT_DIVISOR } else { PAUSE_PER_ROW };
+        PAUSE.max(per_row * u32::try_from(rows).unwrap_or(u32::MAX))
     }
 
     /// Looks at the disks as the driver knows them, and returns the current generation.
@@ -256,9 +266,9 @@ impl Monitor {
 
     /// The last result for a volume.
     pub fn stored(&self, volume: VolumeId) -> Option<StoredData> {
-        let state = self.state();
+        let (now, state) = (self.observe(), self.state());
         let (generation, checked) = state.volumes.get(&volume)?;
-        let is_current = *generation == state.generation;
+        let is_current = *generation == now;
         let damage = checked.stored.damage.clone().filter(|damage| is_shown(damage.fault, is_current));
         Some(StoredData { is_current, damage, ..checked.stored.clone() })
     }
@@ -290,18 +300,21 @@ impl Monitor {
         };
         let (mut damaged, mut reasons) = (Vec::new(), BTreeSet::new());
         for (generation, checked) in state.volumes.values() {
-            let shown = |damage: &&VolumeDamage| is_shown(damage.fault, *generation == state.generation);
+            let is_current = *generation == state.generation;
+            report.backups.extend(checked.backups.iter().filter(|backup| is_shown(backup.fault, is_current)));
+            reasons.extend(&checked.may_return);
+            let shown = |damage: &&VolumeDamage| is_shown(damage.fault, is_current);
             let Some(damage) = checked.stored.damage.as_ref().filter(shown) else { continue };
             let [lost, missing, unavailable] = checked.files;
             report.lost_files += lost;
             report.missing_files += missing;
             report.unavailable_files += unavailable;
             report.damaged_snapshots += damage.snapshot_count;
-            reasons.extend(&checked.may_return);
             damaged.push(damage);
         }
         damaged.sort_by_key(|damage| Reverse(damage.fault.severity()));
         report.volumes = damaged.into_iter().take(LISTED_MAX).cloned().collect();
+        report.backups = DamagedBackup::merged(report.backups);
         report.may_return = reasons.into_iter().cloned().collect();
         report
     }

@@ -10,12 +10,13 @@ use namespace::{
     SnapshotQuery, VolumeInfo, query,
 };
 use status::admin::{CheckPage, FileFault};
+use status::damage::DamagedBackup;
 use store::DiskId;
 use types::{ExtentId, FragmentId, VolumeId};
 
-use super::LOOK;
 use super::files::{self, Names};
 use super::health::{BUCKET_UNKNOWN, away, verdict};
+use super::{LOOK, backup_queries, has_missing};
 
 /// The reason why data that has moved since a backup returns.
 const MOVED: &str =
@@ -109,7 +110,14 @@ impl Faults {
         for volume in &volumes {
             self.list_volume(rows, volume, &owners, &mut page)?;
         }
-        if page.files.iter().any(|file| file.fault == FileFault::Missing) {
+        let faulty: Vec<(ExtentId, FileFault)> = self.extents.into_iter().collect();
+        for of_volume in faulty.chunk_by(|a, b| a.0.volume == b.0.volume) {
+            for (fault, question) in backup_queries(of_volume[0].0.volume, of_volume.iter().copied()) {
+                let PlacementAnswer::Backups(ids) = ask(rows, question)? else { return Err(unexpected()) };
+                page.backups.extend(ids.into_iter().map(|id| DamagedBackup { id, fault }));
+            }
+        }
+        if has_missing(&page) {
             page.may_return = self.may_return;
         }
         Ok(page)

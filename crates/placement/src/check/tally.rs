@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use namespace::{MapPosition, VolumeInfo};
 use status::admin::FileFault;
-use status::damage::{StoredData, VolumeDamage};
+use status::damage::{DamagedBackup, StoredData, VolumeDamage};
 use types::{Redundancy, VolumeId};
 
 use super::files::{self, Names};
 use super::health::{Health, Probe};
-use super::{Uses, catalog, next_extents, next_uses};
+use super::{Uses, catalog, damaged_backups, next_extents, next_uses};
 use crate::driver::DriverError;
 use crate::records::Goal;
 
@@ -58,6 +58,8 @@ pub(super) struct Checked {
     pub(super) files: [u64; 3],
     /// Its damaged snapshots, by number.
     pub(super) snapshots: BTreeMap<u64, FileFault>,
+    /// The backups for which some of its faulty extents are held.
+    pub(super) backups: Vec<DamagedBackup>,
     /// The number of its newest snapshot; 0 without any.
     pub(super) newest: u64,
     pub(super) may_return: Vec<String>,
@@ -82,10 +84,12 @@ pub(super) async fn check(
     let is_related = |id: VolumeId| id == volume.id || catalog.ancestors.contains(&id);
     let converts = |goal: Goal| goal.volume().is_some_and(is_related);
     let is_converting = driver.records().active_jobs().any(|job| converts(job.goal));
-    let (mut own, mut rows, mut after) = (Tally::default(), 0, None);
+    let (mut own, mut rows, mut after, mut backups) = (Tally::default(), 0, None, Vec::new());
     loop {
         let (health, next) = next_extents(probe, volume.id, after).await?;
         rows += health.len();
+        backups.extend(damaged_backups(driver, volume.id, &health).await?);
+        backups = DamagedBackup::merged(backups);
         health.into_values().for_each(|health| own.add(health));
         after = next;
         if after.is_none() {
@@ -134,7 +138,9 @@ pub(super) async fn check(
     let is_below = volume.options.redundancy.is_some()
         && used.copies.keys().any(|has| has.as_copies().width() < wanted_copies);
     let is_degraded = used.copies.iter().any(|(has, copies)| *copies < has.as_copies().width());
-    let is_missing = all_faults().any(|fault| fault == FileFault::Missing);
+    let is_missing = all_faults()
+        .chain(backups.iter().map(|backup| backup.fault))
+        .any(|fault| fault == FileFault::Missing);
     let fewest = if damage.is_some() { Some(0) } else { used.copies.values().min().copied() };
     Ok(Checked {
         may_improve: own.has_faults || damage.is_some() || is_below || is_degraded,
@@ -156,6 +162,7 @@ pub(super) async fn check(
         own,
         ancestors,
         snapshots,
+        backups,
         rows,
     })
 }

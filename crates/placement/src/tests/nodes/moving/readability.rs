@@ -3,8 +3,11 @@
 use std::sync::Arc;
 
 use extents::BadCopy;
-use namespace::{Command, ExtentRow, Reply, SnapshotChange, SnapshotId};
+use namespace::{
+    BackupChange, Command, ExtentRow, PlacementChange, Reply, Segment, SnapshotChange, SnapshotId,
+};
 use status::admin::{AdminAnswer, AdminRequest, CheckPage, FileFault, JobState};
+use status::damage::DamagedBackup;
 use store::FragmentStore;
 use types::{Epoch, Ino, Nanos, VolumeId, VolumeOptions};
 
@@ -26,6 +29,7 @@ impl Nodes {
             let AdminAnswer::Checked(page) = answer else { panic!("{answer:?}") };
             all.files.extend(page.files);
             all.snapshots.extend(page.snapshots);
+            all.backups.extend(page.backups);
             all.may_return.extend(page.may_return);
             all.skipped.extend(page.skipped);
             cursor = page.next;
@@ -213,6 +217,36 @@ async fn the_monitor_follows_the_disks_and_spares_idle_volumes() {
     nodes.disks[&10].set_broken(false);
     nodes.arrive(10).await;
     assert_eq!(monitor.report().unavailable_files, 0, "the disk is back");
+}
+
+#[tokio::test]
+async fn a_backup_whose_kept_data_is_lost_is_named_until_it_is_released() {
+    let (nodes, mount, rows) = Nodes::with_files(1, &[10], 2).await;
+    nodes.driver.raise_level(2).await.expect("raised");
+    let change = |change| nodes.cluster.service.run(Command::Placement(PlacementChange::Backups(change)));
+    for step in [BackupChange::SetLimit(u64::MAX), BackupChange::Open(7), BackupChange::Close(7)] {
+        assert_eq!(change(step), Reply::Done);
+    }
+    let (monitor, mut backlog) = (Monitor::new(Arc::clone(&nodes.driver)), Backlog::default());
+    monitor.pass(&mut backlog).await.expect("checked");
+    let relaxed = monitor.pause_after(1_000_000);
+
+    // Compaction moves the first file to a new extent, and the old one is lost.
+    nodes.drop_copy(&rows[0]).await;
+    let (ino, new) = (Ino(nodes.check(None).await.files[0].ino), mount.seal().await);
+    let whole = |row: &ExtentRow| vec![Segment { start: 0, len: row.plain_len, extent: row.id, offset: 0 }];
+    let rewrite = Command::Rewrite { ino, from: whole(&rows[0]), extents: vec![new], to: whole(&new) };
+    assert!(!matches!(mount.session.call(rewrite).await.expect("rewritten"), Reply::Failed(_)));
+    nodes.drop_copy(&rows[1]).await;
+    let (page, lost) = (nodes.check(None).await, [DamagedBackup { id: 7, fault: FileFault::Lost }]);
+    assert_eq!((named(&page), &page.backups[..]), (vec!["v /f1".to_owned()], &lost[..]));
+    monitor.pass(&mut backlog).await.expect("checked");
+    assert_eq!(monitor.report().backups, lost);
+    assert_eq!(monitor.pause_after(1_000_000) * 10, relaxed, "a fault is checked again sooner");
+
+    assert_eq!(change(BackupChange::Release(7)), Reply::Left(0));
+    monitor.pass(&mut backlog).await.expect("checked");
+    assert_eq!((nodes.check(None).await.backups, monitor.report().backups), (vec![], vec![]));
 }
 
 #[tokio::test]
