@@ -27,13 +27,7 @@ pub(crate) fn allows(who: &Caller, attr: &Attr, acl: Option<&[u8]>, wanted: Acce
             || attr.kind == FileKind::Directory
             || attr.mode & ANY_EXECUTE != 0;
     }
-    let class = match acl {
-        _ if who.uid == attr.uid => attr.mode >> 6,
-        Some(acl) => return namespace::acl_allows(acl, attr.gid, who.uid, &|gid| who.is_in(gid), wanted.0),
-        None if who.is_in(attr.gid) => attr.mode >> 3,
-        None => attr.mode,
-    };
-    Access(class as u16 & 0o7).contains(wanted)
+    attr.allows(acl, who.uid, &|gid| who.is_in(gid), wanted.0)
 }
 
 /// Whether a directory lets the caller remove only what the caller owns.

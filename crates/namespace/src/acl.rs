@@ -63,6 +63,20 @@ pub fn acl_allows(list: &[u8], gid: u32, uid: u32, is_in: &dyn Fn(u32) -> bool, 
     }
 }
 
+impl crate::Attr {
+    /// Whether the mode and the access list grant all of the `wanted` bits to a user without privileges.
+    pub fn allows(&self, acl: Option<&[u8]>, uid: u32, is_in: &dyn Fn(u32) -> bool, wanted: u16) -> bool {
+        let class = match acl {
+            _ if uid == self.uid => self.mode >> 6,
+            // Linux ignores a list whose mask is empty.
+            Some(acl) if self.mode & 0o070 != 0 => return acl_allows(acl, self.gid, uid, is_in, wanted),
+            _ if is_in(self.gid) => self.mode >> 3,
+            _ => self.mode,
+        };
+        class & u32::from(wanted) == u32::from(wanted)
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Entry {
     tag: u16,

@@ -11,9 +11,12 @@ use crate::references::Place;
 /// How often other mounts may make and remove a name within one open(2).
 const RACES_MAX: u32 = 1_000;
 
-/// Permissions of the owner.
-const READ: u32 = 0o400;
-const WRITE: u32 = 0o200;
+/// The permission bits of one class of users.
+const READ: u16 = 0o4;
+const WRITE: u16 = 0o2;
+
+const STICKY: u32 = 0o1000;
+const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 
 impl SharedMount {
     /// open(2) with `O_CREAT`, mkdir(2), mknod(2), symlink(2): `op` creates the inode at `place`.
@@ -81,7 +84,7 @@ impl SharedMount {
     async fn open_existing(&self, ctx: Ctx, place: &Place, flags: OpenFlags) -> Result<Outcome, Errno> {
         let entering = self.entering.begin();
         let Shown { attr, stamp, .. } = self.find_shown(ctx, place).await?;
-        if !surely_may_open(ctx, &attr, flags) {
+        if !self.surely_may_open(ctx, place, &attr, flags).await? {
             return Err(Errno::ESTALE);
         }
         let id = self.references.add(&attr, Some(place.clone()));
@@ -100,12 +103,35 @@ impl SharedMount {
             }
         }
     }
-}
 
-/// Whether the kernel would let the caller open a file, and clear no bits for it. Only of its owner does a request tell enough: others
-/// may need groups, capabilities or ACLs, and be refused for an unmapped owner, a sticky directory or `O_NOATIME`.
-fn surely_may_open(ctx: Ctx, attr: &Attr, flags: OpenFlags) -> bool {
-    let needed = if flags.read { READ } else { 0 } | if flags.write || flags.truncate { WRITE } else { 0 };
-    let is_plain = attr.kind == FileKind::File && without_set_id(attr.mode) == attr.mode;
-    is_plain && ctx.cred.uid == attr.uid && attr.mode & needed == needed
+    /// Whether the kernel would let the caller open a file, and clear no bits for it.
+    async fn surely_may_open(
+        &self,
+        ctx: Ctx,
+        place: &Place,
+        attr: &Attr,
+        flags: OpenFlags,
+    ) -> Result<bool, Errno> {
+        let wanted =
+            if flags.read { READ } else { 0 } | if flags.write || flags.truncate { WRITE } else { 0 };
+        if attr.kind != FileKind::File || without_set_id(attr.mode) != attr.mode {
+            return Ok(false);
+        }
+        if ctx.cred.uid == attr.uid {
+            return Ok(
+                attr.allows(None, attr.uid, &|_| false, wanted) || ctx.surely_has_access(attr, None, wanted)
+            );
+        }
+        // Only owners may use `O_NOATIME`. In a sticky directory, `fs.protected_regular` refuses a stranger's file.
+        let dir = self.shown(ctx, || Op::GetAttr { ino: place.parent.ino() }).await?.attr;
+        if flags.keeps_atime || dir.mode & STICKY != 0 && dir.uid != attr.uid {
+            return Ok(false);
+        }
+        let acl = match self.run(Op::GetXattr { ino: attr.ino, name: ACCESS_ACL.to_vec() }, ctx).await {
+            Ok(Outcome::Bytes(acl)) => Some(acl),
+            Err(Errno::ENODATA) => None,
+            other => return other.map(|_| false),
+        };
+        Ok(ctx.surely_has_access(attr, acl.as_deref(), wanted))
+    }
 }

@@ -4,6 +4,8 @@
 //! caller. Left are set-id bits that go, and names of attributes that only the privileged see. On a mount that can be
 //! id-mapped only requests that make an inode name a user; for others the caller's process is looked up.
 
+mod access;
+
 use std::fs;
 use std::time::Duration;
 
@@ -190,6 +192,17 @@ fn has_mapped_ids(mounts: &str) -> bool {
     options.flat_map(|options| options.split(',')).any(|option| option == "idmapped")
 }
 
+/// Whether a process is in the user namespace of this one.
+fn shares_user_namespace(pid: u32) -> bool {
+    let namespace = |of: &str| fs::read_link(format!("/proc/{of}/ns/user")).ok();
+    namespace("self").is_some_and(|ours| namespace(&pid.to_string()) == Some(ours))
+}
+
+/// A field of proc_pid_status(5).
+fn field_of<'a>(status: &'a str, name: &str) -> Option<&'a str> {
+    status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}
+
 impl Process {
     /// `None` if it is not visible from here.
     fn look(pid: u32) -> Option<Process> {
@@ -198,13 +211,12 @@ impl Process {
         }
         let process = Process::parse(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?)?;
         // Capabilities in a user namespace of its own are none here.
-        let namespace = |of: &str| fs::read_link(format!("/proc/{of}/ns/user")).ok();
-        let is_ours = namespace("self").is_some_and(|ours| namespace(&pid.to_string()) == Some(ours));
-        Some(Process { capabilities: if is_ours { process.capabilities } else { 0 }, ..process })
+        let capabilities = if shares_user_namespace(pid) { process.capabilities } else { 0 };
+        Some(Process { capabilities, ..process })
     }
 
     fn parse(status: &str) -> Option<Process> {
-        let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+        let field = |name| field_of(status, name);
         let uid = field("Uid")?.split_ascii_whitespace().nth(3)?.parse().ok()?;
         let capabilities = u64::from_str_radix(field("CapEff")?.trim(), 16).ok()?;
         Some(Process { uid, capabilities })

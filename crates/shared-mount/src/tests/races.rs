@@ -1,5 +1,6 @@
 //! Names that another mount changes between two requests of one system call, and the node IDs that the kernel gets then.
 
+use std::os::unix::fs::MetadataExt;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,10 +58,14 @@ impl Mount {
 
     /// open(2) with `O_CREAT`, after a lookup that found nothing.
     async fn open_as(&self, cred: Cred, name: &str, flags: OpenFlags) -> Result<Ino, Errno> {
+        self.open_by(Ctx { cred, ..self.ctx(0) }, name, flags).await
+    }
+
+    async fn open_by(&self, ctx: Ctx, name: &str, flags: OpenFlags) -> Result<Ino, Errno> {
         let open = Some(OpenFlags { exclusive: false, ..flags });
         let op =
             Op::Create { parent: TOP, name: name.into(), kind: NewKind::File, mode: 0o644, umask: 0, open };
-        match self.shared.serve(op, Ctx { cred, ..self.ctx(0) }).await? {
+        match self.shared.serve(op, ctx).await? {
             Outcome::Created { attr, .. } => Ok(attr.ino),
             other => panic!("open {name}: {other:?}"),
         }
@@ -307,4 +312,29 @@ async fn the_kernel_decides_where_a_creator_may_lack_the_permission() {
         assert_eq!(other.open_as(cred, "f", flags).await, expected, "{mode:o}, {cred:?}, {flags:?}");
     }
     assert_eq!(one.read(ino, 0, 9).await, Ok(b"data".to_vec()));
+}
+
+#[tokio::test]
+async fn a_visible_creator_opens_the_file_of_another_user_if_it_has_the_permission() {
+    let world = World::new();
+    let [one, other] = [world.mount().await, world.mount().await];
+    let (ino, _) = one.create("log").await;
+    let change = async |ino, mode, uid| {
+        let set = SetAttr { mode: Some(mode), uid: Some(uid), ..SetAttr::default() };
+        one.run(Op::SetAttr { ino, set, kill_priv: false, by_path: false }).await.expect("chown and chmod");
+    };
+    let this = std::fs::metadata("/proc/self").expect("this process");
+    let (cred, owner) = (Cred { uid: this.uid(), gid: this.gid() }, this.uid() + 1);
+    let open = async |cred, flags| {
+        other.open_by(Ctx { cred, pid: std::process::id(), ..other.ctx(0) }, "log", flags).await
+    };
+    change(ino, 0o666, owner).await;
+    assert_eq!(open(cred, READ_WRITE).await, Ok(ino));
+    assert_eq!(open(cred, OpenFlags { keeps_atime: true, ..READ_WRITE }).await, Err(Errno::ESTALE));
+    let borrowed = Cred { uid: owner + 1, ..cred };
+    assert_eq!(open(borrowed, READ_WRITE).await, Err(Errno::ESTALE), "its groups are not known");
+    change(TOP, 0o1777, owner + 1).await;
+    assert_eq!(open(cred, READ_WRITE).await, Err(Errno::ESTALE), "a stranger's file in a sticky directory");
+    change(TOP, 0o1777, owner).await;
+    assert_eq!(open(cred, READ_WRITE).await, Ok(ino));
 }
