@@ -21,6 +21,7 @@ pub fn of_process(credentials: Option<&Credentials>) -> MemberFigures {
         kernel: KERNEL.clone(),
         time_ms: admin_api::now() * 1_000,
         certificate: credentials.map(crate::certificate::describe),
+        sizing: Some(crate::sizing::describe()),
         ..MemberFigures::default()
     }
 }

@@ -73,6 +73,7 @@ pub fn blank_report() -> Report {
         replication: None,
         metadata: Some(metadata),
         memory: None,
+        sizing: Some(status::sizing::SizingReport::default()),
         certificate: Some(CertificateReport {
             signed_by: None,
             trusted: Vec::new(),

@@ -29,6 +29,7 @@ use crate::routes::{
     ADMIN, BACKUP, CHECKPOINT, EVICT, FAIL_DISK, HEALTHZ, LEAVE, LOCKS, METRICS, QUOTA, READYZ, SESSIONS,
     STATUS, V1,
 };
+use crate::sizing::with_sizing;
 use crate::stream::Streamed;
 
 /// The most connections that are served at a time; further ones wait to be accepted.
@@ -254,12 +255,12 @@ pub async fn answer(call: Call, pages: &dyn Pages, admin: bool) -> Reply {
             Some(live) => (
                 StatusCode::OK,
                 OPEN_METRICS,
-                metrics::text(&with_network(live.report), live.operations, &pages.usage().await),
+                metrics::text(&with_sizing(with_network(live.report)), live.operations, &pages.usage().await),
             ),
         },
         (&Method::GET, STATUS) if admin => match pages.gather().await {
             None => stopping,
-            Some(live) => match serde_json::to_string(&with_network(live.report)) {
+            Some(live) => match serde_json::to_string(&with_sizing(with_network(live.report))) {
                 Ok(body) => (StatusCode::OK, "application/json", body),
                 Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, text, format!("{error}\n")),
             },

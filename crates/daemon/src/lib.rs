@@ -3,6 +3,7 @@
 //! | module | has |
 //! |---|---|
 //! | `startup`, `runtime`, `signals`, `stdout` | startup steps, tokio runtimes, SIGINT and SIGTERM, the `ready:` line |
+//! | `sizing` | the number of threads and the memory budget |
 //! | `starting` | the status of a process that is not serving yet |
 //! | `data_dir` | the layout of a data directory, and its lock |
 //! | `member`, `registration` | cluster membership: the certificate, the metadata connection, the node's incarnation |
@@ -34,6 +35,7 @@ pub mod registration;
 pub mod rejections;
 pub mod runtime;
 pub mod signals;
+pub mod sizing;
 pub mod starting;
 pub mod startup;
 pub mod stdout;

@@ -10,6 +10,7 @@ mod network;
 mod owner_quotas;
 mod placement;
 mod replication;
+mod sizing;
 mod snapshots;
 mod volumes;
 
@@ -377,6 +378,7 @@ fn registry(report: &Report) -> Registry {
         let help = "1 if the certificate or its CA expires soon, is invalid, or cannot be renewed";
         registry.register("certificate_warning", help, warning);
     }
+    report.sizing.iter().for_each(|report| sizing::register(&mut registry, report));
     counters(&mut registry, report);
     registry.register(
         "starts",

@@ -8,8 +8,13 @@ pub fn on_this_thread() -> anyhow::Result<Runtime> {
     Builder::new_current_thread().enable_all().build().context("cannot start a runtime")
 }
 
-/// A multi-threaded runtime for servers.
+/// A multi-threaded runtime for servers, with the threads of the process's [sizing](crate::sizing).
 pub fn on_workers() -> anyhow::Result<Runtime> {
     let mut builder = Builder::new_multi_thread();
-    builder.worker_threads(2).enable_all().thread_name("worker").build().context("cannot start a runtime")
+    builder
+        .worker_threads(budget::sizing().threads)
+        .enable_all()
+        .thread_name("worker")
+        .build()
+        .context("cannot start a runtime")
 }

@@ -27,7 +27,7 @@ pub struct Tuning {
     pub threads: Option<u64>,
     /// 1: requests are kept as for a kernel that does not give them again.
     pub slots: Option<u64>,
-    /// Threads that read requests from the kernel.
+    /// Threads that always read requests from the kernel.
     pub readers: Option<u64>,
     /// Milliseconds after the start of a cluster's metadata service in which no node is given up.
     pub cold_ms: Option<u64>,
@@ -39,6 +39,8 @@ pub struct Tuning {
     pub rollback_ms: Option<u64>,
     /// Milliseconds for which a dead object stays in the bucket.
     pub bucket_grace_ms: Option<u64>,
+    /// Microseconds of sleep for each MiB that is processed: see [`process::simulate_work`].
+    pub sleep_us_per_mib: Option<u64>,
 }
 
 impl Tuning {
@@ -86,6 +88,7 @@ impl Tuning {
                 "intent_rate" => &mut tuning.intent_rate,
                 "rollback_ms" => &mut tuning.rollback_ms,
                 "bucket_grace_ms" => &mut tuning.bucket_grace_ms,
+                "sleep_us_per_mib" => &mut tuning.sleep_us_per_mib,
                 _ => bail!("unknown key {key}"),
             };
             *field = Some(value);

@@ -13,6 +13,7 @@
 //! | `bucket` | the state of the bucket, and the temperature of data |
 //! | `certificate` | the state of a process's certificate |
 //! | `network` | the connections of a process, and their transports |
+//! | `sizing` | the threads and the memory budget of a process |
 //! | `sessions`, `locks` | entries of the session and lock listings |
 //! | `leases` | the leases of shared mounts, and the files that are contended |
 //! | `partitions` | the partitions of the metadata |
@@ -52,6 +53,7 @@ pub mod replication;
 mod report;
 pub mod scrub;
 mod sessions;
+pub mod sizing;
 pub mod snapshot;
 pub mod text;
 pub mod token;

@@ -59,6 +59,8 @@ pub struct MemberFigures {
     pub time_ms: u64,
     /// Its certificate, in a cluster.
     pub certificate: Option<CertificateReport>,
+    /// Its threads and its memory. Releases before 0.3 do not report them.
+    pub sizing: Option<crate::sizing::SizingReport>,
     /// Its ID in the Raft group, if it is a metadata replica.
     pub replica: Option<String>,
     /// One entry for each volume that it has mounted.

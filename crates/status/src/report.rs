@@ -101,6 +101,9 @@ pub struct Report {
     /// The bounds of its memory, of a process with mounts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemoryReport>,
+    /// Its threads and its memory budget.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sizing: Option<crate::sizing::SizingReport>,
     /// Its certificate, in a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<CertificateReport>,
@@ -469,6 +472,7 @@ impl Report {
             replication: None,
             metadata: None,
             memory: None,
+            sizing: None,
             certificate: None,
             network: None,
             refused: BTreeMap::new(),

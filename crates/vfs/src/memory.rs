@@ -38,8 +38,9 @@ impl Memory {
 }
 
 impl Default for Memory {
+    /// The budgets of this process's plan.
     fn default() -> Memory {
-        Memory::new(MemoryPlan::default())
+        Memory::new(budget::sizing().plan)
     }
 }
 

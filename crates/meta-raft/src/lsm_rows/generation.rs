@@ -13,8 +13,9 @@ use super::{Room, RowsOpenError, check, room};
 use crate::record::Position;
 use crate::rows::{Applied, INSTALLED_KEY, LOG_KEY, RowView, SyncError, read_position};
 
-/// Bytes of decoded blocks that are kept in memory.
+/// Bytes of decoded blocks that are kept in memory, with the default memory budget and at most.
 const CACHE: u64 = 32 << 20;
+const CACHE_MAX: u64 = 4 << 30;
 
 /// Syncs that a view may outlive. Each pins a memtable and superseded tables, so one that lives on is ended.
 const VIEW_SYNCS: u64 = 3;
@@ -75,7 +76,7 @@ impl Generation {
     fn open_tree(path: &Path, number: u64) -> Result<Generation, RowsOpenError> {
         let (seqno, visible) = (SequenceNumberCounter::default(), SequenceNumberCounter::default());
         let tree = Config::new(path, seqno.clone(), visible.clone())
-            .use_cache(Arc::new(Cache::with_capacity_bytes(CACHE)))
+            .use_cache(Arc::new(Cache::with_capacity_bytes(budget::sizing().plan.scale(CACHE, CACHE_MAX))))
             .open()
             .map_err(|error| RowsOpenError::of(path, error))?;
         let committed = tree.get_highest_seqno().map_or(0, |highest| highest + 1);
