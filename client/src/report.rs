@@ -41,6 +41,8 @@ pub async fn mount_report(mounts: &Mounts, one: &Mounted, volume: Option<&Volume
         file_cache_bytes: figures.file_cache.bytes,
         file_cache_opens: figures.file_cache.opens,
         map_misses: figures.files.map_misses,
+        read_ahead_bytes: figures.files.read_ahead.fetched_bytes,
+        read_ahead_unused_bytes: figures.files.read_ahead.unused_bytes,
         nodes: figures.files.nodes,
         flush_failures: figures.files.flush_failures,
         lost: figures.files.lost,

@@ -57,11 +57,6 @@ impl MemoryPlan {
         if capped > base { capped } else { base }
     }
 
-    /// The most bytes of extents that one mount caches: a quarter, so that several readers find room.
-    pub const fn read_ahead_of_mount(&self) -> u64 {
-        self.read_ahead / 4
-    }
-
     /// The most bytes of puts in flight on one of so many disks.
     pub const fn puts_of_disk(&self, disks: u64) -> u64 {
         let share = self.puts / if disks == 0 { 1 } else { disks };

@@ -436,6 +436,16 @@ fn counters(registry: &mut Registry, report: &Report) {
     counter("client_intents", "Syncs served by the intent log", None, "volume", mounts(|m| m.intents));
     let help = "Lookups of a file's map that waited for the metadata service";
     counter("client_map_misses", help, None, "volume", mounts(|m| m.map_misses));
+    let help = "Bytes fetched by read-ahead";
+    counter("client_read_ahead", help, Some(Unit::Bytes), "volume", mounts(|m| m.read_ahead_bytes));
+    let help = "Bytes fetched by read-ahead and discarded without being read";
+    counter(
+        "client_read_ahead_unused",
+        help,
+        Some(Unit::Bytes),
+        "volume",
+        mounts(|m| m.read_ahead_unused_bytes),
+    );
     let help = "Opens served by the node's file cache";
     counter("client_file_cache_opens", help, None, "volume", mounts(|m| m.file_cache_opens));
     let help = "Files that lost unflushed writes";

@@ -38,6 +38,7 @@ struct State {
     hung: bool,
     /// What reads fail with.
     unread: Option<IoError>,
+    before_reads: Option<ReadHook>,
     /// The longest fragment that is taken.
     longest: u32,
     /// Calls of `grown_space`.
@@ -46,6 +47,15 @@ struct State {
     epochs: BTreeMap<GroupId, Epoch>,
     /// That of all fragments.
     temperature: Temperature,
+}
+
+#[derive(Clone)]
+struct ReadHook(Arc<dyn Fn(u64) -> StoreFuture<()> + Send + Sync>);
+
+impl std::fmt::Debug for ReadHook {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ReadHook")
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -86,6 +96,7 @@ impl MemoryStore {
                 broken: false,
                 hung: false,
                 unread: None,
+                before_reads: None,
                 longest: u32::MAX,
                 measurements: 0,
                 fragments,
@@ -112,6 +123,20 @@ impl MemoryStore {
     /// From now on reads fail: with [`IoError::Gone`] as those of a disk that cannot be reached; or no longer.
     pub fn fail_reads(&self, with: Option<IoError>) {
         self.state().unread = with;
+    }
+
+    /// From now on each call that reads passes its number of bytes to `hook`, and answers when the hook's future resolves.
+    pub fn before_reads(&self, hook: impl Fn(u64) -> StoreFuture<()> + Send + Sync + 'static) {
+        self.state().before_reads = Some(ReadHook(Arc::new(hook)));
+    }
+
+    fn after_hook<T: Send + 'static>(&self, bytes: usize, read: StoreFuture<T>) -> StoreFuture<T> {
+        let Some(ReadHook(hook)) = self.state().before_reads.clone() else { return read };
+        let delay = hook(bytes as u64);
+        Box::pin(async move {
+            delay.await;
+            read.await
+        })
     }
 
     /// From now on there is no run of blocks for a fragment of more stored bytes than this.
@@ -240,7 +265,16 @@ impl FragmentStore for MemoryStore {
     }
 
     fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {
-        self.with(|state| state.read(id, range))
+        self.after_hook(range.len(), self.with(|state| state.read(id, range)))
+    }
+
+    fn read_many(
+        &self,
+        reads: Vec<(FragmentId, Range<u32>)>,
+    ) -> StoreFuture<Vec<Result<Verified, ReadError>>> {
+        let bytes = reads.iter().map(|(_, range)| range.len()).sum();
+        let reads = reads.into_iter().map(|(id, range)| self.with(|state| state.read(id, range)));
+        self.after_hook(bytes, Box::pin(futures_util::future::join_all(reads)))
     }
 
     fn check(&self, id: FragmentId) -> StoreFuture<Result<Checked, ReadError>> {

@@ -31,6 +31,7 @@ pub(crate) fn mismatch(outcome: &Outcome) -> Errno {
         Outcome::Opened { .. } => "Opened",
         Outcome::Passthrough { .. } => "Passthrough",
         Outcome::Bytes(_) => "Bytes",
+        Outcome::Chunks(_) => "Chunks",
         Outcome::Written(_) => "Written",
         Outcome::Offset(_) => "Offset",
         Outcome::Entries(_) => "Entries",

@@ -42,7 +42,7 @@ fn keeps_atime(flags: i32) -> bool {
 
 /// How one read is done, by the flags of its open file. `fills_pages`: it is not on behalf of a process.
 pub(crate) fn read_flags(flags: i32, fills_pages: bool) -> ReadFlags {
-    ReadFlags { direct: is_direct(flags), keeps_atime: keeps_atime(flags), fills_pages }
+    ReadFlags { direct: is_direct(flags), keeps_atime: keeps_atime(flags), fills_pages, vectored: true }
 }
 
 /// How one write is done. `flags`: those of the open file, and what this call adds by itself (pwritev2(2), io_submit(2)).

@@ -204,6 +204,12 @@ pub struct MountReport {
     /// Lookups of a file's map that waited for the metadata service, since the engine started.
     #[serde(default)]
     pub map_misses: u64,
+    /// Bytes that read-ahead has fetched since the mount.
+    #[serde(default)]
+    pub read_ahead_bytes: u64,
+    /// Those that were discarded without being read.
+    #[serde(default)]
+    pub read_ahead_unused_bytes: u64,
     /// Inodes that are remembered.
     pub nodes: u64,
     /// Flushes of a file that failed since the mount; their data waits for the next.

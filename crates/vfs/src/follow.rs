@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use device::Bytes;
 use extents::{CurrentRow, Extents, ReadExtentError};
 use meta_client::{Session, WriteBackClient};
 use namespace::{Answer, ExtentRow, live_extent, row_of_extent};
@@ -29,7 +30,7 @@ pub(crate) async fn read_extent(
     client: &WriteBackClient,
     row: &ExtentRow,
     range: Range<u32>,
-) -> Result<Vec<u8>, ReadExtentError> {
+) -> Result<Bytes, ReadExtentError> {
     let follow = || async move {
         let now = current_row(client.session(), row.id).await;
         if now != CurrentRow::Live(*row) && now != CurrentRow::Unknown {

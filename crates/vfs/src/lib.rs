@@ -86,6 +86,8 @@ pub use op::{
     Ctx, Handle, Listed, Op, OpenFlags, Outcome, ReadFlags, RenameFlags, SeekTo, StatFs, TimeToLive,
     WriteFlags,
 };
+pub use read::Chunks;
+pub use read_ahead::ReadAheadFigures;
 pub use resent::StaleKernelState;
 
 pub use space::DiskReservations;

@@ -9,7 +9,6 @@ use namespace::{Attr, FileKind};
 use types::{BLOCK, Dseq, Errno, Grant, Ino, Nanos};
 
 use crate::op::{Handle, OpenFlags};
-use crate::read_ahead::ReadAhead;
 use crate::shared::Leased;
 use crate::space::Charge;
 
@@ -81,8 +80,6 @@ pub(crate) struct NodeState {
     pub(crate) touched: Option<Nanos>,
     /// The atime moved since attributes were last told.
     pub(crate) atime_is_untold: bool,
-    /// Where it is read.
-    pub(crate) stream: ReadAhead,
     /// Handles that were told of late errors after they were opened: serial and count.
     pub(crate) told: Vec<(u32, u32)>,
     /// On a shared mount: the leases under which the other fields were learned.

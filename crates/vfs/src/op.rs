@@ -9,6 +9,8 @@ use namespace::{
 };
 use types::Ino;
 
+use crate::read::Chunks;
+
 /// The caller, and the number of its request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ctx {
@@ -56,6 +58,8 @@ pub struct ReadFlags {
     pub keeps_atime: bool,
     /// The kernel is filling its page cache, for a cached read, a mapping or sendfile(2).
     pub fills_pages: bool,
+    /// The caller takes [`Outcome::Chunks`], which saves a copy.
+    pub vectored: bool,
 }
 
 /// How one write is done, beyond how its file is open.
@@ -155,7 +159,7 @@ pub enum Op {
     Link { ino: Ino, parent: Ino, name: Vec<u8> },
     /// open(2): `Opened`, or `Passthrough`.
     Open { ino: Ino, flags: OpenFlags },
-    /// pread(2): `Bytes`, shorter only at the end of the file.
+    /// pread(2): `Bytes`, or `Chunks` if the flags allow it; shorter only at the end of the file.
     Read { ino: Ino, handle: Handle, offset: u64, len: u32, flags: ReadFlags },
     /// pwritev2(2): `Written`.
     Write { ino: Ino, handle: Handle, offset: u64, data: Vec<u8>, flags: WriteFlags },
@@ -279,6 +283,7 @@ pub enum Outcome {
         direct: bool,
     },
     Bytes(Vec<u8>),
+    Chunks(Chunks),
     Written(u32),
     Offset(u64),
     Entries(Vec<Listed>),

@@ -1,250 +1,225 @@
-//! Read-ahead: extents that a sequential reader will need next are read into a bounded cache.
+//! Read-ahead: fetches the data that sequential readers will need next.
 //!
-//! Extents never change and their ids are never used again, so what is kept of one is right for ever: what shows of it
-//! in a file is asked of the rows at each read. Only sequential readers fill the memory; others would only empty it.
+//! It fetches the ranges that the file's map names, in batches. Extents never change, and every read compares its own map with
+//! the batch's, so a batch needs no invalidation: where the file has changed, the read fetches its own bytes.
+//!
+//! | module | has |
+//! |---|---|
+//! | `readers` | the detection of streams among the reads of a file |
+//! | `stream` | the window of a stream |
+//! | `batch` | the calls that fetch a range, and their results |
+//! | `memory` | the budget, and each stream's share |
 
-use std::collections::{HashMap, VecDeque};
+mod batch;
+mod memory;
+mod readers;
+mod stream;
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use budget::{Budget, Share};
-use extents::ReadExtentError;
-use namespace::ExtentRow;
-use tokio::sync::OnceCell;
-use types::{EXTENT_MAX, ExtentId};
+use budget::Budget;
+use extents::{Access, bucket_span};
+use namespace::{Answer, Query};
+use rustc_hash::FxHashMap;
+use tokio::runtime::Handle as Runtime;
+use types::Ino;
 
+pub(crate) use self::batch::Batch;
+use self::memory::Pool;
+pub use self::memory::ReadAheadFigures;
+#[cfg(test)]
+pub(crate) use self::readers::IDLE;
+use self::readers::Readers;
+use self::stream::Order;
+use crate::op::Handle;
+use crate::read::Part;
 use crate::volume::Volume;
 
-/// How far ahead of a reader extents are read, at most.
-const AHEAD_MAX: u64 = 8 << 20;
+const SHARDS: usize = 16;
 
-/// And at least: the extent that is read, the next one, and those at both ends, have to stay.
-const AHEAD_MIN: u64 = 2 * EXTENT_MAX;
+/// The most files of a shard whose readers are remembered.
+const FILES_MAX: usize = 256;
 
-/// After so many calls of [`ExtentCache::trim`] without a read nothing is kept.
-const IDLE: u32 = 10;
+/// The most segments of a batch.
+const SEGMENTS: u32 = 4096;
 
-/// How far from where the last read ended the next one of a sequential reader begins: the kernel reads ahead with
-/// several requests at once, which overtake each other.
-const NEAR: u64 = 512 << 10;
+/// A file of at most this many bytes is fetched whole when its start is read.
+const SMALL_FILE: u64 = 256 << 10;
 
-/// How many bytes are read one behind the other before the reader counts as sequential.
-const SEQUENTIAL: u64 = 512 << 10;
+/// So many small files can be fetched whole before one of them is read to its end.
+const WHOLE_FILE_CREDITS: u32 = 128;
 
-/// Where the readers of a file are.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+/// A read, as far as read-ahead is concerned.
+pub(crate) struct Read {
+    pub(crate) handle: Handle,
+    /// It ends at or before `size`.
+    pub(crate) range: Range<u64>,
+    /// The committed size of the file, or `u64::MAX` if that is unknown.
+    pub(crate) size: u64,
+    pub(crate) is_direct: bool,
+}
+
+/// The read-ahead of one mount.
 pub(crate) struct ReadAhead {
-    /// Where the furthest of the last reads ended.
-    end: u64,
-    /// Bytes that were read one behind the other.
-    run: u64,
-    /// Up to here extents were asked for already.
-    ahead: u64,
+    shards: [Mutex<FxHashMap<Ino, Readers>>; SHARDS],
+    pool: Arc<Pool>,
+    whole_file_credits: AtomicU32,
 }
 
 impl ReadAhead {
-    /// Takes notice of a read of `len` bytes at `offset`. Answers the range that is to be read ahead, which may be
-    /// empty and reaches `most` bytes far; `None` if the reader is not sequential.
-    pub(crate) fn note(&mut self, offset: u64, len: u64, most: u64) -> Option<std::ops::Range<u64>> {
-        let end = offset.saturating_add(len);
-        if offset > self.end.saturating_add(NEAR) || end.saturating_add(NEAR) < self.end {
-            *self = ReadAhead { end, run: len, ahead: 0 };
-            return None;
+    pub(crate) fn new(budget: &Arc<Budget>) -> Arc<ReadAhead> {
+        Arc::new(ReadAhead {
+            shards: std::array::from_fn(|_| Mutex::default()),
+            pool: Pool::new(budget),
+            whole_file_credits: AtomicU32::new(WHOLE_FILE_CREDITS),
+        })
+    }
+
+    /// Takes note of a read, and starts to fetch what its reader will need next. Returns the batches that overlap the read, in
+    /// the order of the file. Without a Tokio runtime, nothing is read ahead.
+    pub(crate) async fn note(
+        self: &Arc<Self>,
+        volume: &Arc<Volume>,
+        ino: Ino,
+        read: &Read,
+    ) -> Vec<Arc<Batch>> {
+        let Range { start, end } = read.range;
+        if start >= end || end > types::FILE_SIZE_MAX || (start == 0 && end == read.size) {
+            return Vec::new();
         }
-        self.run = self.run.saturating_add(end.saturating_sub(self.end));
-        self.end = self.end.max(end);
-        if self.run < SEQUENTIAL {
-            return None;
+        let Ok(runtime) = Runtime::try_current() else { return Vec::new() };
+        if read.size <= SMALL_FILE && !read.is_direct && self.should_fetch_whole(ino, read) {
+            return Box::pin(self.fetch_whole(volume, ino, read)).await.into_iter().collect();
         }
-        // As much ahead as was read already, in steps of half of it.
-        let window = self.run.next_power_of_two().clamp(EXTENT_MAX, most.max(EXTENT_MAX));
-        let from = self.ahead.max(self.end);
-        let to = self.end.saturating_add(window);
-        if to.saturating_sub(from) < window / 2 {
-            return Some(from..from);
+        let (batches, order) = self.with_readers(ino, |readers| readers.note(read, &self.pool));
+        if let Some(order) = order {
+            volume.prefetch_map(ino, end);
+            runtime.spawn(Arc::clone(self).fetch_batch(Arc::clone(volume), ino, order));
         }
-        self.ahead = to;
-        Some(from..to)
-    }
-}
-
-/// Whole extents in memory.
-pub(crate) struct ExtentCache {
-    state: Mutex<State>,
-}
-
-#[derive(Default)]
-struct State {
-    share: Share,
-    /// The most bytes that this mount caches, whatever the others leave.
-    most: u64,
-    /// Calls of [`ExtentCache::trim`] since the last read.
-    idle: u32,
-    slots: HashMap<ExtentId, Arc<CachedExtent>>,
-    /// The oldest first.
-    order: VecDeque<ExtentId>,
-    bytes: u64,
-}
-
-/// An extent that is, or is to be, in memory.
-pub(crate) struct CachedExtent {
-    row: ExtentRow,
-    bytes: OnceCell<Vec<u8>>,
-}
-
-impl CachedExtent {
-    /// The extent's bytes, verified; read by the first caller. After an error, or if that call is dropped, the next
-    /// caller reads.
-    pub(crate) async fn get(&self, volume: &Volume) -> Result<&[u8], ReadExtentError> {
-        let read = self.bytes.get_or_try_init(|| volume.read(&self.row, 0..self.row.plain_len));
-        read.await.map(Vec::as_slice)
-    }
-}
-
-impl ExtentCache {
-    /// An empty cache of at most `most` bytes, which count for `budget`.
-    pub(crate) fn new(budget: &Arc<Budget>, most: u64) -> ExtentCache {
-        ExtentCache { state: Mutex::new(State { share: budget.join(), most, ..State::default() }) }
+        batches
     }
 
-    /// How far ahead of a reader extents can be read: half of what can be kept, so that two readers do not push out what the
-    /// other one waits for. `None` if that is so little that one reader would push out what it reads itself.
-    pub(crate) fn reach(&self) -> Option<u64> {
-        let reach = self.state().room() / 2;
-        (reach >= AHEAD_MIN).then_some(reach.min(AHEAD_MAX))
+    /// Drops what was read ahead for an open file that is closed.
+    pub(crate) fn close(&self, ino: Ino, handle: Handle) {
+        let mut shard = self.shard(ino);
+        if shard.get_mut(&ino).is_some_and(|readers| !readers.close(handle)) {
+            shard.remove(&ino);
+        }
     }
 
-    /// Forgets what others need the memory of, and after a while without readers everything.
+    /// Drops what idle readers hold. To be called once a second.
     pub(crate) fn trim(&self) {
-        let mut state = self.state();
-        state.idle = state.idle.saturating_add(1);
-        let is_idle = state.idle > IDLE;
-        state.evict(if is_idle { 0 } else { 1 });
-    }
-
-    /// The extent, if it is kept.
-    pub(crate) fn find(&self, id: ExtentId) -> Option<Arc<CachedExtent>> {
-        let mut state = self.state();
-        state.idle = 0;
-        state.slots.get(&id).cloned()
-    }
-
-    /// The cache entry of the extent, and whether it is new. The oldest ones are evicted for it; a reader that holds
-    /// one keeps it alive.
-    pub(crate) fn keep(&self, row: &ExtentRow) -> (Arc<CachedExtent>, bool) {
-        let mut state = self.state();
-        state.idle = 0;
-        if let Some(slot) = state.slots.get(&row.id) {
-            return (Arc::clone(slot), false);
-        }
-        let slot = Arc::new(CachedExtent { row: *row, bytes: OnceCell::new() });
-        state.bytes += u64::from(row.plain_len);
-        state.slots.insert(row.id, Arc::clone(&slot));
-        state.order.push_back(row.id);
-        state.evict(1);
-        (slot, true)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl State {
-    fn room(&self) -> u64 {
-        self.share.room().min(self.most)
-    }
-
-    /// The oldest go until the others have room; `least` stay whatever there is, and none if that is 0.
-    fn evict(&mut self, least: usize) {
-        while (least == 0 || self.bytes > self.room())
-            && self.order.len() > least
-            && let Some(oldest) = self.order.pop_front()
-        {
-            let gone = self.slots.remove(&oldest);
-            self.bytes -= gone.map_or(0, |slot| u64::from(slot.row.plain_len));
-        }
-        self.share.hold(self.bytes);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{AHEAD_MAX, Budget, ExtentCache, IDLE, ReadAhead};
-    use namespace::ExtentRow;
-    use types::{EXTENT_MAX, ExtentId, GroupId, LayoutId, SessionId, VolumeId};
-
-    const PAGE: u64 = 128 << 10;
-
-    /// What a mount caches here.
-    const MOST: u64 = 16 * EXTENT_MAX;
-
-    #[test]
-    fn a_sequential_reader_is_read_ahead_of_and_no_byte_twice() {
-        let mut stream = ReadAhead::default();
-        let (mut asked, mut widest) = (0, 0);
-        for at in 0..1024 {
-            // Every other pair of requests comes in the wrong order.
-            let at = if at % 4 < 2 { at } else { at ^ 1 };
-            let Some(range) = stream.note(at * PAGE, PAGE, AHEAD_MAX) else {
-                assert!(at < 6, "{at}");
-                continue;
-            };
-            if !range.is_empty() {
-                assert!(range.start >= asked, "{range:?} after {asked}");
-                asked = range.end;
+        let is_memory_short = self.pool.is_short();
+        for shard in &self.shards {
+            let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
+            shard.retain(|_, readers| readers.tick(is_memory_short));
+            if shard.is_empty() {
+                shard.shrink_to_fit();
             }
-            widest = widest.max(asked.saturating_sub((at + 1) * PAGE));
-            assert!(at < 16 || asked > (at + 1) * PAGE, "the reader has overtaken it at {at}");
-        }
-        assert!((AHEAD_MAX / 2..=AHEAD_MAX + 2 * PAGE).contains(&widest), "{widest}");
-    }
-
-    #[test]
-    fn a_random_reader_is_not() {
-        let mut stream = ReadAhead::default();
-        for at in 0..1000_u64 {
-            let offset = at.wrapping_mul(0x9e37_79b9_7f4a_7c15) % (1 << 40);
-            assert_eq!(stream.note(offset, 4096, AHEAD_MAX), None);
-        }
-        for _ in 0..1000 {
-            assert_eq!(stream.note(0, 4096, AHEAD_MAX), None, "the same place again and again");
         }
     }
 
-    #[test]
-    fn what_is_kept_is_bounded_and_the_oldest_goes() {
-        let budget = Budget::new(1 << 30, 0);
-        let kept = ExtentCache::new(&budget, MOST);
-        let row = |counter| ExtentRow {
-            id: ExtentId { volume: VolumeId(1), session: SessionId(1), counter },
-            group: GroupId(1),
-            layout: LayoutId(0),
-            codec: types::Codec::PLAIN,
-            plain_len: EXTENT_MAX as u32,
-            stored_len: EXTENT_MAX as u32,
-            content_crc: 0,
-            blob: None,
+    pub(crate) fn figures(&self) -> ReadAheadFigures {
+        self.pool.figures()
+    }
+
+    /// Each small file that is fetched whole costs a credit, and each that is read to its end earns two. A program that reads
+    /// only headers therefore soon fetches only those.
+    fn should_fetch_whole(&self, ino: Ino, read: &Read) -> bool {
+        let update = |change: fn(u32) -> Option<u32>| {
+            self.whole_file_credits.fetch_update(Ordering::Relaxed, Ordering::Relaxed, change).is_ok()
         };
-        for counter in 1..=100 {
-            assert!(kept.keep(&row(counter)).1);
-            assert!(!kept.keep(&row(counter)).1);
+        if read.range.end == read.size {
+            update(|credits| Some(WHOLE_FILE_CREDITS.min(credits + 2)));
         }
-        let there = (1..=100).filter(|counter| kept.find(row(*counter).id).is_some()).count() as u64;
-        assert_eq!(there * EXTENT_MAX, MOST);
-        assert!(kept.find(row(100).id).is_some() && kept.find(row(1).id).is_none());
-
-        // Others that hold much, and no reader here.
-        let mut others = budget.join();
-        assert!(others.try_hold(800 << 20));
-        let left = || kept.state().bytes;
-        kept.trim();
-        assert_eq!(left(), MOST, "there is enough for both");
-        others.hold(1 << 30);
-        kept.trim();
-        assert_eq!((left(), kept.reach()), (EXTENT_MAX, None), "the last one, which a reader may wait for");
-        for _ in 0..IDLE {
-            kept.trim();
-        }
-        assert_eq!((left(), kept.find(row(100).id).is_some()), (0, false));
+        read.range.start == 0
+            && !self.with_readers(ino, |readers| readers.has_start())
+            && update(|credits| credits.checked_sub(1))
     }
+
+    /// Fetches a small file in one call. The kernel would ask for it in up to four steps, each of which costs a round trip.
+    async fn fetch_whole(&self, volume: &Arc<Volume>, ino: Ino, read: &Read) -> Option<Arc<Batch>> {
+        let account = self.pool.account();
+        let memory = account.reserve(read.size)?;
+        let (parts, end) = parts_of(volume, ino, 0..read.size).await;
+        let (batch, calls) = Batch::plan(0..end, parts, &[], memory);
+        let batch = Arc::new(batch);
+        self.with_readers(ino, |readers| readers.add_whole(read, Arc::clone(&batch), account));
+        for call in calls {
+            call.run(Arc::clone(volume), Access::Random).await;
+        }
+        Some(batch)
+    }
+
+    /// Reads the map of an ordered batch, hands the batch to its stream, and fetches it. No read waits for the map: until the
+    /// stream has the batch, reads fetch their own bytes.
+    async fn fetch_batch(self: Arc<Self>, volume: Arc<Volume>, ino: Ino, order: Order) {
+        let Order { range, reach, memory } = order;
+        let account = Arc::clone(&memory.account);
+        let (mut parts, mut end) = parts_of(&volume, ino, range.clone()).await;
+        // The extents of one span share a GET only if they are in the same batch.
+        if let Some(span) = parts.last().and_then(|last| bucket_span(&last.extent))
+            && end < reach
+        {
+            let (more, _) = parts_of(&volume, ino, end..reach).await;
+            for part in more.into_iter().take_while(|part| bucket_span(&part.extent) == Some(span)) {
+                end = part.end();
+                match parts.last_mut().filter(|last| last.is_continued_by(&part)) {
+                    Some(last) => last.within.end = part.within.end,
+                    None => parts.push(part),
+                }
+            }
+        }
+        let found = self.shard(ino).get_mut(&ino).and_then(|readers| {
+            let range = readers.stream(&account)?.run.end.clamp(range.start, end)..end;
+            Some((readers.reusable(&account, &range), range))
+        });
+        let Some((reusable, range)) = found else { return };
+        let parts = parts.iter().filter_map(|part| part.clip(&range)).collect();
+        let (batch, calls) = Batch::plan(range, parts, &reusable, memory);
+        drop(reusable);
+        match self.shard(ino).get_mut(&ino).and_then(|readers| readers.stream(&account)) {
+            Some(stream) => stream.receive(Arc::new(batch)),
+            None => return,
+        }
+        // Separate tasks verify and decode in parallel. The reader needs the first call soonest, so that runs here.
+        let mut calls = calls.into_iter().map(|call| call.run(Arc::clone(&volume), Access::Stream));
+        let first = calls.next();
+        calls.for_each(|call| drop(tokio::spawn(call)));
+        if let Some(first) = first {
+            first.await;
+        }
+    }
+
+    fn with_readers<T>(&self, ino: Ino, work: impl FnOnce(&mut Readers) -> T) -> T {
+        let mut shard = self.shard(ino);
+        if shard.len() >= FILES_MAX && !shard.contains_key(&ino) {
+            // An eighth goes at once, so that the search is rare.
+            let mut files: Vec<_> =
+                shard.iter().map(|(ino, readers)| (readers.holds_memory(), !readers.idle, *ino)).collect();
+            files.sort_unstable();
+            files[..FILES_MAX / 8].iter().for_each(|(_, _, ino)| drop(shard.remove(ino)));
+        }
+        work(shard.entry(ino).or_default())
+    }
+
+    fn shard(&self, ino: Ino) -> MutexGuard<'_, FxHashMap<Ino, Readers>> {
+        self.shards[ino.0 as usize % SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The parts of a range, and the offset up to which they are complete. After an error there are none: a read will report it.
+async fn parts_of(volume: &Volume, ino: Ino, range: Range<u64>) -> (Vec<Part>, u64) {
+    let query = Query::Map { volume: volume.id(), ino, start: range.start, end: range.end, max: SEGMENTS };
+    let Ok(Answer::Map { segments, attr, .. }) = volume.ask(query).await else {
+        return (Vec::new(), range.end);
+    };
+    let end = match segments.last() {
+        Some(last) if segments.len() == SEGMENTS as usize => range.end.min(last.start + last.len),
+        _ => range.end,
+    };
+    let shown = range.start..end.min(attr.size);
+    (segments.iter().filter_map(|segment| Part::of(segment, &shown)).collect(), end)
 }

@@ -12,6 +12,7 @@ mod names;
 mod owners;
 mod programs;
 mod quota;
+mod reads;
 mod streams;
 mod stress;
 mod takeover;

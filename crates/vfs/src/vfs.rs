@@ -23,7 +23,7 @@ use crate::op::{Ctx, Op, Outcome};
 use crate::orphans::Orphans;
 use crate::pending_commits::PendingCommits;
 use crate::quota::Quotas;
-use crate::read_ahead::ExtentCache;
+use crate::read_ahead::{ReadAhead, ReadAheadFigures};
 use crate::room::DiskRoom;
 use crate::shared::Pieces;
 use crate::space::{DiskReservations, Space};
@@ -70,6 +70,8 @@ pub struct Figures {
     pub lost: u64,
     /// What compaction has done.
     pub compaction: CompactionFigures,
+    /// What read-ahead has fetched and wasted.
+    pub read_ahead: ReadAheadFigures,
 }
 
 /// One mount of a volume.
@@ -82,8 +84,7 @@ pub struct Vfs {
     /// Commits on their way to the service.
     pub(crate) pending_commits: PendingCommits,
     pub(crate) compaction: Compaction,
-    /// Extents that sequential readers read.
-    pub(crate) extent_cache: ExtentCache,
+    pub(crate) read_ahead: Arc<ReadAhead>,
     pub(crate) seals: SealBudget,
     pub(crate) changes: Changes,
     pub(crate) flusher: Flusher,
@@ -125,7 +126,7 @@ impl Vfs {
             quotas: Quotas::new(),
             pending_commits: PendingCommits::default(),
             compaction: Compaction::new(&volume, &space, &flusher.flushes),
-            extent_cache: ExtentCache::new(&memory.reads, memory.plan.read_ahead_of_mount()),
+            read_ahead: ReadAhead::new(&memory.reads),
             seals: SealBudget::new(&memory.seals),
             changes: Changes::default(),
             intents: Intents::default(),
@@ -146,7 +147,7 @@ impl Vfs {
 
     /// Gives memory back that is kept for what may come, if nothing comes, or others need it more. To be called once a second.
     pub async fn trim(&self) {
-        self.extent_cache.trim();
+        self.read_ahead.trim();
         if let Some(leases) = self.leases() {
             leases.trim();
             self.expire_credit();
@@ -275,6 +276,7 @@ impl Vfs {
             flush_failures: self.flusher.failures.load(Ordering::Relaxed),
             lost: self.flusher.lost.load(Ordering::Relaxed),
             compaction: self.compaction.figures(),
+            read_ahead: self.read_ahead.figures(),
         }
     }
 

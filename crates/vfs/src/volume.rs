@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use clock::Clock;
+use device::Bytes;
 use extents::{Extents, ReadExtentError};
 use meta_client::{SessionError, WriteBackClient};
 use namespace::{Answer, Command, ExtentRow, Query, Reply};
@@ -89,7 +90,7 @@ impl Volume {
     }
 
     /// Reads a range of an extent; see [`read_extent`].
-    pub(crate) async fn read(&self, row: &ExtentRow, range: Range<u32>) -> Result<Vec<u8>, ReadExtentError> {
+    pub(crate) async fn read(&self, row: &ExtentRow, range: Range<u32>) -> Result<Bytes, ReadExtentError> {
         read_extent(&self.extents, &self.session, row, range).await
     }
 

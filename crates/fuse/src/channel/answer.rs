@@ -163,6 +163,12 @@ impl Answer for Reply {
             self.connection.reply(&self.ticket, told.map(|()| &[][..]));
             return told.map(|()| 0);
         };
+        if let Some(chunks) = &mut body.chunks {
+            chunks.allocated_mut().for_each(prefault::touch_pages);
+            process::simulate_work(chunks.len());
+            self.connection.reply_chunks(&self.ticket, chunks);
+            return Ok(body.moved);
+        }
         prefault::touch_pages(&mut body.bytes);
         let entries = body.listed.map(|mut listed| {
             // Before the reply, or it would make the next listing's attributes doubtful.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use fuse_mount::Agreed;
 use rustix::io::retry_on_intr;
 use types::Errno;
+use vfs::Chunks;
 
 use super::slots::{Purpose, RequestSlot};
 use super::waiting::Waiting;
@@ -80,8 +81,16 @@ impl Connection {
 
     /// Answers a request. `false` if the kernel did not wait for that.
     pub(super) fn reply(&self, ticket: &Ticket, result: Result<&[u8], Errno>) -> bool {
+        Connection::end(ticket, send(self.device(), ticket.unique, result))
+    }
+
+    /// Answers a read. The kernel copies the data from the buffers in which it arrived.
+    pub(super) fn reply_chunks(&self, ticket: &Ticket, chunks: &Chunks) {
+        Connection::end(ticket, send_chunks(self.device(), ticket.unique, chunks));
+    }
+
+    fn end(ticket: &Ticket, sent: io::Result<()>) -> bool {
         let unique = ticket.unique;
-        let sent = send(self.device(), unique, result);
         ticket.ends();
         match sent {
             Ok(()) => return true,
@@ -106,9 +115,7 @@ pub(super) fn send(device: BorrowedFd<'_>, unique: u64, result: Result<&[u8], Er
     let len = HEADER_LEN + body.len();
     let mut small = [0; SMALL];
     let (header, room) = small.split_at_mut(HEADER_LEN);
-    header[..4].copy_from_slice(&(len as u32).to_ne_bytes());
-    header[4..8].copy_from_slice(&(-error).to_ne_bytes());
-    header[8..].copy_from_slice(&unique.to_ne_bytes());
+    header.copy_from_slice(&out_header(unique, error, body.len()));
     let written = if let Some(room) = room.get_mut(..body.len()) {
         room.copy_from_slice(body);
         retry_on_intr(|| rustix::io::write(device, &small[..len]))
@@ -118,11 +125,44 @@ pub(super) fn send(device: BorrowedFd<'_>, unique: u64, result: Result<&[u8], Er
     Ok(written.map(drop)?)
 }
 
+fn send_chunks(device: BorrowedFd<'_>, unique: u64, chunks: &Chunks) -> io::Result<()> {
+    let mut slices = chunks.slices();
+    if slices.len() <= 1 {
+        return send(device, unique, Ok(slices.next().unwrap_or_default()));
+    }
+    let header = out_header(unique, 0, chunks.len());
+    let slices: Vec<_> = std::iter::once(&header[..]).chain(slices).map(IoSlice::new).collect();
+    Ok(retry_on_intr(|| rustix::io::writev(device, &slices)).map(drop)?)
+}
+
+/// `fuse_out_header`.
+fn out_header(unique: u64, errno: i32, body_len: usize) -> [u8; HEADER_LEN] {
+    let mut header = [0; HEADER_LEN];
+    header[..4].copy_from_slice(&((HEADER_LEN + body_len) as u32).to_ne_bytes());
+    header[4..8].copy_from_slice(&(-errno).to_ne_bytes());
+    header[8..].copy_from_slice(&unique.to_ne_bytes());
+    header
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{HEADER_LEN, SMALL, send};
+    use super::{Chunks, HEADER_LEN, SMALL, out_header, send, send_chunks};
     use std::os::fd::AsFd;
     use types::Errno;
+
+    #[test]
+    fn the_buffers_of_a_read_are_one_message() {
+        let (reader, writer) = std::os::unix::net::UnixDatagram::pair().expect("a pair");
+        for count in [0, 1, 2, 1023] {
+            let body: Vec<u8> = (0..2 * count).map(|at| at as u8).collect();
+            let mut chunks = Chunks::default();
+            body.chunks(2).for_each(|pair| chunks.push(pair.to_vec().into()));
+            send_chunks(writer.as_fd(), 6, &chunks).expect("sent");
+            let mut bytes = vec![0; 4000];
+            let len = reader.recv(&mut bytes).expect("received");
+            assert_eq!(bytes[..len], [&out_header(6, 0, body.len())[..], &body].concat());
+        }
+    }
 
     #[test]
     fn a_reply_carries_its_length_error_and_number() {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use vfs::{Handle, Listed, Outcome};
+use vfs::{Chunks, Handle, Listed, Outcome};
 
 use namespace::LockRange;
 use namespace::limits::NAME_MAX;
@@ -11,6 +11,9 @@ use types::{BLOCK, Errno};
 use super::attr::{attr_out, entry, no_entry, statx_out, type_bits};
 use super::wire::{LOCK_EXCLUSIVE, LOCK_NONE, LOCK_SHARED, Message, fopen};
 use crate::answer::{mismatch, placeholder};
+
+/// The most buffers of one reply. writev(2) takes 1,024, including the header.
+const CHUNKS_MAX: usize = 1023;
 
 /// What a request is answered with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,6 +56,8 @@ pub(super) enum Shape {
 #[derive(Default, Debug)]
 pub(super) struct Body {
     pub(super) bytes: Vec<u8>,
+    /// The data of a read, which is sent instead of `bytes`.
+    pub(super) chunks: Option<Chunks>,
     /// Bytes of files that were moved.
     pub(super) moved: u64,
     /// What came of a listing.
@@ -70,6 +75,13 @@ pub(super) struct Told {
 /// The reply that tells an outcome. `ERANGE` if a value is larger than asked for; an outcome of the wrong kind is a bug of
 /// the filesystem: `EIO`. `has_locks`: the filesystem keeps the file locks.
 pub(super) fn encode(shape: Shape, outcome: Outcome, has_locks: bool) -> Result<Body, Errno> {
+    let outcome = match (shape, outcome) {
+        (Shape::Bytes, Outcome::Chunks(chunks)) if chunks.slices().len() <= CHUNKS_MAX => {
+            return Ok(Body { moved: chunks.len() as u64, chunks: Some(chunks), ..Body::default() });
+        }
+        (Shape::Bytes, Outcome::Chunks(chunks)) => Outcome::Bytes(chunks.into_vec()),
+        (_, outcome) => outcome,
+    };
     let mut message = Message::with_room(160);
     let mut moved = 0;
     match (shape, outcome) {
@@ -126,7 +138,7 @@ pub(super) fn encode(shape: Shape, outcome: Outcome, has_locks: bool) -> Result<
         (Shape::ListingPlus { size, .. }, Outcome::Entries(entries)) => return listing(entries, size, true),
         (_, other) => return Err(mismatch(&other)),
     }
-    Ok(Body { bytes: message.0, moved, listed: None })
+    Ok(Body { bytes: message.0, chunks: None, moved, listed: None })
 }
 
 /// `fuse_open_out`.
@@ -173,7 +185,7 @@ fn listing(entries: Vec<Listed>, size: u32, plus: bool) -> Result<Body, Errno> {
         message.zeros(padded - len);
         told += 1;
     }
-    Ok(Body { bytes: message.0, moved: 0, listed: Some(Told { entries, told }) })
+    Ok(Body { bytes: message.0, chunks: None, moved: 0, listed: Some(Told { entries, told }) })
 }
 
 /// `fuse_write_out`.

@@ -116,6 +116,17 @@ fn small_replies() {
 }
 
 #[test]
+fn a_read_keeps_its_buffers_unless_they_are_too_many_for_one_call() {
+    let mut chunks = vfs::Chunks::default();
+    (0..super::CHUNKS_MAX).for_each(|_| chunks.push(vec![7].into()));
+    let read = encoded(Shape::Bytes, Outcome::Chunks(chunks.clone())).expect("bytes");
+    assert_eq!((read.chunks.as_ref(), read.moved), (Some(&chunks), 1023));
+    chunks.push(vec![7].into());
+    let read = encoded(Shape::Bytes, Outcome::Chunks(chunks)).expect("bytes");
+    assert_eq!((read.chunks, read.bytes, read.moved), (None, vec![7; 1024], 1024));
+}
+
+#[test]
 fn values_fit_or_are_refused() {
     let value = || Outcome::Bytes(b"value".to_vec());
     assert_eq!(words(&bytes(Shape::Value { size: 0 }, value()), "44"), [5, 0]);
