@@ -31,10 +31,14 @@ use crate::{
     read_key_file,
 };
 
-/// The most memory of accepted writes of one mount, unless a test wants less. All of them share one budget.
-pub const ARENA_BYTES: u64 = 64 << 20;
+/// The capacity of a new arena, which bounds the accepted writes of one mount. All arenas share one budget.
+///
+/// The maximum bounds a failover, which verifies the whole arena. A successor keeps the capacity that it finds.
+pub fn arena_bytes(plan: MemoryPlan) -> u64 {
+    plan.scale(64, 512) << 20
+}
 
-/// Threads that read requests from the kernel unless a test wants others.
+/// Threads that always read requests from the kernel, unless a test wants others.
 const READERS: usize = 2;
 
 /// How long to wait for a volume that another node has mounted. This is longer than it takes to fence a failed node.
@@ -341,7 +345,7 @@ impl Mounts {
             session: SessionOptions {
                 keys: None,
                 volume: name.to_string(),
-                arena_bytes: tuning.arena_bytes.unwrap_or(ARENA_BYTES),
+                arena_bytes: tuning.arena_bytes.unwrap_or(arena_bytes(memory.plan)),
                 memory: Arc::clone(memory),
                 service: service.clone(),
                 placement: placement.clone(),

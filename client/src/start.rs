@@ -37,7 +37,7 @@ pub struct MountOptions {
     pub open_files: Option<OwnedFd>,
     /// On a mount with passthrough: the file cache, and memory for the table of its files there, which the holder keeps.
     pub file_cache: Option<(Arc<FileCache>, OwnedFd)>,
-    /// Threads that read requests from the kernel; 2 is a good number.
+    /// Threads that always read requests from the kernel; 2 is a good number. More are added under load.
     pub threads: usize,
     /// The rest, which does not concern the kernel.
     pub session: SessionOptions,
@@ -446,8 +446,13 @@ impl Opened {
             let filesystem = cached.clone().map_or(filesystem, |cached| cached);
             // It ends with the threads that serve the mount.
             let cached = cached.as_ref().map_or_else(Weak::new, Arc::downgrade);
+            let readers = fuse::ReaderLimits {
+                min: threads,
+                max: budget::sizing().threads,
+                of_process: (session.memory.plan.requests / u64::from(kept.agreed.max_write.max(1))) as usize,
+            };
             let kernel =
-                blocking(move || fuse::Session::resume(filesystem, &kept, threads, runtime)).await??;
+                blocking(move || fuse::Session::resume(filesystem, &kept, readers, runtime)).await??;
             Ok((kernel, shared, cached, session.clock))
         };
         match served.await {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use client::mounts::ARENA_BYTES;
+use client::mounts::arena_bytes;
 use client::{DiskReservations, Keys, Memory, RunningVolume, SessionOptions, StartError, read_key_file};
 use clock::SystemClock;
 use codec::MasterKeys;
@@ -179,7 +179,7 @@ impl<'a> Opener<'a> {
         let options = SessionOptions {
             keys: self.master_keys(volume)?.map(Keys::without_holder).transpose()?,
             volume: volume.to_owned(),
-            arena_bytes: ARENA_BYTES,
+            arena_bytes: arena_bytes(self.memory.plan),
             memory: Arc::clone(&self.memory),
             service: Arc::clone(&self.service),
             placement: self.placement.clone(),

@@ -23,7 +23,8 @@ use rustix::io::Errno;
 pub const TRANSFER_MAX: u32 = types::EXTENT_MAX as u32;
 
 /// Background requests that the kernel may have in flight: read-ahead, asynchronous direct I/O, write-back of mapped
-/// pages. The kernel's own default of 12 starves a deep queue.
+/// pages. The kernel's own default of 12 starves a deep queue. The engine [raises it](crate::BackgroundControl) while
+/// many reads wait.
 pub const BACKGROUND_MAX: u16 = 64;
 
 /// From this many of them on the kernel takes the mount for congested.

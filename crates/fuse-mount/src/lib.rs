@@ -12,6 +12,7 @@
 //! | `privileged`, `fusermount` | mounting as root; mounting as a regular user |
 //! | `table` | the mount table |
 //! | `init` | the FUSE_INIT negotiation |
+//! | `control` | the limit on background requests of a live mount |
 //! | `resend` | FUSE_NOTIFY_RESEND, for a failover |
 //! | `sync` | the ioctl that makes all data of a mount durable |
 //! | `apart` | system calls that may block on replies from the calling process |
@@ -21,6 +22,7 @@
 
 mod apart;
 mod backing;
+mod control;
 mod copied;
 mod fusermount;
 mod init;
@@ -34,6 +36,7 @@ mod table;
 
 pub use apart::{apart, stay_apart};
 pub use backing::{close_backing, open_backing};
+pub use control::BackgroundControl;
 pub use copied::copy;
 pub use init::{
     Agreed, BACKGROUND_MAX, CONGESTED_FROM, Features, InitError, NEEDED, TRANSFER_MAX, WANTED, names_of,

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use types::Errno;
 use vfs::Op;
+
+use crate::shards::Shards;
 
 /// The upper bounds of the latency buckets in microseconds; one more bucket holds what took longer.
 pub const LATENCY_BOUNDS_US: [u64; 16] = [
@@ -115,7 +116,7 @@ pub struct Figures {
     by_kind: Vec<Counters>,
     running: AtomicU64,
     /// The number of waiting operations, by their time of arrival.
-    waiting: Mutex<BTreeMap<Instant, u32>>,
+    waiting: Shards<BTreeMap<Instant, u32>>,
 }
 
 impl Figures {
@@ -123,7 +124,7 @@ impl Figures {
         Figures {
             by_kind: OpKind::ALL.iter().map(|_| Counters::new()).collect(),
             running: AtomicU64::new(0),
-            waiting: Mutex::default(),
+            waiting: Shards::default(),
         }
     }
 
@@ -151,18 +152,14 @@ impl Figures {
         self.running.fetch_sub(1, Ordering::Relaxed);
     }
 
-    fn waiting(&self) -> MutexGuard<'_, BTreeMap<Instant, u32>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Notes that the operation that arrived at `start` has to wait.
-    pub(crate) fn begin_wait(&self, start: Instant) {
-        *self.waiting().entry(start).or_default() += 1;
+    /// Notes that request `unique`, which arrived at `start`, has to wait.
+    pub(crate) fn begin_wait(&self, unique: u64, start: Instant) {
+        *self.waiting.of(unique).entry(start).or_default() += 1;
     }
 
     /// Undoes [`Figures::begin_wait`].
-    pub(crate) fn end_wait(&self, start: Instant) {
-        let mut waiting = self.waiting();
+    pub(crate) fn end_wait(&self, unique: u64, start: Instant) {
+        let mut waiting = self.waiting.of(unique);
         if let Some(count @ 2..) = waiting.remove(&start) {
             waiting.insert(start, count - 1);
         }
@@ -170,7 +167,7 @@ impl Figures {
 
     /// When the oldest waiting operation arrived. Waits for file locks are not counted.
     pub fn waiting_since(&self) -> Option<Instant> {
-        self.waiting().keys().next().copied()
+        self.waiting.each().filter_map(|shard| shard.keys().next().copied()).min()
     }
 
     /// Operations that are being run.
@@ -210,9 +207,11 @@ mod tests {
     fn the_oldest_wait_lasts_until_all_operations_of_that_instant_have_ended() {
         let (figures, first) = (Figures::new(), Instant::now());
         let second = first + Duration::from_secs(1);
-        [second, first, first].into_iter().for_each(|start| figures.begin_wait(start));
-        for (ended, oldest) in [(first, Some(first)), (first, Some(second)), (second, None)] {
-            figures.end_wait(ended);
+        figures.begin_wait(0, second);
+        (0..2).for_each(|_| figures.begin_wait(2, first));
+        for (unique, ended, oldest) in [(2, first, Some(first)), (2, first, Some(second)), (0, second, None)]
+        {
+            figures.end_wait(unique, ended);
             assert_eq!(figures.waiting_since(), oldest);
         }
     }

@@ -7,14 +7,17 @@
 //! |---|---|
 //! | `channel` | reading and parsing requests, sending replies |
 //! | `server` | execution of operations |
+//! | `background` | the kernel's limit on background requests |
 //! | `answer`, `listing`, `convert` | conversion of outcomes to replies |
 //! | `pages` | page cache invalidation for changes that the kernel does not see |
 //! | `users` | the processes that keep a mount busy |
 //! | `session` | the lifecycle of a mount |
 //! | `resume`, `resent_requests`, `prefault` | serving a mount that another process holds; resent requests; prefaulted memory for failover |
 //! | `figures` | operation counts and latencies |
+//! | `shards` | locks that are split by request number |
 
 mod answer;
+mod background;
 mod channel;
 mod convert;
 mod figures;
@@ -25,9 +28,10 @@ mod resent_requests;
 mod resume;
 mod server;
 mod session;
+mod shards;
 mod users;
 
-pub use channel::{drop_names, prune, send_notices, still_known};
+pub use channel::{ReaderLimits, drop_names, prune, send_notices, still_known};
 pub use figures::{BUCKETS, Failures, Figures, LATENCY_BOUNDS_US, OpFigures, OpKind};
 pub use fuse_mount::{MountError, check_mount_point, sync};
 pub use resume::{HeldMount, ResumeError, request_memory};

@@ -2,7 +2,7 @@
 //!
 //! On the thread that read the request as far as it goes without waiting; what has to wait moves to the runtime with
 //! its reply, so that the thread reads on. How many wait at once is bounded by the kernel: each is a system call of a
-//! waiting process, or counts against the background limit agreed at INIT.
+//! waiting process, or counts against the [background limit](crate::background).
 //!
 //! One sync at a time is waited for on the thread that read it, which does the work of the tasks that it waits for:
 //! that is quicker than to wake them. The other threads read on meanwhile, and syncs that come meanwhile are done as
@@ -21,6 +21,7 @@ use types::Errno;
 use vfs::{Ctx, Filesystem, Op, Outcome, StaleKernelState};
 
 use crate::answer::Answer;
+use crate::background::BackgroundLimit;
 use crate::figures::{Figures, OpKind};
 use crate::listing::Estimate;
 use crate::resent_requests::ResentRequests;
@@ -41,6 +42,7 @@ pub(crate) struct Server {
 struct Shared {
     filesystem: Arc<dyn Filesystem>,
     figures: Arc<Figures>,
+    background: Arc<BackgroundLimit>,
     resent_requests: ResentRequests,
 }
 
@@ -61,11 +63,17 @@ impl Server {
         filesystem: Arc<dyn Filesystem>,
         runtime: Runtime,
         figures: Arc<Figures>,
+        background: Arc<BackgroundLimit>,
         threads: usize,
         resumes: bool,
     ) -> Server {
         Server {
-            shared: Arc::new(Shared { filesystem, figures, resent_requests: ResentRequests::new(resumes) }),
+            shared: Arc::new(Shared {
+                filesystem,
+                figures,
+                background,
+                resent_requests: ResentRequests::new(resumes),
+            }),
             runtime,
             // What a buffer of 32 KiB, which C libraries use, holds of names of a dozen letters.
             names_fit: Estimate::new(700),
@@ -100,7 +108,7 @@ impl Server {
         // Ends after the reply: what it wakes then has time.
         let scope = place.as_ref().map(|_| {
             answer.waits();
-            running.note_wait(&shared.figures);
+            running.note_wait(shared);
             Scope::enter()
         });
         let mut polled = poll();
@@ -114,7 +122,7 @@ impl Server {
             Poll::Ready(result) => shared.finish(&running, result, answer),
             Poll::Pending => {
                 answer.waits();
-                running.note_wait(&shared.figures);
+                running.note_wait(shared);
                 let shared = Arc::clone(shared);
                 self.runtime.spawn(async move {
                     let result = request_id.scope(future).await;
@@ -127,6 +135,11 @@ impl Server {
     /// What comes again after a take-over.
     pub(crate) fn resent_requests(&self) -> &ResentRequests {
         &self.shared.resent_requests
+    }
+
+    /// Takes over the background limit of an earlier engine. Call it once, when all resent requests have come.
+    pub(crate) fn resume_background_limit(&self) {
+        self.shared.background.resume();
     }
 
     /// No request is there to be read: all have come that come again.
@@ -178,7 +191,10 @@ impl Shared {
         let took = running.start.elapsed();
         running.log(told.as_ref().err().copied(), took);
         if running.is_waiting {
-            self.figures.end_wait(running.start);
+            self.figures.end_wait(running.ctx.unique, running.start);
+            if running.kind == OpKind::Read {
+                self.background.end_read();
+            }
         }
         self.figures.end(running.kind, told, took);
     }
@@ -186,10 +202,13 @@ impl Shared {
 
 impl Running {
     /// Counts the operation as waiting, unless it waits for a file lock, which may rightly take hours.
-    fn note_wait(&mut self, figures: &Figures) {
+    fn note_wait(&mut self, shared: &Shared) {
         if !self.is_waiting && self.kind != OpKind::SetLock {
             self.is_waiting = true;
-            figures.begin_wait(self.start);
+            shared.figures.begin_wait(self.ctx.unique, self.start);
+            if self.kind == OpKind::Read {
+                shared.background.begin_read();
+            }
         }
     }
 

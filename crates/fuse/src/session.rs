@@ -11,7 +11,8 @@ use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
 use vfs::Filesystem;
 
-use crate::channel;
+use crate::background::BackgroundLimit;
+use crate::channel::{self, ReaderLimits};
 use crate::figures::Figures;
 use crate::pages::PageCoherence;
 use crate::resume::{HeldMount, ResumeError};
@@ -81,7 +82,7 @@ impl Session {
     pub fn resume(
         filesystem: Arc<dyn Filesystem>,
         kept: &HeldMount,
-        threads: usize,
+        readers: impl Into<ReaderLimits>,
         runtime: Runtime,
     ) -> Result<Session, ResumeError> {
         let figures = Arc::new(Figures::new());
@@ -95,8 +96,12 @@ impl Session {
             }
         };
         let (served, filesystem) = (Arc::clone(&filesystem), Arc::downgrade(&filesystem));
-        let server = Server::new(served, runtime, Arc::clone(&figures), threads, kept.was_served);
-        let ended = channel::take_over(server, kept, threads)?;
+        let background = BackgroundLimit::new(kept, runtime.clone())
+            .map_err(|source| ResumeError::System { call: "fcntl(2)", source })?;
+        let readers = readers.into();
+        let server =
+            Server::new(served, runtime, Arc::clone(&figures), background, readers.min, kept.was_served);
+        let ended = channel::take_over(server, kept, readers)?;
         Ok(Session { place: kept.place.clone(), figures, ended, filesystem })
     }
 

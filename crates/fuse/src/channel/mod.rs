@@ -9,7 +9,7 @@
 //! | `answer` | a reply that waits for its outcome |
 //! | `waiting` | callers that are killed while their request waits |
 //! | `invalidate` | notifications that invalidate the kernel's caches |
-//! | `session` | the threads |
+//! | `session`, `readers` | the threads; how many of them read |
 //!
 //! A request that an earlier reader of the connection was given already (bit 63 of its number) is run as any other, and
 //! answered under the number that it came with; operations are told the number without that bit.
@@ -21,6 +21,7 @@ mod connection;
 mod header;
 mod invalidate;
 mod parse;
+mod readers;
 mod reply;
 mod session;
 mod slots;
@@ -29,4 +30,5 @@ mod wire;
 
 pub use invalidate::{drop_names, prune, send_notices, still_known};
 pub(crate) use invalidate::{drop_pages, forget_attributes};
+pub use readers::ReaderLimits;
 pub(crate) use session::take_over;

@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use fuse_mount::Agreed;
+use request_id::warn_limited;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno as SystemErrno;
 use tokio::sync::watch;
@@ -16,6 +17,7 @@ use super::buffer::{Buffer, HEAD};
 use super::connection::{Connection, Ticket};
 use super::header::Header;
 use super::parse::{Asked, Call, request, write};
+use super::readers::{ReaderLimits, Readers};
 use super::reply;
 use super::slots::{Purpose, RequestSlot, RequestSlots};
 use super::waiting::{Waiter, look};
@@ -30,7 +32,7 @@ use crate::session::Ended;
 pub(crate) fn take_over(
     server: Server,
     kept: &HeldMount,
-    threads: usize,
+    limits: ReaderLimits,
 ) -> Result<watch::Receiver<Option<Ended>>, ResumeError> {
     if kept.requests.is_none() {
         kept.check()?;
@@ -50,49 +52,52 @@ pub(crate) fn take_over(
             None
         }
     };
-    serve(server, device, kept.agreed, threads, slots).map_err(failed("clone(2)"))
+    serve(server, device, kept.agreed, limits, slots).map_err(failed("clone(2)"))
 }
 
-/// Serves a connection on `threads` threads of its own, until no more requests come. The handshake is over. `slots`: where requests
+/// Serves a connection on threads of its own, until no more requests come. The handshake is over. `slots`: where requests
 /// are kept, and those that were left there. After an error nothing was read.
 fn serve(
     server: Server,
     device: OwnedFd,
     agreed: Agreed,
-    threads: usize,
+    limits: ReaderLimits,
     slots: Option<(Arc<RequestSlots>, Vec<RequestSlot>)>,
 ) -> io::Result<watch::Receiver<Option<Ended>>> {
     let connection = Arc::new(Connection::new(device, agreed, Arc::new(server)));
     let (tell, ended) = watch::channel(None);
-    let end = Arc::new(End { connection: Arc::clone(&connection), why: Mutex::new(None), tell });
-    let may_read = Arc::new(RwLock::new(false));
     let (slots, mut left) = slots.unzip();
+    let (readers, why) = (Readers::new(limits), Mutex::new(None));
+    let pool = Arc::new(Pool { connection: Arc::clone(&connection), slots, readers, why, tell });
+    let may_read = Arc::new(RwLock::new(false));
     // No thread reads before all are there.
     let mut gate = may_read.write().unwrap_or_else(PoisonError::into_inner);
-    for at in 0..threads.max(1) {
-        let (connection, end, may_read) = (Arc::clone(&connection), Arc::clone(&end), Arc::clone(&may_read));
-        let reading = slots.as_ref().map(RequestSlots::reading).transpose()?;
+    for at in 0..limits.min.max(1) {
+        let (pool, may_read) = (Arc::clone(&pool), Arc::clone(&may_read));
+        let reading = pool.reading_slot()?;
         let left = left.take();
         thread(format!("fuse-{at}"), move || {
             if !*may_read.read().unwrap_or_else(PoisonError::into_inner) {
                 return;
             }
+            let connection = &pool.connection;
             if at > 0 {
                 connection.server.resent_requests().wait(|| false);
             }
-            let resends_ended = ResendsEnded(&connection);
-            let mut buffer = Buffer::new(agreed.max_write.max(fuse_mount::TRANSFER_MAX));
+            let resends_ended = ResendsEnded(connection);
+            let mut buffer = pool.buffer();
             if let Some(left) = left {
-                finish(&connection, &mut buffer, left);
+                finish(connection, &mut buffer, left);
                 drop(resends_ended);
             }
-            end.note(read_on(&connection, &mut buffer, reading.as_ref()));
+            pool.read(buffer, reading.as_ref());
         })?;
     }
     if !connection.server.resent_requests().is_over() {
         let connection = Arc::clone(&connection);
         thread("fuse-invalidate".to_string(), move || {
             connection.server.resent_requests().wait(|| false);
+            connection.server.resume_background_limit();
             super::invalidate::invalidate_all(&connection, agreed.expires());
         })?;
     }
@@ -122,14 +127,42 @@ impl Drop for ResendsEnded<'_> {
     }
 }
 
-/// Told when the last thread has ended, also if it panicked.
-struct End {
+/// What the readers of a connection share. Its drop reports the end of the last one, also after a panic.
+struct Pool {
     connection: Arc<Connection>,
+    slots: Option<Arc<RequestSlots>>,
+    readers: Readers,
     why: Mutex<Option<Ended>>,
     tell: watch::Sender<Option<Ended>>,
 }
 
-impl End {
+impl Pool {
+    fn buffer(&self) -> Buffer {
+        Buffer::new(self.connection.agreed.max_write.max(fuse_mount::TRANSFER_MAX))
+    }
+
+    fn reading_slot(&self) -> io::Result<Option<Arc<RequestSlot>>> {
+        self.slots.as_ref().map(RequestSlots::reading).transpose()
+    }
+
+    /// Reads requests on this thread until the connection ends, or the thread is no longer needed.
+    fn read(self: &Arc<Self>, mut buffer: Buffer, reading: Option<&Arc<RequestSlot>>) {
+        if let Some(why) = read_on(self, &mut buffer, reading) {
+            self.note(why);
+            self.readers.stop();
+        }
+    }
+
+    /// Starts one more reader, and returns whether that worked. Resent requests must be read by a single thread.
+    fn add_reader(self: &Arc<Self>) -> bool {
+        let start = || {
+            let (pool, reading) = (Arc::clone(self), self.reading_slot()?);
+            thread("fuse-extra".to_string(), move || pool.read(pool.buffer(), reading.as_ref()))
+        };
+        self.connection.server.resent_requests().is_over()
+            && start().inspect_err(|error| warn_limited!(%error, "cannot start another FUSE thread")).is_ok()
+    }
+
     /// A thread ended. All see that the mount is gone; what only one of them saw comes first.
     fn note(&self, why: Ended) {
         if let Ended::Failed(error) = &why {
@@ -142,7 +175,7 @@ impl End {
     }
 }
 
-impl Drop for End {
+impl Drop for Pool {
     fn drop(&mut self) {
         self.connection.waiting.stop();
         let why = self.why.get_mut().unwrap_or_else(PoisonError::into_inner).take();
@@ -169,9 +202,9 @@ fn finish(connection: &Arc<Connection>, buffer: &mut Buffer, left: Vec<RequestSl
     tracing::info!(found, awaited, "recovered the previous engine's pending requests");
 }
 
-/// Reads and runs requests.
-fn read_on(connection: &Arc<Connection>, buffer: &mut Buffer, reading: Option<&Arc<RequestSlot>>) -> Ended {
-    let mut aborted = false;
+/// Reads and runs requests. Returns `None` if the connection continues without this thread.
+fn read_on(pool: &Arc<Pool>, buffer: &mut Buffer, reading: Option<&Arc<RequestSlot>>) -> Option<Ended> {
+    let (connection, mut aborted) = (&pool.connection, false);
     loop {
         if !connection.server.resent_requests().is_over() && !has_more(connection) {
             connection.server.resends_ended();
@@ -181,7 +214,13 @@ fn read_on(connection: &Arc<Connection>, buffer: &mut Buffer, reading: Option<&A
             None => buffer.read(connection.device()),
         };
         match read {
-            Ok(()) => take(connection, buffer, reading),
+            Ok(()) => {
+                pool.readers.begin_request(|| pool.add_reader());
+                take(connection, buffer, reading);
+                if !pool.readers.end_request() {
+                    return None;
+                }
+            }
             // A signal, or a request that was taken back while it was read.
             Err(SystemErrno::INTR | SystemErrno::NOENT) => {}
             Err(SystemErrno::AGAIN) => {
@@ -189,11 +228,11 @@ fn read_on(connection: &Arc<Connection>, buffer: &mut Buffer, reading: Option<&A
                 let waited = rustix::event::poll(&mut [PollFd::new(&device, PollFlags::IN)], None);
                 tracing::trace!(?waited, "polled the nonblocking FUSE device");
             }
-            Err(SystemErrno::NODEV) => return Ended::Unmounted,
+            Err(SystemErrno::NODEV) => return Some(Ended::Unmounted),
             // So does a read that met the last request of a mount just as that was taken away: the next one tells.
             Err(SystemErrno::CONNABORTED) if !aborted => aborted = true,
-            Err(SystemErrno::CONNABORTED) => return Ended::Aborted,
-            Err(error) => return Ended::Failed(io::Error::from(error).to_string()),
+            Err(SystemErrno::CONNABORTED) => return Some(Ended::Aborted),
+            Err(error) => return Some(Ended::Failed(io::Error::from(error).to_string())),
         }
     }
 }

@@ -30,7 +30,8 @@ pub(super) struct RequestSlots {
 
 #[derive(Default)]
 struct State {
-    free: Vec<Mapping>,
+    /// The free slots, each with the number of leading bytes that are known to have pages.
+    free: Vec<(Mapping, usize)>,
     /// How many the memory has.
     count: u64,
 }
@@ -42,6 +43,8 @@ pub(super) struct RequestSlot {
     slots: Arc<RequestSlots>,
     /// So many bytes of it may have pages.
     settled: usize,
+    /// So many leading bytes of it do have pages.
+    allocated: usize,
     pub(super) purpose: Purpose,
 }
 
@@ -75,8 +78,13 @@ impl RequestSlots {
         let (mut left, mut known) = (Vec::new(), BTreeSet::new());
         for at in 0..count {
             let mapping = Some(slots.map(at)?);
-            let slot =
-                RequestSlot { mapping, slots: Arc::clone(&slots), settled: slot_len, purpose: Purpose::Left };
+            let slot = RequestSlot {
+                mapping,
+                slots: Arc::clone(&slots),
+                settled: slot_len,
+                allocated: 0,
+                purpose: Purpose::Left,
+            };
             match slot.request().get(8..16) {
                 Some(unique) if known.insert(unique.to_vec()) => left.push(slot),
                 // Two hold a request if an engine died while it moved that.
@@ -97,20 +105,30 @@ impl RequestSlots {
     /// An empty slot with memory for so many bytes.
     fn take(self: &Arc<RequestSlots>, bytes: usize, purpose: Purpose) -> io::Result<RequestSlot> {
         let mut state = self.state();
-        let mapping = match state.free.pop() {
-            Some(mapping) => mapping,
+        let (mapping, allocated) = match state.free.pop() {
+            Some(free) => free,
             None => {
                 rustix::fs::ftruncate(&self.memory, PAGE as u64 + (state.count + 1) * self.slot_len as u64)?;
                 let mapping = self.map(state.count)?;
                 state.count += 1;
-                mapping
+                (mapping, 0)
             }
         };
         drop(state);
         let offset = mapping.offset;
-        let slot = RequestSlot { mapping: Some(mapping), slots: Arc::clone(self), settled: bytes, purpose };
+        let mut slot = RequestSlot {
+            mapping: Some(mapping),
+            slots: Arc::clone(self),
+            settled: bytes,
+            allocated,
+            purpose,
+        };
         // Otherwise the first store to it would end this process where there is no memory.
-        fallocate(&self.memory, FallocateFlags::KEEP_SIZE, offset, bytes as u64)?;
+        // The call locks the whole file, so it is avoided when the pages are there.
+        if bytes > allocated {
+            fallocate(&self.memory, FallocateFlags::KEEP_SIZE, offset, bytes as u64)?;
+            slot.allocated = bytes;
+        }
         Ok(slot)
     }
 
@@ -184,7 +202,7 @@ impl Drop for RequestSlot {
                 tracing::debug!(%error, "cannot release the memory of a free request slot");
             }
         }
-        self.slots.state().free.push(mapping);
+        self.slots.state().free.push((mapping, self.allocated.min(PAGE)));
     }
 }
 

@@ -17,6 +17,7 @@
 //! to. So is what waits for a lock, of every signal: fcntl(2) and flock(2) say that it ends them. Closing is finished.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -25,6 +26,7 @@ use vfs::Outcome;
 
 use super::connection::Ticket;
 use super::reply::Shape;
+use crate::shards::Shards;
 
 /// How often callers are looked at, as long as anything waits.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -41,7 +43,7 @@ const GRACE: Duration = Duration::from_millis(500);
 /// So many requests may run on without a caller. Beyond, callers wait.
 const ABANDONED_MAX: usize = 1024;
 
-/// So many interruptions are remembered of requests that do not wait yet: another thread has read them, and runs them.
+/// Each shard remembers so many interruptions of requests that do not wait yet: another thread has read them, and runs them.
 const EARLY_MAX: usize = 64;
 
 /// What is known of a caller.
@@ -91,53 +93,65 @@ struct Table {
     /// By number without the bit of a resent one.
     waits: HashMap<u64, Wait>,
     early: VecDeque<u64>,
-    abandoned: usize,
-    /// The watching thread sleeps until something waits.
-    idle: bool,
-    over: bool,
+}
+
+/// What the watching thread is told.
+#[derive(Default)]
+struct Signal {
+    is_woken: bool,
+    is_over: bool,
 }
 
 /// The requests of a connection that wait.
 #[derive(Default)]
 pub(super) struct Waiting {
-    table: Mutex<Table>,
+    tables: Shards<Table>,
+    abandoned: AtomicUsize,
+    /// The watching thread sleeps until something waits.
+    is_idle: AtomicBool,
+    signal: Mutex<Signal>,
     changed: Condvar,
 }
 
 impl Waiting {
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    fn signal(&self) -> MutexGuard<'_, Signal> {
+        self.signal.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn wake(&self) {
+        self.signal().is_woken = true;
+        self.changed.notify_one();
     }
 
     /// A request begins to wait.
     pub(super) fn begin(&self, request: u64, waiter: Waiter) {
-        let mut table = self.table();
         let since = Instant::now();
+        let mut table = self.tables.of(request);
         let early = table.early.iter().position(|unique| *unique == request);
         let interrupted = early.map(|at| {
             table.early.remove(at);
             since
         });
         table.waits.insert(request, Wait { waiter, since, interrupted });
-        if table.idle || interrupted.is_some() {
-            self.changed.notify_one();
+        drop(table);
+        if self.is_idle.load(Ordering::SeqCst) || interrupted.is_some() {
+            self.wake();
         }
     }
 
     /// It waits no longer. `false`: it was answered meanwhile.
     pub(super) fn end(&self, request: u64) -> bool {
-        let mut table = self.table();
-        let waited = table.waits.remove(&request).is_some();
+        let waited = self.tables.of(request).waits.remove(&request).is_some();
         if !waited {
             // Not below 0, should the kernel ever send a request twice to the same reader.
-            table.abandoned = table.abandoned.saturating_sub(1);
+            _ = self.abandoned.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |count| count.checked_sub(1));
         }
         waited
     }
 
     /// The kernel says that a signal reached the caller of a request.
     pub(super) fn interrupt(&self, request: u64) {
-        let mut table = self.table();
+        let mut table = self.tables.of(request);
         match table.waits.get_mut(&request) {
             Some(wait) => _ = wait.interrupted.get_or_insert_with(Instant::now),
             None => {
@@ -148,13 +162,32 @@ impl Waiting {
                 return;
             }
         }
-        self.changed.notify_one();
+        drop(table);
+        self.wake();
     }
 
     /// No more requests come.
     pub(super) fn stop(&self) {
-        self.table().over = true;
+        self.signal().is_over = true;
         self.changed.notify_one();
+    }
+
+    /// Sleeps until the next look is due. Returns `false` if no more requests come.
+    fn pause(&self) -> bool {
+        // Set before the check, so that a request that the check misses sees it.
+        self.is_idle.store(true, Ordering::SeqCst);
+        let is_empty = self.tables.each().all(|table| table.waits.is_empty());
+        self.is_idle.store(is_empty, Ordering::SeqCst);
+        let is_quiet = |signal: &mut Signal| !signal.is_woken && !signal.is_over;
+        let mut signal = if is_empty {
+            self.changed.wait_while(self.signal(), is_quiet).unwrap_or_else(PoisonError::into_inner)
+        } else {
+            let waited = self.changed.wait_timeout_while(self.signal(), LOOK_EVERY, is_quiet);
+            waited.unwrap_or_else(PoisonError::into_inner).0
+        };
+        self.is_idle.store(false, Ordering::SeqCst);
+        signal.is_woken = false;
+        !signal.is_over
     }
 
     /// Has `answer` answer each request whose caller need not wait any longer, until the end. `ask` is told of each that is to be,
@@ -165,17 +198,8 @@ impl Waiting {
         answer: impl Fn(Waiter, Result<Outcome, Errno>),
         ask: impl Fn(u64, bool) -> Option<Result<Outcome, Errno>>,
     ) {
-        let (mut table, mut round) = (self.table(), 0_u64);
-        loop {
-            if table.over {
-                return;
-            }
-            if table.waits.is_empty() {
-                table.idle = true;
-                table = self.changed.wait(table).unwrap_or_else(PoisonError::into_inner);
-                table.idle = false;
-                continue;
-            }
+        let mut round = 0_u64;
+        while self.pause() {
             round += 1;
             // Many may wait for locks, for hours. The kernel tells of each signal that reaches them, but an engine that is dead may
             // be the one that was told.
@@ -183,12 +207,16 @@ impl Waiting {
             let suspect = |wait: &Wait| {
                 wait.interrupted.is_some() || (has_turn(wait.waiter.mode) && wait.since.elapsed() >= LONG)
             };
-            let suspects = table.waits.iter().filter(|(_, wait)| suspect(wait));
-            let suspects: Vec<(u64, Wait)> =
-                suspects.map(|(request, wait)| (*request, wait.clone())).collect();
-            drop(table);
+            let mut suspects: Vec<(u64, Wait)> = Vec::new();
+            for table in self.tables.each() {
+                let found = table.waits.iter().filter(|(_, wait)| suspect(wait));
+                suspects.extend(found.map(|(request, wait)| (*request, wait.clone())));
+            }
+            // A caller with a deep queue has thousands of requests.
+            let mut callers = HashMap::new();
             for (request, Wait { waiter, interrupted, .. }) in suspects {
-                let (caller, after) = (look(waiter.pid), interrupted.map(|at| at.elapsed()));
+                let caller = *callers.entry(waiter.pid).or_insert_with(|| look(waiter.pid));
+                let after = interrupted.map(|at| at.elapsed());
                 if !is_due(waiter.mode, caller, after) {
                     continue;
                 }
@@ -200,22 +228,18 @@ impl Waiting {
                     self.take(request, || answer(waiter, told));
                 }
             }
-            table = self.table();
-            if !table.over {
-                let waited = self.changed.wait_timeout(table, LOOK_EVERY);
-                table = waited.unwrap_or_else(PoisonError::into_inner).0;
-            }
         }
     }
 
     /// Has the request answered, if it still waits and is ours to answer. [`Waiting::end`] blocks meanwhile: before
     /// the reply is out, the record that the request was run must stay.
     fn take(&self, request: u64, answer: impl FnOnce()) -> bool {
-        let mut table = self.table();
-        let taken = table.abandoned < ABANDONED_MAX && table.waits.remove(&request).is_some();
+        let mut table = self.tables.of(request);
+        let taken =
+            self.abandoned.load(Ordering::SeqCst) < ABANDONED_MAX && table.waits.remove(&request).is_some();
         if taken {
             answer();
-            table.abandoned += 1;
+            self.abandoned.fetch_add(1, Ordering::SeqCst);
         }
         taken
     }
@@ -257,6 +281,7 @@ mod tests {
         ABANDONED_MAX, Caller, EARLY_MAX, Errno, GRACE, Mode, Outcome, Shape, Ticket, Waiter, Waiting,
         is_due, kill_is_pending, look,
     };
+    use std::sync::atomic::Ordering;
     use std::sync::mpsc;
     use std::time::Duration;
 
@@ -314,7 +339,7 @@ mod tests {
             assert_eq!(late, [Ok(6), Ok(8)], "callers that wait for long are checked anyway");
             assert!(!waiting.end(6) && !waiting.end(8));
         });
-        assert_eq!(waiting.table().abandoned, 0);
+        assert_eq!(waiting.abandoned.load(Ordering::SeqCst), 0);
     }
 
     #[test]
@@ -369,8 +394,8 @@ mod tests {
             assert_eq!(told.recv(), Ok(2));
             assert!(!waiting.end(2));
         });
-        (1000..2000).for_each(|request| waiting.interrupt(request));
-        assert_eq!(waiting.table().early.len(), EARLY_MAX);
+        (1000..9000).for_each(|request| waiting.interrupt(request));
+        assert!(waiting.tables.each().all(|table| table.early.len() == EARLY_MAX));
     }
 
     #[test]
@@ -389,7 +414,7 @@ mod tests {
         (0..all).for_each(|request| waiting.begin(request, waiter(request)));
         assert_eq!((0..all).filter(|request| waiting.take(*request, || {})).count(), ABANDONED_MAX);
         assert!(waiting.end(all - 1), "the last one goes on");
-        assert!(!waiting.end(0) && waiting.table().abandoned == ABANDONED_MAX - 1);
+        assert!(!waiting.end(0) && waiting.abandoned.load(Ordering::SeqCst) == ABANDONED_MAX - 1);
     }
 
     #[test]

@@ -10,6 +10,7 @@ mod mapped;
 mod memory;
 mod names;
 mod requests;
+mod scaling;
 mod takeover;
 
 use std::path::{Path, PathBuf};

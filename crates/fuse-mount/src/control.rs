@@ -1,0 +1,89 @@
+//! The limit on a connection's background requests, changed through the kernel's `fusectl` filesystem.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::sync::OnceLock;
+
+use rustix::event::{PollFd, PollFlags, Timespec};
+use rustix::fs::{Mode, OFlags, open, openat};
+use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
+
+use crate::init::{BACKGROUND_MAX, CONGESTED_FROM};
+
+/// Where most hosts mount `fusectl`. Containers have an empty directory there.
+const CONNECTIONS: &str = "/sys/fs/fuse/connections";
+
+/// The control files of one connection. They have no effect once the connection is gone.
+#[derive(Debug)]
+pub struct BackgroundControl {
+    max_background: File,
+    congestion_threshold: File,
+    limit: u16,
+}
+
+impl BackgroundControl {
+    /// Opens the files of the connection of `device`. `dev` is the device number of its [mount](crate::MountPoint).
+    ///
+    /// This needs `fusectl` at its usual place, or `CAP_SYS_ADMIN`.
+    pub fn open(device: BorrowedFd<'_>, dev: (u32, u32)) -> io::Result<BackgroundControl> {
+        // The name is the kernel's internal form of the device number.
+        let name = ((dev.0 << 20) | dev.1).to_string();
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let open_in = |dir: &OwnedFd, name, access| {
+            openat(dir, name, access | OFlags::CLOEXEC, Mode::empty()).map(File::from)
+        };
+        let open_all = |dir: OwnedFd| {
+            let current = io::read_to_string(open_in(&dir, "max_background", OFlags::RDONLY)?)?;
+            io::Result::Ok(BackgroundControl {
+                max_background: open_in(&dir, "max_background", OFlags::WRONLY)?,
+                congestion_threshold: open_in(&dir, "congestion_threshold", OFlags::WRONLY)?,
+                limit: current.trim().parse().map_err(io::Error::other)?,
+            })
+        };
+        let usual = open(format!("{CONNECTIONS}/{name}"), flags, Mode::empty());
+        let control = match usual.map_err(io::Error::from).and_then(open_all) {
+            Ok(control) => control,
+            Err(_) => open_all(openat(private_mount()?, name, flags, Mode::empty())?)?,
+        };
+        // The kernel reuses the number of a mount that is gone, so the files could belong to another filesystem.
+        let mut watched = [PollFd::new(&device, PollFlags::IN)];
+        rustix::event::poll(&mut watched, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }))?;
+        match watched[0].revents().contains(PollFlags::ERR) {
+            true => Err(io::ErrorKind::NotConnected.into()),
+            false => Ok(control),
+        }
+    }
+
+    /// The limit as it was last read or set.
+    pub fn limit(&self) -> u16 {
+        self.limit
+    }
+
+    /// Sets the limit, and the congestion threshold a little below it.
+    pub fn set_limit(&mut self, limit: u16) -> io::Result<()> {
+        let threshold = limit.saturating_sub(BACKGROUND_MAX - CONGESTED_FROM);
+        self.congestion_threshold.write_all(threshold.to_string().as_bytes())?;
+        self.max_background.write_all(limit.to_string().as_bytes())?;
+        self.limit = limit;
+        Ok(())
+    }
+
+    /// Wakes up to `callers` that sleep because the limit was reached. Each write of the limit wakes only one.
+    pub fn wake(&mut self, callers: usize) -> io::Result<()> {
+        let limit = self.limit.to_string();
+        (0..callers).try_for_each(|_| self.max_background.write_all(limit.as_bytes()))
+    }
+}
+
+/// A mount of `fusectl` that is attached nowhere, so it needs no mount point and ends with this process.
+fn private_mount() -> io::Result<&'static OwnedFd> {
+    static MOUNT: OnceLock<OwnedFd> = OnceLock::new();
+    if let Some(mount) = MOUNT.get() {
+        return Ok(mount);
+    }
+    let context = fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    fsconfig_create(&context)?;
+    let mount = fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;
+    Ok(MOUNT.get_or_init(|| mount))
+}
