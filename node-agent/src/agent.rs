@@ -4,7 +4,6 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use budget::MemoryPlan;
 use clock::Clock;
 use device::{FileDisk, IoError};
 use extents::Group;
@@ -182,7 +181,7 @@ impl NodeAgent {
         options: Options,
         disks: usize,
     ) -> Result<(), OpenError> {
-        let in_flight_bytes = MemoryPlan::DEFAULT.puts_of_disk(disks as u64);
+        let in_flight_bytes = budget::sizing().plan.puts_of_disk(disks as u64);
         self.disks.push(Disk::open(path, clock, options, in_flight_bytes).await?);
         Ok(())
     }
@@ -203,7 +202,7 @@ impl NodeAgent {
     /// What is on the disks, by their ids.
     pub fn stores(&self) -> Vec<(DiskId, Arc<dyn FragmentStore>)> {
         let store = |disk: &Disk| {
-            let (store, health) = (disk.store.clone(), disk.watchdog.health.clone());
+            let (store, health) = (Arc::new(disk.store.clone()), disk.watchdog.health.clone());
             (disk.store.disk(), Arc::new(Watched { store, health }) as Arc<dyn FragmentStore>)
         };
         self.disks.iter().map(store).collect()
@@ -232,11 +231,13 @@ impl Disk {
         in_flight_bytes: u64,
     ) -> Result<Disk, OpenError> {
         let device = Arc::new(open_device(path.clone(), options.device).await?);
+        let defaults = store::OpenOptions::default();
         let store_options = store::OpenOptions {
             cluster: Some(options.cluster),
             read_only: options.read_only,
             in_flight_bytes,
-            ..store::OpenOptions::default()
+            header_cache_bytes: budget::sizing().plan.scale(defaults.header_cache_bytes, 1 << 30),
+            ..defaults
         };
         let no_thread = |source| OpenError::Thread { path: path.clone(), source };
         let watchdog = Watchdog::start(&device, path.clone()).map_err(no_thread)?;

@@ -13,8 +13,8 @@ use std::{io, thread};
 
 use device::{FileDisk, IoError, IoVec};
 use store::{
-    Checked, DeleteError, FragmentInfo, FragmentStore, GroupUsage, ListError, Put, PutAck, PutError,
-    ReadError, Space, StoreFuture, Verified,
+    Checked, DeleteError, Fetch, FetchError, FragmentInfo, FragmentStore, GroupUsage, ListError, Put, PutAck,
+    PutError, ReadError, Recode, Source, Space, StoreFuture, Verified,
 };
 use tokio::sync::watch;
 use types::{Epoch, FragmentId, GroupId};
@@ -93,7 +93,7 @@ impl Health {
 
 /// The store of a disk that may hang.
 pub(crate) struct Watched<S> {
-    pub(crate) store: S,
+    pub(crate) store: Arc<S>,
     pub(crate) health: Health,
 }
 
@@ -103,11 +103,20 @@ impl<S: FragmentStore> Watched<S> {
         T: Send + 'static,
         E: From<IoError> + Send + 'static,
     {
+        self.ask_or(|| ask(&self.store), |error| Err(error.into()))
+    }
+
+    /// Makes a call. If the disk hangs, now or meanwhile, `hung` makes its result.
+    fn ask_or<T: Send + 'static>(
+        &self,
+        ask: impl FnOnce() -> StoreFuture<T>,
+        hung: impl FnOnce(IoError) -> T + Send + 'static,
+    ) -> StoreFuture<T> {
         if *self.health.is_hung.borrow() {
-            return Box::pin(std::future::ready(Err(IoError::Gone.into())));
+            return Box::pin(std::future::ready(hung(IoError::Gone)));
         }
-        let (asked, health) = (ask(&self.store), self.health.clone());
-        Box::pin(async move { health.unless_hung(asked).await.unwrap_or_else(|| Err(IoError::Gone.into())) })
+        let (asked, health) = (ask(), self.health.clone());
+        Box::pin(async move { health.unless_hung(asked).await.unwrap_or_else(|| hung(IoError::Gone)) })
     }
 }
 
@@ -124,6 +133,21 @@ impl<S: FragmentStore> FragmentStore for Watched<S> {
         self.ask(|store| store.replace(put, data))
     }
 
+    fn fetch(
+        self: Arc<Self>,
+        fetch: Fetch,
+        from: Arc<dyn FragmentStore>,
+    ) -> StoreFuture<Result<(), FetchError>> {
+        self.ask_or(|| Arc::clone(&self.store).fetch(fetch, from), |error| Err(FetchError::Put(error.into())))
+    }
+
+    fn recode(self: Arc<Self>, recode: Recode, from: Vec<Source>) -> StoreFuture<Result<(), FetchError>> {
+        self.ask_or(
+            || Arc::clone(&self.store).recode(recode, from),
+            |error| Err(FetchError::Put(error.into())),
+        )
+    }
+
     fn fence(&self, group: GroupId, epoch: Epoch) -> StoreFuture<Result<(), IoError>> {
         self.ask(|store| store.fence(group, epoch))
     }
@@ -138,6 +162,19 @@ impl<S: FragmentStore> FragmentStore for Watched<S> {
 
     fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {
         self.ask(|store| store.read(id, range))
+    }
+
+    fn read_background(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {
+        self.ask(|store| store.read_background(id, range))
+    }
+
+    fn read_many(
+        &self,
+        reads: Vec<(FragmentId, Range<u32>)>,
+    ) -> StoreFuture<Vec<Result<Verified, ReadError>>> {
+        let count = reads.len();
+        let hung = move |error: IoError| (0..count).map(|_| Err(error.clone().into())).collect();
+        self.ask_or(|| self.store.read_many(reads), hung)
     }
 
     fn note_read(&self, id: FragmentId) {
@@ -191,11 +228,7 @@ impl<S: FragmentStore> FragmentStore for Watched<S> {
     }
 
     fn grow(&self) -> StoreFuture<bool> {
-        let grown = self.ask(|store| {
-            let grown = store.grow();
-            Box::pin(async move { Ok::<bool, IoError>(grown.await) })
-        });
-        Box::pin(async move { grown.await.unwrap_or(false) })
+        self.ask_or(|| self.store.grow(), |_| false)
     }
 }
 
@@ -213,7 +246,7 @@ mod tests {
     #[tokio::test]
     async fn callers_of_a_disk_that_hangs_get_an_error() {
         let (tell, health) = Health::new();
-        let disk = Watched { store: MemoryStore::new(1 << 20), health: health.clone() };
+        let disk = Watched::<MemoryStore> { store: MemoryStore::new(1 << 20).into(), health: health.clone() };
         assert_eq!((disk.have(vec![]).await, disk.has_failed()), (Ok(vec![]), false));
         let mut never_ends = Box::pin(health.unless_hung(std::future::pending::<()>()));
         assert_eq!(poll_immediate(&mut never_ends).await, None);

@@ -1,24 +1,24 @@
 //! A block device or preallocated file, driven by io_uring or by threads.
 
+use crate::admission::Admission;
+use crate::dispatch::Backends;
 use crate::hang::Hangs;
 use crate::later::Later;
 use crate::oneshot::{Promise, promise, ready};
 use crate::request::{Request, Waiter};
 use crate::ring::Ring;
-use crate::room;
 use crate::threads::Threads;
 use crate::{BlockDev, Durability, Geometry, IoBuf, IoClass, IoError, IoFuture, IoVec};
+use crate::{merge, room};
 use std::fs::File;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use types::{BLOCK, ByteOffset, Errno};
 
 /// The most bytes that one operation carries.
 pub(crate) const MAX_IO: u32 = 2 << 20;
-/// The most operations in flight; a caller with one more waits for a place.
-pub(crate) const DEPTH: usize = 256;
 
 /// Threads beside a ring.
 const SHORT_THREADS: usize = 4;
@@ -42,8 +42,8 @@ pub enum Backend {
 /// A block device or file that this process holds exclusively.
 ///
 /// After a write or flush failed it is poisoned: every later operation answers [`IoError::Gone`], because what reads
-/// return then may not be what the disk keeps. With 256 operations in flight the next call blocks until one is done.
-/// Dropping it waits for what is in flight, then releases the disk; one that hangs is released when the process ends.
+/// return then may not be what the disk keeps. A call never waits for other operations: they queue by [`IoClass`].
+/// Dropping it waits for what was submitted, then releases the disk; one that hangs is released when the process ends.
 pub struct FileDisk {
     shared: Arc<Shared>,
     /// For what is long.
@@ -65,6 +65,8 @@ pub(crate) struct Shared {
     poisoned: AtomicBool,
     pub(crate) hangs: Arc<Hangs>,
     flushes: Mutex<Flushes>,
+    pub(crate) admission: Mutex<Admission<Request>>,
+    pub(crate) backends: OnceLock<Backends>,
 }
 
 /// At most one flush is in the kernel: it reports a write-back error to one caller only, so of two at once one could
@@ -79,7 +81,8 @@ impl Shared {
     pub(crate) fn of(file: File, bytes: u64) -> std::io::Result<Shared> {
         let is_file = file.metadata()?.is_file();
         let (poisoned, hangs, flushes) = (AtomicBool::new(false), Arc::default(), Mutex::default());
-        Ok(Shared { file, bytes, is_file, poisoned, hangs, flushes })
+        let (admission, backends) = (Mutex::new(Admission::new()), OnceLock::new());
+        Ok(Shared { file, bytes, is_file, poisoned, hangs, flushes, admission, backends })
     }
 
     /// Why an operation must not start any more, if so.
@@ -87,12 +90,14 @@ impl Shared {
         if self.poisoned.load(Ordering::Acquire) { Err(IoError::Gone) } else { Ok(()) }
     }
 
+    /// Fails every operation that has not started, now and later.
     pub(crate) fn poison(&self) {
         self.poisoned.store(true, Ordering::Release);
+        self.take_waiting().into_iter().for_each(|request| request.finish(Err(IoError::Gone)));
     }
 
     /// Answers `request` and gives back the next flush, if it was a flush and another one is waiting.
-    pub(crate) fn finish(&self, request: Request, result: Result<(), IoError>) -> Option<Request> {
+    pub(crate) fn finish(&self, mut request: Request, result: Result<(), IoError>) -> Option<Request> {
         if result.is_err() && request.poisons() && !self.poisoned.swap(true, Ordering::AcqRel) {
             tracing::error!(
                 op = request.name(),
@@ -100,6 +105,14 @@ impl Shared {
                 ?result,
                 "a write or flush failed; the disk is now marked as failed"
             );
+            self.poison();
+        }
+        if let Some(ticket) = request.ticket.take() {
+            self.release(ticket);
+        }
+        if merge::is_to_be_split(&request, &result) {
+            self.enqueue(merge::split(request));
+            return None;
         }
         // What succeeded beside a failure proves nothing.
         let result = result.and_then(|()| self.refusal());
@@ -134,7 +147,7 @@ impl Shared {
         let mut flushes = self.flushes.lock().unwrap_or_else(PoisonError::into_inner);
         let waiting = std::mem::take(&mut flushes.waiting);
         flushes.running = !waiting.is_empty();
-        flushes.running.then(|| Request::new(Waiter::Flush(waiting), 0, Vec::new()))
+        flushes.running.then(|| Request::flush(waiting))
     }
 }
 
@@ -158,21 +171,20 @@ impl FileDisk {
         };
         let count = if ring.is_some() { SHORT_THREADS } else { ALL_THREADS };
         let threads = Threads::start(Arc::clone(&shared), count)?;
+        shared.backends.get_or_init(|| Backends {
+            ring: ring.as_ref().map(|ring| Arc::downgrade(&ring.core)),
+            threads: Arc::downgrade(&threads.queue),
+        });
         Ok(FileDisk { shared, ring, threads, direct, claim: Some(claim) })
     }
 
     /// The time between two calls of [`FileDisk::tick`].
     pub const TICK: Duration = Duration::from_secs(5);
 
-    /// Looks for operations that the kernel does not end: whether one began more than 30 s ago. Callers that wait for a place go on
-    /// then. What hangs keeps its buffers, and may still take effect.
+    /// Looks for operations that the kernel does not end: whether one began more than 30 s ago. Time in the disk's own queues
+    /// does not count. What hangs keeps its buffers, and may still take effect.
     pub fn tick(&self) -> bool {
-        let is_hung = self.shared.hangs.tick();
-        if is_hung {
-            self.ring.iter().for_each(Ring::let_go);
-            self.threads.let_go();
-        }
-        is_hung
+        self.shared.hangs.tick()
     }
 
     /// Which backend serves it: never [`Backend::Auto`].
@@ -186,11 +198,21 @@ impl FileDisk {
     }
 
     fn submit(&self, request: Request) {
-        match &self.ring {
+        match request.waiter {
             _ if request.is_short() && inline_poll::waits_here() => self.serve_here(request),
-            Some(ring) if !request.is_short() => ring.submit(request),
-            _ => self.threads.submit(request),
+            // There is only one at a time.
+            Waiter::Flush(_) => self.threads.queue.submit(request),
+            _ => self.shared.enqueue([request]),
         }
+    }
+
+    /// The request for a read, unless it is refused, and its result.
+    fn prepare_read(&self, at: ByteOffset, buf: IoBuf, class: IoClass) -> (Option<Request>, IoFuture<IoBuf>) {
+        if let Err(error) = check_fit(self.shared.bytes, at.0, buf.len() as u64) {
+            return (None, ready(Err(error)));
+        }
+        let (promise, answer) = promise();
+        (Some(Request::new(Waiter::Read(vec![promise]), at.0, vec![buf], class)), answer)
     }
 
     /// Does an operation before this returns.
@@ -198,7 +220,7 @@ impl FileDisk {
         inline_poll::before_waiting();
         if let Some(next) = self.shared.complete(request) {
             // The flush that others wait for is not for this thread to wait for.
-            self.threads.submit(next);
+            self.threads.queue.submit(next);
         }
     }
 }
@@ -238,23 +260,26 @@ impl BlockDev for FileDisk {
         }
     }
 
-    fn read(&self, at: ByteOffset, buf: IoBuf, _class: IoClass) -> IoFuture<IoBuf> {
-        let fits = check_fit(self.shared.bytes, at.0, buf.len() as u64);
-        if let Err(error) = fits.and_then(|()| self.shared.refusal()) {
-            return ready(Err(error));
-        }
-        let (promise, answer) = promise();
-        self.submit(Request::new(Waiter::Read(promise), at.0, vec![buf]));
+    fn read(&self, at: ByteOffset, buf: IoBuf, class: IoClass) -> IoFuture<IoBuf> {
+        let (request, answer) = self.prepare_read(at, buf, class);
+        self.shared.enqueue(request);
         answer
     }
 
-    fn write(&self, at: ByteOffset, bufs: IoVec, sync: Durability, _class: IoClass) -> IoFuture<IoVec> {
+    fn read_many(&self, reads: Vec<(ByteOffset, IoBuf)>, class: IoClass) -> Vec<IoFuture<IoBuf>> {
+        let (requests, answers): (Vec<_>, Vec<_>) =
+            reads.into_iter().map(|(at, buf)| self.prepare_read(at, buf, class)).unzip();
+        self.shared.enqueue(merge::merged(requests.into_iter().flatten().collect()));
+        answers
+    }
+
+    fn write(&self, at: ByteOffset, bufs: IoVec, sync: Durability, class: IoClass) -> IoFuture<IoVec> {
         let fits = check_write(self.shared.bytes, at.0, &bufs);
         if let Err(error) = fits.and_then(|()| self.shared.refusal()) {
             return ready(Err(error));
         }
         let (promise, answer) = promise();
-        let request = Request::new(Waiter::Write(sync, promise), at.0, bufs);
+        let request = Request::new(Waiter::Write(sync, promise), at.0, bufs, class);
         if request.is_short() && inline_poll::in_scope() {
             return Box::pin(Later::new(Arc::clone(&self.shared), request, answer));
         }
@@ -278,7 +303,7 @@ impl BlockDev for FileDisk {
             }
             flushes.running = true;
         }
-        self.submit(Request::new(Waiter::Flush(vec![promise]), 0, Vec::new()));
+        self.submit(Request::flush(vec![promise]));
         answer
     }
 
@@ -312,6 +337,8 @@ impl BlockDev for FileDisk {
 
 impl Drop for FileDisk {
     fn drop(&mut self) {
+        // The threads take the whole backlog, and finish it before they end.
+        self.shared.take_waiting().into_iter().for_each(|request| self.threads.queue.submit(request));
         if let Some(ring) = &mut self.ring {
             ring.close();
         }
@@ -328,9 +355,43 @@ impl Drop for FileDisk {
 #[cfg(test)]
 mod tests {
     use super::{Backend, FileDisk};
-    use crate::request::{Request, Waiter};
-    use crate::{BlockDev, oneshot};
+    use crate::request::Request;
+    use crate::{BlockDev, Durability, IoBuf, IoClass, IoError, oneshot};
     use std::task::{Context, Poll, Waker};
+    use std::time::Instant;
+    use types::ByteOffset;
+
+    #[tokio::test]
+    async fn a_backlog_blocks_no_caller_is_no_hang_and_fails_with_the_disk() {
+        for backend in [Backend::Auto, Backend::Threads] {
+            let file = tempfile::tempfile().expect("a file");
+            file.set_len(8192).expect("a length");
+            let claim = file.try_clone().expect("a descriptor");
+            let disk = FileDisk::start(file, claim, 8192, false, backend).expect("a disk");
+            let read = || disk.read(ByteOffset(0), IoBuf::zeroed(4096), IoClass::Read);
+            // Takes the whole window, as operations on a slow disk do.
+            let occupy = || {
+                let mut admission = disk.shared.admission.lock().expect("whole");
+                admission.push(IoClass::Write, 32 << 20, Request::flush(Vec::new()));
+                admission.pop(Instant::now()).expect("an idle disk").0
+            };
+            let mut cx = Context::from_waker(Waker::noop());
+            let ticket = occupy();
+            let mut reads: Vec<_> = (0..2000).map(|_| read()).collect();
+            assert!((0..100).all(|_| !disk.tick()));
+            let logged = vec![IoBuf::from_bytes(&[7; 4096])];
+            disk.write(ByteOffset(0), logged, Durability::Buffered, IoClass::Log).await.expect("written");
+            assert!(reads.iter_mut().all(|read| read.as_mut().poll(&mut cx).is_pending()));
+            disk.shared.release(ticket);
+            for read in reads {
+                assert_eq!(read.await.expect("read")[0], 7);
+            }
+            let _ticket = occupy();
+            let waiting = read();
+            disk.shared.poison();
+            assert_eq!(waiting.await.map(drop), Err(IoError::Gone));
+        }
+    }
 
     #[test]
     fn a_flush_that_is_asked_for_while_one_runs_comes_after_it() {
@@ -341,7 +402,7 @@ mod tests {
         // The one that runs is in our hands, so that nothing ends it too early.
         disk.shared.flushes.lock().expect("whole").running = true;
         let (promise, mut first) = oneshot::promise();
-        let running = Request::new(Waiter::Flush(vec![promise]), 0, Vec::new());
+        let running = Request::flush(vec![promise]);
         // What was written since it began is not in it.
         let mut second = disk.flush();
         assert!(second.as_mut().poll(&mut cx).is_pending());

@@ -3,6 +3,7 @@
 //! | module | has |
 //! |---|---|
 //! | `file_disk`, `open` | a disk, which fails permanently after a write error; opening, creating and growing devices and disk files |
+//! | `admission`, `dispatch`, `merge` | the queues by class; handing operations to a backend; merging neighboring reads |
 //! | `ring`, `threads`, `call` | the io_uring backend; the thread backend; its system calls |
 //! | `request`, `later`, `oneshot` | an operation in flight; a short write that the caller performs inline; a result |
 //! | `hang` | detection of hung operations |
@@ -10,11 +11,14 @@
 //! | `room` | preallocation of disk files that grow |
 //! | `sim` | a simulated disk: power cuts, torn writes, bit rot, I/O errors |
 
+mod admission;
 mod buf;
 mod call;
+mod dispatch;
 mod file_disk;
 mod hang;
 mod later;
+mod merge;
 mod oneshot;
 mod open;
 mod request;
@@ -42,7 +46,7 @@ use types::ByteOffset;
 pub type IoVec = Vec<IoBuf>;
 
 /// The result of one operation. The operation is submitted by the call that returned the future, not by polling it;
-/// dropping the future does not cancel it, and leaves its buffers to the device. But in a [`inline_poll::Scope`] a short
+/// dropping the future does not cancel a write, and leaves its buffers to the device. But in a [`inline_poll::Scope`] a short
 /// write of a real disk is done when the future is first polled, and not at all if it never is: the caller may hold a
 /// lock.
 pub type IoFuture<T> = Pin<Box<dyn Future<Output = Result<T, IoError>> + Send>>;
@@ -79,7 +83,7 @@ pub enum IoClass {
     Read,
     /// Writes that callers wait for.
     Write,
-    /// Scrub, fill, reclaim, checkpoints.
+    /// Scrubs, rebuilds and moves, which get a fifth of the bytes while applications use the disk.
     Background,
 }
 
@@ -121,6 +125,11 @@ pub trait BlockDev: Send + Sync + 'static {
 
     /// Fills `buf` from `at` on. A short read is an error.
     fn read(&self, at: ByteOffset, buf: IoBuf, class: IoClass) -> IoFuture<IoBuf>;
+
+    /// As [`BlockDev::read`] for each of `reads`, in one submission. Neighbors may share an operation, but each read fails alone.
+    fn read_many(&self, reads: Vec<(ByteOffset, IoBuf)>, class: IoClass) -> Vec<IoFuture<IoBuf>> {
+        reads.into_iter().map(|(at, buf)| self.read(at, buf, class)).collect()
+    }
 
     /// Writes `bufs` behind one another from `at` on and gives them back.
     fn write(&self, at: ByteOffset, bufs: IoVec, sync: Durability, class: IoClass) -> IoFuture<IoVec>;

@@ -44,6 +44,11 @@ impl<T> Promise<T> {
         self.fill(result);
     }
 
+    /// Whether the future was dropped.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        Arc::strong_count(&self.0) == 1
+    }
+
     fn fill(&self, result: Result<T, IoError>) {
         let before = {
             let mut slot = self.0.slot();

@@ -1,7 +1,8 @@
 //! One operation on its way through a real disk.
 
+use crate::admission::Ticket;
 use crate::oneshot::Promise;
-use crate::{Durability, IoBuf, IoError, IoVec};
+use crate::{Durability, IoBuf, IoClass, IoError, IoVec};
 use types::Errno;
 
 /// So often io_uring may end an operation with EAGAIN, as it does where the device's queue is full (SCSI), before a plain call does
@@ -16,7 +17,8 @@ const SHORT: u64 = 64 << 10;
 
 /// The future that waits for the operation, which also says what it is.
 pub(crate) enum Waiter {
-    Read(Promise<IoBuf>),
+    /// One promise for each buffer.
+    Read(Vec<Promise<IoBuf>>),
     Write(Durability, Promise<IoVec>),
     /// Several callers may share one flush.
     Flush(Vec<Promise<()>>),
@@ -32,6 +34,9 @@ pub(crate) struct Request {
     pub(crate) len: u64,
     /// How often there was no place for it.
     pub(crate) busy: u32,
+    pub(crate) class: IoClass,
+    /// Set once it is admitted. Flushes, and writes that their caller performs, need none.
+    pub(crate) ticket: Option<Ticket>,
 }
 
 /// What to do after the kernel answered one call.
@@ -44,9 +49,19 @@ pub(crate) enum Step {
 }
 
 impl Request {
-    pub(crate) fn new(waiter: Waiter, at: u64, bufs: IoVec) -> Request {
+    pub(crate) fn new(waiter: Waiter, at: u64, bufs: IoVec, class: IoClass) -> Request {
         let len = bufs.iter().map(|buf| buf.len() as u64).sum();
-        Request { waiter, at, bufs, done: 0, len, busy: 0 }
+        Request { waiter, at, bufs, done: 0, len, busy: 0, class, ticket: None }
+    }
+
+    /// One flush for all of these callers.
+    pub(crate) fn flush(promises: Vec<Promise<()>>) -> Request {
+        Request::new(Waiter::Flush(promises), 0, Vec::new(), IoClass::Log)
+    }
+
+    /// Whether it is a read that nobody waits for any more.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        matches!(&self.waiter, Waiter::Read(promises) if promises.iter().all(Promise::is_abandoned))
     }
 
     pub(crate) fn name(&self) -> &'static str {
@@ -100,9 +115,10 @@ impl Request {
     /// Completes the future.
     pub(crate) fn finish(self, result: Result<(), IoError>) {
         match self.waiter {
-            Waiter::Read(promise) => {
-                let buf = self.bufs.into_iter().next();
-                promise.answer(result.and_then(|()| buf.ok_or(IoError::Gone)));
+            Waiter::Read(promises) => {
+                for (promise, buf) in promises.into_iter().zip(self.bufs) {
+                    promise.answer(result.clone().map(|()| buf));
+                }
             }
             Waiter::Write(_, promise) => promise.answer(result.map(|()| self.bufs)),
             Waiter::Flush(promises) => {
@@ -117,13 +133,14 @@ impl Request {
 #[cfg(test)]
 mod tests {
     use super::{BUSY_MAX, Request, Step, TRIES_MAX, Waiter};
-    use crate::{IoBuf, IoError, oneshot};
+    use crate::{IoBuf, IoClass, IoError, oneshot};
     use types::Errno;
 
     #[test]
     fn short_and_interrupted_calls_are_resumed_and_an_early_end_is_an_error() {
         let (promise, answer) = oneshot::promise();
-        let mut request = Request::new(Waiter::Read(promise), 0, vec![IoBuf::zeroed(8192)]);
+        let mut request =
+            Request::new(Waiter::Read(vec![promise]), 0, vec![IoBuf::zeroed(8192)], IoClass::Read);
         assert!(matches!(request.advance(-4), Step::Again));
         assert!(matches!(request.advance(4096), Step::Again));
         assert_eq!(request.done, 4096);
@@ -141,7 +158,7 @@ mod tests {
         let mut answer = answer;
         let polled = answer.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
         assert!(matches!(polled, std::task::Poll::Ready(Err(IoError::Gone))), "it does not wait for ever");
-        let mut flush = Request::new(Waiter::Flush(Vec::new()), 0, Vec::new());
+        let mut flush = Request::flush(Vec::new());
         assert!(matches!(flush.advance(-i64::from(Errno::ENOMEM.0)), Step::Failed(Errno::ENOMEM)));
     }
 }

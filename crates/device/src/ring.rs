@@ -2,31 +2,30 @@
 
 use crate::Durability;
 use crate::IoError;
-use crate::file_disk::{DEPTH, Shared};
+use crate::admission::IN_FLIGHT_MAX;
+use crate::file_disk::Shared;
 use crate::hang::InKernel;
 use crate::request::{Request, Step, Waiter};
 use io_uring::{IoUring, opcode, squeue, types};
 use std::os::fd::AsRawFd;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
 /// Marks the entry that ends the reaper.
 const CLOSE: u64 = u64::MAX;
-/// Room in the submission queue. Only one entry at a time is in it, as each is handed to the kernel under the lock.
-const ENTRIES: u32 = 8;
+/// Room in the submission queue. It is empty whenever the lock is free.
+const ENTRIES: u32 = 64;
 
 pub(crate) struct Ring {
-    core: Arc<Core>,
+    pub(crate) core: Arc<Core>,
     reaper: Option<JoinHandle<()>>,
 }
 
-struct Core {
+pub(crate) struct Core {
     shared: Arc<Shared>,
     ring: IoUring,
     /// Also serialises the use of the submission queue.
     in_flight: Mutex<InFlight>,
-    /// A place became free.
-    drained: Condvar,
 }
 
 /// Operations that the kernel may be working on. Each stays here, and so its buffers, until its completion is reaped.
@@ -125,19 +124,23 @@ impl Core {
         types::Fd(self.shared.file.as_raw_fd())
     }
 
-    /// Hands one entry to the kernel.
+    /// Hands up to [`ENTRIES`] entries to the kernel.
     #[allow(unsafe_code)]
-    fn enter(&self, _in_flight: &InFlight, entry: &squeue::Entry) -> std::io::Result<()> {
+    fn enter(&self, _in_flight: &InFlight, entries: &[squeue::Entry]) -> std::io::Result<()> {
         // SAFETY: the submission queue is used here only, and `_in_flight` is behind the lock that every caller holds, so
         // there is one user at a time.
         let mut queue = unsafe { self.ring.submission_shared() };
-        // SAFETY: what the entry points at lives in `in_flight` until its completion is reaped, or for ever; the file
+        // SAFETY: what the entries point at lives in `in_flight` until their completions are reaped, or for ever; the file
         // lives as long as `shared`, which the reaper keeps until nothing is in flight.
-        unsafe { queue.push(entry) }.map_err(|_| std::io::Error::from_raw_os_error(libc::EBUSY))?;
+        unsafe { queue.push_multiple(entries) }
+            .map_err(|_| std::io::Error::from_raw_os_error(libc::EBUSY))?;
         drop(queue);
-        loop {
+        let mut left = entries.len();
+        while left > 0 {
             match self.ring.submit() {
-                Ok(_) => return Ok(()),
+                // The kernel stops after an entry that fails at once.
+                Ok(taken) if taken > 0 => left = left.saturating_sub(taken),
+                Ok(_) => return Err(std::io::ErrorKind::WriteZero.into()),
                 // EAGAIN and EBUSY: the kernel is short of memory or of room for completions, which the reaper is emptying.
                 Err(error) => match error.raw_os_error() {
                     Some(libc::EINTR) => {}
@@ -146,18 +149,35 @@ impl Core {
                 },
             }
         }
+        Ok(())
     }
 
-    fn launch(&self, mut in_flight: MutexGuard<'_, InFlight>, flying: Flying) {
+    /// Starts admitted requests. A ring that is closing returns them.
+    pub(crate) fn submit(&self, requests: Vec<Request>) -> Vec<Request> {
+        if requests.is_empty() {
+            return requests;
+        }
+        let in_flight = self.in_flight();
+        if in_flight.closed {
+            return requests;
+        }
+        let hangs = &self.shared.hangs;
+        self.launch(in_flight, requests.into_iter().map(|request| Flying::new(request, hangs.begin())));
+        Vec::new()
+    }
+
+    fn launch(&self, mut in_flight: MutexGuard<'_, InFlight>, all: impl IntoIterator<Item = Flying>) {
         if in_flight.broken {
             drop(in_flight);
-            flying.request.finish(Err(IoError::Gone));
-            return;
+            return all.into_iter().for_each(|flying| flying.request.finish(Err(IoError::Gone)));
         }
-        let slot = in_flight.put(flying);
-        let entry = in_flight.slots[slot].as_ref().map(|flying| flying.entry(self.fd(), slot));
-        let entered = entry.map_or(Ok(()), |entry| self.enter(&in_flight, &entry));
-        if let Err(error) = entered {
+        let entry = |flying| {
+            let slot = in_flight.put(flying);
+            in_flight.slots[slot].as_ref().map(|flying| flying.entry(self.fd(), slot))
+        };
+        let entries: Vec<squeue::Entry> = all.into_iter().filter_map(entry).collect();
+        if let Err(error) = entries.chunks(ENTRIES as usize).try_for_each(|some| self.enter(&in_flight, some))
+        {
             self.give_up(in_flight, &error);
         }
     }
@@ -165,12 +185,11 @@ impl Core {
     /// The ring does not work any more. Buffers that the kernel may still use are never freed.
     fn give_up(&self, mut in_flight: MutexGuard<'_, InFlight>, error: &std::io::Error) {
         tracing::error!(%error, "io_uring failed; the disk is now marked as failed");
-        self.shared.poison();
         in_flight.broken = true;
         let stuck: Vec<Flying> = in_flight.slots.drain(..).flatten().collect();
         in_flight.free.clear();
         drop(in_flight);
-        self.drained.notify_all();
+        self.shared.poison();
         for mut flying in stuck {
             std::mem::forget(std::mem::take(&mut flying.request.bufs));
             std::mem::forget(std::mem::take(&mut flying.iovecs));
@@ -214,21 +233,20 @@ impl Core {
             Step::Finished => Ok(()),
             Step::Again => {
                 flying.point_at_rest();
-                return self.launch(self.in_flight(), flying);
+                return self.launch(self.in_flight(), [flying]);
             }
             Step::AgainByCall => {
                 // The kernel needs nothing of this thread for that, and with a busy device late completions cost
                 // little.
                 let next = self.shared.complete(flying.request);
                 assert!(next.is_none(), "only a flush is followed by another one, and a flush is short");
-                return self.drained.notify_one();
+                return;
             }
             Step::Failed(errno) => {
                 let Request { at, len, .. } = flying.request;
                 Err(IoError::Failed { op: flying.request.name(), at, len, errno })
             }
         };
-        self.drained.notify_one();
         let next = self.shared.finish(flying.request, result);
         assert!(next.is_none(), "only a flush is followed by another one, and a flush is short");
     }
@@ -242,31 +260,11 @@ const fn libc_getevents() -> u32 {
 impl Ring {
     pub(crate) fn start(shared: Arc<Shared>) -> std::io::Result<Ring> {
         // Every operation in flight has room for its completion, so none overflows.
-        let ring = IoUring::builder().setup_cqsize(DEPTH as u32 * 2).dontfork().build(ENTRIES)?;
-        let core = Arc::new(Core {
-            shared,
-            ring,
-            in_flight: Mutex::new(InFlight::default()),
-            drained: Condvar::new(),
-        });
+        let ring = IoUring::builder().setup_cqsize(IN_FLIGHT_MAX + 1).dontfork().build(ENTRIES)?;
+        let core = Arc::new(Core { shared, ring, in_flight: Mutex::new(InFlight::default()) });
         let reaped = Arc::clone(&core);
         let reaper = std::thread::Builder::new().name("disk-ring".into()).spawn(move || reaped.reap())?;
         Ok(Ring { core, reaper: Some(reaper) })
-    }
-
-    pub(crate) fn submit(&self, request: Request) {
-        let mut in_flight = self.core.in_flight();
-        let hangs = &self.core.shared.hangs;
-        while in_flight.count() >= DEPTH && !in_flight.broken && !hangs.is_hung() && !self.on_reaper() {
-            in_flight = self.core.drained.wait(in_flight).unwrap_or_else(PoisonError::into_inner);
-        }
-        self.core.launch(in_flight, Flying::new(request, hangs.begin()));
-    }
-
-    /// Lets callers go on that wait for a place, since the disk hangs: there is room for a completion of each.
-    pub(crate) fn let_go(&self) {
-        let _looking = self.core.in_flight();
-        self.core.drained.notify_all();
     }
 
     /// A future's waker may run code on the reaper's own thread, which must never wait for itself.
@@ -279,7 +277,7 @@ impl Ring {
         let mut in_flight = self.core.in_flight();
         in_flight.closed = true;
         if !in_flight.broken {
-            let entered = self.core.enter(&in_flight, &opcode::Nop::new().build().user_data(CLOSE));
+            let entered = self.core.enter(&in_flight, &[opcode::Nop::new().build().user_data(CLOSE)]);
             if let Err(error) = entered {
                 self.core.give_up(in_flight, &error);
                 in_flight = self.core.in_flight();
@@ -300,7 +298,7 @@ mod tests {
     use super::{Flying, Ring};
     use crate::file_disk::Shared;
     use crate::request::{BUSY_MAX, Request, Waiter};
-    use crate::{Durability, IoBuf, oneshot};
+    use crate::{Durability, IoBuf, IoClass, oneshot};
     use std::io::Read;
     use std::sync::Arc;
 
@@ -314,7 +312,7 @@ mod tests {
         let mut buf = IoBuf::zeroed(4096);
         buf.fill(7);
         let waiter = Waiter::Write(Durability::Buffered, promise);
-        let request = Request { busy: BUSY_MAX, ..Request::new(waiter, 4096, vec![buf]) };
+        let request = Request { busy: BUSY_MAX, ..Request::new(waiter, 4096, vec![buf], IoClass::Write) };
         let slot = ring.core.in_flight().put(Flying::new(request, shared.hangs.begin()));
         ring.core.landed(slot, -i64::from(libc::EAGAIN));
         let polled = answer.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));

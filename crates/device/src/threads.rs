@@ -1,28 +1,30 @@
 //! A disk behind threads with preadv2 and pwritev2: for what is short, and where io_uring is not to be had for everything.
 
-use crate::file_disk::{DEPTH, Shared};
+use crate::IoClass;
+use crate::file_disk::Shared;
 use crate::request::Request;
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
 pub(crate) struct Threads {
-    queue: Arc<Queue>,
+    pub(crate) queue: Arc<Queue>,
     workers: Vec<JoinHandle<()>>,
 }
 
-struct Queue {
+/// Admitted requests that wait for a thread.
+pub(crate) struct Queue {
     shared: Arc<Shared>,
     state: Mutex<State>,
     /// Something came, or the queue closed.
     filled: Condvar,
-    /// A place became free.
-    drained: Condvar,
 }
 
 #[derive(Default)]
 struct State {
-    requests: VecDeque<Request>,
+    /// Log operations and flushes, which go first.
+    urgent: VecDeque<Request>,
+    others: VecDeque<Request>,
     closed: bool,
 }
 
@@ -31,11 +33,20 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(crate) fn submit(&self, request: Request) {
+        let mut state = self.state();
+        match request.class {
+            IoClass::Log => state.urgent.push_back(request),
+            _ => state.others.push_back(request),
+        }
+        drop(state);
+        self.filled.notify_one();
+    }
+
     fn next(&self) -> Option<Request> {
         let mut state = self.state();
         loop {
-            if let Some(request) = state.requests.pop_front() {
-                self.drained.notify_one();
+            if let Some(request) = state.urgent.pop_front().or_else(|| state.others.pop_front()) {
                 return Some(request);
             }
             if state.closed {
@@ -57,12 +68,7 @@ impl Queue {
 
 impl Threads {
     pub(crate) fn start(shared: Arc<Shared>, count: usize) -> std::io::Result<Threads> {
-        let queue = Arc::new(Queue {
-            shared,
-            state: Mutex::new(State::default()),
-            filled: Condvar::new(),
-            drained: Condvar::new(),
-        });
+        let queue = Arc::new(Queue { shared, state: Mutex::new(State::default()), filled: Condvar::new() });
         let mut threads = Threads { queue, workers: Vec::with_capacity(count) };
         for n in 0..count {
             let queue = Arc::clone(&threads.queue);
@@ -76,22 +82,6 @@ impl Threads {
             }
         }
         Ok(threads)
-    }
-
-    pub(crate) fn submit(&self, request: Request) {
-        let mut state = self.queue.state();
-        while state.requests.len() >= DEPTH && !self.queue.shared.hangs.is_hung() {
-            state = self.queue.drained.wait(state).unwrap_or_else(PoisonError::into_inner);
-        }
-        state.requests.push_back(request);
-        drop(state);
-        self.queue.filled.notify_one();
-    }
-
-    /// Lets callers go on that wait for a place, since the disk hangs.
-    pub(crate) fn let_go(&self) {
-        let _looking = self.queue.state();
-        self.queue.drained.notify_all();
     }
 
     /// Lets the threads finish what is queued and waits for them, unless the disk hangs.

@@ -236,6 +236,38 @@ fn a_disk_that_fails_a_read_goes_on() {
 }
 
 #[test]
+fn many_reads_each_get_their_own_blocks() {
+    on_every_disk(async |disk| {
+        write(&*disk, 0, (0..=255).map(|n| filled(1, n)).collect(), Durability::Buffered)
+            .await
+            .expect("write");
+        // Neighbors, gaps and overlaps, out of order, and more operations than one submission takes.
+        let places = [(9, 2), (0, 1), (1, 3), (6, 1), (2, 1), (2048, 1)].into_iter().chain([(200, 2); 300]);
+        let reads = places.clone().map(|(block, blocks)| (ByteOffset(block * 4096), filled(blocks, 0xff)));
+        for (read, (block, blocks)) in disk.read_many(reads.collect(), IoClass::Log).into_iter().zip(places) {
+            let fills = read.await.map(|buf| buf.chunks(4096).map(|block| u64::from(block[9])).collect());
+            let expected: Vec<u64> = (block..block + blocks as u64).collect();
+            assert_eq!(fills.ok(), (block < 2048).then_some(expected));
+        }
+    });
+}
+
+#[tokio::test]
+async fn a_read_does_not_fail_with_its_neighbor() {
+    for backend in backends() {
+        let (_folder, path) = file(MIB);
+        let disk = open_disk(&path, options(backend)).expect("open");
+        std::fs::File::options().write(true).open(&path).and_then(|file| file.set_len(8192)).expect("shrink");
+        let reads = [0, 1, 3].map(|block| (ByteOffset(block * 4096), filled(1, 0)));
+        let mut are_ok = Vec::new();
+        for read in disk.read_many(reads.into(), IoClass::Read) {
+            are_ok.push(read.await.is_ok());
+        }
+        assert_eq!(are_ok, [true, true, false], "{backend:?}");
+    }
+}
+
+#[test]
 fn a_disk_is_held_by_one_at_a_time() {
     let (_folder, path) = file(MIB);
     let disk = open_disk(&path, OpenOptions::default()).expect("open");

@@ -229,7 +229,8 @@ impl State {
                 return Err(ReadError::Damaged { id, block, at: u64::from(block) * BLOCK });
             }
         }
-        Ok(Verified { blocks: vec![IoBuf::from_bytes(bytes)], range: start - from..end - from })
+        let content_crc = (end - start == fragment.stored.len()).then_some(fragment.content_crc);
+        Ok(Verified { blocks: vec![IoBuf::from_bytes(bytes)], range: start - from..end - from, content_crc })
     }
 }
 

@@ -191,7 +191,7 @@ async fn lacking(
     }
     if group.redundancy().is_coded() {
         let sources = copies::sources_in(group, row.id, row.layout);
-        return match store::assemble(&sources, row.stored_len, Some(row.content_crc)).await {
+        return match store::assemble_in_background(&sources, row.stored_len, Some(row.content_crc)).await {
             Ok(_) => Ok(lacking),
             Err(store::FetchError::Read(ReadError::Io(IoError::Gone))) => {
                 lacking.map_or(Ok(None), |disk| Err(SweepError::Read(disk)))

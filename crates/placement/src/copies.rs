@@ -45,7 +45,7 @@ pub(crate) async fn wrong_shards(group: &Group, row: &ExtentRow) -> Vec<usize> {
     } else {
         return Vec::new();
     };
-    let stored = match store::assemble(&sources, row.stored_len, Some(row.content_crc)).await {
+    let stored = match store::assemble_in_background(&sources, row.stored_len, Some(row.content_crc)).await {
         Ok(stored) => stored,
         Err(FetchError::OtherContent(_)) => return sources.iter().map(|(_, id)| id.index.into()).collect(),
         Err(_) => return Vec::new(),

@@ -194,7 +194,8 @@ impl<'a> Writer<'a> {
         self.chunk.clear();
         self.chunk.resize(CHUNK_HEADER, 0);
         self.records = 0;
-        self.dev.write(ByteOffset(at), vec![block], Durability::Buffered, IoClass::Background).await?;
+        // Not background I/O: a full journal waits for it.
+        self.dev.write(ByteOffset(at), vec![block], Durability::Buffered, IoClass::Write).await?;
         Ok(())
     }
 

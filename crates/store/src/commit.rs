@@ -318,6 +318,7 @@ impl Committer<'_> {
         mut gathered: Gathered,
     ) -> Result<Option<oneshot::Sender<Result<(), IoError>>>, IoError> {
         self.shared.check_not_poisoned()?;
+        self.shared.free_cancelled();
         let early = self.reuse_early(&gathered.ops);
         if !gathered.batch.is_empty() {
             self.wait_for_room().await?;

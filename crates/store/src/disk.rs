@@ -34,6 +34,8 @@ pub struct OpenOptions {
     /// The most that puts and deletes may have in flight, in bytes: bounds memory, and what a recovery must verify. At
     /// least 4 MiB, which a batch of deletes takes.
     pub in_flight_bytes: u64,
+    /// The memory for cached fragment headers, in bytes. Each MiB covers about 0.8 GiB of large fragments.
+    pub header_cache_bytes: u64,
 }
 
 impl Default for OpenOptions {
@@ -46,6 +48,7 @@ impl Default for OpenOptions {
             allocation_shard_bytes: 1 << 30,
             step_bytes: 256 << 20,
             in_flight_bytes: 64 << 20,
+            header_cache_bytes: 5 << 20,
         }
     }
 }

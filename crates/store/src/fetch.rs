@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use checksum::{block_crcs, content_crc};
-use device::IoBuf;
-use types::{Epoch, FragmentId};
+use device::{IoBuf, IoVec};
+use types::{BLOCK, Epoch, FragmentId};
 
-use crate::fragments::{FragmentStore, Put, PutError, ReadError};
+use crate::fragments::{FragmentStore, Put, PutError, ReadError, Verified};
 use crate::layout::DiskId;
 
 /// A whole copy that a store is to get from another one.
@@ -56,19 +56,37 @@ pub async fn through<S: FragmentStore + ?Sized>(
     fetch: Fetch,
     from: Arc<dyn FragmentStore>,
 ) -> Result<(), FetchError> {
-    let Fetch { id, epoch, stored_len, .. } = fetch;
-    let read = from.read(fetch.from, 0..stored_len).await.map_err(FetchError::Read)?;
-    let bytes = &read.to_vec().unwrap_or_default();
-    let block_crcs = block_crcs(bytes);
-    let content_crc = content_crc(&block_crcs);
-    if bytes.len() != stored_len as usize || fetch.content_crc.is_some_and(|wanted| wanted != content_crc) {
-        return Err(FetchError::OtherContent(fetch.from));
-    }
-    let put = Put { id, epoch, stored_len, block_crcs, content_crc };
-    let data = vec![IoBuf::from_bytes(bytes)];
+    let (put, data) = read_copy(fetch, from).await?;
     let put = match fetch.replaces {
         true => to.replace(put, data).await,
-        false => to.put(put, data).await.map(|_| ()),
+        false => to.put_checksummed(put, data).await.map(drop),
     };
     put.map_err(FetchError::Put)
+}
+
+/// Reads and checksums the source of a copy.
+pub(crate) async fn read_copy(
+    fetch: Fetch,
+    from: Arc<dyn FragmentStore>,
+) -> Result<(Put, IoVec), FetchError> {
+    let Fetch { id, epoch, stored_len, .. } = fetch;
+    let read = from.read_background(fetch.from, 0..stored_len).await.map_err(FetchError::Read)?;
+    let data = padded(read, stored_len as usize).ok_or(FetchError::OtherContent(fetch.from))?;
+    let block_crcs = block_crcs(&data);
+    let content_crc = content_crc(&block_crcs);
+    if fetch.content_crc.is_some_and(|wanted| wanted != content_crc) {
+        return Err(FetchError::OtherContent(fetch.from));
+    }
+    Ok((Put { id, epoch, stored_len, block_crcs, content_crc }, vec![data]))
+}
+
+/// The bytes of a read, padded with zeros to whole blocks, if there are `len` of them. They are copied only if necessary.
+fn padded(mut read: Verified, len: usize) -> Option<IoBuf> {
+    let is_padded = |buffer: &IoBuf| {
+        buffer.len() == len.next_multiple_of(BLOCK as usize) && buffer[len..].iter().all(|byte| *byte == 0)
+    };
+    if read.range == (0..len) && matches!(&read.blocks[..], [buffer] if is_padded(buffer)) {
+        return read.blocks.pop();
+    }
+    read.into_bytes().filter(|bytes| bytes.len() == len).map(|bytes| IoBuf::from_bytes(&bytes))
 }

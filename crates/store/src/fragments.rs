@@ -77,6 +77,9 @@ pub struct Verified {
     pub blocks: IoVec,
     /// Where in them, taken as one run, the range lies.
     pub range: Range<usize>,
+    /// The checksum of the fragment's content, as [`Checked::content_crc`], from the header against which the blocks were
+    /// verified. `None` if it is unknown, or the range is not the whole fragment.
+    pub content_crc: Option<u32>,
 }
 
 impl Verified {
@@ -237,6 +240,11 @@ pub trait FragmentStore: Send + Sync + 'static {
 
     /// Reads `range` of a fragment's stored bytes, verified.
     fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>>;
+
+    /// As [`FragmentStore::read`], for a rebuild, a move or a scrub: the disk serves applications first.
+    fn read_background(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {
+        self.read(id, range)
+    }
 
     /// Reads many ranges, and returns one result for each, in their order. Each range is verified and can fail alone. A remote
     /// disk gets them in as few calls as fit, and their results share buffers. The caller limits the total size.

@@ -1,36 +1,54 @@
-//! A bounded cache of what fragments' headers say of their blocks.
+//! A bounded cache of fragment headers. With a fragment's header in memory, reading a block takes one disk read.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::header::Header;
 use crate::index::Entry;
 
-/// How many headers are kept: about a KiB each.
-const HEADERS_MAX: usize = 4096;
+/// Each shard has its own lock.
+const SHARDS: usize = 16;
+
+/// The memory of a cached header without its checksums, in bytes.
+const OVERHEAD: u64 = 192;
 
 /// Where a header is and its checksum. A block that is reused has another checksum, so nothing here can be stale.
 type Key = (u64, u32);
 
-/// Verified headers; the oldest one goes when there is no room.
-#[derive(Default)]
+/// Verified headers. The oldest is evicted first, but one that was read since its last turn gets a second chance, so that a
+/// stream of writes does not evict what readers use.
 pub(crate) struct HeaderCache {
-    kept: Mutex<CachedHeader>,
+    shards: [Mutex<Shard>; SHARDS],
+    bytes_of_shard: u64,
 }
 
 #[derive(Default)]
-struct CachedHeader {
-    headers: HashMap<Key, Arc<Header>>,
+struct Shard {
+    /// Each with whether it was read since its last turn.
+    headers: HashMap<Key, (Arc<Header>, bool)>,
     order: VecDeque<Key>,
+    bytes: u64,
 }
 
 fn key(entry: &Entry) -> Key {
     (entry.block, entry.header_crc)
 }
 
+fn size(header: &Header) -> u64 {
+    OVERHEAD + 4 * header.crcs.len() as u64
+}
+
 impl HeaderCache {
+    /// An empty cache of up to `bytes`.
+    pub(crate) fn new(bytes: u64) -> HeaderCache {
+        HeaderCache { shards: Default::default(), bytes_of_shard: bytes / SHARDS as u64 }
+    }
+
     pub(crate) fn get(&self, entry: &Entry) -> Option<Arc<Header>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner).headers.get(&key(entry)).cloned()
+        let mut shard = self.shard(entry);
+        let (header, was_read) = shard.headers.get_mut(&key(entry))?;
+        *was_read = true;
+        Some(Arc::clone(header))
     }
 
     /// Keeps a header that was verified against its entry. Small fragments are not kept: their data lies in the
@@ -39,13 +57,30 @@ impl HeaderCache {
         if header.is_inline() {
             return;
         }
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        if kept.headers.insert(key(entry), header).is_none() {
-            kept.order.push_back(key(entry));
-            if kept.order.len() > HEADERS_MAX
-                && let Some(oldest) = kept.order.pop_front()
-            {
-                kept.headers.remove(&oldest);
+        let mut shard = self.shard(entry);
+        if shard.headers.contains_key(&key(entry)) {
+            return;
+        }
+        shard.shrink_to(self.bytes_of_shard.saturating_sub(size(&header)));
+        shard.bytes += size(&header);
+        shard.headers.insert(key(entry), (header, false));
+        shard.order.push_back(key(entry));
+    }
+
+    fn shard(&self, entry: &Entry) -> MutexGuard<'_, Shard> {
+        self.shards[entry.header_crc as usize % SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Shard {
+    fn shrink_to(&mut self, bytes: u64) {
+        while self.bytes > bytes
+            && let Some(oldest) = self.order.pop_front()
+        {
+            if self.headers.get_mut(&oldest).is_some_and(|(_, was_read)| std::mem::take(was_read)) {
+                self.order.push_back(oldest);
+            } else if let Some((header, _)) = self.headers.remove(&oldest) {
+                self.bytes -= size(&header);
             }
         }
     }
@@ -53,7 +88,7 @@ impl HeaderCache {
 
 #[cfg(test)]
 mod tests {
-    use super::{HEADERS_MAX, HeaderCache};
+    use super::{HeaderCache, SHARDS, size};
     use crate::header::Header;
     use crate::index::Entry;
     use crate::layout::DiskId;
@@ -61,8 +96,7 @@ mod tests {
     use types::{Epoch, FragmentId};
 
     #[test]
-    fn the_cache_is_bounded_and_forgets_the_oldest() {
-        let cache = HeaderCache::default();
+    fn the_cache_is_bounded_and_keeps_what_is_read() {
         let entry = |block| Entry { block, stored_len: 4096, header_crc: 1, epoch: Epoch(1), heat: 0 };
         let header = Arc::new(Header {
             epoch: Epoch(1),
@@ -73,12 +107,14 @@ mod tests {
             crcs: vec![0],
             content_crc: 0,
         });
-        for block in 0..=HEADERS_MAX as u64 {
+        let cache = HeaderCache::new(10 * SHARDS as u64 * size(&header));
+        for block in 0..100 {
             cache.keep(&entry(block), Arc::clone(&header));
             cache.keep(&entry(block), Arc::clone(&header));
+            assert!(cache.get(&entry(0)).is_some());
         }
-        assert!(cache.get(&entry(0)).is_none());
-        assert!(cache.get(&entry(1)).is_some());
-        assert!(cache.get(&Entry { header_crc: 2, ..entry(1) }).is_none());
+        let kept: Vec<u64> = (1..100).filter(|block| cache.get(&entry(*block)).is_some()).collect();
+        assert_eq!(kept, Vec::from_iter(91..100));
+        assert!(cache.get(&Entry { header_crc: 17, ..entry(0) }).is_none());
     }
 }

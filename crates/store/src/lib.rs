@@ -15,6 +15,7 @@
 //! | `disk`, `recovery` | formatting, opening and growing a disk; replay after a crash |
 //! | `store`, `shared`, `error` | the API of an open disk; the state shared with the driver; errors |
 //! | `commit`, `record` | the driver: group commit of the journal, and its records |
+//! | `copy` | storing the fragments of rebuilds as background I/O |
 //! | `read`, `header`, `headers`, `verify` | verified reads; the fragment header; the header cache; the full scan for fsck |
 //! | `index`, `checkpoint`, `checkpointer` | the fragment index; its on-disk checkpoint; checkpoint scheduling |
 //! | `alloc`, `room`, `freshener`, `bad` | block allocation; preallocation for a growing file; pre-written blocks; bad blocks |
@@ -27,6 +28,7 @@ mod bytes;
 mod checkpoint;
 mod checkpointer;
 mod commit;
+mod copy;
 pub mod describe;
 mod disk;
 mod error;
@@ -63,7 +65,7 @@ pub use gateway::{BucketError, Checksummed, Gateway, GatewayReport, Origin, Read
 pub use header::{Header, HeaderError, INLINE_MAX, STORED_MAX};
 pub use index::{Entry, Run};
 pub use layout::{ClusterId, DiskId, FormatOptions, Layout, Region, TooSmall};
-pub use recode::{Recode, Source, assemble, fragments_of, recode_through};
+pub use recode::{Recode, Source, assemble, assemble_in_background, fragments_of, recode_through};
 pub use record::{Record, RecordError};
 pub use roots::{Copy, CopyError};
 pub use store::Store;

@@ -1,5 +1,6 @@
 //! Reading fragments: index → header's checksum → block checksums → data.
 
+use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -11,7 +12,48 @@ use crate::fragments::{Checked, ReadError, Verified};
 use crate::header::{Header, INLINE_AT, INLINE_MAX, header_crc};
 use crate::index::Entry;
 use crate::layout::DiskId;
-use crate::shared::Shared;
+use crate::shared::{Pinned, Shared};
+
+/// A range of a fragment whose blocks are being read. The numbers are indexes into the disk reads of its [`Batch`].
+struct Planned {
+    id: FragmentId,
+    pinned: Pinned,
+    range: Range<usize>,
+    blocks: Blocks,
+}
+
+enum Blocks {
+    /// The range is empty.
+    None,
+    /// The data lies in the header's block.
+    Inline(usize),
+    WithCachedHeader(Arc<Header>, usize),
+    WithHeader {
+        header: usize,
+        data: usize,
+    },
+}
+
+/// Disk reads that are submitted together.
+#[derive(Default)]
+struct Batch {
+    reads: Vec<(ByteOffset, IoBuf)>,
+    /// The read of each header, by its block.
+    headers: HashMap<u64, usize>,
+}
+
+impl Batch {
+    fn add(&mut self, block: u64, blocks: usize) -> usize {
+        self.reads.push((ByteOffset(block * BLOCK), IoBuf::for_overwrite(blocks * BLOCK as usize)));
+        self.reads.len() - 1
+    }
+
+    fn add_header(&mut self, block: u64) -> usize {
+        let index = self.headers.get(&block).copied().unwrap_or_else(|| self.add(block, 1));
+        self.headers.insert(block, index);
+        index
+    }
+}
 
 /// Checks a header's block against what the index and the disk say of it.
 pub(crate) fn verify_header(block: &[u8], id: &FragmentId, entry: &Entry, disk: DiskId) -> Option<Header> {
@@ -50,50 +92,87 @@ impl Shared {
         Ok(header)
     }
 
-    /// Reads a range of a fragment. The caller keeps the blocks from being handed out meanwhile.
-    pub(crate) async fn read_range(
-        &self,
-        id: FragmentId,
-        entry: Entry,
-        range: Range<u32>,
+    /// Reads ranges of fragments in one submission, and returns a result for each.
+    pub(crate) async fn read_ranges(
+        self: Arc<Self>,
+        ranges: impl IntoIterator<Item = (FragmentId, Range<u32>)>,
         class: IoClass,
-    ) -> Result<Verified, ReadError> {
+    ) -> Vec<Result<Verified, ReadError>> {
+        let mut batch = Batch::default();
+        let planned: Vec<_> =
+            ranges.into_iter().map(|(id, range)| self.plan(id, range, &mut batch)).collect();
+        let mut done = Vec::with_capacity(batch.reads.len());
+        for read in self.dev.read_many(batch.reads, class) {
+            done.push(read.await);
+        }
+        let verify =
+            |planned: Planned| self.judged(&planned.pinned.entry, self.verify_range(&planned, &done));
+        planned.into_iter().map(|planned| planned.and_then(verify)).collect()
+    }
+
+    /// Pins a fragment, and adds the blocks of a range to the batch.
+    fn plan(
+        self: &Arc<Self>,
+        id: FragmentId,
+        range: Range<u32>,
+        batch: &mut Batch,
+    ) -> Result<Planned, ReadError> {
+        self.check()?;
+        let pinned = self.pin(id).ok_or(ReadError::NotFound(id))?;
+        let entry = pinned.entry;
         if range.start > range.end || range.end > entry.stored_len {
             return Err(ReadError::OutOfRange(id));
         }
-        let start = range.start as usize;
-        let len = range.len();
-        if len == 0 {
-            return Ok(Verified { blocks: IoVec::new(), range: 0..0 });
-        }
-        let header_at = ByteOffset(entry.block * BLOCK);
-        let one_block = || IoBuf::zeroed(BLOCK as usize);
-        if entry.stored_len <= INLINE_MAX {
-            let block = self.dev.read(header_at, one_block(), class).await?;
-            let header = self.checked(&block, id, entry)?;
-            self.check_inline(&block, &header)?;
-            let from = INLINE_AT + start;
-            return Ok(Verified { blocks: vec![block], range: from..from + len });
-        }
-        let first = start / BLOCK as usize;
-        let count = (start + len).div_ceil(BLOCK as usize) - first;
-        let data_at = ByteOffset((entry.block + 1 + first as u64) * BLOCK);
-        let cached = self.headers.get(&entry);
-        // Both are under way before either is waited for.
-        let header_read = cached.is_none().then(|| self.dev.read(header_at, one_block(), class));
-        let data_read = self.dev.read(data_at, IoBuf::zeroed(count * BLOCK as usize), class);
-        let header = match (cached, header_read) {
-            (Some(header), _) => header,
-            (None, Some(read)) => self.checked(&read.await?, id, entry)?,
-            (None, None) => return Err(ReadError::Io(IoError::Gone)),
+        let range = range.start as usize..range.end as usize;
+        let first = range.start / BLOCK as usize;
+        let (at, count) = (entry.block + 1 + first as u64, range.end.div_ceil(BLOCK as usize) - first);
+        let blocks = if range.is_empty() {
+            Blocks::None
+        } else if entry.stored_len <= INLINE_MAX {
+            Blocks::Inline(batch.add_header(entry.block))
+        } else if let Some(header) = self.headers.get(&entry) {
+            Blocks::WithCachedHeader(header, batch.add(at, count))
+        } else {
+            Blocks::WithHeader { header: batch.add_header(entry.block), data: batch.add(at, count) }
         };
-        let data = data_read.await?;
-        if let Some(bad) = first_damaged(&data, &header.crcs[first..first + count]) {
+        Ok(Planned { id, pinned, range, blocks })
+    }
+
+    fn verify_range(
+        &self,
+        planned: &Planned,
+        done: &[Result<IoBuf, IoError>],
+    ) -> Result<Verified, ReadError> {
+        let (id, entry, Range { start, end }) = (planned.id, planned.pinned.entry, planned.range.clone());
+        let is_whole = end - start == entry.stored_len as usize;
+        let crc_of = |header: &Header| is_whole.then(|| checksum::content_crc(&header.crcs));
+        let (header, data) = match &planned.blocks {
+            Blocks::None => return Ok(Verified { blocks: IoVec::new(), range: 0..0, content_crc: None }),
+            Blocks::Inline(read) => {
+                let block = done[*read].clone()?;
+                let header = self.checked(&block, id, entry)?;
+                self.check_inline(&block, &header)?;
+                let range = INLINE_AT + start..INLINE_AT + end;
+                return Ok(Verified { blocks: vec![block], range, content_crc: crc_of(&header) });
+            }
+            Blocks::WithCachedHeader(header, data) => (Arc::clone(header), data),
+            Blocks::WithHeader { header, data } => match self.headers.get(&entry) {
+                // An earlier range of the batch has verified it.
+                Some(header) => (header, data),
+                None => (self.checked(&done[*header].clone()?, id, entry)?, data),
+            },
+        };
+        let (data, first) = (done[*data].clone()?, start / BLOCK as usize);
+        if let Some(bad) = first_damaged(&data, &header.crcs[first..end.div_ceil(BLOCK as usize)]) {
             let block = (first + bad) as u32 + 1;
             return Err(ReadError::Damaged { id, block, at: (entry.block + u64::from(block)) * BLOCK });
         }
-        let from = start % BLOCK as usize;
-        Ok(Verified { blocks: vec![data], range: from..from + len })
+        let skipped = first * BLOCK as usize;
+        Ok(Verified {
+            blocks: vec![data],
+            range: start - skipped..end - skipped,
+            content_crc: crc_of(&header),
+        })
     }
 
     /// The header's checksum covers small data already; its own checksum shows a writer that was wrong.
@@ -110,7 +189,7 @@ impl Shared {
         let run = entry.run();
         let at = ByteOffset(run.block * BLOCK);
         let bytes = run.blocks as usize * BLOCK as usize;
-        let read = self.dev.read(at, IoBuf::zeroed(bytes), IoClass::Background).await?;
+        let read = self.dev.read(at, IoBuf::for_overwrite(bytes), IoClass::Background).await?;
         let (block, data) = read.split_at(BLOCK as usize);
         let header = verify_header(block, &id, &entry, self.disk).ok_or(ReadError::Damaged {
             id,

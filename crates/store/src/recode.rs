@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use checksum::{block_crcs, content_crc};
-use device::{IoBuf, IoError};
+use device::{Bytes, IoBuf, IoClass, IoError, IoVec};
 use erasure::{Matrix, SHARDS_MAX};
 use futures_util::future::join_all;
 use types::{Epoch, FragmentId, FragmentKind};
@@ -63,14 +63,32 @@ pub fn fragments_of(stored: &[u8], kind: FragmentKind, indexes: &[usize]) -> Vec
 /// # Errors
 /// Too few can be read. The error is `Gone` if a store that is away may have one more, and `NotFound` only if none had another error.
 pub async fn assemble(sources: &[Source], stored_len: u32, crc: Option<u32>) -> Result<Vec<u8>, FetchError> {
+    assemble_as(IoClass::Read, sources, stored_len, crc).await
+}
+
+/// As [`assemble`], with [`FragmentStore::read_background`].
+pub async fn assemble_in_background(
+    sources: &[Source],
+    stored_len: u32,
+    crc: Option<u32>,
+) -> Result<Vec<u8>, FetchError> {
+    assemble_as(IoClass::Background, sources, stored_len, crc).await
+}
+
+async fn assemble_as(
+    class: IoClass,
+    sources: &[Source],
+    stored_len: u32,
+    crc: Option<u32>,
+) -> Result<Vec<u8>, FetchError> {
     let Some((_, first)) = sources.first() else { return Err(FetchError::Read(IoError::Gone.into())) };
     let (needed, len) = (usize::from(first.kind.needed()), first.kind.len_for(stored_len));
     let number = |id: &FragmentId| if needed == 1 { 0 } else { usize::from(id.index) };
     let mut left: Vec<&Source> =
         sources.iter().filter(|(_, id)| id.kind == first.kind && number(id) < SHARDS_MAX).collect();
     let (mut shards, mut error) =
-        (Vec::<(usize, Vec<u8>)>::new(), FetchError::Read(ReadError::NotFound(*first)));
-    let is_right = |stored: &Vec<u8>| crc.is_none_or(|crc| content_crc(&block_crcs(stored)) == crc);
+        (Vec::<(usize, Bytes)>::new(), FetchError::Read(ReadError::NotFound(*first)));
+    let is_right = |stored: &[u8]| crc.is_none_or(|crc| content_crc(&block_crcs(stored)) == crc);
     while shards.len() < needed {
         let mut taken: Vec<usize> = shards.iter().map(|(index, _)| *index).collect();
         let is_wanted = |(_, id): &mut &Source| {
@@ -83,7 +101,7 @@ pub async fn assemble(sources: &[Source], stored_len: u32, crc: Option<u32>) -> 
             return Err(error);
         }
         for (read, (_, id)) in
-            join_all(round.iter().map(|source| read(source, len))).await.into_iter().zip(round)
+            join_all(round.iter().map(|source| read(source, len, class))).await.into_iter().zip(round)
         {
             match read {
                 Ok(bytes) => shards.push((number(id), bytes)),
@@ -92,15 +110,15 @@ pub async fn assemble(sources: &[Source], stored_len: u32, crc: Option<u32>) -> 
         }
     }
     if first.kind == FragmentKind::Data && is_right(&shards[0].1) {
-        return Ok(shards.swap_remove(0).1);
+        return Ok(shards[0].1.to_vec());
     }
-    if let Some(stored) = Some(decode(&shards, stored_len)).filter(is_right) {
+    if let Some(stored) = Some(decode(&shards, stored_len)).filter(|stored| is_right(stored)) {
         return Ok(stored);
     }
     // A fragment is intact but wrong. Each spare one takes the place of each of them in turn.
     error = worse(error, FetchError::OtherContent(*first));
     for source in left {
-        let mut spare = match read(source, len).await {
+        let mut spare = match read(source, len, class).await {
             Ok(bytes) => (number(&source.1), bytes),
             Err(other) => {
                 error = worse(error, other);
@@ -110,7 +128,7 @@ pub async fn assemble(sources: &[Source], stored_len: u32, crc: Option<u32>) -> 
         let twin = shards.iter().position(|(index, _)| *index == spare.0);
         for at in (0..needed).filter(|at| twin.is_none_or(|twin| twin == *at)) {
             std::mem::swap(&mut shards[at], &mut spare);
-            if let Some(stored) = Some(decode(&shards, stored_len)).filter(is_right) {
+            if let Some(stored) = Some(decode(&shards, stored_len)).filter(|stored| is_right(stored)) {
                 return Ok(stored);
             }
             std::mem::swap(&mut shards[at], &mut spare);
@@ -128,13 +146,17 @@ fn worse(one: FetchError, other: FetchError) -> FetchError {
     std::cmp::max_by_key(other, one, rank)
 }
 
-async fn read((store, id): &Source, len: u32) -> Result<Vec<u8>, FetchError> {
-    let verified = store.read(*id, 0..len).await.map_err(FetchError::Read)?;
-    verified.to_vec().filter(|bytes| bytes.len() == len as usize).ok_or(FetchError::OtherContent(*id))
+async fn read((store, id): &Source, len: u32, class: IoClass) -> Result<Bytes, FetchError> {
+    let read = match class {
+        IoClass::Background => store.read_background(*id, 0..len),
+        _ => store.read(*id, 0..len),
+    };
+    let verified = read.await.map_err(FetchError::Read)?;
+    verified.into_bytes().filter(|bytes| bytes.len() == len as usize).ok_or(FetchError::OtherContent(*id))
 }
 
 /// The stored bytes from as many distinct shards as the code has data shards, or from one copy.
-fn decode(shards: &[(usize, Vec<u8>)], stored_len: u32) -> Vec<u8> {
+fn decode(shards: &[(usize, Bytes)], stored_len: u32) -> Vec<u8> {
     let (have, inputs): (Vec<usize>, Vec<&[u8]>) =
         shards.iter().map(|(index, bytes)| (*index, &bytes[..])).unzip();
     let (mut stored, mut lost) = (vec![0; inputs.len() * inputs[0].len()], (Vec::new(), Vec::new()));
@@ -155,8 +177,18 @@ pub async fn recode_through<S: FragmentStore + ?Sized>(
     recode: Recode,
     from: Vec<Source>,
 ) -> Result<(), FetchError> {
+    let (put, data) = compute(recode, from).await?;
+    let put = match recode.replaces {
+        true => to.replace(put, data).await,
+        false => to.put_checksummed(put, data).await.map(drop),
+    };
+    put.map_err(FetchError::Put)
+}
+
+/// Computes and checksums a fragment.
+pub(crate) async fn compute(recode: Recode, from: Vec<Source>) -> Result<(Put, IoVec), FetchError> {
     let Recode { id, epoch, stored_len, .. } = recode;
-    let stored = assemble(&from, stored_len, recode.content_crc).await?;
+    let stored = assemble_in_background(&from, stored_len, recode.content_crc).await?;
     let data = fragments_of(&stored, id.kind, &[id.index.into()]);
     let block_crcs = block_crcs(&data[0]);
     let put = Put {
@@ -166,9 +198,5 @@ pub async fn recode_through<S: FragmentStore + ?Sized>(
         content_crc: content_crc(&block_crcs),
         block_crcs,
     };
-    let put = match recode.replaces {
-        true => to.replace(put, data).await,
-        false => to.put_checksummed(put, data).await.map(drop),
-    };
-    put.map_err(FetchError::Put)
+    Ok((put, data))
 }

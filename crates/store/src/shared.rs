@@ -12,6 +12,7 @@ use types::{BLOCK, Epoch, FragmentId, GroupId};
 use crate::alloc::Allocator;
 use crate::bad::BadBlocks;
 use crate::checkpoint::{self, Group};
+use crate::copy::Copies;
 use crate::fragments::ReadError;
 use crate::headers::HeaderCache;
 use crate::index::{Entry, Index, Left, Run};
@@ -66,6 +67,7 @@ pub(crate) struct Shared {
     pub(crate) room: Room,
     pub(crate) bad: BadBlocks,
     pub(crate) headers: HeaderCache,
+    pub(crate) copies: Copies,
     pub(crate) in_flight: Mutex<HashMap<FragmentId, InFlight>>,
     pub(crate) groups: Mutex<BTreeMap<GroupId, Group>>,
     pub(crate) admission: Arc<Semaphore>,

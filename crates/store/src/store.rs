@@ -6,12 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use checksum::crc32c;
-use device::{Durability, IoBuf, IoClass, IoError, IoVec};
+use device::{Durability, IoBuf, IoClass, IoError, IoFuture, IoVec};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use types::{BLOCK, ByteOffset, Epoch, FragmentId, GroupId};
 
 use crate::checkpoint::Group;
+use crate::copy::Staged;
 use crate::error::CloseError;
+use crate::fetch::{Fetch, FetchError, read_copy};
 use crate::fragments::{
     Checked, DeleteError, FragmentInfo, FragmentStore, GroupUsage, ListError, Put, PutAck, PutError,
     ReadError, Space, StoreFuture, Verified,
@@ -19,6 +21,7 @@ use crate::fragments::{
 use crate::header::{Header, INLINE_MAX, STORED_MAX, blocks_of};
 use crate::index::{Entry, Run};
 use crate::layout::{ClusterId, DiskId};
+use crate::recode::{Recode, Source, compute};
 use crate::shared::{InFlight, Op, Pinned, Shared};
 use crate::superblock::Superblock;
 use heat::Temperature;
@@ -49,9 +52,25 @@ enum Admitted {
 type Accept = fn(&Put, IoVec) -> Result<IoVec, PutError>;
 
 /// What a put brings along.
-type Handed = (IoVec, OwnedSemaphorePermit);
+type Handed = (Payload, OwnedSemaphorePermit);
+
+/// The checked data of a put.
+pub(crate) enum Payload {
+    Unwritten(IoVec),
+    Written(Staged),
+}
 
 impl Store {
+    fn read_as(
+        &self,
+        class: IoClass,
+        id: FragmentId,
+        range: Range<u32>,
+    ) -> StoreFuture<Result<Verified, ReadError>> {
+        let read = Arc::clone(&self.shared).read_ranges([(id, range)], class);
+        Box::pin(async move { read.await.pop().expect("one result for each range") })
+    }
+
     fn seconds(&self) -> u64 {
         u64::try_from(self.shared.clock.now().0 / 1_000_000_000).unwrap_or(0)
     }
@@ -160,7 +179,7 @@ impl Shared {
         Space { total: (self.alloc.blocks() - self.alloc.reserve()) * BLOCK, free }
     }
 
-    fn check_writable(&self) -> Result<(), IoError> {
+    pub(crate) fn check_writable(&self) -> Result<(), IoError> {
         if self.read_only {
             return Err(crate::disk::read_only_error());
         }
@@ -174,14 +193,17 @@ impl Shared {
     async fn put(self: Arc<Self>, put: Put, data: IoVec, accept: Accept) -> Result<PutAck, PutError> {
         self.check()?;
         self.check_writable()?;
-        let data = accept(&put, data)?;
+        self.put_payload(&put, Payload::Unwritten(accept(&put, data)?)).await
+    }
+
+    pub(crate) async fn put_payload(self: &Arc<Self>, put: &Put, data: Payload) -> Result<PutAck, PutError> {
         let blocks = blocks_of(put.stored_len);
         let permit = Arc::clone(&self.admission).acquire_many_owned(blocks).await;
         let permit = permit.map_err(|_| IoError::Gone)?;
         let mut handed = (data, permit);
         let mut damaged = None;
         loop {
-            let (pinned, back) = match self.admit_or_grow(&put, handed, damaged).await? {
+            let (pinned, back) = match self.admit_or_grow(put, handed, damaged).await? {
                 Admitted::Waiting(answered, ack) => {
                     answered.await.unwrap_or(Err(IoError::Gone))?;
                     return Ok(ack);
@@ -192,7 +214,7 @@ impl Shared {
             handed = back;
             let read = self.read_header(put.id, pinned.entry).await;
             match self.judged(&pinned.entry, read) {
-                Ok(header) if same_content(&header, &put) => return Ok(PutAck::AlreadyHave),
+                Ok(header) if same_content(&header, put) => return Ok(PutAck::AlreadyHave),
                 Ok(_) => {
                     tracing::error!(fragment = %put.id, "an existing fragment was written again with different content");
                     return Err(PutError::Conflict(put.id));
@@ -208,11 +230,14 @@ impl Shared {
     async fn replace(self: Arc<Self>, put: Put, data: IoVec) -> Result<(), PutError> {
         self.check()?;
         self.check_writable()?;
-        let data = verified(&put, data)?;
+        self.replace_payload(&put, Payload::Unwritten(verified(&put, data)?)).await
+    }
+
+    pub(crate) async fn replace_payload(self: &Arc<Self>, put: &Put, data: Payload) -> Result<(), PutError> {
         let permit = Arc::clone(&self.admission).acquire_many_owned(blocks_of(put.stored_len)).await;
         let permit = permit.map_err(|_| IoError::Gone)?;
         let bad = self.index.get(&put.id);
-        match self.admit_or_grow(&put, (data, permit), bad).await? {
+        match self.admit_or_grow(put, (data, permit), bad).await? {
             Admitted::Waiting(answered, _) => Ok(answered.await.unwrap_or(Err(IoError::Gone))?),
             Admitted::Exists(..) => Ok(()),
             Admitted::Full(_) => Err(PutError::NoSpace(put.stored_len)),
@@ -228,9 +253,12 @@ impl Shared {
     ) -> Result<Admitted, PutError> {
         loop {
             let held = self.alloc.held();
-            match self.admit(put, handed, damaged)? {
-                Admitted::Full(back) if self.grow(held).await => handed = back,
+            handed = match self.admit(put, handed, damaged)? {
+                Admitted::Full(back) => back,
                 admitted => return Ok(admitted),
+            };
+            if !self.grow(held).await {
+                return Ok(Admitted::Full(handed));
             }
         }
     }
@@ -268,13 +296,23 @@ impl Shared {
         if let Some(pinned) = self.pin(put.id).filter(|pinned| Some(pinned.entry) != damaged) {
             return Ok(Admitted::Exists(pinned, (data, admitted)));
         }
-        let has_entry = self.index_has_room(count, 1);
-        let Some(run) = has_entry.then(|| self.claim(blocks_of(put.stored_len))).flatten() else {
+        if !self.index_has_room(count, 1) {
             return Ok(Admitted::Full((data, admitted)));
+        }
+        let (entry, write): (Entry, IoFuture<IoVec>) = match data {
+            Payload::Written(staged) => (staged.into_entry(), Box::pin(std::future::ready(Ok(IoVec::new())))),
+            Payload::Unwritten(data) => {
+                let Some(run) = self.claim(blocks_of(put.stored_len)) else {
+                    return Ok(Admitted::Full((Payload::Unwritten(data), admitted)));
+                };
+                let (entry, header, bufs) = self.laid_out(put, run, data);
+                self.headers.keep(&entry, Arc::new(header));
+                (
+                    entry,
+                    self.dev.write(ByteOffset(run.block * BLOCK), bufs, Durability::Buffered, IoClass::Write),
+                )
+            }
         };
-        let (entry, bufs) = self.laid_out(put, run, data);
-        let at = ByteOffset(run.block * BLOCK);
-        let write = self.dev.write(at, bufs, Durability::Buffered, IoClass::Write);
         vacant.insert(InFlight {
             content_crc: put.content_crc,
             stored_len: put.stored_len,
@@ -289,8 +327,8 @@ impl Shared {
         Ok(Admitted::Waiting(answered, PutAck::Stored))
     }
 
-    /// Header and data as they go to the disk, and what the index will say of them.
-    fn laid_out(&self, put: &Put, run: Run, data: IoVec) -> (Entry, IoVec) {
+    /// A fragment's index entry, its header, and the buffers that go to the disk.
+    pub(crate) fn laid_out(&self, put: &Put, run: Run, data: IoVec) -> (Entry, Header, IoVec) {
         let header = Header {
             epoch: put.epoch,
             id: put.id,
@@ -308,8 +346,7 @@ impl Shared {
         }
         let entry =
             Entry { block: run.block, stored_len: put.stored_len, header_crc, epoch: put.epoch, heat: 0 };
-        self.headers.keep(&entry, Arc::new(header));
-        (entry, bufs)
+        (entry, header, bufs)
     }
 
     /// `known`: a group, and the epoch in which the caller knows it.
@@ -353,7 +390,7 @@ fn verified(put: &Put, data: IoVec) -> Result<IoVec, PutError> {
 }
 
 /// Cuts data to the blocks that it needs, and checks that it has a checksum for each.
-fn cut_to_length(put: &Put, data: IoVec) -> Result<IoVec, PutError> {
+pub(crate) fn cut_to_length(put: &Put, data: IoVec) -> Result<IoVec, PutError> {
     let damaged = PutError::Damaged(put.id);
     if put.stored_len == 0 || put.stored_len > STORED_MAX {
         return Err(damaged);
@@ -395,6 +432,18 @@ impl FragmentStore for Store {
         Box::pin(Arc::clone(&self.shared).replace(put, data))
     }
 
+    fn fetch(
+        self: Arc<Self>,
+        fetch: Fetch,
+        from: Arc<dyn FragmentStore>,
+    ) -> StoreFuture<Result<(), FetchError>> {
+        Box::pin(Arc::clone(&self.shared).copy(fetch.stored_len, fetch.replaces, read_copy(fetch, from)))
+    }
+
+    fn recode(self: Arc<Self>, recode: Recode, from: Vec<Source>) -> StoreFuture<Result<(), FetchError>> {
+        Box::pin(Arc::clone(&self.shared).copy(recode.stored_len, recode.replaces, compute(recode, from)))
+    }
+
     fn fence(&self, group: GroupId, epoch: Epoch) -> StoreFuture<Result<(), IoError>> {
         let store = self.clone();
         Box::pin(async move {
@@ -409,13 +458,18 @@ impl FragmentStore for Store {
     }
 
     fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {
-        let shared = Arc::clone(&self.shared);
-        Box::pin(async move {
-            shared.check()?;
-            let pinned = shared.pin(id).ok_or(ReadError::NotFound(id))?;
-            let read = shared.read_range(id, pinned.entry, range, IoClass::Read).await;
-            shared.judged(&pinned.entry, read)
-        })
+        self.read_as(IoClass::Read, id, range)
+    }
+
+    fn read_background(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {
+        self.read_as(IoClass::Background, id, range)
+    }
+
+    fn read_many(
+        &self,
+        reads: Vec<(FragmentId, Range<u32>)>,
+    ) -> StoreFuture<Vec<Result<Verified, ReadError>>> {
+        Box::pin(Arc::clone(&self.shared).read_ranges(reads, IoClass::Read))
     }
 
     fn check(&self, id: FragmentId) -> StoreFuture<Result<Checked, ReadError>> {

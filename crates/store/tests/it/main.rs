@@ -2,6 +2,7 @@
 
 mod bad;
 mod bench;
+mod classes;
 mod faults;
 mod growing;
 mod life;

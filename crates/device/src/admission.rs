@@ -1,0 +1,216 @@
+//! Decides which operations of a disk start, and which wait. Pure.
+//!
+//! A device serves what it has been given in its own order, so priorities work only while its queue is short. Operations start
+//! while the cost of those in flight is below a window, and otherwise wait here, in one queue for each [`IoClass`]:
+//!
+//! - `Log` goes first and ignores the window.
+//! - `Background` gets a fifth of the bytes in flight while applications use the disk, and half of the window otherwise.
+//! - Of `Read` and `Write`, the class with less in flight goes next.
+//!
+//! The window grows while it is full and operations end quickly, and shrinks when they are slow. A slow disk therefore keeps
+//! its backlog here, where urgent operations pass it and the hang watchdog does not count it.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use crate::IoClass::{self, Background, Log, Read, Write};
+
+/// An operation costs its bytes, but at least this much.
+const COST_MIN: u64 = 128 << 10;
+
+/// The bounds of the window: 32 to 256 small operations.
+const WINDOW_MIN: u64 = 4 << 20;
+const WINDOW_MAX: u64 = 32 << 20;
+
+/// The cost in flight at which even `Log` waits.
+const LOG_WINDOW: u64 = WINDOW_MAX + (16 << 20);
+
+/// The most operations in flight.
+pub(crate) const IN_FLIGHT_MAX: u32 = (LOG_WINDOW / COST_MIN) as u32;
+
+/// The cost that `Background` may always have in flight.
+const BACKGROUND_MIN: u64 = 1 << 20;
+
+/// An operation that takes longer shrinks the window.
+const SLOW: Duration = Duration::from_millis(250);
+
+/// Applications count as using the disk for this long after their last operation.
+const RECENT: Duration = Duration::from_millis(100);
+
+/// The place of an operation in the window, until it is given to [`Admission::end`].
+pub(crate) struct Ticket {
+    class: IoClass,
+    cost: u64,
+    began: Instant,
+}
+
+/// The waiting operations of one disk. Their callers bound them: the store limits puts and copies, and servers limit calls.
+pub(crate) struct Admission<T> {
+    /// By class, each with its cost.
+    queues: [VecDeque<(u64, T)>; 4],
+    /// The cost in flight, by class.
+    running: [u64; 4],
+    window: u64,
+    /// When a `Read` or `Write` last ended.
+    last_foreground: Option<Instant>,
+}
+
+impl<T> Admission<T> {
+    pub(crate) fn new() -> Admission<T> {
+        Admission { queues: Default::default(), running: [0; 4], window: WINDOW_MIN, last_foreground: None }
+    }
+
+    /// Queues an operation of `len` bytes.
+    pub(crate) fn push(&mut self, class: IoClass, len: u64, operation: T) {
+        self.queues[class as usize].push_back((len.max(COST_MIN), operation));
+    }
+
+    /// The next operation that may start. If one has to wait, another is in flight, after whose end this must be called again.
+    pub(crate) fn pop(&mut self, now: Instant) -> Option<(Ticket, T)> {
+        let class = self.next_class(now)?;
+        let (cost, operation) = self.queues[class as usize].pop_front()?;
+        self.running[class as usize] += cost;
+        Some((Ticket { class, cost, began: now }, operation))
+    }
+
+    /// An operation has ended.
+    pub(crate) fn end(&mut self, ticket: Ticket, now: Instant) {
+        if now.saturating_duration_since(ticket.began) > SLOW {
+            self.window = self.window.saturating_sub(ticket.cost).max(WINDOW_MIN);
+        } else if self.total() >= self.window {
+            self.window = (self.window + ticket.cost).min(WINDOW_MAX);
+        }
+        if matches!(ticket.class, Read | Write) {
+            self.last_foreground = Some(now);
+        }
+        self.cancel(ticket);
+    }
+
+    /// An operation was not started after all.
+    pub(crate) fn cancel(&mut self, ticket: Ticket) {
+        self.running[ticket.class as usize] -= ticket.cost;
+    }
+
+    /// Removes all waiting operations.
+    pub(crate) fn drain(&mut self) -> Vec<T> {
+        self.queues.iter_mut().flat_map(|queue| queue.drain(..)).map(|(_, operation)| operation).collect()
+    }
+
+    fn next_class(&self, now: Instant) -> Option<IoClass> {
+        if self.is_waiting(Log) {
+            return (self.total() < LOG_WINDOW).then_some(Log);
+        }
+        if self.total() >= self.window {
+            return None;
+        }
+        if self.is_waiting(Background) && self.running[Background as usize] < self.background_limit(now) {
+            return Some(Background);
+        }
+        let waiting = [Read, Write].into_iter().filter(|class| self.is_waiting(*class));
+        waiting.min_by_key(|class| self.running[*class as usize])
+    }
+
+    fn background_limit(&self, now: Instant) -> u64 {
+        let foreground = self.running[Read as usize] + self.running[Write as usize];
+        let is_in_use = foreground > 0
+            || self.is_waiting(Read)
+            || self.is_waiting(Write)
+            || self.last_foreground.is_some_and(|last| now.saturating_duration_since(last) < RECENT);
+        if is_in_use { (foreground / 4).max(BACKGROUND_MIN) } else { self.window / 2 }
+    }
+
+    fn is_waiting(&self, class: IoClass) -> bool {
+        !self.queues[class as usize].is_empty()
+    }
+
+    fn total(&self) -> u64 {
+        self.running.iter().sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+    use std::time::{Duration, Instant};
+
+    use super::{Admission, IN_FLIGHT_MAX, RECENT, Ticket};
+    use crate::IoClass::{self, Background, Log, Read, Write};
+
+    /// A device that serves operations one at a time, in the order in which they started.
+    struct Device {
+        admission: Admission<IoClass>,
+        started: VecDeque<(Ticket, IoClass)>,
+        now: Instant,
+    }
+
+    impl Device {
+        fn new() -> Device {
+            Device { admission: Admission::new(), started: VecDeque::new(), now: Instant::now() }
+        }
+
+        fn submit(&mut self, class: IoClass, len: u64, count: usize) {
+            (0..count).for_each(|_| self.admission.push(class, len, class));
+            self.started.extend(std::iter::from_fn(|| self.admission.pop(self.now)));
+        }
+
+        /// Serves up to `count` operations, and returns their classes.
+        fn serve(&mut self, count: usize, each: Duration) -> Vec<IoClass> {
+            let next = || {
+                let (ticket, class) = self.started.pop_front()?;
+                self.now += each;
+                self.admission.end(ticket, self.now);
+                self.submit(class, 0, 0);
+                Some(class)
+            };
+            std::iter::from_fn(next).take(count).collect()
+        }
+    }
+
+    const QUICK: Duration = Duration::from_micros(10);
+
+    #[test]
+    fn a_slow_disk_keeps_its_backlog_in_the_queue_and_the_log_passes_it() {
+        let mut device = Device::new();
+        device.submit(Read, 4096, 5000);
+        device.serve(1000, QUICK);
+        assert_eq!(device.started.len(), 256, "a fast disk gets a deep queue");
+        device.serve(500, Duration::from_millis(50));
+        assert_eq!(device.started.len(), 32, "at 20 IOPS");
+        device.submit(Log, 4096, 1);
+        device.submit(Write, 4096, 1);
+        let served = device.serve(usize::MAX, QUICK);
+        let place = |class| served.iter().position(|served| *served == class);
+        assert_eq!((place(Log), place(Write), served.len()), (Some(32), Some(33), 3502));
+    }
+
+    #[test]
+    fn background_gets_a_fifth_of_the_bytes_while_others_wait() {
+        let mut device = Device::new();
+        for class in [Background, Read, Write] {
+            device.submit(class, 256 << 10, 5000);
+        }
+        let served = device.serve(5000, QUICK);
+        let count = |class| served.iter().filter(|served| **served == class).count();
+        assert!((900..=1100).contains(&count(Background)), "{}", count(Background));
+        assert!(count(Read).abs_diff(count(Write)) < 100, "{} and {}", count(Read), count(Write));
+    }
+
+    #[test]
+    fn background_leaves_room_for_a_single_reader_until_it_is_gone() {
+        let mut device = Device::new();
+        device.submit(Read, 4096, 1);
+        device.serve(1, QUICK);
+        device.submit(Background, 1 << 20, 100);
+        assert_eq!(device.started.len(), 1);
+        device.serve(1, RECENT);
+        assert_eq!(device.started.len(), 2);
+    }
+
+    #[test]
+    fn even_the_log_is_bounded() {
+        let mut device = Device::new();
+        device.submit(Log, 4096, 1000);
+        assert_eq!(device.started.len(), IN_FLIGHT_MAX as usize);
+        assert_eq!(device.serve(usize::MAX, QUICK).len(), 1000);
+    }
+}

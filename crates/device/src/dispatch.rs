@@ -1,0 +1,81 @@
+//! Queues the requests of a disk, and hands the admitted ones to its ring or its threads. No caller waits for the disk here.
+
+use std::sync::{MutexGuard, PoisonError, Weak};
+use std::time::Instant;
+
+use crate::IoError;
+use crate::admission::{Admission, Ticket};
+use crate::file_disk::Shared;
+use crate::request::Request;
+use crate::{ring, threads};
+
+/// Where admitted requests go.
+pub(crate) struct Backends {
+    /// For reads and long writes.
+    pub(crate) ring: Option<Weak<ring::Core>>,
+    /// For everything else.
+    pub(crate) threads: Weak<threads::Queue>,
+}
+
+impl Shared {
+    /// Starts these reads and writes, now or when it is their turn.
+    pub(crate) fn enqueue(&self, requests: impl IntoIterator<Item = Request>) {
+        let mut admission = self.admission();
+        requests.into_iter().for_each(|request| admission.push(request.class, request.len, request));
+        self.start_admitted(admission, Instant::now());
+    }
+
+    /// Gives the place of a request that has ended to the next ones.
+    pub(crate) fn release(&self, ticket: Ticket) {
+        let (mut admission, now) = (self.admission(), Instant::now());
+        admission.end(ticket, now);
+        self.start_admitted(admission, now);
+    }
+
+    /// Removes the requests that have not started.
+    pub(crate) fn take_waiting(&self) -> Vec<Request> {
+        self.admission().drain()
+    }
+
+    fn start_admitted(&self, mut admission: MutexGuard<'_, Admission<Request>>, now: Instant) {
+        // Under the lock: a disk that fails later finds these requests in the queues.
+        if self.refusal().is_err() {
+            let refused = admission.drain();
+            drop(admission);
+            return refused.into_iter().for_each(|request| request.finish(Err(IoError::Gone)));
+        }
+        let (mut admitted, mut abandoned) = (Vec::new(), Vec::new());
+        while let Some((ticket, mut request)) = admission.pop(now) {
+            if request.is_abandoned() {
+                admission.cancel(ticket);
+                abandoned.push(request);
+            } else {
+                request.ticket = Some(ticket);
+                admitted.push(request);
+            }
+        }
+        drop(admission);
+        drop(abandoned);
+        if !admitted.is_empty() {
+            self.start(admitted);
+        }
+    }
+
+    /// Without a backend the disk is closed, and dropping a request answers [`IoError::Gone`].
+    fn start(&self, mut requests: Vec<Request>) {
+        let Some(backends) = self.backends.get() else { return };
+        if let Some(ring) = backends.ring.as_ref().and_then(Weak::upgrade) {
+            let long = requests.extract_if(.., |request| !request.is_short()).collect();
+            requests.extend(ring.submit(long));
+        }
+        if !requests.is_empty()
+            && let Some(threads) = backends.threads.upgrade()
+        {
+            requests.into_iter().for_each(|request| threads.submit(request));
+        }
+    }
+
+    fn admission(&self) -> MutexGuard<'_, Admission<Request>> {
+        self.admission.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
