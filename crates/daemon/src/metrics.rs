@@ -9,6 +9,7 @@ mod leases;
 mod network;
 mod owner_quotas;
 mod placement;
+mod reads;
 mod replication;
 mod sizing;
 mod snapshots;
@@ -395,6 +396,7 @@ fn registry(report: &Report) -> Registry {
 fn counters(registry: &mut Registry, report: &Report) {
     leases::register(registry, report);
     report.network.iter().for_each(|report| network::register(registry, report));
+    reads::register(registry);
     snapshots::register(registry, report);
     data_size::register(registry, report);
     report.bucket.iter().for_each(|report| bucket::register(registry, report));
