@@ -64,6 +64,7 @@ fn suites() -> Vec<(Suite, Body)> {
             shared::nodes::run_in(run, tally, Some("strict"), shared::nodes::TIMED)
         }),
         suite("shared::refused", Full, |run, tally| shared::nodes::run(run, tally, shared::nodes::REFUSED)),
+        suite("shared::moving", Full, shared::moving::run),
         suite("shared::mounts", Gate, shared::on_one_machine),
         suite("mixed", Gate, system::mixed::run),
         suite("crash", Gate, crash::power_suite),

@@ -4,6 +4,7 @@ mod fenced;
 mod locks;
 mod mappings;
 
+pub mod moving;
 pub mod nodes;
 mod storms;
 mod suites;

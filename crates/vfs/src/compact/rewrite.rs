@@ -90,8 +90,7 @@ impl Compaction {
         match self.volume.session.call(command).await {
             Ok(Reply::Attr(_)) => {
                 extents.iter().for_each(|extent| self.volume.extents.committed(extent.id));
-                self.windows.fetch_add(1, Ordering::Relaxed);
-                self.bytes.fetch_add(bytes, Ordering::Relaxed);
+                self.count_rewritten(bytes);
                 // What it gives back comes with reclaim.
                 self.space.shrank();
                 Ok(true)
@@ -114,6 +113,12 @@ impl Compaction {
                 Err(self.volume.session_failed(&error))
             }
         }
+    }
+
+    /// Counts a window that was rewritten, also on a shared mount.
+    pub(crate) fn count_rewritten(&self, bytes: u64) {
+        self.windows.fetch_add(1, Ordering::Relaxed);
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Takes back extents of a rewrite that did not come about: a busy file must not fill the disk with them.

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Seek};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
@@ -13,11 +14,21 @@ use crate::system::{fsx, pjdfstest};
 /// fsx, with mappings: `seeds` runs on one file, from each of the mounts in turn. All keep it open, and read the same
 /// after each run.
 pub fn run_fsx(scratch: &Path, mounts: &[PathBuf], seeds: u64, operations: u64) -> anyhow::Result<()> {
+    run_fsx_with(scratch, mounts, 1..seeds + 1, operations)
+}
+
+/// The same with these seeds.
+pub fn run_fsx_with(
+    scratch: &Path,
+    mounts: &[PathBuf],
+    seeds: Range<u64>,
+    operations: u64,
+) -> anyhow::Result<()> {
     fsx::configure(scratch)?;
     let paths: Vec<PathBuf> = mounts.iter().map(|mount| mount.join("fsx")).collect();
     File::create(&paths[0]).context("make the file")?;
     let open = paths.iter().map(File::open).collect::<Result<Vec<_>, _>>().context("open the file")?;
-    for (seed, path) in (1..=seeds).zip(paths.iter().cycle()) {
+    for (seed, path) in seeds.zip(paths.iter().cycle()) {
         shell::read(&mut fsx::command(scratch, path, seed, operations))?;
         let left = fs::read(path).context("read what fsx left")?;
         for (mut file, path) in open.iter().zip(&paths) {

@@ -99,7 +99,10 @@ impl Vfs {
         }
         let committed = self.commit_unchanged(ino, pieces, extent).await;
         match committed {
-            Ok(true) => self.volume.extents.committed(extent.id),
+            Ok(true) => {
+                self.volume.extents.committed(extent.id);
+                self.compaction.count_rewritten(plain.len() as u64);
+            }
             // Whether the commit took effect is unknown: the sweep frees the fragments if no row names them.
             Err(_) if self.is_over() => {}
             _ => self.volume.extents.discard(&extent).await,
