@@ -7,6 +7,7 @@ mod full;
 mod intents;
 mod interrupted;
 mod lost;
+mod maps;
 mod model;
 mod names;
 mod owners;

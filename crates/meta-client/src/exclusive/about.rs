@@ -33,6 +33,7 @@ pub(super) fn inode_with_map(command: &Command) -> Option<Ino> {
 pub(super) fn inodes_of(command: &Command) -> Option<Vec<Ino>> {
     match command {
         Command::Commit(commit) => Some(vec![commit.ino]),
+        Command::Replay(replay) => Some(vec![replay.commit.ino]),
         // The source stays as it is.
         Command::CopyRange { to, .. } => Some(vec![*to]),
         Command::SetAttr { ino, .. }
