@@ -4,11 +4,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail, ensure};
+use clap::ValueEnum;
+use clap::builder::{PossibleValue, PossibleValuesParser};
 use serde_json::Value;
 use tooling::tree;
 
 mod bucket;
 mod commits;
+mod data_path;
 mod default_shape;
 mod network;
 mod nfs;
@@ -29,6 +32,7 @@ const ROUNDS: u16 = 6;
 
 /// Arguments of `bench`.
 #[derive(clap::Args, Clone, Debug)]
+#[command(group = clap::ArgGroup::new("grouped").args(["shared", "data_path"]))]
 pub struct Args {
     /// Write the table into docs/reference/benchmarks.md.
     #[arg(long)]
@@ -87,15 +91,24 @@ pub struct Args {
     #[arg(long, conflicts_with_all = ["commits", "network", "default_shape", "shared", "snapshots", "policies", "bucket", "nfs", "only", "record"])]
     pub sockets: bool,
 
-    /// With --shared, measure only this table. May be repeated.
-    #[arg(long, requires = "shared")]
-    pub group: Vec<shared::Group>,
+    /// Measure the data path instead: many readers, aged files, fio, delay, threads and slow parts.
+    #[arg(long, conflicts_with_all = ["commits", "network", "default_shape", "snapshots", "policies", "bucket", "nfs", "sockets"])]
+    pub data_path: bool,
 
-    /// With --shared, the older `holdfast` binary to compare with. [default: HOLDFAST_OLD_BINARY]
-    #[arg(long, value_name = "FILE", requires = "shared")]
+    /// With --data-path, use small sizes. The figures show only that everything works.
+    #[arg(long, requires = "data_path", conflicts_with_all = ["record", "shared"])]
+    pub quick: bool,
+
+    /// Measure only this table. The first four belong to --shared, and the others to --data-path. May be repeated.
+    #[arg(long, requires = "grouped")]
+    #[arg(value_parser = PossibleValuesParser::new(names::<shared::Group>().chain(names::<data_path::Group>())))]
+    pub group: Vec<String>,
+
+    /// With --shared or --data-path, the older `holdfast` binary to compare with. [default: HOLDFAST_OLD_BINARY]
+    #[arg(long, value_name = "FILE", requires = "grouped")]
     pub old_binary: Option<PathBuf>,
 
-    /// With --shared or --bucket, the `juicefs` binary to compare with. Needs redis-server.
+    /// With --shared, --data-path or --bucket, the `juicefs` binary to compare with. Needs redis-server.
     #[arg(long, value_name = "FILE")]
     pub juicefs: Option<PathBuf>,
 }
@@ -108,6 +121,38 @@ impl Args {
         }
         self.only.iter().map(String::as_str).filter(|row| *row != network::GIT_STATUS).collect()
     }
+
+    /// The groups of one mode that `--group` names, or else all of them.
+    fn groups<Group: ValueEnum + 'static>(&self) -> anyhow::Result<Vec<Group>> {
+        if self.group.is_empty() {
+            return Ok(Group::value_variants().to_vec());
+        }
+        let known = Vec::from_iter(names::<Group>().map(|value| value.get_name().to_owned())).join(", ");
+        let parse = |name: &String| {
+            Group::from_str(name, false)
+                .ok()
+                .with_context(|| format!("this mode has no group {name}; choose from {known}"))
+        };
+        self.group.iter().map(parse).collect()
+    }
+
+    /// The absolute path of the older binary, if there is one.
+    fn old_binary(&self) -> anyhow::Result<Option<PathBuf>> {
+        self.old_binary.as_deref().map_or_else(default_shape::old_binary, |path| find(path).map(Some))
+    }
+
+    /// The same for JuiceFS.
+    fn juicefs(&self) -> anyhow::Result<Option<PathBuf>> {
+        self.juicefs.as_deref().map(find).transpose()
+    }
+}
+
+fn names<Group: ValueEnum + 'static>() -> impl Iterator<Item = PossibleValue> {
+    Group::value_variants().iter().filter_map(Group::to_possible_value)
+}
+
+fn find(path: &Path) -> anyhow::Result<PathBuf> {
+    std::fs::canonicalize(path).with_context(|| format!("find {}", path.display()))
 }
 
 /// Builds, measures, prints, records.
@@ -126,6 +171,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     }
     if args.shared {
         return shared::run(&dir, args);
+    }
+    if args.data_path {
+        return data_path::run(&dir, args);
     }
     if args.bucket {
         return tell(args, "bucket", &bucket::run(&dir, args.rounds.into(), args.juicefs.as_deref())?);

@@ -24,7 +24,7 @@ use self::workload::{
     APPEND, COLD_READ, CREATE, LINES, LIST, PYTHON, READERS, SMALL_APPENDS, STAT, STREAM, UNTAR, WARM_READ,
     Workload,
 };
-use super::{Args, default_shape, median, tell};
+use super::{Args, median, tell};
 
 /// One table.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
@@ -81,11 +81,8 @@ pub fn run(dir: &Path, args: &Args) -> anyhow::Result<()> {
         let names = workload::ALL.map(|workload| workload.name);
         ensure!(names.contains(&name.as_str()), "there is no row {name}; choose from {}", names.join(", "));
     }
-    let find = |path: &PathBuf| fs::canonicalize(path).with_context(|| format!("find {}", path.display()));
-    let old = args.old_binary.as_ref().map(find).transpose()?.or(default_shape::old_binary()?);
-    let juicefs = args.juicefs.as_ref().map(find).transpose()?;
-    let groups = if args.group.is_empty() { Group::value_variants() } else { &args.group };
-    for group in groups {
+    let (old, juicefs) = (args.old_binary()?, args.juicefs()?);
+    for group in args.groups::<Group>()? {
         let name = format!("shared-{group:?}").to_lowercase();
         let table = match (group, old.as_deref(), juicefs.as_deref()) {
             (Group::Cached, ..) => cached(dir, args),
@@ -93,7 +90,7 @@ pub fn run(dir: &Path, args: &Args) -> anyhow::Result<()> {
             (Group::Juicefs, _, Some(juicefs)) => against_juicefs(dir, args, juicefs),
             (Group::Exclusive, Some(old), _) => exclusive(dir, args, old),
             (Group::Juicefs | Group::Exclusive, ..) => {
-                let flag = if *group == Group::Juicefs { "--juicefs" } else { "--old-binary" };
+                let flag = if group == Group::Juicefs { "--juicefs" } else { "--old-binary" };
                 ensure!(args.group.is_empty(), "the table {name} needs {flag}");
                 eprintln!("{name}: skipped without {flag}");
                 continue;

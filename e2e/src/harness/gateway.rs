@@ -114,6 +114,11 @@ pub struct Daemon {
 impl Daemon {
     /// Starts `holdfast` with `--metrics` and, unless `args` have it, `--listen`. Returns when it is ready. Its log goes to `dir`.
     pub fn start(dir: &Path, args: &[&str]) -> anyhow::Result<Daemon> {
+        Daemon::start_from(holdfast(), dir, args)
+    }
+
+    /// The same with the program and the environment of `command`.
+    pub fn start_from(mut command: Command, dir: &Path, args: &[&str]) -> anyhow::Result<Daemon> {
         static STARTED: AtomicU32 = AtomicU32::new(0);
         let log = dir.join(format!("{}-{}.log", args[0], STARTED.fetch_add(1, Ordering::Relaxed)));
         let file = File::options().create(true).append(true).open(&log)?;
@@ -121,7 +126,6 @@ impl Daemon {
         let free = [TcpListener::bind(ANY_PORT)?, TcpListener::bind(ANY_PORT)?];
         let (address, metrics) = (free[0].local_addr()?, free[1].local_addr()?);
         drop(free);
-        let mut command = holdfast();
         command
             .args(args)
             .arg(format!("--metrics={metrics}"))
@@ -206,13 +210,18 @@ impl Daemon {
 
     /// The sum of the samples whose name and labels begin with `prefix`.
     pub fn metric(&self, prefix: &str) -> anyhow::Result<f64> {
-        let (mut server, mut scrape) = (TcpStream::connect(self.metrics)?, String::new());
-        server.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
-        server.read_to_string(&mut scrape)?;
-        ensure!(scrape.contains("# EOF"), "no metrics: {scrape}");
-        let samples = scrape.lines().filter(|line| line.starts_with(prefix));
-        Ok(samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum())
+        metric(self.metrics, prefix)
     }
+}
+
+/// The sum of the samples at an address whose name and labels begin with `prefix`.
+pub fn metric(address: SocketAddr, prefix: &str) -> anyhow::Result<f64> {
+    let (mut server, mut scrape) = (TcpStream::connect(address)?, String::new());
+    server.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
+    server.read_to_string(&mut scrape)?;
+    ensure!(scrape.contains("# EOF"), "no metrics: {scrape}");
+    let samples = scrape.lines().filter(|line| line.starts_with(prefix));
+    Ok(samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum())
 }
 
 impl Drop for Daemon {

@@ -127,6 +127,11 @@ impl S3 {
         Ok(S3 { dir: dir.to_owned(), address, shared, versitygw })
     }
 
+    /// Where it listens.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
     /// See [`flags`].
     pub fn flags(&self) -> anyhow::Result<(Vec<String>, String)> {
         flags(&self.dir, self.address)

@@ -2,7 +2,7 @@
 //! every commit. JuiceFS does not sync those files at fsync(2), which favors it in rows that write.
 
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -21,7 +21,10 @@ const WITHIN: Duration = Duration::from_secs(30);
 
 /// The running processes. They are stopped and their files removed when this is dropped.
 pub struct JuiceFs {
+    /// Where Redis listens.
+    pub redis: SocketAddr,
     dir: PathBuf,
+    program: PathBuf,
     /// Redis, then the mounts. Each leads its own process group.
     processes: Vec<Child>,
 }
@@ -29,11 +32,19 @@ pub struct JuiceFs {
 impl JuiceFs {
     /// Starts everything in a new directory. `bucket` is the URL of an S3 bucket that has the data instead of local files.
     pub fn start(dir: &Path, program: &Path, bucket: Option<&str>) -> anyhow::Result<JuiceFs> {
+        let mut juicefs = JuiceFs::format(dir, program, bucket)?;
+        (0..2).try_for_each(|index| juicefs.mount(index, juicefs.redis, &[]).map(drop))?;
+        Ok(juicefs)
+    }
+
+    /// The same without mounts.
+    pub fn format(dir: &Path, program: &Path, bucket: Option<&str>) -> anyhow::Result<JuiceFs> {
         fs::create_dir(dir).with_context(|| format!("create {}", dir.display()))?;
         let dir = &dir.canonicalize().context("find the directory")?;
-        let mut juicefs = JuiceFs { dir: dir.clone(), processes: Vec::new() };
         let address =
             TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr().context("find a free port")?;
+        let mut juicefs =
+            JuiceFs { redis: address, dir: dir.clone(), program: program.to_owned(), processes: Vec::new() };
         let mut redis = Command::new("redis-server");
         redis.args(["--bind", "127.0.0.1", "--port", &address.port().to_string(), "--dir"]).arg(dir);
         redis.args(["--appendonly", "yes", "--appendfsync", "always", "--save", ""]);
@@ -57,16 +68,45 @@ impl JuiceFs {
             None => format.args(["--storage", "file", "--bucket"]).arg(dir.join("objects/")),
         };
         shell::read(format.args([&url, "volume"]))?;
-        for (mount, number) in juicefs.mounts().iter().zip(1..) {
-            fs::create_dir(mount).context("create a mount point")?;
-            let mut command = Command::new(program);
-            command.args(["--no-agent", "mount", "--no-usage-report", "--no-syslog", "--enable-xattr"]);
-            command
-                .args(["--metrics", "127.0.0.1:0", "--cache-dir"])
-                .arg(dir.join(format!("cache-{number}")));
-            juicefs.spawn(&format!("mount-{number}"), command.arg(&url).arg(mount), || is_mounted(mount))?;
-        }
         Ok(juicefs)
+    }
+
+    /// Starts one of the two mounts, which reaches Redis at this address. Returns its mount point.
+    pub fn mount(&mut self, index: usize, redis: SocketAddr, flags: &[&str]) -> anyhow::Result<PathBuf> {
+        let (mount, number) = (self.mounts()[index].clone(), index + 1);
+        fs::create_dir_all(&mount).context("create a mount point")?;
+        let mut command = Command::new(&self.program);
+        command.args(["--no-agent", "mount", "--no-usage-report", "--no-syslog", "--enable-xattr"]);
+        command
+            .args(["--metrics", "127.0.0.1:0", "--cache-dir"])
+            .arg(self.dir.join(format!("cache-{number}")));
+        command.args(flags).arg(format!("redis://{redis}/1")).arg(&mount);
+        self.spawn(&format!("mount-{number}"), &mut command, || is_mounted(&mount))?;
+        Ok(mount)
+    }
+
+    /// Stops the mounts.
+    pub fn unmount(&mut self) {
+        self.mounts().iter().for_each(|mount| detach(mount));
+        self.stop_from(1);
+    }
+
+    /// The process that was started last.
+    pub fn last_pid(&self) -> anyhow::Result<u32> {
+        self.processes.last().map(Child::id).context("JuiceFS does not run")
+    }
+
+    /// Stops the processes from this index on, the last one first.
+    fn stop_from(&mut self, first: usize) {
+        for mut child in self.processes.drain(first.min(self.processes.len())..).rev() {
+            for signal in [Signal::TERM, Signal::KILL] {
+                if let Ok(None) = child.try_wait() {
+                    // It may end by itself meanwhile.
+                    let _ = kill_process_group(Pid::from_child(&child), signal);
+                    let _ = until(WITHIN, "its end", || Ok(child.try_wait()?.is_some()));
+                }
+            }
+        }
     }
 
     /// The mount points.
@@ -100,16 +140,8 @@ impl JuiceFs {
 
 impl Drop for JuiceFs {
     fn drop(&mut self) {
-        self.mounts().iter().for_each(|mount| detach(mount));
-        for child in self.processes.iter_mut().rev() {
-            for signal in [Signal::TERM, Signal::KILL] {
-                if let Ok(None) = child.try_wait() {
-                    // It may end by itself meanwhile.
-                    let _ = kill_process_group(Pid::from_child(child), signal);
-                    let _ = until(WITHIN, "its end", || Ok(child.try_wait()?.is_some()));
-                }
-            }
-        }
+        self.unmount();
+        self.stop_from(0);
         if let Err(error) = fs::remove_dir_all(&self.dir) {
             eprintln!("cannot remove {}: {error}", self.dir.display());
         }

@@ -1,0 +1,205 @@
+//! A cluster on loopback with one metadata replica, one volume and one client.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use serde_json::Value;
+use tooling::shell;
+
+use super::proxy::{Link, Proxy};
+use super::{Binary, Run, usage};
+use crate::harness::gateway::{self, Daemon};
+use crate::harness::served::{Served, Up};
+use crate::harness::wait;
+
+/// How long a cluster may take to reach a state.
+const PATIENCE: Duration = Duration::from_secs(180);
+
+/// The pause between commands that ask for a state. They cost processor time.
+const POLL: Duration = Duration::from_millis(100);
+
+/// What differs between clusters.
+#[derive(Clone, Default)]
+pub struct Setup {
+    /// Makes all connections to agents, and those from the client to the metadata replica, pass through proxies.
+    pub link: Option<Arc<Link>>,
+    /// The number of agents besides the first.
+    pub more_agents: usize,
+    pub metadata_flags: Vec<String>,
+    pub agent_flags: Vec<String>,
+    pub client_flags: Vec<String>,
+    /// The flags of `volume create`.
+    pub volume_flags: &'static [&'static str],
+    /// The value of `HOLDFAST_TEST_TUNING`.
+    pub tuning: String,
+}
+
+/// A running agent.
+pub struct Agent {
+    pub node: String,
+    pub daemon: Daemon,
+    _proxy: Option<Proxy>,
+}
+
+/// A running cluster. Dropping it kills its processes.
+pub struct Cluster {
+    client: Option<(Served, SocketAddr)>,
+    /// The oldest is the first.
+    pub agents: Vec<Agent>,
+    pub metadata: Daemon,
+    metadata_proxy: Option<Proxy>,
+    agents_started: usize,
+    dir: PathBuf,
+    program: PathBuf,
+    setup: Setup,
+}
+
+/// An address that nothing listens on yet.
+fn free_address() -> anyhow::Result<SocketAddr> {
+    TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr().context("find a free port")
+}
+
+/// Issues a certificate unless there is one, and returns its flag.
+fn certs(program: &Path, dir: &Path, role: &str, node: &str) -> anyhow::Result<String> {
+    let certs = dir.join(format!("{node}-certs"));
+    if !certs.exists() {
+        let mut create = Command::new(program);
+        create.args(["cert", "create", "--role", role, "--node", node, "--ca"]).arg(dir.join("ca"));
+        shell::read(create.arg(&certs))?;
+    }
+    Ok(format!("--certs={}", certs.display()))
+}
+
+/// Starts a server with its certificate and its data directory.
+fn serve(program: &Path, dir: &Path, tuning: &str, node: &str, args: &[String]) -> anyhow::Result<Daemon> {
+    let own = [certs(program, dir, &args[0], node)?, format!("--data={}", dir.join(node).display())];
+    let mut command = Command::new(program);
+    command.env("HOLDFAST_TEST_TUNING", tuning);
+    Daemon::start_from(command, dir, &Vec::from_iter(args.iter().chain(&own).map(String::as_str)))
+}
+
+impl Cluster {
+    /// Starts the servers in a new directory, and creates the volume.
+    pub fn start(dir: &Path, binary: &Binary, setup: Setup) -> anyhow::Result<Cluster> {
+        fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
+        let (dir, program) = (dir.to_owned(), binary.path.clone());
+        shell::read(Command::new(&program).args(["cert", "create-ca"]).arg(dir.join("ca")))?;
+        let args = [&["metadata".into(), "serve".into()], &setup.metadata_flags[..]].concat();
+        let metadata = serve(&program, &dir, "", "metadata", &args)?;
+        let metadata_proxy =
+            setup.link.as_ref().map(|link| Proxy::start(link, metadata.address())).transpose()?;
+        let mut cluster = Cluster {
+            client: None,
+            agents: Vec::new(),
+            metadata,
+            metadata_proxy,
+            agents_started: 0,
+            dir,
+            program,
+            setup,
+        };
+        let agents = 1 + cluster.setup.more_agents;
+        (0..agents).try_for_each(|_| cluster.add_agent())?;
+        cluster.wait_for("all disks", &["disk", "list"], |disks| disks[agents - 1]["state"] == "ok")?;
+        cluster.ask(&[&["volume", "create", "default"], cluster.setup.volume_flags].concat())?;
+        Ok(cluster)
+    }
+
+    /// Starts one for each binary.
+    pub fn of_each_binary(run: &Run<'_>, setup: &Setup) -> anyhow::Result<Vec<(&'static str, Cluster)>> {
+        let start = |binary: &Binary| {
+            Ok((binary.name, Cluster::start(&run.home(binary.name), binary, setup.clone())?))
+        };
+        run.binaries.iter().map(start).collect()
+    }
+
+    /// Starts one more agent, on a node of its own.
+    pub fn add_agent(&mut self) -> anyhow::Result<()> {
+        self.agents_started += 1;
+        let (node, listen) = (format!("agent-{}", self.agents_started), free_address()?);
+        let proxy = self.setup.link.as_ref().map(|link| Proxy::start(link, listen)).transpose()?;
+        let mut args = vec!["agent".into(), "--capacity=2GiB".into(), format!("--listen={listen}")];
+        args.push(format!("--metadata={}", self.metadata.address()));
+        args.extend(proxy.as_ref().map(|proxy| format!("--advertise={}", proxy.address)));
+        args.extend(self.setup.agent_flags.iter().cloned());
+        let daemon = serve(&self.program, &self.dir, &self.setup.tuning, &node, &args)?;
+        self.agents.push(Agent { node, daemon, _proxy: proxy });
+        Ok(())
+    }
+
+    /// Kills the oldest agent, deletes its data, and retires its disk.
+    pub fn lose_agent(&mut self) -> anyhow::Result<()> {
+        let Agent { node, mut daemon, .. } = self.agents.remove(0);
+        let disks = self.ask_json(&["disk", "list"])?;
+        let disk = disks.as_array().into_iter().flatten().find(|disk| disk["node"] == node.as_str());
+        let disk = disk.and_then(|disk| disk["uuid"].as_str()).context("find the agent's disk")?;
+        daemon.kill()?;
+        fs::remove_dir_all(self.dir.join(&node))?;
+        self.ask(&["disk", "fail", disk]).map(drop)
+    }
+
+    /// Starts a new client, which has nothing cached, and returns its mount point.
+    pub fn mount(&mut self) -> anyhow::Result<PathBuf> {
+        self.unmount()?;
+        let metadata = self.metadata_proxy.as_ref().map_or(self.metadata.address(), |proxy| proxy.address);
+        let (certs, metrics) = (certs(&self.program, &self.dir, "operator", "client")?, free_address()?);
+        let mut args = vec![certs, format!("--metadata={metadata}"), format!("--metrics={metrics}")];
+        args.extend(self.setup.client_flags.iter().cloned());
+        let (program, tuning) = (self.program.clone(), self.setup.tuning.clone());
+        let up = Up { args, program, tuning, ..Up::in_folder(&self.dir, "") };
+        self.client = Some((up.start()?, metrics));
+        Ok(up.mount)
+    }
+
+    /// Stops the client if it runs.
+    pub fn unmount(&mut self) -> anyhow::Result<()> {
+        self.client.take().map_or(Ok(()), |(served, _)| served.stop().map(drop))
+    }
+
+    /// Works on a new mount, and stops the client afterward, so that it does nothing during the turns of others.
+    pub fn mounted<T>(
+        &mut self,
+        work: impl FnOnce(&Cluster, &Path) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let mount = self.mount()?;
+        let result = work(self, &mount)?;
+        self.unmount().map(|()| result)
+    }
+
+    /// The processes of the client.
+    pub fn client_pids(&self) -> Vec<u32> {
+        self.client.iter().flat_map(|(served, _)| usage::family(served.pid())).collect()
+    }
+
+    /// The processes of the client and the agents.
+    pub fn data_pids(&self) -> Vec<u32> {
+        self.client_pids().into_iter().chain(self.agents.iter().map(|agent| agent.daemon.pid())).collect()
+    }
+
+    /// The sum of the client's samples that begin with `prefix`.
+    pub fn client_metric(&self, prefix: &str) -> anyhow::Result<f64> {
+        gateway::metric(self.client.as_ref().context("the volume is not mounted")?.1, prefix)
+    }
+
+    /// Runs a `holdfast` command against the metadata replica.
+    pub fn ask(&self, args: &[&str]) -> anyhow::Result<String> {
+        shell::read(Command::new(&self.program).args(args).arg("--data").arg(self.dir.join("metadata")))
+    }
+
+    fn ask_json(&self, args: &[&str]) -> anyhow::Result<Value> {
+        Ok(serde_json::from_str(&self.ask(&[args, &["--json"]].concat())?)?)
+    }
+
+    /// Repeats a command until its JSON output meets a condition.
+    pub fn wait_for(&self, what: &str, args: &[&str], is_met: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
+        wait::until(PATIENCE, what, || {
+            std::thread::sleep(POLL);
+            Ok(is_met(&self.ask_json(args)?))
+        })
+    }
+}
