@@ -28,6 +28,7 @@ mod quota;
 mod reference;
 mod replication;
 mod session;
+mod sizing;
 mod snapshot;
 mod token;
 mod up;
@@ -58,6 +59,7 @@ pub use replication::{
     Named, ReplicationArgs, ReplicationWhat, ReplicatorArgs, SiteArgs, SiteRoleArg, SiteWhat,
 };
 pub use session::{SessionArgs, SessionWhat};
+pub use sizing::SizingArgs;
 pub use snapshot::{SnapshotArgs, SnapshotName, SnapshotWhat};
 pub use token::{JoinArgs, TokenArgs, TokenWhat};
 pub use up::{Begin, ClientArgs, ClientWhat, HolderArgs, MountArg, UpArgs};

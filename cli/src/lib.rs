@@ -8,6 +8,7 @@
 //! | `args` | commands and flags |
 //! | `up` | `holdfast up`: the holder process, and the engine process that combines metadata, disks and mounts |
 //! | `serve` | `holdfast metadata serve`, `holdfast agent` and `holdfast replicator` |
+//! | `sizing` | `--threads` and `--memory` of all servers |
 //! | `gateway` | `holdfast gateway`: its volumes, its stop and restart, and the wiring of each protocol |
 //! | `cert`, `operator`, `status`, `top`, `volume`, `snapshot`, `locks`, `quota`, `session`, `sync`, `bench` | the commands of these names |
 //! | `disk`, `node`, `job`, `policy`, `scrub` | the commands that move and verify data |
@@ -67,6 +68,7 @@ pub mod serve;
 pub mod server;
 pub mod session;
 pub mod site;
+mod sizing;
 pub mod snapshot;
 pub mod status;
 pub mod support_bundle;
@@ -90,7 +92,8 @@ use crate::args::{Args, Command, CsiDriverArgs, MetadataWhat};
 pub fn run() -> ExitCode {
     let args = Args::parse();
     logging::start();
-    let done = daemon::network::configure().and_then(|()| match args.command {
+    let configured = daemon::network::configure().and_then(|()| sizing::configure(&args.command));
+    let done = configured.and_then(|()| match args.command {
         Command::Up(args) => up::run(&args),
         Command::Holder(args) => up::hold(&args),
         Command::Engine(args) => up::serve(&args),

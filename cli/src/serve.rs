@@ -36,6 +36,7 @@ pub fn agent(args: AgentArgs) -> anyhow::Result<ExitCode> {
         metrics,
         store,
         cache,
+        sizing: _,
     } = args;
     must_have_no_metadata(&data)?;
     let joined = || join::prepare(&data, &joining, Role::Agent).map(ClusterOptions::Joined);
@@ -60,7 +61,7 @@ pub fn agent(args: AgentArgs) -> anyhow::Result<ExitCode> {
 
 /// Runs a replicator until SIGINT or SIGTERM.
 pub fn replicator(args: ReplicatorArgs) -> anyhow::Result<ExitCode> {
-    let ReplicatorArgs { data, cluster, joining, listen, key_file, metrics } = args;
+    let ReplicatorArgs { data, cluster, joining, listen, key_file, metrics, sizing: _ } = args;
     let joined = || join::prepare(&data, &joining, Role::Replicator).map(ClusterOptions::Joined);
     let to_bind = |at| cluster.as_ref().map_or(at, |cluster| cluster.enroll.listening_address(at));
     let cluster = cluster.as_ref().map_or_else(joined, |cluster| Ok(cluster_options(cluster)))?;
@@ -100,6 +101,7 @@ fn metadata_options(args: ServeMetadataArgs) -> anyhow::Result<metadata::server:
         backup_keep,
         store,
         recovery,
+        sizing: _,
     } = args;
     if init {
         join::init(&data, &joining, ca.as_deref())?;

@@ -244,6 +244,10 @@ fn for_people(report: &Report) -> String {
     }));
     text.extend(report.metadata.as_ref().map(|metadata| kept_text(&metadata.snapshots)));
     text.extend(report.bucket.as_ref().map(crate::bucket::status_text));
+    text.extend(report.sizing.map(|sizing| {
+        let (budget, resident) = (ByteSize(sizing.memory_budget_bytes), ByteSize(sizing.resident_bytes));
+        format!("{} threads, memory budget {budget}, resident {resident}\n", sizing.threads)
+    }));
     if let Some(certificate) = &report.certificate {
         // Warnings are part of `why`.
         if certificate.warnings.is_empty() {

@@ -115,6 +115,10 @@ pub struct AgentArgs {
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub metrics: Option<SocketAddr>,
 
+    /// The threads and the memory.
+    #[command(flatten)]
+    pub sizing: super::SizingArgs,
+
     /// The bucket.
     #[command(flatten)]
     pub store: super::StoreArgs,

@@ -108,6 +108,10 @@ pub struct CommonGatewayArgs {
     /// Serve /metrics, /healthz and /readyz on this address, for example 127.0.0.1:7490.
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub metrics: Option<SocketAddr>,
+
+    /// The threads and the memory.
+    #[command(flatten)]
+    pub sizing: super::SizingArgs,
 }
 
 /// A volume and the name under which it is exported.

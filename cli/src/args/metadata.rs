@@ -194,6 +194,10 @@ pub struct ServeMetadataArgs {
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub metrics: Option<SocketAddr>,
 
+    /// The threads and the memory.
+    #[command(flatten)]
+    pub sizing: super::SizingArgs,
+
     /// Write scheduled metadata backups to DIR; created if missing.
     ///
     /// Give each replica its own directory, on a different disk from --data.

@@ -44,6 +44,10 @@ pub struct ReplicatorArgs {
     /// Serve /metrics, /healthz and /readyz on this address, for example 127.0.0.1:7490.
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub metrics: Option<SocketAddr>,
+
+    /// The threads and the memory.
+    #[command(flatten)]
+    pub sizing: super::SizingArgs,
 }
 
 /// Arguments of `site`.

@@ -140,6 +140,10 @@ pub struct UpArgs {
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub metrics: Option<SocketAddr>,
 
+    /// The threads and the memory.
+    #[command(flatten)]
+    pub sizing: super::SizingArgs,
+
     /// The bucket.
     #[command(flatten)]
     pub store: super::StoreArgs,

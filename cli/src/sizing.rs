@@ -1,0 +1,49 @@
+//! Applies `--threads` and `--memory` before a server starts.
+
+use daemon::sizing::{DEFAULT_METADATA_THREADS_MAX, DEFAULT_THREADS_MAX, Requested};
+
+use crate::args::{Command, GatewayWhat, MetadataArgs, MetadataWhat, SizingArgs};
+
+/// Sizes this process if the command is a server.
+pub fn configure(command: &Command) -> anyhow::Result<()> {
+    let (args, threads_max) = match command {
+        // Only its engine serves, but an invalid variable must be reported before anything is mounted.
+        Command::Up(args) => return requested(args.sizing).map(drop),
+        Command::Engine(args) => (args.sizing, DEFAULT_THREADS_MAX),
+        Command::Agent(args) => (args.sizing, DEFAULT_THREADS_MAX),
+        Command::Replicator(args) => (args.sizing, DEFAULT_THREADS_MAX),
+        Command::Metadata(MetadataArgs { what: MetadataWhat::Serve(args) }) => {
+            (args.sizing, DEFAULT_METADATA_THREADS_MAX)
+        }
+        Command::Gateway(args) => match &args.what {
+            GatewayWhat::S3(args) => (args.common.sizing, DEFAULT_THREADS_MAX),
+            GatewayWhat::Nfs(args) => (args.common.sizing, DEFAULT_THREADS_MAX),
+            GatewayWhat::NfsData(args) => (args.common.sizing, DEFAULT_THREADS_MAX),
+            // Samba does the work.
+            GatewayWhat::Smb(_) => return Ok(()),
+        },
+        _ => return Ok(()),
+    };
+    requested(args)?.install(threads_max)?;
+    purge_in_background();
+    Ok(())
+}
+
+fn requested(SizingArgs { threads, memory }: SizingArgs) -> anyhow::Result<Requested> {
+    Requested { threads, memory }.or_from_env()
+}
+
+/// Lets jemalloc return freed memory to the kernel from threads of its own. Otherwise each arena does so only while its
+/// thread allocates, and an idle server keeps the buffers of its last burst.
+fn purge_in_background() {
+    let mut enabled = true;
+    let (name, none) = (c"background_thread".as_ptr(), std::ptr::null_mut::<std::ffi::c_void>());
+    // SAFETY: the name is a C string, and jemalloc(3) documents its value as a bool. The old value is not requested.
+    #[allow(unsafe_code)]
+    let errno = unsafe {
+        tikv_jemalloc_sys::mallctl(name, none, none.cast(), (&raw mut enabled).cast(), size_of::<bool>())
+    };
+    if errno != 0 {
+        tracing::debug!(errno, "cannot start the allocator's background threads");
+    }
+}
