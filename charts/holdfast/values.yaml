@@ -146,6 +146,11 @@ cluster:
     # Number of partitions, from 1 to 16. Each is a Raft group on the same replicas, and the claims of a namespace share one.
     # It cannot be lower than the number in use. If empty, 1, or the number that the cluster already has.
     partitions: ""
+    # Worker threads of each replica, from 2 to 256. If empty, the cores that it may use, from 2 to 8.
+    threads: ""
+    # Memory budget of each replica for buffers and caches, from 64Mi to 1Ti. It also raises the default memory request.
+    # If empty, it is chosen from the threads, the node's RAM and the memory limit.
+    memory: ""
     # Resource requests and limits of each replica. If empty, it requests 100m CPU and 256Mi of memory.
     resources: {}
     # Nodes on which new replicas can be placed. If empty, all nodes are eligible.
@@ -180,6 +185,11 @@ cluster:
     devices: []
     # Disks to move all data off and keep empty: disk IDs, or node names for all disks of a node.
     drain: []
+    # Worker threads of each agent, from 2 to 256. If empty, the cores that it may use, from 2 to 32.
+    threads: ""
+    # Memory budget of each agent for buffers and caches, from 64Mi to 1Ti. It also raises the default memory request.
+    # If empty, it is chosen from the threads, the node's RAM and the memory limit.
+    memory: ""
     # Resource requests and limits of each agent. If empty, it requests 100m CPU and 128Mi of memory.
     resources: {}
     # Tolerations of the agent pods. The default tolerates all taints.
@@ -219,6 +229,11 @@ cluster:
   client:
     # Space on each node for copies of the large files of read-only clones, for example 50Gi. If empty, nothing is copied.
     fileCache: ""
+    # Worker threads of each client, from 2 to 256. If empty, the cores that it may use, from 2 to 32.
+    threads: ""
+    # Memory budget of each client for buffers and caches, from 64Mi to 1Ti. It also raises the default memory request.
+    # If empty, it is chosen from the threads, the node's RAM and the memory limit.
+    memory: ""
     # Resource requests and limits of each client. If empty, it requests 100m CPU and 256Mi of memory.
     # A limit applies to all mounts on the node together.
     resources: {}

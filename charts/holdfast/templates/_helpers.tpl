@@ -118,7 +118,7 @@ resources:
 {{- /* An empty list means no tolerations, while an omitted field selects the operator's default. */}}
 tolerations:
   {{- toYaml $value | nindent 2 }}
-{{- else if has $key (list "replicas" "partitions" "intervalMinutes" "keep" "periodDays" "rpoSeconds") }}
+{{- else if has $key (list "replicas" "partitions" "threads" "intervalMinutes" "keep" "periodDays" "rpoSeconds") }}
 {{- with $value }}
 {{ $key }}: {{ int . }}
 {{- end }}

@@ -66,7 +66,7 @@ impl World {
             })));
             let member = json!({
                 "node": node, "role": "client", "age_seconds": 0, "silent": false, "clock_offset_ms": number * 10_000, "level": 1,
-                "figures": {"version": "0.10.0", "kernel": "5.12.0-1-amd64"},
+                "figures": {"version": "0.10.0", "kernel": "5.12.0-1-amd64", "sizing": {"resident_bytes": 768 << 20}},
             });
             overview.nodes.push(parsed(json!({
                 "name": node, "health": "healthy", "can_turn_off": true, "disks": [], "replica": replicas[number], "members": [member],
@@ -85,6 +85,7 @@ impl World {
                     component,
                     node: node.into(),
                     ready_seconds: Some(99),
+                    memory_request: Some(256 << 20),
                     ..Default::default()
                 };
                 kubernetes.pods.get_or_insert_default().push(pod);

@@ -10,12 +10,14 @@
 //! | `gateways` | Gateway resources that are not ready |
 //! | `nodes` | silent nodes, certificates, versions, clocks, kernels |
 //! | `claims` | mounts, full claims, pending claims |
+//! | `memory` | pods that use far more memory than they request |
 //! | `workloads` | FUSE, kubelet's directory, Holdfast's pods, the Cluster resource |
 
 mod background;
 mod claims;
 mod data;
 mod gateways;
+mod memory;
 mod metadata;
 mod nodes;
 mod readability;
@@ -78,6 +80,7 @@ pub const CHECKS: &[Check] = &[
     on_kubernetes("kubelet-dir", workloads::kubelet_dir),
     on_kubernetes("pending-claims", claims::pending),
     on_kubernetes("pods", workloads::pods),
+    on_kubernetes("memory", memory::memory),
     on_kubernetes("gateways", gateways::gateways),
     on_kubernetes("cluster", workloads::cluster),
 ];

@@ -114,6 +114,10 @@ pub struct Pod {
     pub node: String,
     /// The image of its first container.
     pub image: String,
+    /// The memory request of that container in bytes.
+    pub memory_request: Option<u64>,
+    /// Its CPU request, as a Kubernetes quantity.
+    pub cpu_request: Option<String>,
     /// For how long it has been ready; `None` if it is not.
     pub ready_seconds: Option<u64>,
     /// Why it does not run.

@@ -116,6 +116,14 @@ pub struct Metadata {
     /// Priority class of the metadata pods. Default: `system-cluster-critical`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority_class_name: Option<String>,
+    /// Worker threads of each replica, from 2 to 256. Default: the cores that it may use, from 2 to 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 2, max = 256))]
+    pub threads: Option<i64>,
+    /// Memory budget of each replica for buffers and caches, from `64Mi` to `1Ti`. It also raises the default memory
+    /// request. Default: chosen from the threads, the node's RAM and the memory limit.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "spelling::optional_size")]
+    pub memory: Option<Quantity>,
     /// Resource requests and limits of each replica. Default: requests of 100m CPU and 256Mi of memory.
     #[serde(default, skip_serializing_if = "Resources::is_default")]
     pub resources: Resources,
@@ -151,6 +159,14 @@ pub struct Storage {
     /// Priority class of the agent pods. Default: `system-node-critical`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority_class_name: Option<String>,
+    /// Worker threads of each agent, from 2 to 256. Default: the cores that it may use, from 2 to 32.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 2, max = 256))]
+    pub threads: Option<i64>,
+    /// Memory budget of each agent for buffers and caches, from `64Mi` to `1Ti`. It also raises the default memory
+    /// request. Default: chosen from the threads, the node's RAM and the memory limit.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "spelling::optional_size")]
+    pub memory: Option<Quantity>,
     /// Resource requests and limits of each agent. Default: requests of 100m CPU and 128Mi of memory.
     #[serde(default, skip_serializing_if = "Resources::is_default")]
     pub resources: Resources,
@@ -184,6 +200,14 @@ pub struct Client {
     /// Priority class of the client pods. Default: `system-node-critical`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority_class_name: Option<String>,
+    /// Worker threads of each client, from 2 to 256. Default: the cores that it may use, from 2 to 32.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 2, max = 256))]
+    pub threads: Option<i64>,
+    /// Memory budget of each client for buffers and caches, from `64Mi` to `1Ti`. It also raises the default memory
+    /// request. Default: chosen from the threads, the node's RAM and the memory limit.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "spelling::optional_size")]
+    pub memory: Option<Quantity>,
     /// Resource requests and limits of each client. Default: requests of 100m CPU and 256Mi of memory.
     #[serde(default, skip_serializing_if = "Resources::is_default")]
     pub resources: Resources,

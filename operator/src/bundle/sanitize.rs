@@ -13,8 +13,10 @@ const ANNOTATIONS: [&str; 5] = [
 ];
 
 /// The environment variables whose values stay.
-const VARIABLES: [&str; 7] = [
+const VARIABLES: [&str; 9] = [
     "HOLDFAST_LOG",
+    "HOLDFAST_THREADS",
+    "HOLDFAST_MEMORY",
     "HOLDFAST_IMAGE",
     "HOLDFAST_FAILOVER",
     "HOLDFAST_DRAIN_PROTECTION",

@@ -6,7 +6,7 @@ use k8s_api::{Snapshot, Volume};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, ConfigMap, Container, Node, NodeStatus, PersistentVolume,
-    PersistentVolumeSpec, Pod, PodSpec,
+    PersistentVolumeSpec, Pod, PodSpec, ResourceRequirements,
 };
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::CSINode;
@@ -82,16 +82,19 @@ impl Trim for PersistentVolume {
 /// Holdfast's own pods. The volumes of a pod are not kept.
 impl Trim for Pod {
     fn trim_body(&mut self) {
-        let image = |one: &Container| Container {
+        let trimmed = |one: &Container| Container {
             name: one.name.clone(),
             image: one.image.clone(),
+            resources: one.resources.as_ref().and_then(|all| all.requests.clone()).map(|requests| {
+                ResourceRequirements { requests: Some(requests), ..ResourceRequirements::default() }
+            }),
             ..Container::default()
         };
         self.spec = self.spec.take().map(|spec| PodSpec {
             // It names the node of a DaemonSet's pod until that is scheduled.
             affinity: spec.affinity.filter(|_| spec.node_name.is_none()),
             node_name: spec.node_name,
-            containers: spec.containers.iter().map(image).collect(),
+            containers: spec.containers.iter().map(trimmed).collect(),
             ..PodSpec::default()
         });
         let Some(status) = &mut self.status else { return };

@@ -9,6 +9,7 @@ mod object_store;
 mod pods;
 mod rdma;
 mod scheduling;
+mod sizing;
 mod workloads;
 
 use std::collections::BTreeMap;

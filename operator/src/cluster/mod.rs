@@ -182,7 +182,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         .iter()
         .map(|at| at.parse().with_context(|| format!("invalid metadata replica address {at}")));
     service.set_addresses(places.collect::<anyhow::Result<_>>()?);
-    let mut blocked = validate::selectors(cluster, &nodes, settings);
+    let mut blocked = validate::selectors(cluster, &nodes, settings).or_else(|| validate::memory(cluster));
     if blocked.is_none() {
         blocked = backup_claim::check(cluster, pods.max(wanted), operator).await?;
     }

@@ -6,6 +6,7 @@ use k8s_api::{Cluster, ClusterSpec};
 use k8s_openapi::api::core::v1::Node;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
+use status::sizing::MEMORY;
 
 use crate::Operator;
 use crate::api::ApiError;
@@ -13,6 +14,10 @@ use crate::cluster::ReconcileError;
 use crate::cluster::build::{Component, is_supported, pod_options};
 use crate::cluster::status::Blocked;
 use crate::settings::Settings;
+
+/// Each component, and its field in the spec.
+const PARTS: [(Component, &str); 3] =
+    [(Component::Metadata, "metadata"), (Component::Agent, "storage"), (Component::Client, "client")];
 
 /// Rejects a second Cluster. Each node has one host path and one CSI driver, so only the oldest Cluster is reconciled.
 pub async fn ensure_single_cluster(cluster: &Cluster, operator: &Operator) -> Result<(), ReconcileError> {
@@ -63,6 +68,26 @@ pub fn selectors(cluster: &Cluster, nodes: &[Node], settings: &Settings) -> Opti
     })
 }
 
+/// Rejects a memory budget with which a pod would not start, or would be killed under load.
+pub fn memory(cluster: &Cluster) -> Option<Blocked> {
+    PARTS.into_iter().find_map(|(part, field)| {
+        let options = pod_options(&cluster.spec, part);
+        let budget = options.memory?;
+        let limit = options.resources.and_then(|resources| resources.limits.get("memory")?.bytes());
+        let problem = match budget.bytes().filter(|bytes| MEMORY.contains(bytes)) {
+            None => "is not a size from 64Mi to 1Ti".to_owned(),
+            Some(bytes) if limit.is_some_and(|limit| bytes > limit) => {
+                format!("exceeds spec.{field}.resources.limits.memory")
+            }
+            Some(_) => return None,
+        };
+        Some(correct_field(
+            format!("spec.{field}.memory is {:?}, which {problem}", budget.to_string()),
+            cluster,
+        ))
+    })
+}
+
 /// Explains why the API server rejected an object built from the spec. Its message for an invalid quantity omits the
 /// field, so this adds it.
 pub fn refused(error: &ApiError, cluster: &Cluster) -> Blocked {
@@ -72,6 +97,10 @@ pub fn refused(error: &ApiError, cluster: &Cluster) -> Blocked {
         Some((field, value)) => format!("{field} is {value:?}, which is not a valid quantity: {error}"),
         None => error,
     };
+    correct_field(message, cluster)
+}
+
+fn correct_field(message: String, cluster: &Cluster) -> Blocked {
     Blocked {
         reason: "Refused",
         message,
@@ -85,9 +114,7 @@ pub fn refused(error: &ApiError, cluster: &Cluster) -> Blocked {
 
 /// The first request or limit that an API server refuses, with its path in the resource.
 fn invalid_quantity(spec: &ClusterSpec) -> Option<(String, String)> {
-    let parts =
-        [(Component::Metadata, "metadata"), (Component::Agent, "storage"), (Component::Client, "client")];
-    parts.into_iter().find_map(|(part, field)| {
+    PARTS.into_iter().find_map(|(part, field)| {
         let resources = pod_options(spec, part).resources?;
         let all = [("requests", &resources.requests), ("limits", &resources.limits)];
         all.into_iter().find_map(|(kind, quantities)| {
@@ -105,7 +132,7 @@ mod tests {
     use kube::core::Status;
     use serde_json::json;
 
-    use super::{fits, refused, selectors};
+    use super::{fits, memory, refused, selectors};
     use crate::api::ApiError;
     use crate::settings::Settings;
 
@@ -149,6 +176,23 @@ mod tests {
                  apply DaemonSet hf-client: {why}"
             )
         );
+    }
+
+    #[test]
+    fn a_memory_budget_must_be_a_size_within_the_range_and_the_limit() {
+        let problem = |budget: &str| {
+            let storage = json!({"memory": budget, "resources": {"limits": {"memory": "4Gi"}}});
+            let spec = serde_json::from_value(json!({"storage": storage})).expect("a spec");
+            memory(&Cluster::new("c", spec)).map(|blocked| blocked.message).unwrap_or_default()
+        };
+        assert_eq!([problem("64Mi"), problem("4 GiB")], ["", ""]);
+        for bad in ["much", "512", "512m"] {
+            assert_eq!(
+                problem(bad),
+                format!("spec.storage.memory is {bad:?}, which is not a size from 64Mi to 1Ti")
+            );
+        }
+        assert!(problem("5Gi").ends_with("exceeds spec.storage.resources.limits.memory"));
     }
 
     #[test]

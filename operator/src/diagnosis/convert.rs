@@ -73,11 +73,16 @@ pub fn pod(pod: &Pod, cluster: &Cluster, events: &BTreeMap<String, Event>) -> Op
         let message = events.get(&pod.uid()?).filter(|_| waits_for_volumes(pod))?.message.clone()?;
         Some(Problem { of: pod.name_any(), node: None, reason: "FailedMount".into(), message })
     };
+    let request = |name: &str| {
+        Some(spec.containers.first()?.resources.as_ref()?.requests.as_ref()?.get(name)?.0.clone())
+    };
     Some(facts::Pod {
         name: pod.name_any(),
         component: pod.labels().get("app.kubernetes.io/component")?.clone(),
         node: spec.node_name.clone().unwrap_or_default(),
         image: spec.containers.first().and_then(|container| container.image.clone()).unwrap_or_default(),
+        memory_request: request("memory").and_then(|text| k8s_api::Quantity::Text(text).bytes()),
+        cpu_request: request("cpu"),
         ready_seconds: ready_seconds(pod, Timestamp::now()).map(i64::unsigned_abs),
         problem: problem(pod).or_else(unmounted).map(|problem| facts::PodProblem {
             next_action: next_action(&problem, cluster),

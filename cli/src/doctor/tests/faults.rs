@@ -178,6 +178,11 @@ pub const ALL: &[Fault] = &[
         w.client().kernel = "6.6".into();
         w.overview.claims[0].mounts.push(parsed(json!({"node": "n2"})));
     }),
+    ("memory Warning []", "requests.memory=1024Mi,cluster.client.resources.requests.cpu=100m", |w| {
+        w.pod("client-1").cpu_request = Some("100m".into());
+        w.client().sizing = parsed(json!({"resident_bytes": 700 << 20}));
+        w.client().mounts = parsed(json!([{"dirty_bytes": 69 << 20}]));
+    }),
     ("fuse Warning [db]", "csi --field-selector spec.nodeName=n1", |w| {
         fail_mount(w, "cannot open /dev/fuse")
     }),

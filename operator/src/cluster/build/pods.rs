@@ -45,11 +45,12 @@ pub fn pod(plan: &Plan<'_>, component: Component) -> PodSpec {
     let has_devices = component == Component::Agent
         && cluster.spec.storage.as_ref().is_some_and(|storage| !storage.devices.is_empty());
     let (volumes, mounts) = volumes(plan, component, has_devices);
-    let container = Container {
+    let options = pod_options(&cluster.spec, component);
+    let mut container = Container {
         command: Some(command(plan, component)),
         env: Some(environment(cluster, component)),
         ports: Some(vec![metrics_port()]),
-        resources: Some(resources(pod_options(&cluster.spec, component).resources, component)),
+        resources: Some(resources(options.resources, component)),
         security_context: Some(match component {
             Component::Metadata => host_writer("RuntimeDefault", plan.settings),
             // The default seccomp profiles of container runtimes block io_uring.
@@ -64,6 +65,7 @@ pub fn pod(plan: &Plan<'_>, component: Component) -> PodSpec {
         volume_mounts: Some(mounts),
         ..base_container(component.as_str(), cluster, plan.settings)
     };
+    super::sizing::add(&mut container, &options);
     let mut pod = PodSpec {
         service_account_name: Some(name(cluster, component.as_str())),
         termination_grace_period_seconds: Some(if is_client { 90 } else { 60 }),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_api::{Cluster, ClusterSpec, Resources};
+use k8s_api::{Cluster, ClusterSpec, Quantity, Resources};
 use k8s_openapi::api::core::v1::{
     NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodAffinityTerm, PodAntiAffinity,
     PodSpec, Toleration,
@@ -32,6 +32,10 @@ pub struct PodOptions<'a> {
     priority: Option<&'a str>,
     /// The container's requests and limits.
     pub resources: Option<&'a Resources>,
+    /// The number of worker threads.
+    pub threads: Option<i64>,
+    /// The memory budget.
+    pub memory: Option<&'a Quantity>,
 }
 
 /// Reads a component's settings from the spec.
@@ -43,18 +47,24 @@ pub fn pod_options(spec: &ClusterSpec, component: Component) -> PodOptions<'_> {
             tolerations: metadata.tolerations.as_deref(),
             priority: metadata.priority_class_name.as_deref(),
             resources: Some(&metadata.resources),
+            threads: metadata.threads,
+            memory: metadata.memory.as_ref(),
         }),
         Component::Agent => spec.storage.as_ref().map(|storage| PodOptions {
             selector: Some(&storage.node_selector),
             tolerations: storage.tolerations.as_deref(),
             priority: storage.priority_class_name.as_deref(),
             resources: Some(&storage.resources),
+            threads: storage.threads,
+            memory: storage.memory.as_ref(),
         }),
         Component::Client => spec.client.as_ref().map(|client| PodOptions {
             selector: Some(&client.node_selector),
             tolerations: client.tolerations.as_deref(),
             priority: client.priority_class_name.as_deref(),
             resources: Some(&client.resources),
+            threads: client.threads,
+            memory: client.memory.as_ref(),
         }),
     };
     options.unwrap_or_default()

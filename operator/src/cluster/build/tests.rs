@@ -75,6 +75,30 @@ fn clients_have_a_file_cache_only_if_it_has_a_size() {
 }
 
 #[test]
+fn threads_and_memory_reach_the_pods_as_variables_and_raise_the_default_request() {
+    let spec = json!({
+        "client": {"threads": 16, "memory": "2Gi"},
+        "storage": {"memory": "1Gi", "resources": {"requests": {"memory": "300Mi"}}},
+        "metadata": {"memory": "64Mi"},
+    });
+    with_plan(serde_json::from_value(spec).expect("a spec"), |plan| {
+        for (part, threads, memory, requests) in [
+            (Component::Client, Some("16"), "2147483648", json!({"cpu": "100m", "memory": "2Gi"})),
+            (Component::Agent, None, "1073741824", json!({"memory": "300Mi"})),
+            (Component::Metadata, None, "67108864", json!({"cpu": "100m", "memory": "256Mi"})),
+        ] {
+            let workload = workload(plan, part);
+            let container = container(&workload);
+            let variable = |name: &str| {
+                container["env"].as_array()?.iter().find(|one| one["name"] == name)?["value"].as_str()
+            };
+            assert_eq!((variable("HOLDFAST_THREADS"), variable("HOLDFAST_MEMORY")), (threads, Some(memory)));
+            assert_eq!(container["resources"]["requests"], requests);
+        }
+    });
+}
+
+#[test]
 fn what_the_resource_says_reaches_the_pods() {
     let storage = Storage {
         node_selector: [("disks".to_owned(), "many".to_owned())].into(),
