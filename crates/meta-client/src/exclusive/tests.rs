@@ -23,6 +23,7 @@ use crate::{CallError, MetaFuture, MetaService, Session, SessionError};
 
 mod chooser;
 mod far;
+mod maps;
 mod overtaken;
 mod takeover;
 

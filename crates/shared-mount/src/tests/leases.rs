@@ -140,3 +140,19 @@ async fn writes_are_buffered_only_far_from_their_owners_limit_and_outlast_a_lowe
     assert_eq!(admin.read(ino, 0, 1 << 20).await, Ok(data.repeat(2)));
     world.check();
 }
+
+#[tokio::test]
+async fn a_map_is_cached_under_a_lease_until_another_mount_writes() {
+    for consistency in [Consistency::Strict, Consistency::Cached] {
+        let world = World::new().with_leases();
+        let (writer, reader) = (world.mount().await, world.mount_as(consistency).await);
+        let (ino, _) = writer.create("file").await;
+        writer.write(ino, 0, &[1; 50_000]).await.expect("write");
+        for offset in [0, 20_000, 40_000] {
+            assert_eq!(reader.read(ino, offset, 10).await, Ok(vec![1; 10]));
+        }
+        assert_eq!(reader.shared.vfs.figures().map_misses, 1, "{consistency}");
+        writer.write(ino, 20_000, &[2; 10]).await.expect("write");
+        assert_eq!(reader.read(ino, 20_000, 10).await, Ok(vec![2; 10]), "{consistency}");
+    }
+}

@@ -2,20 +2,34 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 use namespace::{ExtentRow, MapSegment};
 
 /// A segment or a hole. Its start is its key in [`Pieces`].
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Piece {
     end: u64,
     is_hole: bool,
-    /// As [`MapSegment::data`].
-    data: Option<(ExtentRow, u32)>,
+    /// As in [`MapSegment::data`]. The row is large, and would waste space in the empty parts of a B-tree's nodes.
+    row: Option<Arc<ExtentRow>>,
+    offset: u32,
 }
 
-/// The memory that a piece takes. The nodes of a B-tree that is filled in order are half empty.
-pub(super) const PIECE_BYTES: u64 = 2 * size_of::<(u64, Piece)>() as u64;
+impl Piece {
+    fn hole(end: u64) -> Piece {
+        Piece { end, is_hole: true, row: None, offset: 0 }
+    }
+
+    fn of(segment: &MapSegment) -> Piece {
+        let (row, offset) = segment.data.map_or((None, 0), |(row, offset)| (Some(Arc::new(row)), offset));
+        Piece { end: segment.start + segment.len, is_hole: false, row, offset }
+    }
+}
+
+/// The most memory that a piece takes. The nodes of a B-tree that is filled in order are half empty.
+pub(super) const PIECE_BYTES: u64 =
+    (2 * size_of::<(u64, Piece)>() + size_of::<(u64, u64, ExtentRow)>()) as u64;
 
 /// Segments and holes that do not overlap. A gap between them is unknown.
 ///
@@ -26,17 +40,16 @@ pub(super) struct Pieces(BTreeMap<u64, Piece>);
 impl Pieces {
     /// What the service's answer to a query for at most `max` segments of `range` shows.
     pub(super) fn from_answer(range: &Range<u64>, max: u32, segments: &[MapSegment]) -> Pieces {
-        let hole = |end| Piece { end, is_hole: true, data: None };
         let (mut pieces, mut at) = (Vec::with_capacity(segments.len() + 1), range.start);
         for segment in segments {
             if at < segment.start {
-                pieces.push((at, hole(segment.start)));
+                pieces.push((at, Piece::hole(segment.start)));
             }
             at = segment.start + segment.len;
-            pieces.push((segment.start, Piece { end: at, is_hole: false, data: segment.data }));
+            pieces.push((segment.start, Piece::of(segment)));
         }
         if segments.len() < max as usize && at < range.end {
-            pieces.push((at, hole(range.end)));
+            pieces.push((at, Piece::hole(range.end)));
         }
         Pieces(pieces.into_iter().collect())
     }
@@ -52,7 +65,8 @@ impl Pieces {
         while at < range.end && segments.len() < max as usize {
             let (start, piece) = pieces.next().filter(|(start, _)| *start <= at)?;
             if !piece.is_hole {
-                segments.push(MapSegment { start, len: piece.end - start, data: piece.data });
+                let data = piece.row.as_deref().map(|row| (*row, piece.offset));
+                segments.push(MapSegment { start, len: piece.end - start, data });
             }
             at = piece.end;
         }
@@ -73,9 +87,8 @@ impl Pieces {
 
     /// Adds a segment as a commit does: the segments that it overlaps keep their other bytes.
     pub(super) fn overwrite(&mut self, segment: MapSegment) {
-        let end = segment.start + segment.len;
-        self.remove(&(segment.start..end), |_| true);
-        self.0.insert(segment.start, Piece { end, is_hole: false, data: segment.data });
+        self.remove(&(segment.start..segment.start + segment.len), |_| true);
+        self.0.insert(segment.start, Piece::of(&segment));
     }
 
     /// Makes a range unknown, together with the whole of each segment that touches it.
@@ -85,7 +98,7 @@ impl Pieces {
 
     /// Forgets the segments whose extents match.
     pub(super) fn forget_extents(&mut self, matches: impl Fn(&ExtentRow) -> bool) {
-        self.0.retain(|_, piece| !piece.data.as_ref().is_some_and(|(row, _)| matches(row)));
+        self.0.retain(|_, piece| !piece.row.as_deref().is_some_and(&matches));
     }
 
     /// Forgets the first `count` pieces, which a sequential reader has passed.
@@ -106,16 +119,17 @@ impl Pieces {
 
     /// Removes the pieces that touch a range. Those that `may_split` accepts keep their parts outside it.
     fn remove(&mut self, range: &Range<u64>, may_split: impl Fn(&Piece) -> bool) {
-        let touched: Vec<(u64, Piece)> = self.touching(range).map(|(start, piece)| (start, *piece)).collect();
+        let touched: Vec<(u64, Piece)> =
+            self.touching(range).map(|(start, piece)| (start, piece.clone())).collect();
         for (start, piece) in touched {
             self.0.remove(&start);
             if start < range.start && may_split(&piece) {
-                self.0.insert(start, Piece { end: range.start, ..piece });
+                self.0.insert(start, Piece { end: range.start, ..piece.clone() });
             }
             if piece.end > range.end && may_split(&piece) {
                 // A piece of an extent is at most 1 MiB long.
-                let data = piece.data.map(|(row, offset)| (row, offset + (range.end - start) as u32));
-                self.0.insert(range.end, Piece { data, ..piece });
+                let skipped = if piece.row.is_some() { (range.end - start) as u32 } else { 0 };
+                self.0.insert(range.end, Piece { offset: piece.offset + skipped, ..piece });
             }
         }
     }
