@@ -41,6 +41,8 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("nodes::leases", Gate, nodes::leases::run),
         suite("api::one-machine", Gate, system::api::on_one_machine),
         suite("api::cluster", Full, system::api::in_cluster),
+        suite("nodes::intents", Full, nodes::intents::run),
+        suite("nodes::reads", Full, nodes::reads::run),
         suite("nodes::growth", Full, nodes::growth::run),
         suite("nodes::upgrade", Full, nodes::upgrade::run),
         exclusive("nodes::redundancy", Full, nodes::redundancy::run),
