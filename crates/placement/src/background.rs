@@ -37,6 +37,7 @@ pub struct Pace {
     /// Between two steps of a task.
     pub between_steps: Duration,
     /// While disks serve clients, the tasks that copy or read data pause for this many times as long as their last step took.
+    /// From feature level 2 on, slots are filled without these pauses.
     pub yields: u32,
     /// The backoff after a failure.
     pub after_failure: Duration,
@@ -185,13 +186,16 @@ impl Loops {
         let mut trouble = None;
         loop {
             let (began, served) = (self.clock.elapsed(), driver.served());
-            let outcome = fill.step().await.map(|step| match step {
+            let is_unpaced = fill.is_unpaced();
+            let stepped = if is_unpaced { fill.advance(&self.pace).await } else { fill.step().await };
+            let outcome = stepped.map(|step| match step {
                 FillStep::Nothing => self.pace.watch_every,
+                FillStep::More | FillStep::Filled if is_unpaced => Duration::ZERO,
                 FillStep::More | FillStep::Filled => self.yielding(&driver, began, served),
             });
             let pause = self.judge("re-replication", outcome, &mut trouble);
             if self.pause(pause).await {
-                return;
+                return fill.stop().await;
             }
         }
     }

@@ -1,23 +1,28 @@
 //! Fills slots from the complete ones: the rebuild of missing copies, and the copy to a slot's successor.
 
+mod flow;
 mod slot;
+mod unpaced;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use device::IoError;
 use futures_util::future::join_all;
 use meta_client::MetaService;
 use namespace::{Command, PlacementChange};
 use store::{DiskId, ListError, PutError};
-use types::GroupId;
+use tokio::task::JoinSet;
+use types::{Epoch, GroupId};
 
 use crate::cleanup::SweepError;
 use crate::driver::{Driver, DriverError};
 use crate::figures::Figures;
 use crate::plan::moves::{self, Reason};
 use crate::view::{GroupView, View};
+use flow::Flow;
 use slot::{Cursor, SlotFill};
 
 /// The most slots that are filled at a time.
@@ -71,9 +76,33 @@ pub struct Fill {
     service: Arc<dyn MetaService>,
     figures: Arc<Figures>,
     cursors: BTreeMap<(GroupId, DiskId), Cursor>,
-    /// The step in which a slot last failed. It lets others go first.
-    failed: BTreeMap<(GroupId, DiskId), u64>,
+    /// Slots whose last step failed. They let others go first.
+    failed: BTreeMap<(GroupId, DiskId), Failed>,
+    /// How often steps were planned.
     steps: u64,
+    /// The steps that [`Fill::advance`] has started, and for the target disk of each, the disks that it reads.
+    running: JoinSet<Ended>,
+    sources: BTreeMap<DiskId, Vec<DiskId>>,
+    /// The driver's count of client I/O as last seen, and until when clients count as active.
+    served: u64,
+    clients_until: Duration,
+}
+
+/// When a slot failed.
+#[derive(Clone, Copy)]
+struct Failed {
+    step: u64,
+    at: Duration,
+}
+
+/// A step of one slot that has ended.
+struct Ended {
+    key: (GroupId, DiskId),
+    /// The group's epoch when the step began.
+    epoch: Epoch,
+    is_move: bool,
+    /// `None` once the slot has everything.
+    outcome: Result<Option<Cursor>, FillError>,
 }
 
 /// A slot to be filled.
@@ -89,57 +118,89 @@ struct Task<'a> {
 impl Fill {
     /// Fills the slots that are in state Filling, and the successors of slots.
     pub fn new(driver: Arc<Driver>, service: Arc<dyn MetaService>, figures: Arc<Figures>) -> Fill {
-        Fill { driver, service, figures, cursors: BTreeMap::new(), failed: BTreeMap::new(), steps: 0 }
+        Fill {
+            served: driver.served(),
+            driver,
+            service,
+            figures,
+            cursors: BTreeMap::new(),
+            failed: BTreeMap::new(),
+            steps: 0,
+            running: JoinSet::new(),
+            sources: BTreeMap::new(),
+            clients_until: Duration::ZERO,
+        }
     }
 
-    /// Copies about 4 MiB to each disk that lacks some. Fails only if no slot made progress.
+    /// Copies about 4 MiB to each disk that lacks some, and waits for all of them. Fails only if no slot made progress.
     pub async fn step(&mut self) -> Result<FillStep, FillError> {
         let view = self.driver.view();
-        let tasks = tasks(&view);
-        let keys: BTreeSet<(GroupId, DiskId)> = tasks.iter().map(|task| task.key).collect();
-        self.cursors.retain(|key, _| keys.contains(key));
-        self.failed.retain(|key, _| keys.contains(key));
-        self.count(&view, &tasks);
-        self.steps += 1;
+        let mut tasks = self.runnable(&view);
+        // A slot that keeps failing would slow down every step.
+        if tasks.first().is_some_and(|task| !self.failed.contains_key(&task.key)) {
+            tasks
+                .retain(|task| self.failed.get(&task.key).is_none_or(|failed| self.steps - failed.step > 16));
+        }
         let chosen = self.choose(&view, tasks);
-        let steps = chosen.iter().map(|task| {
-            let fill = SlotFill {
-                driver: &self.driver,
-                service: self.service.as_ref(),
-                figures: &self.figures,
-                group: view.joined(task.group),
-                index: task.index,
-                target: &view.disks[task.disk],
-                moves: task.moves,
-            };
-            fill.step(self.cursors.get(&task.key).copied())
-        });
+        let ended = join_all(chosen.iter().map(|task| self.step_of(&view, task, Flow::PACED))).await;
+        self.settle(ended).await
+    }
+
+    /// The next step of a slot.
+    fn step_of(&self, view: &View, task: &Task<'_>, flow: Flow) -> impl Future<Output = Ended> + use<> {
+        let (key, epoch, is_move) = (task.key, task.group.epoch, task.moves.is_some());
+        let fill = SlotFill {
+            driver: Arc::clone(&self.driver),
+            service: Arc::clone(&self.service),
+            figures: Arc::clone(&self.figures),
+            group: view.joined(task.group),
+            index: task.index,
+            target: key.1,
+            store: view.disks[task.disk].store.clone(),
+            moves: task.moves,
+            flow,
+            began: self.driver.elapsed(),
+        };
+        let cursor = self.cursors.get(&key).copied();
+        async move { Ended { key, epoch, is_move, outcome: fill.step(cursor).await } }
+    }
+
+    /// Takes the results of steps. Fails if one failed and none made progress.
+    async fn settle(&mut self, ended: Vec<Ended>) -> Result<FillStep, FillError> {
         let (mut outcomes, mut complete) = (Vec::new(), Vec::new());
-        for (task, outcome) in chosen.iter().zip(join_all(steps).await) {
-            self.cursors.remove(&task.key);
-            match outcome {
+        for step in ended {
+            self.cursors.remove(&step.key);
+            match step.outcome {
                 Ok(Some(cursor)) => {
-                    self.cursors.insert(task.key, cursor);
-                    outcomes.push((task, Ok(FillStep::More)));
+                    self.cursors.insert(step.key, cursor);
+                    outcomes.push((step.key, Ok(FillStep::More)));
                 }
-                Ok(None) => complete.push(task),
-                Err(error) => outcomes.push((task, Err(error))),
+                Ok(None) => complete.push(step),
+                // Another slot of the group has fenced it meanwhile. This one starts over with the new epoch.
+                Err(FillError::Put { source: PutError::StaleEpoch { current, .. }, .. })
+                    if self.driver.group(step.key.0).is_some_and(|group| group.epoch >= current) =>
+                {
+                    outcomes.push((step.key, Ok(FillStep::More)));
+                }
+                Err(error) => outcomes.push((step.key, Err(error))),
             }
         }
         let finished = self.finish(&complete).await?;
+        outcomes.extend(complete.iter().map(|step| step.key).zip(finished));
         let (mut best, mut failure) = (FillStep::Nothing, None);
-        for (task, outcome) in outcomes.into_iter().chain(complete.into_iter().zip(finished)) {
+        for (key, outcome) in outcomes {
             match outcome {
                 Ok(step) => {
-                    self.failed.remove(&task.key);
+                    self.failed.remove(&key);
                     best = best.max(step);
                 }
                 Err(error) => {
+                    let at = self.driver.elapsed();
                     if let FillError::Put { disk, source: PutError::NoSpace(_) } = error {
-                        self.driver.presence().set_full(disk, self.driver.elapsed());
+                        self.driver.presence().set_full(disk, at);
                     }
-                    if self.failed.insert(task.key, self.steps).is_none() {
-                        tracing::warn!(group = %task.key.0, disk = %task.key.1, %error, "cannot fill a slot; retrying");
+                    if self.failed.insert(key, Failed { step: self.steps, at }).is_none() {
+                        tracing::warn!(group = %key.0, disk = %key.1, %error, "cannot fill a slot; retrying");
                     }
                     failure = Some(error);
                 }
@@ -149,35 +210,40 @@ impl Fill {
     }
 
     /// Marks these slots as complete, except in groups that have changed. Doing so one by one would read all groups for each.
-    async fn finish(&self, tasks: &[&Task<'_>]) -> Result<Vec<Result<FillStep, FillError>>, DriverError> {
+    async fn finish(&self, tasks: &[Ended]) -> Result<Vec<Result<FillStep, FillError>>, DriverError> {
         if tasks.is_empty() {
             return Ok(Vec::new());
         }
         let commands = tasks.iter().map(|task| {
-            let ((group, disk), epoch) = (task.key, task.group.epoch);
-            match task.moves {
-                Some(_) => Command::Placement(PlacementChange::CompleteMove { group, epoch }),
-                None => Command::SlotFilled { group, disk: disk.0, epoch },
+            let ((group, disk), epoch) = (task.key, task.epoch);
+            match task.is_move {
+                true => Command::Placement(PlacementChange::CompleteMove { group, epoch }),
+                false => Command::SlotFilled { group, disk: disk.0, epoch },
             }
         });
         // A disk that returns may have fragments that the others lack. Requested first, so that no drain is granted before.
-        let request_audits =
-            || tasks.iter().for_each(|task| self.driver.hints().request_audit(task.group.id));
+        let request_audits = || tasks.iter().for_each(|task| self.driver.hints().request_audit(task.key.0));
         request_audits();
         let outcomes = self.driver.try_changes(commands.collect()).await?;
         request_audits();
         let mut filled = BTreeSet::new();
         for (task, _) in tasks.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == Ok(true)) {
             tracing::info!(group = %task.key.0, disk = %task.key.1, "re-replication of a slot is complete");
-            filled.insert(task.group.id);
+            filled.insert(task.key.0);
         }
         self.driver.encode_after(|group| filled.contains(&group.id));
         let step = |is_done| if is_done { FillStep::Filled } else { FillStep::More };
         Ok(outcomes.into_iter().map(|outcome| Ok(step(outcome?))).collect())
     }
 
-    /// The tasks of this step.
-    fn choose<'a>(&self, view: &View, mut tasks: Vec<Task<'a>>) -> Vec<Task<'a>> {
+    /// The slots that can be filled now, the most urgent first. Also forgets those that are gone, and updates the progress.
+    fn runnable<'a>(&mut self, view: &'a View) -> Vec<Task<'a>> {
+        let mut tasks = tasks(view);
+        let keys: BTreeSet<(GroupId, DiskId)> = tasks.iter().map(|task| task.key).collect();
+        self.cursors.retain(|key, _| keys.contains(key));
+        self.failed.retain(|key, _| keys.contains(key));
+        self.count(view, &tasks);
+        self.steps += 1;
         let is_throttled = self.driver.is_throttled();
         tasks.retain(|task| {
             let is_held_back = match task.moves {
@@ -191,19 +257,25 @@ impl Fill {
         });
         tasks.sort_by_cached_key(|task| {
             let urgency = (task.moves.map(|reason| reason as u8), view.copies_held(task.group));
-            (self.failed.get(&task.key).copied(), urgency, !self.cursors.contains_key(&task.key))
+            (
+                self.failed.get(&task.key).map(|failed| failed.step),
+                urgency,
+                !self.cursors.contains_key(&task.key),
+            )
         });
-        // A slot that keeps failing would slow down every step.
-        let has_healthy = tasks.first().is_some_and(|task| !self.failed.contains_key(&task.key));
-        let is_due = |task: &Task<'_>| {
-            self.failed.get(&task.key).is_none_or(|at| !has_healthy || self.steps - at > 16)
-        };
-        let (mut writers, mut readers) = (BTreeSet::new(), BTreeMap::<DiskId, usize>::new());
+        tasks
+    }
+
+    /// The first of these tasks for each idle disk, as far as their sources have capacity.
+    fn choose<'a>(&self, view: &View, mut tasks: Vec<Task<'a>>) -> Vec<Task<'a>> {
+        let mut writers: BTreeSet<DiskId> = self.sources.keys().copied().collect();
+        let mut readers = BTreeMap::<DiskId, usize>::new();
+        self.sources.values().flatten().for_each(|disk| *readers.entry(*disk).or_default() += 1);
         tasks.retain(|task| {
             let has_source = view
                 .sources(task.group)
                 .any(|disk| readers.get(&disk.id).is_none_or(|count| *count < READERS_MAX));
-            let runs = is_due(task) && has_source && writers.len() < SLOTS_MAX && writers.insert(task.disk);
+            let runs = has_source && writers.len() < SLOTS_MAX && writers.insert(task.key.1);
             if runs {
                 view.sources(task.group).for_each(|disk| *readers.entry(disk.id).or_default() += 1);
             }

@@ -7,33 +7,28 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use device::IoError;
 use extents::{Group, Slot};
 use futures_util::future::join_all;
 use meta_client::MetaService;
 use namespace::{ExtentRow, SlotState};
-use store::{Fetch, FetchError, FragmentInfo, FragmentStore, ListError, ReadError, Recode};
+use store::{DiskId, Fetch, FetchError, FragmentInfo, FragmentStore, ListError, ReadError, Recode};
 use types::{Epoch, ExtentId, FragmentId};
 
 use super::FillError;
+use super::flow::{Flow, Length};
 use crate::cleanup::{self, SweepError};
 use crate::copies;
 use crate::driver::Driver;
 use crate::figures::{Figures, add};
 use crate::plan::moves::Reason;
-use crate::view::DiskView;
 
 /// Fragments that are compared per call.
 const BATCH: usize = 512;
 
-/// Bytes that one step copies; the last fragment may exceed it.
-const STEP_BYTES: u64 = 4 << 20;
-
-/// Fragments that are copied concurrently: group commit makes them durable with one flush.
-const AT_ONCE: usize = 8;
-
-/// How far a slot is filled.
+/// How far a slot is filled. It passes only fragments whose copies are finished.
 #[derive(Clone, Copy)]
 pub(super) struct Cursor {
     epoch: Epoch,
@@ -44,25 +39,58 @@ pub(super) struct Cursor {
     pub(super) left: u64,
 }
 
-pub(super) struct SlotFill<'a> {
-    pub(super) driver: &'a Driver,
-    pub(super) service: &'a dyn MetaService,
-    pub(super) figures: &'a Figures,
+/// One step of one slot.
+pub(super) struct SlotFill {
+    pub(super) driver: Arc<Driver>,
+    pub(super) service: Arc<dyn MetaService>,
+    pub(super) figures: Arc<Figures>,
     pub(super) group: Group,
     pub(super) index: usize,
-    pub(super) target: &'a DiskView,
+    /// The disk that is filled.
+    pub(super) target: DiskId,
+    pub(super) store: Option<Arc<dyn FragmentStore>>,
     /// Why the slot moves, if the target is its successor.
     pub(super) moves: Option<Reason>,
+    pub(super) flow: Flow,
+    pub(super) began: Duration,
 }
 
-impl SlotFill<'_> {
-    /// Copies about 4 MiB. Returns `None` once the slot has everything.
+impl SlotFill {
+    /// Copies as much as the flow allows. Returns `None` once the slot has everything.
     pub(super) async fn step(self, cursor: Option<Cursor>) -> Result<Option<Cursor>, FillError> {
-        let to = self.target.store.as_ref().ok_or(IoError::Gone)?;
+        let to = self.store.as_ref().ok_or(IoError::Gone)?;
         let mut cursor = match cursor.filter(|cursor| cursor.epoch == self.group.epoch) {
             Some(cursor) => cursor,
             None => self.begin(to.as_ref()).await?,
         };
+        while let Some(next) = self.copy_listing(to, cursor).await? {
+            if matches!(self.flow.length, Length::Bytes(_)) || !self.goes_on(0) {
+                return Ok(Some(next));
+            }
+            cursor = next;
+        }
+        Ok(None)
+    }
+
+    /// Whether another copy may start after so many bytes.
+    fn goes_on(&self, started: u64) -> bool {
+        let has_more = match self.flow.length {
+            Length::Bytes(most) => started < most,
+            Length::Time(most) => self.driver.elapsed() < self.began + most,
+        };
+        has_more && !(self.is_rate_limited() && self.driver.is_throttled())
+    }
+
+    fn is_rate_limited(&self) -> bool {
+        matches!(self.moves, Some(Reason::Disk | Reason::Spread))
+    }
+
+    /// Lists the next fragments, and copies some or all of the missing ones. Returns `None` if nothing is left to list.
+    async fn copy_listing(
+        &self,
+        to: &Arc<dyn FragmentStore>,
+        cursor: Cursor,
+    ) -> Result<Option<Cursor>, FillError> {
         let Some((source, from)) = self.sources().find(|(index, _)| *index >= cursor.source) else {
             return Ok(None);
         };
@@ -71,21 +99,11 @@ impl SlotFill<'_> {
             return Ok(Some(Cursor { source: source + 1, after: None, ..cursor }));
         };
         let missing = self.missing(to.as_ref(), &listed).await?;
-        let mut bytes = 0;
-        let some = missing.iter().take_while(|fragment| {
-            let is_begun = bytes < STEP_BYTES;
-            bytes += if is_begun { u64::from(fragment.stored_len) } else { 0 };
-            is_begun
-        });
-        let some = &missing[..some.count()];
-        self.copy_all(to, some).await?;
+        let copied = self.copy_some(to, &missing).await?;
+        let bytes = copied.iter().map(|fragment| u64::from(fragment.stored_len)).sum();
         // Without a rest the slot has everything that was listed.
-        let after = some.last().filter(|_| some.len() < missing.len()).unwrap_or(last).id;
-        (cursor.source, cursor.after, cursor.left) = (source, Some(after), cursor.left.saturating_sub(bytes));
-        if matches!(self.moves, Some(Reason::Disk | Reason::Spread)) {
-            self.driver.charge(bytes);
-        }
-        Ok(Some(cursor))
+        let after = copied.last().filter(|_| copied.len() < missing.len()).unwrap_or(last).id;
+        Ok(Some(Cursor { source, after: Some(after), left: cursor.left.saturating_sub(bytes), ..cursor }))
     }
 
     /// Fences the group, and measures what the slot lacks.
@@ -93,9 +111,9 @@ impl SlotFill<'_> {
         let group = &self.group;
         let stores = group.present().filter_map(|(_, slot)| slot.store.as_deref());
         let skips = self.moves.is_some() && planted_bugs::is(planted_bugs::Bug::MoveWithoutFence);
-        for store in stores.chain(self.moves.map(|_| to)).filter(|_| !skips) {
-            store.fence(group.id, group.epoch).await?;
-        }
+        let stores = stores.chain(self.moves.map(|_| to)).filter(|_| !skips);
+        let fences: Vec<_> = stores.map(|store| store.fence(group.id, group.epoch)).collect();
+        join_all(fences).await.into_iter().collect::<Result<(), _>>()?;
         let (mut left, mut after) = (0, None);
         while let Some((_, from)) = self.sources().next() {
             let listed = self.list(from, after).await?;
@@ -108,48 +126,53 @@ impl SlotFill<'_> {
                 .map(|fragment| u64::from(fragment.stored_len))
                 .sum::<u64>();
         }
-        tracing::info!(group = %group.id, disk = %self.target.id, bytes = left, "re-replication of a slot begins");
+        tracing::info!(group = %group.id, disk = %self.target, bytes = left, "re-replication of a slot begins");
         Ok(Cursor { epoch: group.epoch, source: 0, after: None, left })
     }
 
-    async fn copy_all(
+    /// Copies at least the first of these fragments, and returns those that it has copied.
+    async fn copy_some<'a>(
         &self,
         to: &Arc<dyn FragmentStore>,
-        fragments: &[FragmentInfo],
-    ) -> Result<(), FillError> {
+        fragments: &'a [FragmentInfo],
+    ) -> Result<&'a [FragmentInfo], FillError> {
+        if fragments.is_empty() {
+            return Ok(fragments);
+        }
         // The fragments of a partition without a leader are copied like those whose commit may still arrive.
-        let known =
-            || fragments.iter().filter(|fragment| self.service.is_reachable(fragment.id.extent.volume));
-        let rows = match self.group.redundancy().is_coded() && !fragments.is_empty() {
-            true => copies::live_rows(self.service, known().map(|fragment| fragment.id.extent))
-                .await
-                .map_err(SweepError::from)?,
+        let known = |fragments: &[FragmentInfo]| -> Vec<FragmentInfo> {
+            let known =
+                fragments.iter().filter(|fragment| self.service.is_reachable(fragment.id.extent.volume));
+            known.map(|fragment| FragmentInfo { id: self.name(fragment, self.index), ..*fragment }).collect()
+        };
+        let is_coded = self.group.redundancy().is_coded();
+        let rows = &match is_coded {
+            true => {
+                let ids: Vec<ExtentId> = known(fragments).iter().map(|fragment| fragment.id.extent).collect();
+                copies::live_rows(&*self.service, ids.into_iter()).await.map_err(SweepError::from)?
+            }
             false => BTreeMap::new(),
         };
-        for some in fragments.chunks(AT_ONCE) {
-            join_all(some.iter().map(|fragment| async {
-                match self.group.redundancy().is_coded() {
-                    true => self.rebuild(to, fragment, &rows).await,
+        let copy = |fragment: &'a FragmentInfo| {
+            if self.is_rate_limited() {
+                self.driver.charge(fragment.stored_len.into());
+            }
+            async move {
+                match is_coded {
+                    true => self.rebuild(to, fragment, rows).await,
                     false => self.copy(to, fragment).await,
                 }
-            }))
-            .await
-            .into_iter()
-            .collect::<Result<(), _>>()?;
-        }
-        if fragments.is_empty() {
-            return Ok(());
-        }
+            }
+        };
+        let copied = &fragments[..self.flow.copy(fragments, |started| self.goes_on(started), copy).await?];
         // Checked after the copies were written: those of extents that have died meanwhile are deleted again.
-        let made =
-            |fragment: &FragmentInfo| FragmentInfo { id: self.name(fragment, self.index), ..*fragment };
-        let orphans = cleanup::sort(self.service, &known().map(made).collect::<Vec<_>>()).await?.orphans;
+        let orphans = cleanup::sort(&*self.service, &known(copied)).await?.orphans;
         if !orphans.is_empty() {
             to.delete(orphans.into_iter().map(|orphan| orphan.id).collect())
                 .await
                 .map_err(SweepError::from)?;
         }
-        Ok(())
+        Ok(copied)
     }
 
     /// Copies a fragment from the first complete slot that can be read. If there is none, a disk that does not count for the
@@ -179,7 +202,7 @@ impl SlotFill<'_> {
         if is_deleted {
             return Ok(());
         }
-        for (store, from) in copies::anywhere(self.driver, fragment.id).await {
+        for (store, from) in copies::anywhere(&self.driver, fragment.id).await {
             if self.copy_from(to, fragment, &store, from).await?.is_ok() {
                 return Ok(());
             }
@@ -226,7 +249,7 @@ impl SlotFill<'_> {
         let Err(error) = self.count(sibling, Arc::clone(to).recode(recode, siblings).await)? else {
             return Ok(());
         };
-        let strays = copies::anywhere(self.driver, id).await;
+        let strays = copies::anywhere(&self.driver, id).await;
         if self.count(sibling, Arc::clone(to).recode(recode, strays).await)?.is_ok() {
             return Ok(());
         }
@@ -242,7 +265,8 @@ impl SlotFill<'_> {
             return Ok(());
         }
         // Otherwise its write was never acknowledged, or it was reclaimed or relocated since it was listed.
-        let now = copies::live_rows(self.service, [id.extent].into_iter()).await.map_err(SweepError::from)?;
+        let now =
+            copies::live_rows(&*self.service, [id.extent].into_iter()).await.map_err(SweepError::from)?;
         if now.values().any(|row| copies::is_at(id, row)) {
             add(&self.figures.unfillable, 1);
             tracing::error!(extent = %id.extent, "cannot rebuild a shard of the extent: too few others are readable");
@@ -278,7 +302,7 @@ impl SlotFill<'_> {
                 add(&self.figures.filled_bytes, bytes);
                 add(&self.figures.fill_done, bytes);
             }
-            Err(FetchError::Put(source)) => return Err(FillError::Put { disk: self.target.id, source }),
+            Err(FetchError::Put(source)) => return Err(FillError::Put { disk: self.target, source }),
             Err(_) => {}
         }
         Ok(fetched)

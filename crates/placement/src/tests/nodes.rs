@@ -1,6 +1,7 @@
 //! The placement driver over many nodes, which fail and return.
 
 mod moving;
+mod rebuild;
 mod rot;
 mod unfenced;
 

@@ -1,0 +1,175 @@
+//! Rebuilds without pauses: what is in flight, and disks that are slower than others.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use device::{IoError, IoVec};
+use extents::memory::MemoryStore;
+use namespace::SlotState::{Filling, In};
+use store::{
+    Checked, DeleteError, Fetch, FetchError, FragmentInfo, FragmentStore, ListError, Put, PutAck, PutError,
+    ReadError, Space, StoreFuture, Verified,
+};
+use tokio::sync::Semaphore;
+use types::{Epoch, FragmentId, GroupId};
+
+use super::{Nodes, SECOND, id};
+use crate::{Fill, FillStep, Pace};
+
+const LEN: usize = 256 << 10;
+const EXTENTS: usize = 80;
+
+/// The clock of these tests moves only when the fill sleeps.
+const PACE: Pace = Pace {
+    reclaim_every: SECOND,
+    sweep_every: SECOND,
+    watch_every: Duration::ZERO,
+    between_steps: Duration::ZERO,
+    yields: 3,
+    after_failure: Duration::ZERO,
+};
+
+/// A disk on which each copy waits for a permit.
+struct Gated {
+    disk: Arc<MemoryStore>,
+    permits: Semaphore,
+    begun: AtomicUsize,
+}
+
+impl FragmentStore for Gated {
+    fn fetch(
+        self: Arc<Self>,
+        fetch: Fetch,
+        from: Arc<dyn FragmentStore>,
+    ) -> StoreFuture<Result<(), FetchError>> {
+        self.begun.fetch_add(1, Ordering::Relaxed);
+        Box::pin(async move {
+            self.permits.acquire().await.expect("it is never closed").forget();
+            Arc::clone(&self.disk).fetch(fetch, from).await
+        })
+    }
+
+    fn put(&self, put: Put, data: IoVec) -> StoreFuture<Result<PutAck, PutError>> {
+        self.disk.put(put, data)
+    }
+
+    fn replace(&self, put: Put, data: IoVec) -> StoreFuture<Result<(), PutError>> {
+        self.disk.replace(put, data)
+    }
+
+    fn fence(&self, group: GroupId, epoch: Epoch) -> StoreFuture<Result<(), IoError>> {
+        self.disk.fence(group, epoch)
+    }
+
+    fn has_failed(&self) -> bool {
+        false
+    }
+
+    fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {
+        self.disk.read(id, range)
+    }
+
+    fn check(&self, id: FragmentId) -> StoreFuture<Result<Checked, ReadError>> {
+        self.disk.check(id)
+    }
+
+    fn have(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<bool>, ListError>> {
+        self.disk.have(ids)
+    }
+
+    fn list(
+        &self,
+        group: GroupId,
+        after: Option<FragmentId>,
+        max: usize,
+    ) -> StoreFuture<Result<Vec<FragmentInfo>, ListError>> {
+        self.disk.list(group, after, max)
+    }
+
+    fn delete(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<(), DeleteError>> {
+        self.disk.delete(ids)
+    }
+
+    fn delete_strays(
+        &self,
+        group: GroupId,
+        epoch: Epoch,
+        ids: Vec<FragmentId>,
+    ) -> StoreFuture<Result<(), DeleteError>> {
+        self.disk.delete_strays(group, epoch, ids)
+    }
+
+    fn space(&self) -> Space {
+        self.disk.space()
+    }
+}
+
+/// Disks that each hold a copy of everything. Those of `away` miss all writes, and return behind a gate.
+async fn returned<const N: usize>(disks: &[u8], away: [u8; N]) -> (Nodes, [Arc<Gated>; N]) {
+    let nodes = Nodes::new(disks.len(), disks).await;
+    let mount = nodes.mount().await;
+    nodes.driver.left_all(&away.map(id));
+    nodes.pass(6 * SECOND).await;
+    for n in 0..EXTENTS {
+        let extent = mount.extents.seal(&vec![n as u8; LEN]).await.expect("sealed");
+        mount.file(&format!("f{n}"), &extent).await;
+    }
+    let gated = away.map(|n| {
+        let disk = Arc::clone(&nodes.disks[&n]);
+        Arc::new(Gated { disk, permits: Semaphore::new(0), begun: AtomicUsize::new(0) })
+    });
+    for (n, disk) in away.iter().zip(&gated) {
+        nodes.driver.arrived(id(*n), &format!("node{}", n / 10), disk.clone()).await.expect("it is used");
+    }
+    (nodes, gated)
+}
+
+/// Gives the fill enough turns to do all that it can.
+async fn run(fill: &mut Fill) {
+    for _ in 0..200 {
+        if fill.advance(&PACE).await.expect("no disk fails") == FillStep::Nothing {
+            return;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_rebuild_keeps_a_window_in_flight_that_narrows_beside_clients_unless_one_copy_is_left() {
+    for (disks, has_clients, window) in
+        [(&[10, 20, 30][..], false, 64), (&[10, 20, 30], true, (8 << 20) / LEN), (&[10, 30], true, 64)]
+    {
+        let (nodes, [target]) = returned(disks, [30]).await;
+        let mut fill = nodes.filler();
+        if has_clients {
+            nodes.driver.serves_elsewhere();
+        }
+        run(&mut fill).await;
+        assert_eq!(target.begun.load(Ordering::Relaxed), window, "{disks:?}, clients: {has_clients}");
+        target.permits.add_permits(3);
+        run(&mut fill).await;
+        assert_eq!(target.begun.load(Ordering::Relaxed), window + 3, "a copy starts whenever another ends");
+        // The step's time is over, and the next one has to continue behind exactly these copies.
+        nodes.clock.advance(2 * SECOND);
+        target.permits.add_permits(EXTENTS - 4);
+        run(&mut fill).await;
+        assert_eq!(nodes.state(30), [Filling], "one copy is not finished");
+        target.permits.add_permits(1);
+        run(&mut fill).await;
+        assert_eq!((nodes.state(30), target.disk.fragments()), (vec![In], EXTENTS));
+    }
+}
+
+#[tokio::test]
+async fn a_slow_disk_does_not_delay_the_rebuild_of_another() {
+    let (nodes, [slow, quick]) = returned(&[10, 20, 30, 40], [30, 40]).await;
+    let mut fill = nodes.filler();
+    quick.permits.add_permits(EXTENTS);
+    run(&mut fill).await;
+    assert_eq!((nodes.state(30), nodes.state(40)), (vec![Filling], vec![In]));
+    slow.permits.add_permits(2 * EXTENTS);
+    run(&mut fill).await;
+    assert!(nodes.is_whole());
+    assert_eq!((slow.disk.fragments(), quick.disk.fragments()), (EXTENTS, EXTENTS));
+}
