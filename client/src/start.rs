@@ -400,7 +400,8 @@ fn parts(
     // What an earlier engine has sealed and nothing names is garbage, under numbers that are never used again.
     let first = arena.engines_before() * COUNTERS + 1;
     let placement = Arc::clone(&options.placement);
-    let extents = Arc::new(Extents::new(info.volume, info.session, first, placement, None));
+    let extents =
+        Arc::new(Extents::new(info.volume, info.session, first, placement, None).with_seal_threads());
     extents.follow(volume_options);
     if let Some(key) = options.keys.as_ref().and_then(Keys::kept) {
         extents.unlock(key);

@@ -3,20 +3,15 @@
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
-use checksum::{block_crcs, content_crc};
 use codec::VolumeKey;
-use device::{IoBuf, IoError};
+use device::IoError;
 use futures_util::FutureExt;
 use futures_util::future::{Either, select};
 use namespace::ExtentRow;
 use store::{PutError, ReadError, Space};
 use tokio::sync::watch;
-use types::{
-    Codec, Compression, EXTENT_MAX, ExtentId, GroupId, LayoutId, PathPolicy, PathSummary, Redundancy,
-    SessionId, VolumeId, VolumeOptions,
-};
+use types::{ExtentId, GroupId, PathPolicy, PathSummary, Redundancy, SessionId, VolumeId, VolumeOptions};
 
-use self::put::{Sealing, Unsealed};
 pub use self::read::CurrentRow;
 use crate::counters::Counters;
 use crate::placement::{Discarded, Group, MetadataFeatures, Placement};
@@ -137,6 +132,8 @@ pub struct Extents {
     last: Mutex<LastSpace>,
     /// Extents whose fragments the placement driver is to delete once they are settled.
     discarded: Mutex<Vec<Discarded>>,
+    /// Whether large extents are sealed on other threads.
+    has_threads: bool,
 }
 
 /// The targets among one version of the groups, for one redundancy.
@@ -194,6 +191,7 @@ impl Extents {
             targets,
             last,
             discarded,
+            has_threads: false,
         }
     }
 
@@ -251,79 +249,6 @@ impl Extents {
         let label = Redundancy::to_bits(row.codec.label()).to_le_bytes();
         fingerprint.iter_mut().zip(label).for_each(|(byte, label)| *byte ^= label);
         fingerprint
-    }
-
-    /// Makes `plaintext` an extent. On return it is durable on every present slot of one group, and a commit may name it.
-    ///
-    /// Where a slot fails another whole group takes the extent; if there is none, the slot's disk is given up first. While
-    /// no group can take it and the placement says that this passes, it waits. The id is in flight until [`Extents::committed`] or [`Extents::abandoned`] is told of it. On an error, or if the
-    /// future is dropped, it is given up: a fragment that was stored is garbage.
-    pub async fn seal(&self, plaintext: &[u8]) -> Result<ExtentRow, SealError> {
-        self.seal_as(PathPolicy::INHERIT, plaintext).await
-    }
-
-    /// As [`Extents::seal`], for a file with this policy.
-    pub async fn seal_as(&self, policy: PathPolicy, plaintext: &[u8]) -> Result<ExtentRow, SealError> {
-        self.seal_buffer(policy, &IoBuf::from_bytes(plaintext), plaintext.len()).await
-    }
-
-    /// As [`Extents::seal`], without a copy: all slots share `buffer`, which has `len` bytes of plaintext, padded with zeros to a
-    /// whole block.
-    pub(crate) async fn seal_buffer(
-        &self,
-        policy: PathPolicy,
-        buffer: &IoBuf,
-        len: usize,
-    ) -> Result<ExtentRow, SealError> {
-        if !(1..=EXTENT_MAX).contains(&(len as u64)) {
-            return Err(SealError::Length(len));
-        }
-        let (compression, key) = self.reduction()?;
-        let encoded = codec::encode(policy.compression.unwrap_or(compression), key, &buffer[..len]);
-        let encoded =
-            encoded.map(|encoded| (encoded.codec, IoBuf::from_bytes(&encoded.stored), encoded.stored.len()));
-        let (codec, stored, stored_len) = encoded.unwrap_or_else(|| (Codec::PLAIN, buffer.clone(), len));
-        let id = self.next_id().ok_or(SealError::NoIds)?;
-        let in_flight = InFlight { extents: self, counter: id.counter };
-        let block_crcs = block_crcs(&stored);
-        let content_crc = content_crc(&block_crcs);
-        let row = ExtentRow {
-            id,
-            group: GroupId(0),
-            layout: LayoutId(0),
-            codec: codec.labeled(policy.redundancy),
-            plain_len: len as u32,
-            stored_len: stored_len as u32,
-            content_crc,
-            blob: None,
-        };
-        let mut sealing = Sealing { row, copy: (stored, block_crcs), shards: None, in_flight };
-        loop {
-            let seen = self.seen_for(policy.redundancy);
-            let Err(Unsealed { error, passes, lost }) = self.put_in_a_group(&seen, &mut sealing).await else {
-                std::mem::forget(sealing.in_flight);
-                return Ok(sealing.row);
-            };
-            if !lost.is_empty() {
-                self.placement.lost(lost).await;
-            }
-            let again = match passes {
-                true => self.changed(&seen).await,
-                false => {
-                    !Arc::ptr_eq(&seen.groups, &self.placement.groups())
-                        || seen.redundancy != self.redundancy(seen.label)
-                }
-            };
-            if !again {
-                return Err(error);
-            }
-        }
-    }
-
-    fn reduction(&self) -> Result<(Compression, Option<&VolumeKey>), SealError> {
-        let options = self.options.borrow();
-        let key = options.is_encrypted().then(|| self.key.get().ok_or(SealError::NoKey));
-        Ok((options.compression, key.transpose()?))
     }
 
     /// What the metadata service supports at the moment.
@@ -513,6 +438,8 @@ impl Drop for InFlight<'_> {
 mod discard;
 mod put;
 mod read;
+mod seal;
 mod shards;
 #[cfg(test)]
 mod tests;
+mod threads;

@@ -27,7 +27,8 @@ impl Storage for LocalStorage {
     ) -> BoxFuture<'a, Result<Arc<Extents>, String>> {
         Box::pin(async move {
             let (session, placement) = (session.map(|info| info.session), Arc::clone(&self.placement));
-            let extents = Extents::new(volume.id, session.unwrap_or(SessionId(0)), 1, placement, None);
+            let extents = Extents::new(volume.id, session.unwrap_or(SessionId(0)), 1, placement, None)
+                .with_seal_threads();
             extents.follow(&volume.options);
             if volume.options.is_encrypted() {
                 let name = String::from_utf8_lossy(&volume.name);

@@ -18,8 +18,11 @@ use crate::seal::Before;
 use crate::space::Charge;
 use crate::vfs::Vfs;
 
-/// How many batches of one file are sealed at once, so that the disks have work while a batch ends.
-const OVERLAP: usize = 2;
+/// How many batches of one file are sealed at once: two extents for each thread, and at least two batches, so that the disks
+/// have work while a batch ends.
+fn overlap() -> usize {
+    (budget::sizing().threads / 4).max(2)
+}
 
 /// Between two tries of a flush that failed.
 const RETRY_FIRST: Duration = Duration::from_millis(250);
@@ -187,7 +190,7 @@ impl Vfs {
                 Some((batch, self.seal_all(node, last.dseq, batch, 0, u64::MAX).await))
             });
         }
-        let mut sealed = pin!(stream::iter(seals).buffered(OVERLAP));
+        let mut sealed = pin!(stream::iter(seals).buffered(overlap()));
         let (mut result, mut next) = (Ok(()), sealed.next().await);
         // After a failure, the seals that have begun are awaited, so that their extents can be discarded.
         while let Some(Some((batch, content))) = next {

@@ -1,5 +1,9 @@
 //! When dirty data is written back: by age, on close, under memory pressure, at the end.
 
+mod running;
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::pin;
@@ -12,6 +16,7 @@ use futures_util::StreamExt;
 use futures_util::stream;
 use types::{Errno, Ino};
 
+use self::running::Running;
 use crate::node::Node;
 use crate::vfs::Vfs;
 
@@ -22,8 +27,10 @@ const AGE_MAX: Duration = Duration::from_secs(1);
 /// commit). An fsync does not wait for that: it flushes its file at once.
 const LINGER: Duration = Duration::from_millis(10);
 
-/// How many files are flushed at once.
-const FLUSHES: usize = 8;
+/// How many files are flushed at once. The budget for seals limits their memory.
+fn files_at_once() -> usize {
+    (2 * budget::sizing().threads).max(8)
+}
 
 /// How many are looked at in one round.
 const ROUND: usize = 256;
@@ -76,7 +83,7 @@ pub(crate) struct Flusher {
     closed: Mutex<Closed>,
     /// Inodes whose atime is to be stored.
     touched: Mutex<BTreeSet<Ino>>,
-    /// The error of the last round of flushes, if none of them succeeded.
+    /// The error of the last background flushes, if none of them succeeded.
     stuck: Mutex<Option<Errno>>,
     /// Flushes of one file that succeeded.
     pub(crate) flushes: Arc<AtomicU64>,
@@ -96,7 +103,7 @@ impl Flusher {
         lock(&self.touched)
     }
 
-    /// The error of the last round, if it flushed nothing.
+    /// The error of the last background flushes, if none of them succeeded.
     pub(crate) fn stuck(&self) -> Option<Errno> {
         *lock(&self.stuck)
     }
@@ -120,13 +127,17 @@ impl Vfs {
     /// Flushes written data in the background until `stop` resolves: what is a second old, what was closed,
     /// files with much to flush, logged files when the intent log fills, and everything while the arena is nearly full. A flush that failed is tried again, at growing intervals.
     ///
-    /// It does not flush what is left when it ends: see [`Vfs::flush_everything`]. Dropping the future between two
+    /// When it ends it finishes the flushes that were due, but not the rest: see [`Vfs::flush_everything`]. Dropping the future between two
     /// polls leaves nothing half done that a later flush would not do again.
     pub async fn run_flusher(&self, stop: impl Future<Output = ()>) {
         let mut stop = pin!(stop);
+        let mut running = Running::new(self);
         loop {
+            while running.is_full() {
+                running.next().await;
+            }
             self.flusher.looks_soon.store(false, Ordering::SeqCst);
-            let pause = self.flush_round().await;
+            let pause = self.flush_round(&mut running).await;
             // What comes before this wakes the flusher, what comes after it can wait.
             self.flusher.looks_soon.store(pause.is_some_and(|span| span <= AGE_MAX), Ordering::SeqCst);
             let pause = async {
@@ -138,9 +149,10 @@ impl Vfs {
             tokio::select! {
                 biased;
                 // Nothing was begun: all of them only wait.
-                () = &mut stop => return,
+                () = &mut stop => return running.finish().await,
+                () = running.next() => {}
                 () = self.volume.work.notified() => {}
-                () = self.next_pending_commit() => self.after_pending_commit().await,
+                () = self.next_pending_commit() => running.beside(self.after_pending_commit()).await,
                 () = pause => {}
             }
         }
@@ -194,13 +206,13 @@ impl Vfs {
         }
     }
 
-    /// Stores atimes and flushes what is due. Returns after which time something more may be due, `None` if nothing
-    /// will be until the next write.
-    async fn flush_round(&self) -> Option<Duration> {
+    /// Stores atimes and starts the flushes that are due. Returns after which time another file may be due, `None` if none
+    /// will be until the next write or the end of a flush.
+    async fn flush_round(&self, running: &mut Running<'_>) -> Option<Duration> {
         if self.orphans.due_in(self.volume.clock.elapsed()).is_some_and(|span| span.is_zero()) {
-            self.release_orphans().await;
+            running.beside(self.release_orphans()).await;
         }
-        self.store_touches().await;
+        running.beside(self.store_touches()).await;
         if let Some(errno) = self.volume.broken() {
             self.give_up(errno);
             return None;
@@ -209,16 +221,12 @@ impl Vfs {
         let closed = self.flusher.closed().take(pressure, self.volume.clock.elapsed());
         let dirty = self.arena.dirty(ROUND);
         let is_due = |one: &&Summary| pressure || one.bytes >= STREAM_BYTES || self.age(one) >= AGE_MAX;
-        let due: BTreeSet<Ino> =
-            dirty.iter().filter(is_due).map(|one| one.ino).chain(self.intents.due()).collect();
-        let due: Vec<Ino> = due.union(&closed).copied().filter(|ino| self.may_try(*ino)).collect();
-        let (flushed, failures) = self.flush_these(due).await;
-        let stuck = if flushed > 0 { None } else { failures.last().copied() };
-        if flushed > 0 || !failures.is_empty() {
-            *lock(&self.flusher.stuck) = stuck;
-            self.volume.freed.notify_waiters();
+        let logged = self.intents.due().into_iter().filter(|ino| self.arena.summary(*ino).is_some());
+        let due: BTreeSet<Ino> = dirty.iter().filter(is_due).map(|one| one.ino).chain(logged).collect();
+        for ino in due.union(&closed).filter(|ino| self.may_try(**ino)) {
+            running.add(*ino, closed.contains(ino));
         }
-        self.next_round()
+        self.next_round(running)
     }
 
     /// The data of a closed file, if it has any, is to be flushed soon.
@@ -228,13 +236,13 @@ impl Vfs {
         }
     }
 
-    fn next_round(&self) -> Option<Duration> {
+    fn next_round(&self, running: &Running<'_>) -> Option<Duration> {
         /// Not to spin when clocks are set or disagree.
         const SHORTEST: Duration = Duration::from_millis(5);
         let now = self.volume.clock.elapsed();
         let touched = !self.flusher.touched().is_empty();
         let pressure = self.is_under_pressure();
-        let waits = self.arena.dirty(ROUND).into_iter().map(|one| {
+        let waits = self.arena.dirty(ROUND).into_iter().filter(|one| !running.contains(one.ino)).map(|one| {
             let failing = self.table.find(one.ino).and_then(|node| node.state().failing);
             match failing {
                 Some(failing) => failing.next.saturating_sub(now),
@@ -252,13 +260,15 @@ impl Vfs {
 
     /// Flushes these files, several at once; how many succeeded, and the errors of the others.
     pub(crate) async fn flush_these(&self, inos: Vec<Ino>) -> (usize, Vec<Errno>) {
-        let flushes = stream::iter(inos).map(|ino| async move {
-            let node = self.node(ino);
-            request_id::RequestId::current_or_new().scope(Box::pin(self.flush_node(&node))).await
-        });
-        let results: Vec<Result<(), Errno>> = flushes.buffer_unordered(FLUSHES).collect().await;
+        let flushes = stream::iter(inos).map(|ino| self.flush_one(ino));
+        let results: Vec<Result<(), Errno>> = flushes.buffer_unordered(files_at_once()).collect().await;
         let failures: Vec<Errno> = results.iter().filter_map(|result| result.err()).collect();
         (results.len() - failures.len(), failures)
+    }
+
+    async fn flush_one(&self, ino: Ino) -> Result<(), Errno> {
+        let node = self.node(ino);
+        request_id::RequestId::current_or_new().scope(Box::pin(self.flush_node(&node))).await
     }
 
     async fn store_touches(&self) {
@@ -267,7 +277,7 @@ impl Vfs {
             let node = self.node(ino);
             self.store_touch(&node).await;
         });
-        stores.buffer_unordered(FLUSHES).collect::<()>().await;
+        stores.buffer_unordered(files_at_once()).collect::<()>().await;
     }
 
     /// Something has landed, or nothing ever will.

@@ -2,14 +2,16 @@
 
 use std::ops::Range;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arena::Record;
 use device::IoBuf;
+use extents::SealError;
 use futures_util::{StreamExt, stream};
 use namespace::limits::INLINE_MAX;
-use namespace::{Answer, Attr, Content, ExtentRow, Query, Segment};
-use types::{Dseq, Errno};
+use namespace::{Answer, Attr, Content, ExtentRow, Segment};
+use types::{Dseq, Errno, PathPolicy};
 
 use crate::node::Node;
 use crate::vfs::Vfs;
@@ -17,6 +19,9 @@ use crate::{errno, layout, pack};
 
 /// How many extents of one batch are sealed at once.
 const SEALS: usize = 8;
+
+/// Larger extents of new bytes only are copied from the arena by the thread that encodes them.
+const LARGE: u64 = 64 << 10;
 
 /// What a file's rows hold before a commit.
 pub(crate) struct Before {
@@ -105,8 +110,7 @@ impl Vfs {
     }
 
     pub(crate) async fn rows_before(&self, node: &Node) -> Result<Before, Errno> {
-        let query = Query::Map { volume: self.volume.id(), ino: node.ino, start: 0, end: 1, max: 1 };
-        match self.volume.ask(query).await? {
+        match self.volume.file_head(node.ino).await? {
             Answer::Inline { bytes, attr } => Ok(Before { attr, inline: bytes }),
             Answer::Map { prefix, attr, .. } => Ok(Before { attr, inline: prefix }),
             other => Err(errno::of_wrong_answer(&other)),
@@ -178,6 +182,71 @@ impl Vfs {
         let len: u64 = pack.iter().map(|range| range.end - range.start).sum();
         let policy = self.volume.policy_for_write(node.ino).await;
         let _memory = self.seals.begin(len).await;
+        let is_new = len > LARGE && pack.iter().all(|range| layout::gaps(range, dirty).is_empty());
+        let whole =
+            if is_new { self.seal_new(node, through, policy, pack, len as usize).await? } else { None };
+        let (extents, buffer, ranges) = match whole {
+            Some((extent, buffer)) => (vec![extent], buffer, pack.to_vec()),
+            None => {
+                let (buffer, ranges) = self.gather(node, through, dirty, pack, len).await?;
+                let filled = ranges.iter().map(|range| (range.end - range.start) as usize).sum();
+                let sealed = self.compaction.seal_when_there_is_room(policy, &buffer, filled).await;
+                (sealed.map_err(|error| seal_failed(node, &error))?, buffer, ranges)
+            }
+        };
+        let segments = pack::segments(&ranges, &extents);
+        if let (&[extent], &[Segment { start, .. }]) = (&extents[..], &segments[..])
+            && self.volume.extents.deduplicates(policy)
+        {
+            let (volume, file, len) =
+                (Arc::clone(&self.volume), (node.ino, policy), extent.plain_len as usize);
+            let note = move || volume.duplicates.note(&volume.extents, file, start, &extent, &buffer[..len]);
+            self.volume.extents.compute(len, note).await;
+        }
+        Ok((extents, segments))
+    }
+
+    /// Seals ranges of `len` bytes that the records cover completely, and also returns their plaintext. `None` if the disks
+    /// have no room for them in one extent now.
+    async fn seal_new(
+        &self,
+        node: &Node,
+        through: Dseq,
+        policy: PathPolicy,
+        pack: &[Range<u64>],
+        len: usize,
+    ) -> Result<Option<(ExtentRow, IoBuf)>, Errno> {
+        let (arena, ino, pack) = (Arc::clone(&self.arena), node.ino, pack.to_vec());
+        let copy = move || {
+            // The flush lock keeps the records in the arena, so they overwrite every byte.
+            let mut buffer = IoBuf::for_overwrite(len);
+            let mut rest = &mut buffer[..];
+            for range in pack {
+                let bytes;
+                (bytes, rest) = rest.split_at_mut((range.end - range.start) as usize);
+                arena
+                    .overlay_through(ino, through, range.start, bytes)
+                    .map_err(|failed| errno::of_memory(&failed))?;
+            }
+            rest.fill(0);
+            Ok::<_, Errno>(buffer)
+        };
+        match self.volume.extents.seal_from(policy, len, copy).await? {
+            Ok(sealed) => Ok(Some(sealed)),
+            Err(error) if error == SealError::NoGroup || errno::of_seal(&error) == Errno::ENOSPC => Ok(None),
+            Err(error) => Err(seal_failed(node, &error)),
+        }
+    }
+
+    /// The new content of ranges of `len` bytes, one behind the other, and the ranges without old bytes that are lost.
+    async fn gather(
+        &self,
+        node: &Node,
+        through: Dseq,
+        dirty: &[Range<u64>],
+        pack: &[Range<u64>],
+        len: u64,
+    ) -> Result<(IoBuf, Vec<Range<u64>>), Errno> {
         let (mut buffer, mut ranges) = (IoBuf::zeroed(len as usize), Vec::with_capacity(pack.len()));
         let (bytes, mut filled) = (&mut *buffer, 0);
         for range in pack {
@@ -211,26 +280,16 @@ impl Vfs {
         if filled < len as usize {
             buffer = IoBuf::from_bytes(&buffer[..filled]);
         }
-        let extents =
-            self.compaction.seal_when_there_is_room(policy, &buffer, filled).await.map_err(|error| {
-                tracing::warn!(ino = node.ino.0, %error, "cannot store an extent");
-                errno::of_seal(&error)
-            })?;
-        let segments = pack::segments(&ranges, &extents);
-        if let ([extent], [segment]) = (&extents[..], &segments[..]) {
-            self.volume.duplicates.note(
-                &self.volume.extents,
-                (node.ino, policy),
-                segment.start,
-                extent,
-                &buffer[..filled],
-            );
-        }
-        Ok((extents, segments))
+        Ok((buffer, ranges))
     }
 
     fn lay_over(&self, node: &Node, through: Dseq, offset: u64, bytes: &mut [u8]) -> Result<(), Errno> {
         let laid = self.arena.overlay_through(node.ino, through, offset, bytes);
         laid.map_err(|failed| errno::of_memory(&failed))
     }
+}
+
+fn seal_failed(node: &Node, error: &SealError) -> Errno {
+    tracing::warn!(ino = node.ino.0, %error, "cannot store an extent");
+    errno::of_seal(error)
 }

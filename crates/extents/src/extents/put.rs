@@ -25,24 +25,31 @@ pub(super) struct Sealing<'a> {
 }
 
 /// The bytes of a fragment, and the checksums of their blocks.
-type Fragment = (IoBuf, Vec<u32>);
+pub(super) type Fragment = (IoBuf, Vec<u32>);
 
 impl Sealing<'_> {
-    fn encode(&mut self, code: Redundancy) {
+    /// Computes the shards of a code, unless they are known.
+    async fn encode(&mut self, code: Redundancy) {
         if self.shards.as_ref().is_some_and(|(known, _)| *known == code) {
             return;
         }
-        let (stored, crcs) = (&self.copy.0[..self.row.stored_len as usize], &self.copy.1);
-        let indexes: Vec<usize> = (0..code.width()).collect();
-        let checksummed = |(index, shard): (usize, IoBuf)| {
-            let blocks = shard.len() / BLOCK as usize;
-            let known = crcs.chunks_exact(blocks).nth(index).map(<[u32]>::to_vec);
-            let crcs = known.unwrap_or_else(|| block_crcs(&shard));
-            (shard, crcs)
-        };
-        let shards = store::fragments_of(stored, FragmentKind::needing(code.needed() as u8), &indexes);
-        self.shards = Some((code, shards.into_iter().enumerate().map(checksummed).collect()));
+        let (copy, len) = (self.copy.clone(), self.row.stored_len as usize);
+        let shards = self.in_flight.extents.compute(len, move || shards_of(&copy, len, code)).await;
+        self.shards = Some((code, shards));
     }
+}
+
+/// The shards of `len` stored bytes. Whole data shards reuse the checksums of the copy.
+fn shards_of((stored, crcs): &Fragment, len: usize, code: Redundancy) -> Vec<Fragment> {
+    let indexes: Vec<usize> = (0..code.width()).collect();
+    let checksummed = |(index, shard): (usize, IoBuf)| {
+        let blocks = shard.len() / BLOCK as usize;
+        let known = crcs.chunks_exact(blocks).nth(index).map(<[u32]>::to_vec);
+        let crcs = known.unwrap_or_else(|| block_crcs(&shard));
+        (shard, crcs)
+    };
+    let shards = store::fragments_of(&stored[..len], FragmentKind::needing(code.needed() as u8), &indexes);
+    shards.into_iter().enumerate().map(checksummed).collect()
 }
 
 /// Why one round over the groups did not store an extent.
@@ -151,7 +158,7 @@ impl Extents {
     async fn put_in(&self, group: &Group, sealing: &mut Sealing<'_>, round: &mut Round) -> bool {
         sealing.row.group = group.id;
         if group.redundancy().is_coded() {
-            sealing.encode(group.redundancy());
+            sealing.encode(group.redundancy()).await;
         }
         let bytes = footprint(&sealing.row, Some(group.redundancy()));
         let (tight, roomy): (Vec<_>, Vec<_>) = group

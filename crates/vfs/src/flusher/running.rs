@@ -1,0 +1,99 @@
+//! The background flushes of a mount. A file starts whenever another ends, so a slow one holds up no other.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use types::{Errno, Ino};
+
+use super::{files_at_once, lock};
+use crate::vfs::Vfs;
+
+/// Files that are being flushed, or wait for their turn. They make progress only while a method of this is awaited.
+pub(super) struct Running<'a> {
+    vfs: &'a Vfs,
+    flushes: FuturesUnordered<BoxFuture<'a, (Ino, Result<(), Errno>)>>,
+    waiting: VecDeque<Ino>,
+    /// All of these files, each with whether it is to be flushed once more.
+    files: BTreeMap<Ino, bool>,
+    /// Since none was running: whether a flush succeeded, and the last error.
+    has_succeeded: bool,
+    error: Option<Errno>,
+}
+
+impl<'a> Running<'a> {
+    pub(super) fn new(vfs: &'a Vfs) -> Running<'a> {
+        let (flushes, waiting, files) = Default::default();
+        Running { vfs, flushes, waiting, files, has_succeeded: false, error: None }
+    }
+
+    pub(super) fn contains(&self, ino: Ino) -> bool {
+        self.files.contains_key(&ino)
+    }
+
+    /// Flushes a file. `is_closed`: a flush that is running may miss its last writes, and another must follow.
+    pub(super) fn add(&mut self, ino: Ino, is_closed: bool) {
+        match self.files.get_mut(&ino) {
+            Some(again) => *again |= is_closed,
+            None => {
+                self.files.insert(ino, false);
+                self.waiting.push_back(ino);
+                self.start();
+            }
+        }
+    }
+
+    /// Whether a file that is added now would have to wait.
+    pub(super) fn is_full(&self) -> bool {
+        self.flushes.len() >= files_at_once()
+    }
+
+    /// Resolves when a flush has ended, and never while none runs. Cancel safe.
+    pub(super) async fn next(&mut self) {
+        let Some((ino, result)) = self.flushes.next().await else { return std::future::pending().await };
+        if self.files.remove(&ino) == Some(true) && result.is_ok() {
+            self.add(ino, false);
+        }
+        self.start();
+        self.has_succeeded |= result.is_ok();
+        self.error = result.err().or(self.error);
+        if result.is_ok() {
+            *lock(&self.vfs.flusher.stuck) = None;
+        }
+        if self.files.is_empty() {
+            let (error, has_succeeded) = (self.error.take(), std::mem::take(&mut self.has_succeeded));
+            *lock(&self.vfs.flusher.stuck) = error.filter(|_| !has_succeeded);
+        }
+        self.vfs.volume.freed.notify_waiters();
+    }
+
+    /// Awaits other work, which may need the locks of the running flushes.
+    pub(super) async fn beside(&mut self, work: impl Future<Output = ()>) {
+        let mut work = pin!(work);
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut work => return,
+                () = self.next() => {}
+            }
+        }
+    }
+
+    /// Waits until all files are flushed.
+    pub(super) async fn finish(mut self) {
+        while !self.files.is_empty() {
+            self.next().await;
+        }
+    }
+
+    fn start(&mut self) {
+        while !self.is_full()
+            && let Some(ino) = self.waiting.pop_front()
+        {
+            let vfs = self.vfs;
+            self.flushes.push(Box::pin(async move { (ino, vfs.flush_one(ino).await) }));
+        }
+    }
+}
