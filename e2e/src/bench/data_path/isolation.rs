@@ -157,16 +157,12 @@ fn beside_slow_disk(run: &Run<'_>) -> anyhow::Result<Vec<Rounds<2>>> {
     })
 }
 
-/// A volume with one file in the bucket and one on the agent's disk.
+/// A volume with one file in the bucket and one on the agent's disk, where it stays because its uploads fail.
 fn beside_dead_bucket(run: &Run<'_>) -> anyhow::Result<Vec<Rounds<2>>> {
     let start = |binary: &Binary| {
         let files = [TestFile::set("remote", 1, 32 * MIB), TestFile::set("local", 1, 32 * MIB)].concat();
         let (mut cluster, s3) = bucket::offloaded(run, binary, &files[..1])?;
-        cluster.mounted(|cluster, mount| {
-            fs::create_dir(mount.join("local"))?;
-            File::open(mount)?.sync_all()?;
-            cluster.ask(&["policy", "set", "default", "--path=/local", "--tier=local"])
-        })?;
+        s3.set_fault(Some(Fault::NoBlobs));
         cluster.mounted(|_, mount| files::write(mount, &files[1..], 1))?;
         let blocks = Blocks { waiting: shuffled(&files, 0..1), probed: shuffled(&files, 1..2), files };
         Ok((binary.name, (cluster, s3, blocks)))
@@ -174,7 +170,7 @@ fn beside_dead_bucket(run: &Run<'_>) -> anyhow::Result<Vec<Rounds<2>>> {
     let mut subjects = run.binaries.iter().map(start).collect::<anyhow::Result<Vec<_>>>()?;
     in_turns("dead bucket", run.args.rounds, &mut subjects, |(cluster, s3, blocks), _| {
         let set_fault = |is_on: bool| {
-            s3.set_fault(is_on.then_some(Fault::Hang));
+            s3.set_fault(Some(if is_on { Fault::Hang } else { Fault::NoBlobs }));
             Ok(())
         };
         cluster.mounted(|_, mount| blocks.probe(mount, set_fault))
