@@ -44,7 +44,7 @@ pub(crate) fn layout(extents: &[Checksummed]) -> (Vec<(ExtentId, u32)>, u64) {
 
 /// The bytes of an extent's entry.
 pub(crate) fn entry(extent: &Checksummed, offset: u32) -> Range<u64> {
-    u64::from(offset)..u64::from(offset) + ID as u64 + u64::from(extent.stored_len)
+    u64::from(offset)..u64::from(offset) + u64::from(extent.entry_len())
 }
 
 /// The stored bytes in an entry, if they are those of the extent.

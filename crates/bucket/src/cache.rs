@@ -10,6 +10,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use device::Bytes;
 use tokio::task::spawn_blocking;
 use types::ExtentId;
 
@@ -49,7 +50,7 @@ impl Cache {
     }
 
     /// Stores bytes in place of the oldest. A full or failing disk only causes misses.
-    pub(crate) async fn put(&self, id: ExtentId, bytes: Arc<Vec<u8>>) {
+    pub(crate) async fn put(&self, id: ExtentId, bytes: Bytes) {
         let len = (bytes.len() as u64).max(ENTRY_MIN);
         if len > self.size {
             return;
@@ -82,7 +83,7 @@ impl Cache {
 mod tests {
     use types::{SessionId, VolumeId};
 
-    use super::{Arc, Cache, ExtentId};
+    use super::{Cache, ExtentId};
 
     #[tokio::test]
     async fn the_newest_entries_stay_and_the_file_keeps_its_size() {
@@ -91,7 +92,7 @@ mod tests {
         let id = |counter| ExtentId { volume: VolumeId(1), session: SessionId(1), counter };
         let content = |counter: u64| random::content(counter, 1 + counter as usize * 7_919 % 200_000);
         for newest in 1..100 {
-            cache.put(id(newest), Arc::new(content(newest))).await;
+            cache.put(id(newest), content(newest).into()).await;
             for counter in 1..=newest {
                 match cache.get(id(counter), content(counter).len()).await {
                     Some(bytes) => assert!(bytes == content(counter), "{counter} after {newest}"),

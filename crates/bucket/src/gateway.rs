@@ -1,5 +1,9 @@
 //! Moves extents between the disks and the bucket, in a process that has the credentials.
 
+mod runs;
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
 use std::path::Path;
@@ -7,6 +11,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use clock::Clock;
+use device::Bytes;
 use futures_util::{StreamExt, stream};
 use heat::{Heat, Temperature};
 use object::ObjectError;
@@ -16,13 +21,20 @@ use store::{
 use tokio::sync::{OnceCell, Semaphore};
 use types::{BlobRef, ExtentId, ObjectId};
 
+use self::runs::{Run, Runs};
 use crate::cache::Cache;
 use crate::objects::Bucket;
 use crate::{blob, locked, seconds};
 
-/// GETs and uploads at a time. An upload holds its blob in memory.
-const GETS_MAX: usize = 64;
-pub(crate) const UPLOADS_MAX: usize = 2;
+/// The most GETs at a time.
+fn gets_max() -> usize {
+    budget::sizing().plan.scale(64, 256) as usize
+}
+
+/// The most uploads of a gateway at a time. Each holds its blob in memory.
+pub(crate) fn uploads_max() -> usize {
+    budget::sizing().plan.scale(2, 8) as usize
+}
 
 /// Extents that an upload reads from the disks at a time.
 const DISK_READS: usize = 4;
@@ -42,7 +54,7 @@ const HEATS_MAX: usize = 1 << 17;
 const REPORTED_MAX: usize = 4_096;
 
 /// The entry of an extent, once a GET has brought it.
-type Flight = OnceCell<Result<Arc<Vec<u8>>, BucketError>>;
+type Flight = OnceCell<Result<Bytes, BucketError>>;
 
 /// The gateway of this process.
 pub struct LocalGateway(Arc<Inner>);
@@ -55,6 +67,7 @@ struct Inner {
     uploads: Semaphore,
     /// Concurrent readers of an extent share one request.
     flights: Mutex<HashMap<(ExtentId, BlobRef, u32), Weak<Flight>>>,
+    runs: Runs,
     seen: Mutex<Seen>,
 }
 
@@ -99,7 +112,7 @@ impl LocalGateway {
             let created = Cache::create(dir, size);
             created.inspect_err(|error| tracing::warn!(%error, "cannot create the cache of the bucket; going on without it")).ok()
         });
-        let (gets, uploads) = (Semaphore::new(GETS_MAX), Semaphore::new(UPLOADS_MAX));
+        let (gets, uploads) = (Semaphore::new(gets_max()), Semaphore::new(uploads_max()));
         LocalGateway(Arc::new(Inner {
             bucket,
             cache,
@@ -107,20 +120,27 @@ impl LocalGateway {
             gets,
             uploads,
             flights: Mutex::default(),
+            runs: Runs::new(),
             seen: Mutex::default(),
         }))
     }
 }
 
 impl Inner {
-    async fn get(&self, object: ObjectId, range: Range<u64>) -> Result<Vec<u8>, BucketError> {
+    /// Sends a GET, and notes whether the store is available.
+    async fn request(&self, object: ObjectId, range: Range<u64>) -> Result<Vec<u8>, ObjectError> {
         let _turn = self.gets.acquire().await;
         let got = self.bucket.store.get(&self.bucket.name(object), Some(range)).await;
         locked(&self.seen).error = match &got {
             Err(ObjectError::Unavailable(why)) => Some((self.clock.elapsed(), why.clone())),
             _ => None,
         };
-        got.map_err(|error| match error {
+        got
+    }
+
+    /// The same for a range that must exist.
+    async fn get(&self, object: ObjectId, range: Range<u64>) -> Result<Vec<u8>, BucketError> {
+        self.request(object, range).await.map_err(|error| match error {
             ObjectError::Unavailable(why) => BucketError::Unavailable(why),
             error => self.damaged(object, &error.to_string()),
         })
@@ -135,35 +155,54 @@ impl Inner {
     }
 
     /// The verified entry of an extent. It is read twice before it counts as damaged.
-    async fn fetch(&self, extent: &Checksummed, at: BlobRef) -> Result<Vec<u8>, BucketError> {
+    async fn fetch(&self, extent: &Checksummed, at: BlobRef) -> Result<Bytes, BucketError> {
         for _ in 0..2 {
             let entry = self.get(at.object, blob::entry(extent, at.offset)).await?;
             if blob::verified(extent, &entry).is_some() {
-                return Ok(entry);
+                return Ok(entry.into());
             }
         }
         Err(self.damaged(at.object, "an extent has a wrong checksum"))
     }
 
-    /// The same for an application.
+    /// The same from the GET of a run. A client has named the run, so only a GET of the extent itself can show damage.
+    async fn fetch_in(
+        &self,
+        run: &Arc<Run>,
+        extent: &Checksummed,
+        at: BlobRef,
+    ) -> Result<Bytes, BucketError> {
+        let get = |range| self.request(at.object, range);
+        match self.runs.entry(run, blob::entry(extent, at.offset), &*self.clock, get).await {
+            Ok(entry) if blob::verified(extent, &entry).is_some() => Ok(entry),
+            Err(ObjectError::Unavailable(why)) => Err(BucketError::Unavailable(why)),
+            Ok(_) | Err(_) => self.fetch(extent, at).await,
+        }
+    }
+
+    /// The verified entry of an extent that an application reads.
     async fn cached_or_fetched(
         &self,
         extent: &Checksummed,
         at: BlobRef,
+        run: Option<&Arc<Run>>,
         is_worth_caching: bool,
-    ) -> Result<Arc<Vec<u8>>, BucketError> {
+    ) -> Result<Bytes, BucketError> {
         let len = blob::entry(extent, 0).end as usize;
         if let Some(cache) = &self.cache
             && let Some(entry) =
                 cache.get(extent.id, len).await.filter(|entry| blob::verified(extent, entry).is_some())
         {
             locked(&self.seen).cached += 1;
-            return Ok(Arc::new(entry));
+            return Ok(entry.into());
         }
-        let entry = Arc::new(self.fetch(extent, at).await?);
+        let entry = match run {
+            Some(run) => self.fetch_in(run, extent, at).await?,
+            None => self.fetch(extent, at).await?,
+        };
         locked(&self.seen).fetched += 1;
         if is_worth_caching && let Some(cache) = &self.cache {
-            cache.put(extent.id, Arc::clone(&entry)).await;
+            cache.put(extent.id, entry.clone()).await;
         }
         Ok(entry)
     }
@@ -182,12 +221,14 @@ impl Inner {
         at: BlobRef,
         range: Range<u32>,
         reader: Reader,
-    ) -> Result<Vec<u8>, BucketError> {
+    ) -> Result<Bytes, BucketError> {
         let entry = match reader {
-            Reader::Cluster => self.fetch(&extent, at).await.map(Arc::new),
-            Reader::Application => {
+            Reader::Cluster => self.fetch(&extent, at).await,
+            Reader::Application | Reader::InRun { .. } => {
+                let run = self.runs.join(at.object, &blob::entry(&extent, at.offset), reader);
                 let is_repeated = locked(&self.seen).note_read(extent.id, seconds(self.clock.now()));
-                let fetch = || self.cached_or_fetched(&extent, at, is_repeated || range.len() < STREAMED_MIN);
+                let is_worth_caching = is_repeated || range.len() < STREAMED_MIN;
+                let fetch = || self.cached_or_fetched(&extent, at, run.as_ref(), is_worth_caching);
                 self.flight(&extent, at).get_or_init(fetch).await.clone()
             }
         };
@@ -197,7 +238,9 @@ impl Inner {
         let entry = entry?;
         let stored = entry.len().checked_sub(extent.stored_len as usize).map(|start| &entry[start..]);
         let bytes = stored.and_then(|stored| stored.get(range.start as usize..range.end as usize));
-        bytes.map(<[u8]>::to_vec).ok_or_else(|| BucketError::Lost("the range is outside the extent".into()))
+        let bytes = bytes.ok_or_else(|| BucketError::Lost("the range is outside the extent".into()))?;
+        // A small slice must not keep a large buffer in memory.
+        Ok(if bytes.len() * 2 > entry.len() { entry.slice_ref(bytes) } else { Bytes::copy_from_slice(bytes) })
     }
 
     /// The stored bytes of one extent on the disks, or of several of one blob, which one GET brings. An extent that cannot be read has
@@ -286,7 +329,7 @@ impl Gateway for LocalGateway {
         at: BlobRef,
         range: Range<u32>,
         reader: Reader,
-    ) -> StoreFuture<Result<Vec<u8>, BucketError>> {
+    ) -> StoreFuture<Result<Bytes, BucketError>> {
         let inner = Arc::clone(&self.0);
         Box::pin(async move { inner.read(extent, at, range, reader).await })
     }

@@ -2,11 +2,11 @@
 
 use std::ops::Range;
 
-use aws_lc_rs::aead::Aad;
-use types::Codec;
+use aws_lc_rs::aead::{Aad, LessSafeKey};
+use types::Compression;
 
 use crate::compress::decompress;
-use crate::frames::{Frames, PREFIX};
+use crate::frames::{Frame, Frames, PREFIX, TAG};
 use crate::volume_key::{VolumeKey, nonce};
 
 /// Why stored bytes give no plaintext.
@@ -31,36 +31,78 @@ pub fn decode(
     frames: &Frames<'_>,
     key: Option<&VolumeKey>,
     range: &Range<u32>,
-    mut stored: Vec<u8>,
+    stored: Vec<u8>,
 ) -> Result<Vec<u8>, DecodeError> {
+    let mut plain = vec![0; range.len()];
+    decode_into(frames, key, range, &stored, &mut plain).map(|()| plain)
+}
+
+/// As [`decode`], but overwrites all of `plain`, which has the length of `range`. A frame that lies wholly within the range is
+/// decoded in its place there, without a copy.
+///
+/// # Errors
+/// See [`DecodeError`]. The contents of `plain` must then be discarded.
+pub fn decode_into(
+    frames: &Frames<'_>,
+    key: Option<&VolumeKey>,
+    range: &Range<u32>,
+    stored: &[u8],
+    plain: &mut [u8],
+) -> Result<(), DecodeError> {
     let (codec, first) = (frames.codec, frames.stored(range));
-    if stored.len() != first.len() {
+    if stored.len() != first.len() || plain.len() != range.len() {
         return Err(DecodeError::Damaged);
     }
-    if codec.method() == Codec::PLAIN.id {
-        return Ok(stored);
+    if frames.is_plain() {
+        plain.copy_from_slice(stored);
+        return Ok(());
     }
     let key = codec.is_encrypted().then(|| key.ok_or(DecodeError::NoKey)).transpose()?;
     let cipher = key.map(|key| key.of_extent(&codec.salt));
-    let (mut plain, mut whole) = (Vec::with_capacity(range.len()), Vec::new());
+    let mut decoder = FrameDecoder { compression: frames.compression, cipher, decrypted: Vec::new() };
+    let mut whole = Vec::new();
     for frame in frames.touching(range) {
-        let mut body = &mut stored[(frame.stored.start - first.start) as usize..][..frame.stored.len()];
-        if let Some(cipher) = &cipher {
-            body = cipher
-                .open_in_place(nonce(frame.number), Aad::empty(), body)
-                .map_err(|_| DecodeError::Damaged)?;
-        }
-        if frame.is_compressed {
-            let (len, rest) = body.split_first_chunk::<PREFIX>().ok_or(DecodeError::Damaged)?;
-            let compressed = rest.get(..u16::from_le_bytes(*len).into()).ok_or(DecodeError::Damaged)?;
+        let body = &stored[(frame.stored.start - first.start) as usize..][..frame.stored.len()];
+        let wanted = range.start.max(frame.plain.start)..range.end.min(frame.plain.end);
+        let to = &mut plain[(wanted.start - range.start) as usize..][..wanted.len()];
+        if wanted == frame.plain {
+            decoder.decode(&frame, body, to).ok_or(DecodeError::Damaged)?;
+        } else {
             whole.resize(frame.plain.len(), 0);
-            if !decompress(frames.compression, compressed, &mut whole) {
-                return Err(DecodeError::Damaged);
-            }
-            body = &mut whole;
+            decoder.decode(&frame, body, &mut whole).ok_or(DecodeError::Damaged)?;
+            to.copy_from_slice(&whole[(wanted.start - frame.plain.start) as usize..][..wanted.len()]);
         }
-        let within = |at: u32| (at.clamp(frame.plain.start, frame.plain.end) - frame.plain.start) as usize;
-        plain.extend_from_slice(&body[within(range.start)..within(range.end)]);
     }
-    Ok(plain)
+    Ok(())
+}
+
+/// Decodes the frames of one extent.
+struct FrameDecoder {
+    compression: Compression,
+    cipher: Option<LessSafeKey>,
+    /// A frame between its decryption and its decompression.
+    decrypted: Vec<u8>,
+}
+
+impl FrameDecoder {
+    /// Fills `plain` with the frame's whole plaintext. `None` if the frame is damaged.
+    fn decode<'a>(&'a mut self, frame: &Frame, mut body: &'a [u8], plain: &mut [u8]) -> Option<()> {
+        if let Some(cipher) = &self.cipher {
+            let (sealed, tag) = body.split_at_checked(body.len().checked_sub(TAG as usize)?)?;
+            let open = |to: &mut [u8]| {
+                cipher.open_separate_gather(nonce(frame.number), Aad::empty(), sealed, tag, to).ok()
+            };
+            if !frame.is_compressed {
+                return open(plain);
+            }
+            self.decrypted.resize(sealed.len(), 0);
+            open(&mut self.decrypted)?;
+            body = &self.decrypted;
+        }
+        if !frame.is_compressed {
+            return (body.len() == plain.len()).then(|| plain.copy_from_slice(body));
+        }
+        let (len, rest) = body.split_first_chunk::<PREFIX>()?;
+        decompress(self.compression, rest.get(..u16::from_le_bytes(*len).into())?, plain).then_some(())
+    }
 }

@@ -56,9 +56,14 @@ impl<'a> Frames<'a> {
         if fits { Ok(frames) } else { Err(DecodeError::Damaged) }
     }
 
+    /// Whether the stored bytes are the plaintext.
+    pub fn is_plain(&self) -> bool {
+        self.codec.method() == Codec::PLAIN.id
+    }
+
     /// The stored bytes that are needed for a range of the plaintext.
     pub fn stored(&self, range: &Range<u32>) -> Range<u32> {
-        if self.codec.method() == Codec::PLAIN.id || range.is_empty() {
+        if self.is_plain() || range.is_empty() {
             return range.clone();
         }
         self.frame(range.start / self.size()).stored.start

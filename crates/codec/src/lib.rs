@@ -22,7 +22,7 @@ mod recovery_key;
 mod tests;
 mod volume_key;
 
-pub use decode::{DecodeError, decode};
+pub use decode::{DecodeError, decode, decode_into};
 pub use encode::{Encoded, encode};
 pub use frames::{FRAME, Frames};
 pub use master_keys::{KeyError, MasterKeys, version_of};

@@ -1,24 +1,29 @@
 //! Reads of extents that are in the bucket.
+//!
+//! All clients ask the same agent first for the extents of one span of a blob (rendezvous hashing). Each extent is therefore
+//! cached once, and neighbors that are read together can share a GET.
 
 use std::ops::Range;
 use std::sync::Arc;
 
+use device::Bytes;
 use namespace::ExtentRow;
 use random::Random;
 use store::{BucketError, Checksummed, DiskId, Gateway, Reader};
+use types::ObjectId;
 
 use crate::placement::Placement;
 
 /// The gateways that one read tries.
 const TRIED: usize = 3;
 
-/// The extents that begin in one span of this many bytes of a blob are read through the same agent, and can share a GET.
-const SPAN: u32 = 8 << 20;
+/// A run includes gaps of up to this many bytes, which cost less than another GET.
+const GAP_MAX: u32 = 128 << 10;
 
 /// The blob of an extent that is only in the bucket, and the number of its span there. A stream should read all extents of a span
 /// with one call of [`Extents::read_ranges`](crate::Extents::read_ranges).
-pub fn bucket_span(row: &ExtentRow) -> Option<(types::ObjectId, u32)> {
-    row.blob.filter(|_| row.is_offloaded()).map(|at| (at.object, at.offset / SPAN))
+pub fn bucket_span(row: &ExtentRow) -> Option<(ObjectId, u32)> {
+    row.blob.filter(|_| row.is_offloaded()).map(|at| (at.object, at.offset / Reader::RUN_SPAN))
 }
 
 /// What is needed to verify an extent.
@@ -26,20 +31,39 @@ pub fn checksummed(row: &ExtentRow) -> Checksummed {
     Checksummed { id: row.id, stored_len: row.stored_len, content_crc: row.content_crc }
 }
 
+/// For reads of these extents that are sent together, the reader of each: it names the run of those that share a GET.
+pub(crate) fn readers(rows: &[&ExtentRow]) -> Vec<Reader> {
+    let place = |(position, row): (usize, &&ExtentRow)| {
+        let start = row.blob?.offset;
+        Some((bucket_span(row)?, start, start.checked_add(checksummed(row).entry_len())?, position))
+    };
+    let mut places: Vec<_> = rows.iter().enumerate().filter_map(place).collect();
+    places.sort_unstable();
+    let mut readers = vec![Reader::Application; rows.len()];
+    for run in places.chunk_by(|(span, _, end, _), (next, start, ..)| {
+        span == next && start.saturating_sub(*end) <= GAP_MAX
+    }) {
+        let ((_, start, ..), (_, last, end, _)) = (run[0], run[run.len() - 1]);
+        if start < last {
+            let reader = Reader::InRun { start, end, reads: run.len() as u32 };
+            run.iter().for_each(|(.., position)| readers[*position] = reader);
+        }
+    }
+    readers
+}
+
 /// Reads a range of an extent's stored bytes from the bucket.
-///
-/// All clients ask the same gateway for one extent first (rendezvous hashing), so that it is cached once.
 pub async fn read_from_bucket(
     placement: &dyn Placement,
     row: &ExtentRow,
     range: Range<u32>,
     reader: Reader,
-) -> Result<Vec<u8>, BucketError> {
+) -> Result<Bytes, BucketError> {
     let at = row.blob.ok_or_else(|| BucketError::Lost("it was never uploaded".into()))?;
     let no_bucket = || BucketError::Lost("no bucket is configured; start with --bucket".into());
     let mut gateways: Vec<(DiskId, Arc<dyn Gateway>)> = placement.gateways().ok_or_else(no_bucket)?;
-    let extent = Random::new(row.id.counter ^ row.id.session.0.rotate_left(32)).draw();
-    gateways.sort_by_key(|(disk, _)| Random::new(u128::from_le_bytes(disk.0) as u64 ^ extent).draw());
+    let span = Random::new(at.object.0 ^ u64::from(at.offset / Reader::RUN_SPAN).rotate_right(16)).draw();
+    gateways.sort_by_cached_key(|(disk, _)| Random::new(u128::from_le_bytes(disk.0) as u64 ^ span).draw());
     let mut error = None;
     for (_, gateway) in gateways.iter().take(TRIED) {
         match gateway.read(checksummed(row), at, range.clone(), reader).await {

@@ -8,6 +8,7 @@ use namespace::{ExtentRow, GroupRow, GroupSlot, SlotState};
 use store::{DiskId, FragmentStore, Gateway, StoreFuture};
 use types::{Epoch, ExtentId, FragmentId, FragmentKind, GroupId, LayoutId, Redundancy};
 
+use crate::selector::CopySelector;
 use crate::sharing::Sharing;
 
 /// A slot of a placement group.
@@ -94,6 +95,8 @@ pub struct MetadataFeatures {
     pub level: u32,
     /// Whether mounts should use the intent log. This is advice: an intent that is sent later is still stored.
     pub intents: bool,
+    /// Whether that includes encrypted volumes and shared mounts, which needs feature level 2 on every running client.
+    pub extended_intents: bool,
 }
 
 /// The groups of a process, and the way to report failures to the placement driver.
@@ -126,6 +129,12 @@ pub trait Placement: Send + Sync + 'static {
     /// What the metadata service supports at the moment.
     fn metadata_features(&self) -> MetadataFeatures {
         MetadataFeatures::default()
+    }
+
+    /// The selector that all readers of these groups share. Without one, as in simulations, copies take turns by extent and no
+    /// read is hedged.
+    fn selector(&self) -> Option<&CopySelector> {
+        None
     }
 
     /// The ways to the bucket that work now, each under a disk of its node; `None` if there will be none.

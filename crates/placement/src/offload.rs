@@ -145,7 +145,7 @@ impl Driver {
     }
 
     /// Reads an extent from the bucket, past every cache.
-    pub(crate) async fn read_blob(&self, row: &ExtentRow, len: u32) -> Result<Vec<u8>, BucketError> {
+    pub(crate) async fn read_blob(&self, row: &ExtentRow, len: u32) -> Result<device::Bytes, BucketError> {
         read_from_bucket(self as &dyn Placement, row, 0..len, Reader::Cluster).await
     }
 

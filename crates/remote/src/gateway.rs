@@ -4,9 +4,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use device::{IoBuf, IoVec};
+use device::{Bytes, IoBuf, IoVec};
 use prost::Message;
-use rpc::Later;
+use rpc::{CallError, Later};
 use store::{
     BucketError, Checksummed, Gateway, GatewayReport, Origin, Reader, STORED_MAX, Source, StoreAddress,
     StoreFuture,
@@ -53,6 +53,20 @@ struct ReadCall {
     end: u32,
     #[prost(bool, tag = "4")]
     is_for_cluster: bool,
+    /// An agent of release 0.2 ignores it, and fetches the extent alone.
+    #[prost(message, optional, tag = "5")]
+    run: Option<RunHead>,
+}
+
+/// As [`Reader::InRun`].
+#[derive(Clone, PartialEq, Message)]
+struct RunHead {
+    #[prost(uint32, tag = "1")]
+    start: u32,
+    #[prost(uint32, tag = "2")]
+    end: u32,
+    #[prost(uint32, tag = "3")]
+    reads: u32,
 }
 
 /// Of UPLOAD.
@@ -165,7 +179,11 @@ pub(crate) fn serve(
             else {
                 return Err(Malformed("a read from the bucket names no object".into()));
             };
-            let reader = if call.is_for_cluster { Reader::Cluster } else { Reader::Application };
+            let reader = match call.run {
+                _ if call.is_for_cluster => Reader::Cluster,
+                Some(RunHead { start, end, reads }) => Reader::InRun { start, end, reads },
+                None => Reader::Application,
+            };
             let read = gateway.read(extent, at, call.start..call.end, reader);
             Box::pin(async move {
                 let bytes = read.await?;
@@ -211,7 +229,14 @@ pub(crate) struct RemoteGateway(pub(crate) Arc<AgentLink>);
 impl RemoteGateway {
     fn ask(&self, kind: u16, head: Vec<u8>) -> StoreFuture<Result<(Done, IoVec), BucketError>> {
         // Slow answers must not hold up the small calls to the agent's disks.
-        let asked = self.0.call(rpc::Message { kind, head, bulk: IoVec::new() }, true);
+        RemoteGateway::answer(kind, self.0.call(rpc::Message { kind, head, bulk: IoVec::new() }, true))
+    }
+
+    /// Decodes the answer to a call of this kind.
+    fn answer(
+        kind: u16,
+        asked: Later<Result<rpc::Message, CallError>>,
+    ) -> StoreFuture<Result<(Done, IoVec), BucketError>> {
         Box::pin(async move {
             let answer = asked.await.ok().filter(|answer| answer.kind == kind);
             match answer.and_then(|answer| Some((decode::<Done>(&answer.head).ok()?, answer.bulk))) {
@@ -234,13 +259,25 @@ impl Gateway for RemoteGateway {
         at: BlobRef,
         range: Range<u32>,
         reader: Reader,
-    ) -> StoreFuture<Result<Vec<u8>, BucketError>> {
+    ) -> StoreFuture<Result<Bytes, BucketError>> {
         let (extent, is_for_cluster) =
             (ExtentHead::new(extent, &Origin::Bucket(at)), reader == Reader::Cluster);
-        let call = ReadCall { extent, start: range.start, end: range.end, is_for_cluster };
-        let asked = self.ask(kind::BUCKET_READ, call.encode_to_vec());
+        let run = match reader {
+            Reader::InRun { start, end, reads } => Some(RunHead { start, end, reads }),
+            Reader::Application | Reader::Cluster => None,
+        };
+        let call = ReadCall { extent, start: range.start, end: range.end, is_for_cluster, run };
+        let call = rpc::Message { kind: kind::BUCKET_READ, head: call.encode_to_vec(), bulk: IoVec::new() };
+        let asked = RemoteGateway::answer(call.kind, self.0.read_bucket(call, range.len()));
         Box::pin(async move {
-            let bytes = store::Verified { blocks: asked.await?.1, range: 0..range.len() }.to_vec();
+            let bytes = match &asked.await?.1[..] {
+                [buffer] => buffer.slice(0..range.len()),
+                parts => {
+                    let mut all = parts.iter().map(|part| &part[..]).collect::<Vec<_>>().concat();
+                    all.truncate(range.len());
+                    (all.len() == range.len()).then(|| all.into())
+                }
+            };
             bytes.ok_or_else(|| BucketError::Unavailable("an agent has sent too few bytes".into()))
         })
     }

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use device::Bytes;
 use types::{BlobRef, ExtentId, ObjectId};
 
 use crate::fragments::StoreFuture;
@@ -18,6 +19,13 @@ pub struct Checksummed {
     pub content_crc: u32,
 }
 
+impl Checksummed {
+    /// The length of its entry in a blob: its ID and its stored bytes.
+    pub fn entry_len(&self) -> u32 {
+        self.stored_len.saturating_add(self.id.to_bytes().len() as u32)
+    }
+}
+
 /// Where the bytes of an extent come from.
 #[derive(Clone)]
 pub enum Origin {
@@ -32,8 +40,22 @@ pub enum Origin {
 pub enum Reader {
     /// An application. The read counts for the extent's heat, and uses the cache.
     Application,
+    /// An application that reads adjacent extents of the blob at the same time, so that one GET can serve all of them.
+    InRun {
+        /// Where the first entry of the run begins in the blob.
+        start: u32,
+        /// Where its last entry ends.
+        end: u32,
+        /// How many reads name the run.
+        reads: u32,
+    },
     /// The cluster itself, which needs to know what the bucket has.
     Cluster,
+}
+
+impl Reader {
+    /// A blob is divided into spans of this many bytes, and all entries of a run begin in one span.
+    pub const RUN_SPAN: u32 = 8 << 20;
 }
 
 /// Why the bucket did not serve a request.
@@ -72,7 +94,7 @@ pub trait Gateway: Send + Sync + 'static {
         at: BlobRef,
         range: Range<u32>,
         reader: Reader,
-    ) -> StoreFuture<Result<Vec<u8>, BucketError>>;
+    ) -> StoreFuture<Result<Bytes, BucketError>>;
 
     /// Writes a blob with these extents in this order, and verifies that it is there. If some of them cannot be read, it writes nothing
     /// and returns those, each with whether it may be readable later. So all PUTs of one name have the same content.

@@ -14,7 +14,7 @@ use types::{ExtentId, ObjectId};
 
 use super::{IDLE, RETRY, Shared, Task, Trouble};
 use crate::blob;
-use crate::gateway::UPLOADS_MAX;
+use crate::gateway::uploads_max;
 
 /// The most uploads of a cluster at a time.
 const AT_ONCE_MAX: usize = 32;
@@ -43,7 +43,7 @@ impl Shared {
                 self.feed().taken.remove(&id);
             }
             let gateways = self.parts.driver.gateways().map_or(0, |gateways| gateways.len());
-            let most = if is_failing { 1 } else { (gateways * UPLOADS_MAX).clamp(1, AT_ONCE_MAX) };
+            let most = if is_failing { 1 } else { (gateways * uploads_max()).clamp(1, AT_ONCE_MAX) };
             let is_urgent = is_pressed || now >= flushed + self.parts.settings.rpo;
             while now >= paused_until && running.len() < most {
                 let Some(ids) = self.feed().take(self.parts.settings.blob_bytes, is_urgent) else {

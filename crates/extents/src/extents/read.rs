@@ -1,22 +1,26 @@
-//! Reads an extent from the first slot that has a good copy, or from its shards, and follows it if it has moved.
+//! Reads an extent from a good copy, from its shards or from the bucket, and follows it if it has moved.
 //!
 //! A reader's row is stale once the extent is relocated, and its groups are stale once a slot moves to another disk. In both
 //! cases the old copies are deleted, so a missing copy proves nothing until the row and the groups are known to be current.
 
+pub(super) mod call;
+mod copies;
+mod ranges;
+
 use std::ops::Range;
 
-use checksum::{block_crcs, content_crc};
 use codec::{DecodeError, Frames};
-use device::{Bytes, IoError};
-use futures_util::future::join_all;
+use device::{Bytes, IoBuf, IoError};
 use namespace::{ExtentRow, SlotState};
 use store::{BucketError, DiskId, ReadError, Reader};
-use types::ExtentId;
 
+use self::call::Caller;
+use self::copies::{Wanted, read_copies};
 use super::shards::read_shards;
 use super::{Extents, ReadExtentError};
 use crate::bucket::read_from_bucket;
 use crate::placement::{BadCopy, Group, Slot, find_group};
+use crate::selector::{Access, count_bucket_read};
 
 /// What the metadata service says about an extent now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,9 +32,6 @@ pub enum CurrentRow {
     /// The service cannot be asked any more.
     Unknown,
 }
-
-/// The slots that have failed a read, each with its index.
-pub(super) type Failed<'a> = Vec<(usize, &'a Slot, ReadExtentError)>;
 
 /// Why no slot served a read.
 struct Unread {
@@ -48,8 +49,8 @@ impl Extents {
     pub async fn read(&self, row: &ExtentRow, range: Range<u32>) -> Result<Vec<u8>, ReadExtentError> {
         loop {
             let groups = self.placement.groups();
-            match self.read_now(&groups, row, &range).await {
-                Ok(bytes) => return Ok(bytes),
+            match self.read_now(&groups, row, &range, Access::Random).await {
+                Ok(bytes) => return Ok(bytes.into()),
                 Err(unread) if unread.passes && self.placement.changed(&groups).await => {}
                 Err(unread) => return Err(unread.error),
             }
@@ -72,8 +73,8 @@ impl Extents {
         let mut refreshed = None;
         loop {
             let groups = self.placement.groups();
-            let Unread { error, passes } = match self.read_now(&groups, &row, &range).await {
-                Ok(bytes) => return Ok(Bytes::from(bytes).into()),
+            let Unread { error, passes } = match self.read_now(&groups, &row, &range, Access::Random).await {
+                Ok(bytes) => return Ok(bytes.into()),
                 Err(unread) => unread,
             };
             match current_row().await {
@@ -88,7 +89,7 @@ impl Extents {
             let mut awaits_bucket = row.is_offloaded() && passes;
             if row.blob.is_some() && !row.is_offloaded() {
                 match Box::pin(self.read_instead_of_disks(&groups, &row, &range)).await {
-                    Ok(bytes) => return Ok(Bytes::from(bytes).into()),
+                    Ok(bytes) => return Ok(bytes.into()),
                     Err(unread) => awaits_bucket = unread.passes,
                 }
             }
@@ -115,16 +116,8 @@ impl Extents {
         }
     }
 
-    /// Reads many ranges of plaintext, and returns one result for each. It does not wait for absent disks or for the bucket; use
-    /// [`Extents::read_following`] for a range that fails.
-    pub async fn read_ranges(
-        &self,
-        ranges: &[(ExtentRow, Range<u32>)],
-        _access: crate::Access,
-    ) -> Vec<Result<Bytes, ReadExtentError>> {
-        let groups = self.placement.groups();
-        let reads = join_all(ranges.iter().map(|(row, range)| self.read_now(&groups, row, range))).await;
-        reads.into_iter().map(|read| read.map(Bytes::from).map_err(|unread| unread.error)).collect()
+    fn caller(&self, access: Access) -> Caller<'_> {
+        Caller { selector: self.placement.selector(), access }
     }
 
     /// Asks each slot that may have the extent once.
@@ -133,31 +126,38 @@ impl Extents {
         groups: &[Group],
         row: &ExtentRow,
         range: &Range<u32>,
-    ) -> Result<Vec<u8>, Unread> {
+        access: Access,
+    ) -> Result<Bytes, Unread> {
         if row.is_offloaded() {
-            return Box::pin(self.read_blob(row, range)).await;
+            return Box::pin(self.read_blob(row, range, Reader::Application)).await;
         }
-        let extent = row.id;
         let frames = frames_of(row, range).map_err(|error| Unread { error, passes: false })?;
         let Some(group) = find_group(groups, row.group) else {
             return Err(Unread {
-                error: ReadExtentError::UnknownGroup { extent, group: row.group },
+                error: ReadExtentError::UnknownGroup { extent: row.id, group: row.group },
                 passes: true,
             });
         };
-        let (stored, mut failed) = (frames.stored(range), Failed::new());
-        let found = match group.redundancy().is_coded() {
-            true => Box::pin(read_shards(group, row, &stored, &mut failed)).await,
-            false => read_copies(group, row, &stored, &mut failed).await,
-        };
-        if let Some(bytes) = found {
+        let (caller, mut wanted) = (self.caller(access), Wanted::new(group, row, frames.stored(range)));
+        if group.redundancy().is_coded() {
+            wanted.bytes =
+                Box::pin(read_shards(caller, group, row, &wanted.stored, &mut wanted.failed)).await;
+        } else {
+            Box::pin(read_copies(caller, std::slice::from_mut(&mut wanted))).await;
+        }
+        self.finish(&frames, range, wanted)
+    }
+
+    /// Decodes what the disks have served and reports their bad copies, or else tells why none has served.
+    fn finish(&self, frames: &Frames<'_>, range: &Range<u32>, wanted: Wanted<'_>) -> Result<Bytes, Unread> {
+        let Wanted { group, row, mut failed, bytes, .. } = wanted;
+        if let Some(bytes) = bytes {
             for (index, slot, error) in failed {
                 self.passed_over(row, index, slot, &error);
             }
-            let plain = codec::decode(&frames, self.key.get(), range, bytes);
-            return plain
-                .map_err(|error| Unread { error: decode_error(row, stored.start, error), passes: false });
+            return self.decode(row, frames, range, bytes);
         }
+        let extent = row.id;
         // A disk that cannot be reached may come back, and have a good copy; blocks that it cannot read will not.
         let is_away = group.slots.iter().any(|slot| !slot.is_present());
         let may_return = failed.iter().any(|(_, _, error)| {
@@ -171,16 +171,34 @@ impl Extents {
         Err(Unread { error: error.unwrap_or(ReadExtentError::Io { extent, source: IoError::Gone }), passes })
     }
 
-    async fn read_blob(&self, row: &ExtentRow, range: &Range<u32>) -> Result<Vec<u8>, Unread> {
+    async fn read_blob(&self, row: &ExtentRow, range: &Range<u32>, reader: Reader) -> Result<Bytes, Unread> {
         let frames = frames_of(row, range).map_err(|error| Unread { error, passes: false })?;
         let stored = frames.stored(range);
-        let bytes = read_from_bucket(self.placement.as_ref(), row, stored.clone(), Reader::Application).await;
+        count_bucket_read(stored.len());
+        let bytes = read_from_bucket(self.placement.as_ref(), row, stored, reader).await;
         let bytes = bytes.map_err(|why| Unread {
             passes: matches!(why, BucketError::Unavailable(_)),
             error: ReadExtentError::Bucket { extent: row.id, why },
         })?;
-        let plain = codec::decode(&frames, self.key.get(), range, bytes);
-        plain.map_err(|error| Unread { error: decode_error(row, stored.start, error), passes: false })
+        self.decode(row, &frames, range, bytes)
+    }
+
+    /// The plaintext of `range`. Bytes that are stored as they are pass without a copy.
+    fn decode(
+        &self,
+        row: &ExtentRow,
+        frames: &Frames<'_>,
+        range: &Range<u32>,
+        stored: Bytes,
+    ) -> Result<Bytes, Unread> {
+        if frames.is_plain() && stored.len() == range.len() {
+            return Ok(stored);
+        }
+        let mut plain = IoBuf::for_overwrite(range.len());
+        let decoded = codec::decode_into(frames, self.key.get(), range, &stored, &mut plain[..range.len()]);
+        decoded.and_then(|()| plain.slice(0..range.len()).ok_or(DecodeError::Damaged)).map_err(|error| {
+            Unread { error: decode_error(row, frames.stored(range).start, error), passes: false }
+        })
     }
 
     /// Reads an extent from the bucket after its disks have failed, and has their copies checked.
@@ -189,8 +207,8 @@ impl Extents {
         groups: &[Group],
         row: &ExtentRow,
         range: &Range<u32>,
-    ) -> Result<Vec<u8>, Unread> {
-        let bytes = self.read_blob(row, range).await?;
+    ) -> Result<Bytes, Unread> {
+        let bytes = self.read_blob(row, range, Reader::Application).await?;
         for (index, slot) in find_group(groups, row.group).into_iter().flat_map(Group::present) {
             self.placement.bad_copy(BadCopy { row: *row, index, disk: slot.disk });
         }
@@ -238,79 +256,4 @@ fn slots_of(groups: &[Group], row: &ExtentRow) -> Option<Vec<(DiskId, SlotState)
 
 fn is_missing(error: &ReadExtentError) -> bool {
     matches!(error, ReadExtentError::Damaged { source: Some(ReadError::NotFound(_)), .. })
-}
-
-/// The slots that may have an extent: those that have everything first, another one for each extent so that the disks
-/// share the work; then, as a last resort, those that are being filled.
-fn in_order(group: &Group, extent: ExtentId) -> Vec<(usize, &Slot)> {
-    let (mut held, filling): (Vec<_>, Vec<_>) =
-        group.present().partition(|(_, slot)| slot.state == SlotState::In);
-    if !held.is_empty() {
-        let first = (extent.counter % held.len() as u64) as usize;
-        held.rotate_left(first);
-    }
-    held.extend(filling);
-    held
-}
-
-/// A range of the stored bytes, from the first copy that has them.
-async fn read_copies<'a>(
-    group: &'a Group,
-    row: &ExtentRow,
-    range: &Range<u32>,
-    failed: &mut Failed<'a>,
-) -> Option<Vec<u8>> {
-    for (index, slot) in in_order(group, row.id) {
-        match read_fragment(group, index, row, range.clone())
-            .await
-            .and_then(|bytes| verified(row, range, bytes))
-        {
-            Ok(bytes) => return Some(bytes),
-            Err(error) => failed.push((index, slot, error)),
-        }
-    }
-    None
-}
-
-/// Reads a range of the fragment in one slot.
-pub(super) async fn read_fragment(
-    group: &Group,
-    index: usize,
-    row: &ExtentRow,
-    range: Range<u32>,
-) -> Result<Vec<u8>, ReadExtentError> {
-    let store = group.slots[index].store.as_ref();
-    let store = store.ok_or(ReadExtentError::Io { extent: row.id, source: IoError::Gone })?;
-    let id = group.fragment(row.id, row.layout, index);
-    store.note_read(id);
-    let read = store.read(id, range.clone()).await;
-    let bytes = read.map_err(|error| read_error(row.id, range.start, error))?.to_vec();
-    let damaged = ReadExtentError::Damaged { extent: row.id, at: range.start, source: None };
-    bytes.filter(|bytes| bytes.len() == range.len()).ok_or(damaged)
-}
-
-/// Compares a range of the stored bytes with the row, if it is all of them.
-pub(super) fn verified(
-    row: &ExtentRow,
-    range: &Range<u32>,
-    bytes: Vec<u8>,
-) -> Result<Vec<u8>, ReadExtentError> {
-    match *range == (0..row.stored_len) && content_crc(&block_crcs(&bytes)) != row.content_crc {
-        true => Err(ReadExtentError::Damaged { extent: row.id, at: 0, source: None }),
-        false => Ok(bytes),
-    }
-}
-
-fn read_error(extent: ExtentId, from: u32, error: ReadError) -> ReadExtentError {
-    match error {
-        ReadError::Io(source) => ReadExtentError::Io { extent, source },
-        ReadError::Damaged { block, .. } => {
-            // Block 0 is the header, so it loses all of the fragment.
-            let at = block.saturating_sub(1).saturating_mul(types::BLOCK as u32);
-            ReadExtentError::Damaged { extent, at, source: Some(error) }
-        }
-        ReadError::NotFound(_) | ReadError::OutOfRange(_) => {
-            ReadExtentError::Damaged { extent, at: from, source: Some(error) }
-        }
-    }
 }

@@ -1,117 +1,255 @@
 //! Reads from an erasure-coded extent.
 //!
-//! Its stored bytes are cut into one contiguous run for each data shard, so a small read touches one disk. If that fails, the same
-//! range of enough other shards is read, and only that range is decoded.
+//! Its stored bytes are cut into one contiguous run for each data shard, so a small read touches one disk. If that disk fails, is
+//! known to be slow or answers late, the same range of enough other shards is read, and only that range is decoded.
 
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 
+use device::{Bytes, IoBuf};
 use erasure::Matrix;
-use futures_util::future::join_all;
+use futures_util::StreamExt;
+use futures_util::future::{Either, select};
+use futures_util::stream::FuturesUnordered;
 use namespace::{ExtentRow, SlotState};
+use store::{DiskId, StoreFuture};
 
 use super::ReadExtentError;
-use super::read::{Failed, read_fragment, verified};
-use crate::placement::Group;
+use super::read::call::{Caller, Failed, bytes_of, is_complete, verified, works};
+use crate::placement::{Group, Slot};
+use crate::selector::{CopySelector, HedgeResult, Peers, Purpose, Rank, Request, count_hedge};
 
-/// A data shard, and a range of it.
+/// The index of a shard, and a range of it.
 type Piece = (usize, Range<u32>);
+
+/// Pieces that were read.
+type Shards = Vec<(Piece, Bytes)>;
+
+/// Reads of pieces that are in flight.
+type Calls = FuturesUnordered<StoreFuture<(Piece, Result<Bytes, ReadExtentError>)>>;
+
+/// The read of one range.
+struct ShardRead<'a, 'r> {
+    caller: Caller<'r>,
+    group: &'a Group,
+    row: &'r ExtentRow,
+    /// The pieces of data shards that make up the range, in order.
+    pieces: Vec<Piece>,
+    /// The range of a shard that includes those of all pieces.
+    span: Range<u32>,
+    /// The size of the call for the longest piece.
+    request: Request,
+    /// The disks of the complete slots, and their ranks.
+    disks: Vec<DiskId>,
+    ranks: Vec<Rank>,
+}
 
 /// A range of the stored bytes.
 pub(super) async fn read_shards<'a>(
+    caller: Caller<'_>,
     group: &'a Group,
     row: &ExtentRow,
     range: &Range<u32>,
     failed: &mut Failed<'a>,
-) -> Option<Vec<u8>> {
-    let len = group.redundancy().fragment_len(row.stored_len);
-    let piece = |shard: u32| {
-        (shard as usize, range.start.saturating_sub(shard * len)..len.min(range.end - shard * len))
-    };
-    let pieces: Vec<Piece> = (range.start / len..range.end.div_ceil(len)).map(piece).collect();
-    let direct = match pieces.iter().all(|(index, _)| works(group, *index)) {
-        true => read(group, row, pieces.clone(), failed).await,
-        false => Vec::new(),
-    };
-    let bytes = match direct.len() == pieces.len() {
-        true => direct.into_iter().map(|(_, bytes)| bytes).reduce(|mut all, next| {
-            all.extend(next);
-            all
-        }),
-        false => Some(decode(group, row, &pieces, failed).await?),
-    };
-    match verified(row, range, bytes.unwrap_or_default()) {
+) -> Option<Bytes> {
+    if range.is_empty() {
+        return Some(Bytes::new());
+    }
+    let bytes = ShardRead::new(caller, group, row, range)?.run(failed).await?;
+    match verified(row, range, bytes, None) {
         Ok(bytes) => Some(bytes),
         Err(error) => without_wrong_shard(group, row, error, failed).await,
     }
 }
 
-fn works(group: &Group, index: usize) -> bool {
-    let slot = &group.slots[index];
-    slot.is_present() && slot.store.as_ref().is_some_and(|store| !store.has_failed())
-}
-
-/// Reads all pieces at once, and returns those that could be read, in order.
-async fn read<'a>(
-    group: &'a Group,
-    row: &ExtentRow,
-    pieces: Vec<Piece>,
-    failed: &mut Failed<'a>,
-) -> Vec<(usize, Vec<u8>)> {
-    let reads =
-        join_all(pieces.iter().map(|(index, range)| read_fragment(group, *index, row, range.clone()))).await;
-    let note = |((index, _), read): (Piece, Result<Vec<u8>, ReadExtentError>)| {
-        read.map_err(|error| failed.push((index, &group.slots[index], error)))
-            .ok()
-            .map(|bytes| (index, bytes))
-    };
-    pieces.into_iter().zip(reads).filter_map(note).collect()
-}
-
-/// The pieces, from any shards that have not failed yet.
-async fn decode<'a>(
-    group: &'a Group,
-    row: &ExtentRow,
-    pieces: &[Piece],
-    failed: &mut Failed<'a>,
-) -> Option<Vec<u8>> {
-    let span = pieces.iter().map(|(_, range)| range.start).min()?
-        ..pieces.iter().map(|(_, range)| range.end).max()?;
-    let (needed, is_wanted) =
-        (usize::from(group.needed), |index| pieces.iter().any(|(wanted, _)| *wanted == index));
-    let mut left: Vec<usize> = group.present().map(|(index, _)| index).collect();
-    left.retain(|index| failed.iter().all(|(other, ..)| other != index));
-    // Other extents start with other shards, so that the disks share the work.
-    let first = row.id.counter as usize % left.len().max(1);
-    left.rotate_left(first);
-    left.sort_by_key(|index| {
-        (!works(group, *index), group.slots[*index].state != SlotState::In, !is_wanted(*index))
-    });
-    let mut shards = Vec::new();
-    while shards.len() < needed {
-        let next: Vec<Piece> =
-            left.drain(..left.len().min(needed - shards.len())).map(|index| (index, span.clone())).collect();
-        if next.is_empty() {
-            return None;
-        }
-        shards.extend(read(group, row, next, failed).await);
+impl<'a, 'r> ShardRead<'a, 'r> {
+    fn new(caller: Caller<'r>, group: &'a Group, row: &'r ExtentRow, range: &Range<u32>) -> Option<Self> {
+        let len = group.redundancy().fragment_len(row.stored_len);
+        let piece = |shard: u32| {
+            (shard as usize, range.start.saturating_sub(shard * len)..len.min(range.end - shard * len))
+        };
+        let pieces: Vec<Piece> = (range.start / len..range.end.div_ceil(len)).map(piece).collect();
+        let ranges = || pieces.iter().map(|(_, range)| range);
+        let span = ranges().map(|range| range.start).min()?..ranges().map(|range| range.end).max()?;
+        let request = Request::of(ranges().max_by_key(|range| range.len()), caller.access);
+        let disks: Vec<DiskId> =
+            group.slots.iter().filter(|slot| is_complete(slot)).map(|slot| slot.disk).collect();
+        let ranks = caller.ranks(&disks, group.needed.into(), request);
+        Some(ShardRead { caller, group, row, pieces, span, request, disks, ranks })
     }
-    let (have, inputs): (Vec<usize>, Vec<&[u8]>) =
-        shards.iter().map(|(index, bytes)| (*index, &bytes[..])).unzip();
-    let mut bytes = Vec::new();
-    for (index, range) in pieces {
-        let (at, within) =
-            (bytes.len(), (range.start - span.start) as usize..(range.end - span.start) as usize);
-        let inputs: Vec<&[u8]> = inputs.iter().map(|input| &input[within.clone()]).collect();
-        match have.iter().position(|have| have == index) {
-            Some(read) => bytes.extend_from_slice(inputs[read]),
-            None => {
-                bytes.resize(at + within.len(), 0);
-                Matrix::new(&have, &[*index]).apply(&inputs, &mut [&mut bytes[at..]]);
+
+    fn peers(&self) -> Peers<'_> {
+        Peers { disks: &self.disks, needed: self.group.needed.into() }
+    }
+
+    fn rank(&self, index: usize) -> Rank {
+        let position = self.disks.iter().position(|disk| *disk == self.group.slots[index].disk);
+        position.map(|at| self.ranks[at]).unwrap_or_default()
+    }
+
+    async fn run(&self, failed: &mut Failed<'a>) -> Option<Bytes> {
+        let can_avoid = self.ranks.iter().filter(|rank| !rank.is_slow).count() >= self.peers().needed;
+        let is_direct = |(index, _): &Piece| {
+            works(&self.group.slots[*index]) && !(can_avoid && self.rank(*index).is_slow)
+        };
+        let mut shards = Shards::new();
+        if self.pieces.iter().all(is_direct) {
+            let mut calls: Calls =
+                self.pieces.iter().map(|piece| self.start(piece.clone(), Purpose::Read)).collect();
+            self.probe();
+            if let Some(selector) = self.caller.selector
+                && let Some(bytes) = self.hedge_if_late(selector, &mut calls, &mut shards, failed).await
+            {
+                selector.abandon(calls.count());
+                return Some(bytes);
+            }
+            self.collect(&mut calls, &mut shards, failed).await;
+            if shards.len() == self.pieces.len() {
+                return self.assemble(&shards);
+            }
+        } else {
+            self.probe();
+        }
+        self.decode(self.reusable(&shards), &[], Purpose::Read, failed).await
+    }
+
+    fn start(&self, piece: Piece, purpose: Purpose) -> StoreFuture<(Piece, Result<Bytes, ReadExtentError>)> {
+        let (extent, id) = (self.row.id, self.group.fragment(self.row.id, self.row.layout, piece.0));
+        let call = self.caller.call(&self.group.slots[piece.0], vec![(id, piece.1.clone())], purpose);
+        Box::pin(async move {
+            let bytes = bytes_of(extent, &piece.1, call.await.pop());
+            (piece, bytes)
+        })
+    }
+
+    fn probe(&self) {
+        let Some(selector) = self.caller.selector else { return };
+        let Some(disk) = selector.probe(self.peers(), self.request) else { return };
+        if let Some(index) = self.group.slots.iter().position(|slot| slot.disk == disk) {
+            let range = self.span.start..self.span.start + self.request.bytes as u32;
+            selector.abandon(self.start((index, range), Purpose::Probe));
+        }
+    }
+
+    /// Waits for all calls. Cancel safe.
+    async fn collect(&self, calls: &mut Calls, shards: &mut Shards, failed: &mut Failed<'a>) {
+        while let Some((piece, read)) = calls.next().await {
+            match read {
+                Ok(bytes) => shards.push((piece, bytes)),
+                Err(error) => failed.push((piece.0, &self.group.slots[piece.0], error)),
             }
         }
     }
-    Some(bytes)
+
+    /// Collects the calls until one is late, and then races them against a decode from other shards. Returns the bytes if that wins.
+    async fn hedge_if_late(
+        &self,
+        selector: &CopySelector,
+        calls: &mut Calls,
+        shards: &mut Shards,
+        failed: &mut Failed<'a>,
+    ) -> Option<Bytes> {
+        let (first, needed) = (self.group.slots[self.pieces[0].0].disk, self.peers().needed);
+        let mut timer = selector.hedge_timer(self.peers(), first, self.request);
+        let (late, reusable) = loop {
+            if let Either::Left(_) =
+                select(pin!(self.collect(calls, shards, failed)), pin!(timer.expired())).await
+            {
+                return None;
+            }
+            let mut late: Vec<usize> = self.pieces.iter().map(|(index, _)| *index).collect();
+            late.retain(|index| shards.iter().all(|((read, _), _)| read != index));
+            if self.disks.len() < needed + late.len() {
+                return None;
+            }
+            let reusable = self.reusable(shards);
+            let count = needed - reusable.len();
+            if timer.try_hedge(count, (count * self.span.len()) as u64) {
+                break (late, reusable);
+            }
+        };
+        let mut also_failed = Failed::new();
+        let decoded = {
+            let hedge = pin!(self.decode(reusable, &late, Purpose::Hedge, &mut also_failed));
+            match select(pin!(self.collect(calls, shards, failed)), hedge).await {
+                Either::Left(_) => None,
+                Either::Right((decoded, _)) => decoded,
+            }
+        };
+        failed.append(&mut also_failed);
+        count_hedge(if decoded.is_some() { HedgeResult::Won } else { HedgeResult::Lost });
+        decoded
+    }
+
+    /// Those of `shards` that a decode need not read again.
+    fn reusable(&self, shards: &Shards) -> Shards {
+        shards.iter().filter(|((_, range), _)| *range == self.span).cloned().collect()
+    }
+
+    /// The range, from `shards` and any others that have not failed and are not `excluded`.
+    async fn decode(
+        &self,
+        mut shards: Shards,
+        excluded: &[usize],
+        purpose: Purpose,
+        failed: &mut Failed<'a>,
+    ) -> Option<Bytes> {
+        let (group, needed) = (self.group, self.peers().needed);
+        let mut left: Vec<usize> = group.present().map(|(index, _)| index).collect();
+        left.retain(|index| {
+            !excluded.contains(index)
+                && failed.iter().all(|(other, ..)| other != index)
+                && shards.iter().all(|((other, _), _)| other != index)
+        });
+        // Other extents start with other shards, so that the disks share the work.
+        let first = self.row.id.counter as usize % left.len().max(1);
+        left.rotate_left(first);
+        left.sort_by_cached_key(|index| {
+            let (slot, rank) = (&group.slots[*index], self.rank(*index));
+            let is_wanted = self.pieces.iter().any(|(wanted, _)| wanted == index);
+            (!works(slot), slot.state != SlotState::In, rank.is_slow, !is_wanted, rank)
+        });
+        while shards.len() < needed {
+            let next = left.drain(..left.len().min(needed - shards.len()));
+            let mut calls: Calls =
+                next.map(|index| self.start((index, self.span.clone()), purpose)).collect();
+            if calls.is_empty() {
+                return None;
+            }
+            self.collect(&mut calls, &mut shards, failed).await;
+        }
+        self.assemble(&shards)
+    }
+
+    /// Joins the pieces. One that is not among `shards` is computed, for which these must be enough and all have the span.
+    fn assemble(&self, shards: &Shards) -> Option<Bytes> {
+        let part = |((_, has), bytes): &(Piece, Bytes), range: &Range<u32>| {
+            bytes.slice((range.start - has.start) as usize..(range.end - has.start) as usize)
+        };
+        let read =
+            |(index, range): &Piece| Some(part(shards.iter().find(|((has, _), _)| has == index)?, range));
+        if let [only] = &self.pieces[..]
+            && let Some(bytes) = read(only)
+        {
+            return Some(bytes);
+        }
+        let len = self.pieces.iter().map(|(_, range)| range.len()).sum();
+        let (mut bytes, mut at) = (IoBuf::zeroed(len), 0);
+        for piece @ (index, range) in &self.pieces {
+            let to = &mut bytes[at..at + range.len()];
+            at += range.len();
+            if let Some(read) = read(piece) {
+                to.copy_from_slice(&read);
+                continue;
+            }
+            let (have, parts): (Vec<usize>, Vec<Bytes>) =
+                shards.iter().map(|shard| (shard.0.0, part(shard, range))).unzip();
+            let inputs: Vec<&[u8]> = parts.iter().map(|part| &part[..]).collect();
+            Matrix::new(&have, &[*index]).apply(&inputs, &mut [to]);
+        }
+        bytes.slice(0..len)
+    }
 }
 
 /// All stored bytes, although a shard is intact but has the wrong content. The scrub finds out which.
@@ -120,12 +258,12 @@ async fn without_wrong_shard<'a>(
     row: &ExtentRow,
     error: ReadExtentError,
     failed: &mut Failed<'a>,
-) -> Option<Vec<u8>> {
+) -> Option<Bytes> {
     tracing::warn!(extent = %row.id, "the shards of an extent do not give its checksum; trying others");
-    let source = |(index, slot): (usize, &crate::placement::Slot)| {
+    let source = |(index, slot): (usize, &Slot)| {
         Some((Arc::clone(slot.store.as_ref()?), group.fragment(row.id, row.layout, index)))
     };
     let sources: Vec<_> = group.present().filter_map(source).collect();
     let assembled = store::assemble(&sources, row.stored_len, Some(row.content_crc)).await;
-    assembled.map_err(|_| failed.push((0, &group.slots[0], error))).ok()
+    assembled.map(Bytes::from).map_err(|_| failed.push((0, &group.slots[0], error))).ok()
 }

@@ -19,6 +19,7 @@ use crate::placement::{FixedPlacement, Slot};
 
 mod coded;
 mod moved;
+mod selection;
 mod spread;
 
 const MIB: usize = 1 << 20;

@@ -82,7 +82,7 @@ async fn a_read_follows_a_relocated_extent() {
     // A read that already waits for the disk notices too.
     let current = Mutex::new(row);
     let current_row = || ready(CurrentRow::Live(*current.lock().expect("not poisoned")));
-    let mut waiting = Box::pin(extents.read_following(&row, 0..9, current_row));
+    let mut waiting = Box::pin(extents.read_following::<Vec<u8>, _>(&row, 0..9, current_row));
     assert!(poll_immediate(&mut waiting).await.is_none());
     *current.lock().expect("not poisoned") = moved;
     placement.set(placement.groups().to_vec());

@@ -1,0 +1,109 @@
+//! One call to the disk of a slot, and the checks of its answer.
+
+use std::ops::Range;
+
+use checksum::{block_crcs, content_crc};
+use device::{Bytes, IoError};
+use futures_util::FutureExt;
+use namespace::{ExtentRow, SlotState};
+use store::{DiskId, ReadError, Verified};
+use types::{ExtentId, FragmentId};
+
+use crate::ReadExtentError;
+use crate::placement::Slot;
+use crate::selector::{Access, Call, CopySelector, Peers, Purpose, Rank, Request};
+
+/// The slots that have failed a read, each with its index.
+pub(in crate::extents) type Failed<'a> = Vec<(usize, &'a Slot, ReadExtentError)>;
+
+/// How one read calls disks. Without a selector, all disks rank equally and nothing is hedged.
+#[derive(Clone, Copy)]
+pub(in crate::extents) struct Caller<'a> {
+    pub(in crate::extents) selector: Option<&'a CopySelector>,
+    pub(in crate::extents) access: Access,
+}
+
+impl Caller<'_> {
+    /// Starts to read ranges of fragments from the disk of a slot.
+    pub(in crate::extents) fn call(
+        self,
+        slot: &Slot,
+        reads: Vec<(FragmentId, Range<u32>)>,
+        purpose: Purpose,
+    ) -> Call {
+        let Some(store) = &slot.store else {
+            return Box::pin(std::future::ready(reads.iter().map(|_| Err(IoError::Gone.into())).collect()));
+        };
+        let request = Request::of(reads.iter().map(|(_, range)| range), self.access);
+        reads.iter().for_each(|(id, _)| store.note_read(*id));
+        let start = || -> Call {
+            match <[_; 1]>::try_from(reads) {
+                Ok([(id, range)]) => Box::pin(store.read(id, range).map(|read| vec![read])),
+                Err(reads) => store.read_many(reads),
+            }
+        };
+        match self.selector {
+            Some(selector) => selector.track(slot.disk, request, purpose, start),
+            None => start(),
+        }
+    }
+
+    /// The rank of each of these disks.
+    pub(in crate::extents) fn ranks(self, disks: &[DiskId], needed: usize, request: Request) -> Vec<Rank> {
+        match self.selector.filter(|_| disks.len() > 1) {
+            Some(selector) => selector.ranks(Peers { disks, needed }, request),
+            None => vec![Rank::default(); disks.len()],
+        }
+    }
+}
+
+/// Whether a slot must be written, and its disk is here and has not failed.
+pub(in crate::extents) fn works(slot: &Slot) -> bool {
+    slot.is_present() && slot.store.as_ref().is_some_and(|store| !store.has_failed())
+}
+
+/// Whether a slot works and has all fragments of its group.
+pub(in crate::extents) fn is_complete(slot: &Slot) -> bool {
+    slot.state == SlotState::In && works(slot)
+}
+
+/// The bytes of a disk's answer for a range of a fragment.
+pub(in crate::extents) fn bytes_of(
+    extent: ExtentId,
+    range: &Range<u32>,
+    answer: Option<Result<Verified, ReadError>>,
+) -> Result<Bytes, ReadExtentError> {
+    let answer = answer.unwrap_or(Err(IoError::Gone.into()));
+    let bytes = answer.map_err(|error| read_error(extent, range.start, error))?.into_bytes();
+    let damaged = ReadExtentError::Damaged { extent, at: range.start, source: None };
+    bytes.filter(|bytes| bytes.len() == range.len()).ok_or(damaged)
+}
+
+/// Compares a range of the stored bytes with the row, if it is all of them. `known` is their content checksum, if a store has
+/// just verified them against it.
+pub(in crate::extents) fn verified(
+    row: &ExtentRow,
+    range: &Range<u32>,
+    bytes: Bytes,
+    known: Option<u32>,
+) -> Result<Bytes, ReadExtentError> {
+    let actual = || known.unwrap_or_else(|| content_crc(&block_crcs(&bytes)));
+    match *range == (0..row.stored_len) && actual() != row.content_crc {
+        true => Err(ReadExtentError::Damaged { extent: row.id, at: 0, source: None }),
+        false => Ok(bytes),
+    }
+}
+
+fn read_error(extent: ExtentId, from: u32, error: ReadError) -> ReadExtentError {
+    match error {
+        ReadError::Io(source) => ReadExtentError::Io { extent, source },
+        ReadError::Damaged { block, .. } => {
+            // Block 0 is the header, so it loses all of the fragment.
+            let at = block.saturating_sub(1).saturating_mul(types::BLOCK as u32);
+            ReadExtentError::Damaged { extent, at, source: Some(error) }
+        }
+        ReadError::NotFound(_) | ReadError::OutOfRange(_) => {
+            ReadExtentError::Damaged { extent, at: from, source: Some(error) }
+        }
+    }
+}
