@@ -4,7 +4,7 @@ mod access;
 
 use std::process::ExitCode;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use daemon::runtime::on_this_thread;
 use status::admin::{AdminAnswer, AdminRequest, NodeIntent, NodeReport, NodeState, NodeUpdate};
 
@@ -56,7 +56,9 @@ pub fn run(args: &NodeArgs) -> anyhow::Result<ExitCode> {
             NodeWhat::Admit { nodes } => access::admit(&server, nodes).await,
             NodeWhat::Revoked { json } => access::list(&server, *json).await,
             NodeWhat::Zone { node, zone } => {
-                select(&all, std::slice::from_ref(node))?;
+                if all.iter().all(|known| known.name != *node) {
+                    check_client(&server, node).await?;
+                }
                 let stored = if zone == "none" { String::new() } else { zone.clone() };
                 update(&server, vec![NodeUpdate { name: node.clone(), zone: Some(stored), intent: None }]).await?;
                 print_line(escaped(&format!("{node}: zone set to {zone}")))
@@ -83,6 +85,22 @@ fn select(all: &[NodeReport], names: &[String]) -> anyhow::Result<Vec<NodeReport
         found.with_context(|| format!("node {} not found; {hint}", escaped(name)))
     };
     names.iter().map(find).collect()
+}
+
+/// Checks that a node without disks can be given a zone. The server would accept a misspelled name.
+async fn check_client(server: &Server, node: &str) -> anyhow::Result<()> {
+    let overview = server.overview().await?;
+    ensure!(
+        overview.members().any(|member| member.node == node),
+        "node {} not found; `holdfast node list` shows the storage nodes, and any other node must be connected",
+        escaped(node)
+    );
+    let level = overview.report.and_then(|report| report.metadata).map(|metadata| metadata.feature_level);
+    ensure!(
+        level.is_none_or(|level| level >= placement::Driver::CLIENT_ZONES_LEVEL),
+        "cannot set the zone of a node without disks during an upgrade; finish the upgrade and try again"
+    );
+    Ok(())
 }
 
 /// Sets the intent of all nodes in one request, and returns their new reports.

@@ -157,9 +157,9 @@ pub enum NodeWhat {
         #[arg(long)]
         json: bool,
     },
-    /// Set the zone of a node. The copies of each file are spread over zones.
+    /// Set the zone of a node. The copies of each file are spread over zones, and reads prefer a copy in their own zone.
     Zone {
-        /// Name of the node, as shown by `holdfast node list`.
+        /// Name of the node, as shown by `holdfast node list`, or of a connected node that only mounts volumes.
         node: String,
 
         /// Name of the zone, such as a rack or a data center, or `none`.

@@ -65,6 +65,8 @@ pub struct Driver {
     /// The layout that was opened for relocations, unless it may be closed by now.
     pub(crate) relocation_layout: Mutex<Option<types::LayoutId>>,
     bad_copies: mpsc::Sender<BadCopy>,
+    /// Only on one machine, where the mounts read through the driver.
+    selector: Option<extents::CopySelector>,
     /// Counts reads and writes, to see whether there is foreground I/O.
     served: AtomicU64,
     /// The time of the last known foreground I/O on other nodes, in ms of the clock.
@@ -156,6 +158,7 @@ impl Driver {
         copies: usize,
     ) -> Result<(Arc<Driver>, mpsc::Receiver<BadCopy>), DriverError> {
         let (bad_copies, heard) = mpsc::channel(BAD_COPIES);
+        let runtime = tokio::runtime::Handle::try_current().ok().filter(|_| patience.is_none());
         let driver = Arc::new_cyclic(|me| Driver {
             me: Weak::clone(me),
             service,
@@ -173,6 +176,7 @@ impl Driver {
             changing: Mutex::new(()),
             relocation_layout: Mutex::new(None),
             bad_copies,
+            selector: runtime.map(extents::CopySelector::new),
             served: AtomicU64::new(0),
             served_elsewhere: AtomicU64::new(0),
         });

@@ -1,22 +1,24 @@
 //! The cluster map on a client: placement groups and disks, kept current by long polling.
 
 pub(crate) mod known;
+pub(crate) mod locality;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use device::IoVec;
-use extents::{BadCopy, Discarded, Group, MetadataFeatures, Placement, Sharing, Slot};
+use extents::{BadCopy, CopySelector, Discarded, Group, MetadataFeatures, Placement, Sharing, Slot};
 use identity::Credentials;
 use namespace::FEATURE_LEVEL;
 use prost::Message as _;
-use rpc::{CallError, Limits, Link, Message, Repeat};
+use rpc::{CallError, ExtraLanes, Limits, Link, Message, Repeat};
 use store::{DiskId, FragmentStore, StoreFuture};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
 use crate::free_space::Activity;
 use crate::map::known::{Applied, Known};
+use crate::map::locality::ClientZone;
 use crate::map_delta::MapVersion;
 use crate::messages::{BadCopyCall, LostCall, Malformed, MapCall, MapDone, decode};
 use crate::{Uplink, discard, kind};
@@ -33,7 +35,10 @@ pub struct Map {
     metadata: Arc<Link>,
     /// Runs the links to agents. Answers are also applied on threads without a runtime.
     runtime: Handle,
+    /// The limit on further connections to agents, which falls with the number of clients.
+    extra_lanes: ExtraLanes,
     known: Mutex<Known>,
+    selector: CopySelector,
     activity: Mutex<Activity>,
     uplink: Arc<Uplink>,
     groups: watch::Sender<Arc<Vec<Group>>>,
@@ -52,11 +57,14 @@ impl Map {
         limits: Limits,
     ) -> Result<Arc<Map>, CallError> {
         let (bad_copies, mut heard) = mpsc::channel(BAD_COPIES);
+        let limits = Limits { extra_lanes: ExtraLanes::default(), ..limits };
         let map = Arc::new_cyclic(|me| Map {
             me: Weak::clone(me),
             metadata: Arc::clone(&metadata),
             runtime: Handle::current(),
+            extra_lanes: limits.extra_lanes.clone(),
             known: Mutex::new(Known::new(who, limits)),
+            selector: CopySelector::new(Handle::current()),
             activity: Mutex::default(),
             uplink: Arc::default(),
             groups: watch::Sender::new(Arc::default()),
@@ -107,6 +115,11 @@ impl Map {
         self.known().stores.values().filter(|store| store.link().is_open()).count()
     }
 
+    #[cfg(test)]
+    pub(crate) fn localities(&self) -> Vec<extents::Locality> {
+        self.known().localities().into_values().collect()
+    }
+
     /// The request for a map other than this one.
     fn call(&self, MapVersion { life, number }: MapVersion) -> MapCall {
         let known = self.known().base();
@@ -127,9 +140,22 @@ impl Map {
         let call = Message { kind: kind::MAP, head: call.encode_to_vec(), bulk: IoVec::new() };
         let answer = self.metadata.call(call, Repeat::UntilAnswered).await?;
         self.take(&answer.head);
+        self.note_zone(&answer.head);
         self.uplink.note(&answer.head);
         self.beats.send_replace(());
         Ok(())
+    }
+
+    /// Takes this client's zone from the answer to a long poll.
+    fn note_zone(&self, head: &[u8]) {
+        let mut known = self.known();
+        if let Ok(ClientZone { zone: Some(zone) }) = ClientZone::decode(head)
+            && zone != known.own_location.zone
+        {
+            tracing::info!(zone, "this node's zone has changed; reads prefer the copies in it");
+            known.own_location.zone = zone;
+            self.selector.set_localities(&known.localities());
+        }
     }
 
     /// Fetches the leader's map without waiting for a change, unless a request that began after `since` has done so.
@@ -168,11 +194,13 @@ impl Map {
             Applied::Figures => {}
             // Waiters are notified of changed groups only, not of the free space of disks.
             Applied::Layout(groups) => {
+                self.selector.set_localities(&known.localities());
                 if !are_same(&self.groups(), &groups) {
                     self.groups.send_replace(Arc::new(groups));
                 }
             }
         }
+        self.extra_lanes.set_clients(clients);
         self.activity().note_map(clients, idle_clients);
         Ok(true)
     }
@@ -250,6 +278,10 @@ impl Placement for Map {
                 tracing::debug!(%error, "cannot report discarded extents; the sweep will free them");
             }
         });
+    }
+
+    fn selector(&self) -> Option<&CopySelector> {
+        Some(&self.selector)
     }
 
     fn metadata_features(&self) -> MetadataFeatures {

@@ -24,6 +24,9 @@ pub(crate) struct NodeDisks {
     pub at: String,
     #[prost(message, repeated, tag = "3")]
     pub disks: Vec<DiskHead>,
+    /// Empty for none.
+    #[prost(string, tag = "4")]
+    pub zone: String,
 }
 
 /// What version `number` changes in the version before it.
@@ -51,16 +54,17 @@ pub(crate) struct Contents {
 }
 
 impl NodeDisks {
-    /// Whether both have the same disks, whatever their state.
-    pub(crate) fn has_disks_of(&self, other: &NodeDisks) -> bool {
-        self.disks.iter().map(|disk| &disk.disk).eq(other.disks.iter().map(|disk| &disk.disk))
+    /// Whether both have the same zone and the same disks, whatever their state.
+    pub(crate) fn has_layout_of(&self, other: &NodeDisks) -> bool {
+        self.zone == other.zone
+            && self.disks.iter().map(|disk| &disk.disk).eq(other.disks.iter().map(|disk| &disk.disk))
     }
 }
 
 impl Contents {
     /// The contents of a whole map.
     pub(crate) fn of(map: MapDone) -> Result<Contents, Malformed> {
-        let empty = |NodeHead { name, at }| NodeDisks { name, at, disks: Vec::new() };
+        let empty = |NodeHead { name, at, zone }| NodeDisks { name, at, zone, disks: Vec::new() };
         let mut nodes: Vec<NodeDisks> = map.nodes.into_iter().map(empty).collect();
         for disk in map.disks {
             let node = nodes.get_mut(disk.node as usize);
@@ -78,7 +82,7 @@ impl Contents {
         let (groups, coded_groups) = self.groups.values().cloned().partition(|group| group.data_shards == 0);
         let (mut nodes, mut disks) = (Vec::new(), Vec::new());
         for (node, index) in self.nodes.values().zip(0..) {
-            nodes.push(NodeHead { name: node.name.clone(), at: node.at.clone() });
+            nodes.push(NodeHead { name: node.name.clone(), at: node.at.clone(), zone: node.zone.clone() });
             disks.extend(node.disks.iter().map(|disk| DiskHead { node: index, ..disk.clone() }));
         }
         MapDone { groups, coded_groups, nodes, disks, ..head }
@@ -87,7 +91,7 @@ impl Contents {
     /// Whether a delta changes only the addresses of nodes and the state of their disks.
     pub(crate) fn keeps_layout(&self, delta: &MapDelta) -> bool {
         let is_known =
-            |node: &NodeDisks| self.nodes.get(&node.name).is_some_and(|old| old.has_disks_of(node));
+            |node: &NodeDisks| self.nodes.get(&node.name).is_some_and(|old| old.has_layout_of(node));
         delta.groups.is_empty()
             && delta.removed_groups.is_empty()
             && delta.removed_nodes.is_empty()

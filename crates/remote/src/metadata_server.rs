@@ -12,6 +12,7 @@ use rpc::{Later, Message, Refused, RefusedCode, Rejection, Serve};
 use types::{ExtentId, GroupId, LayoutId, VolumeId};
 
 use crate::agent_server::unknown;
+use crate::map::locality::ClientZone;
 use crate::map_delta::MapVersion;
 use crate::messages::{
     BadCopyCall, HereCall, HereDone, LostCall, Malformed, MapCall, NodeNameCall, NodeNameDone, decode,
@@ -129,7 +130,9 @@ impl MetadataServer {
                         request = nodes.members().relay().next(&peer.node, call.uplink.as_ref()) => Some(request),
                         _ = tokio::time::timeout(POLL, nodes.map_other_than(seen)) => None,
                     };
-                    Ok([nodes.map_for(call.known).await, UplinkDone { request }.encode_to_vec()].concat())
+                    let map = nodes.map_for(call.known).await;
+                    let zone = ClientZone { zone: Some(nodes.driver().zone_of(&peer.node)) };
+                    Ok([map, UplinkDone { request }.encode_to_vec(), zone.encode_to_vec()].concat())
                 })
             }
             kind::LOST => {

@@ -5,10 +5,12 @@ mod clones;
 mod devices;
 mod fetch;
 mod levels;
+mod locality;
 mod on_demand;
 mod refused;
 mod request_ids;
 mod space;
+mod transfers;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,6 @@
-//! Tells the metadata leader which nodes exist, the zone of each storage node, and what is about to happen to it.
+//! Tells the metadata leader which nodes exist, the zone of each, and what is about to happen to each storage node.
+
+use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
@@ -83,7 +85,17 @@ fn updates(known: &[NodeReport], nodes: &[Node], reports_drains: bool) -> Vec<No
         let zone = node.and_then(|node| node.labels().get(ZONE)).cloned();
         NodeUpdate { name: report.name.clone(), zone, intent }
     };
-    known.iter().map(update).collect()
+    // Reads on a node without disks prefer the copies in its zone. A leader of release 0.2 ignores these nodes.
+    let with_disks: BTreeSet<&str> = known.iter().map(|report| report.name.as_str()).collect();
+    let client = |node: &Node| {
+        let (name, zone) = (node.name_any(), node.labels().get(ZONE)?);
+        (!with_disks.contains(name.as_str())).then(|| NodeUpdate {
+            name,
+            zone: Some(zone.clone()),
+            intent: None,
+        })
+    };
+    known.iter().map(update).chain(nodes.iter().filter_map(client)).collect()
 }
 
 #[cfg(test)]
@@ -134,5 +146,8 @@ pub mod tests {
         let all = updates(&known, &nodes, true);
         assert_eq!((all[0].zone.as_deref(), all[3].zone.as_deref()), (Some("z"), None));
         assert_eq!(updates(&known, &[], true), []);
+        let without_disks =
+            super::NodeUpdate { name: "cordoned".into(), zone: Some("z".into()), intent: None };
+        assert_eq!(updates(&known[..1], &nodes[..2], true)[1..], [without_disks]);
     }
 }

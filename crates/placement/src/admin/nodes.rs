@@ -3,13 +3,68 @@
 use status::admin::{AdminAnswer, NodeIntent, NodeState, NodeUpdate};
 
 use super::{Answered, Refusal};
-use crate::driver::Driver;
+use crate::driver::{Driver, DriverError};
 use crate::records::{NodeRecord, node_key};
 
 /// The longest name of a zone, as of a Kubernetes label's value.
 const ZONE_MAX: usize = 63;
 
+/// The prefix of the records with the zones of nodes that have no disks. The node's name follows.
+const CLIENT_ZONE: &str = "client-zone/";
+
+/// The most of them that one request writes. The operator's next request continues.
+const CLIENT_ZONE_WRITES_MAX: usize = 256;
+
+/// The longest name of a node, as in Kubernetes.
+const NODE_NAME_MAX: usize = 253;
+
 impl Driver {
+    /// The feature level from which nodes without disks have zones.
+    pub const CLIENT_ZONES_LEVEL: u32 = 2;
+
+    /// The zone of a node, with or without disks; empty for none.
+    pub fn zone_of(&self, node: &str) -> String {
+        let of_disks = self.records().nodes.get(node).map(|record| record.zone.clone());
+        of_disks.filter(|zone| !zone.is_empty()).unwrap_or_else(|| self.client_zone(node))
+    }
+
+    /// Deletes the zone that a node was given while it had no disks, if there is one. Durable on return.
+    pub async fn forget_client_zone(&self, node: &str) -> Result<(), DriverError> {
+        match self.client_zone(node).is_empty() {
+            true => Ok(()),
+            false => self.delete_record(&format!("{CLIENT_ZONE}{node}")).await,
+        }
+    }
+
+    fn client_zone(&self, node: &str) -> String {
+        self.record(&format!("{CLIENT_ZONE}{node}")).unwrap_or_default()
+    }
+
+    /// Sets the zones of nodes without disks, whose reads prefer the copies in their zone.
+    async fn set_client_zones(&self, updates: &[NodeUpdate]) -> Result<(), DriverError> {
+        if self.level() < Driver::CLIENT_ZONES_LEVEL || updates.is_empty() {
+            return Ok(());
+        }
+        let changes: Vec<(&str, &str)> = {
+            let view = self.view();
+            let zones =
+                updates.iter().filter_map(|update| Some((update.name.as_str(), update.zone.as_deref()?)));
+            // A node that has disks by now keeps its zone in its own record.
+            let zones =
+                zones.map(|(node, zone)| (node, if view.find_node(node).is_some() { "" } else { zone }));
+            let changed =
+                zones.filter(|(node, zone)| node.len() <= NODE_NAME_MAX && self.client_zone(node) != *zone);
+            changed.take(CLIENT_ZONE_WRITES_MAX).collect()
+        };
+        for (node, zone) in changes {
+            match zone {
+                "" => self.forget_client_zone(node).await?,
+                zone => self.put_record(&format!("{CLIENT_ZONE}{node}"), &zone).await?,
+            }
+        }
+        Ok(())
+    }
+
     pub(super) async fn update_nodes(&self, updates: &[NodeUpdate]) -> Answered {
         if !self.presence().is_cluster() {
             let why = "there are no nodes on one machine; use `holdfast disk`";
@@ -32,7 +87,7 @@ impl Driver {
         if !updates.is_empty() {
             self.require_level().await?;
         }
-        let _changing = self.lock_changes().await;
+        let changing = self.lock_changes().await;
         let view = self.view();
         let disks = view.disks_by_node();
         for update in updates {
@@ -57,6 +112,8 @@ impl Driver {
         if !updates.is_empty() {
             self.grant_drains().await?;
         }
+        drop(changing);
+        self.set_client_zones(updates).await?;
         Ok(AdminAnswer::Nodes { nodes: self.node_reports(&self.view()) })
     }
 }

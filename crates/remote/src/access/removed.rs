@@ -134,6 +134,10 @@ impl RemovedNodes {
     async fn write(&self, edits: Vec<(String, Option<Member>)>) -> Result<(), DriverError> {
         for (node, member) in edits {
             let key = format!("{MEMBER}{node}");
+            // First, because the deletion is not repeated once it is recorded. The operator sets the zone again if the node returns.
+            if let Some(Member::Deleted { .. }) = member {
+                self.driver.forget_client_zone(&node).await?;
+            }
             match &member {
                 Some(member) => self.driver.put_record(&key, member).await?,
                 None => self.driver.delete_record(&key).await?,

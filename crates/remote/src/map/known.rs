@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use extents::{Group, MetadataFeatures, Slot};
+use extents::{Group, Locality, MetadataFeatures, Slot};
 use identity::Credentials;
 use namespace::SlotState;
 use rpc::Limits;
@@ -11,6 +11,7 @@ use store::{DiskId, FragmentStore};
 use types::{Epoch, GroupId};
 
 use crate::agent_link::AgentLink;
+use crate::map::locality::Location;
 use crate::map_delta::{Contents, MapVersion, NodeDisks, missing_deltas};
 use crate::messages::{DiskHead, GroupHead, Malformed, MapDone, address, disk_id};
 use crate::remote_store::{RemoteStore, Said};
@@ -25,6 +26,10 @@ pub(crate) struct Known {
     contents: Option<Contents>,
     links: BTreeMap<String, Arc<AgentLink>>,
     pub(crate) stores: Stores,
+    /// Where each of the stores is.
+    locations: BTreeMap<DiskId, Location>,
+    /// Where this client is.
+    pub(crate) own_location: Location,
     /// The stores that only the map of an earlier leader had.
     kept: BTreeSet<DiskId>,
     pub(crate) features: MetadataFeatures,
@@ -45,8 +50,26 @@ pub(crate) enum Applied {
 
 impl Known {
     pub(crate) fn new(who: Arc<Credentials>, limits: Limits) -> Known {
-        let (version, contents, links, stores, kept, features) = Default::default();
-        Known { who, limits, version, contents, links, stores, kept, features, is_offloading: false }
+        let (version, contents, links, stores, locations, kept, features) = Default::default();
+        let own_location = Location { node: who.name().node.clone(), zone: String::new() };
+        Known {
+            who,
+            limits,
+            version,
+            contents,
+            links,
+            stores,
+            locations,
+            own_location,
+            kept,
+            features,
+            is_offloading: false,
+        }
+    }
+
+    /// The locality of each store.
+    pub(crate) fn localities(&self) -> BTreeMap<DiskId, Locality> {
+        self.own_location.localities(&self.locations)
     }
 
     /// The version to which deltas can be applied.
@@ -61,7 +84,11 @@ impl Known {
             return Ok(Applied::Nothing);
         }
         let version = MapVersion { life: map.life, number: map.number };
-        let features = MetadataFeatures { level: map.level, intents: map.intents };
+        let features = MetadataFeatures {
+            level: map.level,
+            intents: map.intents,
+            extended_intents: map.extended_intents,
+        };
         let is_offloading = map.is_offloading;
         let mut keeps_layout = map.is_delta;
         let contents = if map.is_delta {
@@ -112,7 +139,10 @@ impl Known {
     fn join(&mut self, contents: &Contents, is_other_leader: bool) -> Result<Vec<Group>, Malformed> {
         let mut here = Stores::new();
         for node in contents.nodes.values() {
-            here.extend(self.update_node(node)?);
+            for (disk, store) in self.update_node(node)? {
+                self.locations.insert(disk, Location::of(node));
+                here.insert(disk, store);
+            }
         }
         // A new leader has not heard of all disks yet. Those that a slot needs stay: they are written as before, and one that is gone
         // fails a put, which tells the leader sooner than its silence would.
@@ -129,6 +159,7 @@ impl Known {
         let kept: BTreeSet<_> = self.kept.iter().map(|disk| Arc::as_ptr(here[disk].link())).collect();
         self.links
             .retain(|name, link| contents.nodes.contains_key(name) || kept.contains(&Arc::as_ptr(link)));
+        self.locations.retain(|disk, _| here.contains_key(disk));
         self.stores = here;
         Ok(groups)
     }

@@ -11,7 +11,12 @@ const TOTAL: u64 = 1 << 40;
 fn node(number: u64, free: u64) -> NodeDisks {
     let disk = u128::from(number).to_be_bytes().to_vec();
     let disk = DiskHead { disk, total: TOTAL, free, grown_free: free, ..DiskHead::default() };
-    NodeDisks { name: format!("node-{number:04}"), at: "127.0.0.1:1".into(), disks: vec![disk] }
+    NodeDisks {
+        name: format!("node-{number:04}"),
+        at: "127.0.0.1:1".into(),
+        disks: vec![disk],
+        zone: format!("zone-{}", number % 3),
+    }
 }
 
 fn group(id: u32, epoch: u32) -> GroupHead {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::Nodes;
 use crate::agent_server::AgentServer;
+use crate::map::locality::STANDALONE;
 use crate::map_delta::NodeDisks;
 
 /// Disks that the placement driver uses directly, and the address at which other processes reach them.
@@ -12,7 +13,12 @@ pub(super) struct OwnDisks(SocketAddr, Arc<AgentServer>);
 
 impl OwnDisks {
     pub(super) fn node(&self) -> NodeDisks {
-        NodeDisks { name: "localhost".into(), at: self.0.to_string(), disks: self.1.disk_heads() }
+        NodeDisks {
+            name: STANDALONE.into(),
+            zone: String::new(),
+            at: self.0.to_string(),
+            disks: self.1.disk_heads(),
+        }
     }
 }
 

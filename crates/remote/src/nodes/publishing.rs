@@ -75,9 +75,17 @@ impl Nodes {
             clients += 1;
             idle_clients += u32::from(client.is_idle);
         }
-        let MetadataFeatures { level, intents } = self.driver.metadata_features();
+        let MetadataFeatures { level, intents, extended_intents } = self.driver.metadata_features();
         let is_offloading = self.driver.is_offloading();
-        let head = MapDone { clients, idle_clients, level, intents, is_offloading, ..MapDone::default() };
+        let head = MapDone {
+            clients,
+            idle_clients,
+            level,
+            intents,
+            extended_intents,
+            is_offloading,
+            ..MapDone::default()
+        };
         let is_same = std::mem::replace(published, Arc::downgrade(&groups)).ptr_eq(published);
         log.update(head, (!is_same).then(|| groups.iter().map(group).collect()), self.live_nodes());
         self.map.version.send_if_modified(|now| std::mem::replace(now, log.version()) != *now);
@@ -95,8 +103,11 @@ impl Nodes {
                 name: name.clone(),
                 at: agent.process.at.to_string(),
                 disks: disks.collect(),
+                zone: String::new(),
             });
         }
+        // Outside the loop, so that the driver's records are not locked under the agents.
+        nodes.iter_mut().for_each(|node| node.zone = self.driver.zone_of(&node.name));
         nodes
     }
 }

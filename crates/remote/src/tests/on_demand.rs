@@ -125,7 +125,12 @@ async fn a_client_follows_a_restarted_agent_a_gap_in_the_deltas_and_a_new_leader
     let publish = |log: &mut MapLog, port: Option<u16>| {
         let slots = vec![SlotHead { disk: vec![1; 16], state: SlotState::In as u32 }];
         let disks = vec![DiskHead { disk: vec![1; 16], ..DiskHead::default() }];
-        let node = port.map(|port| NodeDisks { name: "a".into(), at: format!("127.0.0.1:{port}"), disks });
+        let node = port.map(|port| NodeDisks {
+            name: "a".into(),
+            at: format!("127.0.0.1:{port}"),
+            disks,
+            zone: String::new(),
+        });
         let groups = vec![GroupHead { id: 1, epoch: 1, slots, data_shards: 0 }];
         log.update(MapDone::default(), Some(groups), node.into_iter().collect());
     };
