@@ -43,6 +43,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("api::cluster", Full, system::api::in_cluster),
         suite("nodes::intents", Full, nodes::intents::run),
         suite("nodes::reads", Full, nodes::reads::run),
+        suite("nodes::copies", Gate, nodes::copies::run),
         suite("nodes::growth", Full, nodes::growth::run),
         suite("nodes::upgrade", Full, nodes::upgrade::run),
         exclusive("nodes::redundancy", Full, nodes::redundancy::run),

@@ -3,6 +3,7 @@
 
 pub mod away;
 mod clocks;
+pub mod copies;
 pub mod cycles;
 mod fenced;
 mod file_sets;
