@@ -97,7 +97,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     if let Some(bucket) = &options.bucket {
         stores.set_gateway(bucket.gateway(dir.identity().cluster, dir.path(), Arc::clone(&clock)));
     }
-    let serving = tokio::spawn(rpc::serve(listener, who, Limits::default(), stores.clone()));
+    let serving = tokio::spawn(rpc::serve(listener, who, Limits::default().for_disks(), stores.clone()));
     let announcing = tokio::spawn(announce(
         Arc::clone(member.metadata()),
         options.advertise.unwrap_or(at),

@@ -13,7 +13,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::TLS13;
-use rustls::{AlertDescription, ClientConfig, RootCertStore, ServerConfig};
+use rustls::{AlertDescription, CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 
 use crate::bundle::{select, sha256};
 use crate::failures::Failures;
@@ -331,7 +331,7 @@ impl Files {
                 .map_err(|why| CredentialsError::Pem { file: AUTHORITIES, why: why.to_string() })?;
         }
         let roots = Arc::new(roots);
-        let provider = Arc::new(aws_lc_rs::default_provider());
+        let provider = Arc::new(crypto_provider());
         let server = server_config(&name, &provider, &roots, &chain, &key, failures, true)
             .map_err(|why| CredentialsError::Tls(why.to_string()))?;
         let validity = Validity::of(&chain[0])
@@ -391,6 +391,14 @@ fn server_config(
         failures: Arc::clone(failures),
     });
     Ok(server_with(verifier, provider, chain, key)?)
+}
+
+/// The default algorithms, with AES-128-GCM first. It needs 10 rounds where AES-256-GCM needs 14, and is as strong as the
+/// certificates' keys. A server follows its client's order.
+fn crypto_provider() -> CryptoProvider {
+    let mut provider = aws_lc_rs::default_provider();
+    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    provider
 }
 
 fn server_with(

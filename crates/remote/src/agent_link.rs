@@ -5,14 +5,25 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use identity::{Credentials, Role};
-use rpc::{CallError, Later, Limits, Link, Message, Repeat};
+use rpc::{CallError, Later, Limits, Link, Message, Repeat, Share};
+use store::DiskId;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use crate::remote_store::SILENCE;
 
 /// A link closes after one whole period of this length without a call.
 const IDLE: Duration = Duration::from_secs(20);
+
+/// The expected size of an answer that is large or slow, but otherwise unknown. It selects the lanes for large calls.
+const LARGE: usize = 68 << 10;
+
+/// What all users of one disk share on a link.
+pub(crate) struct DiskShare {
+    pub calls: Arc<Share>,
+    /// Held by the one put that is being sent again because the agent was busy.
+    pub retry: Semaphore,
+}
 
 /// The way to one agent.
 pub(crate) struct AgentLink {
@@ -24,6 +35,8 @@ pub(crate) struct AgentLink {
     runtime: Handle,
     idle: Duration,
     open: Mutex<Option<Open>>,
+    disks: Mutex<Vec<(DiskId, Weak<DiskShare>)>>,
+    bucket: Arc<Share>,
 }
 
 struct Open {
@@ -57,10 +70,12 @@ impl AgentLink {
             me: Weak::clone(me),
             to: watch::Sender::new(Some(at)),
             who,
-            limits,
+            limits: limits.for_disks(),
             runtime: Handle::current(),
             idle,
             open: Mutex::default(),
+            disks: Mutex::default(),
+            bucket: Arc::default(),
         })
     }
 
@@ -85,11 +100,46 @@ impl AgentLink {
 
     /// Sends an idempotent call, and repeats it for as long as the agent is heard. `is_large`: whether a large answer is expected.
     pub(crate) fn call(&self, call: Message, is_large: bool) -> Later<Result<Message, CallError>> {
+        self.transfer(call, if is_large { LARGE } else { 0 }, None)
+    }
+
+    /// As [`AgentLink::call`], for a read from the bucket. It counts against the bucket's share of the link.
+    pub(crate) fn read_bucket(
+        &self,
+        call: Message,
+        answer_bytes: usize,
+    ) -> Later<Result<Message, CallError>> {
+        self.transfer(call, answer_bytes.max(LARGE), Some(Arc::clone(&self.bucket)))
+    }
+
+    /// The part of this link that the reads and puts of `disk` may use.
+    pub(crate) fn share_of(&self, disk: DiskId) -> Arc<DiskShare> {
+        let mut disks = self.disks.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = disks.iter().filter(|(id, _)| *id == disk).find_map(|(_, share)| share.upgrade());
+        known.unwrap_or_else(|| {
+            let share = Arc::new(DiskShare { calls: Arc::default(), retry: Semaphore::new(1) });
+            disks.retain(|(_, share)| share.strong_count() > 0);
+            disks.push((disk, Arc::downgrade(&share)));
+            share
+        })
+    }
+
+    /// Sleeps, also on a thread without a runtime.
+    pub(crate) async fn sleep(&self, span: Duration) {
+        let _ = self.runtime.spawn(async move { tokio::time::sleep(span).await }).await;
+    }
+
+    /// As [`AgentLink::call`], with the arguments of [`Link::transfer`].
+    pub(crate) fn transfer(
+        &self,
+        call: Message,
+        answer_bytes: usize,
+        share: Option<Arc<Share>>,
+    ) -> Later<Result<Message, CallError>> {
         let Some(link) = self.connect() else {
             return Box::pin(std::future::ready(Err(CallError::TimedOut)));
         };
-        let repeat = Repeat::WhileHeard(SILENCE);
-        let answer = if is_large { link.fetch(call, repeat) } else { link.call(call, repeat) };
+        let answer = link.transfer(call, Repeat::WhileHeard(SILENCE), answer_bytes, share);
         Box::pin(async move {
             let _in_flight = link;
             answer.await

@@ -1,5 +1,8 @@
 //! The RPC server of an agent: serves its disks to clients, to other agents and to the placement driver.
 
+mod backlog;
+mod reads;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -10,16 +13,18 @@ use prost::Message as _;
 use request_id::{RequestId, warn_limited};
 use rpc::{Later, Limits, Message, Refused, RefusedCode, Rejection, Serve};
 use store::{DiskId, FetchError, FragmentInfo, FragmentStore, Gateway, PutAck, PutError};
-use types::{Epoch, Errno, GroupId};
+use types::{Epoch, Errno, GroupId, VolumeId};
 
+use self::backlog::Backlog;
 use crate::access::grants::Grants;
 use crate::access::{Claim, Verdict};
 use crate::agent_status::AgentStatus;
 use crate::failure::Failure;
+use crate::messages::reads::ReadCall;
 use crate::messages::{
     CheckDone, DiskHead, FenceCall, FetchCall, FetchDone, Fragment, GrowCall, GrowDone, HaveDone, HeatDone,
-    IdsCall, ListCall, ListDone, Malformed, PutCall, PutDone, ReadCall, ReadDone, UsageCall, UsageDone,
-    decode, disk_id, fragment_id, fragment_ids,
+    IdsCall, ListCall, ListDone, Malformed, PutCall, PutDone, UsageCall, UsageDone, decode, disk_id,
+    fragment_id, fragment_ids,
 };
 use crate::others::PeerAgents;
 use crate::recode::RecodeCall;
@@ -32,6 +37,7 @@ const LIST_MAX: u32 = 16_384;
 pub struct AgentServer {
     me: Weak<AgentServer>,
     disks: BTreeMap<DiskId, Arc<dyn FragmentStore>>,
+    backlogs: BTreeMap<DiskId, Arc<Backlog>>,
     others: PeerAgents,
     gateway: OnceLock<Arc<dyn Gateway>>,
     served: AtomicU64,
@@ -57,6 +63,7 @@ impl AgentServer {
             me: Weak::clone(me),
             grants: Grants::default(),
             trusts_callers: AtomicBool::new(false),
+            backlogs: disks.iter().map(|(disk, _)| (*disk, Backlog::new(&limits))).collect(),
             disks: disks.into_iter().collect(),
             others: PeerAgents::new(who, limits),
             gateway: OnceLock::new(),
@@ -113,39 +120,59 @@ impl AgentServer {
     }
 
     /// Starts a call, if the caller may make it.
-    fn begin_checked(&self, peer: &Arc<Name>, call: Message) -> Later<Result<Done, Refused>> {
-        let begun = match claim_of(peer, &call) {
-            Ok(Some(claim)) if !self.trusts_callers.load(Ordering::Relaxed) && !self.grants.allow(&claim) => {
-                return self.begin_after_verdict(claim, call);
-            }
-            Ok(_) => self.begin(peer.role, call),
-            Err(refused) => Err(refused),
+    fn begin_checked(
+        &self,
+        peer: &Arc<Name>,
+        call: Message,
+    ) -> Result<Later<Result<Done, Refused>>, Refused> {
+        let kind = call.kind;
+        if !may(peer.role, kind) {
+            let why = format!("{peer} is not authorized to send request kind {kind} to an agent");
+            return Err(Refused { code: RefusedCode::NotAllowed, why });
+        }
+        let Some(me) = self.me.upgrade() else {
+            return Ok(Box::pin(std::future::ready(Ok(Err(IoError::Gone.into())))));
         };
-        Box::pin(async move { Ok(begun?.await) })
-    }
-
-    fn begin_after_verdict(&self, claim: Claim, call: Message) -> Later<Result<Done, Refused>> {
-        let (me, role) = (self.me.upgrade(), claim.peer.role);
-        Box::pin(async move {
-            // Callers wait for a disk that is gone, or use another one.
-            let away = || Ok(Err(IoError::Gone.into()));
-            let Some(me) = me else { return away() };
-            match me.grants.ask(claim).await {
-                Some(Verdict::Allowed) => Ok(me.begin(role, call)?.await),
-                Some(Verdict::NoSession) => {
-                    (me.rejected)(Rejection::NoSession);
-                    Ok(Err(match call.kind {
-                        kind::PUT => PutError::Denied.into(),
-                        _ => IoError::Failed { op: "read", at: 0, len: 0, errno: Errno::EACCES }.into(),
-                    }))
+        if kind == kind::READ {
+            let peer = Arc::clone(peer);
+            return Ok(Box::pin(async move { me.read(&peer, &call.head).await }));
+        }
+        Ok(match claim(peer, kind, volume_of(&call)?) {
+            Some(claim) if !self.is_granted(&claim) => Box::pin(async move {
+                match me.ask_leader(claim, kind).await {
+                    Ok(()) => Ok(me.begin(call)?.await),
+                    Err(failure) => Ok(Err(failure)),
                 }
-                Some(Verdict::Removed) => {
-                    (me.rejected)(Rejection::RemovedNode);
-                    away()
-                }
-                Some(Verdict::Unknown) | None => away(),
+            }),
+            _ => {
+                let begun = self.begin(call)?;
+                Box::pin(async move { Ok(begun.await) })
             }
         })
+    }
+
+    fn is_granted(&self, claim: &Claim) -> bool {
+        self.trusts_callers.load(Ordering::Relaxed) || self.grants.allow(claim)
+    }
+
+    /// Asks the leader about a claim. An error is the answer to the call of this `kind` that made it.
+    async fn ask_leader(&self, claim: Claim, kind: u16) -> Result<(), Failure> {
+        match self.grants.ask(claim).await {
+            Some(Verdict::Allowed) => Ok(()),
+            Some(Verdict::NoSession) => {
+                (self.rejected)(Rejection::NoSession);
+                Err(match kind {
+                    kind::PUT => PutError::Denied.into(),
+                    _ => IoError::Failed { op: "read", at: 0, len: 0, errno: Errno::EACCES }.into(),
+                })
+            }
+            // Callers wait for a disk that is gone, or use another one.
+            Some(Verdict::Removed) => {
+                (self.rejected)(Rejection::RemovedNode);
+                Err(IoError::Gone.into())
+            }
+            Some(Verdict::Unknown) | None => Err(IoError::Gone.into()),
+        }
     }
 
     fn disk(&self, id: &[u8]) -> Result<&Arc<dyn FragmentStore>, Refused> {
@@ -156,22 +183,29 @@ impl AgentServer {
         })
     }
 
-    /// Starts a call.
-    fn begin(&self, role: Role, call: Message) -> Result<Later<Done>, Refused> {
+    /// Starts a call other than READ.
+    fn begin(&self, call: Message) -> Result<Later<Done>, Refused> {
         let Message { kind, head, bulk } = call;
         Ok(match kind {
             kind::PUT | kind::REPLACE => {
                 let head: PutCall = decode(&head)?;
                 let disk = self.disk(&head.disk)?;
-                let put = head.put()?;
-                if bulk.iter().map(|part| part.len()).sum::<usize>() < put.stored_len as usize {
+                let (backlog, retries) = (&self.backlogs[&disk_id(&head.disk)?], head.retries_if_busy);
+                let (put, bytes) = (head.put()?, bulk.iter().map(|part| part.len()).sum::<usize>());
+                if bytes < put.stored_len as usize {
                     return Err(
                         Malformed("a put request contains less data than its stored_len".into()).into()
                     );
                 }
+                let Some(waiting) = backlog.admit(bytes, retries) else {
+                    let busy = PutDone { is_busy: true, ..PutDone::default() }.encode_to_vec();
+                    return Ok(Box::pin(std::future::ready(Ok((busy, IoVec::new())))));
+                };
                 let store = Arc::clone(disk);
                 let done = move |already| {
-                    Ok((PutDone { already, free: Some(store.space().free) }.encode_to_vec(), IoVec::new()))
+                    drop(waiting);
+                    let done = PutDone { already, free: Some(store.space().free), is_busy: false };
+                    Ok((done.encode_to_vec(), IoVec::new()))
                 };
                 if kind == kind::PUT {
                     let put = disk.put(put, bulk);
@@ -197,19 +231,6 @@ impl AgentServer {
                 let head: FenceCall = decode(&head)?;
                 let fence = self.disk(&head.disk)?.fence(GroupId(head.group), Epoch(head.epoch));
                 Box::pin(async move { Ok(fence.await.map(|()| nothing())?) })
-            }
-            kind::READ => {
-                let head: ReadCall = decode(&head)?;
-                let (disk, id) = (self.disk(&head.disk)?, fragment_id(&head.id)?);
-                if role == Role::Client {
-                    disk.note_read(id);
-                }
-                let read = disk.read(id, head.start..head.end);
-                Box::pin(async move {
-                    let read = read.await?;
-                    let done = ReadDone { start: read.range.start as u32, end: read.range.end as u32 };
-                    Ok((done.encode_to_vec(), read.blocks))
-                })
             }
             kind::CHECK => {
                 let head: ReadCall = decode(&head)?;
@@ -323,27 +344,22 @@ fn may(role: Role, kind: u16) -> bool {
     }
 }
 
-/// What the leader must confirm before a call is served; `None` for the metadata service's own calls.
-fn claim_of(peer: &Arc<Name>, call: &Message) -> Result<Option<Claim>, Refused> {
-    let kind = call.kind;
-    if !may(peer.role, kind) {
-        let why = format!("{peer} is not authorized to send request kind {kind} to an agent");
-        return Err(Refused { code: RefusedCode::NotAllowed, why });
-    }
-    let extent = match (peer.role, kind) {
-        (Role::Metadata, _) => return Ok(None),
-        (Role::Client | Role::Replicator, kind::PUT) => Some(decode::<PutCall>(&call.head)?.put()?.id.extent),
-        (Role::Client | Role::Replicator, kind::READ) => {
-            Some(fragment_id(&decode::<ReadCall>(&call.head)?.id)?.extent)
-        }
-        (Role::Client | Role::Replicator, kind::BUCKET_READ) => Some(gateway::extent_of(&call.head)?),
+/// The volume whose data a call other than READ moves.
+fn volume_of(call: &Message) -> Result<Option<VolumeId>, Refused> {
+    Ok(match call.kind {
+        kind::PUT => Some(decode::<PutCall>(&call.head)?.put()?.id.extent.volume),
+        kind::BUCKET_READ => Some(gateway::extent_of(&call.head)?.volume),
         _ => None,
-    };
-    Ok(Some(Claim {
+    })
+}
+
+/// What the leader must confirm before a call is served; `None` for the metadata service's own calls.
+fn claim(peer: &Arc<Name>, kind: u16, volume: Option<VolumeId>) -> Option<Claim> {
+    (peer.role != Role::Metadata).then(|| Claim {
         peer: Arc::clone(peer),
-        volume: extent.map(|id| id.volume),
+        volume: volume.filter(|_| matches!(peer.role, Role::Client | Role::Replicator)),
         only_reads: matches!(kind, kind::READ | kind::BUCKET_READ),
-    }))
+    })
 }
 
 impl Serve for AgentServer {
@@ -356,7 +372,7 @@ impl Serve for AgentServer {
         let is_write = matches!(kind, kind::PUT | kind::REPLACE | kind::FETCH | kind::RECODE | kind::DELETE);
         let writes = is_write.then(|| Arc::clone(&self.writes));
         Box::pin(async move {
-            let done = doing.await?;
+            let done = doing?.await?;
             if let Some(writes) = writes {
                 writes.fetch_add(1, Ordering::Relaxed);
             }

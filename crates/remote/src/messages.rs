@@ -1,5 +1,7 @@
 //! The heads of RPC messages, in protobuf: an older release skips the fields that a newer one adds.
 
+pub(crate) mod reads;
+
 use std::net::SocketAddr;
 
 use prost::Message;
@@ -72,6 +74,9 @@ pub(crate) struct PutCall {
     pub block_crcs: Vec<u32>,
     #[prost(fixed32, tag = "6")]
     pub content_crc: u32,
+    /// The caller understands [`PutDone::is_busy`].
+    #[prost(bool, tag = "7")]
+    pub retries_if_busy: bool,
 }
 
 impl PutCall {
@@ -83,6 +88,7 @@ impl PutCall {
             stored_len: put.stored_len,
             block_crcs: put.block_crcs,
             content_crc: put.content_crc,
+            retries_if_busy: false,
         }
     }
 
@@ -105,6 +111,9 @@ pub(crate) struct PutDone {
     /// The free bytes of the disk after the put. Release 0.1 does not send it.
     #[prost(uint64, optional, tag = "2")]
     pub free: Option<u64>,
+    /// Nothing was stored, because too many puts wait for the disk.
+    #[prost(bool, tag = "3")]
+    pub is_busy: bool,
 }
 
 /// Of FETCH.
@@ -183,28 +192,6 @@ pub(crate) struct FenceCall {
     pub group: u32,
     #[prost(uint32, tag = "3")]
     pub epoch: u32,
-}
-
-/// Of READ, with a range, and of CHECK.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct ReadCall {
-    #[prost(bytes = "vec", tag = "1")]
-    pub disk: Vec<u8>,
-    #[prost(bytes = "vec", tag = "2")]
-    pub id: Vec<u8>,
-    #[prost(uint32, tag = "3")]
-    pub start: u32,
-    #[prost(uint32, tag = "4")]
-    pub end: u32,
-}
-
-/// The range of the requested bytes in the bulk.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct ReadDone {
-    #[prost(uint32, tag = "1")]
-    pub start: u32,
-    #[prost(uint32, tag = "2")]
-    pub end: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -450,6 +437,9 @@ pub(crate) struct NodeHead {
     pub name: String,
     #[prost(string, tag = "2")]
     pub at: String,
+    /// Empty for none.
+    #[prost(string, tag = "3")]
+    pub zone: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -489,6 +479,9 @@ pub(crate) struct MapDone {
     pub is_delta: bool,
     #[prost(message, repeated, tag = "13")]
     pub deltas: Vec<MapDelta>,
+    /// Whether encrypted volumes and shared mounts should use the intent log too.
+    #[prost(bool, tag = "20")]
+    pub extended_intents: bool,
 }
 
 /// The answer to HEAT.

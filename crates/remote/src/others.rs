@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use identity::Credentials;
-use rpc::Limits;
+use rpc::{ExtraLanes, Limits};
 use store::{FragmentStore, StoreAddress};
 
 use crate::agent_link::AgentLink;
@@ -12,6 +12,9 @@ use crate::remote_store::{RemoteStore, Said};
 
 /// The capacity of the LRU cache of connections.
 const KEPT: usize = 16;
+
+/// The extra connections of a link to another agent. A rebuild reads from many agents, so it needs fewer than a client.
+const EXTRA_LANES: usize = 2;
 
 /// An LRU cache of connections to other agents.
 pub(crate) struct PeerAgents {
@@ -23,6 +26,7 @@ pub(crate) struct PeerAgents {
 
 impl PeerAgents {
     pub(crate) fn new(who: Arc<Credentials>, limits: Limits) -> PeerAgents {
+        let limits = Limits { extra_lanes: ExtraLanes::at_most(EXTRA_LANES), ..limits };
         PeerAgents { who, limits, links: Mutex::default() }
     }
 

@@ -1,5 +1,8 @@
 //! The fragment store of a disk on another node, over RPC.
 
+mod calls;
+mod reads;
+
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -7,8 +10,7 @@ use std::time::{Duration, Instant};
 use device::{IoError, IoVec};
 use heat::Temperature;
 use prost::Message as Head;
-use request_id::{RequestId, warn_limited};
-use rpc::{CallError, Message};
+use rpc::Message;
 use store::{
     Checked, DeleteError, DiskId, Fetch, FetchError, FragmentInfo, FragmentStore, GroupUsage, ListError, Put,
     PutAck, PutError, ReadError, Recode, Source, Space, StoreAddress, StoreFuture, Verified, recode_through,
@@ -16,23 +18,21 @@ use store::{
 };
 use types::{Epoch, FragmentId, GroupId};
 
+use self::calls::{DiskLink, Wrong};
 use crate::agent_link::AgentLink;
-use crate::failure::Failure;
 use crate::free_space::Observed;
 use crate::gateway::RemoteGateway;
 use crate::kind;
+use crate::messages::reads::ReadCall;
 use crate::messages::{
     CheckDone, FenceCall, FetchCall, FetchDone, GrowCall, GrowDone, HaveDone, HeatDone, IdsCall, KnownGroup,
-    ListCall, ListDone, PutCall, PutDone, ReadCall, ReadDone, UsageCall, UsageDone, decode, fragment_id,
+    ListCall, ListDone, UsageCall, UsageDone, fragment_id,
 };
 use crate::recode::RecodeCall;
 
 /// The heartbeat timeout of a node during a call; heartbeats come each second. After it the caller fails over to another copy or
 /// group. A disk that is only slow does not time out.
 pub(crate) const SILENCE: Duration = Duration::from_millis(2500);
-
-/// A read of more bytes than this is sent with the large calls, so that small ones do not wait for it.
-const SMALL: u32 = 64 << 10;
 
 /// The feature level from which agents answer USAGE.
 const WITH_USAGE: u32 = 1;
@@ -51,19 +51,13 @@ pub(crate) struct Said {
 /// The client of a disk on another node.
 pub(crate) struct RemoteStore {
     disk: DiskId,
-    link: Arc<AgentLink>,
+    to: DiskLink,
     said: Arc<Mutex<Said>>,
     /// Only a client uses it.
     observed: Arc<Mutex<Observed>>,
     /// In a client the disk counts as failed while its node is silent, and nothing is deleted. The placement driver, which decides
     /// for all, has timeouts of its own.
     is_for_client: bool,
-}
-
-/// Why a call failed: an error of the disk, or no answer.
-enum Wrong {
-    Failed(Failure),
-    Silent,
 }
 
 impl RemoteStore {
@@ -77,7 +71,8 @@ impl RemoteStore {
     }
 
     fn with(disk: DiskId, link: Arc<AgentLink>, said: Said, is_for_client: bool) -> RemoteStore {
-        RemoteStore { disk, link, said: Arc::new(Mutex::new(said)), observed: Arc::default(), is_for_client }
+        let to = DiskLink::new(disk, link);
+        RemoteStore { disk, to, said: Arc::new(Mutex::new(said)), observed: Arc::default(), is_for_client }
     }
 
     /// Updates the report of its node.
@@ -108,18 +103,16 @@ impl RemoteStore {
 
     /// The connection to its node.
     pub(crate) fn link(&self) -> &Arc<AgentLink> {
-        &self.link
+        &self.to.link
     }
 
-    /// Sends a call, and decodes the head of the answer. All calls of a store are idempotent, and may be repeated.
+    /// Sends a call, and decodes the head of the answer.
     fn ask<T: Head + Default>(
         &self,
         kind: u16,
         head: Vec<u8>,
-        bulk: IoVec,
     ) -> impl Future<Output = Result<(T, IoVec), Wrong>> + Send + use<T> {
-        let call = Message { kind, head, bulk };
-        self.send(call, false)
+        self.to.send(Message { kind, head, bulk: IoVec::new() }, 0)
     }
 
     fn ask_to_delete(&self, call: IdsCall) -> StoreFuture<Result<(), DeleteError>> {
@@ -127,74 +120,8 @@ impl RemoteStore {
             // The node would refuse. Clients report their garbage to the metadata service instead.
             return Box::pin(std::future::ready(Err(DeleteError::Io(IoError::Gone))));
         }
-        let asked = self.ask::<()>(kind::DELETE, call.encode_to_vec(), IoVec::new());
+        let asked = self.ask::<()>(kind::DELETE, call.encode_to_vec());
         Box::pin(async move { asked.await.map(|_| ()).map_err(Wrong::delete) })
-    }
-
-    /// Sends a call and decodes its answer. `is_large`: whether a large answer is expected.
-    fn send<T: Head + Default>(
-        &self,
-        message: Message,
-        is_large: bool,
-    ) -> impl Future<Output = Result<(T, IoVec), Wrong>> + Send + use<T> {
-        let (disk, call, request_id) = (self.disk, kind::name(message.kind), RequestId::current_or_new());
-        let asked = request_id.during(|| self.link.call(message, is_large));
-        async move {
-            let answer = match asked.await {
-                Ok(answer) => answer,
-                Err(error) => {
-                    match error {
-                        CallError::Refused(_) | CallError::TooLarge(_) => {
-                            tracing::error!(%request_id, %disk, %error, "a disk's node refused a request")
-                        }
-                        _ => tracing::debug!(%disk, %error, "a disk is not responding"),
-                    }
-                    return Err(Wrong::Silent);
-                }
-            };
-            let unreadable = |error| {
-                tracing::error!(%disk, %error, "cannot decode the response from a disk's node");
-                Wrong::Silent
-            };
-            match answer.kind {
-                kind::FAILED => {
-                    let failure: Failure = decode(&answer.head).map_err(unreadable)?;
-                    warn_limited!(%request_id, call, %disk, error = failure.describe(), "a remote disk returned an error");
-                    Err(Wrong::Failed(failure))
-                }
-                _ => Ok((decode(&answer.head).map_err(unreadable)?, answer.bulk)),
-            }
-        }
-    }
-}
-
-impl Wrong {
-    fn io(self) -> IoError {
-        match self {
-            Wrong::Failed(failure) => failure.io(),
-            Wrong::Silent => IoError::Gone,
-        }
-    }
-
-    fn delete(self) -> DeleteError {
-        match self {
-            Wrong::Failed(failure) => failure.delete(),
-            Wrong::Silent => DeleteError::Io(IoError::Gone),
-        }
-    }
-
-    fn put(self, id: FragmentId) -> PutError {
-        match self {
-            Wrong::Failed(failure) => failure.put(id),
-            Wrong::Silent => PutError::Io(IoError::Gone),
-        }
-    }
-
-    fn read(self, id: FragmentId) -> ReadError {
-        match self {
-            Wrong::Failed(failure) => failure.read(id),
-            Wrong::Silent => ReadError::Io(IoError::Gone),
-        }
     }
 }
 
@@ -212,7 +139,7 @@ impl RemoteStore {
         id: FragmentId,
         from: FragmentId,
     ) -> StoreFuture<Result<(), FetchError>> {
-        let asked = self.ask::<FetchDone>(kind, call, IoVec::new());
+        let asked = self.ask::<FetchDone>(kind, call);
         Box::pin(async move {
             let (done, _) = asked.await.map_err(|wrong| FetchError::Put(wrong.put(id)))?;
             match done {
@@ -226,20 +153,17 @@ impl RemoteStore {
 
 impl FragmentStore for RemoteStore {
     fn put(&self, put: Put, data: IoVec) -> StoreFuture<Result<PutAck, PutError>> {
-        let id = put.id;
-        let asked = self.ask::<PutDone>(kind::PUT, PutCall::new(self.disk, put).encode_to_vec(), data);
-        let observe = self.observer();
+        let (asked, observe) = (self.to.put(kind::PUT, put, data), self.observer());
         Box::pin(async move {
-            let (done, _) = asked.await.map_err(|wrong| wrong.put(id))?;
+            let done = asked.await?;
             observe(done.free);
             Ok(if done.already { PutAck::AlreadyHave } else { PutAck::Stored })
         })
     }
 
     fn replace(&self, put: Put, data: IoVec) -> StoreFuture<Result<(), PutError>> {
-        let id = put.id;
-        let asked = self.ask::<PutDone>(kind::REPLACE, PutCall::new(self.disk, put).encode_to_vec(), data);
-        Box::pin(async move { asked.await.map(|_| ()).map_err(|wrong| wrong.put(id)) })
+        let asked = self.to.put(kind::REPLACE, put, data);
+        Box::pin(async move { asked.await.map(drop) })
     }
 
     fn fetch(
@@ -262,42 +186,37 @@ impl FragmentStore for RemoteStore {
     }
 
     fn place(&self) -> Option<StoreAddress> {
-        Some(StoreAddress { at: self.link.address()?, disk: self.disk })
+        Some(StoreAddress { at: self.to.link.address()?, disk: self.disk })
     }
 
     fn fence(&self, group: GroupId, epoch: Epoch) -> StoreFuture<Result<(), IoError>> {
         let call = FenceCall { disk: self.disk.0.to_vec(), group: group.0, epoch: epoch.0 };
-        let asked = self.ask::<()>(kind::FENCE, call.encode_to_vec(), IoVec::new());
+        let asked = self.ask::<()>(kind::FENCE, call.encode_to_vec());
         Box::pin(async move { asked.await.map(|_| ()).map_err(Wrong::io) })
     }
 
     fn has_failed(&self) -> bool {
-        self.said().failed || self.is_for_client && self.link.is_silent()
+        self.said().failed || self.is_for_client && self.to.link.is_silent()
     }
 
     fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {
-        let call = ReadCall {
-            disk: self.disk.0.to_vec(),
-            id: id.to_bytes().to_vec(),
-            start: range.start,
-            end: range.end,
-        };
-        let message = Message { kind: kind::READ, head: call.encode_to_vec(), bulk: IoVec::new() };
-        let asked = self.send::<ReadDone>(message, call.end.saturating_sub(call.start) > SMALL);
-        Box::pin(async move {
-            let (done, blocks) = asked.await.map_err(|wrong| wrong.read(id))?;
-            let range = done.start as usize..done.end as usize;
-            let bytes = blocks.iter().map(|block| block.len()).sum::<usize>();
-            if range.start > range.end || range.end > bytes {
-                return Err(ReadError::Io(IoError::Gone));
-            }
-            Ok(Verified { blocks, range })
-        })
+        Box::pin(self.to.read((id, range), false))
+    }
+
+    fn read_background(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {
+        Box::pin(self.to.read((id, range), true))
+    }
+
+    fn read_many(
+        &self,
+        reads: Vec<(FragmentId, Range<u32>)>,
+    ) -> StoreFuture<Vec<Result<Verified, ReadError>>> {
+        Box::pin(self.to.read_many(&reads))
     }
 
     fn check(&self, id: FragmentId) -> StoreFuture<Result<Checked, ReadError>> {
-        let call = ReadCall { disk: self.disk.0.to_vec(), id: id.to_bytes().to_vec(), start: 0, end: 0 };
-        let asked = self.ask::<CheckDone>(kind::CHECK, call.encode_to_vec(), IoVec::new());
+        let call = ReadCall::new(self.disk, &(id, 0..0), &[]);
+        let asked = self.ask::<CheckDone>(kind::CHECK, call.encode_to_vec());
         Box::pin(async move {
             let (done, _) = asked.await.map_err(|wrong| wrong.read(id))?;
             Ok(Checked { stored_len: done.stored_len, content_crc: done.content_crc })
@@ -305,7 +224,7 @@ impl FragmentStore for RemoteStore {
     }
 
     fn temperatures(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<Temperature>, ListError>> {
-        let asked = self.ask::<HeatDone>(kind::HEAT, ids_call(self.disk, &ids).encode_to_vec(), IoVec::new());
+        let asked = self.ask::<HeatDone>(kind::HEAT, ids_call(self.disk, &ids).encode_to_vec());
         Box::pin(async move {
             let (done, _) = asked.await.map_err(|wrong| ListError::Io(wrong.io()))?;
             let all = [Temperature::Cold, Temperature::Warm, Temperature::Hot];
@@ -314,12 +233,12 @@ impl FragmentStore for RemoteStore {
     }
 
     fn gateway(self: Arc<Self>) -> Option<Arc<dyn store::Gateway>> {
-        Some(Arc::new(RemoteGateway(Arc::clone(&self.link))))
+        Some(Arc::new(RemoteGateway(Arc::clone(&self.to.link))))
     }
 
     fn have(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<bool>, ListError>> {
         let count = ids.len();
-        let asked = self.ask::<HaveDone>(kind::HAVE, ids_call(self.disk, &ids).encode_to_vec(), IoVec::new());
+        let asked = self.ask::<HaveDone>(kind::HAVE, ids_call(self.disk, &ids).encode_to_vec());
         Box::pin(async move {
             let (done, _) = asked.await.map_err(|wrong| ListError::Io(wrong.io()))?;
             let right = done.have.len() == count;
@@ -339,7 +258,7 @@ impl FragmentStore for RemoteStore {
             after: after.map(|id| id.to_bytes().to_vec()),
             max: u32::try_from(max).unwrap_or(u32::MAX),
         };
-        let asked = self.ask::<ListDone>(kind::LIST, call.encode_to_vec(), IoVec::new());
+        let asked = self.ask::<ListDone>(kind::LIST, call.encode_to_vec());
         Box::pin(async move {
             let (done, _) = asked.await.map_err(|wrong| ListError::Io(wrong.io()))?;
             let info = |one: crate::messages::Fragment| {
@@ -356,7 +275,7 @@ impl FragmentStore for RemoteStore {
             return Box::pin(std::future::ready(Err(ListError::Io(IoError::Gone))));
         }
         let call = UsageCall { disk: self.disk.0.to_vec() };
-        let asked = self.ask::<UsageDone>(kind::USAGE, call.encode_to_vec(), IoVec::new());
+        let asked = self.ask::<UsageDone>(kind::USAGE, call.encode_to_vec());
         Box::pin(async move {
             let (done, _) = asked.await.map_err(|wrong| ListError::Io(wrong.io()))?;
             Ok(done.groups.into_iter().map(GroupUsage::from).collect())
@@ -387,7 +306,7 @@ impl FragmentStore for RemoteStore {
 
     fn grow(&self) -> StoreFuture<bool> {
         let call = GrowCall { disk: self.disk.0.to_vec() };
-        let asked = self.ask::<GrowDone>(kind::GROW, call.encode_to_vec(), IoVec::new());
+        let asked = self.ask::<GrowDone>(kind::GROW, call.encode_to_vec());
         let (said, observe) = (Arc::clone(&self.said), self.observer());
         Box::pin(async move {
             let Ok((done, _)) = asked.await else { return false };

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use request_id::RequestId;
 use tokio::sync::oneshot;
 
+use crate::lane::Load;
 use crate::message::{CallError, Message, Refused, Repeat};
+use crate::share::Admitted;
 use crate::transports::Transport;
 
 /// How a call ends.
@@ -19,8 +21,17 @@ pub(crate) struct Calls {
     open: BTreeMap<u64, Call>,
     /// Those of `open` that this connection has not carried yet, by the transport that will. The oldest goes first.
     unsent: [BTreeSet<u64>; 2],
+    /// Calls of a [`Share`](crate::Share) that the peer is still working on, although their callers have gone.
+    abandoned: BTreeMap<u64, (Transport, Charge)>,
     has_rdma: bool,
     ended: bool,
+}
+
+/// What a call counts against while it is in flight.
+#[derive(Default)]
+pub(crate) struct Charge {
+    pub _load: Option<Load>,
+    pub admitted: Option<Arc<Admitted>>,
 }
 
 struct Call {
@@ -32,6 +43,7 @@ struct Call {
     /// Some connection has carried it, or a part of it.
     sent: bool,
     answer: oneshot::Sender<Answer>,
+    charge: Charge,
 }
 
 impl Calls {
@@ -41,14 +53,17 @@ impl Calls {
         message: Arc<Message>,
         request_id: RequestId,
         repeat: Repeat,
+        charge: Charge,
     ) -> Result<(u64, Transport, oneshot::Receiver<Answer>), CallError> {
         if self.ended {
             return Err(CallError::NotSent);
         }
         let (answer, later) = oneshot::channel();
         self.last += 1;
-        let transport = if self.has_rdma && repeat.allows_rdma() { Transport::Rdma } else { Transport::Tcp };
-        self.open.insert(self.last, Call { message, request_id, repeat, transport, sent: false, answer });
+        let transport =
+            if self.has_rdma && repeat.survives_loss() { Transport::Rdma } else { Transport::Tcp };
+        self.open
+            .insert(self.last, Call { message, request_id, repeat, transport, sent: false, answer, charge });
         self.unsent[transport as usize].insert(self.last);
         Ok((self.last, transport, later))
     }
@@ -61,6 +76,15 @@ impl Calls {
         Some((number, call.request_id, call.message.clone()))
     }
 
+    /// The number of calls that wait for an answer.
+    pub(crate) fn in_flight(&self) -> usize {
+        self.open.len()
+    }
+
+    pub(crate) fn has_rdma(&self) -> bool {
+        self.has_rdma
+    }
+
     /// The number of the last call, unless a call is in flight.
     pub(crate) fn idle_after(&self) -> Option<u64> {
         self.open.is_empty().then_some(self.last)
@@ -68,7 +92,7 @@ impl Calls {
 
     /// Whether a call is waiting for its answer, and would have used RDMA.
     pub(crate) fn allows_rdma(&self, number: u64) -> bool {
-        self.open.get(&number).is_some_and(|call| call.repeat.allows_rdma())
+        self.open.get(&number).is_some_and(|call| call.repeat.survives_loss())
     }
 
     /// New calls use RDMA if they may.
@@ -80,6 +104,7 @@ impl Calls {
     pub(crate) fn rdma_lost(&mut self) {
         self.has_rdma = false;
         self.unsent[Transport::Rdma as usize].clear();
+        self.abandoned.retain(|_, (transport, _)| *transport == Transport::Tcp);
         for (number, call) in self.open.iter_mut().filter(|(_, call)| call.transport == Transport::Rdma) {
             call.transport = Transport::Tcp;
             self.unsent[Transport::Tcp as usize].insert(*number);
@@ -88,6 +113,7 @@ impl Calls {
 
     /// Ends a call by its answer. One without a waiting caller is dropped: it may have gone.
     pub(crate) fn answered(&mut self, number: u64, answer: Result<Message, Refused>) {
+        self.abandoned.remove(&number);
         self.end(number, answer.map_err(CallError::Refused));
     }
 
@@ -100,7 +126,10 @@ impl Calls {
 
     /// Its caller waits no more.
     pub(crate) fn forget(&mut self, number: u64) {
-        self.remove(number);
+        let is_unsent = self.unsent.iter().any(|unsent| unsent.contains(&number));
+        if let Some(call) = self.remove(number).filter(|call| !is_unsent && call.charge.admitted.is_some()) {
+            self.abandoned.insert(number, (call.transport, call.charge));
+        }
     }
 
     /// What was sent is sent again over the next connection, or lost.
@@ -109,6 +138,7 @@ impl Calls {
             self.end(number, Err(CallError::Lost));
         }
         self.rdma_lost();
+        self.abandoned.clear();
         self.unsent[Transport::Tcp as usize] = self.open.keys().copied().collect();
     }
 
@@ -123,6 +153,7 @@ impl Calls {
     pub(crate) fn end_all(&mut self) {
         self.ended = true;
         self.unsent = Default::default();
+        self.abandoned.clear();
         for call in std::mem::take(&mut self.open).into_values() {
             let why = if call.sent { CallError::Lost } else { CallError::NotSent };
             let _ = call.answer.send(Err(why));
@@ -154,7 +185,7 @@ mod tests {
 
     use request_id::RequestId;
 
-    use super::Calls;
+    use super::{Calls, Charge};
     use crate::message::Repeat::{Once, UntilAnswered, WhileHeard, Within};
     use crate::message::{CallError, Message};
     use crate::transports::Transport::{Rdma, Tcp};
@@ -166,11 +197,14 @@ mod tests {
     #[test]
     fn a_lost_connection_repeats_or_tells() {
         let mut calls = Calls::default();
-        let (again, _, mut again_later) = calls.add(message(), RequestId::generate(), UntilAnswered).unwrap();
-        let (.., mut once_later) = calls.add(message(), RequestId::generate(), Once).unwrap();
+        let (again, _, mut again_later) =
+            calls.add(message(), RequestId::generate(), UntilAnswered, Charge::default()).unwrap();
+        let (.., mut once_later) =
+            calls.add(message(), RequestId::generate(), Once, Charge::default()).unwrap();
         assert_eq!(calls.next(Tcp).map(|(number, ..)| number), Some(again));
         assert!(calls.next(Tcp).is_some() && calls.next(Tcp).is_none());
-        let (waits, _, mut waits_later) = calls.add(message(), RequestId::generate(), Once).unwrap();
+        let (waits, _, mut waits_later) =
+            calls.add(message(), RequestId::generate(), Once, Charge::default()).unwrap();
         calls.connection_lost();
         assert_eq!(once_later.try_recv().unwrap().unwrap_err(), CallError::Lost);
         assert_eq!(calls.next(Tcp).map(|(number, ..)| number), Some(again), "the oldest goes first");
@@ -183,8 +217,9 @@ mod tests {
     #[test]
     fn a_call_that_may_be_sent_once_fails_without_a_connection() {
         let mut calls = Calls::default();
-        let (.., mut once) = calls.add(message(), RequestId::generate(), Once).unwrap();
-        let (.., mut again) = calls.add(message(), RequestId::generate(), UntilAnswered).unwrap();
+        let (.., mut once) = calls.add(message(), RequestId::generate(), Once, Charge::default()).unwrap();
+        let (.., mut again) =
+            calls.add(message(), RequestId::generate(), UntilAnswered, Charge::default()).unwrap();
         calls.unreachable();
         assert_eq!(once.try_recv().unwrap().unwrap_err(), CallError::NotSent);
         assert!(again.try_recv().is_err(), "it waits for a connection");
@@ -193,7 +228,7 @@ mod tests {
         calls.end_all();
         assert_eq!(again.try_recv().unwrap().unwrap_err(), CallError::Lost, "a connection had carried it");
         assert_eq!(
-            calls.add(message(), RequestId::generate(), UntilAnswered).unwrap_err(),
+            calls.add(message(), RequestId::generate(), UntilAnswered, Charge::default()).unwrap_err(),
             CallError::NotSent
         );
     }
@@ -204,17 +239,17 @@ mod tests {
         let sent = |calls: &mut Calls, transport| -> Vec<u64> {
             std::iter::from_fn(|| calls.next(transport).map(|(number, ..)| number)).collect()
         };
-        calls.add(message(), RequestId::generate(), UntilAnswered).unwrap();
+        calls.add(message(), RequestId::generate(), UntilAnswered, Charge::default()).unwrap();
         calls.rdma_connected();
         for repeat in [UntilAnswered, Once, WhileHeard(span), Within(span)] {
-            calls.add(message(), RequestId::generate(), repeat).unwrap();
+            calls.add(message(), RequestId::generate(), repeat, Charge::default()).unwrap();
         }
         assert_eq!((sent(&mut calls, Tcp), sent(&mut calls, Rdma)), (vec![1, 3, 5], vec![2, 4]));
-        calls.add(message(), RequestId::generate(), UntilAnswered).unwrap();
+        calls.add(message(), RequestId::generate(), UntilAnswered, Charge::default()).unwrap();
         calls.rdma_lost();
         assert_eq!((sent(&mut calls, Tcp), sent(&mut calls, Rdma)), (vec![2, 4, 6], vec![]));
         calls.rdma_connected();
-        calls.add(message(), RequestId::generate(), UntilAnswered).unwrap();
+        calls.add(message(), RequestId::generate(), UntilAnswered, Charge::default()).unwrap();
         calls.connection_lost();
         assert_eq!((sent(&mut calls, Tcp), sent(&mut calls, Rdma)), (vec![1, 2, 4, 5, 6, 7], vec![]));
     }
@@ -223,7 +258,8 @@ mod tests {
     fn nothing_is_left_of_what_is_forgotten() {
         let mut calls = Calls::default();
         for _ in 0..100 {
-            let (number, _, _later) = calls.add(message(), RequestId::generate(), UntilAnswered).unwrap();
+            let (number, _, _later) =
+                calls.add(message(), RequestId::generate(), UntilAnswered, Charge::default()).unwrap();
             calls.forget(number);
         }
         assert!(calls.open.is_empty() && calls.unsent.iter().all(|unsent| unsent.is_empty()));

@@ -20,9 +20,10 @@ use crate::liveness::{Liveness, Pings};
 use crate::message::{Message, Refused, RefusedCode, SMALL_MAX, Serve};
 use crate::rejected::Rejection;
 use crate::room::{Held, Room};
+use crate::socket::Socket;
 use crate::transports::{self, Accepted, Transport};
 use crate::upgrade::server::{self, Offers, Requests};
-use crate::wire::{Broken, Reader, Socket, Writer};
+use crate::wire::{Broken, Reader, Writer};
 
 /// So many small answers go before a large one that waits.
 const SMALL_IN_A_ROW: u32 = 16;
@@ -105,10 +106,12 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite>(
     let (small, small_answers) = mpsc::channel(calls);
     let (large, large_answers) = mpsc::channel(calls);
     let caller = Arc::new(Caller { shared, what, peer, room: Room::new(bytes), small, large });
+    let places = Arc::new(Semaphore::new(calls));
+    let in_flight = || calls - places.available_permits();
     // Dropping any of them is safe: the connection ends with all.
     let Err(why) = tokio::select! {
-        end = take_calls(Reader::new(from, &pulse, silence), &pulse, caller, calls, requests) => end,
-        end = answer(Writer::new(to), small_answers, large_answers, ping_every, offers) => end,
+        end = take_calls(Reader::new(from, &pulse, silence), &pulse, caller, &places, requests) => end,
+        end = answer(Writer::new(to), small_answers, large_answers, in_flight, ping_every, offers) => end,
         () = pulse.stops(silence) => Err(Broken::Silent),
     };
     why
@@ -118,11 +121,10 @@ async fn take_calls<R: AsyncRead + Unpin>(
     mut reader: Reader<'_, R>,
     pulse: &Liveness,
     caller: Arc<Caller>,
-    calls: usize,
+    places: &Arc<Semaphore>,
     requests: Option<Requests>,
 ) -> Result<Infallible, Broken> {
     let transport = Transport::with_control(requests.is_some());
-    let places = Arc::new(Semaphore::new(calls));
     reader.hello().await?;
     loop {
         let begun = reader.begin().await?;
@@ -201,6 +203,7 @@ async fn answer<W: AsyncWrite + Unpin>(
     mut writer: Writer<W>,
     mut small: mpsc::Receiver<Outgoing>,
     mut large: mpsc::Receiver<Outgoing>,
+    calls_in_flight: impl Fn() -> usize,
     ping_every: Duration,
     mut offers: Option<Offers>,
 ) -> Result<Infallible, Broken> {
@@ -209,6 +212,12 @@ async fn answer<W: AsyncWrite + Unpin>(
     let mut in_a_row = 0;
     writer.hello().await?;
     loop {
+        if small.is_empty() && large.is_empty() {
+            if writer.waits_for_more(calls_in_flight()).await {
+                continue;
+            }
+            writer.flush().await?;
+        }
         // The senders live as long as the reading half, so there is always something to wait for.
         let next = poll_fn(|cx| {
             let order = match in_a_row < SMALL_IN_A_ROW {
@@ -236,7 +245,7 @@ async fn answer<W: AsyncWrite + Unpin>(
         };
         in_a_row = if answer.is_small() { in_a_row + 1 } else { 0 };
         transports::count(transport, answer.bytes, 0);
-        writer.message(answer.what, answer.call, None, &answer.message).await?;
+        writer.push(answer.what, answer.call, None, &answer.message).await?;
         pings.postpone();
     }
 }

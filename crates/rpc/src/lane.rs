@@ -1,24 +1,25 @@
 //! One connection of a link, which reconnects with backoff, and the calls that go over it.
 
+mod carry;
+
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use identity::Role;
 use rdma::Window;
 use request_id::RequestId;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, Semaphore, watch};
 
-use crate::calls::Calls;
-use crate::frame::{What, code_from_wire};
-use crate::liveness::{Liveness, Pings};
-use crate::message::{CallError, Message, Refused, RefusedCode, Repeat};
-use crate::peer::{CONNECT_WITHIN, ConnectError, Connected, Peer, find};
-use crate::transports::{LaneState, Transport};
-use crate::upgrade::client::{Control, Upgrade};
-use crate::wire::{Broken, Reader, Socket, Writer};
+use crate::calls::{Calls, Charge};
+use crate::liveness::Liveness;
+use crate::message::{CallError, Message, Repeat};
+use crate::peer::{CONNECT_WITHIN, ConnectError, Peer, find};
+use crate::share::Admitted;
+use crate::transports::{Counters, LaneState, Transport};
+use crate::wire::Broken;
 
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -28,6 +29,9 @@ const SEEK_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// A connection that lived as long was a good one: the backoff begins anew.
 const GOOD_LIFE: Duration = Duration::from_secs(1);
+
+/// How long a link opens no extra lane after one has failed.
+const EXTRA_PAUSE: Duration = Duration::from_secs(5);
 
 /// What callers and the connection's task share.
 pub(crate) struct Lane {
@@ -47,17 +51,46 @@ pub(crate) struct Lane {
     connected: watch::Sender<bool>,
     /// Why one side refuses the other's certificate, since the last attempt to connect.
     mistrust: watch::Sender<Option<String>>,
-    on_demand: Option<OnDemand>,
+    kind: Kind,
+    /// The bytes of large calls in flight and of their expected answers.
+    load: AtomicUsize,
+    /// The bytes of all lanes of the link.
+    pub traffic: Arc<Counters>,
     /// Ends the current connection.
     reconnect: Notify,
 }
 
-/// Makes a lane connect only while it has calls.
-pub(crate) struct OnDemand {
-    /// The connection closes after one whole period of this length without a call in flight.
-    pub idle: Duration,
-    /// The link's other lane, which finds the peer and shows that it is alive.
-    pub lasting: Arc<Lane>,
+/// When a lane has a connection. One with `idle` closes it after one whole period of that length without a call in flight.
+pub(crate) enum Kind {
+    /// Always.
+    Lasting,
+    /// While it has calls. `lasting` is the link's lane that finds the peer and shows that it is alive.
+    OnDemand { idle: Duration, lasting: Arc<Lane> },
+    /// Once, to take load from the lane `first`.
+    Extra { idle: Duration, first: Arc<Lane> },
+}
+
+/// Bytes that count as a lane's load until this is dropped.
+pub(crate) struct Load {
+    lane: Arc<Lane>,
+    bytes: usize,
+}
+
+impl Load {
+    pub(crate) fn new(lane: &Arc<Lane>, bytes: usize) -> Load {
+        lane.load.fetch_add(bytes, Ordering::Relaxed);
+        Load { lane: lane.clone(), bytes }
+    }
+
+    pub(crate) fn lane(&self) -> Arc<Lane> {
+        self.lane.clone()
+    }
+}
+
+impl Drop for Load {
+    fn drop(&mut self) {
+        self.lane.load.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
 }
 
 /// Forgets its call when dropped.
@@ -93,7 +126,7 @@ impl fmt::Display for Lane {
 }
 
 impl Lane {
-    pub(crate) fn new(peer: &Peer, window: Window, on_demand: Option<OnDemand>) -> Arc<Lane> {
+    pub(crate) fn new(peer: &Peer, window: Window, kind: Kind, traffic: Arc<Counters>) -> Arc<Lane> {
         Arc::new(Lane {
             role: peer.role,
             to: peer.to.clone(),
@@ -105,7 +138,9 @@ impl Lane {
             state: LaneState::default(),
             connected: watch::Sender::new(false),
             mistrust: watch::Sender::default(),
-            on_demand,
+            kind,
+            load: AtomicUsize::new(0),
+            traffic,
             reconnect: Notify::new(),
         })
     }
@@ -118,6 +153,26 @@ impl Lane {
         self.connected.subscribe()
     }
 
+    pub(crate) fn is_connected(&self) -> bool {
+        *self.connected.borrow()
+    }
+
+    pub(crate) fn has_rdma(&self) -> bool {
+        self.calls().has_rdma()
+    }
+
+    pub(crate) fn is_extra(&self) -> bool {
+        matches!(self.kind, Kind::Extra { .. })
+    }
+
+    fn is_on_demand(&self) -> bool {
+        matches!(self.kind, Kind::OnDemand { .. })
+    }
+
+    pub(crate) fn load(&self) -> usize {
+        self.load.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn heard(&self) -> Option<Duration> {
         self.pulse.since()
     }
@@ -125,12 +180,15 @@ impl Lane {
     /// Waits for a place, then for the answer.
     pub(crate) async fn call(
         &self,
-        message: Message,
+        message: Arc<Message>,
         request_id: RequestId,
         repeat: Repeat,
+        load: Option<Load>,
+        admitted: Option<Arc<Admitted>>,
     ) -> Result<Message, CallError> {
         let _place = self.places.acquire().await.map_err(|_| CallError::NotSent)?;
-        let (number, transport, answer) = self.calls().add(Arc::new(message), request_id, repeat)?;
+        let charge = Charge { _load: load, admitted };
+        let (number, transport, answer) = self.calls().add(message, request_id, repeat, charge)?;
         let _waiting = Waiting { lane: self, number };
         self.more[transport as usize].notify_one();
         answer.await.unwrap_or(Err(CallError::Lost))
@@ -150,6 +208,26 @@ impl Lane {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Connects once, and carries calls until the connection is idle or lost. That ends all calls.
+    pub(crate) async fn run_extra(self: Arc<Lane>, mut peer: Peer) {
+        let ending = Ending(self.clone());
+        let Some(address) = *peer.to.borrow_and_update() else { return };
+        let connected = tokio::time::timeout(CONNECT_WITHIN, peer.connect(address)).await;
+        let why = match connected.unwrap_or(Err(ConnectError::Late(CONNECT_WITHIN))) {
+            Ok(connection) => {
+                self.connected.send_replace(true);
+                match self.carry(connection, address, &mut peer).await {
+                    Ok(()) | Err(Broken::Idle) => return,
+                    Err(why) => why.into(),
+                }
+            }
+            Err(why) => why,
+        };
+        drop(ending);
+        tracing::debug!(%address, role = %peer.role, %why, "an extra connection failed; using the others");
+        tokio::time::sleep(EXTRA_PAUSE).await;
+    }
+
     /// Connects, again and again, and carries calls. Never returns; dropping it ends all calls.
     pub(crate) async fn run(self: Arc<Lane>, mut peer: Peer) {
         let _ending = Ending(self.clone());
@@ -157,7 +235,7 @@ impl Lane {
         let mut within = peer.connects_within();
         let (mut told, mut failing_since) = (false, None);
         loop {
-            while self.on_demand.is_some() && self.calls().idle_after().is_some() {
+            while self.is_on_demand() && self.calls().idle_after().is_some() {
                 failing_since = None;
                 self.more[Transport::Tcp as usize].notified().await;
             }
@@ -173,7 +251,7 @@ impl Lane {
             let mut to = peer.to.clone();
             let connected = tokio::select! {
                 connected = tokio::time::timeout(within, peer.connect(address)) => connected,
-                () = moved(&mut to, address), if self.on_demand.is_some() => continue,
+                () = moved(&mut to, address), if self.is_on_demand() => continue,
             };
             match connected.unwrap_or(Err(ConnectError::Late(within))) {
                 Ok(connection) => {
@@ -223,15 +301,15 @@ impl Lane {
                     }
                     let is_overdue =
                         failing_since.get_or_insert_with(Instant::now).elapsed() >= peer.limits.silence;
-                    match &self.on_demand {
+                    match &self.kind {
                         // Pings over an older connection must not hide that the peer accepts no new one.
-                        Some(demand) if is_mistrust || is_overdue => {
-                            demand.lasting.reconnect.notify_waiters();
+                        Kind::OnDemand { lasting, .. } if is_mistrust || is_overdue => {
+                            lasting.reconnect.notify_waiters();
                             failing_since = None;
                         }
-                        Some(_) => {}
-                        None if is_late => peer.is_silent(address),
-                        None => peer.not_at(address, &[]),
+                        Kind::OnDemand { .. } | Kind::Extra { .. } => {}
+                        Kind::Lasting if is_late => peer.is_silent(address),
+                        Kind::Lasting => peer.not_at(address, &[]),
                     }
                 }
             }
@@ -243,110 +321,6 @@ impl Lane {
             tokio::select! {
                 () = tokio::time::sleep(pause) => pause = (pause * 2).min(PAUSE_MAX),
                 () = changed(&mut peer.to) => pause = PAUSE_MIN,
-            }
-        }
-    }
-
-    /// Sends calls and takes answers until the connection breaks, or the peer is at another address.
-    async fn carry(
-        &self,
-        connection: Connected<Socket>,
-        address: SocketAddr,
-        peer: &mut Peer,
-    ) -> Result<(), Broken> {
-        let Connected { reader, writer, name, answers_rdma_requests } = connection;
-        self.pulse.beat();
-        self.state.connected(name.as_ref());
-        let (silence, control) = (peer.silence(), Control::default());
-        let upgrade =
-            Upgrade { lane: self, peer: peer.clone(), control: &control, name, answers_rdma_requests };
-        // Dropping any of them is safe: the connection ends with all.
-        tokio::select! {
-            // What has come is read before the peer counts as silent: this process may have been stopped.
-            biased;
-            end = self.take_answers(Reader::new(reader, &self.pulse, silence), Some(&control)) => end,
-            end = self.send(writer, peer.limits.ping_every(), Some(&control)) => end,
-            () = self.pulse.stops(silence) => Err(Broken::Silent),
-            () = moved(&mut peer.to, address) => Ok(()),
-            () = self.becomes_idle() => Err(Broken::Idle),
-            () = self.reconnect.notified() => Ok(()),
-            // Last, because a busy RDMA connection uses up the task's turn.
-            why = upgrade.run() => Err(why),
-        }
-    }
-
-    /// Returns when a connection on demand is no longer in use.
-    async fn becomes_idle(&self) {
-        let Some(OnDemand { idle: period, .. }) = self.on_demand else { return std::future::pending().await };
-        loop {
-            let before = self.calls().idle_after();
-            tokio::time::sleep(period).await;
-            if before.is_some() && self.calls().idle_after() == before {
-                return;
-            }
-        }
-    }
-
-    /// Reads the answers of one transport. Only TCP has `control`.
-    pub(crate) async fn take_answers<R: AsyncRead + Unpin>(
-        &self,
-        mut reader: Reader<'_, R>,
-        control: Option<&Control>,
-    ) -> Result<(), Broken> {
-        let transport = Transport::with_control(control.is_some());
-        loop {
-            let begun = reader.begin().await?;
-            let header = begun.header;
-            let message = reader.finish(begun).await?;
-            let answer = match (header.what, control) {
-                (What::Answer, _) => {
-                    self.state.count(transport, 0, header.head + header.bulk);
-                    Ok(message)
-                }
-                (What::Refused, _) if code_from_wire(header.kind) == RefusedCode::Elsewhere => {
-                    self.calls().was_not_done(header.call);
-                    return Err(Broken::Elsewhere(String::from_utf8_lossy(&message.head).into_owned()));
-                }
-                (What::Refused, _) => Err(Refused {
-                    code: code_from_wire(header.kind),
-                    why: String::from_utf8_lossy(&message.head).into_owned(),
-                }),
-                (What::RdmaOffer, Some(control)) => {
-                    control.offered(header.call, message);
-                    continue;
-                }
-                _ => return Err(Broken::Unexpected),
-            };
-            let mut calls = self.calls();
-            if let Some(control) = control.filter(|_| calls.allows_rdma(header.call)) {
-                control.is_needed.notify_one();
-            }
-            calls.answered(header.call, answer);
-        }
-    }
-
-    /// Sends the calls of one transport, and pings. Only TCP has `control`.
-    pub(crate) async fn send<W: AsyncWrite + Unpin>(
-        &self,
-        mut writer: Writer<W>,
-        every: Duration,
-        control: Option<&Control>,
-    ) -> Result<(), Broken> {
-        let transport = Transport::with_control(control.is_some());
-        let mut pings = Pings::new(every);
-        loop {
-            loop {
-                if let Some((number, request)) = control.and_then(Control::take_request) {
-                    writer.message(What::RdmaRequest, number, None, &request).await?;
-                }
-                let Some((number, request_id, message)) = self.calls().next(transport) else { break };
-                self.state.count(transport, message.bytes(), 0);
-                writer.message(What::Call, number, Some(request_id), &message).await?;
-                pings.postpone();
-            }
-            tokio::select! {
-                () = self.more[transport as usize].notified() => {}
-                () = pings.due() => writer.ping().await?,
             }
         }
     }

@@ -4,8 +4,8 @@
 //! each a [`Message`]. Many calls can be in flight, and they complete in any order. docs/FORMATS/rpc.md describes the format.
 //!
 //! A link has two connections, one for small calls and one for large calls, so that a small call never queues behind large
-//! calls that are waiting for server memory. The second is open only while it is in use. On each connection, small responses
-//! are sent first.
+//! calls that are waiting for server memory. The second is open only while it is in use, and under a backlog more are
+//! opened beside it. On each connection, small responses are sent first.
 //!
 //! Each connection uses TCP, and adds an RDMA connection if both ends can. The TCP connection stays open, and takes the
 //! calls back when RDMA fails.
@@ -13,6 +13,8 @@
 //! | module | has |
 //! |---|---|
 //! | `link`, `lane` | the client: a link to a peer; its connections, which reconnect with backoff |
+//! | `lanes`, `share` | the choice of a connection, and extra ones under load; the part of a link that one disk may use |
+//! | `patience` | the timeouts of calls |
 //! | `peer` | the peer of a link: its timeouts, and the handshake with it |
 //! | `upgrade` | RDMA beside a TCP connection: the offer, the fallback and the retries |
 //! | `fabric` | the source of RDMA connections, which tests replace; the process's setting |
@@ -25,7 +27,7 @@
 //! | `call_log` | the log lines of calls, with their request IDs |
 //! | `liveness` | keepalive |
 //! | `rejected` | why a connection or a call was refused |
-//! | `frame`, `wire` | frame encoding; reading and writing frames with deadlines |
+//! | `frame`, `wire`, `socket` | frame encoding; reading frames with deadlines, and writing them in batches; the read buffer under TLS |
 
 mod call_log;
 mod calls;
@@ -33,21 +35,26 @@ mod connection;
 mod fabric;
 mod frame;
 mod lane;
+mod lanes;
 mod limits;
 mod link;
 mod listen;
 mod liveness;
 mod message;
+mod patience;
 mod peer;
 mod rejected;
 mod room;
 mod seek;
 mod server;
+mod share;
+mod socket;
 mod transports;
 mod upgrade;
 mod wire;
 
 pub use fabric::disable_rdma;
+pub use lanes::ExtraLanes;
 pub use limits::Limits;
 pub use link::Link;
 pub use listen::{all_addresses, listen};
@@ -56,6 +63,7 @@ pub use message::{
 };
 pub use rejected::Rejection;
 pub use server::{ENROLLMENT_PREFACE, serve, serve_with_enrollment};
+pub use share::Share;
 pub use transports::{Fallback, LinkState, Reason, Traffic, Transport, Transports, transports};
 
 #[cfg(test)]

@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use crate::lanes::ExtraLanes;
+use crate::share::Share;
+
 /// Bounds of a server, and of a link. Beyond its bounds a server reads no more until it has answered, so its peers
 /// wait (backpressure).
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// The most connections that a server has; each link needs one, and another while it makes large calls.
+    /// The most connections that a server has; each link needs one, and more while it makes large calls.
     pub connections: usize,
     /// The most calls in flight on one connection. Those that wait for something long count too.
     pub calls: usize,
@@ -23,6 +26,8 @@ pub struct Limits {
     /// A link closes its connection for large calls after one whole period of this length without any. With `None` it is
     /// always open, so that it outlasts a certificate that the peer no longer accepts.
     pub idle: Option<Duration>,
+    /// The further connections that a link may open for large calls. They close after `idle` too, so they need it.
+    pub extra_lanes: ExtraLanes,
 }
 
 impl Default for Limits {
@@ -31,15 +36,22 @@ impl Default for Limits {
             connections: 4096,
             calls: 256,
             bytes: 16 << 20,
-            bytes_of_all: 256 << 20,
+            bytes_of_all: budget::sizing().plan.scale(256 << 20, 4 << 30) as usize,
             silence: Duration::from_secs(5),
             handshake: Duration::from_secs(5),
             idle: Some(Duration::from_secs(30)),
+            extra_lanes: ExtraLanes::default(),
         }
     }
 }
 
 impl Limits {
+    /// These limits for both ends of a link to an agent: a connection has room for the calls of eight [`Share`]s, and for more
+    /// than the bytes of one, so that a slow disk does not hold up the calls behind its own.
+    pub fn for_disks(self) -> Limits {
+        Limits { calls: 8 * Share::CALLS, bytes: 2 * Share::BYTES, ..self }
+    }
+
     /// The interval of this side's pings.
     pub(crate) fn ping_every(&self) -> Duration {
         (self.silence / 4).clamp(Duration::from_millis(1), Duration::from_millis(500))

@@ -118,9 +118,9 @@ pub enum Repeat {
 }
 
 impl Repeat {
-    /// Whether the call may use RDMA. Only a call that survives the loss and the delay of a fallback may, so a failure of
-    /// RDMA never fails a call. Raft messages and heartbeats therefore stay on TCP.
-    pub(crate) fn allows_rdma(self) -> bool {
+    /// Whether the call survives the loss of a connection and the delay of a retry. Only such a call uses RDMA or an extra lane,
+    /// so their failure never fails a call. Raft messages and heartbeats therefore stay on TCP.
+    pub(crate) fn survives_loss(self) -> bool {
         matches!(self, Repeat::UntilAnswered | Repeat::WhileHeard(_))
     }
 }

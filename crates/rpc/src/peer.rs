@@ -19,7 +19,8 @@ use crate::limits::Limits;
 use crate::liveness::Liveness;
 use crate::rejected::{explain, note_alert, tls_error};
 use crate::seek::Seek;
-use crate::wire::{Broken, Reader, Socket, Writer, socket};
+use crate::socket::{BURST, Socket, socket};
+use crate::wire::{Broken, Reader, Writer};
 
 /// The timeout of an attempt to connect, up to the peer's hello.
 pub(crate) const CONNECT_WITHIN: Duration = Duration::from_secs(5);
@@ -143,7 +144,8 @@ impl Peer {
         let config = self.who.client(self.role)?;
         // TLS needs a server name; the certificate's URI is what is checked.
         let name = ServerName::try_from("holdfast").map_err(io::Error::other)?;
-        let stream = TlsConnector::from(config).connect(name, stream.await?).await?;
+        let mut stream = TlsConnector::from(config).connect(name, stream.await?).await?;
+        stream.get_mut().1.set_buffer_limit(Some(BURST));
         let name = proven_name(stream.get_ref().1);
         let (mut reader, writer) = tokio::io::split(stream);
         let mut writer = Writer::new(writer);

@@ -20,7 +20,7 @@ use crate::message::Serve;
 use crate::peer::proven_name;
 use crate::rejected::{Rejection, note_alert};
 use crate::room::Room;
-use crate::wire::{Socket, socket};
+use crate::socket::{BURST, Socket, socket};
 
 /// The most peers without a certificate yet. One more waits in the listen queue until a handshake ends or is overdue.
 const HANDSHAKES_MAX: usize = 128;
@@ -112,7 +112,8 @@ pub(crate) async fn serve_over(
     }
 }
 
-async fn run(stream: TlsStream<Socket>, peer: Arc<Name>, shared: Arc<Shared>) {
+async fn run(mut stream: TlsStream<Socket>, peer: Arc<Name>, shared: Arc<Shared>) {
+    stream.get_mut().1.set_buffer_limit(Some(BURST));
     // Ends the connection to a node that is gone, or to a peer that takes no answers, even while nothing is read
     // here.
     // A client does not set it: its server may well read nothing for longer, when it has too much to do.

@@ -4,6 +4,7 @@ mod calling;
 mod certificates;
 mod fallback;
 mod faults;
+mod lanes;
 mod on_demand;
 mod over_rdma;
 mod request_ids;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use identity::{Name, Role};
 
-use crate::lane::Lane;
+use crate::lanes::Lanes;
 
 /// What carries a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -130,7 +130,7 @@ pub struct Transports {
     pub locked_bytes: u64,
 }
 
-static LINKS: Mutex<BTreeMap<u64, [Arc<Lane>; 2]>> = Mutex::new(BTreeMap::new());
+static LINKS: Mutex<BTreeMap<u64, Arc<Lanes>>> = Mutex::new(BTreeMap::new());
 static NEXT_LINK: AtomicU64 = AtomicU64::new(0);
 static ACCEPTED: [AtomicU64; 2] = [const { AtomicU64::new(0) }; 2];
 static TRAFFIC: Counters = Counters([const { [const { AtomicU64::new(0) }; 2] }; 2]);
@@ -144,7 +144,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub fn transports() -> Transports {
     let links: Vec<_> = lock(&LINKS).values().cloned().collect();
     Transports {
-        links: links.iter().map(|lanes| link_state(lanes.each_ref())).collect(),
+        links: links.iter().map(|lanes| link_state(lanes)).collect(),
         accepted: ACCEPTED.each_ref().map(|count| count.load(Ordering::Relaxed)),
         traffic: TRAFFIC.read(),
         fallbacks: FALLBACKS.load(Ordering::Relaxed),
@@ -152,30 +152,26 @@ pub fn transports() -> Transports {
     }
 }
 
-pub(crate) fn link_state(lanes: [&Arc<Lane>; 2]) -> LinkState {
-    let [small, large] = lanes.map(|lane| lock(&lane.state.route).clone());
+pub(crate) fn link_state(lanes: &Lanes) -> LinkState {
+    let [small, large] = [&lanes.small, &lanes.large].map(|lane| lock(&lane.state.route).clone());
     let transport = [Transport::Rdma, Transport::Tcp]
         .into_iter()
         .find(|transport| [small.transport, large.transport].contains(&Some(*transport)));
     let not_needed = || Fallback::new(Reason::NotNeeded, "no request on this link has needed RDMA");
-    let [one, other] = lanes.map(|lane| lane.state.traffic.read());
     LinkState {
-        role: lanes[0].role,
+        role: lanes.small.role,
         node: small.node.or(large.node),
-        address: *lanes[0].to.borrow(),
+        address: *lanes.small.to.borrow(),
         transport,
         fallback: large
             .fallback
             .or(small.fallback)
             .or_else(|| (transport == Some(Transport::Tcp)).then(not_needed)),
-        traffic: [0, 1].map(|at| Traffic {
-            sent: one[at].sent + other[at].sent,
-            received: one[at].received + other[at].received,
-        }),
+        traffic: lanes.small.traffic.read(),
     }
 }
 
-/// Counts the bytes of a message that a server sent or received.
+/// Counts the bytes of a message that this process sent or received.
 pub(crate) fn count(transport: Transport, sent: usize, received: usize) {
     TRAFFIC.add(transport, sent, received);
 }
@@ -186,10 +182,10 @@ pub(crate) fn count_fallback() {
 
 /// Bytes sent and received, by transport.
 #[derive(Default)]
-struct Counters([[AtomicU64; 2]; 2]);
+pub(crate) struct Counters([[AtomicU64; 2]; 2]);
 
 impl Counters {
-    fn add(&self, transport: Transport, sent: usize, received: usize) {
+    pub(crate) fn add(&self, transport: Transport, sent: usize, received: usize) {
         for (counter, bytes) in self.0[transport as usize].iter().zip([sent, received]) {
             if bytes > 0 {
                 counter.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -209,7 +205,6 @@ impl Counters {
 #[derive(Default)]
 pub(crate) struct LaneState {
     route: Mutex<Route>,
-    traffic: Counters,
 }
 
 #[derive(Clone, Default)]
@@ -236,18 +231,13 @@ impl LaneState {
         route.transport = Some(if fallback.is_some() { Transport::Tcp } else { Transport::Rdma });
         route.fallback = fallback;
     }
-
-    pub(crate) fn count(&self, transport: Transport, sent: usize, received: usize) {
-        self.traffic.add(transport, sent, received);
-        count(transport, sent, received);
-    }
 }
 
 /// Lists a link in [`transports`] until it is dropped.
 pub(crate) struct Registration(u64);
 
 impl Registration {
-    pub(crate) fn new(lanes: [Arc<Lane>; 2]) -> Registration {
+    pub(crate) fn new(lanes: Arc<Lanes>) -> Registration {
         let number = NEXT_LINK.fetch_add(1, Ordering::Relaxed);
         lock(&LINKS).insert(number, lanes);
         Registration(number)

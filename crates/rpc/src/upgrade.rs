@@ -20,6 +20,16 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 const OFFERED: u16 = 0;
 const DECLINED: u16 = 1;
 
+/// The kind of an extra lane's request. It has the large window, and is declined once half of the locked memory is used.
+const EXTRA_WINDOW: u16 = 3;
+
+/// Extra lanes must leave locked memory for the first lanes of other links.
+fn has_memory_for_extra_lane() -> bool {
+    rdma::locked_bytes() < rdma::LOCKED_MAX / 2
+}
+
+const NO_MEMORY_FOR_EXTRA_LANE: &str = "the remaining locked memory is reserved for other links";
+
 fn window_to_wire(window: Window) -> u16 {
     match window {
         Window::Small => 1,
@@ -28,6 +38,9 @@ fn window_to_wire(window: Window) -> u16 {
 }
 
 fn window_from_wire(kind: u16) -> Option<Window> {
+    if kind == EXTRA_WINDOW {
+        return Some(Window::Large);
+    }
     [Window::Small, Window::Large].into_iter().find(|window| window_to_wire(*window) == kind)
 }
 

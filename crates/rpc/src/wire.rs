@@ -1,13 +1,13 @@
 //! Frames on a connection: reading and writing them, with deadlines.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 use device::IoBuf;
 use request_id::RequestId;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::task::yield_now;
 
 use crate::frame::{FrameError, HEADER_BYTES, Header, RDMA_REQUESTS, REQUEST_IDS, VERSION, What};
 use crate::liveness::Liveness;
@@ -17,14 +17,9 @@ use crate::rejected::explain;
 /// A frame that takes longer than this many silences to arrive is given up, however much is heard meanwhile.
 const FRAME_SILENCES: u32 = 6;
 
-/// The socket under TLS. rustls reads 4 KiB at a time, which would take 256 system calls for an extent.
-pub(crate) type Socket = BufReader<TcpStream>;
-
-/// Prepares a connected socket.
-pub(crate) fn socket(stream: TcpStream) -> io::Result<Socket> {
-    stream.set_nodelay(true)?;
-    Ok(BufReader::with_capacity(32 << 10, stream))
-}
+/// With this many calls in flight on a connection, its writer lets other tasks run before it writes, so that one system call
+/// carries their messages too. With fewer, latency matters more.
+const BATCHING_FROM: usize = 8;
 
 /// Why a connection has ended.
 #[derive(Debug, thiserror::Error)]
@@ -56,6 +51,8 @@ pub(crate) struct Reader<'a, R> {
     from: R,
     pulse: &'a Liveness,
     silence: Duration,
+    /// The last frame was large, so the task lets others run before it reads on.
+    has_had_turn: bool,
 }
 
 /// A frame of which only the header was read.
@@ -68,7 +65,7 @@ pub(crate) struct Begun {
 
 impl<'a, R: AsyncRead + Unpin> Reader<'a, R> {
     pub(crate) fn new(from: R, pulse: &'a Liveness, silence: Duration) -> Self {
-        Reader { from, pulse, silence }
+        Reader { from, pulse, silence, has_had_turn: false }
     }
 
     /// Reads the peer's first frame, and returns its feature bits.
@@ -84,6 +81,9 @@ impl<'a, R: AsyncRead + Unpin> Reader<'a, R> {
 
     /// Reads the header of the next frame other than a ping or a request ID. Its lengths are checked, but not yet its checksum.
     pub(crate) async fn begin(&mut self) -> Result<Begun, Broken> {
+        if std::mem::take(&mut self.has_had_turn) {
+            yield_now().await;
+        }
         let mut request_id = None;
         loop {
             let mut bytes = [0; HEADER_BYTES];
@@ -92,8 +92,10 @@ impl<'a, R: AsyncRead + Unpin> Reader<'a, R> {
             if first == 0 {
                 return Err(Broken::Closed);
             }
-            let rest = tokio::time::timeout(self.silence, self.fill(&mut bytes[first..]));
-            rest.await.map_err(|_| Broken::Unfinished)??;
+            if first < HEADER_BYTES {
+                let rest = tokio::time::timeout(self.silence, self.fill(&mut bytes[first..]));
+                rest.await.map_err(|_| Broken::Unfinished)??;
+            }
             let header = Header::read(&bytes)?;
             match header.what {
                 What::Ping => {}
@@ -114,8 +116,11 @@ impl<'a, R: AsyncRead + Unpin> Reader<'a, R> {
             Header::check(&begun.bytes, &head)?;
             let mut message = Message { kind, head, bulk: Vec::new() };
             if bulk > 0 {
-                let mut buf = IoBuf::zeroed(bulk);
+                // The bulk is whole blocks, so no stale byte remains. After an error the buffer is dropped.
+                let mut buf = IoBuf::for_overwrite(bulk);
                 self.fill(&mut buf).await?;
+                process::simulate_work(bulk);
+                self.has_had_turn = bulk > SMALL_MAX;
                 message.bulk.push(buf);
             }
             Ok(message)
@@ -149,15 +154,17 @@ impl<'a, R: AsyncRead + Unpin> Reader<'a, R> {
 /// The writing half of a connection.
 pub(crate) struct Writer<W> {
     to: W,
-    /// A small frame is written at once, as one TLS record where it fits.
-    small: Vec<u8>,
+    /// Small frames that are not written yet. They share TLS records and a system call.
+    batch: Vec<u8>,
+    /// Whether [`Writer::waits_for_more`] has waited for this batch.
+    has_waited: bool,
     /// Whether the peer accepts request IDs.
     pub sends_request_ids: bool,
 }
 
 impl<W: AsyncWrite + Unpin> Writer<W> {
     pub(crate) fn new(to: W) -> Self {
-        Writer { to, small: Vec::new(), sends_request_ids: false }
+        Writer { to, batch: Vec::new(), has_waited: false, sends_request_ids: false }
     }
 
     pub(crate) async fn hello(&mut self) -> io::Result<()> {
@@ -166,8 +173,11 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
     }
 
     pub(crate) async fn ping(&mut self) -> io::Result<()> {
-        self.to.write_all(&Header::bare(What::Ping, 0).write(&[])).await?;
-        self.to.flush().await
+        self.batch.extend_from_slice(&Header::bare(What::Ping, 0).write(&[]));
+        self.flush().await?;
+        // The connection is idle.
+        self.batch.shrink_to(HEADER_BYTES);
+        Ok(())
     }
 
     /// Writes a message, whose lengths were checked, as a frame.
@@ -178,28 +188,69 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
         request_id: Option<RequestId>,
         message: &Message,
     ) -> io::Result<()> {
+        self.push(what, call, request_id, message).await?;
+        self.flush().await
+    }
+
+    /// As [`Writer::message`], but a small message may stay here until [`Writer::flush`].
+    pub(crate) async fn push(
+        &mut self,
+        what: What,
+        call: u64,
+        request_id: Option<RequestId>,
+        message: &Message,
+    ) -> io::Result<()> {
         let Message { kind, head, bulk } = message;
         let bulk_bytes = bulk.iter().map(|buf| buf.len()).sum();
         let header = Header { what, kind: *kind, call, head: head.len(), bulk: bulk_bytes };
-        self.small.clear();
         if let Some(RequestId(id)) = request_id.filter(|_| self.sends_request_ids) {
-            self.small
+            self.batch
                 .extend_from_slice(&Header { call: id.get(), ..Header::bare(What::RequestId, 0) }.write(&[]));
         }
-        self.small.extend_from_slice(&header.write(head));
-        if head.len() + bulk_bytes <= SMALL_MAX {
-            self.small.extend_from_slice(head);
-            for buf in bulk {
-                self.small.extend_from_slice(buf);
-            }
-            self.to.write_all(&self.small).await?;
-        } else {
-            self.to.write_all(&self.small).await?;
-            self.to.write_all(head).await?;
-            for buf in bulk {
-                self.to.write_all(buf).await?;
+        self.batch.extend_from_slice(&header.write(head));
+        process::simulate_work(bulk_bytes);
+        let parts = std::iter::once(&head[..]).chain(bulk.iter().map(|buf| &buf[..]));
+        let bytes = head.len() + bulk_bytes;
+        if self.batch.len() + bytes <= SMALL_MAX {
+            parts.for_each(|part| self.batch.extend_from_slice(part));
+            return Ok(());
+        }
+        let mut parts: Vec<_> = std::iter::once(&self.batch[..]).chain(parts).map(IoSlice::new).collect();
+        let mut unwritten = &mut parts[..];
+        while !unwritten.is_empty() {
+            match self.to.write_vectored(unwritten).await? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                written => IoSlice::advance_slices(&mut unwritten, written),
             }
         }
+        self.batch.clear();
+        self.to.flush().await?;
+        if bytes > SMALL_MAX {
+            // The reading half shares this task.
+            yield_now().await;
+        }
+        Ok(())
+    }
+
+    /// Call it when there is nothing more to push. Returns whether other tasks have run meanwhile, so that the caller must look
+    /// again; otherwise the caller flushes. That happens at most once for each batch.
+    pub(crate) async fn waits_for_more(&mut self, calls_in_flight: usize) -> bool {
+        let waits = !self.batch.is_empty() && !self.has_waited && calls_in_flight >= BATCHING_FROM;
+        if waits {
+            self.has_waited = true;
+            yield_now().await;
+        }
+        waits
+    }
+
+    /// Writes everything that was pushed.
+    pub(crate) async fn flush(&mut self) -> io::Result<()> {
+        self.has_waited = false;
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        self.to.write_all(&self.batch).await?;
+        self.batch.clear();
         self.to.flush().await
     }
 }

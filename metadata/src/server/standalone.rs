@@ -53,7 +53,7 @@ impl GatewayServers {
         }
         let (listener, at) = listen((Ipv4Addr::LOCALHOST, 0).into())?;
         nodes.publish_own_disks(at, Arc::clone(&disks));
-        tasks.spawn(rpc::serve(listener, agent, Limits::default(), disks));
+        tasks.spawn(rpc::serve(listener, agent, Limits::default().for_disks(), disks));
 
         // All mounts are this process's own, so none is ever silent.
         let fencing = Fencing::new(service, |_| Duration::ZERO);

@@ -7,7 +7,10 @@ use identity::{Name, Role};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 
-use super::{SETUP_TIMEOUT, offer_from_wire, window_to_wire};
+use super::{
+    EXTRA_WINDOW, NO_MEMORY_FOR_EXTRA_LANE, SETUP_TIMEOUT, has_memory_for_extra_lane, offer_from_wire,
+    window_to_wire,
+};
 use crate::fabric::Duplex;
 use crate::lane::Lane;
 use crate::liveness::Liveness;
@@ -115,6 +118,7 @@ impl Upgrade<'_> {
         match reason {
             Reason::NotNeeded | Reason::Off | Reason::NoDevice => tracing::debug!(%peer, why, "using TCP"),
             Reason::Lost => tracing::warn!(%peer, why, "lost an RDMA connection; using TCP"),
+            _ if peer.is_extra() => tracing::debug!(%peer, why, "an extra connection cannot use RDMA"),
             _ => tracing::info!(%peer, why, "cannot use RDMA; using TCP"),
         }
     }
@@ -151,12 +155,16 @@ impl Upgrade<'_> {
 
     async fn connect(&self) -> Result<Connected<Box<dyn Duplex>>, Fallback> {
         let (fabric, window) = (&self.peer.fabric, self.lane.window);
+        if self.lane.is_extra() && !has_memory_for_extra_lane() {
+            return Err(Fallback::new(Reason::NoMemory, NO_MEMORY_FOR_EXTRA_LANE));
+        }
         fabric.probe(window).await?;
         let declined = |why: &str| Fallback::new(Reason::Peer, format!("the peer cannot use RDMA: {why}"));
         if !self.answers_rdma_requests {
             return Err(declined("it runs an older release"));
         }
-        let offer = self.control.request(Message { kind: window_to_wire(window), ..Message::default() });
+        let kind = if self.lane.is_extra() { EXTRA_WINDOW } else { window_to_wire(window) };
+        let offer = self.control.request(Message { kind, ..Message::default() });
         self.lane.wake_tcp_sender();
         let offer = offer.await.map_err(|_| declined("it did not answer"))?;
         let stream = fabric.connect(offer_from_wire(&offer).map_err(|why| declined(&why))?, window).await?;

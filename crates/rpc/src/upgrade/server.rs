@@ -9,7 +9,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use super::{SETUP_TIMEOUT, offer_to_wire, window_from_wire};
+use super::{
+    EXTRA_WINDOW, NO_MEMORY_FOR_EXTRA_LANE, SETUP_TIMEOUT, has_memory_for_extra_lane, offer_to_wire,
+    window_from_wire,
+};
 use crate::connection::{self, Session};
 use crate::message::Message;
 use crate::peer::proven_name;
@@ -60,6 +63,7 @@ async fn serve(
     let listening = match window_from_wire(kind) {
         // The addresses of this site are of no use to another one.
         _ if shared.who.name().role == Role::Replicator => Err("replication uses only TCP".to_owned()),
+        _ if kind == EXTRA_WINDOW && !has_memory_for_extra_lane() => Err(NO_MEMORY_FOR_EXTRA_LANE.to_owned()),
         Some(window) => shared.fabric.listen(window, local).await.map_err(|fallback| fallback.why),
         None => Err(format!("it does not know window {kind}")),
     };

@@ -1,0 +1,67 @@
+//! The puts that wait for one disk. They hold the server's memory, and when that is used up, calls to all disks wait.
+//!
+//! So a slow disk gets only a part of the memory, and its further puts are answered with "busy". A disk that is merely
+//! saturated is left to backpressure, which is fair and sends nothing twice.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use rpc::Limits;
+use tokio::time::Instant;
+
+/// A disk is slow while its oldest put has waited this long.
+const SLOW: Duration = Duration::from_secs(1);
+
+pub(super) struct Backlog {
+    /// The bytes that the disk may hold while it is slow.
+    limit: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    bytes: usize,
+    next: u64,
+    /// When each put arrived, oldest first.
+    arrivals: BTreeMap<u64, Instant>,
+}
+
+/// A put in a backlog, until this is dropped.
+pub(super) struct Waiting {
+    backlog: Arc<Backlog>,
+    number: u64,
+    bytes: usize,
+}
+
+impl Backlog {
+    pub(super) fn new(limits: &Limits) -> Arc<Backlog> {
+        Arc::new(Backlog { limit: limits.bytes_of_all / 4, state: Mutex::default() })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds a put. `None` if the disk is slow and has its part, and the caller `retries`.
+    pub(super) fn admit(self: &Arc<Self>, bytes: usize, retries: bool) -> Option<Waiting> {
+        let (now, mut state) = (Instant::now(), self.state());
+        let is_slow = state.arrivals.values().next().is_some_and(|oldest| now - *oldest >= SLOW);
+        if retries && is_slow && state.bytes + bytes > self.limit {
+            return None;
+        }
+        let number = state.next;
+        state.next += 1;
+        state.bytes += bytes;
+        state.arrivals.insert(number, now);
+        Some(Waiting { backlog: Arc::clone(self), number, bytes })
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        let mut state = self.backlog.state();
+        state.bytes -= self.bytes;
+        state.arrivals.remove(&self.number);
+    }
+}

@@ -1,0 +1,100 @@
+//! Serves READ. Each range of a call is authorized by its own volume, verified, and can fail alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use device::IoVec;
+use futures_util::future::join_all;
+use identity::{Name, Role};
+use prost::Message as _;
+use request_id::{RequestId, warn_limited};
+use rpc::Refused;
+use store::{FragmentStore, Verified};
+use types::VolumeId;
+
+use super::{AgentServer, Done, claim};
+use crate::failure::Failure;
+use crate::kind;
+use crate::messages::decode;
+use crate::messages::reads::{RangeDone, Read, ReadCall, ReadDone};
+
+impl AgentServer {
+    pub(super) async fn read(&self, peer: &Arc<Name>, head: &[u8]) -> Result<Done, Refused> {
+        let call: ReadCall = decode(head)?;
+        let disk = &**self.disk(&call.disk)?;
+        Ok(match call.more.is_empty() {
+            true => self.read_one(peer, disk, call.first()?, call.is_background).await,
+            false => Ok(self.read_many(peer, disk, call.all()?).await),
+        })
+    }
+
+    async fn may_read(&self, peer: &Arc<Name>, volume: VolumeId) -> Result<(), Failure> {
+        match claim(peer, kind::READ, Some(volume)) {
+            Some(claim) if !self.is_granted(&claim) => self.ask_leader(claim, kind::READ).await,
+            _ => Ok(()),
+        }
+    }
+
+    async fn read_one(
+        &self,
+        peer: &Arc<Name>,
+        disk: &dyn FragmentStore,
+        read: Read,
+        is_background: bool,
+    ) -> Done {
+        let (id, range) = read;
+        self.may_read(peer, id.extent.volume).await?;
+        if peer.role == Role::Client {
+            disk.note_read(id);
+        }
+        // Agents read only to rebuild, and those of release 0.2 do not say so.
+        let Verified { blocks, range, content_crc } = match is_background || peer.role == Role::Agent {
+            true => disk.read_background(id, range).await?,
+            false => disk.read(id, range).await?,
+        };
+        let done =
+            ReadDone { start: range.start as u32, end: range.end as u32, content_crc, results: Vec::new() };
+        Ok((done.encode_to_vec(), blocks))
+    }
+
+    async fn read_many(
+        &self,
+        peer: &Arc<Name>,
+        disk: &dyn FragmentStore,
+        reads: Vec<Read>,
+    ) -> (Vec<u8>, IoVec) {
+        let volumes: BTreeSet<_> = reads.iter().map(|(id, _)| id.extent.volume).collect();
+        let verdicts = join_all(volumes.iter().map(|volume| self.may_read(peer, *volume))).await;
+        let verdicts: BTreeMap<_, _> = volumes.into_iter().zip(verdicts).collect();
+        let verdict = |(id, _): &Read| &verdicts[&id.extent.volume];
+
+        let allowed: Vec<Read> = reads.iter().filter(|read| verdict(read).is_ok()).cloned().collect();
+        if peer.role == Role::Client {
+            // Many ranges of a fragment are one read of it.
+            let fragments: BTreeSet<_> = allowed.iter().map(|(id, _)| *id).collect();
+            fragments.into_iter().for_each(|id| disk.note_read(id));
+        }
+        let mut outcomes = disk.read_many(allowed).await.into_iter();
+
+        let (mut results, mut bulk, mut bulk_bytes) = (Vec::with_capacity(reads.len()), IoVec::new(), 0);
+        for read in &reads {
+            let outcome = verdict(read)
+                .clone()
+                .and_then(|()| Ok(outcomes.next().unwrap_or(Err(device::IoError::Gone.into()))?));
+            results.push(match outcome {
+                Ok(Verified { blocks, range, content_crc }) => {
+                    let (start, end) = ((bulk_bytes + range.start) as u32, (bulk_bytes + range.end) as u32);
+                    bulk_bytes += blocks.iter().map(|block| block.len()).sum::<usize>();
+                    bulk.extend(blocks);
+                    RangeDone { start, end, content_crc, failure: None }
+                }
+                Err(failure) => RangeDone { failure: Some(failure), ..RangeDone::default() },
+            });
+        }
+        if let Some(failure) = results.iter().find_map(|result| result.failure.as_ref()) {
+            let request_id = RequestId::current_or_new();
+            warn_limited!(%request_id, call = "read", error = failure.describe(), "a disk request failed");
+        }
+        (ReadDone { results, ..ReadDone::default() }.encode_to_vec(), bulk)
+    }
+}

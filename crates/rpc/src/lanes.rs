@@ -1,0 +1,161 @@
+//! The lanes of a link, and the choice among them.
+//!
+//! One connection is limited by one core's TLS, and often by one path through the network. So a large call takes the lane with
+//! the fewest bytes in flight, and while even that lane has a backlog, one more is opened. An extra lane gets calls only once it
+//! is connected. It never reconnects: when it is idle or lost, it ends, and its calls move to another lane.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use rdma::Window;
+use request_id::RequestId;
+use tokio::runtime::Handle;
+use tokio::task::AbortHandle;
+
+use crate::lane::{Kind, Lane, Load};
+use crate::message::{CallError, Message, Repeat};
+use crate::peer::Peer;
+use crate::share::Admitted;
+
+/// A lane has a backlog from this many bytes of calls and expected answers.
+const BACKLOG: usize = 2 << 20;
+
+const EXTRA_MAX: usize = 8;
+
+/// The extra lanes of all clients of one server. It is half of the default of [`Limits::connections`](crate::Limits).
+const EXTRA_OF_ALL: usize = 2048;
+
+/// How many extra connections each link may open under load; none by default. Clones share the number.
+#[derive(Clone, Debug, Default)]
+pub struct ExtraLanes(Arc<AtomicUsize>);
+
+impl ExtraLanes {
+    /// A limit of `count`, at most 8.
+    pub fn at_most(count: usize) -> ExtraLanes {
+        ExtraLanes(Arc::new(count.min(EXTRA_MAX).into()))
+    }
+
+    /// Sets the limit so that this many clients together leave room for everyone's first two connections.
+    pub fn set_clients(&self, clients: u32) {
+        self.0.store((EXTRA_OF_ALL / clients.max(1) as usize).min(EXTRA_MAX), Ordering::Relaxed);
+    }
+
+    /// The current limit.
+    pub fn get(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+pub(crate) struct Lanes {
+    pub small: Arc<Lane>,
+    pub large: Arc<Lane>,
+    pub runtime: Handle,
+    peer: Peer,
+    /// Oldest first; `None` once the link is closed.
+    extra: Mutex<Option<Vec<Extra>>>,
+}
+
+struct Extra {
+    lane: Arc<Lane>,
+    task: AbortHandle,
+}
+
+impl Lanes {
+    /// The lanes of a new link. The caller runs `small` and `large`.
+    pub(crate) fn new(peer: &Peer) -> Arc<Lanes> {
+        let small = Lane::new(peer, Window::Small, Kind::Lasting, Arc::default());
+        let on_demand = |idle| Kind::OnDemand { idle, lasting: small.clone() };
+        let kind = peer.limits.idle.map_or(Kind::Lasting, on_demand);
+        let large = Lane::new(peer, Window::Large, kind, small.traffic.clone());
+        let (runtime, extra) = (Handle::current(), Mutex::new(Some(Vec::new())));
+        Arc::new(Lanes { small, large, runtime, peer: peer.clone(), extra })
+    }
+
+    fn extra(&self) -> MutexGuard<'_, Option<Vec<Extra>>> {
+        self.extra.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Ends the extra lanes, and opens no more.
+    pub(crate) fn close(&self) {
+        let extra = self.extra().take();
+        extra.iter().flatten().for_each(|extra| extra.task.abort());
+    }
+
+    /// The number of open TCP connections.
+    pub(crate) fn connections(&self) -> usize {
+        let extra = self.extra();
+        let extra = extra.iter().flatten().map(|extra| &extra.lane);
+        extra.chain([&self.small, &self.large]).filter(|lane| lane.is_connected()).count()
+    }
+
+    /// Time since the peer was last heard on a lane that outlives its connections.
+    pub(crate) fn heard(&self) -> Option<Duration> {
+        [&self.small, &self.large].into_iter().filter_map(|lane| lane.heard()).min()
+    }
+
+    /// Makes a call that moves `bytes` on one of the lanes for large calls.
+    pub(crate) async fn call_large(
+        &self,
+        message: Arc<Message>,
+        request_id: RequestId,
+        repeat: Repeat,
+        bytes: usize,
+        admitted: Option<Arc<Admitted>>,
+    ) -> Result<Message, CallError> {
+        let load = if repeat.survives_loss() { self.choose(bytes) } else { Load::new(&self.large, bytes) };
+        let lane = load.lane();
+        let answer = lane.call(message.clone(), request_id, repeat, Some(load), admitted.clone()).await;
+        match answer {
+            Err(first @ (CallError::Lost | CallError::NotSent)) if lane.is_extra() => {
+                let load = Some(Load::new(&self.large, bytes));
+                let again = self.large.call(message, request_id, repeat, load, admitted).await;
+                // The link was closed. Only the first lane knows whether the call was sent.
+                again.map_err(|why| if why == CallError::NotSent { first } else { why })
+            }
+            answer => answer,
+        }
+    }
+
+    /// Adds `bytes` to the least loaded lane, and opens another if they all have a backlog.
+    fn choose(&self, bytes: usize) -> Load {
+        let mut extra = self.extra();
+        let (Some(extra), Some(idle)) = (extra.as_mut(), self.peer.limits.idle) else {
+            return Load::new(&self.large, bytes);
+        };
+        extra.retain(|extra| !extra.task.is_finished());
+        let (limit, needs_rdma) = (self.peer.limits.extra_lanes.get(), self.large.has_rdma());
+        let is_usable = |lane: &&Arc<Lane>| lane.is_connected() && (!needs_rdma || lane.has_rdma());
+        // Ties go to the oldest lane, so that the newest become idle first. So do those above a lowered limit.
+        let (mut least, mut usable) = (&self.large, 0);
+        for lane in extra.iter().take(limit).map(|extra| &extra.lane).filter(is_usable) {
+            usable += 1;
+            if lane.load() < least.load() {
+                least = lane;
+            }
+        }
+        let (has_backlog, load) = (least.load() >= BACKLOG, Load::new(least, bytes));
+        // One at a time: a lane that is connecting, or was refused, keeps the next one back.
+        if has_backlog && usable == extra.len() && usable < limit && self.large.is_connected() {
+            let kind = Kind::Extra { idle, first: self.large.clone() };
+            let lane = Lane::new(&self.peer, Window::Large, kind, self.small.traffic.clone());
+            let task = self.runtime.spawn(lane.clone().run_extra(self.peer.clone())).abort_handle();
+            extra.push(Extra { lane, task });
+        }
+        load
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ExtraLanes;
+
+    #[test]
+    fn many_clients_get_fewer_extra_lanes() {
+        let lanes = ExtraLanes::default();
+        for (clients, expected) in [(0, 8), (256, 8), (257, 7), (1_000, 2), (2_048, 1), (2_049, 0)] {
+            lanes.clone().set_clients(clients);
+            assert_eq!(lanes.get(), expected, "{clients} clients");
+        }
+    }
+}
