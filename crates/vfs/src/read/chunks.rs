@@ -106,7 +106,8 @@ mod tests {
         chunks.push(Bytes::new());
         chunks.pad(4, &[9]);
         assert_eq!(chunks.slices().nth(1).map(<[u8]>::as_ptr), Some(data.as_ptr()));
-        assert_eq!((chunks.len(), chunks.slices().len(), chunks.allocated_mut().count()), (6, 2, 1));
+        assert_eq!((chunks.len(), chunks.slices().len()), (6, 2));
+        assert_eq!(chunks.allocated_mut().count(), 1);
         assert_eq!(chunks.clone().resized(8).into_vec(), [1, 2, 0, 7, 7, 7, 0, 0]);
         assert_eq!(chunks.resized(4).into_vec(), [1, 2, 0, 7]);
     }

@@ -107,7 +107,9 @@ impl Readers {
 
     /// Adds a read to the runs. Returns the index of the stream that its run has become.
     fn extend_run(&mut self, read: &Read, pool: &Arc<Pool>) -> Option<usize> {
-        let mut run = match self.runs.iter().rposition(|run| continues(run.range.end, &read.range)) {
+        let is_continued =
+            |run: &Run| run.range.start <= read.range.start && continues(run.range.end, &read.range);
+        let mut run = match self.runs.iter().rposition(is_continued) {
             Some(index) => self.runs.remove(index),
             None => Run { range: read.range.clone(), reads: 0, first_read: self.reads },
         };

@@ -16,6 +16,9 @@ use crate::op::Handle;
 pub(super) const WINDOW_MIN: u64 = 128 << 10;
 const WINDOW_MAX: u64 = 256 << 20;
 
+/// A window grows to this even if its reader never waits, because its batches then consist of whole extents.
+const WINDOW_OF_EXTENTS: u64 = 2 * EXTENT_MAX;
+
 /// A window grows beyond this only up to a quarter of the bytes that were read.
 const WINDOW_LARGE: u64 = 16 << 20;
 
@@ -86,7 +89,7 @@ impl Stream {
         if let Some(expected) = self.expected_end.take_if(|expected| end > *expected) {
             // The prediction was wrong, so this is as good as a new stream.
             (self.credit, self.window) = (end - expected, WINDOW_MIN);
-        } else if waits {
+        } else if waits || self.window < WINDOW_OF_EXTENTS {
             let most = self.credit.min(WINDOW_LARGE).max(self.credit / 4).clamp(WINDOW_MIN, WINDOW_MAX);
             self.window = (2 * self.window).min(most);
         }
@@ -152,7 +155,8 @@ impl Stream {
             return None;
         }
         let memory = self.account.reserve(end - from)?;
-        let reach = if window >= 2 * EXTENT_MAX { (from + room).min(end + BATCH_MAX).min(stop) } else { end };
+        let reach =
+            if window >= WINDOW_OF_EXTENTS { (from + room).min(end + BATCH_MAX).min(stop) } else { end };
         self.is_planning = true;
         Some(Order { range: from..end, reach, memory })
     }
