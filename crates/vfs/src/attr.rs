@@ -26,6 +26,13 @@ const ATTR_TTL: Duration = Duration::from_secs(60);
 /// As [`ATTR_TTL`], for directories.
 const DIRECTORY_TTL: Duration = Duration::from_secs(1);
 
+/// As [`ATTR_TTL`], for a file whose buffered writes will be stored as they are shown. It is short because a flush may fail, or
+/// meet a clock that was set back.
+const BUFFERED_TTL: Duration = Duration::from_secs(1);
+
+/// The most buffered writes that are searched for a hole behind the stored end of a file.
+const SEARCHED_RECORDS: usize = 256;
+
 impl Vfs {
     pub(crate) async fn getattr(&self, ino: Ino) -> Result<Outcome, Errno> {
         let node = self.node(ino);
@@ -77,6 +84,7 @@ impl Vfs {
     /// As [`Vfs::shown`], of attributes that were just answered.
     pub(crate) fn show(&self, node: &Node, attr: Attr) -> (Attr, TimeToLive) {
         let dirty = if has_data(attr.kind) { self.dirty(node) } else { None };
+        let is_predictable = dirty.as_ref().is_some_and(|dirty| self.flushes_as_shown(&attr, dirty));
         let mut state = node.state();
         state.atime_is_untold = false;
         // What is remembered may be newer by now, and what is not remembered may be old already.
@@ -84,7 +92,7 @@ impl Vfs {
         let newest = remembered.filter(|known| known.change >= attr.change).unwrap_or(attr);
         // Of a write that takes set-id bits away the kernel does not learn that. It must not go on with them.
         let settled = remembered.is_some()
-            && state.is_stable(dirty.as_ref())
+            && state.is_stable(dirty.as_ref().filter(|_| !is_predictable || newest != attr))
             && !(has_set_id(&newest) && self.may_be_written(&state));
         let mut shown = state.shown(newest, dirty.as_ref(), self.volume.now());
         // Archivers take a file without blocks for empty and do not look into it. But stores through a mapping may be
@@ -96,9 +104,21 @@ impl Vfs {
         let attr_ttl = match newest.kind {
             _ if !settled || is_hole => Duration::ZERO,
             FileKind::Directory => DIRECTORY_TTL,
+            _ if dirty.is_some() => BUFFERED_TTL,
             _ => ATTR_TTL,
         };
         (shown, TimeToLive { entry: NAME_TTL, attr: attr_ttl })
+    }
+
+    /// Whether a flush will leave the shown attributes as they are. Databases ask for the size of a busy file all the time.
+    ///
+    /// The number of blocks is only an estimate until the flush, unless the file has no holes. On a shared mount the times are too.
+    fn flushes_as_shown(&self, attr: &Attr, dirty: &Summary) -> bool {
+        let appended = dirty.end.saturating_sub(attr.size);
+        !self.is_shared()
+            && attr.allocated == attr.size.next_multiple_of(BLOCK)
+            && (appended == 0
+                || dirty.records <= SEARCHED_RECORDS && self.arena.covers(attr.ino, attr.size, appended))
     }
 
     /// What was accepted for a node and is to be seen.

@@ -225,8 +225,19 @@ async fn attributes_are_remembered_only_while_nothing_is_to_come() {
     let (ino, handle) = bench.create("file").await;
     let ttl = async || bench.attr_ttl(ino).await.expect("attributes").1;
     assert!(ttl().await > Duration::ZERO);
-    bench.write(ino, handle, 0, b"data").await.expect("write");
-    assert_eq!(ttl().await, Duration::ZERO, "times will be the server's");
+    for (offset, len) in [(0, 4), (4, 10_000), (5_000, 100), (10_000, 8_192)] {
+        bench.clock.advance(Duration::from_secs(1));
+        bench.write(ino, handle, offset, &vec![1; len]).await.expect("write");
+        let (before, ttl) = bench.attr_ttl(ino).await.expect("attributes");
+        assert!(ttl > Duration::ZERO, "the write at {offset} leaves no hole");
+        bench.clock.advance(Duration::from_secs(1));
+        bench.fsync(ino, handle).await.expect("fsync");
+        let [before, after] =
+            [before, bench.attr(ino).await].map(|a| (a.size, a.allocated, a.mtime, a.ctime));
+        assert_eq!(before, after, "the flush of the write at {offset}");
+    }
+    bench.write(ino, handle, 50_000, b"data").await.expect("write");
+    assert_eq!(ttl().await, Duration::ZERO, "the blocks of a file with a hole are an estimate");
     bench.fsync(ino, handle).await.expect("fsync");
     assert!(ttl().await > Duration::ZERO);
     let op = Op::ReadDir { ino: Ino::ROOT, handle, after: 0, max: 9, plus: true };
@@ -234,7 +245,7 @@ async fn attributes_are_remembered_only_while_nothing_is_to_come() {
     let listed = bench.run(op).await;
     assert!(
         matches!(&listed, Ok(Outcome::Entries(entries))
-        if entries[2].ttl.attr == Duration::ZERO && entries[2].entry.attr.is_some_and(|attr| attr.size == 4)),
+        if entries[2].ttl.attr == Duration::ZERO && entries[2].entry.attr.is_some_and(|attr| attr.size == 50_004)),
         "{listed:?}"
     );
 }

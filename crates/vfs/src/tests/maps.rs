@@ -9,7 +9,8 @@ use types::Ino;
 use super::bench::Bench;
 use crate::Handle;
 
-const LEN: u32 = 64 << 10;
+/// Too long to be fetched whole by its first read.
+const LEN: u32 = 512 << 10;
 
 async fn stored_file(bench: &Bench, name: &str) -> (Ino, Handle, ExtentRow) {
     let (ino, handle) = bench.create(name).await;
@@ -58,7 +59,7 @@ async fn a_cached_segment_whose_extent_was_freed_is_fetched_again() {
     let fragment = extents::Group::numbered(old.group, Vec::new()).fragment(old.id, old.layout, 0);
     bench.store.delete(vec![fragment]).await.expect("deleted");
 
-    for offset in [50_000, 20_000] {
+    for offset in [400_000, 200_000] {
         assert_eq!(bench.read(ino, handle, offset, 10).await, Ok(vec![7; 10]));
         assert_eq!(bench.vfs.figures().map_misses, 2);
     }

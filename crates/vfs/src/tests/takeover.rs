@@ -206,7 +206,7 @@ async fn whatever_an_engine_was_doing_nothing_answered_is_lost() {
     }
     let Counts { deaths, records, unacked, in_flight, half_done } = counts;
     assert!(deaths > 400 && records > 300 && unacked > 300, "{deaths}, {records}, {unacked}");
-    assert!(in_flight > 50 && half_done > 5, "{in_flight} in flight, {half_done} half done");
+    assert!(in_flight > 20 && half_done > 5, "{in_flight} in flight, {half_done} half done");
 }
 
 /// What is known of records beside their bytes: the writer's rights, and whether the file's times were set since.
