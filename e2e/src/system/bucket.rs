@@ -4,6 +4,7 @@ mod cluster;
 mod faults;
 mod procedures;
 mod rebuild;
+mod stuck;
 
 use std::fs::{self, File};
 use std::io::{Read, Write};

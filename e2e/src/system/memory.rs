@@ -12,7 +12,8 @@ use anyhow::{Context, ensure};
 use random::content;
 
 use super::{Run, Tally, make_tree};
-use crate::harness::served::{Served, Up, detach};
+use crate::harness::served::{Served, Up, detach, number};
+use crate::harness::wait::until;
 
 /// The most MiB of each phase.
 const IDLE_MIB: u64 = 128;
@@ -38,7 +39,10 @@ const LEAST: u64 = 1 << 20;
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let scratch = run.scratch("memory")?;
     let (files, stream) = run.count((5_000, 512 << 20), (100_000, 4 << 30));
-    let up = Up::in_folder(&scratch, run.count("3GiB", "16GiB"));
+    let mut up = Up::in_folder(&scratch, run.count("3GiB", "16GiB"));
+    with_larger_budget(run, tally, &up);
+    // The goals are those of a machine with two cores.
+    up.args.push("--threads=2".into());
     let mut served = up.start()?;
     phase(tally, "idle", IDLE_MIB, &served, |_| Ok(()))?;
     let tree = up.mount.join("tree");
@@ -59,6 +63,33 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     served.stop()?;
     up.fsck()?;
     volumes(tally, &up, &scratch)
+}
+
+/// The flags reach the engine, and the buffers of a large budget are returned when it is idle.
+fn with_larger_budget(run: &Run, tally: &mut Tally, up: &Up) {
+    tally.test("memory", "--threads and --memory size the engine", || {
+        let mut up = up.clone();
+        up.args.extend(["--threads=16".into(), "--memory=2080MiB".into()]);
+        let served = up.start()?;
+        let status = served.status()?;
+        let fields = ["/sizing/threads", "/sizing/memory_budget_bytes", "/memory/writes_bytes"];
+        let found = fields.map(|field| number(&status, field).ok());
+        ensure!(found == [16, 2080 << 20, 640 << 20].map(Some), "{fields:?} are {found:?}");
+        // The allocator takes ten seconds.
+        if run.size(false, true, true) {
+            let paths: Vec<_> = (0..16).map(|n| served.mount().join(format!("burst-{n}"))).collect();
+            std::thread::scope(|scope| {
+                let writers: Vec<_> =
+                    paths.iter().map(|path| scope.spawn(|| stream_through(path, 64 << 20))).collect();
+                writers.into_iter().try_for_each(|one| one.join().expect("a writer returns its errors"))
+            })?;
+            until(Duration::from_secs(120), "the idle engine to return its buffers", || {
+                std::thread::sleep(LOOK);
+                Ok(of_tree(served.pid())? <= IDLE_MIB << 20)
+            })?;
+        }
+        served.stop().map(drop)
+    });
 }
 
 /// Many mounts at full speed take no more than a few.

@@ -43,9 +43,11 @@ pub(super) fn each_kind(dir: &Path, s3: &S3) -> anyhow::Result<()> {
         })?;
     }
     s3.set_fault(None);
+    let (unread, unread_bytes) = (mount.join("unread"), content(0, MIB));
+    write_synced(&unread, &unread_bytes)?;
     catch_up(&served)?;
     up.ask("policy set data --tier s3-only")?;
-    await_heat(|line| up.ask(line), "offloaded_bytes", FAULTS.len() * MIB)?;
+    await_heat(|line| up.ask(line), "offloaded_bytes", (FAULTS.len() + 1) * MIB)?;
     served.stop()?;
 
     // A read of data that only the bucket has waits for it.
@@ -60,6 +62,7 @@ pub(super) fn each_kind(dir: &Path, s3: &S3) -> anyhow::Result<()> {
         s3.set_fault(None);
         reader.join().ok().context("the reader panicked")?.with_context(|| format!("{fault:?}"))?;
     }
+    super::stuck::other_reads_proceed(&unread, &unread_bytes, s3)?;
     served.stop()?;
     up.fsck()
 }

@@ -1,0 +1,65 @@
+//! Reads that wait for the bucket do not delay other reads of their mount.
+
+use std::fs::{File, OpenOptions};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
+use anyhow::{Context, ensure};
+use random::content;
+
+use super::{BACKGROUND_MAX, MIB, write_synced};
+use crate::harness::s3::{Fault, S3};
+use crate::harness::wait::until;
+
+/// Far more than the kernel's initial limit of 64 background requests.
+const READERS: usize = 500;
+
+const BLOCK: usize = 4096;
+
+/// `path` is a file with the contents `expected`, which only the bucket has.
+pub(super) fn other_reads_proceed(path: &Path, expected: &[u8], s3: &S3) -> anyhow::Result<()> {
+    let (gets, local, bytes) = (s3.gets(), path.with_extension("local"), content(100, MIB));
+    s3.set_fault(Some(Fault::Hang));
+    write_synced(&local, &bytes)?;
+    let (stuck, local, begun) = (open_direct(path)?, open_direct(&local)?, AtomicUsize::new(0));
+    std::thread::scope(|scope| {
+        let wait = || read_block(&stuck, expected, begun.fetch_add(1, Ordering::SeqCst) * 37);
+        let readers: Vec<_> = (0..READERS).map(|_| scope.spawn(wait)).collect();
+        let during_outage = || {
+            until(BACKGROUND_MAX, "all readers", || {
+                Ok(begun.load(Ordering::SeqCst) == READERS && s3.gets() > gets)
+            })?;
+            let other = scope.spawn(|| {
+                let slowest = (0..32).try_fold(Default::default(), |slowest, block| {
+                    let start = Instant::now();
+                    read_block(&local, &bytes, block * 37).map(|()| start.elapsed().max(slowest))
+                })?;
+                println!("bucket: the slowest read beside {READERS} waiting readers took {slowest:?}");
+                anyhow::Ok(())
+            });
+            until(BACKGROUND_MAX, "the reads of another file", || Ok(other.is_finished()))?;
+            other.join().ok().context("the reader panicked")??;
+            ensure!(!readers.iter().any(|reader| reader.is_finished()), "a read has ended during the outage");
+            anyhow::Ok(())
+        };
+        let result = during_outage();
+        s3.set_fault(None);
+        result?;
+        readers.into_iter().try_for_each(|reader| reader.join().ok().context("a reader panicked")?)
+    })
+}
+
+fn open_direct(path: &Path) -> anyhow::Result<File> {
+    let file = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path);
+    file.with_context(|| format!("open {}", path.display()))
+}
+
+/// Reads and verifies one block. The number wraps at the end of the file.
+fn read_block(file: &File, expected: &[u8], number: usize) -> anyhow::Result<()> {
+    let (at, mut block) = (number * BLOCK % expected.len(), vec![0; BLOCK]);
+    file.read_exact_at(&mut block, at as u64).with_context(|| format!("read at {at}"))?;
+    ensure!(block == expected[at..at + BLOCK], "wrong bytes at {at}");
+    Ok(())
+}
