@@ -10,8 +10,8 @@ use placement::Driver;
 
 use crate::{Figures, Service};
 
-/// Bytes of intents per second, for all volumes together.
-pub(super) const RATE: u64 = 32 << 20;
+/// Bytes of intents per second for each thread of the service, for all volumes together.
+pub(super) const RATE_PER_THREAD: u64 = 16 << 20;
 
 const POLL: Duration = Duration::from_millis(200);
 
